@@ -68,14 +68,11 @@ var _ router.Backend = (*Backend)(nil)
 
 // CheckSystem returns why this process can't use the backend. CheckSystem changes nothing.
 func CheckSystem() error {
-	conn, err := nftables.New()
-	if err == nil {
-		_, err = conn.ListTables()
-	}
-	switch {
-	case errors.Is(err, os.ErrPermission):
+	err := listTables()
+	if errors.Is(err, os.ErrPermission) {
 		return errors.New("the daemon is not root (CAP_NET_ADMIN)")
-	case err != nil:
+	}
+	if err != nil {
 		return fmt.Errorf("the kernel has no nftables: %w", err)
 	}
 
@@ -87,10 +84,21 @@ func CheckSystem() error {
 	return nil
 }
 
+// listTables tests whether this process may use nftables.
+func listTables() error {
+	conn, err := nftables.New()
+	if err != nil {
+		return err
+	}
+	_, err = conn.ListTables()
+	return err
+}
+
 // Check is like CheckSystem, and also fails if the network namespace has another router than that of dir.
 func Check(dir string) error {
 	if link, err := netlink.LinkByName(tunnelName); err == nil {
-		if owner := link.Attrs().Alias; owner != dir && router.IsRunning(owner) {
+		owner := link.Attrs().Alias // the directory of the router: see tunnelName
+		if owner != dir && router.IsRunning(owner) {
 			return fmt.Errorf("another node on this machine routes VMs, from %s", owner)
 		}
 	}
@@ -110,6 +118,7 @@ func Open(env router.Env) (*Backend, error) {
 		hasModule:    sync.OnceValue(HasWireGuardModule),
 		closeSockets: func() {},
 	}
+
 	var err error
 	b.forwarding, err = loadForwarding(env.Dir)
 	if err != nil {
@@ -128,11 +137,12 @@ func Open(env router.Env) (*Backend, error) {
 // Update configures the kernel's network for a new state. It then deletes the flows to withdrawn replicas,
 // and updates the floating addresses.
 func (b *Backend) Update(s router.State) error {
-	defer b.floating.update(s)          // an address needs its rules first
+	err := b.reconcile(s, changesOnly)
 	if s.Table.Plan.Choices.Changed() { // flows of datagrams must leave a replica before it stops
-		defer b.deleteStaleFlows(&s.Table.Plan)
+		b.deleteStaleFlows(&s.Table.Plan)
 	}
-	return b.reconcile(s, false)
+	b.floating.update(s) // an address needs its rules first
+	return err
 }
 
 // Reached returns the ids of the hosts that answer the kernel backend's probes through the tunnel.
@@ -143,34 +153,54 @@ func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	b.checks++
 	plan := &s.Table.Plan
-	mtuIsDue := b.checks%(10*repairInterval) == repairInterval // before every tenth repair, which applies it
-	if mtuIsDue {
+
+	// The MTU is measured before every tenth repair, which applies it.
+	if b.checks%(10*repairInterval) == repairInterval {
 		b.mtu = tunnelMTU(plan)
 	}
 
 	conflictsErr := b.findConflicts(plan)
-	repair := b.checks%repairInterval == 0
-	err := errors.Join(conflictsErr, b.reconcile(s, repair))
+	extent := changesOnly
+	if b.checks%repairInterval == 0 {
+		extent = withRepair
+	}
+	reconcileErr := b.reconcile(s, extent)
 	report.Detail = b.detail
 	report.PortConflicts = b.reportConflicts()
 
 	if b.tunnel != nil && b.echoes != nil {
-		var due []netip.Addr
-		due, report.UnreachablePeers = b.prober.NextRound(plan)
-		for _, a := range due {
-			_ = b.echoes.SetWriteDeadline(time.Now().Add(time.Millisecond))
-			_, _ = b.echoes.WriteToIP(echoRequest, &net.IPAddr{IP: a.AsSlice()}) // a failure counts as a miss
-		}
+		report.UnreachablePeers = b.probePeers(plan)
 	}
-
 	b.deleteStaleFlows(plan)
-	var notHeld error
-	report.Floating, notHeld = b.floating.report()
-	return errors.Join(err, notHeld)
+
+	var floatingErr error
+	report.Floating, floatingErr = b.floating.report()
+	return errors.Join(conflictsErr, reconcileErr, floatingErr)
 }
 
-// reconcile carries out the changes of the state. With repair, or after a failure, everything is compared with the kernel.
-func (b *Backend) reconcile(s router.State, repair bool) error {
+// probePeers sends the echo requests that are due, and returns the ids of the peers that don't answer.
+func (b *Backend) probePeers(plan *netplan.Plan) (unreachable []uint64) {
+	due, unreachable := b.prober.NextRound(plan)
+	for _, peer := range due {
+		// A failure counts as a miss.
+		_ = b.echoes.SetWriteDeadline(time.Now().Add(time.Millisecond))
+		_, _ = b.echoes.WriteToIP(echoRequest, &net.IPAddr{IP: peer.AsSlice()})
+	}
+	return unreachable
+}
+
+// scope is how much a call of reconcile does.
+type scope int
+
+const (
+	// changesOnly carries out the changes of the state.
+	changesOnly scope = iota
+	// withRepair also compares the links, routes and settings with those of the kernel.
+	withRepair
+)
+
+// reconcile makes the kernel's network match the state. After a failure, it starts over, whatever the scope.
+func (b *Backend) reconcile(s router.State, extent scope) error {
 	plan := &s.Table.Plan
 	peer, known := s.Table.Self()
 	if !known {
@@ -180,43 +210,16 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 	self := netplan.Peer{Address: peer.Address, Address6: peer.Address6}
 
 	lacksTunnel := b.tunnel == nil && s.Table.Port() != 0
-	all := !b.complete || self != b.self || lacksTunnel
-	repair = repair || all
+	startOver := !b.complete || self != b.self || lacksTunnel
+	repair := extent == withRepair || startOver
 	if repair {
-		if err := b.prepareHost(s.Table, self, all); err != nil {
+		if err := b.prepareHost(s.Table, self, startOver); err != nil {
 			b.complete = false
 			return err
 		}
 	}
 
-	// Only the sets whose sources have changed are computed again.
-	var errs []error
-	tapsChanged := b.matchTaps(s)
-	changed := contents{}
-	nodesChanged := plan.Nodes.Changed() || plan.Advertised.Changed() || plan.Peers.Changed()
-	addressesChanged := plan.Floating.Changed() || plan.Bridged.Changed()
-	if all || nodesChanged || addressesChanged {
-		maps.Copy(changed, nodeContents(s.Table))
-	}
-	if all || plan.Forwards.Changed() {
-		maps.Copy(changed, portContents(plan))
-		errs = append(errs, b.findConflicts(plan))
-	}
-	replicasChanged := plan.Replicas.Changed() || plan.Choices.Changed()
-	if all || plan.Services.Changed() || replicasChanged {
-		elements, counts := serviceContents(plan)
-		maps.Copy(changed, elements)
-		b.choiceCounts = counts
-	}
-	if replicasChanged {
-		b.staleFlows = true
-	}
-	guestsChanged := tapsChanged || plan.Guests.Changed()
-	portsChanged := plan.Forwards.Changed() || plan.Released.Changed()
-	if all || guestsChanged || portsChanged {
-		maps.Copy(changed, guestContents(plan, b.guests()))
-		b.staleFlows = true
-	}
+	changed, conflictsErr := b.changedContents(s, startOver)
 	if repair {
 		maps.Copy(changed, b.forwarding.contents())
 	}
@@ -228,8 +231,9 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 		return err
 	}
 
+	errs := []error{conflictsErr}
 	if repair {
-		errs = append(errs, setRules(true), b.forwarding.enable())
+		errs = append(errs, setRules(rulesPresent), b.forwarding.enable())
 	}
 	errs = append(errs, b.setUpTaps(s.Table, repair))
 	errs = append(errs, b.routes.change(b.wantedRoutes(plan), self.Address)) // only ready taps get routes
@@ -242,14 +246,52 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 	return errors.Join(errs...)
 }
 
+// changedContents returns the elements of the sets whose sources have changed, or with all those of every set that
+// depends on the state. It also updates the taps and the conflicts. The elements are valid even if the search for
+// conflicts has failed.
+func (b *Backend) changedContents(s router.State, all bool) (changed contents, conflictsErr error) {
+	plan := &s.Table.Plan
+	tapsChanged := b.matchTaps(s)
+	changed = contents{}
+
+	nodesChanged := plan.Nodes.Changed() || plan.Advertised.Changed() || plan.Peers.Changed()
+	addressesChanged := plan.Floating.Changed() || plan.Bridged.Changed()
+	if all || nodesChanged || addressesChanged {
+		maps.Copy(changed, nodeContents(s.Table))
+	}
+
+	if all || plan.Forwards.Changed() {
+		maps.Copy(changed, portContents(plan))
+		conflictsErr = b.findConflicts(plan)
+	}
+
+	replicasChanged := plan.Replicas.Changed() || plan.Choices.Changed()
+	if all || plan.Services.Changed() || replicasChanged {
+		elements, counts := serviceContents(plan)
+		maps.Copy(changed, elements)
+		b.choiceCounts = counts
+	}
+	if replicasChanged {
+		b.staleFlows = true
+	}
+
+	guestsChanged := tapsChanged || plan.Guests.Changed()
+	portsChanged := plan.Forwards.Changed() || plan.Released.Changed()
+	if all || guestsChanged || portsChanged {
+		maps.Copy(changed, guestContents(plan, b.guests()))
+		b.staleFlows = true
+	}
+	return changed, conflictsErr
+}
+
 // prepareHost sets up the tunnel's interface and the sockets, and reads the host's routes and settings.
-func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, all bool) (err error) {
+func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, startOver bool) (err error) {
 	if self != b.self {
 		b.closeSockets()
 		b.self = self
 		b.echoes = nil
 	}
-	if all { // the tunnel may have missed changes
+	if startOver { // the tunnel may have missed changes
 		b.mtu = tunnelMTU(&t.Plan)
 		if b.tunnel != nil {
 			b.tunnel.Reset()
@@ -284,6 +326,7 @@ func (b *Backend) openSockets() error {
 		return fmt.Errorf("start the name server: %w", err)
 	}
 	context.AfterFunc(ctx, func() { udp.Close() })
+
 	tcp, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: b.self.Address.AsSlice()})
 	if err != nil {
 		return fmt.Errorf("start the name server: %w", err)
@@ -301,6 +344,7 @@ func (b *Backend) openSockets() error {
 		netplan.UDP: uint16(udp.LocalAddr().(*net.UDPAddr).Port),
 		netplan.TCP: uint16(tcp.Addr().(*net.TCPAddr).Port),
 	}
+
 	go func() {
 		server := dns.NewServer(b.env.View, dns.HostResolvers("/etc/resolv.conf"))
 		if err := server.Serve(ctx, udp, tcp); err != nil && ctx.Err() == nil {
@@ -310,18 +354,22 @@ func (b *Backend) openSockets() error {
 	return nil
 }
 
+// findConflicts updates b.conflicts.
 func (b *Backend) findConflicts(plan *netplan.Plan) error {
 	found, err := findConflicts(plan, b.self.Address)
 	if err != nil {
 		return err
 	}
-	if !slices.EqualFunc(found, b.conflicts, func(x, y conflict) bool { return x.listener == y.listener }) {
+
+	sameListener := func(x, y conflict) bool { return x.listener == y.listener }
+	if !slices.EqualFunc(found, b.conflicts, sameListener) {
 		b.staleFlows = true
 	}
 	b.conflicts = found
 	return nil
 }
 
+// deleteStaleFlows starts to delete the outdated entries of conntrack in the background, if there may be any.
 func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
 	mayHaveStaleFlows := b.staleFlows || b.cleaningRetry.isDue()
 	if !mayHaveStaleFlows || !b.complete {
@@ -342,35 +390,48 @@ func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
 	}()
 }
 
+// policy returns what the rules must be for a table.
 func (b *Backend) policy(t *netplan.Table) policy {
-	p := policy{self: b.self, dnsPorts: b.dnsPorts, maxConnections: b.maxConnections, guard6: b.forwarding.IPv6}
-	p.choiceCounts = b.choiceCounts
-	p.handovers = t.Handovers()
-	p.hasPeers = t.Plan.Peers.Len() > 0
-
-	used := map[string]bool{}
-	for g := range t.Plan.Guests.All() {
-		used[g.Network] = true
+	p := policy{
+		self:           b.self,
+		dnsPorts:       b.dnsPorts,
+		maxConnections: b.maxConnections,
+		guard6:         b.forwarding.IPv6,
+		choiceCounts:   b.choiceCounts,
+		handovers:      t.Handovers(),
+		hasPeers:       t.Plan.Peers.Len() > 0,
 	}
-	for _, name := range slices.Sorted(maps.Keys(used)) {
-		if n, routed := t.Network(name); routed {
-			p.networks = append(p.networks, n)
+
+	hasGuest := map[string]bool{} // by network
+	for guest := range t.Plan.Guests.All() {
+		hasGuest[guest.Network] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(hasGuest)) {
+		if network, routed := t.Network(name); routed {
+			p.networks = append(p.networks, network)
 		}
 	}
 
-	for h := range t.Plan.HostPorts.All() {
-		if used[h.Network] {
-			p.hostPorts = append(p.hostPorts, h)
+	for allowed := range t.Plan.HostPorts.All() {
+		if hasGuest[allowed.Network] {
+			p.hostPorts = append(p.hostPorts, allowed)
 		}
 	}
-	slices.SortFunc(p.hostPorts, func(a, b netplan.HostPorts) int {
-		return cmp.Or(cmp.Compare(a.Network, b.Network), cmp.Compare(a.Protocol, b.Protocol), cmp.Compare(a.First, b.First), cmp.Compare(a.Last, b.Last))
-	})
+	slices.SortFunc(p.hostPorts, compareHostPorts)
 
 	if t.Plan.BlockLAN {
 		p.lan = lanRanges(&t.Plan)
 	}
 	return p
+}
+
+func compareHostPorts(a, b netplan.HostPorts) int {
+	return cmp.Or(
+		cmp.Compare(a.Network, b.Network),
+		cmp.Compare(a.Protocol, b.Protocol),
+		cmp.Compare(a.First, b.First),
+		cmp.Compare(a.Last, b.Last),
+	)
 }
 
 // lanRanges returns the private ranges, and the subnets of nodes that they don't cover.
@@ -384,6 +445,7 @@ func lanRanges(plan *netplan.Plan) []netip.Prefix {
 	return slices.Concat(private, public)
 }
 
+// wantedRoutes leads each network into the tunnel, and each guest of this host to its tap.
 func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 	wanted := routes{}
 	for n := range plan.Networks.All() {
@@ -402,17 +464,18 @@ func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 // Leave removes the cluster's network from the host's kernel. The rules go last, because they guard everything else.
 func (b *Backend) Leave() error {
 	b.Close()
-	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(false)}
+	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(rulesAbsent)}
 	for name := range b.taps { // of VMs that are still ending, or whose daemon is gone
 		errs = append(errs, deleteLink(name))
 	}
 	errs = append(errs, deleteLink(tunnelName))
 
-	left, err := listRoutes()
+	remaining, err := listRoutes()
 	if err != nil {
 		errs = append(errs, fmt.Errorf("list the routes: %w", err))
 	}
-	errs = append(errs, left.change(nil, netip.Addr{}))
+	errs = append(errs, remaining.change(routes{}, netip.Addr{}))
+
 	errs = append(errs, b.firewall.remove())
 	return errors.Join(errs...)
 }

@@ -34,31 +34,38 @@ func findConflicts(plan *netplan.Plan, self netip.Addr) (found []conflict, err e
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(l listeners.Listener) bool { return l.Address.Addr() == self }) // the name server
+	isNameServer := func(l listeners.Listener) bool { return l.Address.Addr() == self }
+	all = slices.DeleteFunc(all, isNameServer)
 	byPort := func(l listeners.Listener, port uint16) int { return cmp.Compare(l.Address.Port(), port) }
 	slices.SortFunc(all, func(a, b listeners.Listener) int { return byPort(a, b.Address.Port()) })
 
-	for f := range plan.Forwards.All() {
-		first, _ := slices.BinarySearchFunc(all, f.First, byPort)
-		for _, l := range all[first:] {
-			if l.Address.Port() > f.Last {
+	for forward := range plan.Forwards.All() {
+		first, _ := slices.BinarySearchFunc(all, forward.First, byPort)
+		for _, listener := range all[first:] {
+			if listener.Address.Port() > forward.Last {
 				break
 			}
-			if l.Protocol != f.Protocol || !l.Overlaps(f.Listen) {
+			if listener.Protocol != forward.Protocol || !listener.Overlaps(forward.Listen) {
 				continue
 			}
 			// A floating address belongs to the cluster, so no program keeps a port there.
-			if !plan.Floating.Has(f.Listen) && isOwnAddress(f.Listen) {
-				found = append(found, conflict{f, l})
+			if !plan.Floating.Has(forward.Listen) && isOwnAddress(forward.Listen) {
+				found = append(found, conflict{forward: forward, listener: listener})
 			}
 		}
 	}
 
-	slices.SortFunc(found, func(a, b conflict) int {
-		return cmp.Or(byPort(a.listener, b.listener.Address.Port()), cmp.Compare(a.forward.Protocol, b.forward.Protocol),
-			cmp.Compare(a.forward.UID, b.forward.UID), cmp.Compare(a.listener.Inode, b.listener.Inode))
-	})
+	slices.SortFunc(found, compareConflicts)
 	return found, nil
+}
+
+func compareConflicts(a, b conflict) int {
+	return cmp.Or(
+		cmp.Compare(a.listener.Address.Port(), b.listener.Address.Port()),
+		cmp.Compare(a.forward.Protocol, b.forward.Protocol),
+		cmp.Compare(a.forward.UID, b.forward.UID),
+		cmp.Compare(a.listener.Inode, b.listener.Inode),
+	)
 }
 
 func isOwnAddress(a netip.Addr) bool {
@@ -85,21 +92,28 @@ func (b *Backend) reportConflicts() (list []*logv1.PortConflict) {
 		if len(list) == maxConflicts {
 			break
 		}
-		r := &logv1.PortConflict{VmUid: c.forward.UID, Port: uint32(c.listener.Address.Port()), Protocol: blixardv1.Protocol_PROTOCOL_TCP}
-		if c.forward.Protocol == netplan.UDP {
-			r.Protocol = blixardv1.Protocol_PROTOCOL_UDP
+
+		report := &logv1.PortConflict{
+			VmUid:    c.forward.UID,
+			Port:     uint32(c.listener.Address.Port()),
+			Protocol: blixardv1.Protocol_PROTOCOL_TCP,
 		}
-		if len(list) > 0 && isSamePort(list[len(list)-1], r) {
+		if c.forward.Protocol == netplan.UDP {
+			report.Protocol = blixardv1.Protocol_PROTOCOL_UDP
+		}
+		if len(list) > 0 && isSamePort(list[len(list)-1], report) { // the conflicts are sorted
 			continue
 		}
 
-		r.Program = b.owners[c.listener.Inode] // Owner reads the open files of all processes
-		if r.Program == "" {
-			r.Program = strings.ToValidUTF8(c.listener.Owner(), "?")
+		// Owner reads the open files of all processes, so its result is kept for the next call.
+		report.Program = b.owners[c.listener.Inode]
+		if report.Program == "" {
+			report.Program = strings.ToValidUTF8(c.listener.Owner(), "?")
 		}
-		owners[c.listener.Inode] = r.Program
-		list = append(list, r)
+		owners[c.listener.Inode] = report.Program
+		list = append(list, report)
 	}
+
 	b.owners = owners
 	return list
 }

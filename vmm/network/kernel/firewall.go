@@ -53,7 +53,8 @@ type ruleset struct {
 }
 
 func openFirewall(log *slog.Logger) (*firewall, error) {
-	events, err := netlink.Dial(unix.NETLINK_NETFILTER, &netlink.Config{Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)})
+	const nftablesGroup = 1 << (unix.NFNLGRP_NFTABLES - 1)
+	events, err := netlink.Dial(unix.NETLINK_NETFILTER, &netlink.Config{Groups: nftablesGroup})
 	if err != nil {
 		return nil, fmt.Errorf("watch nftables: %w", err)
 	}
@@ -61,16 +62,24 @@ func openFirewall(log *slog.Logger) (*firewall, error) {
 		return nil, fmt.Errorf("watch nftables: %w", errors.Join(err, events.Close()))
 	}
 
-	f := &firewall{log: log, events: events, wake: make(chan struct{}, 1), wanted: ruleset{contents: contents{}}}
-	f.foreignChanged.Store(true)
+	f := &firewall{
+		log:    log,
+		events: events,
+		wake:   make(chan struct{}, 1),
+		wanted: ruleset{contents: contents{}},
+	}
+	f.foreignChanged.Store(true) // so that the first commit looks at the other tables
 	go f.watch()
-	go func() {
-		for range f.wake {
-			_ = f.commit() // the next Check tries again, and reports the error
-			time.Sleep(repairPause)
-		}
-	}()
+	go f.repair()
 	return f, nil
+}
+
+// repair commits again each time that watch has noticed a change.
+func (f *firewall) repair() {
+	for range f.wake {
+		_ = f.commit() // the next Check tries again, and reports the error
+		time.Sleep(repairPause)
+	}
 }
 
 func mentionsTable(m netlink.Message) bool { return bytes.Contains(m.Data, []byte(table.Name+"\x00")) }
@@ -80,11 +89,13 @@ func (f *firewall) watch() {
 	defer close(f.wake)
 	for {
 		messages, err := f.events.Receive()
-		lost := errors.Is(err, unix.ENOBUFS)
+		lost := errors.Is(err, unix.ENOBUFS) // the kernel has dropped notifications, so anything may have changed
 		if err != nil && !lost {
 			return
 		}
-		messages = slices.DeleteFunc(messages, func(m netlink.Message) bool { return m.Header.PID == f.ownPort.Load() })
+
+		isOwn := func(m netlink.Message) bool { return m.Header.PID == f.ownPort.Load() }
+		messages = slices.DeleteFunc(messages, isOwn)
 		if !lost && len(messages) == 0 {
 			continue
 		}
@@ -103,7 +114,7 @@ func (f *firewall) watch() {
 // set replaces the policy and the contents of some sets, and commits what differs.
 func (f *firewall) set(p policy, changed contents) error {
 	f.mu.Lock()
-	f.wanted = ruleset{&p, maps.Clone(f.wanted.contents)}
+	f.wanted = ruleset{policy: &p, contents: maps.Clone(f.wanted.contents)}
 	maps.Copy(f.wanted.contents, changed)
 	f.mu.Unlock()
 	return f.commit()
@@ -116,28 +127,20 @@ func (f *firewall) contents() contents {
 	return f.wanted.contents
 }
 
+// commit makes the kernel's tables equal to f.wanted. Only a failure of Blixard's main table is an error.
 func (f *firewall) commit() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.closed || f.wanted.policy == nil {
 		return nil
 	}
+
 	if f.damaged.Swap(false) {
 		f.log.Info("another program has changed the nftables table; creating it again")
 		f.committed = ruleset{}
 	}
 
-	handovers := f.wanted.policy.handovers
-	handoversChanged := f.committed.policy == nil || !slices.Equal(handovers, f.committed.policy.handovers)
-	if handoversChanged || f.handoverRetry.isDue() {
-		err := f.transact(func(c *nftables.Conn) error {
-			queueHandovers(c, handovers)
-			return nil
-		})
-		if f.handoverRetry.record(err) {
-			f.log.Warn("failed to keep the connections of a floating address open; trying again", "error", err)
-		}
-	}
+	f.commitHandovers()
 
 	err := f.transact(func(c *nftables.Conn) error { return queueChanges(c, f.committed, f.wanted) })
 	if err != nil {
@@ -155,6 +158,23 @@ func (f *firewall) commit() error {
 	return nil
 }
 
+// commitHandovers writes the tables of the handovers, if they have changed or a retry is due. The caller holds mu.
+func (f *firewall) commitHandovers() {
+	handovers := f.wanted.policy.handovers
+	changed := f.committed.policy == nil || !slices.Equal(handovers, f.committed.policy.handovers)
+	if !changed && !f.handoverRetry.isDue() {
+		return
+	}
+
+	err := f.transact(func(c *nftables.Conn) error {
+		queueHandovers(c, handovers)
+		return nil
+	})
+	if f.handoverRetry.record(err) {
+		f.log.Warn("failed to keep the connections of a floating address open; trying again", "error", err)
+	}
+}
+
 // transact sends the commands that queue adds as one transaction.
 func (f *firewall) transact(queue func(*nftables.Conn) error) (err error) {
 	if f.conn == nil {
@@ -164,32 +184,42 @@ func (f *firewall) transact(queue func(*nftables.Conn) error) (err error) {
 		}
 	}
 
-	err = queue(f.conn)
-	if err == nil {
-		err = f.conn.Flush()
+	if err := queue(f.conn); err != nil {
+		f.discardConn()
+		return err
 	}
-	if err != nil { // commands or answers may be left in the connection
-		_ = f.conn.CloseLasting()
-		f.conn = nil
+	if err := f.conn.Flush(); err != nil {
+		f.discardConn()
+		return err
 	}
-	return err
+	return nil
 }
 
+// discardConn closes the connection after a failure, because commands or answers may be left in it.
+func (f *firewall) discardConn() {
+	_ = f.conn.CloseLasting()
+	f.conn = nil
+}
+
+// prepareSocket enlarges the buffers of a new connection, and stores its port in f.ownPort.
 func (f *firewall) prepareSocket(c *netlink.Conn) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.SetReadBuffer(socketBuffer), c.SetWriteBuffer(socketBuffer), raw.Control(func(fd uintptr) {
+
+	storePort := func(fd uintptr) {
 		if own, err := unix.Getsockname(int(fd)); err == nil {
 			f.ownPort.Store(own.(*unix.SockaddrNetlink).Pid)
 		}
-	}))
+	}
+	return errors.Join(c.SetReadBuffer(socketBuffer), c.SetWriteBuffer(socketBuffer), raw.Control(storePort))
 }
 
 // queueChanges adds the commands that lead from one ruleset to another.
 func queueChanges(c *nftables.Conn, old, wanted ruleset) error {
-	if old.policy == nil {
+	isNewTable := old.policy == nil
+	if isNewTable {
 		queueDeletion(c)
 		c.AddTable(table)
 		for _, s := range allSets {
@@ -202,7 +232,7 @@ func queueChanges(c *nftables.Conn, old, wanted ruleset) error {
 	if !reflect.DeepEqual(old.policy, wanted.policy) {
 		for _, ch := range wanted.policy.chains() {
 			ch.Table = table
-			if old.policy == nil {
+			if isNewTable {
 				c.AddChain(&ch.Chain)
 			} else {
 				c.FlushChain(&ch.Chain)
@@ -215,18 +245,30 @@ func queueChanges(c *nftables.Conn, old, wanted ruleset) error {
 
 	var errs []error
 	for _, s := range allSets {
-		before := old.contents[s]
-		after := wanted.contents[s]
-		// A map of elements never changes, so the same map needs no comparison.
-		if reflect.ValueOf(before).UnsafePointer() == reflect.ValueOf(after).UnsafePointer() {
-			continue
-		}
-		for chunk := range slices.Chunk(difference(before, after, false), elementsPerMessage) {
-			errs = append(errs, c.SetDeleteElements(s.declaration(table), chunk))
-		}
-		for chunk := range slices.Chunk(difference(after, before, true), elementsPerMessage) {
-			errs = append(errs, c.SetAddElements(s.declaration(table), chunk))
-		}
+		errs = append(errs, queueElements(c, s, old.contents[s], wanted.contents[s]))
+	}
+	return errors.Join(errs...)
+}
+
+// queueElements adds the commands that change the elements of one set.
+func queueElements(c *nftables.Conn, s *set, before, after elements) error {
+	// A map of elements never changes, so the same map needs no comparison.
+	if reflect.ValueOf(before).UnsafePointer() == reflect.ValueOf(after).UnsafePointer() {
+		return nil
+	}
+
+	removed := difference(before, after)
+	for i := range removed {
+		removed[i].Val = nil // a deletion names only the key
+	}
+	added := difference(after, before)
+
+	var errs []error
+	for chunk := range slices.Chunk(removed, elementsPerMessage) {
+		errs = append(errs, c.SetDeleteElements(s.declaration(table), chunk))
+	}
+	for chunk := range slices.Chunk(added, elementsPerMessage) {
+		errs = append(errs, c.SetAddElements(s.declaration(table), chunk))
 	}
 	return errors.Join(errs...)
 }
@@ -238,16 +280,12 @@ func queueDeletion(c *nftables.Conn) {
 }
 
 // difference returns the elements of a that b lacks, or has with another value.
-func difference(a, b elements, withValues bool) (list []nftables.SetElement) {
+func difference(a, b elements) (list []nftables.SetElement) {
 	for key, value := range a {
 		if other, has := b[key]; has && other == value {
 			continue
 		}
-		e := nftables.SetElement{Key: []byte(key)}
-		if withValues {
-			e.Val = []byte(value)
-		}
-		list = append(list, e)
+		list = append(list, nftables.SetElement{Key: []byte(key), Val: []byte(value)})
 	}
 	return list
 }

@@ -34,7 +34,13 @@ type keeper struct {
 }
 
 func newKeeper(ctx context.Context, env router.Env) *keeper {
-	return &keeper{ctx: ctx, log: env.Log, holder: netplan.NewHolder(env.Node), conns: map[netip.Addr]*neighborConn{}, failures: map[netip.Addr]error{}}
+	return &keeper{
+		ctx:      ctx,
+		log:      env.Log,
+		holder:   netplan.NewHolder(env.Node),
+		conns:    map[netip.Addr]*neighborConn{},
+		failures: map[netip.Addr]error{},
+	}
 }
 
 // update passes a change of the table or the lease. The first call starts the timer.
@@ -67,59 +73,62 @@ func (k *keeper) step(decide func(now int64) []netplan.HolderAction) {
 		return
 	}
 
-	for _, a := range decide(int64(lease.Now())) {
-		err := k.do(a)
-		k.failures[a.Address] = err
+	now := int64(lease.Now())
+	for _, action := range decide(now) {
+		err := k.do(action)
+		k.failures[action.Address] = err
 		if err != nil {
-			k.holder.Fail(a)
+			k.holder.Fail(action)
 		}
 	}
 
 	claimed := k.holder.Addresses()
-	for a := range k.failures {
-		if !slices.Contains(claimed, a) {
-			k.disconnect(a)
-			delete(k.failures, a)
+	for address := range k.failures { // has each address that had an action, also after a success
+		if !slices.Contains(claimed, address) {
+			k.disconnect(address)
+			delete(k.failures, address)
 		}
 	}
 }
 
-func (k *keeper) do(a netplan.HolderAction) error {
-	if a.Verb == netplan.Release {
-		k.log.Info("releasing a floating address", "address", a.Address)
-		return links.ReleaseFloating(a.Address)
+func (k *keeper) do(action netplan.HolderAction) error {
+	address := action.Address
+	if action.Verb == netplan.Release {
+		k.log.Info("releasing a floating address", "address", address)
+		return links.ReleaseFloating(address)
 	}
 
-	conn, err := k.connect(a.Address)
+	conn, err := k.connect(address)
 	if err != nil {
 		return err
 	}
-	if a.Verb == netplan.Renew {
-		return links.RenewFloating(conn.Link.Index, a.Address)
+	switch action.Verb {
+	case netplan.Renew:
+		return links.RenewFloating(conn.Link.Index, address)
+	case netplan.Announce: // follows a Renew, whose failure must stay in the report
+		return errors.Join(k.failures[address], conn.Announce())
+	default:
+		return conn.Probe()
 	}
-	if a.Verb == netplan.Announce { // follows a Renew, whose failure must stay in the report
-		return errors.Join(k.failures[a.Address], conn.Announce())
-	}
-	return conn.Probe()
 }
 
 // connect returns the socket for an address, on the link that has its subnet now.
-func (k *keeper) connect(a netip.Addr) (*neighborConn, error) {
-	link, err := links.LinkFor(a)
+func (k *keeper) connect(address netip.Addr) (*neighborConn, error) {
+	link, err := links.LinkFor(address)
 	if err != nil {
 		return nil, err
 	}
-	if conn := k.conns[a]; conn != nil && conn.Link.Index == link.Index && bytes.Equal(conn.Link.HardwareAddr, link.HardwareAddr) {
+	if conn := k.conns[address]; conn != nil && conn.isOn(link) {
 		return conn, nil
 	}
 
-	k.disconnect(a)
-	conn, err := openNeighborConn(*link, a)
+	k.disconnect(address)
+	conn, err := openNeighborConn(*link, address)
 	if err != nil {
 		return nil, err
 	}
-	k.conns[a] = conn
-	go k.readAnswers(a, conn)
+	k.conns[address] = conn
+	go k.readAnswers(address, conn)
 	return conn, nil
 }
 
@@ -133,7 +142,8 @@ func (k *keeper) disconnect(a netip.Addr) {
 // answerInterval limits the work that a flood of answers causes.
 const answerInterval = 10 * time.Millisecond
 
-func (k *keeper) readAnswers(a netip.Addr, conn *neighborConn) {
+// readAnswers passes the answers of other machines to the holder, until the socket is closed.
+func (k *keeper) readAnswers(address netip.Addr, conn *neighborConn) {
 	stopWatching := context.AfterFunc(k.ctx, func() { _ = conn.Close() })
 	defer stopWatching()
 
@@ -143,7 +153,7 @@ func (k *keeper) readAnswers(a netip.Addr, conn *neighborConn) {
 			return
 		}
 		if !isOwnMAC(mac) {
-			k.step(func(now int64) []netplan.HolderAction { return k.holder.Answer(now, a, mac.String()) })
+			k.step(func(now int64) []netplan.HolderAction { return k.holder.Answer(now, address, mac.String()) })
 		}
 		time.Sleep(answerInterval)
 	}

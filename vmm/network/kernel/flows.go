@@ -1,7 +1,6 @@
 package kernel
 
 import (
-	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
@@ -18,7 +17,11 @@ import (
 func connectionLimit() uint32 {
 	const most = 16384
 	size, _ := strconv.ParseUint(sysctl("netfilter/nf_conntrack_max").get(), 10, 32) // missing until the module is loaded
-	return min(cmp.Or(uint32(size/16), most), most)
+	share := uint32(size / 16)
+	if share == 0 {
+		return most
+	}
+	return min(share, most)
 }
 
 // flowFilter selects the entries of conntrack that the rules would no longer create. The kernel translates only the
@@ -32,7 +35,12 @@ type flowFilter struct {
 }
 
 func (b *Backend) newFlowFilter(plan *netplan.Plan) *flowFilter {
-	f := &flowFilter{contents: b.firewall.contents(), guests: map[netip.Addr]bool{}, replicas: map[netip.Addr]netplan.Replica{}, counts: b.choiceCounts}
+	f := &flowFilter{
+		contents: b.firewall.contents(),
+		guests:   map[netip.Addr]bool{},
+		replicas: map[netip.Addr]netplan.Replica{},
+		counts:   b.choiceCounts,
+	}
 	for r := range plan.Replicas.All() {
 		f.replicas[r.Address] = r
 	}
@@ -56,60 +64,114 @@ func (f *flowFilter) deleteFlows() error {
 	return errors.Join(errs...)
 }
 
+// trackedFlow is an entry of conntrack.
+type trackedFlow struct {
+	proto    netplan.Protocol
+	tcpState uint8
+	client   netip.Addr
+	// asked is where the client has sent its packets, and server is where they go after the translation.
+	asked, server netip.AddrPort
+	// keepsClient is set if the source is not translated.
+	keepsClient bool
+}
+
 // MatchConntrackFlow reports whether a flow is outdated.
-func (f *flowFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
-	proto := netplan.Protocol(flow.Forward.Protocol)
-	client := addressOf(flow.Forward.SrcIP)
-	asked := netip.AddrPortFrom(addressOf(flow.Forward.DstIP), flow.Forward.DstPort)
-	server := netip.AddrPortFrom(addressOf(flow.Reverse.SrcIP), flow.Reverse.SrcPort)
-	keepsClient := client == addressOf(flow.Reverse.DstIP) // the source is not translated
+func (f *flowFilter) MatchConntrackFlow(entry *netlink.ConntrackFlow) bool {
+	client, asked := endsOf(entry.Forward)
+	server, source := endsOf(entry.Reverse)
+	flow := trackedFlow{
+		proto:       netplan.Protocol(entry.Forward.Protocol),
+		tcpState:    tcpState(entry),
+		client:      client.Addr(),
+		asked:       asked,
+		server:      server,
+		keepsClient: client.Addr() == source.Addr(),
+	}
 
 	// The next VM with the address of a guest that has left must not get the replies.
-	if f.isVM(client) && !f.guests[client] && !keepsClient {
+	clientIsElsewhere := f.isVM(flow.client) && !f.guests[flow.client]
+	if clientIsElsewhere && !flow.keepsClient {
 		return true
 	}
 
-	target, isPublished := f.find(ports, portsAt, asked, proto)
-	_, usedByProgram := f.find(busy, busyAt, asked, proto)
-	isBusy := usedByProgram && !f.contents.hasAddress(floating, asked.Addr())
-	isShared := slices.ContainsFunc(f.counts, func(count int) bool {
-		_, found := f.find(sharedPorts, sharedPortsAt, asked, proto, native(firstSlot(count))...)
-		return found
-	})
-
-	// Datagrams that began before their port was offered would never reach the VM.
 	if server == asked {
-		isOffered := (isPublished || isShared) && !isBusy
-		toNode := f.contents.hasAddress(nodes, asked.Addr()) || asked.Addr().IsLoopback()
-		return proto == netplan.UDP && isOffered && toNode
+		return f.missesPublishedPort(flow)
 	}
-
 	if replica, isReplica := f.replicas[server.Addr()]; isReplica {
-		// Replies to the client's own address must pass this host, which reverses the translation.
-		repliesPassHere := f.guests[client] || (replica.Local && !f.isVM(client))
-		if keepsClient && !repliesPassHere {
-			return true
-		}
-		if proto == netplan.TCP { // any other replica may complete the handshake before the deletion
-			return tcpState(flow) == nl.TCP_CONNTRACK_SYN_SENT && replica.Suspect && !replica.Chosen
-		}
-		if !replica.Chosen && client != replica.Address { // such a replica gets only its own flows
-			return true
-		}
-		toPublishedPort := asked.Addr() != replica.Service
-		return toPublishedPort && (isBusy || !isShared)
+		return f.isOutdatedForReplica(flow, replica)
 	}
+	if f.isVM(server.Addr()) {
+		return f.isOutdatedForVM(flow)
+	}
+	return false // not the translation of a published port
+}
 
-	if !f.isVM(server.Addr()) { // not the translation of a published port
+// missesPublishedPort reports whether a flow without a translation needs one. Datagrams that began before their port
+// was offered would never reach the VM.
+func (f *flowFilter) missesPublishedPort(flow trackedFlow) bool {
+	if flow.proto != netplan.UDP {
 		return false
 	}
-	if target != targetValue(server) { // the port is gone, or leads elsewhere
+
+	_, isPublished := f.find(ports, portsAt, flow.asked, flow.proto)
+	isOffered := (isPublished || f.asksSharedPort(flow)) && !f.asksBusyPort(flow)
+	toNode := f.contents.hasAddress(nodes, flow.asked.Addr()) || flow.asked.Addr().IsLoopback()
+	return isOffered && toNode
+}
+
+// isOutdatedForReplica reports whether a flow must leave the replica that it is translated to.
+func (f *flowFilter) isOutdatedForReplica(flow trackedFlow, replica netplan.Replica) bool {
+	// Replies to the client's own address must pass this host, which reverses the translation.
+	repliesPassHere := f.guests[flow.client] || (replica.Local && !f.isVM(flow.client))
+	if flow.keepsClient && !repliesPassHere {
 		return true
 	}
-	if keepsClient && !f.guests[server.Addr()] { // the VM has left, so its replies bypass this host
+
+	// A connection ends only while it waits for a suspect replica. Any other replica may complete the handshake
+	// before the deletion.
+	if flow.proto == netplan.TCP {
+		isConnecting := flow.tcpState == nl.TCP_CONNTRACK_SYN_SENT
+		return isConnecting && replica.Suspect && !replica.Chosen
+	}
+
+	// A replica that is not chosen gets only its own flows.
+	if !replica.Chosen && flow.client != replica.Address {
 		return true
 	}
-	return isBusy && proto == netplan.UDP
+
+	if flow.asked.Addr() == replica.Service {
+		return false
+	}
+	return f.asksBusyPort(flow) || !f.asksSharedPort(flow) // the published port is no longer offered
+}
+
+// isOutdatedForVM reports whether the translation of a published port to a VM is outdated.
+func (f *flowFilter) isOutdatedForVM(flow trackedFlow) bool {
+	target, _ := f.find(ports, portsAt, flow.asked, flow.proto)
+	if target != targetValue(flow.server) { // the port is gone, or leads elsewhere
+		return true
+	}
+	if flow.keepsClient && !f.guests[flow.server.Addr()] { // the VM has left, so its replies bypass this host
+		return true
+	}
+	return flow.proto == netplan.UDP && f.asksBusyPort(flow)
+}
+
+// asksBusyPort reports whether a program of the host keeps the port. No program keeps one at a floating address.
+func (f *flowFilter) asksBusyPort(flow trackedFlow) bool {
+	_, usedByProgram := f.find(busy, busyAt, flow.asked, flow.proto)
+	return usedByProgram && !f.contents.hasAddress(floating, flow.asked.Addr())
+}
+
+// asksSharedPort reports whether the replicas of a service share the port.
+func (f *flowFilter) asksSharedPort(flow trackedFlow) bool {
+	for _, count := range f.counts {
+		slot := native(firstSlot(count))
+		if _, found := f.find(sharedPorts, sharedPortsAt, flow.asked, flow.proto, slot...); found {
+			return true
+		}
+	}
+	return false
 }
 
 func (f *flowFilter) isVM(a netip.Addr) bool {

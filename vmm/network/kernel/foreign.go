@@ -20,16 +20,23 @@ var ownComment = userdata.AppendString(nil, userdata.TypeComment, "added by Blix
 
 // exceptions returns the conditions that a chain of another program must accept.
 func exceptions(c *nftables.Chain) []term {
-	isIP := slices.Contains([]nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}, c.Table.Family)
-	isFilter := c.Hooknum != nil && c.Type == nftables.ChainTypeFilter
-	if !isIP || !isFilter || c.Table.Name == table.Name {
+	ipFamilies := []nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}
+	if c.Table.Name == table.Name || !slices.Contains(ipFamilies, c.Table.Family) {
 		return nil
 	}
-	return map[nftables.ChainHook][]term{
-		*nftables.ChainHookInput:   {fromInside},
-		*nftables.ChainHookForward: {fromInside, toInside},
-		*nftables.ChainHookOutput:  {toInside},
-	}[*c.Hooknum]
+	if c.Hooknum == nil || c.Type != nftables.ChainTypeFilter {
+		return nil
+	}
+
+	switch *c.Hooknum {
+	case *nftables.ChainHookInput:
+		return []term{fromInside}
+	case *nftables.ChainHookForward:
+		return []term{fromInside, toInside}
+	case *nftables.ChainHookOutput:
+		return []term{toInside}
+	}
+	return nil
 }
 
 // openForeignChains adds the exceptions that chains with the policy drop lack.
@@ -50,9 +57,16 @@ func openForeignChains(conn *nftables.Conn) error {
 			return err
 		}
 		for _, condition := range exceptions(c) {
-			if !slices.ContainsFunc(rules, func(r *nftables.Rule) bool { return decides(r, condition) }) {
-				conn.AddRule(&nftables.Rule{Table: c.Table, Chain: c, Exprs: slices.Concat(condition, term{&expr.Counter{}}, accept), UserData: ownComment})
+			isDecided := slices.ContainsFunc(rules, func(r *nftables.Rule) bool { return decides(r, condition) })
+			if isDecided {
+				continue
 			}
+			conn.AddRule(&nftables.Rule{
+				Table:    c.Table,
+				Chain:    c,
+				Exprs:    slices.Concat(condition, term{&expr.Counter{}}, accept),
+				UserData: ownComment,
+			})
 		}
 	}
 	return nil
@@ -67,7 +81,10 @@ func decides(r *nftables.Rule, condition term) bool {
 		_, isCounter := e.(*expr.Counter)
 		return isCounter || isComment
 	})
-	return len(rest) == len(condition)+1 && reflect.DeepEqual(term(rest[:len(condition)]), condition)
+	if len(rest) != len(condition)+1 { // the last expression is the verdict
+		return false
+	}
+	return reflect.DeepEqual(term(rest[:len(condition)]), condition)
 }
 
 // restoreForeignChains deletes the rules that openForeignChains has added.
@@ -81,15 +98,17 @@ func restoreForeignChains(conn *nftables.Conn) error {
 		if exceptions(c) == nil {
 			continue
 		}
+
 		rules, err := conn.GetRules(c.Table, c)
 		if err != nil {
 			return err
 		}
 		for _, r := range rules {
-			if bytes.Equal(r.UserData, ownComment) {
-				if err := conn.DelRule(r); err != nil {
-					return err
-				}
+			if !bytes.Equal(r.UserData, ownComment) {
+				continue
+			}
+			if err := conn.DelRule(r); err != nil {
+				return err
 			}
 		}
 	}

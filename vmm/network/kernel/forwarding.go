@@ -47,9 +47,10 @@ func loadForwarding(dir string) (f forwarding, err error) {
 
 // claim records in dir where forwarding is off, and forgets the settings that another program has taken over.
 func (f *forwarding) claim(dir string) error {
-	next := forwarding{IPv6: sysctl("ipv6/conf/all/forwarding").is("0") || f.ownsIPv6()}
+	next := forwarding{IPv6: forwarding6("all").is("0") || f.ownsIPv6()}
 	for _, name := range interfacesOf("ipv4") {
-		if name == "default" || name == "lo" || strings.HasPrefix(name, links.Prefix) {
+		isOutside := name != "default" && name != "lo" && !strings.HasPrefix(name, links.Prefix)
+		if !isOutside {
 			continue
 		}
 		if forwarding4(name).is("0") || f.ownsIPv4(name) {
@@ -86,6 +87,7 @@ func (f *forwarding) enable() error {
 	if f.IPv6 {
 		errs = append(errs, setForwarding6("1"))
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("turn forwarding on: %w", err)
 	}
@@ -104,6 +106,7 @@ func (f *forwarding) restore(dir string) error {
 		errs = append(errs, setForwarding6("0"))
 	}
 	errs = append(errs, os.RemoveAll(filepath.Join(dir, forwardingFile)))
+
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("turn forwarding off: %w", err)
 	}
@@ -117,6 +120,7 @@ var dockerBridge = regexp.MustCompile(`^(docker0|docker_gwbridge|br-[0-9a-f]{12}
 // that a bridge passes between its ports meet the same rules.
 func (f *forwarding) contents() contents {
 	c := contents{guarded: {}, bridges: {}, containers: {}}
+
 	filtersBridges := sysctl("bridge/bridge-nf-call-iptables").get() != ""
 	all, _ := links.Dump(netlink.LinkList) // the next repair tries again
 	for _, link := range all {
@@ -141,14 +145,16 @@ func setForwarding6(value string) error {
 	if forwarding6("all").is(value) {
 		return nil
 	}
+
 	return keepingRouters(func() error {
 		before := map[sysctl]string{}
 		for _, name := range interfacesOf("ipv6") {
 			before[forwarding6(name)] = forwarding6(name).get()
 		}
+
 		errs := []error{forwarding6("all").set(value)}
-		for setting, value := range before {
-			errs = append(errs, setting.set(value))
+		for setting, oldValue := range before {
+			errs = append(errs, setting.set(oldValue))
 		}
 		return errors.Join(errs...)
 	})
@@ -161,13 +167,15 @@ func keepingRouters(change func() error) (err error) {
 		if name == "default" || strings.HasPrefix(name, links.Prefix) {
 			continue
 		}
+
 		acceptRA := sysctl("ipv6/conf/" + name + "/accept_ra")
-		if acceptRA.is("1") {
-			if err := acceptRA.set("2"); err != nil {
-				return err
-			}
-			defer func() { err = errors.Join(err, acceptRA.set("1")) }()
+		if !acceptRA.is("1") {
+			continue
 		}
+		if err := acceptRA.set("2"); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, acceptRA.set("1")) }() // after change
 	}
 	return change()
 }

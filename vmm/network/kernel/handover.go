@@ -1,8 +1,6 @@
 package kernel
 
 import (
-	"slices"
-
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
@@ -18,22 +16,31 @@ func queueHandovers(c *nftables.Conn, list []netplan.Handover) {
 		c.AddTable(t) // the deletion of a missing table would fail
 		c.DelTable(t)
 
-		ch := baseChain("handover", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityDNAT-late)
-		for _, h := range list {
-			if familyOf(h.Address) == f {
-				lacksSYN := tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpEq, []byte{0})
-				isUnknown := slices.Concat(ctState.hasAny(expr.CtStateBitNEW|expr.CtStateBitINVALID), lacksSYN)
-				passOn := term{&expr.Immediate{Register: 1, Data: h.Previous.AsSlice()}, &expr.Dup{RegAddr: 1}}
-				ch.add(f.daddr.is(h.Address.AsSlice()...), fromOutside, protocol(netplan.TCP), isUnknown, passOn, drop)
-			}
+		ch := handoverChain(f, list)
+		if len(ch.rules) == 0 {
+			continue
 		}
-
-		if len(ch.rules) > 0 {
-			ch.Table = c.AddTable(t)
-			c.AddChain(&ch.Chain)
-		}
+		ch.Table = c.AddTable(t)
+		c.AddChain(&ch.Chain)
 		for _, rule := range ch.rules {
 			c.AddRule(&nftables.Rule{Table: t, Chain: &ch.Chain, Exprs: rule})
 		}
 	}
+}
+
+// handoverChain returns a chain with one rule for each handover in a family.
+func handoverChain(f *family, list []netplan.Handover) *chain {
+	c := baseChain("handover", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityDNAT-late)
+	for _, handover := range list {
+		if familyOf(handover.Address) != f {
+			continue
+		}
+
+		toFloating := f.daddr.is(handover.Address.AsSlice()...)
+		isUnknown := ctState.hasAny(expr.CtStateBitNEW | expr.CtStateBitINVALID)
+		lacksSYN := tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpEq, []byte{0})
+		passOn := term{&expr.Immediate{Register: 1, Data: handover.Previous.AsSlice()}, &expr.Dup{RegAddr: 1}}
+		c.add(toFloating, fromOutside, protocol(netplan.TCP), isUnknown, lacksSYN, passOn, drop)
+	}
+	return c
 }

@@ -69,20 +69,27 @@ type family struct {
 	icmp         netplan.Protocol
 }
 
-const ip6DaddrOffset = 24
+// The offsets of the addresses in the IP headers, in bytes.
+const (
+	ipSaddrOffset  = 12
+	ip6SaddrOffset = 8
+	ip6DaddrOffset = 24
+)
 
 var (
-	ip  = newFamily(unix.NFPROTO_IPV4, nftables.TypeIPAddr, 12, unix.IPPROTO_ICMP)
-	ip6 = newFamily(unix.NFPROTO_IPV6, nftables.TypeIP6Addr, 8, unix.IPPROTO_ICMPV6)
+	ip  = newFamily(unix.NFPROTO_IPV4, nftables.TypeIPAddr, ipSaddrOffset, unix.IPPROTO_ICMP)
+	ip6 = newFamily(unix.NFPROTO_IPV6, nftables.TypeIP6Addr, ip6SaddrOffset, unix.IPPROTO_ICMPV6)
 
 	families = []*family{ip, ip6}
 )
 
 func newFamily(number byte, address nftables.SetDatatype, saddrOffset uint32, icmp netplan.Protocol) *family {
 	return &family{
-		term: nfproto.is(number), number: number, icmp: icmp,
-		saddr: payload(address, expr.PayloadBaseNetworkHeader, saddrOffset),
-		daddr: payload(address, expr.PayloadBaseNetworkHeader, saddrOffset+address.Bytes),
+		term:   nfproto.is(number),
+		number: number,
+		icmp:   icmp,
+		saddr:  payload(address, expr.PayloadBaseNetworkHeader, saddrOffset),
+		daddr:  payload(address, expr.PayloadBaseNetworkHeader, saddrOffset+address.Bytes),
 	}
 }
 
@@ -106,7 +113,13 @@ func (f field) between(first, last []byte) term {
 }
 
 func (f field) masked(mask []byte, op expr.CmpOp, value []byte) term {
-	and := &expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(mask)), Mask: mask, Xor: make([]byte, len(mask))}
+	and := &expr.Bitwise{
+		SourceRegister: 1,
+		DestRegister:   1,
+		Len:            uint32(len(mask)),
+		Mask:           mask,
+		Xor:            make([]byte, len(mask)),
+	}
 	return term{f.load(1), and, &expr.Cmp{Op: op, Register: 1, Data: value}}
 }
 
@@ -114,10 +127,13 @@ func (f field) masked(mask []byte, op expr.CmpOp, value []byte) term {
 func (f field) hasAny(bits uint32) term { return f.masked(native(bits), expr.CmpOpNeq, native(0)) }
 
 func (f field) within(p netip.Prefix) term {
+	inFamily := familyOf(p.Addr()).term
 	if p.IsSingleIP() {
-		return slices.Concat(familyOf(p.Addr()).term, f.is(p.Addr().AsSlice()...))
+		return slices.Concat(inFamily, f.is(p.Addr().AsSlice()...))
 	}
-	return slices.Concat(familyOf(p.Addr()).term, f.masked(net.CIDRMask(p.Bits(), p.Addr().BitLen()), expr.CmpOpEq, p.Masked().Addr().AsSlice()))
+	mask := net.CIDRMask(p.Bits(), p.Addr().BitLen())
+	network := p.Masked().Addr().AsSlice()
+	return slices.Concat(inFamily, f.masked(mask, expr.CmpOpEq, network))
 }
 
 func from(p netip.Prefix) term { return familyOf(p.Addr()).saddr.within(p) }
@@ -151,6 +167,12 @@ const statusDNAT = 1 << 5
 
 const tcpFlagSYN = 1 << 1
 
+// The types of ICMP messages (RFC 792).
+const (
+	icmpEchoReply   = 0
+	icmpEchoRequest = 8
+)
+
 // Conditions. "Inside" is a tap or the tunnel.
 var (
 	fromInside   = iifname.is([]byte(links.Prefix)...)
@@ -175,7 +197,7 @@ var (
 	isInvalid     = ctState.hasAny(expr.CtStateBitINVALID)
 	isTranslated  = ctStatus.hasAny(statusDNAT)
 	isSYN         = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpNeq, []byte{0}))
-	isPing        = slices.Concat(ip.term, protocol(ip.icmp), icmpType.is(8))
+	isPing        = slices.Concat(ip.term, protocol(ip.icmp), icmpType.is(icmpEchoRequest))
 )
 
 // Actions.
@@ -220,7 +242,13 @@ func (f *family) dnatToSource() term {
 func setDaddr6(a netip.Addr) term {
 	return term{
 		&expr.Immediate{Register: 1, Data: a.AsSlice()},
-		&expr.Payload{OperationType: expr.PayloadWrite, SourceRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: ip6DaddrOffset, Len: 16},
+		&expr.Payload{
+			OperationType:  expr.PayloadWrite,
+			SourceRegister: 1,
+			Base:           expr.PayloadBaseNetworkHeader,
+			Offset:         ip6DaddrOffset,
+			Len:            net.IPv6len,
+		},
 	}
 }
 
@@ -269,18 +297,38 @@ func (s *set) nat(kind expr.NATType, key []field) term {
 	if !s.hasNoPorts {
 		action.RegProtoMin = unix.NFT_REG32_00 + words(s.family.daddr.kind.Bytes)
 	}
-	lookup := &expr.Lookup{SourceRegister: unix.NFT_REG32_00, DestRegister: unix.NFT_REG32_00, IsDestRegSet: true, SetName: s.name}
+	lookup := &expr.Lookup{
+		SetName:        s.name,
+		SourceRegister: unix.NFT_REG32_00,
+		DestRegister:   unix.NFT_REG32_00,
+		IsDestRegSet:   true,
+	}
 	return append(s.loadKey(key), lookup, action)
 }
 
 // countsOver adds the packet's connection to those of its key, and matches if they are more than limit.
 func (s *set) countsOver(limit uint32) term {
 	count := &expr.Connlimit{Count: limit, Flags: expr.NFT_CONNLIMIT_F_INV}
-	return append(s.loadKey(s.key), &expr.Dynset{SrcRegKey: unix.NFT_REG32_00, SetName: s.name, Operation: unix.NFT_DYNSET_OP_ADD, Exprs: []expr.Any{count}})
+	add := &expr.Dynset{
+		SetName:   s.name,
+		SrcRegKey: unix.NFT_REG32_00,
+		Operation: unix.NFT_DYNSET_OP_ADD,
+		Exprs:     []expr.Any{count},
+	}
+	return append(s.loadKey(s.key), add)
 }
 
+// declaration returns the set as package nftables describes it.
 func (s *set) declaration(table *nftables.Table) *nftables.Set {
-	d := &nftables.Set{Table: table, Name: s.name, KeyType: s.key[0].kind, IsMap: s.isMap, Dynamic: s.isDynamic, Concatenation: len(s.key) > 1}
+	d := &nftables.Set{
+		Table:         table,
+		Name:          s.name,
+		KeyType:       s.key[0].kind,
+		IsMap:         s.isMap,
+		Dynamic:       s.isDynamic,
+		Concatenation: len(s.key) > 1,
+	}
+
 	if d.Concatenation {
 		var kinds []nftables.SetDatatype
 		for _, f := range s.key {
@@ -303,7 +351,7 @@ func (s *set) declaration(table *nftables.Table) *nftables.Set {
 func element(parts ...[]byte) string {
 	var b []byte
 	for _, part := range parts {
-		padding := -len(part) & 3 // up to a multiple of 4
+		padding := 4*int(words(uint32(len(part)))) - len(part)
 		b = append(b, part...)
 		b = append(b, make([]byte, padding)...)
 	}

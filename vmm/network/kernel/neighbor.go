@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -49,14 +50,22 @@ func openNeighborConn(link net.Interface, address netip.Addr) (*neighborConn, er
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 	c.socket = os.NewFile(uintptr(fd), "packet socket")
+
+	filterProgram := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	at := &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16(c.etherType()), Ifindex: link.Index}
 	err = errors.Join(
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
-		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16(c.etherType()), Ifindex: link.Index}),
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filterProgram),
+		unix.Bind(fd, at),
 	)
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
+}
+
+// isOn reports whether the socket was opened on a link, and the link still has the same MAC address.
+func (c *neighborConn) isOn(link *net.Interface) bool {
+	return c.Link.Index == link.Index && bytes.Equal(c.Link.HardwareAddr, link.HardwareAddr)
 }
 
 // Close also ends ReadAnswer.
@@ -68,7 +77,9 @@ func (c *neighborConn) Probe() error {
 		return c.sendARP(netip.IPv4Unspecified())
 	}
 	group := header.SolicitedNodeAddr(tcpip.AddrFrom16(c.address.As16()))
-	return c.sendICMP(netip.IPv6Unspecified(), group, header.ICMPv6NeighborSolicit, slices.Concat(make([]byte, 4), c.address.AsSlice()))
+	reserved := make([]byte, 4)
+	body := slices.Concat(reserved, c.address.AsSlice())
+	return c.sendICMP(netip.IPv6Unspecified(), group, header.ICMPv6NeighborSolicit, body)
 }
 
 // Announce makes all neighbours send the packets for the address to this link's MAC address.
@@ -76,11 +87,14 @@ func (c *neighborConn) Announce() error {
 	if c.address.Is4() {
 		return c.sendARP(c.address)
 	}
+
 	const (
 		override               = 0x20
 		targetLinkLayerAddress = 2
 	)
-	body := slices.Concat([]byte{override, 0, 0, 0}, c.address.AsSlice(), []byte{targetLinkLayerAddress, 1}, c.Link.HardwareAddr)
+	flags := []byte{override, 0, 0, 0}
+	optionHeader := []byte{targetLinkLayerAddress, 1} // the length is in units of 8 bytes
+	body := slices.Concat(flags, c.address.AsSlice(), optionHeader, c.Link.HardwareAddr)
 	return c.sendICMP(c.address, header.IPv6AllNodesMulticastAddress, header.ICMPv6NeighborAdvert, body)
 }
 
@@ -89,9 +103,11 @@ func (c *neighborConn) Announce() error {
 func (c *neighborConn) ReadAnswer() (net.HardwareAddr, error) {
 	frame := make(header.Ethernet, header.EthernetMinimumSize)
 	for {
-		if _, err := c.socket.Read(frame); !errors.Is(err, unix.ENETDOWN) { // the socket works again when the link is up
-			return net.HardwareAddr(frame.SourceAddress()), err
+		_, err := c.socket.Read(frame)
+		if errors.Is(err, unix.ENETDOWN) { // the socket works again when the link is up
+			continue
 		}
+		return net.HardwareAddr(frame.SourceAddress()), err
 	}
 }
 
@@ -106,7 +122,8 @@ func (c *neighborConn) sendARP(sender netip.Addr) error {
 }
 
 func (c *neighborConn) sendICMP(from netip.Addr, group tcpip.Address, kind header.ICMPv6Type, body []byte) error {
-	return c.send(header.EthernetAddressFromMulticastIPv6Address(group), gateway.ICMPPacket(from, netip.AddrFrom16(group.As16()), byte(kind), body))
+	packet := gateway.ICMPPacket(from, netip.AddrFrom16(group.As16()), byte(kind), body)
+	return c.send(header.EthernetAddressFromMulticastIPv6Address(group), packet)
 }
 
 func (c *neighborConn) send(to tcpip.LinkAddress, packet []byte) error {
@@ -125,24 +142,35 @@ func (c *neighborConn) etherType() []byte {
 // answerFilter passes the Ethernet header of an ARP packet from the address, or of an advertisement for it. A frame
 // for another host is dropped, because that includes the frames of VLANs that this machine is not in.
 func (c *neighborConn) answerFilter() (program []bpf.Instruction) {
+	// The offsets in a frame, in bytes.
+	const (
+		arpSenderAt  = header.EthernetMinimumSize + 14
+		nextHeaderAt = header.EthernetMinimumSize + header.IPv6NextHeaderOffset
+		hopLimitAt   = header.EthernetMinimumSize + 7
+		icmpTypeAt   = header.EthernetMinimumSize + header.IPv6MinimumSize
+		ndpTargetAt  = icmpTypeAt + 8
+	)
+
 	const drop = 0
 	require := func(load bpf.Instruction, test bpf.JumpTest, value uint32) {
 		program = append(program, load, bpf.JumpIf{Cond: test, Val: value, SkipTrue: 1}, bpf.RetConstant{Val: drop})
 	}
+	requireByte := func(offset, value uint32) {
+		require(bpf.LoadAbsolute{Off: offset, Size: 1}, bpf.JumpEqual, value)
+	}
 
 	require(bpf.LoadExtension{Num: bpf.ExtType}, bpf.JumpNotEqual, unix.PACKET_OTHERHOST)
-	offset := uint32(header.EthernetMinimumSize + 14) // of ARP's sender address
+	addressAt := uint32(arpSenderAt)
 	if c.address.Is6() {
-		const icmp = header.EthernetMinimumSize + header.IPv6MinimumSize
-		require(bpf.LoadAbsolute{Off: header.EthernetMinimumSize + header.IPv6NextHeaderOffset, Size: 1}, bpf.JumpEqual, unix.IPPROTO_ICMPV6)
-		require(bpf.LoadAbsolute{Off: header.EthernetMinimumSize + 7, Size: 1}, bpf.JumpEqual, header.NDPHopLimit) // no router has forwarded it
-		require(bpf.LoadAbsolute{Off: icmp, Size: 1}, bpf.JumpEqual, uint32(header.ICMPv6NeighborAdvert))
-		offset = icmp + 8
+		requireByte(nextHeaderAt, unix.IPPROTO_ICMPV6)
+		requireByte(hopLimitAt, header.NDPHopLimit) // no router has forwarded it
+		requireByte(icmpTypeAt, uint32(header.ICMPv6NeighborAdvert))
+		addressAt = ndpTargetAt
 	}
 
 	for word := range slices.Chunk(c.address.AsSlice(), 4) {
-		require(bpf.LoadAbsolute{Off: offset, Size: 4}, bpf.JumpEqual, binary.BigEndian.Uint32(word))
-		offset += 4
+		require(bpf.LoadAbsolute{Off: addressAt, Size: 4}, bpf.JumpEqual, binary.BigEndian.Uint32(word))
+		addressAt += 4
 	}
 	return append(program, bpf.RetConstant{Val: header.EthernetMinimumSize})
 }

@@ -55,12 +55,7 @@ func (r routes) change(wanted routes, source netip.Addr) error {
 			continue
 		}
 
-		route := &netlink.Route{Table: routeTable, Dst: ipNet(destination), LinkIndex: index, Protocol: unix.RTPROT_KERNEL}
-		if destination.Addr().Is4() {
-			route.Src = source.AsSlice()
-			route.Scope = netlink.SCOPE_LINK
-		}
-		if err := netlink.RouteReplace(route); err != nil {
+		if err := replaceRoute(destination, index, source); err != nil {
 			errs = append(errs, fmt.Errorf("add the route to %v: %w", destination, err))
 			continue
 		}
@@ -80,6 +75,27 @@ func (r routes) change(wanted routes, source netip.Addr) error {
 	return errors.Join(errs...)
 }
 
+// replaceRoute leads a destination to the interface with an index.
+func replaceRoute(destination netip.Prefix, index int, source netip.Addr) error {
+	route := &netlink.Route{
+		Table:     routeTable,
+		Dst:       ipNet(destination),
+		LinkIndex: index,
+		Protocol:  unix.RTPROT_KERNEL, // see setRule
+	}
+	if destination.Addr().Is4() {
+		route.Src = source.AsSlice()
+		route.Scope = netlink.SCOPE_LINK
+	}
+	return netlink.RouteReplace(route)
+}
+
+// The arguments of setRules.
+const (
+	rulesPresent = true
+	rulesAbsent  = false
+)
+
 // setRules adds or deletes the rules that look up Blixard's table.
 func setRules(wanted bool) error {
 	for _, family := range routeFamilies() {
@@ -95,7 +111,8 @@ func setRule(family int, wanted bool) error {
 	if err != nil {
 		return err
 	}
-	exists := slices.ContainsFunc(all, func(r netlink.Rule) bool { return r.Table == routeTable && r.Priority == rulePriority })
+	isOwn := func(r netlink.Rule) bool { return r.Table == routeTable && r.Priority == rulePriority }
+	exists := slices.ContainsFunc(all, isOwn)
 	if exists == wanted {
 		return nil
 	}

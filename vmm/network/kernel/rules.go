@@ -54,6 +54,12 @@ const (
 	late = 10
 )
 
+// The ports of the services that the gateway offers.
+const (
+	dnsPort  = 53
+	dhcpPort = 67
+)
+
 var (
 	loopback  = netip.MustParsePrefix("127.0.0.0/8")
 	loopback6 = netip.IPv6Loopback()
@@ -61,7 +67,15 @@ var (
 
 // chains returns all chains. Their names don't depend on the policy.
 func (p policy) chains() []*chain {
-	return slices.Concat(p.sourceChains(), p.limitChains(), p.dnatChains(), p.forwardChains(), p.hostChains(), stoppedChains(), p.snatChains())
+	return slices.Concat(
+		p.sourceChains(),
+		p.limitChains(),
+		p.dnatChains(),
+		p.forwardChains(),
+		p.hostChains(),
+		stoppedChains(),
+		p.snatChains(),
+	)
 }
 
 // sourceChains check each packet before conntrack sees it. WireGuard has checked the sources in the tunnel.
@@ -103,32 +117,9 @@ func (p policy) dnatChains() []*chain {
 	}
 	unlessBusy.add(goTo(publish.Name))
 
-	// A guest's own host translates the ports of all nodes. Otherwise the guest could reach the program
-	// that keeps a node from offering a port.
-	hairpin := regularChain("hairpin")
-	guest := regularChain("dnat_guest")
+	hairpin := p.hairpinChain(publish)
 	service := p.serviceChain()
-	for _, n := range p.networks {
-		for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
-			guest.add(to(only(n.Gateway)), toPort(proto, 53), dnat(p.self.Address, p.dnsPorts[proto]))
-		}
-		if n.Internal {
-			hairpin.add(from(n.Prefix), goBack)
-			hairpin.add(from(n.Prefix6), goBack)
-		}
-	}
-	hairpin.add(goTo(publish.Name))
-
-	for _, n := range p.networks {
-		guest.add(to(only(n.Gateway)), jump(hairpin.Name))
-		guest.add(to(only(n.Gateway)), dnat(p.self.Address, 0))
-		guest.add(from(n.Prefix), to(n.Prefix), jump(service.Name))
-		guest.add(from(n.Prefix6), to(n.Prefix6), jump(service.Name))
-	}
-	for _, f := range families {
-		guest.add(hairpins[f].has(), goTo(hairpin.Name))
-	}
-	guest.add(toThisHost, goTo(hairpin.Name))
+	guest := p.guestDNATChain(hairpin, service)
 
 	// A floating address belongs to the cluster, so no program of its holder keeps a published port there.
 	arriving := baseChain("dnat_arriving", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, priorityDNAT+late)
@@ -148,53 +139,49 @@ func (p policy) dnatChains() []*chain {
 	return []*chain{publish, unlessBusy, hairpin, service, guest, arriving, local}
 }
 
-// forwardChains decide which packets pass through the host.
-func (p policy) forwardChains() []*chain {
-	foreign := regularChain("forward_foreign")
-	foreign.add(bridges.has(), accept)
-	foreign.add(ip.term, guarded.has(), drop)
-	if p.guard6 {
-		foreign.add(ip6.term, drop)
-	}
-
-	// These rules need no state, so connections continue on the host to which a VM has moved.
-	inside := regularChain("forward_inside")
-	inside.add(isTranslated, accept)
-	for _, f := range families {
-		inside.add(hosts[f].has(f.saddr), targets[f].has(), accept)
-		inside.add(hosts[f].has(f.daddr), targets[f].has(f.saddr, l4proto, sport), accept)
-		inside.add(hosts[f].has(f.saddr), drop)
-		inside.add(hosts[f].has(f.daddr), drop)
-	}
+// hairpinChain leads guests to published ports, except the guests of internal networks. A guest's own host translates
+// the ports of all nodes. Otherwise the guest could reach the program that keeps a node from offering a port.
+func (p policy) hairpinChain(publish *chain) *chain {
+	c := regularChain("hairpin")
 	for _, n := range p.networks {
-		inside.add(from(n.Prefix), to(n.Prefix), accept)
-		inside.add(from(n.Prefix6), to(n.Prefix6), accept)
-	}
-	inside.add(drop)
-
-	out := regularChain("forward_out")
-	out.add(fromTunnel, drop)
-	out.add(isInvalid, drop) // NAT would leave the guest's address in it
-	for _, n := range p.networks {
-		out.add(to(n.Prefix), drop) // another program has deleted the routes
-		out.add(to(n.Prefix6), drop)
 		if n.Internal {
-			out.add(from(n.Prefix), reject)
-			out.add(from(n.Prefix6), reject)
+			c.add(from(n.Prefix), goBack)
+			c.add(from(n.Prefix6), goBack)
 		}
 	}
-	for _, r := range netplan.ClosedRanges() {
-		out.add(to(r), reject)
+	c.add(goTo(publish.Name))
+	return c
+}
+
+// guestDNATChain translates the destinations of a guest: the gateway, services, and the published ports of nodes.
+func (p policy) guestDNATChain(hairpin, service *chain) *chain {
+	c := regularChain("dnat_guest")
+	for _, n := range p.networks {
+		for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
+			c.add(to(only(n.Gateway)), toPort(proto, dnsPort), dnat(p.self.Address, p.dnsPorts[proto]))
+		}
 	}
+
+	const samePort = 0
+	for _, n := range p.networks {
+		c.add(to(only(n.Gateway)), jump(hairpin.Name))
+		c.add(to(only(n.Gateway)), dnat(p.self.Address, samePort))
+		c.add(from(n.Prefix), to(n.Prefix), jump(service.Name))
+		c.add(from(n.Prefix6), to(n.Prefix6), jump(service.Name))
+	}
+
 	for _, f := range families {
-		out.add(bridged[f].has(), reject)
-		out.add(nodes[f].has(), goTo(hostPortsChain))
+		c.add(hairpins[f].has(), goTo(hairpin.Name))
 	}
-	out.add(isTranslated, reject) // another program has redirected an address of the host
-	out.add(containers.has(), reject)
-	for _, r := range p.lan {
-		out.add(to(r), reject)
-	}
+	c.add(toThisHost, goTo(hairpin.Name))
+	return c
+}
+
+// forwardChains decide which packets pass through the host.
+func (p policy) forwardChains() []*chain {
+	foreign := p.forwardForeignChain()
+	inside := p.forwardInsideChain()
+	out := p.forwardOutChain()
 
 	c := baseChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, priorityFilter)
 	c.add(fromOutside, toOutside, goTo(foreign.Name))
@@ -205,6 +192,71 @@ func (p policy) forwardChains() []*chain {
 	c.add(isTranslated, accept)
 	c.add(drop)
 	return []*chain{p.hostPortsChain(), foreign, inside, out, c}
+}
+
+// forwardForeignChain drops the traffic of others where the host forwards only because of Blixard.
+func (p policy) forwardForeignChain() *chain {
+	c := regularChain("forward_foreign")
+	c.add(bridges.has(), accept)
+	c.add(ip.term, guarded.has(), drop)
+	if p.guard6 {
+		c.add(ip6.term, drop)
+	}
+	return c
+}
+
+// forwardInsideChain decides about the packets between taps and the tunnel. Its rules need no state, so connections
+// continue on the host to which a VM has moved.
+func (p policy) forwardInsideChain() *chain {
+	c := regularChain("forward_inside")
+	c.add(isTranslated, accept)
+
+	// Another host reaches only the published ports of guests, and gets only their replies.
+	for _, f := range families {
+		fromHost := hosts[f].has(f.saddr)
+		toHost := hosts[f].has(f.daddr)
+		c.add(fromHost, targets[f].has(), accept)
+		c.add(toHost, targets[f].has(f.saddr, l4proto, sport), accept)
+		c.add(fromHost, drop)
+		c.add(toHost, drop)
+	}
+
+	for _, n := range p.networks {
+		c.add(from(n.Prefix), to(n.Prefix), accept)
+		c.add(from(n.Prefix6), to(n.Prefix6), accept)
+	}
+	c.add(drop)
+	return c
+}
+
+// forwardOutChain closes destinations outside to guests. A packet that reaches the end of the chain may leave.
+func (p policy) forwardOutChain() *chain {
+	c := regularChain("forward_out")
+	c.add(fromTunnel, drop)
+	c.add(isInvalid, drop) // NAT would leave the guest's address in it
+	for _, n := range p.networks {
+		c.add(to(n.Prefix), drop) // another program has deleted the routes
+		c.add(to(n.Prefix6), drop)
+		if n.Internal {
+			c.add(from(n.Prefix), reject)
+			c.add(from(n.Prefix6), reject)
+		}
+	}
+
+	for _, closed := range netplan.ClosedRanges() {
+		c.add(to(closed), reject)
+	}
+	for _, f := range families {
+		c.add(bridged[f].has(), reject)
+		c.add(nodes[f].has(), goTo(hostPortsChain))
+	}
+
+	c.add(isTranslated, reject) // another program has redirected an address of the host
+	c.add(containers.has(), reject)
+	for _, closed := range p.lan {
+		c.add(to(closed), reject)
+	}
+	return c
 }
 
 const hostPortsChain = "host_ports"
@@ -240,7 +292,7 @@ func (p policy) hostChains() []*chain {
 	for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
 		inside.add(to(only(p.self.Address)), toPort(proto, p.dnsPorts[proto]), accept)
 	}
-	inside.add(toPort(netplan.UDP, 67), drop) // a packet socket has answered DHCP
+	inside.add(toPort(netplan.UDP, dhcpPort), drop) // a packet socket has answered DHCP
 	inside.add(goTo(hostPortsChain))
 
 	input := baseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, priorityFilter)

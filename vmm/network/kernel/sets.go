@@ -19,11 +19,19 @@ func newSet(s set) *set {
 // setPair is a set for each address family.
 type setPair map[*family]*set
 
-func newSetPair(name string, isMap bool, key func(*family) []field) setPair {
+func newSetPair(name string, key func(*family) []field) setPair {
 	return setPair{
-		ip:  newSet(set{name: name + "4", family: ip, key: key(ip), isMap: isMap}),
-		ip6: newSet(set{name: name + "6", family: ip6, key: key(ip6), isMap: isMap}),
+		ip:  newSet(set{name: name + "4", family: ip, key: key(ip)}),
+		ip6: newSet(set{name: name + "6", family: ip6, key: key(ip6)}),
 	}
+}
+
+// newMapPair returns a pair whose elements have an address and a port as their value.
+func newMapPair(name string, key func(*family) []field) setPair {
+	pair := newSetPair(name, key)
+	pair[ip].isMap = true
+	pair[ip6].isMap = true
+	return pair
 }
 
 func (p setPair) of(a netip.Addr) *set { return p[familyOf(a)] }
@@ -34,25 +42,25 @@ func byAddressAndPort(f *family) []field { return []field{f.daddr, l4proto, dpor
 
 var (
 	// sources are the addresses that the guest at each tap may use.
-	sources = newSetPair("sources", false, func(f *family) []field { return []field{iifname, etherSaddr, f.saddr} })
+	sources = newSetPair("sources", func(f *family) []field { return []field{iifname, etherSaddr, f.saddr} })
 	// nodes is Plan.Nodes, and hosts has the tunnel addresses of all hosts.
-	nodes = newSetPair("nodes", false, byAddress)
-	hosts = newSetPair("hosts", false, byAddress)
+	nodes = newSetPair("nodes", byAddress)
+	hosts = newSetPair("hosts", byAddress)
 	// floating is Plan.Floating.
-	floating = newSetPair("floating", false, byAddress)
+	floating = newSetPair("floating", byAddress)
 	// ports and portsAt lead from the published ports to their guests: those at all addresses, and those at one.
-	ports   = newSetPair("ports", true, byPort)
-	portsAt = newSetPair("ports_at", true, byAddressAndPort)
+	ports   = newMapPair("ports", byPort)
+	portsAt = newMapPair("ports_at", byAddressAndPort)
 	// busy and busyAt are the keys of these maps that a program of the host uses.
-	busy   = newSetPair("busy", false, byPort)
-	busyAt = newSetPair("busy_at", false, byAddressAndPort)
+	busy   = newSetPair("busy", byPort)
+	busyAt = newSetPair("busy_at", byAddressAndPort)
 	// targets are the values of these maps that are guests of this host.
-	targets = newSetPair("targets", false, byAddressAndPort)
+	targets = newSetPair("targets", byAddressAndPort)
 	// stopped are the addresses of this host's VMs that have no process.
-	stopped = newSetPair("stopped", false, byAddress)
+	stopped = newSetPair("stopped", byAddress)
 	// hairpins are the nodes' addresses at which guests reach published ports, and bridged is Plan.Bridged.
-	hairpins = newSetPair("hairpins", false, byAddress)
-	bridged  = newSetPair("bridged", false, byAddress)
+	hairpins = newSetPair("hairpins", byAddress)
+	bridged  = newSetPair("bridged", byAddress)
 	// connections counts those that each VM's address has opened.
 	connections = setPair{
 		ip:  newSet(set{name: "connections4", family: ip, key: []field{ip.saddr}, isDynamic: true}),
@@ -105,6 +113,7 @@ func nodeContents(t *netplan.Table) contents {
 	for a := range plan.Floating.All() {
 		c.addAddress(floating, a)
 	}
+
 	for a := range plan.Nodes.All() {
 		c.addAddress(nodes, a)
 		if t.OffersPortsAt(a) {
@@ -114,6 +123,7 @@ func nodeContents(t *netplan.Table) contents {
 	for a := range plan.Bridged.All() {
 		c.addAddress(bridged, a)
 	}
+
 	for _, peers := range []*netplan.Set[netplan.Peer]{&plan.Self, &plan.Peers} {
 		for p := range peers.All() {
 			c[hosts[ip]][element(p.Address.AsSlice())] = ""
@@ -141,34 +151,47 @@ func portContents(plan *netplan.Plan) contents {
 // chooses the interface for a reply by the client's address, and not by that of the published port.
 func guestContents(plan *netplan.Plan, guests iter.Seq2[string, netplan.Guest]) contents {
 	c := newContents(sources, targets, stopped)
-	here := map[netip.Addr]bool{}
-	byVM := map[string][]netip.Addr{}
-	for _, g := range guests {
-		byVM[g.UID] = append(byVM[g.UID], addressesOf(g)...)
+
+	addressesByVM := map[string][]netip.Addr{}
+	for _, guest := range guests {
+		addressesByVM[guest.UID] = append(addressesByVM[guest.UID], addressesOf(guest)...)
 	}
-	for tap, g := range guests {
-		for _, a := range byVM[g.UID] {
-			c[sources.of(a)][element(nameBytes(tap), macOf(g), a.AsSlice())] = ""
-			here[a] = true
+	onThisHost := map[netip.Addr]bool{}
+	for tap, guest := range guests {
+		for _, address := range addressesByVM[guest.UID] {
+			key := element(nameBytes(tap), macOf(guest), address.AsSlice())
+			c[sources.of(address)][key] = ""
+			onThisHost[address] = true
 		}
 	}
 
 	// A guest of the plan that has no tap has no process.
-	for g := range plan.Guests.All() {
-		for _, a := range addressesOf(g) {
-			if !here[a] {
-				c.addAddress(stopped, a)
-				here[a] = true
+	for guest := range plan.Guests.All() {
+		for _, address := range addressesOf(guest) {
+			if !onThisHost[address] {
+				c.addAddress(stopped, address)
+				onThisHost[address] = true
 			}
 		}
 	}
 
-	for _, f := range slices.AppendSeq(slices.Collect(plan.Forwards.All()), plan.Released.All()) {
-		if a := f.To.Addr(); here[a] {
-			for port := range f.All() {
-				c[targets.of(a)][element(a.AsSlice(), []byte{byte(f.Protocol)}, portBytes(f.Target(port).Port()))] = ""
-			}
+	// Hosts with an older table still use the released ports.
+	forwards := slices.Collect(plan.Forwards.All())
+	forwards = slices.AppendSeq(forwards, plan.Released.All())
+	for _, forward := range forwards {
+		if onThisHost[forward.To.Addr()] {
+			c.addTargets(forward)
 		}
 	}
 	return c
+}
+
+// addTargets adds the guest's side of each port of a range.
+func (c contents) addTargets(forward netplan.Forward) {
+	guest := forward.To.Addr()
+	for port := range forward.All() {
+		guestPort := forward.Target(port).Port()
+		key := element(guest.AsSlice(), []byte{byte(forward.Protocol)}, portBytes(guestPort))
+		c[targets.of(guest)][key] = ""
+	}
 }

@@ -46,7 +46,10 @@ func macOf(g netplan.Guest) net.HardwareAddr {
 func (b *Backend) guests() iter.Seq2[string, netplan.Guest] {
 	return func(yield func(string, netplan.Guest) bool) {
 		for name, t := range b.taps {
-			if t.guest.UID != "" && !yield(name, t.guest) {
+			if t.guest.UID == "" {
+				continue
+			}
+			if !yield(name, t.guest) {
 				return
 			}
 		}
@@ -55,13 +58,13 @@ func (b *Backend) guests() iter.Seq2[string, netplan.Guest] {
 
 // matchTaps pairs the attachments with the guests of the plan, and reports whether a pair has changed.
 func (b *Backend) matchTaps(s router.State) (changed bool) {
-	wanted := map[string]netplan.Guest{}
-	for _, a := range s.Attachments {
-		wanted[a.Tap] = netplan.Guest{}
+	wanted := map[string]netplan.Guest{} // by tap; the zero value while the plan lacks the guest
+	for _, attachment := range s.Attachments {
+		wanted[attachment.Tap] = netplan.Guest{}
 	}
-	for g := range s.Table.Plan.Guests.All() {
-		if a := s.Attachments[g.MAC]; a.UID == g.UID {
-			wanted[a.Tap] = g
+	for guest := range s.Table.Plan.Guests.All() {
+		if attachment := s.Attachments[guest.MAC]; attachment.UID == guest.UID {
+			wanted[attachment.Tap] = guest
 		}
 	}
 
@@ -102,7 +105,7 @@ func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
 	if err != nil {
 		return err
 	}
-	if link.Attrs().Index != t.index {
+	if link.Attrs().Index != t.index { // the interface is new
 		t.stopServing()
 		t.index = link.Attrs().Index
 	}
@@ -114,14 +117,8 @@ func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
 		return nil
 	}
 
-	for _, a := range addressesOf(t.guest) { // the host never asks for a guest's MAC address, so no guest can give another one
-		if a.Is6() && !hasIPv6() {
-			continue
-		}
-		neighbour := &netlink.Neigh{LinkIndex: t.index, State: netlink.NUD_PERMANENT, IP: a.AsSlice(), HardwareAddr: macOf(t.guest)}
-		if err := netlink.NeighSet(neighbour); err != nil {
-			return err
-		}
+	if err := t.pinNeighbors(); err != nil {
+		return err
 	}
 
 	if t.stop == nil {
@@ -131,6 +128,27 @@ func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
 	return nil
 }
 
+// pinNeighbors stores the guest's MAC address permanently. The host never asks for it, so no guest can give another one.
+func (t *tap) pinNeighbors() error {
+	for _, address := range addressesOf(t.guest) {
+		if address.Is6() && !hasIPv6() {
+			continue
+		}
+
+		err := netlink.NeighSet(&netlink.Neigh{
+			LinkIndex:    t.index,
+			State:        netlink.NUD_PERMANENT,
+			IP:           address.AsSlice(),
+			HardwareAddr: macOf(t.guest),
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// serveQuestions answers ARP and DHCP on the tap with an index, in the background.
 func (b *Backend) serveQuestions(guest gateway.Guest, index int) (stop context.CancelFunc) {
 	ctx, stop := context.WithCancel(b.ctx)
 	go func() {
@@ -175,6 +193,7 @@ func configureLink(link netlink.Link, mtu int, addresses ...netip.Prefix) error 
 		sysctl("ipv6/conf/" + name + "/addr_gen_mode").set("1"), // none
 		sysctl("ipv6/conf/" + name + "/disable_ipv6").set("0"),
 	}
+
 	if link.Attrs().MTU != mtu {
 		errs = append(errs, netlink.LinkSetMTU(link, mtu))
 	}
@@ -186,7 +205,8 @@ func configureLink(link netlink.Link, mtu int, addresses ...netip.Prefix) error 
 		if a.Addr().Is6() && !hasIPv6() {
 			continue
 		}
-		if err := netlink.AddrAdd(link, &netlink.Addr{IPNet: ipNet(a), Flags: unix.IFA_F_NODAD}); !errors.Is(err, unix.EEXIST) {
+		err := netlink.AddrAdd(link, &netlink.Addr{IPNet: ipNet(a), Flags: unix.IFA_F_NODAD})
+		if !errors.Is(err, unix.EEXIST) {
 			errs = append(errs, err)
 		}
 	}

@@ -1,10 +1,10 @@
 package kernel
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -27,20 +27,12 @@ const minMTU = 1280
 // updateTunnelLink creates the tunnel's interface, and opens WireGuard on it if the node has a port. Without one,
 // the interface is a TUN device without a reader, because the kernel's WireGuard would listen on a random port.
 func (b *Backend) updateTunnelLink(t *netplan.Table) error {
-	link, err := netlink.LinkByName(tunnelName)
-	missing := errors.As(err, new(netlink.LinkNotFoundError))
-	if err != nil && !missing {
+	link, err := b.ensureTunnelLink(t)
+	if err != nil {
 		return err
 	}
-	wantsKernel := t.Port() != 0 && b.hasModule()
-	if missing || (link.Type() == "wireguard") != wantsKernel {
-		link, err = replaceTunnelLink(link, wantsKernel)
-		if err != nil {
-			return err
-		}
-	}
 
-	if link.Attrs().Index != b.tunnelIndex {
+	if link.Attrs().Index != b.tunnelIndex { // an open tunnel belongs to the previous interface
 		b.closeTunnel()
 		b.tunnelIndex = link.Attrs().Index
 	}
@@ -53,7 +45,8 @@ func (b *Backend) updateTunnelLink(t *netplan.Table) error {
 		return err
 	}
 
-	const redirects = sysctl("ipv4/conf/all/send_redirects") // the kernel's WireGuard turns this off when its link comes up
+	// The kernel's WireGuard turns this setting of the host off when its link comes up, so we put the value back.
+	const redirects = sysctl("ipv4/conf/all/send_redirects")
 	before := redirects.get()
 	configureErr := configureLink(link, b.mtu, only(b.self.Address), only(b.self.Address6))
 	if err := errors.Join(configureErr, redirects.set(before)); err != nil {
@@ -64,6 +57,25 @@ func (b *Backend) updateTunnelLink(t *netplan.Table) error {
 		return nil
 	}
 	return b.openTunnel(link)
+}
+
+// ensureTunnelLink returns the tunnel's interface. It is created if it is missing, or is of the wrong kind.
+func (b *Backend) ensureTunnelLink(t *netplan.Table) (netlink.Link, error) {
+	link, err := netlink.LinkByName(tunnelName)
+	missing := errors.As(err, new(netlink.LinkNotFoundError))
+	if err != nil && !missing {
+		return nil, err
+	}
+
+	wantsKernel := t.Port() != 0 && b.hasModule()
+	if missing {
+		return replaceTunnelLink(link, wantsKernel)
+	}
+	inKernel := link.Type() == "wireguard"
+	if inKernel != wantsKernel {
+		return replaceTunnelLink(link, wantsKernel)
+	}
+	return link, nil
 }
 
 // HasWireGuardModule reports whether the kernel has WireGuard. The question loads the module.
@@ -82,11 +94,18 @@ func replaceTunnelLink(old netlink.Link, inKernel bool) (netlink.Link, error) {
 
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = tunnelName
-	// A TUN device is persistent, so its routes outlive this process.
-	var link netlink.Link = &netlink.Tuntap{LinkAttrs: attrs, Mode: netlink.TUNTAP_MODE_TUN, Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR}
+	var link netlink.Link
 	if inKernel {
 		link = &netlink.Wireguard{LinkAttrs: attrs}
+	} else {
+		// A TUN device is persistent, so its routes outlive this process.
+		link = &netlink.Tuntap{
+			LinkAttrs: attrs,
+			Mode:      netlink.TUNTAP_MODE_TUN,
+			Flags:     netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
+		}
 	}
+
 	if err := netlink.LinkAdd(link); err != nil {
 		return nil, err
 	}
@@ -138,36 +157,57 @@ func (b *Backend) deleteOldAddresses(link netlink.Link) error {
 // tunnelMTU returns the largest packet that reaches each peer without fragments, as far as the host's routes show.
 func tunnelMTU(plan *netplan.Plan) int {
 	mtu := boot.RoutedMTU
-	linkMTUs := map[int]int{}
-	for p := range plan.Peers.All() {
-		if !p.Endpoint.IsValid() {
+	linkMTUs := map[int]int{} // by index, so that each link is looked up once
+	for peer := range plan.Peers.All() {
+		if !peer.Endpoint.IsValid() {
 			continue
 		}
-		found, err := netlink.RouteGet(p.Endpoint.Addr().AsSlice())
-		if err != nil || len(found) == 0 {
-			continue
+		address := peer.Endpoint.Addr()
+		if outer, known := routeMTU(address, linkMTUs); known {
+			mtu = min(mtu, outer-tunnelOverhead(address))
 		}
-
-		index := found[0].LinkIndex
-		if linkMTUs[index] == 0 {
-			link, err := netlink.LinkByIndex(index)
-			if err != nil {
-				continue
-			}
-			linkMTUs[index] = link.Attrs().MTU
-		}
-
-		overhead := 20 + 8 + 32 // the headers of IPv4, UDP and WireGuard
-		if p.Endpoint.Addr().Is6() {
-			overhead += 20
-		}
-		mtu = min(mtu, cmp.Or(found[0].MTU, linkMTUs[index])-overhead)
 	}
 	return max(mtu, minMTU)
 }
 
+// routeMTU returns the MTU of the route to an address, or else that of the route's link. linkMTUs is a cache.
+func routeMTU(to netip.Addr, linkMTUs map[int]int) (mtu int, known bool) {
+	found, err := netlink.RouteGet(to.AsSlice())
+	if err != nil || len(found) == 0 {
+		return 0, false
+	}
+	route := found[0]
+
+	if linkMTUs[route.LinkIndex] == 0 {
+		link, err := netlink.LinkByIndex(route.LinkIndex)
+		if err != nil {
+			return 0, false
+		}
+		linkMTUs[route.LinkIndex] = link.Attrs().MTU
+	}
+
+	if route.MTU != 0 {
+		return route.MTU, true
+	}
+	return linkMTUs[route.LinkIndex], true
+}
+
+// tunnelOverhead returns the bytes that the tunnel adds to a packet for a peer at an address.
+func tunnelOverhead(peer netip.Addr) int {
+	const (
+		ipv4Header      = 20
+		ipv6Header      = 40
+		udpHeader       = 8
+		wireGuardHeader = 32
+	)
+	if peer.Is6() {
+		return ipv6Header + udpHeader + wireGuardHeader
+	}
+	return ipv4Header + udpHeader + wireGuardHeader
+}
+
 // echoRequest is an ICMP message with its checksum.
-var echoRequest = []byte{8, 0, 0xf7, 0xff, 0, 0, 0, 0}
+var echoRequest = []byte{icmpEchoRequest, 0, 0xf7, 0xff, 0, 0, 0, 0}
 
 // listenForEchoes opens the socket of the prober, and passes the replies to it until the socket is closed.
 func (b *Backend) listenForEchoes() (*net.IPConn, error) {
@@ -175,18 +215,22 @@ func (b *Backend) listenForEchoes() (*net.IPConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a socket for probes: %w", err)
 	}
-	go func() {
-		const typeEchoReply = 0
-		message := make([]byte, 128)
-		for {
-			n, from, err := socket.ReadFromIP(message)
-			if errors.Is(err, net.ErrClosed) {
-				return
-			}
-			if err == nil && n > 0 && message[0] == typeEchoReply {
-				b.prober.Answered(addressOf(from.IP))
-			}
-		}
-	}()
+	go b.readEchoes(socket)
 	return socket, nil
+}
+
+func (b *Backend) readEchoes(socket *net.IPConn) {
+	message := make([]byte, 128)
+	for {
+		n, from, err := socket.ReadFromIP(message)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil || n == 0 {
+			continue
+		}
+		if message[0] == icmpEchoReply {
+			b.prober.Answered(addressOf(from.IP))
+		}
+	}
 }

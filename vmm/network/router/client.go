@@ -122,17 +122,17 @@ func (c *Client) Attach(uid string, list []Attachment) error {
 		return err
 	}
 
-	err := c.sync(true)
-	if err != nil { // the router may have died since the last call
-		err = c.sync(true)
+	if err := c.sync(sendAlways); err == nil {
+		return nil
 	}
-	return err
+	return c.sync(sendAlways) // the router may have ended since the last call, and this starts another one
 }
 
 // Detach removes the attachments of the VMs that gone selects. A router that is down gets the change later.
 func (c *Client) Detach(gone func(uid string) bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	kept := maps.Clone(c.state.Attachments)
 	maps.DeleteFunc(kept, func(_ string, a Attachment) bool { return gone(a.UID) })
 	if len(kept) == len(c.state.Attachments) {
@@ -140,7 +140,7 @@ func (c *Client) Detach(gone func(uid string) bool) error {
 	}
 
 	c.state.Attachments = kept
-	c.logProblem(c.sync(true))
+	c.logProblem(c.sync(sendAlways))
 	return c.state.saveAttachments(c.cfg.Dir)
 }
 
@@ -148,8 +148,8 @@ func (c *Client) Detach(gone func(uid string) bool) error {
 func (c *Client) HasVMAt(address netip.Addr) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m, _ := c.state.Table.MemberAt(address)
-	return m.Interface.GetAddress6() != ""
+	member, _ := c.state.Table.MemberAt(address)
+	return member.Interface.GetAddress6() != "" // an interface on a bridge has no IPv6 address
 }
 
 // Leave makes the router remove everything that it has set up, and end. The client starts no other router.
@@ -164,19 +164,19 @@ func (c *Client) Leave() error {
 	c.left = true
 	c.disconnect()
 
-	p, err := dialRouter(c.ctx, c.cfg.Dir)
+	router, err := dialRouter(c.ctx, c.cfg.Dir)
 	if err != nil {
 		if !hasRun(c.cfg.Dir) {
 			return forget(c.cfg.Dir)
 		}
 		// A router that has crashed has left its tables behind, and only another one can remove them.
-		p, err = startRouter(c.ctx, c.cfg.Dir, c.cfg.Cgroup, c.cfg.Identity)
+		router, err = startRouter(c.ctx, c.cfg.Dir, c.cfg.Cgroup, c.cfg.Identity)
 		if err != nil {
 			return fmt.Errorf("start a router to remove the tables of an earlier one: %w", err)
 		}
 	}
-	defer p.close()
-	return errors.Join(p.leave(c.ctx), forget(c.cfg.Dir))
+	defer router.close()
+	return errors.Join(router.leave(c.ctx), forget(c.cfg.Dir))
 }
 
 // Close stops the client. The router continues.
@@ -212,7 +212,7 @@ func (c *Client) run() {
 			c.check()
 		case <-c.wake:
 			c.mu.Lock()
-			c.logProblem(c.sync(false))
+			c.logProblem(c.sync(sendIfChanged))
 			c.mu.Unlock()
 		}
 	}
@@ -231,25 +231,13 @@ func (c *Client) check() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.router != nil {
-		if err := c.router.call(c.ctx, "Status", struct{}{}); err != nil && c.ctx.Err() == nil {
-			c.cfg.Log.Warn("the router has ended; starting another one", "error", err, "log", string(lastWords(c.cfg.Dir)))
-			c.disconnect()
-		}
-	}
+	c.disconnectIfEnded()
 
 	report := &logv1.HostNetwork{}
-	err := c.sync(false)
+	err := c.sync(sendIfChanged)
 	c.reached.Store(nil)
 	if err == nil && c.router != nil {
-		c.reached.Store(new(slices.Clone(c.router.status.Reached)))
-		err = proto.Unmarshal(c.router.status.Report, report)
-		if c.router.status.Problem != "" {
-			err = errors.New(c.router.status.Problem)
-		}
-		if !c.allHostsRoute() { // this router remains from earlier VMs, and a newer host has none that could answer
-			report.UnreachablePeers = nil
-		}
+		err = c.readStatus(report)
 	}
 
 	if c.ctx.Err() == nil {
@@ -258,31 +246,81 @@ func (c *Client) check() {
 	}
 }
 
-// sync applies the inbox to the table, and sends the router what it lacks. A router that is needed is started.
-func (c *Client) sync(attachmentsChanged bool) (err error) {
-	changes, leaseExtended := c.applyInbox()
-	defer func() {
-		if err == nil {
-			c.reportRouted()
-		}
-	}()
-	if c.left {
-		return nil
-	}
-
-	if c.router != nil {
-		needsLease := leaseExtended && c.state.Table.Plan.Floating.Len() > 0 // only floating addresses depend on the lease
-		if len(changes) == 0 && !attachmentsChanged && !needsLease {
-			return nil
-		}
-		return c.sendUpdate(changes)
-	}
-
-	c.router, err = c.connect()
+// disconnectIfEnded asks the router for its status, and drops the connection if that fails.
+func (c *Client) disconnectIfEnded() {
 	if c.router == nil {
+		return
+	}
+	err := c.router.call(c.ctx, "Status", struct{}{})
+	if err != nil && c.ctx.Err() == nil {
+		c.cfg.Log.Warn("the router has ended; starting another one", "error", err, "log", string(lastWords(c.cfg.Dir)))
+		c.disconnect()
+	}
+}
+
+// readStatus fills report and c.reached from the router's last answer, and returns the problem that the router has.
+func (c *Client) readStatus(report *logv1.HostNetwork) error {
+	status := c.router.status
+	reached := slices.Clone(status.Reached)
+	c.reached.Store(&reached)
+
+	decodeErr := proto.Unmarshal(status.Report, report)
+	if !c.allHostsRoute() { // this router remains from earlier VMs, and a newer host has none that could answer
+		report.UnreachablePeers = nil
+	}
+
+	if status.Problem != "" {
+		return errors.New(status.Problem)
+	}
+	return decodeErr
+}
+
+// sendRule decides when sync calls a router that is already connected.
+type sendRule int
+
+const (
+	// sendIfChanged calls it only for a change of the table or the lease.
+	sendIfChanged sendRule = iota
+	// sendAlways is for a caller that has changed the attachments.
+	sendAlways
+)
+
+// sync applies the inbox to the table, and sends the router what it lacks. A router that is needed is started.
+func (c *Client) sync(rule sendRule) error {
+	changes, leaseExtended := c.applyInbox()
+	needsLease := leaseExtended && c.state.Table.Plan.Floating.Len() > 0 // only floating addresses depend on the lease
+	hasNews := len(changes) > 0 || rule == sendAlways || needsLease
+
+	var err error
+	switch {
+	case c.left:
+	// The client starts no other router.
+	case c.router == nil:
+		err = c.connectAndUpdate()
+	case hasNews:
+		err = c.sendUpdate(changes)
+	}
+	if err != nil {
 		return err
 	}
-	if !c.current && c.router.status.HasTable { // the file can be older than a running router's table
+
+	c.reportRouted()
+	return nil
+}
+
+// connectAndUpdate connects to a router, if the host needs one, and sends it the whole state.
+func (c *Client) connectAndUpdate() error {
+	router, err := c.connect()
+	if err != nil {
+		return err
+	}
+	if router == nil {
+		return nil
+	}
+	c.router = router
+
+	// A table from the file can be older than that of a running router, which then keeps its own.
+	if !c.current && router.status.HasTable {
 		return c.sendUpdate(nil)
 	}
 	return c.sendUpdate([]*logv1.NetworkTable{c.state.Table.Full()})
@@ -336,19 +374,21 @@ func (c *Client) sendUpdate(changes []*logv1.NetworkTable) error {
 
 // connect adopts the running router, or starts one. The result is nil if the host needs none.
 func (c *Client) connect() (*process, error) {
-	root := c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT
-	if p, err := dialRouter(c.ctx, c.cfg.Dir); err == nil {
+	if running, err := dialRouter(c.ctx, c.cfg.Dir); err == nil {
+		isRoot := c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT
+		var endErr error
 		switch {
-		case p.status.Identity.Mode != c.cfg.Mode:
-			err = p.leave(c.ctx)
-		case root && p.status.Program != program(): // connections live in the kernel, and survive the upgrade
-			err = p.kill(c.ctx)
+		case running.status.Identity.Mode != c.cfg.Mode:
+			endErr = running.leave(c.ctx)
+		case isRoot && running.status.Program != program(): // connections live in the kernel, and survive the upgrade
+			endErr = running.kill(c.ctx)
 		default:
-			return p, nil
+			return running, nil
 		}
-		p.close()
-		if err != nil {
-			return nil, fmt.Errorf("replace the router: %w", err)
+
+		running.close()
+		if endErr != nil {
+			return nil, fmt.Errorf("replace the router: %w", endErr)
 		}
 	}
 
@@ -392,14 +432,7 @@ func (c *Client) saveTable() {
 	c.fileMu.Lock()
 	defer c.fileMu.Unlock()
 
-	var table *logv1.NetworkTable
-	c.mu.Lock()
-	mustSave := c.unsaved || c.saveFailed
-	if mustSave && !c.left {
-		table = c.state.Table.Full()
-		c.unsaved = false
-	}
-	c.mu.Unlock()
+	table := c.takeUnsavedTable()
 	if table == nil {
 		return
 	}
@@ -416,6 +449,20 @@ func (c *Client) saveTable() {
 	c.saveFailed = true
 }
 
+// takeUnsavedTable returns the table that the caller must store, or nil. The caller holds fileMu.
+func (c *Client) takeUnsavedTable() *logv1.NetworkTable {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	mustSave := c.unsaved || c.saveFailed
+	if !mustSave || c.left {
+		return nil
+	}
+	c.unsaved = false
+	return c.state.Table.Full()
+}
+
+// logProblem logs an error, unless it is the same as in the previous call. err may be nil.
 func (c *Client) logProblem(err error) {
 	problem := ""
 	if err != nil && c.ctx.Err() == nil {

@@ -16,25 +16,31 @@ import (
 // load reads the files that exist.
 func (s *State) load(dir string) error {
 	var table logv1.NetworkTable
-	decoders := map[string]func([]byte) error{
-		tableFile:       func(b []byte) error { return proto.Unmarshal(b, &table) },
-		attachmentsFile: func(b []byte) error { return json.Unmarshal(b, &s.Attachments) },
+	err := loadFile(filepath.Join(dir, tableFile), func(b []byte) error { return proto.Unmarshal(b, &table) })
+	if err != nil {
+		return err
 	}
-	for name, decode := range decoders {
-		path := filepath.Join(dir, name)
-		b, err := os.ReadFile(path)
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return fmt.Errorf("read %s: %w", path, err)
-		}
-		if err := decode(b); err != nil {
-			return fmt.Errorf("read %s: %w", path, err)
-		}
+	err = loadFile(filepath.Join(dir, attachmentsFile), func(b []byte) error { return json.Unmarshal(b, &s.Attachments) })
+	if err != nil {
+		return err
 	}
 
 	s.Table.Apply(&table)
+	return nil
+}
+
+// loadFile passes the contents of a file to decode, unless the file is missing.
+func loadFile(path string, decode func([]byte) error) error {
+	b, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
+	}
+	if err := decode(b); err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
+	}
 	return nil
 }
 
@@ -62,6 +68,8 @@ func ModeInUse(dir string) logv1.NetworkMode {
 	var attachments map[string]Attachment
 	b, _ := os.ReadFile(filepath.Join(dir, attachmentsFile))
 	_ = json.Unmarshal(b, &attachments) // Open reports a damaged file
+
+	// All attachments have the same mode, so any of them decides.
 	for _, a := range attachments {
 		if a.Tap != "" {
 			return logv1.NetworkMode_NETWORK_MODE_ROOT

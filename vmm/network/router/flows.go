@@ -53,6 +53,7 @@ type Stream = io.ReadWriteCloser
 func (c *Client) SendFlows(ctx context.Context, uid string, open func(context.Context) (Stream, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
+
 	flows, err := c.callForFlows(ctx, "ExportFlows", Move{UID: uid})
 	if len(flows) == 0 {
 		return err
@@ -63,10 +64,12 @@ func (c *Client) SendFlows(ctx context.Context, uid string, open func(context.Co
 		return fmt.Errorf("connect to the target host: %w", err)
 	}
 	context.AfterFunc(ctx, func() { _ = to.Close() })
+
 	if err := json.NewEncoder(to).Encode(flows); err != nil {
 		return fmt.Errorf("send the flows: %w", err)
 	}
-	if _, err := io.ReadFull(to, make([]byte, 1)); err != nil {
+	confirmation := make([]byte, 1)
+	if _, err := io.ReadFull(to, confirmation); err != nil {
 		return fmt.Errorf("wait until the target has stored the flows: %w", err)
 	}
 	return nil
@@ -85,12 +88,14 @@ func (c *Client) ReceiveFlows(ctx context.Context, uid string, from Stream) erro
 	if _, err := c.callForFlows(ctx, "ImportFlows", move); err != nil {
 		return err
 	}
+
 	if _, err := from.Write([]byte{1}); err != nil {
 		return fmt.Errorf("confirm the flows: %w", err)
 	}
 	return nil
 }
 
+// callForFlows calls ExportFlows or ImportFlows. Without a router or without services there are no flows.
 func (c *Client) callForFlows(ctx context.Context, method string, move Move) ([]Flow, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -162,32 +167,38 @@ func (s *server) finishMoves() error {
 		return nil
 	}
 
+	// Each move finishes once, although a VM has an entry in Guests for each interface.
 	var old, added []Flow
-	for g := range s.state.Table.Plan.Guests.Added() {
-		added = append(added, s.moves[g.UID]...)
-		s.moves[g.UID] = nil
+	for guest := range s.state.Table.Plan.Guests.Added() {
+		added = append(added, s.moves[guest.UID]...)
+		s.moves[guest.UID] = nil
 	}
-	for g := range s.state.Table.Plan.Guests.Removed() {
-		old = append(old, s.moves[g.UID]...)
-		s.moves[g.UID] = nil
+	for guest := range s.state.Table.Plan.Guests.Removed() {
+		old = append(old, s.moves[guest.UID]...)
+		s.moves[guest.UID] = nil
 	}
+	s.moves = s.pendingMoves()
 
-	// A move can still finish only while its VM is attached to this host, or is one of its guests.
-	kept := map[string][]Flow{}
-	for _, a := range s.state.Attachments {
-		if flows := s.moves[a.UID]; len(flows) > 0 {
-			kept[a.UID] = flows
-		}
-	}
-	for g := range s.state.Table.Plan.Guests.All() { // the source's hypervisor may end before its table changes
-		if flows := s.moves[g.UID]; len(flows) > 0 {
-			kept[g.UID] = flows
-		}
-	}
-	s.moves = kept
-
-	if len(old)+len(added) == 0 {
+	if len(old) == 0 && len(added) == 0 {
 		return nil
 	}
 	return translator.ReplaceFlows(old, added)
+}
+
+// pendingMoves returns the moves that can still finish: those whose VM is attached to this host, or is one of its guests.
+func (s *server) pendingMoves() map[string][]Flow {
+	pending := map[string][]Flow{}
+	keep := func(uid string) {
+		if flows := s.moves[uid]; len(flows) > 0 {
+			pending[uid] = flows
+		}
+	}
+
+	for _, attachment := range s.state.Attachments {
+		keep(attachment.UID)
+	}
+	for guest := range s.state.Table.Plan.Guests.All() { // the source's hypervisor may end before its table changes
+		keep(guest.UID)
+	}
+	return pending
 }

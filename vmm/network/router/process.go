@@ -63,7 +63,7 @@ func LeaveAbandoned(ctx context.Context, dir string) error {
 func endRouter(ctx context.Context, dir string, end func(*process, context.Context) error) error {
 	p, err := dialRouter(ctx, dir)
 	if err != nil {
-		return ctx.Err()
+		return ctx.Err() // nil if the reason is that no router runs
 	}
 	defer p.close()
 	return end(p, ctx)
@@ -108,20 +108,26 @@ func startRouter(ctx context.Context, dir, cgroup string, identity Identity) (*p
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 	if cgroup != "" {
-		f, err := os.Open(cgroup)
+		cgroupDir, err := os.Open(cgroup)
 		if err != nil {
 			return nil, err
 		}
-		defer f.Close()
+		defer cgroupDir.Close()
 		cmd.SysProcAttr.UseCgroupFD = true
-		cmd.SysProcAttr.CgroupFD = int(f.Fd())
+		cmd.SysProcAttr.CgroupFD = int(cgroupDir.Fd())
 	}
+
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+	return awaitRouter(ctx, dir, cmd)
+}
 
+// awaitRouter connects to a router that has just started, as soon as it listens.
+func awaitRouter(ctx context.Context, dir string, cmd *exec.Cmd) (*process, error) {
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
+
 	timeout := time.After(callTimeout)
 	for {
 		if p, err := dialRouter(ctx, dir); err == nil {
@@ -141,8 +147,12 @@ func startRouter(ctx context.Context, dir, cgroup string, identity Identity) (*p
 
 // lastWords returns the end of a router's log.
 func lastWords(dir string) []byte {
+	const maxBytes = 4096
 	log, _ := os.ReadFile(filepath.Join(dir, logFile))
-	return bytes.TrimSpace(log[max(0, len(log)-4096):])
+	if len(log) > maxBytes {
+		log = log[len(log)-maxBytes:]
+	}
+	return bytes.TrimSpace(log)
 }
 
 // call calls a method of service, and kills a router that hangs.

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -30,19 +29,17 @@ func (c *Client) report(r *logv1.HostNetwork, problem error) {
 	r.PublicKey = tunnel.PublicKey(c.cfg.Key)
 	r.Port = uint32(c.state.Table.Port())
 
-	r.Detail = cmp.Or(c.cfg.Detail, r.Detail)
-	if problem != nil {
-		r.Detail, _, _ = strings.Cut(problem.Error(), "\n")
-	}
-	r.Detail = strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetail)], "")
+	r.Detail = c.detail(r.Detail, problem)
 
 	// The last addresses and routes remain if they can't be read now.
 	r.Addresses = c.reported.GetAddresses()
-	r.Routes = c.reported.GetRoutes()
 	if addresses, err := links.Addresses(); err == nil {
 		r.Addresses = sortedTexts(addresses[:min(len(addresses), maxAddresses)])
 	}
-	if time.Since(c.routesAt) > routesInterval || !slices.Equal(r.Addresses, c.reported.GetAddresses()) {
+
+	r.Routes = c.reported.GetRoutes()
+	addressesChanged := !slices.Equal(r.Addresses, c.reported.GetAddresses())
+	if addressesChanged || time.Since(c.routesAt) > routesInterval {
 		if routes, err := links.Routes(); err == nil {
 			r.Routes = routes[:min(len(routes), maxRoutes)]
 			c.routesAt = time.Now()
@@ -53,6 +50,21 @@ func (c *Client) report(r *logv1.HostNetwork, problem error) {
 		c.reported = r
 		c.cfg.Report(r)
 	}
+}
+
+// detail returns HostNetwork.detail: the first line of the problem, or else Config.Detail, or else the backend's text.
+func (c *Client) detail(ofBackend string, problem error) string {
+	text := ofBackend
+	if problem != nil {
+		text, _, _ = strings.Cut(problem.Error(), "\n")
+	} else if c.cfg.Detail != "" {
+		text = c.cfg.Detail
+	}
+
+	if len(text) > maxDetail {
+		text = text[:maxDetail]
+	}
+	return strings.ToValidUTF8(text, "") // the cut may have split a character
 }
 
 func sortedTexts(addresses []netip.Prefix) (list []string) {

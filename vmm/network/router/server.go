@@ -1,7 +1,6 @@
 package router
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -39,6 +38,7 @@ const (
 const (
 	checkInterval   = time.Second
 	resolveInterval = 30 * time.Second
+	resolveTimeout  = 5 * time.Second
 	// idleLimit is how long a router without work waits for a daemon.
 	idleLimit = 10 * time.Second
 )
@@ -106,7 +106,8 @@ func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
 
 	s.state.Table = netplan.NewTable(s.env.Node)
 	s.env.View = s.view
-	s.status.Store(&Status{Identity: Identity{Node: s.env.Node, Mode: s.env.Mode}, Program: program()})
+	withoutKey := Identity{Node: s.env.Node, Mode: s.env.Mode}
+	s.status.Store(&Status{Identity: withoutKey, Program: program()})
 	s.backend, err = open(s.env)
 	if err != nil {
 		return err
@@ -124,6 +125,7 @@ func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
 	if err := calls.RegisterName("Router", service{s}); err != nil {
 		return fmt.Errorf("register the calls of the router: %w", err)
 	}
+
 	go s.accept(listener, calls)
 	go s.resolveNames()
 	return s.run(path)
@@ -180,6 +182,7 @@ func (s *server) accept(listener net.Listener, calls *rpc.Server) {
 	}
 }
 
+// run checks the backend each second, until the router has left the host.
 func (s *server) run(socket string) error {
 	neededAt := time.Now()
 	tick := time.Tick(checkInterval)
@@ -194,10 +197,12 @@ func (s *server) run(socket string) error {
 		if hasWork || s.daemons.Load() > 0 {
 			neededAt = time.Now()
 		}
+
 		_, err := os.Stat(socket)
 		isDeleted := errors.Is(err, os.ErrNotExist)
-		if isDeleted || time.Since(neededAt) > idleLimit {
-			s.leave()
+		isIdle := time.Since(neededAt) > idleLimit
+		if isDeleted || isIdle {
+			s.leave() // the next turn returns the result
 		}
 	}
 }
@@ -232,6 +237,7 @@ func (s *server) update(change func(*State)) error {
 		s.env.Log.Warn("failed to take over the connections of a guest", "error", err)
 	}
 	err := s.backend.Update(s.state)
+
 	s.tableMu.Lock()
 	s.state.Table.Plan.Settle()
 	s.tableMu.Unlock()
@@ -239,6 +245,7 @@ func (s *server) update(change func(*State)) error {
 	return nil
 }
 
+// check lets the backend do its periodic work, once it has a table.
 func (s *server) check() (hasWork bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,6 +258,7 @@ func (s *server) check() (hasWork bool) {
 	return s.state.hasWork()
 }
 
+// publish replaces the status that the daemon's calls return. problem may be nil.
 func (s *server) publish(problem error, report []byte) {
 	old := s.status.Load()
 	status := Status{Identity: old.Identity, Program: old.Program, HasTable: true, Report: report}
@@ -287,23 +295,34 @@ func (s *server) resolveNames() {
 				continue
 			}
 
-			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-			found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
-			cancel()
+			found, err := lookUpSorted(name)
 			if err != nil {
 				continue // the last answer stays
 			}
-
-			for i := range found {
-				found[i] = found[i].Unmap()
-			}
-			slices.SortFunc(found, netip.Addr.Compare) // IPv4 first, and the same choice each time
 			resolvedAt[name] = time.Now()
-			if err := s.update(func(state *State) { state.Table.Resolve(name, found) }); err != nil {
+
+			err = s.update(func(state *State) { state.Table.Resolve(name, found) })
+			if err != nil {
 				return // the router is ending
 			}
 		}
 	}
+}
+
+// lookUpSorted returns the addresses of a name, IPv4 first. The order is fixed, so the tunnel chooses the same one each time.
+func lookUpSorted(name string) ([]netip.Addr, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
+	defer cancel()
+	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+	if err != nil {
+		return nil, err
+	}
+
+	for i := range found {
+		found[i] = found[i].Unmap()
+	}
+	slices.SortFunc(found, netip.Addr.Compare)
+	return found, nil
 }
 
 // service has the calls of the daemon, for net/rpc.
@@ -323,7 +342,9 @@ func (s service) Update(request Request, status *Status) error {
 			state.Table.Apply(&changes[i])
 		}
 		state.Attachments = request.Attachments
-		state.LeaseDeadline = cmp.Or(request.LeaseDeadline, state.LeaseDeadline)
+		if request.LeaseDeadline != 0 { // a new daemon has no lease yet
+			state.LeaseDeadline = request.LeaseDeadline
+		}
 	})
 	*status = *s.status.Load()
 	return err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"sync"
@@ -68,14 +67,21 @@ type attachedGuest struct {
 // Open returns a backend without guests. resolvers returns the host's name servers: see dns.HostResolvers.
 func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Backend, error) {
 	b := &Backend{
-		env: env, dialHypervisor: dialHypervisor, names: dns.NewServer(env.View, resolvers), translations: newTranslations(),
-		links: map[router.Attachment]*link{}, nameServers: map[netip.Addr]context.CancelFunc{},
+		env:            env,
+		dialHypervisor: dialHypervisor,
+		names:          dns.NewServer(env.View, resolvers),
+		translations:   newTranslations(),
+		links:          map[router.Attachment]*link{},
+		nameServers:    map[netip.Addr]context.CancelFunc{},
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.local.Store(&localView{})
 	b.ports = publisher{
-		dial:  b.dialPublished,
-		total: map[netplan.Protocol]limit{netplan.TCP: make(limit, maxClients), netplan.UDP: make(limit, maxClients)},
+		dial: b.dialPublished,
+		total: map[netplan.Protocol]limit{
+			netplan.TCP: make(limit, maxClients),
+			netplan.UDP: make(limit, maxClients),
+		},
 	}
 
 	var err error
@@ -84,7 +90,8 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 		return nil, fmt.Errorf("create the network stack: %w", err)
 	}
 	b.tun = newTunDevice(b.routeFromTunnel)
-	b.tunnel = tunnel.New(tunnel.OpenUserspace(b.tun, conn.NewDefaultBind(), env.Log), env.Key)
+	device := tunnel.OpenUserspace(b.tun, conn.NewDefaultBind(), env.Log)
+	b.tunnel = tunnel.New(device, env.Key)
 
 	b.workers.Go(func() { b.stack.readPackets(b.ctx, b.routeFromStack) })
 	if err := b.serveProbes(); err != nil {
@@ -96,35 +103,45 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 // Update gives the userspace network stack the guests, peers and published ports of a new state.
 func (b *Backend) Update(s router.State) error {
 	b.updateLinks(s.Attachments)
-
-	view := &localView{peers: map[netip.Addr]bool{}, guests: map[netip.Addr]*attachedGuest{}, byLink: map[*link]*attachedGuest{}}
-	view.self, _ = s.Table.Self()
-	for p := range s.Table.Plan.Peers.All() {
-		view.peers[p.Address] = true
-		view.peers[p.Address6] = true
-	}
-	for g := range s.Table.Plan.Guests.All() {
-		attachment := s.Attachments[g.MAC]
-		network, routed := s.Table.Network(g.Network)
-		if !routed || attachment.UID != g.UID {
-			continue
-		}
-		attached := &attachedGuest{
-			Guest:     gateway.GuestOf(g, network),
-			uid:       g.UID,
-			link:      b.links[attachment],
-			published: publishedPorts(s.Table, g.Address),
-		}
-		view.guests[g.Address] = attached
-		view.guests[g.Address6] = attached
-		view.byLink[attached.link] = attached
-	}
-	b.local.Store(view)
+	b.local.Store(b.newLocalView(s))
 
 	if s.Table.Plan.Forwards.Changed() {
 		b.ports.update(b.ctx, s.Table)
 	}
 	return errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
+}
+
+// newLocalView returns the view of a state. b.links must match its attachments.
+func (b *Backend) newLocalView(s router.State) *localView {
+	view := &localView{
+		peers:  map[netip.Addr]bool{},
+		guests: map[netip.Addr]*attachedGuest{},
+		byLink: map[*link]*attachedGuest{},
+	}
+	view.self, _ = s.Table.Self()
+	for peer := range s.Table.Plan.Peers.All() {
+		view.peers[peer.Address] = true
+		view.peers[peer.Address6] = true
+	}
+
+	for guest := range s.Table.Plan.Guests.All() {
+		attachment := s.Attachments[guest.MAC]
+		network, routed := s.Table.Network(guest.Network)
+		if !routed || attachment.UID != guest.UID {
+			continue
+		}
+
+		attached := &attachedGuest{
+			Guest:     gateway.GuestOf(guest, network),
+			uid:       guest.UID,
+			link:      b.links[attachment],
+			published: publishedPorts(s.Table, guest.Address),
+		}
+		view.guests[guest.Address] = attached
+		view.guests[guest.Address6] = attached
+		view.byLink[attached.link] = attached
+	}
+	return view
 }
 
 // Reached returns the ids of the hosts that answer the userspace backend's probes through the tunnel.
@@ -158,38 +175,43 @@ func (b *Backend) Leave() error {
 	return err
 }
 
+// publishedPorts returns the guest's side of the ports that it publishes.
 func publishedPorts(t *netplan.Table, guest netip.Addr) (list []netplan.Ports) {
-	m, _ := t.MemberAt(guest)
-	for _, p := range m.Interface.GetPorts() {
-		r := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.GuestPort), Last: uint16(p.GuestPort + max(p.Count, 1) - 1)}
+	member, _ := t.MemberAt(guest)
+	for _, p := range member.Interface.GetPorts() {
+		count := max(p.Count, 1)
+		ports := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.GuestPort), Last: uint16(p.GuestPort + count - 1)}
 		if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
-			r.Protocol = netplan.UDP
+			ports.Protocol = netplan.UDP
 		}
-		list = append(list, r)
+		list = append(list, ports)
 	}
 	return list
 }
 
+// updateLinks closes the links of attachments that are gone, and starts those of new ones.
 func (b *Backend) updateLinks(attachments map[string]router.Attachment) {
-	flows := map[string]limit{} // by VM
-	for a, l := range b.links {
-		if attachments[a.MAC] != a {
-			l.close()
-			delete(b.links, a)
+	flowLimits := map[string]limit{} // by VM, because its links share one
+	for attachment, link := range b.links {
+		if attachments[attachment.MAC] == attachment {
+			flowLimits[attachment.UID] = link.flows
 		} else {
-			flows[a.UID] = l.flows
+			link.close()
+			delete(b.links, attachment)
 		}
 	}
 
-	for a := range maps.Values(attachments) {
-		if b.links[a] == nil {
-			if flows[a.UID] == nil {
-				flows[a.UID] = make(limit, maxFlows)
-			}
-			l := newLink(b.ctx, flows[a.UID])
-			b.links[a] = l
-			b.workers.Go(func() { l.run(b.dialHypervisor, a.Socket, b.routeFromGuest) })
+	for _, attachment := range attachments {
+		if b.links[attachment] != nil {
+			continue
 		}
+		if flowLimits[attachment.UID] == nil {
+			flowLimits[attachment.UID] = make(limit, maxFlows)
+		}
+
+		link := newLink(b.ctx, flowLimits[attachment.UID])
+		b.links[attachment] = link
+		b.workers.Go(func() { link.run(b.dialHypervisor, attachment.Socket, b.routeFromGuest) })
 	}
 }
 
@@ -211,23 +233,31 @@ func (b *Backend) updateNameServers() error {
 		if b.nameServers[address] != nil {
 			continue
 		}
-		udp, tcp, err := b.stack.listen(netip.AddrPortFrom(address, 53))
-		if err != nil {
-			return fmt.Errorf("start the name server at %s: %w", address, err)
+		if err := b.startNameServer(address); err != nil {
+			return err
 		}
-
-		ctx, cancel := context.WithCancel(b.ctx)
-		b.nameServers[address] = func() {
-			cancel()
-			// Serve closes the sockets too, but the address must be free at once.
-			udp.Close()
-			tcp.Close()
-		}
-		b.workers.Go(func() {
-			if err := b.names.Serve(ctx, udp, tcp); err != nil {
-				b.env.Log.Error("the name server has failed", "address", address, "error", err)
-			}
-		})
 	}
+	return nil
+}
+
+func (b *Backend) startNameServer(address netip.Addr) error {
+	const dnsPort = 53
+	udp, tcp, err := b.stack.listen(netip.AddrPortFrom(address, dnsPort))
+	if err != nil {
+		return fmt.Errorf("start the name server at %s: %w", address, err)
+	}
+
+	ctx, cancel := context.WithCancel(b.ctx)
+	b.nameServers[address] = func() {
+		cancel()
+		// Serve closes the sockets too, but the address must be free at once.
+		udp.Close()
+		tcp.Close()
+	}
+	b.workers.Go(func() {
+		if err := b.names.Serve(ctx, udp, tcp); err != nil {
+			b.env.Log.Error("the name server has failed", "address", address, "error", err)
+		}
+	})
 	return nil
 }

@@ -37,20 +37,32 @@ func (c *claim) take(t *netplan.Table) bool {
 	}
 
 	network, _ := t.Network("default") // its IPv6 range is random, and identifies the cluster
-	address := &net.UnixAddr{Net: "unixgram", Name: fmt.Sprintf("@blixard-ports-%d-%s", os.Getuid(), network.Prefix6)}
-	if socket, err := net.ListenUnixgram(address.Net, address); err == nil {
-		c.socket = socket
-		c.seen = 0
-		c.control(func(fd int) { _ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) }) // without it, no message counts
-		return true
+	name := fmt.Sprintf("@blixard-ports-%d-%s", os.Getuid(), network.Prefix6)
+	address := &net.UnixAddr{Net: "unixgram", Name: name}
+	socket, err := net.ListenUnixgram(address.Net, address)
+	if err != nil { // another router holds the claim
+		sendRevision(address, t.Revision())
+		return false
 	}
 
-	if holder, err := net.DialUnix(address.Net, nil, address); err == nil {
-		defer holder.Close()
-		_ = holder.SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
-		_, _ = holder.Write(binary.BigEndian.AppendUint64(nil, t.Revision())) // repeated at the next check
+	c.socket = socket
+	c.seen = 0
+	c.control(func(fd int) {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // without it, no message counts
+	})
+	return true
+}
+
+// sendRevision sends a revision to the holder of the claim. Errors are ignored, because the next check repeats it.
+func sendRevision(address *net.UnixAddr, revision uint64) {
+	holder, err := net.DialUnix(address.Net, nil, address)
+	if err != nil {
+		return
 	}
-	return false
+	defer holder.Close()
+
+	_ = holder.SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
+	_, _ = holder.Write(binary.BigEndian.AppendUint64(nil, revision))
 }
 
 // isOutdated reports whether this router holds the claim, and has been behind another one since the previous call.
@@ -64,20 +76,23 @@ func (c *claim) isOutdated(t *netplan.Table) bool {
 		return true
 	}
 
-	c.control(func(fd int) {
-		revision := make([]byte, 8)
-		control := make([]byte, unix.CmsgSpace(unix.SizeofUcred))
-		for range queueLength {
-			_, size, _, _, err := unix.Recvmsg(fd, revision, control, unix.MSG_DONTWAIT)
-			if err != nil {
-				return
-			}
-			if isFromOwnUser(control[:size]) {
-				c.seen = max(c.seen, binary.BigEndian.Uint64(revision))
-			}
-		}
-	})
+	c.control(c.receiveRevisions)
 	return false
+}
+
+// receiveRevisions raises c.seen to the revisions that wait in the socket.
+func (c *claim) receiveRevisions(fd int) {
+	revision := make([]byte, 8)
+	control := make([]byte, unix.CmsgSpace(unix.SizeofUcred))
+	for range queueLength {
+		_, controlSize, _, _, err := unix.Recvmsg(fd, revision, control, unix.MSG_DONTWAIT)
+		if err != nil {
+			return
+		}
+		if isFromOwnUser(control[:controlSize]) { // any user can send to an abstract socket
+			c.seen = max(c.seen, binary.BigEndian.Uint64(revision))
+		}
+	}
 }
 
 func isFromOwnUser(control []byte) bool {

@@ -74,15 +74,19 @@ func (l *link) run(dial Dialer, path string, receive func(*link, []byte)) {
 		shortest = 10 * time.Millisecond
 		longest  = 250 * time.Millisecond
 	)
-	for wait := shortest; l.ctx.Err() == nil; wait = min(wait+wait/64, longest) {
-		if c, err := dial(l.ctx, path); err == nil {
-			l.exchange(c, receive)
+
+	wait := shortest
+	for l.ctx.Err() == nil {
+		if conn, err := dial(l.ctx, path); err == nil {
+			l.exchange(conn, receive)
 			wait = shortest
 		}
+
 		select {
 		case <-l.ctx.Done():
 		case <-time.After(wait):
 		}
+		wait = min(wait+wait/64, longest)
 	}
 }
 
@@ -93,20 +97,23 @@ func (l *link) exchange(c net.Conn, receive func(*link, []byte)) {
 	context.AfterFunc(ctx, func() { c.Close() })
 	go l.writeFrames(ctx, c)
 
-	r := bufio.NewReaderSize(c, maxFrame)
-	frame := make([]byte, maxFrame)
+	reader := bufio.NewReaderSize(c, maxFrame)
+	buffer := make([]byte, maxFrame)
 	for {
-		if _, err := io.ReadFull(r, frame[:4]); err != nil {
+		sizeField := buffer[:4]
+		if _, err := io.ReadFull(reader, sizeField); err != nil {
 			return
 		}
-		size := binary.BigEndian.Uint32(frame)
+		size := binary.BigEndian.Uint32(sizeField)
 		if size > maxFrame {
 			return
 		}
-		if _, err := io.ReadFull(r, frame[:size]); err != nil {
+
+		frame := buffer[:size]
+		if _, err := io.ReadFull(reader, frame); err != nil {
 			return
 		}
-		receive(l, frame[:size])
+		receive(l, frame)
 	}
 }
 
@@ -117,7 +124,8 @@ func (l *link) writeFrames(ctx context.Context, c net.Conn) {
 		case <-ctx.Done():
 			return
 		case frame := <-l.out: // after an error, the reader ends the connection
-			_, _ = w.Write(binary.BigEndian.AppendUint32(w.AvailableBuffer(), uint32(len(frame))))
+			sizeField := binary.BigEndian.AppendUint32(w.AvailableBuffer(), uint32(len(frame)))
+			_, _ = w.Write(sizeField)
 			_, _ = w.Write(frame)
 			if len(l.out) == 0 {
 				_ = w.Flush()

@@ -27,38 +27,41 @@ var errClosed = errors.New("the address is closed to guests")
 // forwardTCP handles a connection that a guest begins. The guest's handshake ends only after the router's own, so
 // the guest learns of a refusal as it would without a router.
 func (b *Backend) forwardTCP(r *tcp.ForwarderRequest) {
-	g, to := b.flowOf(r.ID())
-	if g == nil {
-		r.Complete(true) // true sends a reset
+	const sendReset = true // the argument of Complete
+
+	guest, to := b.flowOf(r.ID())
+	if guest == nil {
+		r.Complete(sendReset)
 		return
 	}
 
-	started := g.link.startFlow(func() {
-		outer, err := b.dialFor(g, netplan.TCP, to)
+	started := guest.link.startFlow(func() {
+		outer, err := b.dialFor(guest, netplan.TCP, to)
 		if err != nil {
-			r.Complete(true)
+			r.Complete(sendReset)
 			return
 		}
 
 		var events waiter.Queue
-		endpoint, refused := r.CreateEndpoint(&events)
-		r.Complete(refused != nil)
-		if refused != nil {
+		endpoint, handshakeErr := r.CreateEndpoint(&events)
+		if handshakeErr != nil {
+			r.Complete(sendReset)
 			outer.Close()
 			return
 		}
-		relay(g.link.ctx, newStackConn(&events, endpoint), outer)
+		r.Complete(!sendReset)
+		relay(guest.link.ctx, newStackConn(&events, endpoint), outer)
 	})
 	if !started {
-		r.Complete(true)
+		r.Complete(sendReset)
 	}
 }
 
 // forwardUDP handles the first datagram between two ports. The stack calls it synchronously, and the endpoint
 // must exist before the next datagram.
 func (b *Backend) forwardUDP(r *udp.ForwarderRequest) {
-	g, to := b.flowOf(r.ID())
-	if g == nil {
+	guest, to := b.flowOf(r.ID())
+	if guest == nil {
 		return
 	}
 
@@ -69,10 +72,10 @@ func (b *Backend) forwardUDP(r *udp.ForwarderRequest) {
 	}
 	inner := gonet.NewUDPConn(&events, endpoint)
 
-	started := g.link.startFlow(func() {
+	started := guest.link.startFlow(func() {
 		defer inner.Close()
-		if outer, err := b.dialFor(g, netplan.UDP, to); err == nil {
-			relayDatagrams(g.link.ctx, inner, outer)
+		if outer, err := b.dialFor(guest, netplan.UDP, to); err == nil {
+			relayDatagrams(guest.link.ctx, inner, outer)
 		}
 	})
 	if !started {
@@ -87,24 +90,24 @@ func (b *Backend) flowOf(id stack.TransportEndpointID) (*attachedGuest, netip.Ad
 }
 
 // dialFor opens the connection that a guest has asked for, if it is allowed.
-func (b *Backend) dialFor(g *attachedGuest, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(g.link.ctx, dialTimeout)
+func (b *Backend) dialFor(guest *attachedGuest, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(guest.link.ctx, dialTimeout)
 	defer cancel()
 
 	var published publishedPort
 	b.env.View(func(t *netplan.Table) {
-		if network, _ := t.Network(g.Network); network.Internal {
-			return
+		if network, _ := t.Network(guest.Network); network.Internal {
+			return // such a network has no way to published ports
 		}
-		if to.Addr() == g.Gateway || t.OffersPortsAt(to.Addr()) {
+		if to.Addr() == guest.Gateway || t.OffersPortsAt(to.Addr()) {
 			published = findPublished(t, protocol, to)
 		}
 	})
 
-	switch {
-	case published.at.IsValid():
+	if published.at.IsValid() {
 		return b.dialPublished(ctx, published)
-	case b.mayLeave(g.Network, protocol, to):
+	}
+	if b.mayLeave(guest.Network, protocol, to) {
 		return new(net.Dialer).DialContext(ctx, protocolName(protocol), to.String())
 	}
 	return nil, errClosed
@@ -150,13 +153,13 @@ func (b *Backend) dialGuest(ctx context.Context, protocol netplan.Protocol, to n
 	if to.Addr().Is4() {
 		from = self.Address
 	}
-
-	var m netplan.Member
-	b.env.View(func(t *netplan.Table) { m, _ = t.MemberAt(to.Addr()) })
-	switch {
-	case !from.IsValid():
+	if !from.IsValid() {
 		return nil, errors.New("this host has no address in the default network")
-	case m.VM.GetNodeId() == 0 || m.VM.Stopped:
+	}
+
+	var member netplan.Member
+	b.env.View(func(t *netplan.Table) { member, _ = t.MemberAt(to.Addr()) })
+	if member.VM.GetNodeId() == 0 || member.VM.Stopped {
 		return nil, fmt.Errorf("no running VM has the address %s", to.Addr())
 	}
 	return b.stack.dial(ctx, protocol, from, to)

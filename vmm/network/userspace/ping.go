@@ -20,7 +20,8 @@ func (p packet) isEchoRequest() bool { return p.isICMP(header.ICMPv4Echo, header
 func (p packet) isEchoReply() bool { return p.isICMP(header.ICMPv4EchoReply, header.ICMPv6EchoReply) }
 
 func (p packet) isICMPError() bool {
-	return p.isICMP(header.ICMPv4DstUnreachable, header.ICMPv6DstUnreachable) || p.isICMP(header.ICMPv4TimeExceeded, header.ICMPv6PacketTooBig)
+	return p.isICMP(header.ICMPv4DstUnreachable, header.ICMPv6DstUnreachable) ||
+		p.isICMP(header.ICMPv4TimeExceeded, header.ICMPv6PacketTooBig)
 }
 
 func (p packet) isICMP(v4 header.ICMPv4Type, v6 header.ICMPv6Type) bool {
@@ -45,25 +46,30 @@ func (b *Backend) forwardPing(g *attachedGuest, p packet) {
 
 	request, _ := parsePacket(bytes.Clone(p.data)) // the link reuses its buffer
 	g.link.startFlow(func() {
-		network := "udp6"
-		if request.to.Is4() {
-			network = "udp4"
+		if ping(request) {
+			g.link.send(g.Frame(request.echoReply()))
 		}
-		c, err := icmp.ListenPacket(network, "")
-		if err != nil {
-			return
-		}
-		defer c.Close()
-
-		_ = c.SetDeadline(time.Now().Add(pingTimeout)) // fails only after Close
-		if _, err := c.WriteTo(request.payload, &net.UDPAddr{IP: request.to.AsSlice()}); err != nil {
-			return
-		}
-		if _, _, err := c.ReadFrom(make([]byte, len(request.payload))); err != nil {
-			return
-		}
-		g.link.send(g.Frame(request.echoReply()))
 	})
+}
+
+// ping sends an echo request from the host, and reports whether a reply has arrived within pingTimeout.
+func ping(request packet) bool {
+	network := "udp6"
+	if request.to.Is4() {
+		network = "udp4"
+	}
+	socket, err := icmp.ListenPacket(network, "")
+	if err != nil {
+		return false
+	}
+	defer socket.Close()
+
+	_ = socket.SetDeadline(time.Now().Add(pingTimeout)) // fails only after Close
+	if _, err := socket.WriteTo(request.payload, &net.UDPAddr{IP: request.to.AsSlice()}); err != nil {
+		return false
+	}
+	_, _, err = socket.ReadFrom(make([]byte, len(request.payload)))
+	return err == nil
 }
 
 // echoReply returns the answer to an echo request.
@@ -72,7 +78,8 @@ func (p packet) echoReply() []byte {
 	if p.to.Is4() {
 		kind = byte(header.ICMPv4EchoReply)
 	}
-	return gateway.ICMPPacket(p.to, p.from, kind, p.payload[4:])
+	body := p.payload[4:] // after the type, the code and the checksum
+	return gateway.ICMPPacket(p.to, p.from, kind, body)
 }
 
 // echoRequest returns an IPv4 packet that probes another host.

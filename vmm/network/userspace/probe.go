@@ -25,25 +25,25 @@ var ErrNoRouter = errors.New("the router does not respond")
 
 // Dial opens a TCP connection to a VM, through the router with a directory.
 func Dial(ctx context.Context, dir string, to netip.AddrPort) (net.Conn, error) {
-	c, err := new(net.Dialer).DialContext(ctx, "unix", filepath.Join(dir, probeSocket))
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", filepath.Join(dir, probeSocket))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNoRouter, err)
 	}
-	stopWatching := context.AfterFunc(ctx, func() { c.Close() })
+	stopWatching := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stopWatching()
 
-	_, _ = fmt.Fprintln(c, to) // the read fails too
-	problem, err := readLine(c)
-	switch {
-	case err == nil && problem == "":
-		return c, nil
-	case err == nil:
-		return nil, errors.Join(fmt.Errorf("connect to %s: %s", to, problem), c.Close())
-	case ctx.Err() != nil:
+	_, _ = fmt.Fprintln(conn, to) // the read fails too
+	problem, err := readLine(conn)
+	if err != nil && ctx.Err() != nil {
 		return nil, ctx.Err()
-	default:
-		return nil, errors.Join(fmt.Errorf("%w: %w", ErrNoRouter, err), c.Close())
 	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%w: %w", ErrNoRouter, err), conn.Close())
+	}
+	if problem != "" {
+		return nil, errors.Join(fmt.Errorf("connect to %s: %s", to, problem), conn.Close())
+	}
+	return conn, nil
 }
 
 func (b *Backend) serveProbes() error {
@@ -77,7 +77,7 @@ func (b *Backend) relayProbe(daemon net.Conn) {
 		return
 	}
 
-	fmt.Fprintln(daemon)
+	fmt.Fprintln(daemon) // the empty line reports success
 	relay(b.ctx, daemon, guest)
 }
 

@@ -51,10 +51,11 @@ type publishedPort struct {
 }
 
 func portOf(f netplan.Forward, port uint16) publishedPort {
+	at := netip.AddrPortFrom(f.Listen, port)
 	if f.Service != "" {
-		return publishedPort{uid: "service " + f.Service, protocol: f.Protocol, at: netip.AddrPortFrom(f.Listen, port)}
+		return publishedPort{uid: "service " + f.Service, protocol: f.Protocol, at: at}
 	}
-	return publishedPort{f.UID, f.Protocol, netip.AddrPortFrom(f.Listen, port), f.Target(port)}
+	return publishedPort{uid: f.UID, protocol: f.Protocol, at: at, target: f.Target(port)}
 }
 
 // portNumber identifies a published port in all families.
@@ -99,6 +100,7 @@ func (p *publisher) addListeners(wanted map[publishedPort]bool) {
 	if p.ports == nil {
 		p.ports = map[publishedPort]*listener{}
 	}
+
 	clients := map[portNumber]limit{}
 	for port, l := range p.ports {
 		clients[port.owner()] = l.clients
@@ -132,14 +134,13 @@ func (p *publisher) openPorts(ctx context.Context) {
 		}
 	}
 	for port, l := range p.ports {
-		if l.socket != nil || l.conflict != "" {
-			continue
-		}
-		if !taken[port.number()] {
+		isUntried := l.socket == nil && l.conflict == ""
+		if isUntried && !taken[port.number()] {
 			open(port, l)
 		}
 	}
 
+	// A port may have been opened before the conflict in its other family was found.
 	for port, l := range p.ports {
 		if l.socket != nil && taken[port.number()] {
 			_ = l.socket.Close()
@@ -149,33 +150,46 @@ func (p *publisher) openPorts(ctx context.Context) {
 }
 
 // check tries again to open ports, and returns those that other programs use, sorted.
-func (p *publisher) check(ctx context.Context, t *netplan.Table) (conflicts []*logv1.PortConflict) {
+func (p *publisher) check(ctx context.Context, t *netplan.Table) []*logv1.PortConflict {
 	if p.claim.isOutdated(t) {
 		p.close()
 		return nil
 	}
 	p.update(ctx, t)
+	return p.conflicts(t)
+}
 
-	for f := range t.Plan.Forwards.All() {
-		for port := range f.All() {
-			l := p.ports[portOf(f, port)]
+// conflicts returns one entry for each port of a VM that could not be opened, sorted.
+func (p *publisher) conflicts(t *netplan.Table) (list []*logv1.PortConflict) {
+	for forward := range t.Plan.Forwards.All() {
+		protocol := blixardv1.Protocol_PROTOCOL_TCP
+		if forward.Protocol == netplan.UDP {
+			protocol = blixardv1.Protocol_PROTOCOL_UDP
+		}
+		for port := range forward.All() {
+			l := p.ports[portOf(forward, port)]
 			if l == nil || l.conflict == "" {
 				continue
 			}
-			c := &logv1.PortConflict{VmUid: f.UID, Port: uint32(port), Protocol: blixardv1.Protocol_PROTOCOL_TCP, Program: l.conflict}
-			if f.Protocol == netplan.UDP {
-				c.Protocol = blixardv1.Protocol_PROTOCOL_UDP
-			}
-			conflicts = append(conflicts, c)
+			list = append(list, &logv1.PortConflict{
+				VmUid:    forward.UID,
+				Port:     uint32(port),
+				Protocol: protocol,
+				Program:  l.conflict,
+			})
 		}
 	}
 
-	byPort := func(a, b *logv1.PortConflict) int {
-		return cmp.Or(cmp.Compare(a.VmUid, b.VmUid), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Protocol, b.Protocol))
-	}
-	slices.SortFunc(conflicts, func(a, b *logv1.PortConflict) int { return cmp.Or(byPort(a, b), cmp.Compare(a.Program, b.Program)) })
-	conflicts = slices.CompactFunc(conflicts, func(a, b *logv1.PortConflict) bool { return byPort(a, b) == 0 }) // both families
-	return conflicts[:min(len(conflicts), maxConflicts)]
+	// A port can have a conflict in both families, and is listed once.
+	slices.SortFunc(list, func(a, b *logv1.PortConflict) int {
+		return cmp.Or(comparePorts(a, b), cmp.Compare(a.Program, b.Program))
+	})
+	list = slices.CompactFunc(list, func(a, b *logv1.PortConflict) bool { return comparePorts(a, b) == 0 })
+	return list[:min(len(list), maxConflicts)]
+}
+
+func comparePorts(a, b *logv1.PortConflict) int {
+	return cmp.Or(cmp.Compare(a.VmUid, b.VmUid), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Protocol, b.Protocol))
 }
 
 func (p *publisher) close() {
@@ -194,6 +208,7 @@ func (p *publisher) closeExcept(wanted map[publishedPort]bool) {
 	}
 }
 
+// open tries to listen on a port. total limits the clients of all VMs.
 func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, total limit) {
 	network := protocolName(port.protocol) + "6"
 	if port.at.Addr().Is4() {
@@ -201,12 +216,15 @@ func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, 
 	}
 
 	connect := func(serve func(guest net.Conn)) {
-		for _, limit := range []limit{l.clients, total} {
-			if !limit.acquire() {
-				return
-			}
-			defer limit.release()
+		if !l.clients.acquire() {
+			return
 		}
+		defer l.clients.release()
+		if !total.acquire() {
+			return
+		}
+		defer total.release()
+
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
 		if guest, err := dial(ctx, port); err == nil {
@@ -218,13 +236,24 @@ func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, 
 	if port.protocol == netplan.UDP {
 		listen = listenUDP
 	}
-	var err error
-	var errno unix.Errno
-	l.socket, err = listen(ctx, network, port.at, connect)
-	switch {
-	case err == nil, errors.Is(err, unix.EADDRNOTAVAIL), errors.Is(err, unix.EAFNOSUPPORT): // the address is that of another host
+	socket, err := listen(ctx, network, port.at, connect)
+	l.socket = socket
+	l.updateConflict(port, err)
+}
+
+// updateConflict records who keeps a port from being opened. err is the result of the attempt, and may be nil.
+func (l *listener) updateConflict(port publishedPort, err error) {
+	isOtherHost := errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.EAFNOSUPPORT) // this host lacks the address
+	if err == nil || isOtherHost {
 		l.conflict = ""
-	case l.conflict != "": // the search for a program is slow
+		return
+	}
+	if l.conflict != "" { // the search for a program is slow, so the first result stays
+		return
+	}
+
+	var errno unix.Errno
+	switch {
 	case errors.Is(err, unix.EADDRINUSE):
 		l.conflict = listeners.OwnerOf(port.protocol, port.at)
 	case errors.Is(err, unix.EACCES):

@@ -33,14 +33,25 @@ type udpClient struct {
 	close   func()
 }
 
+// The queues of a published UDP port.
+const (
+	udpBufferBytes    = 4 << 20
+	clientQueueLength = 64
+)
+
+// prepareUDP makes a socket report the destination address of each datagram, and enlarges its buffer.
+func prepareUDP(fd uintptr) {
+	// One of these two fails in each family.
+	_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
+	_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
+
+	_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, udpBufferBytes) // the kernel may grant less
+}
+
 func listenUDP(ctx context.Context, network string, at netip.AddrPort, connect connectFunc) (io.Closer, error) {
-	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) { // one of them fails in each family
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
-			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 4<<20) // the kernel may grant less
-		})
-	}}
+	config := net.ListenConfig{
+		Control: func(_, _ string, c syscall.RawConn) error { return c.Control(prepareUDP) },
+	}
 	socket, err := config.ListenPacket(ctx, network, at.String())
 	if err != nil {
 		return nil, err
@@ -91,18 +102,28 @@ func (p *udpPort) clientAt(ctx context.Context, address netip.AddrPort, control 
 		delete(p.flows, other.address)
 	}
 
-	c := &udpClient{socket: p.socket, address: address, control: bytes.Clone(control), in: make(chan []byte, 64), closed: make(chan struct{})}
-	c.close = sync.OnceFunc(func() { close(c.closed) })
-	p.flows[address] = c
-	go func() {
-		p.connect(func(guest net.Conn) { relayDatagrams(ctx, c, guest) })
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if p.flows[address] == c {
-			delete(p.flows, address)
-		}
-	}()
-	return c
+	client := &udpClient{
+		socket:  p.socket,
+		address: address,
+		control: bytes.Clone(control),
+		in:      make(chan []byte, clientQueueLength),
+		closed:  make(chan struct{}),
+	}
+	client.close = sync.OnceFunc(func() { close(client.closed) })
+	p.flows[address] = client
+	go p.serve(ctx, client)
+	return client
+}
+
+// serve relays the datagrams of a client, and forgets the client when its flow ends.
+func (p *udpPort) serve(ctx context.Context, client *udpClient) {
+	p.connect(func(guest net.Conn) { relayDatagrams(ctx, client, guest) })
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.flows[client.address] == client { // a newer flow may have the address by now
+		delete(p.flows, client.address)
+	}
 }
 
 func (c *udpClient) Read(b []byte) (int, error) {

@@ -51,6 +51,7 @@ func relay(ctx context.Context, a, b net.Conn) {
 	b.Close()
 }
 
+// reset closes a connection. The peer of a TCP connection gets a reset.
 func reset(c net.Conn) {
 	if tcp, ok := c.(interface{ SetLinger(int) error }); ok {
 		_ = tcp.SetLinger(0) // fails only after Close
@@ -78,6 +79,7 @@ func relayDatagrams(ctx context.Context, a, b io.ReadWriteCloser) {
 			if err != nil { // after a refusal, the next datagram begins another flow
 				return
 			}
+
 			idle.Reset(timeout)
 			timeout = udpStreamTimeout // from the second datagram in one direction
 			if _, err := to.Write(datagram[:n]); errors.Is(err, net.ErrClosed) {
@@ -85,6 +87,7 @@ func relayDatagrams(ctx context.Context, a, b io.ReadWriteCloser) {
 			}
 		}
 	}
+
 	go pass(a, b)
 	pass(b, a)
 }

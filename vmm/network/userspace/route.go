@@ -23,6 +23,7 @@ type packet struct {
 	firstFragment bool
 }
 
+// parsePacket returns the packet in data, without a copy. A packet whose destination can't be routed is not valid.
 func parsePacket(data []byte) (p packet, valid bool) {
 	var ip header.Network
 	switch version := header.IPVersion(data); {
@@ -41,16 +42,7 @@ func parsePacket(data []byte) (p packet, valid bool) {
 		protocol: ip.TransportProtocol(),
 		payload:  ip.Payload(),
 	}
-	fragment := header.IPv6Fragment(p.payload)
-	if p.to.Is4() {
-		p.laterFragment = header.IPv4(data).FragmentOffset() != 0
-		p.firstFragment = header.IPv4(data).More() && !p.laterFragment
-	} else if p.protocol == header.IPv6FragmentHeader && fragment.IsValid() {
-		p.protocol = fragment.TransportProtocol()
-		p.payload = fragment.Payload()
-		p.laterFragment = fragment.FragmentOffset() != 0
-		p.firstFragment = !p.laterFragment
-	}
+	p.readFragmentHeader()
 
 	// A socket would treat ::ffff:127.0.0.1 as IPv4.
 	isRoutable := p.to.IsGlobalUnicast() && !p.to.Is4In6()
@@ -59,19 +51,39 @@ func parsePacket(data []byte) (p packet, valid bool) {
 	return p, isRoutable || mayBeMetadata
 }
 
+// readFragmentHeader sets the fields for fragments. In IPv6, the protocol and the payload follow that header.
+func (p *packet) readFragmentHeader() {
+	if p.to.Is4() {
+		ip := header.IPv4(p.data)
+		p.laterFragment = ip.FragmentOffset() != 0
+		p.firstFragment = ip.More() && !p.laterFragment
+		return
+	}
+
+	fragment := header.IPv6Fragment(p.payload)
+	if p.protocol == header.IPv6FragmentHeader && fragment.IsValid() {
+		p.protocol = fragment.TransportProtocol()
+		p.payload = fragment.Payload()
+		p.laterFragment = fragment.FragmentOffset() != 0
+		p.firstFragment = !p.laterFragment
+	}
+}
+
 // routeFromGuest handles a frame of a guest. A guest may send from the address of any of its interfaces, because it
 // answers by its default route.
 func (b *Backend) routeFromGuest(l *link, frame []byte) {
 	view := b.local.Load()
-	g := view.byLink[l]
-	if g == nil || len(frame) < header.EthernetMinimumSize {
+	guest := view.byLink[l]
+	if guest == nil || len(frame) < header.EthernetMinimumSize {
 		return
 	}
-	if !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
+	sourceMAC := []byte(header.Ethernet(frame).SourceAddress())
+	if !bytes.Equal(sourceMAC, guest.MAC) {
 		return
 	}
 
-	if replies := g.Answer(frame); len(replies) > 0 {
+	// The gateway answers ARP, DHCP and neighbour discovery.
+	if replies := guest.Answer(frame); len(replies) > 0 {
 		for _, reply := range replies {
 			l.send(reply)
 		}
@@ -79,11 +91,19 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 	}
 
 	p, valid := parsePacket(frame[header.EthernetMinimumSize:])
-	source := view.guests[p.from]
-	if !valid || source == nil || source.uid != g.uid {
+	if !valid {
 		return
 	}
+	source := view.guests[p.from]
+	if source == nil || source.uid != guest.uid { // the address is forged
+		return
+	}
+	b.routePacket(view, guest, source, p)
+}
 
+// routePacket passes on a packet of a guest. sender is the interface that has sent it, and source is the interface of
+// the same VM that has its source address.
+func (b *Backend) routePacket(view *localView, sender, source *attachedGuest, p packet) {
 	network := b.networkOf(p.to)
 	if network == source.Network {
 		b.translations.bypass(p)
@@ -93,6 +113,7 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 	if network != "" { // the VMs of other networks are closed to the guest
 		return
 	}
+
 	if handled := b.routeToService(view, source, p); handled {
 		return
 	}
@@ -105,7 +126,7 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 	case !p.isEchoRequest():
 		b.stack.inject(p.data)
 	case p.to == source.Gateway:
-		l.send(g.Frame(p.echoReply()))
+		sender.link.send(sender.Frame(p.echoReply()))
 	default:
 		b.forwardPing(source, p)
 	}
@@ -131,12 +152,12 @@ func (b *Backend) routeFromTunnel(data []byte) {
 		return
 	}
 
-	g := view.guests[p.to]
-	if g == nil {
+	guest := view.guests[p.to]
+	if guest == nil {
 		return
 	}
-	toPublishedPort := view.peers[p.from] && g.publishes(p, destinationPort)
-	if toPublishedPort || b.networkOf(p.from) == g.Network {
+	toPublishedPort := view.peers[p.from] && guest.publishes(p, destinationPort)
+	if toPublishedPort || b.networkOf(p.from) == guest.Network {
 		b.deliver(view, p)
 	}
 }
@@ -174,7 +195,8 @@ func (g *attachedGuest) publishes(p packet, offset int) bool {
 		return false
 	}
 	port := binary.BigEndian.Uint16(p.payload[offset:])
-	return slices.ContainsFunc(g.published, func(r netplan.Ports) bool { return r.Contains(netplan.Protocol(p.protocol), port) })
+	protocol := netplan.Protocol(p.protocol)
+	return slices.ContainsFunc(g.published, func(r netplan.Ports) bool { return r.Contains(protocol, port) })
 }
 
 // networkOf returns the network in which a VM has an address, or "".

@@ -34,9 +34,11 @@ func (b *Backend) routeToService(view *localView, source *attachedGuest, p packe
 
 // replicasFor returns the replicas that may get a client's new connection to a service.
 func replicasFor(t *netplan.Table, client, service netip.Addr) []netip.AddrPort {
-	if r := t.ReplicaAt(client); r.Service == service && !r.Chosen { // reaches itself: see netplan.Replica
+	asReplica := t.ReplicaAt(client)
+	if asReplica.Service == service && !asReplica.Chosen { // reaches itself: see netplan.Replica
 		return []netip.AddrPort{netip.AddrPortFrom(client, 0)}
 	}
+
 	replicas := t.Destinations(netplan.FrontAt(service))
 	if len(replicas) == 1 && replicas[0].Addr() == service { // no replica is suitable: see netplan.Choice
 		return nil
@@ -47,54 +49,68 @@ func replicasFor(t *netplan.Table, client, service netip.Addr) []netip.AddrPort 
 // replicaTimeout is the time after which the client of a published port gets another replica, if the first one has not answered.
 const replicaTimeout = 3 * time.Second
 
+// replicaPause is the time between two attempts to find a replica for such a client.
+const replicaPause = 100 * time.Millisecond
+
 // dialPublished connects to the VM of a published port, or to a replica of its service.
 func (b *Backend) dialPublished(ctx context.Context, port publishedPort) (net.Conn, error) {
 	if port.target.IsValid() {
 		return b.dialGuest(ctx, port.protocol, port.target)
 	}
 
-	destinations := func() (list []netip.AddrPort, waits bool) {
-		b.env.View(func(t *netplan.Table) {
-			list = t.Destinations(netplan.Front{Protocol: port.protocol, At: port.at})
-			if len(list) > 0 {
-				s, _ := t.ServiceAt(list[0].Addr())
-				waits = s.Waits
-			}
-		})
-		return list, waits
-	}
-
-	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
-		list, waits := destinations()
-		if len(list) == 0 {
-			return nil, errors.New("the port is no longer published")
+	for ctx.Err() == nil {
+		conn, tryAgain, err := b.dialReplica(ctx, port)
+		if !tryAgain {
+			return conn, err
 		}
-		if waits {
-			continue
-		}
-
-		to := list[rand.N(len(list))]
-		attempt, cancel := context.WithTimeout(ctx, replicaTimeout)
-		c, err := b.dialGuest(attempt, port.protocol, to)
-		timedOut := attempt.Err() != nil
-		cancel()
-
-		isChosen := func() bool {
-			current, _ := destinations()
-			return slices.Contains(current, to)
-		}
-		if err == nil && port.protocol == netplan.UDP {
-			return replicaDatagrams{c, isChosen}, nil
-		}
-		if err == nil {
-			return c, nil
-		}
-		// The client gets another try only if the replica did not respond, or was withdrawn meanwhile.
-		if !timedOut && isChosen() {
-			return c, err
-		}
+		time.Sleep(replicaPause)
 	}
 	return nil, ctx.Err()
+}
+
+// dialReplica makes one attempt to connect to a random replica behind a published port.
+func (b *Backend) dialReplica(ctx context.Context, port publishedPort) (conn net.Conn, tryAgain bool, err error) {
+	replicas, waits := b.destinationsOf(port)
+	if len(replicas) == 0 {
+		return nil, false, errors.New("the port is no longer published")
+	}
+	if waits {
+		return nil, true, nil
+	}
+
+	replica := replicas[rand.N(len(replicas))]
+	isChosen := func() bool {
+		current, _ := b.destinationsOf(port)
+		return slices.Contains(current, replica)
+	}
+
+	attempt, cancel := context.WithTimeout(ctx, replicaTimeout)
+	conn, err = b.dialGuest(attempt, port.protocol, replica)
+	timedOut := attempt.Err() != nil
+	cancel()
+	if err != nil {
+		// The client gets another try only if the replica did not respond, or was withdrawn meanwhile.
+		tryAgain = timedOut || !isChosen()
+		return nil, tryAgain, err
+	}
+
+	if port.protocol == netplan.UDP {
+		conn = replicaDatagrams{Conn: conn, isChosen: isChosen}
+	}
+	return conn, false, nil
+}
+
+// destinationsOf returns the choices for the published port of a service. waits is set if no replica is suitable, but
+// one soon will be. The only choice is then the address of the service: see netplan.Choice.
+func (b *Backend) destinationsOf(port publishedPort) (list []netip.AddrPort, waits bool) {
+	b.env.View(func(t *netplan.Table) {
+		list = t.Destinations(netplan.Front{Protocol: port.protocol, At: port.at})
+		if len(list) > 0 {
+			service, _ := t.ServiceAt(list[0].Addr())
+			waits = service.Waits
+		}
+	})
+	return list, waits
 }
 
 // replicaDatagrams is a flow that ends when its replica gets no new ones. A client that keeps sending would otherwise stay there.

@@ -1,7 +1,6 @@
 package userspace
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -34,22 +33,48 @@ const nic tcpip.NICID = 1
 
 // newNetStack returns a stack that passes new connections to the handlers, unless it has a listener for them.
 func newNetStack(handleTCP func(*tcp.ForwarderRequest), handleUDP func(*udp.ForwarderRequest)) (*netStack, error) {
-	s := &netStack{link: channel.New(queueLength, boot.RoutedMTU, ""), Stack: stack.New(stack.Options{
-		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
-		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
-	})}
+	s := &netStack{
+		link: channel.New(queueLength, boot.RoutedMTU, ""),
+		Stack: stack.New(stack.Options{
+			NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
+			TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
+		}),
+	}
 
+	const defaultWindow = 0
 	const maxHandshakes = 16 * maxFlows // so that one VM can't use all
-	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s.Stack, 0, maxHandshakes, handleTCP).HandlePacket)
-	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s.Stack, handleUDP).HandlePacket)
-	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nic}, {Destination: header.IPv6EmptySubnet, NIC: nic}})
+	tcpForwarder := tcp.NewForwarder(s.Stack, defaultWindow, maxHandshakes, handleTCP)
+	udpForwarder := udp.NewForwarder(s.Stack, handleUDP)
+	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcpForwarder.HandlePacket)
+	s.SetTransportProtocolHandler(udp.ProtocolNumber, udpForwarder.HandlePacket)
+	s.SetRouteTable([]tcpip.Route{
+		{Destination: header.IPv4EmptySubnet, NIC: nic},
+		{Destination: header.IPv6EmptySubnet, NIC: nic},
+	})
+	return s, stackError(s.configure())
+}
 
-	return s, stackError(cmp.Or(
-		s.CreateNIC(nic, s.link), s.SetPromiscuousMode(nic, true), s.SetSpoofing(nic, true),
-		s.SetTransportProtocolOption(tcp.ProtocolNumber, new(tcpip.TCPSACKEnabled(true))),
-		// All published connections have one source address, whose ports must become free soon.
-		s.SetTransportProtocolOption(tcp.ProtocolNumber, new(tcpip.TCPTimeWaitTimeoutOption(5*time.Second))),
-	))
+// configure creates the interface, and sets the options of TCP.
+func (s *netStack) configure() tcpip.Error {
+	if err := s.CreateNIC(nic, s.link); err != nil {
+		return err
+	}
+
+	// The stack receives for every address, and may send from every address.
+	if err := s.SetPromiscuousMode(nic, true); err != nil {
+		return err
+	}
+	if err := s.SetSpoofing(nic, true); err != nil {
+		return err
+	}
+
+	sack := tcpip.TCPSACKEnabled(true)
+	if err := s.SetTransportProtocolOption(tcp.ProtocolNumber, &sack); err != nil {
+		return err
+	}
+	// All published connections have one source address, whose ports must become free soon.
+	timeWait := tcpip.TCPTimeWaitTimeoutOption(5 * time.Second)
+	return s.SetTransportProtocolOption(tcp.ProtocolNumber, &timeWait)
 }
 
 // inject passes a copy of an IP packet to the stack.
@@ -87,8 +112,9 @@ func (s *netStack) listen(at netip.AddrPort) (net.PacketConn, net.Listener, erro
 
 func (s *netStack) dial(ctx context.Context, protocol netplan.Protocol, from netip.Addr, to netip.AddrPort) (net.Conn, error) {
 	local := fullAddress(netip.AddrPortFrom(from, 0))
+	remote := fullAddress(to)
 	if protocol == netplan.UDP {
-		return gonet.DialUDP(s.Stack, &local, new(fullAddress(to)), protocolOf(from))
+		return gonet.DialUDP(s.Stack, &local, &remote, protocolOf(from))
 	}
 
 	var events waiter.Queue
@@ -100,23 +126,29 @@ func (s *netStack) dial(ctx context.Context, protocol netplan.Protocol, from net
 	events.EventRegister(&entry)
 	defer events.EventUnregister(&entry)
 
-	err = endpoint.Bind(local)
-	if err == nil {
-		err = endpoint.Connect(fullAddress(to))
-	}
-	if _, started := err.(*tcpip.ErrConnectStarted); started {
-		select {
-		case <-writable:
-			err = endpoint.LastError()
-		case <-ctx.Done():
-			err = &tcpip.ErrTimeout{}
-		}
-	}
-	if err != nil {
+	if err := connectEndpoint(ctx, endpoint, local, remote, writable); err != nil {
 		endpoint.Close()
 		return nil, stackError(err)
 	}
 	return newStackConn(&events, endpoint), nil
+}
+
+// connectEndpoint starts a TCP handshake, and waits until writable signals its end.
+func connectEndpoint(ctx context.Context, endpoint tcpip.Endpoint, local, remote tcpip.FullAddress, writable <-chan struct{}) tcpip.Error {
+	if err := endpoint.Bind(local); err != nil {
+		return err
+	}
+	err := endpoint.Connect(remote)
+	if _, inProgress := err.(*tcpip.ErrConnectStarted); !inProgress {
+		return err
+	}
+
+	select {
+	case <-writable:
+		return endpoint.LastError()
+	case <-ctx.Done():
+		return &tcpip.ErrTimeout{}
+	}
 }
 
 // stackConn is a TCP connection of the stack, with the methods of net.TCPConn that relay needs.

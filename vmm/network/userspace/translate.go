@@ -1,7 +1,6 @@
 package userspace
 
 import (
-	"cmp"
 	"encoding/binary"
 	"math/rand/v2"
 	"net/netip"
@@ -55,35 +54,76 @@ const (
 
 func (f *flow) isClosed() bool { return f.closed[clientSide] && f.closed[replicaSide] }
 
+// record notes a packet from one side of the flow.
+func (f *flow) record(p *packet, side int) {
+	f.usedAt = time.Now()
+	if side == replicaSide {
+		f.replied = true
+	}
+	if p.protocol != header.TCPProtocolNumber {
+		return
+	}
+
+	flags := header.TCP(p.payload).Flags()
+	if flags.Contains(header.TCPFlagFin) {
+		f.closed[side] = true
+	}
+	if flags.Contains(header.TCPFlagRst) {
+		f.closed[clientSide] = true
+		f.closed[replicaSide] = true
+	}
+}
+
+// timeout returns how long the flow may be idle.
+func (f *flow) timeout() time.Duration {
+	if f.isClosed() {
+		return closedTimeout
+	}
+	if f.request.protocol == header.TCPProtocolNumber && f.replied {
+		return openTimeout
+	}
+	return udpStreamTimeout
+}
+
 func newTranslations() *translations {
 	return &translations{flows: map[flowKey]*flow{}, counts: map[netip.Addr]int{}, fragments: map[ends]ends{}}
 }
 
 // key returns the flow of a packet, and the offset of the checksum in its payload. The offset is 0 if the packet has no flow.
 func (p packet) key() (_ flowKey, checksumAt int) {
-	const udpChecksumOffset = 6
-	const icmpChecksumOffset = 2
+	const (
+		udpChecksumOffset  = 6
+		icmpChecksumOffset = 2
+		echoIDOffset       = 4
+	)
+	uint16At := func(offset int) uint16 { return binary.BigEndian.Uint16(p.payload[offset:]) }
 
-	var from, to uint16
-	word := binary.BigEndian.Uint16
+	var fromPort, toPort uint16
 	switch {
-	case p.laterFragment: // only the first fragment has the ports
+	case p.laterFragment:
+	// Only the first fragment has the ports.
 	case p.protocol == header.TCPProtocolNumber && len(p.payload) >= header.TCPMinimumSize:
-		from = word(p.payload)
-		to = word(p.payload[2:])
+		fromPort = uint16At(sourcePort)
+		toPort = uint16At(destinationPort)
 		checksumAt = header.TCPChecksumOffset
 	case p.protocol == header.UDPProtocolNumber && len(p.payload) >= header.UDPMinimumSize:
-		from = word(p.payload)
-		to = word(p.payload[2:])
+		fromPort = uint16At(sourcePort)
+		toPort = uint16At(destinationPort)
 		checksumAt = udpChecksumOffset
 	case p.isEchoRequest():
-		from = word(p.payload[4:])
+		fromPort = uint16At(echoIDOffset)
 		checksumAt = icmpChecksumOffset
 	case p.isEchoReply():
-		to = word(p.payload[4:])
+		toPort = uint16At(echoIDOffset)
 		checksumAt = icmpChecksumOffset
 	}
-	return flowKey{p.protocol, netip.AddrPortFrom(p.from, from), netip.AddrPortFrom(p.to, to)}, checksumAt
+
+	key := flowKey{
+		protocol: p.protocol,
+		from:     netip.AddrPortFrom(p.from, fromPort),
+		to:       netip.AddrPortFrom(p.to, toPort),
+	}
+	return key, checksumAt
 }
 
 // mayBeginFlow reports whether a packet that has a flow can be its first one.
@@ -99,28 +139,42 @@ func (p packet) mayBeginFlow() bool {
 func (t *translations) toReplica(p *packet, replicas []netip.AddrPort) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	key, checksumAt := p.key()
-	if checksumAt == 0 {
+	if checksumAt == 0 { // the packet begins no flow, but may be a later fragment of one
 		return t.translate(p)
 	}
 
 	// A client that uses its ports again must not stay with a closed flow, or with a replica that gets no new ones.
-	if f := t.flows[key]; f != nil && f.request == key && p.mayBeginFlow() {
-		replica := netip.AddrPortFrom(f.reply.from.Addr(), 0)
-		if f.isClosed() || !slices.Contains(replicas, replica) {
+	old := t.flows[key]
+	reusesPorts := old != nil && old.request == key && p.mayBeginFlow()
+	if reusesPorts {
+		replica := netip.AddrPortFrom(old.reply.from.Addr(), 0)
+		if old.isClosed() || !slices.Contains(replicas, replica) {
 			t.delete(key)
 		}
 	}
 
-	if t.flows[key] == nil && len(replicas) > 0 && t.counts[p.from] < maxTranslations {
-		replica := replicas[rand.N(len(replicas))].Addr()
-		reply := flowKey{protocol: p.protocol, from: netip.AddrPortFrom(replica, key.to.Port()), to: key.from}
-		if reply.from.Addr() == p.from { // a guest drops a packet from its own address
-			reply.to = netip.AddrPortFrom(p.to, key.from.Port())
-		}
-		t.add(&flow{request: key, reply: reply})
+	mayAdd := len(replicas) > 0 && t.counts[p.from] < maxTranslations
+	if mayAdd && t.flows[key] == nil {
+		replica := replicas[rand.N(len(replicas))]
+		t.add(newFlow(key, replica.Addr()))
 	}
 	return t.translate(p)
+}
+
+// newFlow returns the flow that leads a request for a service to a replica.
+func newFlow(request flowKey, replica netip.Addr) *flow {
+	reply := flowKey{
+		protocol: request.protocol,
+		from:     netip.AddrPortFrom(replica, request.to.Port()),
+		to:       request.from,
+	}
+	// A guest drops a packet from its own address, so a replica that reaches itself sees the service as the source.
+	if replica == request.from.Addr() {
+		reply.to = netip.AddrPortFrom(request.to.Addr(), request.from.Port())
+	}
+	return &flow{request: request, reply: reply}
 }
 
 // toClient translates a packet for a guest, if that is the reply of a replica.
@@ -137,76 +191,84 @@ func (t *translations) bypass(p packet) {
 	if key, checksumAt := p.key(); checksumAt != 0 && p.mayBeginFlow() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.delete(flowKey{key.protocol, key.to, key.from})
+		t.delete(flowKey{protocol: key.protocol, from: key.to, to: key.from})
 	}
 }
 
 // translate rewrites a packet of a known flow in either direction, and reports whether it did. The caller holds mu.
 func (t *translations) translate(p *packet) bool {
-	key, checksumAt := p.key()
-	was := ends{p.from, p.to}
-	f := t.flows[key]
+	original := ends{p.from, p.to}
 
 	// A later fragment has no ports, so it follows the first fragment between the same addresses.
-	if now, found := t.fragments[was]; found && p.laterFragment {
-		p.setEnds(now, 0)
+	if translated, found := t.fragments[original]; found && p.laterFragment {
+		const noChecksum = 0
+		p.setEnds(translated, noChecksum)
 		return true
 	}
 	if p.firstFragment {
-		delete(t.fragments, was)
+		delete(t.fragments, original)
 	}
+
+	key, checksumAt := p.key()
+	f := t.flows[key]
 	if f == nil || checksumAt == 0 {
 		return false
 	}
 
-	opposite := f.reply
+	// The packet gets the addresses of the opposite direction, swapped.
 	side := clientSide
+	opposite := f.reply
 	if key != f.request {
-		opposite = f.request
 		side = replicaSide
-		f.replied = true
+		opposite = f.request
 	}
-	f.usedAt = time.Now()
-	if p.protocol == header.TCPProtocolNumber {
-		flags := header.TCP(p.payload).Flags()
-		if flags.Contains(header.TCPFlagFin) {
-			f.closed[side] = true
-		}
-		if flags.Contains(header.TCPFlagRst) {
-			f.closed = [2]bool{true, true}
-		}
-	}
+	f.record(p, side)
+	translated := ends{from: opposite.to.Addr(), to: opposite.from.Addr()}
+	p.setEnds(translated, checksumAt)
 
-	p.setEnds(ends{from: opposite.to.Addr(), to: opposite.from.Addr()}, checksumAt)
 	if p.firstFragment {
-		t.fragments[was] = ends{p.from, p.to}
+		t.fragments[original] = translated
 	}
 	return true
 }
 
-// setEnds replaces the addresses of a packet, and updates its checksums as in RFC 1624.
+// setEnds replaces the addresses of a packet, and updates its checksums as in RFC 1624. checksumAt is the offset of
+// the checksum in the payload, or 0 if that has none.
 func (p *packet) setEnds(e ends, checksumAt int) {
-	addresses := p.data[8:]
+	// The offsets in the IP headers. The destination address follows the source.
+	const (
+		ipv4ChecksumOffset = 10
+		ipv4SourceOffset   = 12
+		ipv6SourceOffset   = 8
+	)
+	addresses := p.data[ipv6SourceOffset:]
 	if p.to.Is4() {
-		addresses = p.data[12:]
+		addresses = p.data[ipv4SourceOffset:]
 	}
 
-	now := append(e.from.AsSlice(), e.to.AsSlice()...)
-	change := checksum.Checksum(now, ^checksum.Checksum(addresses[:len(now)], 0))
-	update := func(field []byte) {
-		sum := ^checksum.Combine(^binary.BigEndian.Uint16(field), change)
-		binary.BigEndian.PutUint16(field, cmp.Or(sum, 0xffff)) // in UDP, 0 stands for no checksum
-	}
+	replacement := append(e.from.AsSlice(), e.to.AsSlice()...)
+	oldSum := checksum.Checksum(addresses[:len(replacement)], 0)
+	change := checksum.Checksum(replacement, ^oldSum)
+	copy(addresses, replacement)
 
-	copy(addresses, now)
 	if p.to.Is4() {
-		update(p.data[10:]) // the checksum of the IP header
+		adjustChecksum(p.data[ipv4ChecksumOffset:], change)
 	}
 	if checksumAt != 0 && p.checksumCoversAddresses() {
-		update(p.payload[checksumAt:])
+		adjustChecksum(p.payload[checksumAt:], change)
 	}
 	p.from = e.from
 	p.to = e.to
+}
+
+// adjustChecksum updates the checksum at the start of field, after the sum of its data has grown by change.
+func adjustChecksum(field []byte, change uint16) {
+	old := binary.BigEndian.Uint16(field)
+	sum := ^checksum.Combine(^old, change)
+	if sum == 0 { // in UDP, 0 stands for no checksum
+		sum = 0xffff
+	}
+	binary.BigEndian.PutUint16(field, sum)
 }
 
 // checksumCoversAddresses requires a packet that has a flow.
@@ -238,14 +300,7 @@ func (t *translations) expire(table *netplan.Table, view *localView) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for key, f := range t.flows {
-		timeout := udpStreamTimeout
-		if f.isClosed() {
-			timeout = closedTimeout
-		} else if key.protocol == header.TCPProtocolNumber && f.replied {
-			timeout = openTimeout
-		}
-
-		isIdle := time.Since(f.usedAt) > timeout
+		isIdle := time.Since(f.usedAt) > f.timeout()
 		guestIsGone := view.guests[f.request.from.Addr()] == nil
 		replicaIsGone := table.ReplicaAt(f.reply.from.Addr()).Service != f.request.to.Addr()
 		if isIdle || guestIsGone || replicaIsGone {
@@ -264,7 +319,8 @@ func (b *Backend) Flows(*netplan.Table) (list []router.Flow, _ error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for key, f := range t.flows {
-		if key == f.request && key.protocol == header.TCPProtocolNumber && !f.isClosed() {
+		isOpenTCP := key.protocol == header.TCPProtocolNumber && !f.isClosed()
+		if isOpenTCP && key == f.request { // the map has each flow twice
 			list = append(list, router.Flow{Client: key.from, Service: key.to, Replica: f.reply.from, Source: f.reply.to})
 		}
 	}
@@ -279,7 +335,12 @@ func (b *Backend) ReplaceFlows(_, added []router.Flow) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, f := range added {
-		t.add(&flow{request: flowKey{tcp, f.Client, f.Service}, reply: flowKey{tcp, f.Replica, f.Source}, usedAt: time.Now(), replied: true})
+		t.add(&flow{
+			request: flowKey{protocol: tcp, from: f.Client, to: f.Service},
+			reply:   flowKey{protocol: tcp, from: f.Replica, to: f.Source},
+			usedAt:  time.Now(),
+			replied: true,
+		})
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ type tunDevice struct {
 var _ tun.Device = (*tunDevice)(nil)
 
 func newTunDevice(receive func([]byte)) *tunDevice {
-	return &tunDevice{make(chan []byte, queueLength), receive, make(chan tun.Event)}
+	return &tunDevice{out: make(chan []byte, queueLength), receive: receive, events: make(chan tun.Event)}
 }
 
 // send queues a copy of a packet for the other hosts, unless the queue is full.

@@ -86,8 +86,11 @@ func (h *Holder) Update(now int64, rows []*logv1.FloatingAddress, leaseDeadline 
 		if row.NodeId != h.node || err != nil {
 			continue
 		}
+
+		// An address that was already assigned keeps its state.
 		c := &claim{address: address, uid: row.Uid}
-		if i := slices.IndexFunc(old, func(c *claim) bool { return c.uid == row.Uid }); i >= 0 {
+		hasUID := func(other *claim) bool { return other.uid == row.Uid }
+		if i := slices.IndexFunc(old, hasUID); i >= 0 {
 			c = old[i]
 			old = slices.Delete(old, i, i+1)
 		}
@@ -99,6 +102,8 @@ func (h *Holder) Update(now int64, rows []*logv1.FloatingAddress, leaseDeadline 
 	for _, c := range old {
 		actions = append(actions, c.release()...)
 	}
+
+	// With a lease, a verified address need not wait for the next Tick.
 	for _, c := range h.claims {
 		if c.verified && h.hasLease(now) && !c.held {
 			actions = append(actions, c.take()...)

@@ -17,12 +17,13 @@ type Member struct {
 // AddressesFor returns the IPv4 and the IPv6 address for one of the member's names. A replica has its own addresses
 // only under a name that is neither that of its service nor an alias.
 func (m Member) AddressesFor(label string) [2]string {
-	i := m.Interface
+	iface := m.Interface
 	matches := func(name string) bool { return strings.EqualFold(name, label) }
-	if i.ServiceAddress != "" && (matches(ServiceLabel(m.VM)) || slices.ContainsFunc(i.Aliases, matches)) {
-		return [2]string{i.ServiceAddress, i.ServiceAddress6}
+	isSharedName := matches(ServiceLabel(m.VM)) || slices.ContainsFunc(iface.Aliases, matches)
+	if iface.ServiceAddress != "" && isSharedName {
+		return [2]string{iface.ServiceAddress, iface.ServiceAddress6}
 	}
-	return [2]string{i.Address, i.Address6}
+	return [2]string{iface.Address, iface.Address6}
 }
 
 // MemberAt returns the VM that has an address.
@@ -43,23 +44,28 @@ type name struct{ network, label string }
 // index finds members by a key. Two of them have one address only in the middle of an Apply.
 type index[K comparable] map[K][]Member
 
-func (t *Table) indexInterface(vm *logv1.Endpoint, i *logv1.EndpointInterface, d direction) {
-	for _, text := range []string{i.Address, i.Address6} {
-		if a := parseAddress(text); a.IsValid() {
-			t.byAddress.update(a, Member{vm, i}, d)
+func (t *Table) indexMember(m Member, d direction) {
+	for _, text := range []string{m.Interface.Address, m.Interface.Address6} {
+		if address := parseAddress(text); address.IsValid() {
+			t.byAddress.update(address, m, d)
 		}
 	}
-	for _, label := range append([]string{vm.Name, ServiceLabel(vm)}, i.Aliases...) {
+
+	labels := append([]string{m.VM.Name, ServiceLabel(m.VM)}, m.Interface.Aliases...)
+	for _, label := range labels {
 		if label != "" {
-			t.byName.update(name{i.Network, strings.ToLower(label)}, Member{vm, i}, d)
+			t.byName.update(name{network: m.Interface.Network, label: strings.ToLower(label)}, m, d)
 		}
 	}
 }
 
+// update adds or removes a member. The list of the key is replaced, so a caller's earlier list does not change.
 func (x index[K]) update(key K, m Member, d direction) {
-	list := slices.DeleteFunc(slices.Clone(x[key]), func(other Member) bool { return other == m })
+	list := slices.Clone(x[key])
+	list = slices.DeleteFunc(list, func(other Member) bool { return other == m })
 	if d == add {
-		at, _ := slices.BinarySearchFunc(list, m, func(a, b Member) int { return strings.Compare(a.Interface.Mac, b.Interface.Mac) })
+		byMAC := func(a, b Member) int { return strings.Compare(a.Interface.Mac, b.Interface.Mac) }
+		at, _ := slices.BinarySearchFunc(list, m, byMAC)
 		list = slices.Insert(list, at, m)
 	}
 

@@ -32,6 +32,7 @@ var privateRanges = parsePrefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16
 func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) bool {
 	address := to.Addr().Unmap()
 	contains := func(p netip.Prefix) bool { return p.Contains(address) }
+
 	source, routed := t.Network(network)
 	if !routed || source.Internal {
 		return false
@@ -44,7 +45,8 @@ func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) b
 	if t.Plan.Bridged.Has(address) {
 		return false
 	}
-	if containsFunc(&t.Plan.Networks, func(n Network) bool { return contains(n.Prefix) || contains(n.Prefix6) }) {
+	isRouted := containsFunc(&t.Plan.Networks, func(n Network) bool { return contains(n.Prefix) || contains(n.Prefix6) })
+	if isRouted {
 		return false
 	}
 
@@ -67,7 +69,9 @@ func (t *Table) OffersPortsAt(address netip.Addr) bool {
 	if !t.Plan.Nodes.Has(address) {
 		return false
 	}
-	return slices.ContainsFunc(t.peers.byKey[t.self].GetAddresses(), func(own string) bool {
+
+	self := t.peers.byKey[t.self]
+	return slices.ContainsFunc(self.GetAddresses(), func(own string) bool {
 		subnet, _ := netip.ParsePrefix(own)
 		return subnet.Contains(address)
 	})
@@ -75,7 +79,9 @@ func (t *Table) OffersPortsAt(address netip.Addr) bool {
 
 // AllowsHostPort reports whether the guests of a network may connect to a port of the nodes.
 func (t *Table) AllowsHostPort(network string, protocol Protocol, port uint16) bool {
-	return containsFunc(&t.Plan.HostPorts, func(h HostPorts) bool { return h.Network == network && h.Contains(protocol, port) })
+	return containsFunc(&t.Plan.HostPorts, func(h HostPorts) bool {
+		return h.Network == network && h.Contains(protocol, port)
+	})
 }
 
 func containsFunc[T comparable](s *Set[T], matches func(T) bool) bool {

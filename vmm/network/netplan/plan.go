@@ -1,7 +1,6 @@
 package netplan
 
 import (
-	"cmp"
 	"iter"
 	"math"
 	"net/netip"
@@ -168,119 +167,157 @@ func (f Forward) Target(port uint16) netip.AddrPort {
 }
 
 func (t *Table) planNetwork(row *logv1.ClusterNetwork, d direction) {
-	n, routed := parseNetwork(row)
+	network, routed := parseNetwork(row)
 	if !routed {
 		return
 	}
-	t.Plan.Networks.count(n, d)
-	for _, r := range row.Spec.HostPorts {
-		if ports, ok := parsePorts(r.Protocol, r.Port, r.Count); ok && !n.Internal {
-			t.Plan.HostPorts.count(HostPorts{n.Name, ports}, d)
+	t.Plan.Networks.count(network, d)
+
+	if network.Internal { // its guests reach no node
+		return
+	}
+	for _, allowed := range row.Spec.HostPorts {
+		if ports, valid := parsePorts(allowed.Protocol, allowed.Port, allowed.Count); valid {
+			t.Plan.HostPorts.count(HostPorts{Network: network.Name, Ports: ports}, d)
 		}
 	}
 }
 
 func (t *Table) planPeer(row *logv1.Peer, d direction) {
-	p := Peer{Node: row.NodeId, Address: parseAddress(row.TunnelAddress), Address6: parseAddress(row.TunnelAddress6)}
-	p.Root = row.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT
-
-	host, port := splitAddress(row.Address)
-	advertised := t.resolved[host]
-	if a := parseAddress(host); a.IsValid() {
-		advertised = []netip.Addr{a}
+	advertised, port := t.advertisedBy(row)
+	for _, address := range advertised {
+		t.Plan.Nodes.count(address, d)
+		t.Plan.Advertised.count(address, d)
 	}
-	for _, a := range advertised {
-		t.Plan.Nodes.count(a, d)
-		t.Plan.Advertised.count(a, d)
-	}
-	port = cmp.Or(uint16(row.Port), port)
-	if len(advertised) > 0 && port != 0 {
-		p.Endpoint = netip.AddrPortFrom(advertised[0], port)
-	}
-
 	for _, text := range row.Addresses {
-		if a, err := netip.ParsePrefix(text); err == nil {
-			t.Plan.Nodes.count(a.Addr(), d)
-			t.Plan.Subnets.count(a.Masked(), d)
+		if reported, err := netip.ParsePrefix(text); err == nil {
+			t.Plan.Nodes.count(reported.Addr(), d)
+			t.Plan.Subnets.count(reported.Masked(), d)
 		}
 	}
 
-	hasKey := copy(p.Key[:], row.PublicKey) == len(p.Key)
-	switch {
-	case !p.Address.Is4() || !p.Address6.Is6(): // the node has no tunnel addresses
-	case p.Node == t.self:
-		t.Plan.Self.count(p, d)
-	case hasKey:
-		t.Plan.Peers.count(p, d)
-		t.Plan.Routes.count(Route{p.Address, p.Node}, d)
-		t.Plan.Routes.count(Route{p.Address6, p.Node}, d)
+	peer := Peer{
+		Node:     row.NodeId,
+		Address:  parseAddress(row.TunnelAddress),
+		Address6: parseAddress(row.TunnelAddress6),
+		Root:     row.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT,
 	}
+	if !peer.Address.Is4() || !peer.Address6.Is6() { // the node has no tunnel addresses
+		return
+	}
+	copy(peer.Key[:], row.PublicKey)
+	if len(advertised) > 0 && port != 0 {
+		peer.Endpoint = netip.AddrPortFrom(advertised[0], port)
+	}
+
+	hasKey := len(row.PublicKey) >= len(peer.Key)
+	if peer.Node == t.self {
+		t.Plan.Self.count(peer, d)
+	} else if hasKey {
+		t.Plan.Peers.count(peer, d)
+		t.Plan.Routes.count(Route{Address: peer.Address, Node: peer.Node}, d)
+		t.Plan.Routes.count(Route{Address: peer.Address6, Node: peer.Node}, d)
+	}
+}
+
+// advertisedBy returns the IP addresses that the address of a node stands for, and the port of its WireGuard or 0.
+func (t *Table) advertisedBy(row *logv1.Peer) (addresses []netip.Addr, port uint16) {
+	host, port := splitAddress(row.Address)
+	if reported := uint16(row.Port); reported != 0 {
+		port = reported
+	}
+
+	if literal := parseAddress(host); literal.IsValid() {
+		return []netip.Addr{literal}, port
+	}
+	return t.resolved[host], port
 }
 
 func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
-	for index, i := range row.Interfaces {
-		g := Guest{
-			UID: row.Uid, Name: row.Name, Network: i.Network, MAC: strings.ToLower(i.Mac),
-			Address: parseAddress(i.Address), Address6: parseAddress(i.Address6), First: index == 0,
-		}
-		t.indexInterface(row, i, d)
-		isRouted := g.Address.Is4() && g.Address6.Is6()
-		if !isRouted {
-			if g.Address.Is4() {
-				t.Plan.Bridged.count(g.Address, d)
-			}
-			continue
-		}
+	for i, iface := range row.Interfaces {
+		member := Member{VM: row, Interface: iface}
+		t.indexMember(member, d)
 
-		switch row.NodeId {
-		case 0: // the VM has no host
-		case t.self:
-			t.Plan.Guests.count(g, d)
-		default:
-			t.Plan.Routes.count(Route{g.Address, row.NodeId}, d)
-			t.Plan.Routes.count(Route{g.Address6, row.NodeId}, d)
+		guest := Guest{
+			UID:      row.Uid,
+			Name:     row.Name,
+			Network:  iface.Network,
+			MAC:      strings.ToLower(iface.Mac),
+			Address:  parseAddress(iface.Address),
+			Address6: parseAddress(iface.Address6),
+			First:    i == 0,
 		}
-
-		forwards := &t.Plan.Forwards
-		if row.PortsReleased {
-			forwards = &t.Plan.Released
-		}
-		for _, f := range forwardsOf(Member{row, i}) {
-			forwards.count(f, d)
-		}
-
-		if i.ServiceAddress != "" {
-			t.services.members.update(row.Service, Member{row, i}, d)
-			t.services.touched[row.Service] = true
+		switch {
+		case guest.Address.Is4() && guest.Address6.Is6():
+			t.planRouted(member, guest, d)
+		case guest.Address.Is4(): // only a routed network has IPv6
+			t.Plan.Bridged.count(guest.Address, d)
 		}
 	}
 }
 
+// planRouted counts the entries of an interface on a routed network.
+func (t *Table) planRouted(member Member, guest Guest, d direction) {
+	vm := member.VM
+	switch vm.NodeId {
+	case 0:
+	// The VM has no host, and so no route.
+	case t.self:
+		t.Plan.Guests.count(guest, d)
+	default:
+		t.Plan.Routes.count(Route{Address: guest.Address, Node: vm.NodeId}, d)
+		t.Plan.Routes.count(Route{Address: guest.Address6, Node: vm.NodeId}, d)
+	}
+
+	forwards := &t.Plan.Forwards
+	if vm.PortsReleased {
+		forwards = &t.Plan.Released
+	}
+	for _, forward := range forwardsOf(member) {
+		forwards.count(forward, d)
+	}
+
+	if member.Interface.ServiceAddress != "" {
+		t.services.members.update(vm.Service, member, d)
+		t.services.touched[vm.Service] = true
+	}
+}
+
+// forwardsOf returns the published ports of an interface, with one entry for each range and address family.
 func forwardsOf(m Member) (list []Forward) {
-	for _, p := range m.Interface.Ports {
-		ports, validOnHost := parsePorts(p.Protocol, p.HostPort, p.Count)
-		_, validInGuest := parsePorts(p.Protocol, p.GuestPort, p.Count)
+	for _, published := range m.Interface.Ports {
+		ports, validOnHost := parsePorts(published.Protocol, published.HostPort, published.Count)
+		_, validInGuest := parsePorts(published.Protocol, published.GuestPort, published.Count)
 		if !validOnHost || !validInGuest {
 			continue
 		}
 
-		listen := []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
-		if p.Address != "" {
-			listen = []netip.Addr{parseAddress(p.Address)}
-		}
-		for _, a := range listen {
-			if !a.IsValid() {
-				continue
+		for _, listen := range listenAddresses(published.Address) {
+			guest := m.Interface.Address
+			if listen.Is6() {
+				guest = m.Interface.Address6
 			}
-			to := m.Interface.Address
-			if a.Is6() {
-				to = m.Interface.Address6
-			}
-			target := netip.AddrPortFrom(parseAddress(to), uint16(p.GuestPort))
-			list = append(list, Forward{UID: m.VM.Uid, Listen: a, Ports: ports, To: target, Service: m.VM.Service})
+			list = append(list, Forward{
+				UID:     m.VM.Uid,
+				Listen:  listen,
+				Ports:   ports,
+				To:      netip.AddrPortFrom(parseAddress(guest), uint16(published.GuestPort)),
+				Service: m.VM.Service,
+			})
 		}
 	}
 	return list
+}
+
+// listenAddresses returns the values of Forward.Listen for the address of a published port, which may be empty.
+func listenAddresses(text string) []netip.Addr {
+	if text == "" {
+		return []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
+	}
+	if address := parseAddress(text); address.IsValid() {
+		return []netip.Addr{address}
+	}
+	return nil
 }
 
 func (t *Table) planFloating(row *logv1.FloatingAddress, d direction) {
@@ -301,7 +338,7 @@ func parseNetwork(row *logv1.ClusterNetwork) (n Network, routed bool) {
 
 func parsePorts(protocol blixardv1.Protocol, first, count uint32) (r Ports, ok bool) {
 	last := uint64(first) + uint64(max(count, 1)) - 1
-	r = Ports{TCP, uint16(first), uint16(last)}
+	r = Ports{Protocol: TCP, First: uint16(first), Last: uint16(last)}
 	if protocol == blixardv1.Protocol_PROTOCOL_UDP {
 		r.Protocol = UDP
 	}
@@ -317,8 +354,11 @@ func parseAddress(text string) netip.Addr {
 // splitAddress splits HOST:PORT. The port is 0 if the text has none.
 func splitAddress(text string) (host string, port uint16) {
 	colon := strings.LastIndexByte(text, ':')
+	if colon < 0 {
+		return "", 0
+	}
 	n, err := strconv.ParseUint(text[colon+1:], 10, 16)
-	if colon < 0 || err != nil {
+	if err != nil {
 		return "", 0
 	}
 	return strings.Trim(text[:colon], "[]"), uint16(n)

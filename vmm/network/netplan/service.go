@@ -61,7 +61,10 @@ func (t *Table) ReplicaAt(address netip.Addr) Replica { return t.services.replic
 
 // ServiceLabel returns the name by which guests find the service of a VM, or "".
 func ServiceLabel(vm *logv1.Endpoint) string {
-	return vm.Service[strings.IndexByte(vm.Service, '/')+1:]
+	if _, label, hasProject := strings.Cut(vm.Service, "/"); hasProject {
+		return label
+	}
+	return vm.Service
 }
 
 // services has the entries that depend on several rows. They are computed again for each service that an Apply has touched.
@@ -117,7 +120,7 @@ func (s *services) rankOf(vm *logv1.Endpoint) (r rank) {
 	case logv1.ReplicaState_REPLICA_STATE_SERVING:
 		r = healthy
 	}
-	if s.suspect[vm.NodeId] {
+	if s.suspect[vm.NodeId] { // caps the rank, because the state of the replica may be outdated
 		return min(r, suspect)
 	}
 	return r
@@ -126,24 +129,11 @@ func (s *services) rankOf(vm *logv1.Endpoint) (r rank) {
 // planServices updates the entries of the touched services, and of those on a peer that has become suspect or responds again.
 func (t *Table) planServices(changed []*logv1.Peer) {
 	s := &t.services
-	flipped := map[uint64]bool{}
-	for _, p := range changed {
-		if p.Suspect != s.suspect[p.NodeId] {
-			s.suspect[p.NodeId] = p.Suspect
-			flipped[p.NodeId] = true
-		}
-	}
-	if len(flipped) > 0 {
-		// any order: collected in a set
-		for name, list := range s.members {
-			if slices.ContainsFunc(list, func(m Member) bool { return flipped[m.VM.NodeId] }) {
-				s.touched[name] = true
-			}
-		}
-	}
+	s.updateSuspects(changed)
 
+	// All old entries go first, because an address or a port may pass from one service to another.
 	names := slices.Sorted(maps.Keys(s.touched))
-	for _, name := range names { // an address or a port may pass from one service to another
+	for _, name := range names {
 		t.countService(s.planned[name], remove)
 		delete(s.planned, name)
 	}
@@ -156,6 +146,28 @@ func (t *Table) planServices(changed []*logv1.Peer) {
 	clear(s.touched)
 }
 
+// updateSuspects stores which peers are suspect, and touches the services on those for which that has changed.
+func (s *services) updateSuspects(changed []*logv1.Peer) {
+	flipped := map[uint64]bool{}
+	for _, peer := range changed {
+		if peer.Suspect != s.suspect[peer.NodeId] {
+			s.suspect[peer.NodeId] = peer.Suspect
+			flipped[peer.NodeId] = true
+		}
+	}
+	if len(flipped) == 0 {
+		return
+	}
+
+	onFlippedPeer := func(m Member) bool { return flipped[m.VM.NodeId] }
+	// any order: collected in a set
+	for name, members := range s.members {
+		if slices.ContainsFunc(members, onFlippedPeer) {
+			s.touched[name] = true
+		}
+	}
+}
+
 // contest finds the replicas with the highest rank at one front.
 type contest struct {
 	service Service
@@ -163,75 +175,117 @@ type contest struct {
 	winners []netip.AddrPort
 }
 
+// contests has a contest for each front of one service.
+type contests struct {
+	fronts  []Front // the keys of byFront, in a fixed order
+	byFront map[Front]*contest
+}
+
+// enter adds a replica with a rank to the contest of a front. to is where the replica would get the connections.
+func (c *contests) enter(front Front, service Service, to netip.AddrPort, r rank) {
+	current := c.byFront[front]
+	if current == nil {
+		c.fronts = append(c.fronts, front)
+	}
+
+	switch {
+	case current == nil || r > current.best:
+		service.Waits = r == soon || r == unchecked
+		c.byFront[front] = &contest{service: service, best: r, winners: []netip.AddrPort{to}}
+	case r == current.best:
+		current.winners = append(current.winners, to)
+	}
+}
+
+// enterPorts enters a replica at each of its published ports that leads to its address own.
+func (c *contests) enterPorts(m Member, own netip.Addr, service Service, r rank) {
+	if m.VM.PortsReleased {
+		return
+	}
+	for _, forward := range forwardsOf(m) {
+		if forward.To.Addr() != own { // of the other family
+			continue
+		}
+		for port := range forward.All() {
+			c.enter(forward.Front(port), service, forward.Target(port), r)
+		}
+	}
+}
+
 // planService holds a contest at each front of one service, and returns the winners as choices.
 func (t *Table) planService(members []Member) (plan servicePlan) {
-	var fronts []Front // the keys of contests, in a fixed order
-	contests := map[Front]*contest{}
-	enter := func(f Front, service Service, to netip.AddrPort, r rank) {
-		c := contests[f]
-		if c == nil {
-			fronts = append(fronts, f)
+	all, replicas := t.holdContests(members)
+
+	for _, front := range all.fronts {
+		result := all.byFront[front]
+		if result.best <= soon { // no replica is suitable: see Choice
+			result.winners = []netip.AddrPort{netip.AddrPortFrom(result.service.Address, front.At.Port())}
 		}
-		if c == nil || r > c.best {
-			service.Waits = r == soon || r == unchecked
-			contests[f] = &contest{service: service, best: r, winners: []netip.AddrPort{to}}
-		} else if r == c.best {
-			c.winners = append(c.winners, to)
+
+		isServiceAddress := front.Protocol == 0
+		if isServiceAddress {
+			plan.addresses = append(plan.addresses, result.service)
+		}
+		for i, to := range result.winners {
+			plan.choices = append(plan.choices, Choice{Front: front, Index: i, Count: len(result.winners), To: to})
 		}
 	}
 
+	for _, replica := range replicas {
+		winners := all.byFront[FrontAt(replica.Service)].winners
+		replica.Chosen = slices.Contains(winners, netip.AddrPortFrom(replica.Address, 0))
+		plan.replicas = append(plan.replicas, replica)
+	}
+	return plan
+}
+
+// holdContests enters the members of one service at all their fronts. The replicas are not yet marked as chosen.
+func (t *Table) holdContests(members []Member) (all contests, replicas []Replica) {
+	all.byFront = map[Front]*contest{}
 	hasSeveral := slices.ContainsFunc(members, func(m Member) bool { return m.VM.Uid != members[0].VM.Uid })
-	for _, m := range members {
-		rankAtAddress := t.services.rankOf(m.VM)
-		if rankAtAddress == unchecked && hasSeveral { // only a single VM can be reached before it is healthy, like a container
-			rankAtAddress = soon
-		}
-		rankAtPorts := rankAtAddress
-		if rankAtPorts == unchecked { // only other guests may need a replica before it is healthy, for their own start
-			rankAtPorts = soon
+
+	for _, member := range members {
+		rankAtAddress, rankAtPorts := t.services.ranksOf(member.VM, hasSeveral)
+		iface := member.Interface
+		families := []struct{ own, service string }{
+			{own: iface.Address, service: iface.ServiceAddress},
+			{own: iface.Address6, service: iface.ServiceAddress6},
 		}
 
-		i := m.Interface
-		for _, texts := range [][2]string{{i.Address, i.ServiceAddress}, {i.Address6, i.ServiceAddress6}} {
-			own := parseAddress(texts[0])
-			service := Service{Address: parseAddress(texts[1]), Network: i.Network}
+		for _, family := range families {
+			own := parseAddress(family.own)
+			service := Service{Address: parseAddress(family.service), Network: iface.Network}
 			if !own.IsValid() || own.BitLen() != service.Address.BitLen() {
 				continue
 			}
 
-			enter(FrontAt(service.Address), service, netip.AddrPortFrom(own, 0), rankAtAddress)
-			for _, f := range forwardsOf(m) {
-				for port := range f.All() {
-					if f.To.Addr() == own && !m.VM.PortsReleased {
-						enter(f.Front(port), service, f.Target(port), rankAtPorts)
-					}
-				}
-			}
-			plan.replicas = append(plan.replicas, Replica{
-				Address: own, Service: service.Address, Local: m.VM.NodeId == t.self, Suspect: t.services.suspect[m.VM.NodeId],
+			all.enter(FrontAt(service.Address), service, netip.AddrPortFrom(own, 0), rankAtAddress)
+			all.enterPorts(member, own, service, rankAtPorts)
+			replicas = append(replicas, Replica{
+				Address: own,
+				Service: service.Address,
+				Local:   member.VM.NodeId == t.self,
+				Suspect: t.services.suspect[member.VM.NodeId],
 			})
 		}
 	}
+	return all, replicas
+}
 
-	for _, f := range fronts {
-		c := contests[f]
-		if c.best <= soon {
-			c.winners = []netip.AddrPort{netip.AddrPortFrom(c.service.Address, f.At.Port())}
-		}
-		isServiceAddress := f.Protocol == 0
-		if isServiceAddress {
-			plan.addresses = append(plan.addresses, c.service)
-		}
-		for index, to := range c.winners {
-			plan.choices = append(plan.choices, Choice{Front: f, Index: index, Count: len(c.winners), To: to})
-		}
+// ranksOf returns the ranks of a replica at the address of its service, and at its published ports. hasSeveral is set
+// if the service has more than one VM.
+func (s *services) ranksOf(vm *logv1.Endpoint, hasSeveral bool) (atAddress, atPorts rank) {
+	r := s.rankOf(vm)
+	if r != unchecked {
+		return r, r
 	}
 
-	for index, r := range plan.replicas {
-		winners := contests[FrontAt(r.Service)].winners
-		plan.replicas[index].Chosen = slices.Contains(winners, netip.AddrPortFrom(r.Address, 0))
+	// Only a single VM can be reached before it is healthy, like a container.
+	if hasSeveral {
+		return soon, soon
 	}
-	return plan
+	// Only other guests may need a replica that early, for their own start.
+	return unchecked, soon
 }
 
 func (t *Table) countService(plan servicePlan, d direction) {
@@ -251,8 +305,9 @@ func (t *Table) countService(plan servicePlan, d direction) {
 }
 
 func store[K comparable, V any](m map[K]V, key K, value V, d direction) {
-	m[key] = value
 	if d == remove {
 		delete(m, key)
+	} else {
+		m[key] = value
 	}
 }

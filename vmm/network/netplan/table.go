@@ -30,7 +30,13 @@ type Table struct {
 
 // NewTable returns the empty table of the host with a node id.
 func NewTable(self uint64) *Table {
-	t := &Table{self: self, resolved: map[string][]netip.Addr{}, byAddress: index[netip.Addr]{}, byName: index[name]{}, services: newServices()}
+	t := &Table{
+		self:      self,
+		resolved:  map[string][]netip.Addr{},
+		byAddress: index[netip.Addr]{},
+		byName:    index[name]{},
+		services:  newServices(),
+	}
 	t.networks = newRows((*logv1.ClusterNetwork).GetName, t.planNetwork)
 	t.peers = newRows((*logv1.Peer).GetNodeId, t.planPeer)
 	t.endpoints = newRows((*logv1.Endpoint).GetUid, t.planEndpoint)
@@ -54,8 +60,13 @@ func (t *Table) Apply(change *logv1.NetworkTable) {
 // Full returns the change that turns any table into this one. The rows are sorted by their keys.
 func (t *Table) Full() *logv1.NetworkTable {
 	return &logv1.NetworkTable{
-		Full: true, Revision: t.revision, Config: t.config,
-		Networks: t.networks.sorted(), Peers: t.peers.sorted(), Endpoints: t.endpoints.sorted(), FloatingAddresses: t.floating.sorted(),
+		Full:              true,
+		Revision:          t.revision,
+		Config:            t.config,
+		Networks:          t.networks.sorted(),
+		Peers:             t.peers.sorted(),
+		Endpoints:         t.endpoints.sorted(),
+		FloatingAddresses: t.floating.sorted(),
 	}
 }
 
@@ -107,7 +118,9 @@ func (t *Table) Handovers() (list []Handover) {
 // NodeNames returns the DNS names in the addresses of nodes, sorted. See Resolve.
 func (t *Table) NodeNames() (names []string) {
 	for _, p := range t.peers.sorted() {
-		if host, _ := splitAddress(p.Address); host != "" && !parseAddress(host).IsValid() {
+		host, _ := splitAddress(p.Address)
+		isName := host != "" && !parseAddress(host).IsValid()
+		if isName {
 			names = append(names, host)
 		}
 	}
@@ -140,9 +153,10 @@ type rows[K cmp.Ordered, R any] struct {
 }
 
 func newRows[K cmp.Ordered, R any](key func(*R) K, plan func(*R, direction)) rows[K, R] {
-	return rows[K, R]{map[K]*R{}, key, plan}
+	return rows[K, R]{byKey: map[K]*R{}, key: key, plan: plan}
 }
 
+// apply deletes and stores rows. With full, the stored rows replace all earlier ones.
 func (r rows[K, R]) apply(full bool, removed []K, stored []*R) {
 	if full {
 		removed = slices.Sorted(maps.Keys(r.byKey))

@@ -41,12 +41,13 @@ func Addresses() (list []netip.Prefix, err error) {
 func Uplinks(limit int) (names []string, err error) {
 	all, err := Dump(netlink.LinkList)
 	for _, link := range all {
-		a := link.Attrs()
+		attrs := link.Attrs()
 		ofGuest := slices.Contains([]string{"tuntap", "macvtap", "ifb"}, link.Type())
-		ofContainer := link.Type() == "veth" && a.MasterIndex != 0
-		if !ofGuest && !ofContainer && a.Name != "lo" {
-			names = append(names, a.Name)
+		ofContainer := link.Type() == "veth" && attrs.MasterIndex != 0
+		if ofGuest || ofContainer || attrs.Name == "lo" {
+			continue
 		}
+		names = append(names, attrs.Name)
 	}
 	slices.Sort(names)
 	return names[:min(len(names), limit)], err
@@ -60,23 +61,23 @@ func Routes() (list []string, err error) {
 		return nil, err
 	}
 
-	own := map[int]bool{}
-	links, err := Dump(netlink.LinkList)
+	isOwnBridge := map[int]bool{} // by index
+	links, linksErr := Dump(netlink.LinkList)
 	for _, link := range links {
-		own[link.Attrs().Index] = isMarked(link)
+		isOwnBridge[link.Attrs().Index] = isMarked(link)
 	}
 
-	for _, r := range all {
-		p, err := netip.ParsePrefix(r.Dst.String())
-		if err != nil || own[r.LinkIndex] {
+	for _, route := range all {
+		destination, err := netip.ParsePrefix(route.Dst.String())
+		if err != nil || isOwnBridge[route.LinkIndex] {
 			continue
 		}
-		isDefault := p.Bits() <= 1 // VPNs cover the default route with two halves
-		if !isDefault && p.Addr().IsGlobalUnicast() {
-			list = append(list, p.String())
+		isDefault := destination.Bits() <= 1 // VPNs cover the default route with two halves
+		if !isDefault && destination.Addr().IsGlobalUnicast() {
+			list = append(list, destination.String())
 		}
 	}
 
 	slices.Sort(list)
-	return slices.Compact(list), err
+	return slices.Compact(list), linksErr
 }

@@ -16,10 +16,12 @@ import (
 // the source of a new connection, and each process can tell it from the machine's own addresses.
 
 func isFloating(a netlink.Addr) bool {
-	bits, size := a.Mask.Size()
 	const flags = unix.IFA_F_DEPRECATED | unix.IFA_F_NOPREFIXROUTE
+	bits, size := a.Mask.Size()
+	hasNoSubnet := bits == size
+	hasFlags := a.Flags&flags == flags
 	expiresSoon := uint32(a.ValidLft) <= netplan.FloatingLifetimeSeconds
-	return bits == size && a.Flags&flags == flags && expiresSoon
+	return hasNoSubnet && hasFlags && expiresSoon
 }
 
 func addressOf(a netlink.Addr) netip.Addr {
@@ -30,7 +32,8 @@ func addressOf(a netlink.Addr) netip.Addr {
 // IsFloating reports whether the machine holds an address as a floating one.
 func IsFloating(ip net.IP) bool {
 	all, _ := FloatingAddresses() // without the list, the address counts as the machine's own
-	_, held := all[addressOf(netlink.Addr{IPNet: &net.IPNet{IP: ip}})]
+	address, _ := netip.AddrFromSlice(ip)
+	_, held := all[address.Unmap()]
 	return held
 }
 
@@ -58,7 +61,7 @@ func LinkFor(floating netip.Addr) (*net.Interface, error) {
 	}
 
 	index := 0
-	longest := -1
+	longestPrefix := -1
 	for _, a := range all {
 		if isFloating(a) {
 			continue
@@ -66,10 +69,12 @@ func LinkFor(floating netip.Addr) (*net.Interface, error) {
 		if addressOf(a) == floating {
 			return nil, errors.New("this machine has it as its own address")
 		}
+
 		bits, _ := a.Mask.Size()
-		if bits > longest && netip.PrefixFrom(addressOf(a), bits).Contains(floating) {
+		subnet := netip.PrefixFrom(addressOf(a), bits)
+		if subnet.Contains(floating) && bits > longestPrefix {
 			index = a.LinkIndex
-			longest = bits
+			longestPrefix = bits
 		}
 	}
 	if index == 0 {
@@ -110,7 +115,10 @@ func ReleaseFloating(address netip.Addr) error {
 // floatingAddr omits IPv6's duplicate address detection, which would fail while the previous holder answers.
 func floatingAddr(index int, address netip.Addr) *netlink.Addr {
 	return &netlink.Addr{
-		IPNet:     &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen(), address.BitLen())},
-		LinkIndex: index, Flags: unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD, ValidLft: netplan.FloatingLifetimeSeconds, PreferedLft: 0,
+		IPNet:       &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen(), address.BitLen())},
+		LinkIndex:   index,
+		Flags:       unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD,
+		ValidLft:    netplan.FloatingLifetimeSeconds,
+		PreferedLft: 0, // makes it deprecated
 	}
 }

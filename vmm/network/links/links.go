@@ -40,7 +40,9 @@ type Links struct {
 
 // New returns the links of the daemon with an identity. dir must be the same for all daemons of
 // this machine.
-func New(dir, identity string) *Links { return &Links{dir, shortHash(4, "host", identity)} }
+func New(dir, identity string) *Links {
+	return &Links{dir: dir, host: shortHash(4, "host", identity)}
+}
 
 // Plug is one interface of a VM.
 type Plug struct {
@@ -95,14 +97,14 @@ func (l *Links) Plug(uid string, plugs []Plug, owner *shim.User) error {
 
 		for _, p := range plugs {
 			stepHook("bridge")
-			b, err := l.ensureBridge(p)
+			bridge, err := l.ensureBridge(p)
 			if err != nil {
 				return fmt.Errorf("bridge %s: %w", p.Bridge, err)
 			}
 
 			stepHook("tap")
 			name := l.Tap(uid, p.Index)
-			if err := l.createTap(name, uid, b, owner); err != nil {
+			if err := l.createTap(name, uid, bridge, owner); err != nil {
 				return fmt.Errorf("tap %s: %w", name, err)
 			}
 			if err := limitTap(name, uid, p); err != nil {
@@ -124,45 +126,52 @@ func (l *Links) Unplug(uid string) error {
 // Sweep removes the unused bridges, and the taps of this daemon except those of the given VMs.
 func (l *Links) Sweep(uids []string) error {
 	if _, err := os.Stat(l.lockFile()); errors.Is(err, os.ErrNotExist) {
-		return nil
+		return nil // no link was ever created
 	}
-	return l.withLock(func() error {
-		known := map[string]bool{}
-		for _, uid := range uids {
-			known[l.tapNamePrefix(uid)] = true
-		}
+	return l.withLock(func() error { return l.sweep(uids) })
+}
 
-		all, err := Dump(netlink.LinkList)
-		if err != nil {
-			return fmt.Errorf("list the interfaces: %w", err)
+func (l *Links) sweep(uids []string) error {
+	kept := map[string]bool{} // the names of taps without their index
+	for _, uid := range uids {
+		kept[l.tapNamePrefix(uid)] = true
+	}
+
+	all, err := Dump(netlink.LinkList)
+	if err != nil {
+		return fmt.Errorf("list the interfaces: %w", err)
+	}
+
+	var errs []error
+	for _, link := range all {
+		tap := tapOf(link)
+		ofThisDaemon := strings.HasPrefix(tap, tapPrefix+l.host) && len(link.Attrs().Name) == tapNameLength
+		if !ofThisDaemon {
+			continue
 		}
-		var errs []error
-		for _, link := range all {
-			tap := tapOf(link)
-			ofThisDaemon := strings.HasPrefix(tap, tapPrefix+l.host) && len(link.Attrs().Name) == tapNameLength
-			if ofThisDaemon && !known[tap[:tapNameLength-1]] {
-				errs = append(errs, removeLink(link))
-			}
+		withoutIndex := tap[:tapNameLength-1]
+		if !kept[withoutIndex] {
+			errs = append(errs, removeLink(link))
 		}
-		errs = append(errs, l.removeUnusedBridges())
-		return errors.Join(errs...)
-	})
+	}
+	errs = append(errs, l.removeUnusedBridges())
+	return errors.Join(errs...)
 }
 
 // Check returns an error unless the daemon can create a tap and a bridge.
 func (l *Links) Check() error {
-	uid := "able"
+	const uid = "able" // stands for a VM in the name of the tap
 	return l.withLock(func() error {
 		if err := l.createTap(l.Tap(uid, 0), uid, nil, nil); err != nil {
 			return fmt.Errorf("create a tap: %w", err)
 		}
 		removeErr := l.removeTaps(uid)
 
-		b := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: l.temporaryBridgeName()}}
-		if err := netlink.LinkAdd(b); err != nil {
+		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: l.temporaryBridgeName()}}
+		if err := netlink.LinkAdd(bridge); err != nil {
 			return fmt.Errorf("create a bridge: %w", err)
 		}
-		return errors.Join(removeErr, removeLink(b))
+		return errors.Join(removeErr, removeLink(bridge))
 	})
 }
 
@@ -251,19 +260,22 @@ func (l *Links) createBridge(p Plug) (netlink.Link, error) {
 
 	// A bridge without a hardware address of its own takes a port's, and loses it
 	// with the port.
-	h := sha256.Sum256([]byte(p.Bridge + l.host))
-	attrs := netlink.LinkAttrs{Name: l.temporaryBridgeName(), HardwareAddr: net.HardwareAddr{2, h[0], h[1], h[2], h[3], h[4]}}
+	const locallyAdministered = 0x02
+	hash := sha256.Sum256([]byte(p.Bridge + l.host))
+	mac := append(net.HardwareAddr{locallyAdministered}, hash[:5]...)
+	attrs := netlink.LinkAttrs{Name: l.temporaryBridgeName(), HardwareAddr: mac}
 	link := &netlink.Bridge{LinkAttrs: attrs}
 	if err := netlink.LinkAdd(link); err != nil {
 		return nil, err
 	}
 
-	for _, step := range []func() error{
+	steps := []func() error{
 		func() error { return netlink.LinkSetAlias(link, mark) },
 		func() error { return netlink.LinkSetName(link, p.Bridge) },
 		func() error { return addAddress(link, p.Address) },
 		func() error { return netlink.LinkSetUp(link) },
-	} {
+	}
+	for _, step := range steps {
 		stepHook("bridge step")
 		if err := step(); err != nil {
 			return nil, errors.Join(err, netlink.LinkDel(link))
@@ -277,7 +289,7 @@ func isMarked(link netlink.Link) bool { return link.Attrs().Alias == mark }
 // addAddress adds the host's address to a bridge that this package created. Two networks may share a
 // bridge.
 func addAddress(link netlink.Link, text string) error {
-	a, err := netlink.ParseAddr(text)
+	address, err := netlink.ParseAddr(text)
 	if err != nil {
 		return err
 	}
@@ -287,62 +299,69 @@ func addAddress(link netlink.Link, text string) error {
 		return err
 	}
 	for _, other := range all {
-		overlaps := other.Contains(a.IP) || a.Contains(other.IP)
+		overlaps := other.Contains(address.IP) || address.Contains(other.IP)
 		if other.LinkIndex != link.Attrs().Index && overlaps {
-			name := "another interface"
-			if l, err := netlink.LinkByIndex(other.LinkIndex); err == nil {
-				name = l.Attrs().Name
-			}
 			return fmt.Errorf("this host has %s on %s, which overlaps the network %s: create the network with other addresses, or change those of the host",
-				other.IPNet, name, text)
+				other.IPNet, linkName(other.LinkIndex), text)
 		}
 	}
 
-	if err := netlink.AddrAdd(link, a); err != nil && !errors.Is(err, unix.EEXIST) {
+	if err := netlink.AddrAdd(link, address); err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("address %s: %w", text, err)
 	}
 	return nil
 }
 
+// linkName returns the name of an interface, for an error.
+func linkName(index int) string {
+	link, err := netlink.LinkByIndex(index)
+	if err != nil {
+		return "another interface"
+	}
+	return link.Attrs().Name
+}
+
 // createTap creates a persistent tap.
 func (l *Links) createTap(name, uid string, bridge netlink.Link, owner *shim.User) error {
-	t := &netlink.Tuntap{
-		LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: netlink.TUNTAP_MODE_TAP,
-		Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
+	tap := &netlink.Tuntap{
+		LinkAttrs: netlink.LinkAttrs{Name: name},
+		Mode:      netlink.TUNTAP_MODE_TAP,
+		Flags:     netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
 	}
 	if owner != nil {
-		t.Owner = owner.UID
-		t.Group = owner.GID
+		tap.Owner = owner.UID
+		tap.Group = owner.GID
 	}
-	if err := netlink.LinkAdd(t); err != nil {
+	if err := netlink.LinkAdd(tap); err != nil {
 		return err
 	}
 
 	stepHook("tap made")
-	if err := netlink.LinkSetAlias(t, mark+" "+uid); err != nil {
+	if err := netlink.LinkSetAlias(tap, mark+" "+uid); err != nil {
 		return err
 	}
-	if bridge == nil {
+	if bridge == nil { // the router sets up a routed tap
 		return nil
 	}
 
 	stepHook("tap marked")
-	if err := netlink.LinkSetMaster(t, bridge); err != nil {
+	if err := netlink.LinkSetMaster(tap, bridge); err != nil {
 		return err
 	}
 	stepHook("tap plugged")
-	return netlink.LinkSetUp(t)
+	return netlink.LinkSetUp(tap)
 }
 
 // removeTaps removes the taps of a VM, and the bridges that become unused.
 func (l *Links) removeTaps(uid string) error {
-	removed := false
-	for i := range 2 * MaxPlugs {
-		name := l.Tap(uid, i/2)
-		if i%2 == 1 { // after its tap, which leads to it
-			name = ifbName(name)
-		}
+	var names []string
+	for i := range MaxPlugs {
+		tap := l.Tap(uid, i)
+		names = append(names, tap, ifbName(tap)) // the tap goes first, because it leads to its ifb device
+	}
 
+	removed := false
+	for _, name := range names {
 		link, err := netlink.LinkByName(name)
 		if errors.As(err, new(netlink.LinkNotFoundError)) {
 			continue
@@ -353,6 +372,7 @@ func (l *Links) removeTaps(uid string) error {
 		if tapOf(link) == "" {
 			return fmt.Errorf("%s is not a tap: another interface has this name", link.Attrs().Name)
 		}
+
 		if err := removeLink(link); err != nil {
 			return err
 		}
@@ -382,7 +402,8 @@ func (l *Links) removeUnusedBridges() error {
 		if link.Attrs().Name == l.temporaryBridgeName() { // removed above
 			continue
 		}
-		if link.Type() == "bridge" && isMarked(link) && !used[link.Attrs().Index] {
+		isOwnBridge := link.Type() == "bridge" && isMarked(link)
+		if isOwnBridge && !used[link.Attrs().Index] {
 			errs = append(errs, removeLink(link))
 		}
 	}

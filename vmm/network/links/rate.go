@@ -22,6 +22,10 @@ type Rate struct{ BytesPerSecond, BurstBytes uint64 }
 
 const (
 	minBurst = 64 << 10 // the largest packet of a guest (GSO)
+	maxBurst = 1 << 30
+	maxQueue = 1 << 31
+	// The default burst is the traffic of 1/burstDivisor seconds.
+	burstDivisor = 20
 	// The queue holds a burst, and the traffic of 1/queueDivisor seconds.
 	queueDivisor = 10
 )
@@ -54,34 +58,31 @@ func limitTap(name, uid string, p Plug) error {
 			return fmt.Errorf("traffic to the VM: %w", err)
 		}
 	}
-	if p.Send.BytesPerSecond == 0 {
-		return nil
+	if p.Send.BytesPerSecond > 0 {
+		if err := limitSending(tap, uid, p.Send); err != nil {
+			return err
+		}
 	}
+	return nil
+}
 
+// limitSending leads the traffic from a guest through a new ifb device with a token bucket.
+func limitSending(tap netlink.Link, uid string, rate Rate) error {
 	stepHook("ifb")
-	ifb := &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: ifbName(name), TxQLen: 1000}}
+	ifb := &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: ifbName(tap.Attrs().Name), TxQLen: 1000}}
 	if err := netlink.LinkAdd(ifb); err != nil {
 		return fmt.Errorf("traffic from the VM: create an ifb device, which needs the kernel module ifb: %w", err)
 	}
 
 	stepHook("ifb created")
-	root := netlink.MakeHandle(1, 0)
-	ingress := netlink.MakeHandle(0xffff, 0)
-	for _, step := range []func() error{
+	steps := []func() error{
 		func() error { return netlink.LinkSetAlias(ifb, mark+" "+uid) },
-		func() error { return addTokenBucket(ifb, p.Send) },
+		func() error { return addTokenBucket(ifb, rate) },
 		func() error { return netlink.LinkSetUp(ifb) },
-		func() error {
-			attrs := netlink.QdiscAttrs{LinkIndex: tap.Attrs().Index, Handle: ingress, Parent: netlink.HANDLE_INGRESS}
-			return netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: attrs})
-		},
-		func() error {
-			return netlink.FilterAdd(&netlink.U32{
-				FilterAttrs: netlink.FilterAttrs{LinkIndex: tap.Attrs().Index, Parent: ingress, Priority: 1, Protocol: unix.ETH_P_ALL},
-				ClassId:     root, RedirIndex: ifb.Attrs().Index,
-			})
-		},
-	} {
+		func() error { return addIngress(tap) },
+		func() error { return redirectIngress(tap, ifb) },
+	}
+	for _, step := range steps {
 		stepHook("ifb step")
 		if err := step(); err != nil {
 			return errors.Join(fmt.Errorf("traffic from the VM: %w", err), netlink.LinkDel(ifb))
@@ -90,16 +91,38 @@ func limitTap(name, uid string, p Plug) error {
 	return nil
 }
 
+// The handles of the queueing disciplines, "1:" and "ffff:" in tc(8).
+var (
+	rootHandle    = netlink.MakeHandle(1, 0)
+	ingressHandle = netlink.MakeHandle(0xffff, 0)
+)
+
+// addIngress lets filters see the incoming traffic of a link.
+func addIngress(link netlink.Link) error {
+	attrs := netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: ingressHandle, Parent: netlink.HANDLE_INGRESS}
+	return netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: attrs})
+}
+
+// redirectIngress passes all incoming traffic of one link to another.
+func redirectIngress(from, to netlink.Link) error {
+	attrs := netlink.FilterAttrs{LinkIndex: from.Attrs().Index, Parent: ingressHandle, Priority: 1, Protocol: unix.ETH_P_ALL}
+	return netlink.FilterAdd(&netlink.U32{FilterAttrs: attrs, ClassId: rootHandle, RedirIndex: to.Attrs().Index})
+}
+
 // addTokenBucket limits the outgoing traffic of a link.
 func addTokenBucket(link netlink.Link, r Rate) error {
 	burst := r.BurstBytes
 	if burst == 0 {
-		burst = max(r.BytesPerSecond/20, minBurst)
+		burst = max(r.BytesPerSecond/burstDivisor, minBurst)
 	}
-	burst = min(burst, 1<<30)
-	queue := min(burst+max(r.BytesPerSecond/queueDivisor, minBurst), 1<<31)
+	burst = min(burst, maxBurst)
+	backlog := max(r.BytesPerSecond/queueDivisor, minBurst)
+	queue := min(burst+backlog, maxQueue)
+
 	return netlink.QdiscAdd(&netlink.Tbf{
-		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(1, 0), Parent: netlink.HANDLE_ROOT},
-		Rate:       r.BytesPerSecond, Limit: uint32(queue), Buffer: netlink.Xmittime(r.BytesPerSecond, uint32(burst)),
+		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: rootHandle, Parent: netlink.HANDLE_ROOT},
+		Rate:       r.BytesPerSecond,
+		Limit:      uint32(queue),
+		Buffer:     netlink.Xmittime(r.BytesPerSecond, uint32(burst)),
 	})
 }

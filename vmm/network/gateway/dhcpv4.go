@@ -20,33 +20,12 @@ func (g Guest) answerDHCPv4(message []byte) [][]byte {
 		return nil
 	}
 
-	own := net.IP(g.IPv4.Addr().AsSlice())
-	server := net.IP(g.Gateway.AsSlice())
-	wanted := request.RequestedIPAddress()
-	if wanted == nil {
-		wanted = request.ClientIPAddr
-	}
-
-	lease := []dhcpv4.Modifier{dhcpv4.WithYourIP(own), dhcpv4.WithLeaseTime(uint32(leaseTime / time.Second))}
-	var kind dhcpv4.MessageType
-	var options []dhcpv4.Modifier
-	switch t := request.MessageType(); {
-	case t == dhcpv4.MessageTypeDiscover:
-		kind = dhcpv4.MessageTypeOffer
-		options = append(g.dhcpv4Settings(), lease...)
-	case t == dhcpv4.MessageTypeRequest && wanted.Equal(own):
-		kind = dhcpv4.MessageTypeAck
-		options = append(g.dhcpv4Settings(), lease...)
-	case t == dhcpv4.MessageTypeRequest:
-		kind = dhcpv4.MessageTypeNak
-	case t == dhcpv4.MessageTypeInform:
-		kind = dhcpv4.MessageTypeAck
-		options = g.dhcpv4Settings()
-	default:
+	kind, options, hasAnswer := g.chooseDHCPv4Answer(request)
+	if !hasAnswer {
 		return nil
 	}
-
-	options = append(options, dhcpv4.WithMessageType(kind), dhcpv4.WithOption(dhcpv4.OptServerIdentifier(server)))
+	server := dhcpv4.OptServerIdentifier(g.Gateway.AsSlice())
+	options = append(options, dhcpv4.WithMessageType(kind), dhcpv4.WithOption(server))
 	reply, err := dhcpv4.NewReplyFromRequest(request, options...)
 	if err != nil {
 		return nil
@@ -58,6 +37,33 @@ func (g Guest) answerDHCPv4(message []byte) [][]byte {
 	}
 	packet := udpPacket(address(g.Gateway), to, dhcpv4.ServerPort, dhcpv4.ClientPort, reply.ToBytes())
 	return [][]byte{g.Frame(packet)}
+}
+
+// chooseDHCPv4Answer returns the type and the options of the reply to a request.
+func (g Guest) chooseDHCPv4Answer(request *dhcpv4.DHCPv4) (kind dhcpv4.MessageType, options []dhcpv4.Modifier, hasAnswer bool) {
+	own := net.IP(g.IPv4.Addr().AsSlice())
+	lease := []dhcpv4.Modifier{dhcpv4.WithYourIP(own), dhcpv4.WithLeaseTime(uint32(leaseTime / time.Second))}
+
+	switch request.MessageType() {
+	case dhcpv4.MessageTypeDiscover:
+		return dhcpv4.MessageTypeOffer, append(g.dhcpv4Settings(), lease...), true
+	case dhcpv4.MessageTypeRequest:
+		if !requestedAddress(request).Equal(own) {
+			return dhcpv4.MessageTypeNak, nil, true
+		}
+		return dhcpv4.MessageTypeAck, append(g.dhcpv4Settings(), lease...), true
+	case dhcpv4.MessageTypeInform:
+		return dhcpv4.MessageTypeAck, g.dhcpv4Settings(), true
+	}
+	return dhcpv4.MessageTypeNone, nil, false
+}
+
+// requestedAddress returns the address that a guest asks for. A renewal has it in the header, and not in an option.
+func requestedAddress(request *dhcpv4.DHCPv4) net.IP {
+	if wanted := request.RequestedIPAddress(); wanted != nil {
+		return wanted
+	}
+	return request.ClientIPAddr
 }
 
 func (g Guest) dhcpv4Settings() []dhcpv4.Modifier {

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"net"
-	"slices"
 	"time"
 
 	"github.com/insomniacslk/dhcp/dhcpv6"
@@ -48,7 +47,8 @@ func (g Guest) answerDHCPv6(from tcpip.Address, message []byte) [][]byte {
 		reply.AddOption(&dhcpv6.OptStatusCode{StatusCode: status})
 	case dhcpv6.MessageTypeRelease, dhcpv6.MessageTypeDecline:
 		reply.AddOption(&dhcpv6.OptStatusCode{StatusCode: iana.StatusSuccess})
-	case dhcpv6.MessageTypeInformationRequest: // the reply is complete
+	case dhcpv6.MessageTypeInformationRequest:
+		// The reply needs no further options, and is sent below.
 	default:
 		return nil
 	}
@@ -66,8 +66,14 @@ func (g Guest) addLease(reply, request *dhcpv6.Message) {
 	}
 
 	lease := &dhcpv6.OptIANA{IaId: asked.IaId, T1: renewAfter, T2: 2 * renewAfter}
-	lease.Options.Add(&dhcpv6.OptIAAddress{IPv6Addr: g.IPv6.Addr().AsSlice(), PreferredLifetime: leaseTime, ValidLifetime: leaseTime})
-	if t := request.Type(); t == dhcpv6.MessageTypeRenew || t == dhcpv6.MessageTypeRebind {
+	lease.Options.Add(&dhcpv6.OptIAAddress{
+		IPv6Addr:          g.IPv6.Addr().AsSlice(),
+		PreferredLifetime: leaseTime,
+		ValidLifetime:     leaseTime,
+	})
+
+	extendsLease := request.Type() == dhcpv6.MessageTypeRenew || request.Type() == dhcpv6.MessageTypeRebind
+	if extendsLease {
 		for _, ip := range g.foreignAddresses(request) {
 			lease.Options.Add(&dhcpv6.OptIAAddress{IPv6Addr: ip}) // the lifetimes of 0 end the lease
 		}
@@ -77,10 +83,16 @@ func (g Guest) addLease(reply, request *dhcpv6.Message) {
 
 // foreignAddresses returns the addresses in a request that are not the guest's.
 func (g Guest) foreignAddresses(request *dhcpv6.Message) (list []net.IP) {
-	if asked := request.Options.OneIANA(); asked != nil {
-		for _, a := range asked.Options.Addresses() {
-			list = append(list, a.IPv6Addr)
+	asked := request.Options.OneIANA()
+	if asked == nil {
+		return nil
+	}
+
+	own := net.IP(g.IPv6.Addr().AsSlice())
+	for _, option := range asked.Options.Addresses() {
+		if !own.Equal(option.IPv6Addr) {
+			list = append(list, option.IPv6Addr)
 		}
 	}
-	return slices.DeleteFunc(list, net.IP(g.IPv6.Addr().AsSlice()).Equal)
+	return list
 }

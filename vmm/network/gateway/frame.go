@@ -31,27 +31,39 @@ func ipPacket(from, to tcpip.Address, protocol tcpip.TransportProtocolNumber, pa
 	if from.Len() == header.IPv4AddressSize {
 		ip := make(header.IPv4, header.IPv4MinimumSize)
 		ip.Encode(&header.IPv4Fields{
-			TotalLength: uint16(len(ip) + len(payload)), TTL: header.NDPHopLimit, Protocol: uint8(protocol), SrcAddr: from, DstAddr: to,
+			TotalLength: uint16(len(ip) + len(payload)),
+			TTL:         header.NDPHopLimit,
+			Protocol:    uint8(protocol),
+			SrcAddr:     from,
+			DstAddr:     to,
 		})
 		ip.SetChecksum(^ip.CalculateChecksum())
 		return append(ip, payload...)
 	}
 
 	ip := make(header.IPv6, header.IPv6MinimumSize)
-	ip.Encode(&header.IPv6Fields{PayloadLength: uint16(len(payload)), TransportProtocol: protocol, HopLimit: header.NDPHopLimit, SrcAddr: from, DstAddr: to})
+	ip.Encode(&header.IPv6Fields{
+		PayloadLength:     uint16(len(payload)),
+		TransportProtocol: protocol,
+		HopLimit:          header.NDPHopLimit,
+		SrcAddr:           from,
+		DstAddr:           to,
+	})
 	return append(ip, payload...)
 }
 
 // ICMPPacket returns an IPv4 or IPv6 packet with an ICMP message of a type, and the code 0. body follows the checksum.
 func ICMPPacket(from, to netip.Addr, kind byte, body []byte) []byte {
-	message := append([]byte{kind, 0, 0, 0}, body...)
+	const checksumOffset = 2
+	message := append([]byte{kind, 0, 0, 0}, body...) // the type, the code and the checksum
+
 	protocol := header.ICMPv4ProtocolNumber
 	var sum uint16 // only the checksum of ICMPv6 covers the addresses
 	if from.Is6() {
 		protocol = header.ICMPv6ProtocolNumber
 		sum = header.PseudoHeaderChecksum(protocol, address(from), address(to), uint16(len(message)))
 	}
-	checksum.Put(message[2:], ^checksum.Checksum(message, sum))
+	checksum.Put(message[checksumOffset:], ^checksum.Checksum(message, sum))
 	return ipPacket(address(from), address(to), protocol, message)
 }
 
@@ -59,8 +71,9 @@ func udpPacket(from, to tcpip.Address, fromPort, toPort uint16, payload []byte) 
 	udp := header.UDP(append(make([]byte, header.UDPMinimumSize), payload...))
 	udp.Encode(&header.UDPFields{SrcPort: fromPort, DstPort: toPort, Length: uint16(len(udp))})
 
-	sum := checksum.Checksum(udp, header.PseudoHeaderChecksum(header.UDPProtocolNumber, from, to, uint16(len(udp))))
-	if sum != 0xffff { // 0 would mean that there is no checksum
+	pseudoHeader := header.PseudoHeaderChecksum(header.UDPProtocolNumber, from, to, uint16(len(udp)))
+	sum := checksum.Checksum(udp, pseudoHeader)
+	if sum != 0xffff { // its complement 0 would mean that there is no checksum
 		sum = ^sum
 	}
 	udp.SetChecksum(sum)

@@ -45,8 +45,13 @@ type Guest struct {
 func GuestOf(g netplan.Guest, n netplan.Network) Guest {
 	mac, _ := net.ParseMAC(g.MAC) // without one, no frame is answered
 	return Guest{
-		MAC: mac, Name: g.Name, Network: n.Name, Gateway: n.Gateway, Default: g.First,
-		IPv4: netip.PrefixFrom(g.Address, n.Prefix.Bits()), IPv6: netip.PrefixFrom(g.Address6, n.Prefix6.Bits()),
+		MAC:     mac,
+		Name:    g.Name,
+		Network: n.Name,
+		IPv4:    netip.PrefixFrom(g.Address, n.Prefix.Bits()),
+		IPv6:    netip.PrefixFrom(g.Address6, n.Prefix6.Bits()),
+		Gateway: n.Gateway,
+		Default: g.First,
 	}
 }
 

@@ -60,15 +60,19 @@ func (g Guest) routerAdvertisement() []byte {
 		lifetime = math.MaxUint16
 	}
 
-	routeHeader := binary.BigEndian.AppendUint32([]byte{byte(g.IPv6.Bits()), 0}, math.MaxUint16) // prefix length, flags, lifetime
-	body := slices.Concat(
-		binary.BigEndian.AppendUint16([]byte{0, managed}, lifetime),
-		make([]byte, 8), // the guest chooses its timers
-		ndpOption(optionSourceMAC, MAC),
-		ndpOption(optionMTU, binary.BigEndian.AppendUint32([]byte{0, 0}, boot.RoutedMTU)),
-		ndpOption(optionRoute, slices.Concat(routeHeader, g.IPv6.Masked().Addr().AsSlice())),
-	)
-	return ethernetFrame(allNodesMAC, header.IPv6ProtocolNumber, ndpPacket(netip.IPv6LinkLocalAllNodes(), header.ICMPv6RouterAdvert, body))
+	const noFlags = 0
+	const hopLimitUnspecified = 0
+	body := binary.BigEndian.AppendUint16([]byte{hopLimitUnspecified, managed}, lifetime)
+	body = append(body, make([]byte, 8)...) // the guest chooses its timers
+
+	mtu := binary.BigEndian.AppendUint32([]byte{0, 0}, boot.RoutedMTU) // after two reserved bytes
+	route := []byte{byte(g.IPv6.Bits()), noFlags}
+	route = binary.BigEndian.AppendUint32(route, math.MaxUint16) // the lifetime
+	route = append(route, g.IPv6.Masked().Addr().AsSlice()...)
+	body = slices.Concat(body, ndpOption(optionSourceMAC, MAC), ndpOption(optionMTU, mtu), ndpOption(optionRoute, route))
+
+	packet := ndpPacket(netip.IPv6LinkLocalAllNodes(), header.ICMPv6RouterAdvert, body)
+	return ethernetFrame(allNodesMAC, header.IPv6ProtocolNumber, packet)
 }
 
 // ndpOption returns an option. The size, including two bytes before value, must be a multiple of 8.

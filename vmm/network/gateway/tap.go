@@ -37,12 +37,16 @@ func (g Guest) ServeTap(ctx context.Context, index int) error {
 	frame := make([]byte, maxFrame)
 	for limit.Wait(ctx) == nil {
 		n, err := socket.Read(frame)
-		switch {
-		case ctx.Err() != nil, errors.Is(err, unix.ENETDOWN): // the socket works again when the tap is up
+		if ctx.Err() != nil {
+			return nil
+		}
+		if errors.Is(err, unix.ENETDOWN) { // the socket works again when the tap is up
 			continue
-		case err != nil:
+		}
+		if err != nil {
 			return fmt.Errorf("receive from the tap: %w", err)
 		}
+
 		for _, reply := range g.Answer(frame[:n]) {
 			_, _ = socket.Write(reply) // the guest asks again
 		}
@@ -67,8 +71,9 @@ func listenForQuestions(index int) (*os.File, error) {
 	socket := os.NewFile(uintptr(fd), "packet socket")
 
 	allProtocols := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL)) // in network byte order
+	filterProgram := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	err = errors.Join(
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filterProgram),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: index}),
 	)
@@ -78,29 +83,44 @@ func listenForQuestions(index int) (*os.File, error) {
 	return socket, nil
 }
 
+// The offsets that questionFilter reads, in bytes.
+const (
+	etherTypeAt          = 12
+	ipAt                 = header.EthernetMinimumSize
+	ipv4ProtocolAt       = ipAt + 9
+	ipv6NextHeaderAt     = ipAt + 6
+	ipv6PayloadAt        = ipAt + header.IPv6MinimumSize
+	udpDestinationOffset = 2
+)
+
 // questionFilter keeps all other traffic in the kernel. In the words of pcap-filter(7):
 //
 //	arp or ip and udp dst port 67 or ip6 and (udp dst port 547 or icmp6[0] == 133 or icmp6[0] == 135)
 var questionFilter = []bpf.Instruction{
-	bpf.LoadAbsolute{Off: 12, Size: 2},
-	bpf.JumpIf{Val: unix.ETH_P_ARP, SkipTrue: 15},
-	bpf.JumpIf{Val: unix.ETH_P_IP, SkipFalse: 5},
-	bpf.LoadAbsolute{Off: 14 + 9, Size: 1},
-	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 13},
-	bpf.LoadMemShift{Off: 14},
-	bpf.LoadIndirect{Off: 14 + 2, Size: 2},
-	bpf.JumpIf{Val: dhcpv4ServerPort, SkipTrue: 9, SkipFalse: 10},
+	bpf.LoadAbsolute{Off: etherTypeAt, Size: 2},
+	bpf.JumpIf{Val: unix.ETH_P_ARP, SkipTrue: 15}, // accept
 
-	bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 9},
-	bpf.LoadAbsolute{Off: 14 + 6, Size: 1},
-	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 2},
-	bpf.LoadAbsolute{Off: 14 + 40 + 2, Size: 2},
-	bpf.JumpIf{Val: dhcpv6ServerPort, SkipTrue: 4, SkipFalse: 5},
-	bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 4},
-	bpf.LoadAbsolute{Off: 14 + 40, Size: 1},
-	bpf.JumpIf{Val: uint32(header.ICMPv6RouterSolicit), SkipTrue: 1},
-	bpf.JumpIf{Val: uint32(header.ICMPv6NeighborSolicit), SkipFalse: 1},
+	// IPv4
+	bpf.JumpIf{Val: unix.ETH_P_IP, SkipFalse: 5}, // else IPv6
+	bpf.LoadAbsolute{Off: ipv4ProtocolAt, Size: 1},
+	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 13}, // else drop
+	bpf.LoadMemShift{Off: ipAt},                      // the length of the header, which the next load adds
+	bpf.LoadIndirect{Off: ipAt + udpDestinationOffset, Size: 2},
+	bpf.JumpIf{Val: dhcpv4ServerPort, SkipTrue: 9, SkipFalse: 10}, // accept, else drop
 
-	bpf.RetConstant{Val: maxFrame},
-	bpf.RetConstant{Val: 0},
+	// IPv6
+	bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 9}, // else drop
+	bpf.LoadAbsolute{Off: ipv6NextHeaderAt, Size: 1},
+	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 2}, // else ICMPv6
+	bpf.LoadAbsolute{Off: ipv6PayloadAt + udpDestinationOffset, Size: 2},
+	bpf.JumpIf{Val: dhcpv6ServerPort, SkipTrue: 4, SkipFalse: 5}, // accept, else drop
+
+	// ICMPv6
+	bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 4}, // else drop
+	bpf.LoadAbsolute{Off: ipv6PayloadAt, Size: 1},
+	bpf.JumpIf{Val: uint32(header.ICMPv6RouterSolicit), SkipTrue: 1},    // accept
+	bpf.JumpIf{Val: uint32(header.ICMPv6NeighborSolicit), SkipFalse: 1}, // accept, else drop
+
+	bpf.RetConstant{Val: maxFrame}, // accept
+	bpf.RetConstant{Val: 0},        // drop
 }

@@ -29,16 +29,21 @@ func HostResolvers(path string) func() []string {
 			return servers
 		}
 
-		servers = []string{"127.0.0.1:53"}
 		readAt = time.Now()
-		if config, err := dns.ClientConfigFromFile(path); err == nil && len(config.Servers) > 0 {
-			servers = nil
-			for _, s := range config.Servers {
-				servers = append(servers, net.JoinHostPort(s, config.Port))
-			}
-		}
+		servers = readResolvers(path)
 		return servers
 	}
+}
+
+func readResolvers(path string) (servers []string) {
+	config, err := dns.ClientConfigFromFile(path)
+	if err != nil || len(config.Servers) == 0 {
+		return []string{"127.0.0.1:53"}
+	}
+	for _, host := range config.Servers {
+		servers = append(servers, net.JoinHostPort(host, config.Port))
+	}
+	return servers
 }
 
 // forward asks the host's name servers in order, over the transport that the guest has used. The query is a new
@@ -53,6 +58,7 @@ func (s *Server) forward(ctx context.Context, transport string, request *dns.Msg
 		query.SetEdns0(maxUDPSize, options.Do())
 	}
 
+	// The guest gets the first useful answer, or else the last one, or else a failure.
 	reply := new(dns.Msg).SetRcode(request, dns.RcodeServerFailure)
 	client := dns.Client{Net: transport, Timeout: upstreamTimeout, UDPSize: dns.DefaultMsgSize}
 	for _, server := range s.upstreams() {
@@ -60,6 +66,7 @@ func (s *Server) forward(ctx context.Context, transport string, request *dns.Msg
 		if err != nil {
 			continue
 		}
+
 		reply = answer
 		reply.Id = request.Id
 		tryNext := reply.Rcode == dns.RcodeServerFailure || reply.Rcode == dns.RcodeRefused

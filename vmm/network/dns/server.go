@@ -40,7 +40,12 @@ type Server struct {
 // NewServer returns a server. view must call read with a table that does not change meanwhile. upstreams returns
 // the name servers for other names, as HOST:PORT: see HostResolvers.
 func NewServer(view func(read func(*netplan.Table)), upstreams func() []string) *Server {
-	return &Server{view: view, upstreams: upstreams, forwards: quota{limit: maxForwards}, connections: quota{limit: maxConnections}}
+	return &Server{
+		view:        view,
+		upstreams:   upstreams,
+		forwards:    quota{limit: maxForwards},
+		connections: quota{limit: maxConnections},
+	}
 }
 
 // Serve answers queries over UDP and TCP, until ctx ends or a socket fails. Serve closes both sockets, and may be
@@ -49,28 +54,33 @@ func (s *Server) Serve(parent context.Context, udp net.PacketConn, tcp net.Liste
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
 
+	udpServer := &dns.Server{PacketConn: udp, UDPSize: maxUDPSize, Handler: s.handler(ctx, "udp")}
+	tcpServer := &dns.Server{Listener: limitedListener{Listener: tcp, quota: &s.connections}, Handler: s.handler(ctx, "tcp")}
+
+	// The first server that fails ends the other one too.
 	var servers sync.WaitGroup
-	for transport, server := range map[string]*dns.Server{
-		"udp": {PacketConn: udp, UDPSize: maxUDPSize},
-		"tcp": {Listener: limitedListener{tcp, &s.connections}},
-	} {
-		server.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, request *dns.Msg) {
-			defer func() { _ = recover() }() // a bug in a parser must not let one guest end the network of its host
-			if reply := s.answer(ctx, transport, addressOf(w.RemoteAddr()), request); reply != nil {
-				_ = w.WriteMsg(reply) // the guest asks again
-			}
-		})
-		servers.Go(func() { cancel(server.ActivateAndServe()) })
-	}
+	servers.Go(func() { cancel(udpServer.ActivateAndServe()) })
+	servers.Go(func() { cancel(tcpServer.ActivateAndServe()) })
 
 	<-ctx.Done()
 	udp.Close()
 	tcp.Close()
 	servers.Wait()
+
 	if parent.Err() != nil {
 		return nil
 	}
 	return context.Cause(ctx)
+}
+
+// handler answers the queries that arrive over "udp" or "tcp".
+func (s *Server) handler(ctx context.Context, transport string) dns.HandlerFunc {
+	return func(w dns.ResponseWriter, request *dns.Msg) {
+		defer func() { _ = recover() }() // a bug in a parser must not let one guest end the network of its host
+		if reply := s.answer(ctx, transport, addressOf(w.RemoteAddr()), request); reply != nil {
+			_ = w.WriteMsg(reply) // the guest asks again
+		}
+	}
 }
 
 // answer returns the reply to a request, or nil for none. Only guests get replies.
@@ -80,15 +90,14 @@ func (s *Server) answer(ctx context.Context, transport string, from netip.Addr, 
 		var client netplan.Member
 		client, isGuest = t.MemberAt(from)
 		if isGuest {
-			reply = zone{t, client.VM}.answer(request)
+			reply = zone{table: t, client: client.VM}.answer(request)
 		}
 	})
-
 	if !isGuest {
 		return nil
 	}
 
-	if reply == nil {
+	if reply == nil { // the zone leaves the name to the host's name servers
 		if !s.forwards.acquire(from) {
 			return nil
 		}

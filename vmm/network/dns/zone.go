@@ -29,22 +29,23 @@ func (z zone) answer(request *dns.Msg) *dns.Msg {
 	if request.Opcode != dns.OpcodeQuery || len(request.Question) != 1 {
 		return reply.SetRcode(request, dns.RcodeNotImplemented)
 	}
-	q := request.Question[0]
-	isZoneTransfer := q.Qtype == dns.TypeAXFR || q.Qtype == dns.TypeIXFR
-	if q.Qclass != dns.ClassINET || isZoneTransfer {
+	question := request.Question[0]
+	isZoneTransfer := question.Qtype == dns.TypeAXFR || question.Qtype == dns.TypeIXFR
+	if question.Qclass != dns.ClassINET || isZoneTransfer {
 		return reply.SetRcode(request, dns.RcodeRefused)
 	}
 
-	name := strings.TrimSuffix(strings.ToLower(q.Name), ".")
-	records, exists := z.lookUp(q.Name, name)
+	name := strings.TrimSuffix(strings.ToLower(question.Name), ".")
+	records, exists := z.lookUp(question.Name, name)
 	switch {
 	case exists:
-		reply.Answer = slices.DeleteFunc(records, func(r dns.RR) bool { return q.Qtype != r.Header().Rrtype && q.Qtype != dns.TypeANY })
+		isUnasked := func(r dns.RR) bool { return question.Qtype != r.Header().Rrtype && question.Qtype != dns.TypeANY }
+		reply.Answer = slices.DeleteFunc(records, isUnasked)
 	case z.contains(name):
 		reply.Rcode = dns.RcodeNameError
 	case z.hasWayOut():
 		return nil
-	case !strings.Contains(name, "."): // resolvers take a refusal for a temporary failure
+	case !strings.Contains(name, "."): // a short name gets no refusal, which resolvers take for a temporary failure
 		reply.Rcode = dns.RcodeNameError
 	default:
 		return reply.SetRcode(request, dns.RcodeRefused)
@@ -56,43 +57,53 @@ func (z zone) answer(request *dns.Msg) *dns.Msg {
 // lookUp returns all records of a name, with the spelling of the question as their owner. The domains above the
 // names of VMs exist without records (RFC 8020).
 func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
-	header := func(kind uint16) dns.RR_Header {
-		return dns.RR_Header{Name: owner, Rrtype: kind, Class: dns.ClassINET, Ttl: ttl}
-	}
-	if m, found := z.table.MemberAt(parseReverseName(name)); found && z.isOn(m.Interface.Network) {
-		fullName := dns.Fqdn(m.VM.Name + "." + boot.SearchDomain(m.Interface.Network))
-		return []dns.RR{&dns.PTR{Hdr: header(dns.TypePTR), Ptr: fullName}}, true
+	member, isAddress := z.table.MemberAt(parseReverseName(name))
+	if isAddress && z.isOn(member.Interface.Network) {
+		fullName := dns.Fqdn(member.VM.Name + "." + boot.SearchDomain(member.Interface.Network))
+		return []dns.RR{&dns.PTR{Hdr: recordHeader(owner, dns.TypePTR), Ptr: fullName}}, true
 	}
 
-	for _, own := range z.client.Interfaces {
-		domain := strings.ToLower(boot.SearchDomain(own.Network))
+	// The first network of the client that has the name decides.
+	for _, iface := range z.client.Interfaces {
+		domain := strings.ToLower(boot.SearchDomain(iface.Network))
 		if name == domain || name == boot.Domain {
 			exists = true
 		}
+
+		// A VM with dots in its name must not replace the full name of a VM of another network.
 		label := strings.TrimSuffix(name, "."+domain)
-		if strings.HasSuffix(label, "."+boot.Domain) { // a name with dots must not replace the full name of a VM of another network
+		if strings.HasSuffix(label, "."+boot.Domain) {
 			continue
 		}
-
-		listed := map[[2]string]bool{}
-		for _, m := range z.membersNamed(own.Network, label) {
-			addresses := m.AddressesFor(label)
-			if listed[addresses] {
-				continue
-			}
-			listed[addresses] = true
-			if a, err := netip.ParseAddr(addresses[0]); err == nil {
-				records = append(records, &dns.A{Hdr: header(dns.TypeA), A: a.AsSlice()})
-			}
-			if a, err := netip.ParseAddr(addresses[1]); err == nil {
-				records = append(records, &dns.AAAA{Hdr: header(dns.TypeAAAA), AAAA: a.AsSlice()})
-			}
-		}
-		if len(records) > 0 {
-			return records, true
+		if found := z.addressRecords(owner, iface.Network, label); len(found) > 0 {
+			return found, true
 		}
 	}
 	return nil, exists
+}
+
+// addressRecords returns the A and AAAA records of a label in one network.
+func (z zone) addressRecords(owner, network, label string) (records []dns.RR) {
+	listed := map[[2]string]bool{} // the replicas of a service share its addresses
+	for _, member := range z.membersNamed(network, label) {
+		addresses := member.AddressesFor(label)
+		if listed[addresses] {
+			continue
+		}
+		listed[addresses] = true
+
+		if ipv4, err := netip.ParseAddr(addresses[0]); err == nil {
+			records = append(records, &dns.A{Hdr: recordHeader(owner, dns.TypeA), A: ipv4.AsSlice()})
+		}
+		if ipv6, err := netip.ParseAddr(addresses[1]); err == nil {
+			records = append(records, &dns.AAAA{Hdr: recordHeader(owner, dns.TypeAAAA), AAAA: ipv6.AsSlice()})
+		}
+	}
+	return records
+}
+
+func recordHeader(owner string, kind uint16) dns.RR_Header {
+	return dns.RR_Header{Name: owner, Rrtype: kind, Class: dns.ClassINET, Ttl: ttl}
 }
 
 // membersNamed returns the members that a label stands for. Each preference applies unless it would leave none:
@@ -144,13 +155,20 @@ func (z zone) hasWayOut() bool {
 
 // parseReverseName returns the address of a name in in-addr.arpa or ip6.arpa, and otherwise the zero value.
 func parseReverseName(name string) (a netip.Addr) {
+	const (
+		suffixLabels = 2
+		ipv4Labels   = 4  // one for each byte
+		ipv6Labels   = 32 // one for each hexadecimal digit
+	)
 	labels := strings.Split(name, ".")
 	slices.Reverse(labels)
+
 	switch {
-	case len(labels) == 2+4 && strings.HasSuffix(name, ".in-addr.arpa"):
-		a, _ = netip.ParseAddr(strings.Join(labels[2:], "."))
-	case len(labels) == 2+32 && strings.HasSuffix(name, ".ip6.arpa"):
-		if b, err := hex.DecodeString(strings.Join(labels[2:], "")); err == nil && len(b) == 16 {
+	case len(labels) == suffixLabels+ipv4Labels && strings.HasSuffix(name, ".in-addr.arpa"):
+		a, _ = netip.ParseAddr(strings.Join(labels[suffixLabels:], "."))
+	case len(labels) == suffixLabels+ipv6Labels && strings.HasSuffix(name, ".ip6.arpa"):
+		b, err := hex.DecodeString(strings.Join(labels[suffixLabels:], ""))
+		if err == nil && len(b) == 16 {
 			a = netip.AddrFrom16([16]byte(b))
 		}
 	}

@@ -15,14 +15,7 @@ import (
 func LoadKey(path string) ([32]byte, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
-		key, err := wgtypes.GeneratePrivateKey()
-		if err != nil {
-			return key, fmt.Errorf("create the WireGuard key: %w", err)
-		}
-		if err := durable.WriteFile(path, []byte(key.String()+"\n"), 0o600); err != nil {
-			return key, fmt.Errorf("store the WireGuard key: %w", err)
-		}
-		return key, nil
+		return createKey(path)
 	}
 	if err != nil {
 		return [32]byte{}, fmt.Errorf("read the WireGuard key: %w", err)
@@ -31,6 +24,17 @@ func LoadKey(path string) ([32]byte, error) {
 	key, err := wgtypes.ParseKey(strings.TrimSpace(string(text)))
 	if err != nil {
 		return key, fmt.Errorf("%s is not a WireGuard key: delete the file to get a new key", path)
+	}
+	return key, nil
+}
+
+func createKey(path string) ([32]byte, error) {
+	key, err := wgtypes.GeneratePrivateKey()
+	if err != nil {
+		return key, fmt.Errorf("create the WireGuard key: %w", err)
+	}
+	if err := durable.WriteFile(path, []byte(key.String()+"\n"), 0o600); err != nil {
+		return key, fmt.Errorf("store the WireGuard key: %w", err)
 	}
 	return key, nil
 }

@@ -39,7 +39,9 @@ func (p *Prober) NextRound(plan *netplan.Plan) (due []netip.Addr, unreachable []
 
 	p.round++
 	interval := uint64(max(minInterval, plan.Peers.Len()/probesPerRound))
-	next := make(map[netip.Addr]int, plan.Peers.Len())
+
+	// The maps are built again, so that peers which have left the plan are forgotten.
+	nextMisses := make(map[netip.Addr]int, plan.Peers.Len())
 	answered := map[netip.Addr]bool{}
 	p.reached = nil
 
@@ -60,10 +62,10 @@ func (p *Prober) NextRound(plan *netplan.Plan) (due []netip.Addr, unreachable []
 			due = append(due, peer.Address)
 			misses++
 		}
-		next[peer.Address] = misses
+		nextMisses[peer.Address] = misses
 	}
 
-	p.misses = next
+	p.misses = nextMisses
 	p.answered = answered
 	slices.Sort(unreachable)
 	return due, unreachable[:min(len(unreachable), maxUnreachable)]

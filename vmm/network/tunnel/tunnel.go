@@ -67,77 +67,99 @@ var sink = wgtypes.Key{1}
 // changePeers returns the changes for the device in the order in which they must apply, and updates t.keys.
 // With all, the device starts without peers.
 func (t *Tunnel) changePeers(plan *netplan.Plan, all bool) (changes []wgtypes.PeerConfig) {
-	peers := plan.Peers.Added()
-	addedRoutes := plan.Routes.Added()
-	if all {
-		peers = plan.Peers.All()
-	}
+	changes, updated, created := t.changeKeys(plan, all)
 
-	oldKeys := map[uint64]wgtypes.Key{}
-	for p := range plan.Peers.Removed() {
-		oldKeys[p.Node] = p.Key
-		delete(t.keys, p.Node)
-	}
-
-	// WireGuard identifies a peer by its key, so a node with a new key is a new peer.
-	updated := map[uint64]*wgtypes.PeerConfig{}
-	created := map[uint64]bool{}
-	for p := range peers {
-		t.keys[p.Node] = p.Key
-		updated[p.Node] = &wgtypes.PeerConfig{PublicKey: p.Key}
-		if p.Endpoint.IsValid() {
-			updated[p.Node].Endpoint = net.UDPAddrFromAddrPort(p.Endpoint)
-		}
-		if all || oldKeys[p.Node] != p.Key {
-			created[p.Node] = true
-		}
-	}
-
-	for node, key := range oldKeys {
-		if t.keys[node] != key {
-			changes = append(changes, wgtypes.PeerConfig{PublicKey: key, Remove: true})
-		}
-	}
-
-	routed := map[netip.Addr]bool{}
-	allow := func(r netplan.Route) {
-		key, known := t.keys[r.Node]
-		if !known {
-			return
-		}
-		if updated[r.Node] == nil {
-			updated[r.Node] = &wgtypes.PeerConfig{PublicKey: key}
-		}
-		routed[r.Address] = true
-		updated[r.Node].AllowedIPs = append(updated[r.Node].AllowedIPs, hostNet(r.Address))
-	}
-	for r := range addedRoutes {
-		if !created[r.Node] {
-			allow(r)
-		}
-	}
-	if len(created) > 0 { // the routes of a new peer can be older than its key
-		for r := range plan.Routes.All() {
-			if created[r.Node] {
-				allow(r)
-			}
-		}
-	}
-	for _, p := range updated {
-		changes = append(changes, *p)
+	routed := t.allowRoutes(plan, updated, created)
+	for _, peer := range updated {
+		changes = append(changes, *peer)
 	}
 
 	// An address that was given to another peer has already left its old one, and must not be dropped.
 	var dropped []net.IPNet
-	for r := range plan.Routes.Removed() {
-		if !routed[r.Address] {
-			dropped = append(dropped, hostNet(r.Address))
+	for route := range plan.Routes.Removed() {
+		if !routed[route.Address] {
+			dropped = append(dropped, hostNet(route.Address))
 		}
 	}
 	if len(dropped) > 0 {
-		changes = append(changes, wgtypes.PeerConfig{PublicKey: sink, AllowedIPs: dropped}, wgtypes.PeerConfig{PublicKey: sink, Remove: true})
+		changes = append(changes,
+			wgtypes.PeerConfig{PublicKey: sink, AllowedIPs: dropped},
+			wgtypes.PeerConfig{PublicKey: sink, Remove: true},
+		)
 	}
 	return changes
+}
+
+// peerChanges has the changes of peers, by node.
+type peerChanges map[uint64]*wgtypes.PeerConfig
+
+// changeKeys updates t.keys. It returns the removals of keys that are gone, the new keys and endpoints, and the nodes
+// whose peer the device does not have yet.
+func (t *Tunnel) changeKeys(plan *netplan.Plan, all bool) (removals []wgtypes.PeerConfig, updated peerChanges, created map[uint64]bool) {
+	// A peer that has changed is among both the removed and the added ones.
+	oldKeys := map[uint64]wgtypes.Key{}
+	for peer := range plan.Peers.Removed() {
+		oldKeys[peer.Node] = peer.Key
+		delete(t.keys, peer.Node)
+	}
+
+	peers := plan.Peers.Added()
+	if all {
+		peers = plan.Peers.All()
+	}
+	updated = peerChanges{}
+	created = map[uint64]bool{}
+	for peer := range peers {
+		t.keys[peer.Node] = peer.Key
+		updated[peer.Node] = &wgtypes.PeerConfig{PublicKey: peer.Key}
+		if peer.Endpoint.IsValid() {
+			updated[peer.Node].Endpoint = net.UDPAddrFromAddrPort(peer.Endpoint)
+		}
+		// WireGuard identifies a peer by its key, so a node with a new key is a new peer.
+		if all || oldKeys[peer.Node] != peer.Key {
+			created[peer.Node] = true
+		}
+	}
+
+	for node, oldKey := range oldKeys {
+		if t.keys[node] != oldKey {
+			removals = append(removals, wgtypes.PeerConfig{PublicKey: oldKey, Remove: true})
+		}
+	}
+	return removals, updated, created
+}
+
+// allowRoutes adds the routes that the device lacks to updated, and returns their addresses.
+func (t *Tunnel) allowRoutes(plan *netplan.Plan, updated peerChanges, created map[uint64]bool) (routed map[netip.Addr]bool) {
+	var missing []netplan.Route
+	for route := range plan.Routes.Added() {
+		if !created[route.Node] {
+			missing = append(missing, route)
+		}
+	}
+	// A new peer gets all its routes, because they can be older than its key.
+	if len(created) > 0 {
+		for route := range plan.Routes.All() {
+			if created[route.Node] {
+				missing = append(missing, route)
+			}
+		}
+	}
+
+	routed = map[netip.Addr]bool{}
+	for _, route := range missing {
+		key, isPeer := t.keys[route.Node]
+		if !isPeer {
+			continue
+		}
+		if updated[route.Node] == nil {
+			updated[route.Node] = &wgtypes.PeerConfig{PublicKey: key}
+		}
+		peer := updated[route.Node]
+		peer.AllowedIPs = append(peer.AllowedIPs, hostNet(route.Address))
+		routed[route.Address] = true
+	}
+	return routed
 }
 
 func hostNet(a netip.Addr) net.IPNet {

@@ -59,12 +59,17 @@ func (a Allowed) CheckName(ctx context.Context, address string) error {
 		return nil
 	}
 
-	if _, err := netip.ParseAddr(host); err != nil && localName.MatchString(host) {
+	_, err = netip.ParseAddr(host)
+	isName := err != nil
+	if isName && localName.MatchString(host) {
 		return ErrAddress
 	}
-	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-	if slices.ContainsFunc(addresses, func(a netip.Addr) bool { return !IsPublic(a) }) {
-		return ErrAddress
+
+	resolved, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	for _, ip := range resolved {
+		if !IsPublic(ip) {
+			return ErrAddress
+		}
 	}
 	return nil
 }
@@ -94,7 +99,7 @@ func prefixes(texts ...string) (list []netip.Prefix) {
 // lead to its services, past any firewall in front of it.
 func IsPublic(a netip.Addr) bool {
 	a = a.Unmap().WithZone("")
-	if nat64.Contains(a) {
+	if nat64.Contains(a) { // leads to the IPv4 address in its last four bytes
 		a, _ = netip.AddrFromSlice(a.AsSlice()[12:])
 	}
 

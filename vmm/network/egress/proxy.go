@@ -64,10 +64,11 @@ func basicAuth(u *url.Userinfo) string {
 }
 
 func addressOf(u *url.URL) string {
+	defaultPort := "80"
 	if u.Scheme == "https" {
-		return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))
+		defaultPort = "443"
 	}
-	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "80"))
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort))
 }
 
 func (p *Proxy) forwardRequest(ctx context.Context, w http.ResponseWriter, r *http.Request) {
@@ -81,9 +82,10 @@ func (p *Proxy) forwardRequest(ctx context.Context, w http.ResponseWriter, r *ht
 
 	forward := p.forwardPlain
 	if r.Method == http.MethodConnect {
-		r.URL.Scheme = "https"
+		r.URL.Scheme = "https" // CONNECT has no scheme, and the upstream proxy is chosen by it
 		forward = p.forwardTunnel
 	}
+
 	next, err := p.chooseUpstream(r)
 	if err != nil {
 		p.reportFailure(w, r, err)
@@ -106,9 +108,11 @@ func (p *Proxy) reportFailure(w http.ResponseWriter, r *http.Request, err error)
 // chooseUpstream returns the next proxy for a request, or nil.
 func (p *Proxy) chooseUpstream(r *http.Request) (*url.URL, error) {
 	next, err := p.upstream(r)
-	if next == nil || r.Header.Get(directHeader) != "" {
+	isDirect := r.Header.Get(directHeader) != ""
+	if next == nil || isDirect {
 		return nil, err
 	}
+	// The next proxy resolves the name, so Dial can't check the address.
 	return next, p.allowed.CheckName(r.Context(), addressOf(r.URL))
 }
 
@@ -122,7 +126,7 @@ func (p *Proxy) forwardPlain(_ context.Context, w http.ResponseWriter, r *http.R
 		Rewrite:      func(*httputil.ProxyRequest) {},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, failure error) { err = failure },
 	}
-	relay.ServeHTTP(w, r)
+	relay.ServeHTTP(w, r) // a failure sets err
 	return err
 }
 
@@ -178,10 +182,13 @@ func openTunnel(ctx context.Context, proxy *url.URL, address string, header http
 		conn.Close()
 		return nil, fmt.Errorf("connect to %s through a proxy: %w", address, err)
 	}
-	return struct {
-		io.Reader
-		io.WriteCloser
-	}{in, conn}, nil
+	return proxyTunnel{Reader: in, WriteCloser: conn}, nil
+}
+
+// proxyTunnel is a connection whose reads pass the buffer of requestTunnel.
+type proxyTunnel struct {
+	io.Reader
+	io.WriteCloser
 }
 
 // requestTunnel sends CONNECT. The caller must read from the result, which may have buffered the server's first bytes.
@@ -205,13 +212,16 @@ func requestTunnel(conn net.Conn, address string, header http.Header) (*bufio.Re
 // Transport returns a transport that connects only to public and allowed addresses, also through a proxy.
 // proxy is like http.ProxyFromEnvironment.
 func (a Allowed) Transport(proxy func(*http.Request) (*url.URL, error)) http.RoundTripper {
-	t := transport{allowed: a, direct: http.DefaultTransport.(*http.Transport).Clone()}
-	t.direct.ResponseHeaderTimeout = 30 * time.Second
-	t.proxied = t.direct.Clone()
-	t.direct.Proxy = nil
-	t.direct.DialContext = a.Dial
-	t.proxied.Proxy = proxy
-	return t
+	base := http.DefaultTransport.(*http.Transport).Clone()
+	base.ResponseHeaderTimeout = 30 * time.Second
+
+	proxied := base.Clone()
+	proxied.Proxy = proxy
+
+	direct := base
+	direct.Proxy = nil
+	direct.DialContext = a.Dial
+	return transport{allowed: a, direct: direct, proxied: proxied}
 }
 
 // transport keeps the connections to a proxy apart. The proxy may have any address, but no URL may lead there.
@@ -222,11 +232,14 @@ type transport struct {
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	next, err := t.proxied.Proxy(r)
-	if next == nil && err == nil {
+	if err != nil {
+		return nil, err
+	}
+	if next == nil {
 		return t.direct.RoundTrip(r)
 	}
-	err = cmp.Or(err, t.allowed.CheckName(r.Context(), addressOf(r.URL)))
-	if err != nil {
+
+	if err := t.allowed.CheckName(r.Context(), addressOf(r.URL)); err != nil {
 		return nil, err
 	}
 	return t.proxied.RoundTrip(r)

@@ -30,6 +30,7 @@ func List() (list []Listener, err error) {
 	}
 	defer conn.Close()
 
+	// The kernel uses the states of TCP for UDP too, where a socket that is not connected counts as closed.
 	waitingStates := map[netplan.Protocol]int{netplan.TCP: unix.BPF_TCP_LISTEN, netplan.UDP: unix.BPF_TCP_CLOSE}
 	addressSizes := map[byte]int{unix.AF_INET: 4, unix.AF_INET6: 16}
 	for protocol, state := range waitingStates {
@@ -49,22 +50,32 @@ func List() (list []Listener, err error) {
 
 // dumpRequest returns an inet_diag_req_v2 for all sockets in a state: see sock_diag(7).
 func dumpRequest(family byte, protocol netplan.Protocol, state int) netlink.Message {
-	request := make([]byte, 56)
+	const (
+		requestSize  = 56
+		statesOffset = 4
+	)
+	request := make([]byte, requestSize)
 	request[0] = family
 	request[1] = byte(protocol)
-	binary.NativeEndian.PutUint32(request[4:], 1<<state)
+	binary.NativeEndian.PutUint32(request[statesOffset:], 1<<state)
+
 	header := netlink.Header{Type: unix.SOCK_DIAG_BY_FAMILY, Flags: netlink.Request | netlink.Dump}
 	return netlink.Message{Header: header, Data: request}
 }
 
 // parseListener reads an inet_diag_msg: see sock_diag(7).
 func parseListener(message []byte, protocol netplan.Protocol, addressSize int) Listener {
-	address, _ := netip.AddrFromSlice(message[8 : 8+addressSize])
-	port := binary.BigEndian.Uint16(message[4:])
+	const (
+		portOffset    = 4
+		addressOffset = 8
+		inodeOffset   = 68
+	)
+	address, _ := netip.AddrFromSlice(message[addressOffset : addressOffset+addressSize])
+	port := binary.BigEndian.Uint16(message[portOffset:])
 	return Listener{
 		Protocol: protocol,
 		Address:  netip.AddrPortFrom(address.Unmap(), port),
-		Inode:    binary.NativeEndian.Uint32(message[68:]),
+		Inode:    binary.NativeEndian.Uint32(message[inodeOffset:]),
 	}
 }
 
@@ -81,9 +92,11 @@ const Unknown = "another program"
 func (l Listener) Owner() string {
 	procs, _ := procfs.AllProcs()
 	slices.SortFunc(procs, func(a, b procfs.Proc) int { return a.PID - b.PID }) // a parent before its workers
+
+	socket := fmt.Sprintf("socket:[%d]", l.Inode)
 	for _, proc := range procs {
 		files, err := proc.FileDescriptorTargets()
-		if err != nil || !slices.Contains(files, fmt.Sprintf("socket:[%d]", l.Inode)) {
+		if err != nil || !slices.Contains(files, socket) {
 			continue
 		}
 		if name, err := proc.Comm(); err == nil {
@@ -97,7 +110,8 @@ func (l Listener) Owner() string {
 func OwnerOf(protocol netplan.Protocol, at netip.AddrPort) string {
 	list, _ := List()
 	for _, l := range list {
-		if l.Protocol == protocol && l.Address.Port() == at.Port() && l.Overlaps(at.Addr()) {
+		hasPort := l.Protocol == protocol && l.Address.Port() == at.Port()
+		if hasPort && l.Overlaps(at.Addr()) {
 			return l.Owner()
 		}
 	}

@@ -29,8 +29,9 @@ func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 	}
 
 	for i, c := range a.GetInterfaces() {
-		hw, err := net.ParseMAC(c.Mac)
-		if err != nil || len(hw) != 6 {
+		const ethernetBytes = 6
+		mac, err := net.ParseMAC(c.Mac)
+		if err != nil || len(mac) != ethernetBytes {
 			return nil, fmt.Errorf("interface %d: %.40q is not a MAC address", i, c.Mac)
 		}
 
@@ -39,7 +40,7 @@ func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 			return nil, fmt.Errorf("interface %d: %w", i, err)
 		}
 		config.Device = fmt.Sprintf("eth%d", i)
-		config.MAC = hw.String()
+		config.MAC = mac.String()
 		if i > 0 {
 			config.Gateway = netip.Addr{}
 		}
@@ -51,39 +52,42 @@ func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 const networkNameCharacters = "abcdefghijklmnopqrstuvwxyz0123456789-_."
 
 // parseGuestNet returns the guest's configuration for an interface.
-func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
+func parseGuestNet(c *logv1.InterfaceConfig) (config guestboot.Net, err error) {
 	if c.Bridge != "" && c.Address == "" { // the guest asks the DHCP server of the bridge's network
-		return n, nil
+		return config, nil
 	}
 
-	n.Addr, err = netip.ParsePrefix(c.Address)
-	if err != nil || !n.Addr.Addr().Is4() {
-		return n, fmt.Errorf("%.40q is not an IPv4 address with a prefix length", c.Address)
+	config.Addr, err = netip.ParsePrefix(c.Address)
+	if err != nil || !config.Addr.Addr().Is4() {
+		return config, fmt.Errorf("%.40q is not an IPv4 address with a prefix length", c.Address)
 	}
-	n.Gateway, err = netip.ParseAddr(c.Gateway)
-	if err != nil || !n.Gateway.Is4() {
-		return n, fmt.Errorf("the gateway %.40q is not an IPv4 address", c.Gateway)
+	config.Gateway, err = netip.ParseAddr(c.Gateway)
+	if err != nil || !config.Gateway.Is4() {
+		return config, fmt.Errorf("the gateway %.40q is not an IPv4 address", c.Gateway)
 	}
 
 	isRouted := c.Bridge == ""
 	if isRouted {
-		n.Addr6, err = netip.ParsePrefix(c.Address6)
-		if err != nil || !n.Addr6.Addr().Is6() {
-			return n, fmt.Errorf("%.60q is not an IPv6 address with a prefix length", c.Address6)
+		config.Addr6, err = netip.ParsePrefix(c.Address6)
+		if err != nil || !config.Addr6.Addr().Is6() {
+			return config, fmt.Errorf("%.60q is not an IPv6 address with a prefix length", c.Address6)
 		}
-		n.Network = c.Network
-		if strings.Trim(strings.ToLower(c.Network), networkNameCharacters) != "" {
-			return n, fmt.Errorf("%.70q is not the name of a network", c.Network)
+		config.Network = c.Network
+
+		hasOnlyNameCharacters := strings.Trim(strings.ToLower(c.Network), networkNameCharacters) == ""
+		if !hasOnlyNameCharacters {
+			return config, fmt.Errorf("%.70q is not the name of a network", c.Network)
 		}
 	}
 
-	for i, text := range c.Dns[:min(len(c.Dns), len(n.DNS))] {
-		n.DNS[i], err = netip.ParseAddr(text)
-		if err != nil || !n.DNS[i].Is4() {
-			return n, fmt.Errorf("the name server %.40q is not an IPv4 address", text)
+	servers := c.Dns[:min(len(c.Dns), len(config.DNS))] // the guest's configuration has a fixed number
+	for i, text := range servers {
+		config.DNS[i], err = netip.ParseAddr(text)
+		if err != nil || !config.DNS[i].Is4() {
+			return config, fmt.Errorf("the name server %.40q is not an IPv4 address", text)
 		}
 	}
-	return n, nil
+	return config, nil
 }
 
 // maxLinkName is the length in bytes that Linux allows for the name of an interface.
@@ -101,12 +105,12 @@ func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 			return nil, fmt.Errorf("interface %d: %.40q is not a valid name of a bridge", i, c.Bridge)
 		}
 
-		p := links.Plug{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}
-		if all := a.GetSpec().NetworkInterfaces(); i < len(all) {
-			p.Receive = rateOf(all[i].GetReceive())
-			p.Send = rateOf(all[i].GetSend())
+		plug := links.Plug{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}
+		if specs := a.GetSpec().NetworkInterfaces(); i < len(specs) {
+			plug.Receive = rateOf(specs[i].GetReceive())
+			plug.Send = rateOf(specs[i].GetSend())
 		}
-		list = append(list, p)
+		list = append(list, plug)
 	}
 	return list, nil
 }

@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -44,11 +45,11 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 
 	for _, c := range e.Volume.Copies {
 		m := c.Mirror
-		progress := reported[c]
 		if m == nil {
 			continue
 		}
 
+		progress := reported[c]
 		if !m.InSync || m.Verification != nil {
 			m.Percent = min(progress.GetPercent(), 100)
 		}
@@ -64,7 +65,8 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 
 		m.Condition = condition
 		if stall := e.site.describeStall(e.Volume, c); stall != "" {
-			e.Events = append(e.Events, Event{Type: vocab.EventCopyStalled, Node: e.site.Node(c.NodeId).GetName(), Message: stall})
+			host := e.site.Node(c.NodeId).GetName()
+			e.Events = append(e.Events, Event{Type: vocab.EventCopyStalled, Node: host, Message: stall})
 		}
 	}
 }
@@ -101,39 +103,59 @@ func (e *Edit) queueCatchUps() {
 }
 
 // countOtherCatchUps returns the number of other volumes that send data to a host, up to maxCatchUps.
-func (e *Edit) countOtherCatchUps(node uint64) (count int) {
-	e.visitOtherBusyMirrors(node, func(m *logv1.Mirror) bool {
+func (e *Edit) countOtherCatchUps(node uint64) int {
+	count := 0
+	for m := range e.otherBusyMirrors(node) {
 		if m.Condition == catchingUp && !m.Queued {
 			count++
 		}
-		return count < maxCatchUps
-	})
+		if count == maxCatchUps {
+			break
+		}
+	}
 	return count
 }
 
-// visitOtherBusyMirrors calls visit for the busy mirrors of other volumes on a host, until it returns false.
-// A mirror whose writer is unusable causes no load, and is left out.
-func (e *Edit) visitOtherBusyMirrors(node uint64, visit func(*logv1.Mirror) bool) {
-	s := e.site
-	isPlanned := func(v *logv1.ClusterVolume) bool {
-		return slices.ContainsFunc(s.planned, func(p *Edit) bool { return p.Volume.Uid == v.Uid })
+// hasOtherBusyMirror reports whether a host catches up or verifies a mirror of another volume.
+func (e *Edit) hasOtherBusyMirror(node uint64) bool {
+	for range e.otherBusyMirrors(node) {
+		return true
 	}
-	visitVolume := func(v *logv1.ClusterVolume) bool {
-		m := On(v, node).GetMirror()
-		if v.Uid == e.Volume.Uid || !IsBusy(m) || !s.hasUsableWriter(v) {
-			return true
-		}
-		return visit(m)
+	return false
+}
+
+// otherBusyMirrors yields the busy mirrors of other volumes on a host.
+// A mirror whose writer is unusable causes no load, and is left out.
+func (e *Edit) otherBusyMirrors(node uint64) iter.Seq[*logv1.Mirror] {
+	s := e.site
+	causesLoad := func(v *logv1.ClusterVolume) bool {
+		isOther := v.Uid != e.Volume.Uid
+		return isOther && IsBusy(On(v, node).GetMirror()) && s.hasUsableWriter(v)
 	}
 
-	for _, p := range s.planned {
-		if !visitVolume(p.Volume) {
-			return
+	return func(yield func(*logv1.Mirror) bool) {
+		// The edits of this plan are newer than the records of the same volumes in the state.
+		for _, edit := range s.planned {
+			if !causesLoad(edit.Volume) {
+				continue
+			}
+			if !yield(On(edit.Volume, node).Mirror) {
+				return
+			}
+		}
+
+		for _, v := range s.BusyOn(node) {
+			if s.isPlanned(v) || !causesLoad(v) {
+				continue
+			}
+			if !yield(On(v, node).Mirror) {
+				return
+			}
 		}
 	}
-	for _, v := range s.BusyOn(node) {
-		if !isPlanned(v) && !visitVolume(v) {
-			return
-		}
-	}
+}
+
+// isPlanned reports whether the present plan has an edit of a volume.
+func (s Site) isPlanned(v *logv1.ClusterVolume) bool {
+	return slices.ContainsFunc(s.planned, func(edit *Edit) bool { return edit.Volume.Uid == v.Uid })
 }

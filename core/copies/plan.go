@@ -72,35 +72,56 @@ func (s Site) isSteady(id uint64) bool {
 	return responds(n) && n.Drain == nil
 }
 
+// hostResponds reports whether the node with an id is a host that responds.
+func (s Site) hostResponds(id uint64) bool { return responds(s.Node(id)) }
+
 // IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
 // users is the argument of Writer.
 func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
-	needsStep := func(c *logv1.VolumeCopy) bool {
-		m := c.Mirror
-		isHealthy := staysInSync(m) && m.AbsentSince == 0 && m.Error == ""
-		return !isHealthy || !s.isSteady(c.NodeId) || s.isVerificationDue(m)
+	r := v.Replication
+	if r == nil || v.Deleting {
+		return true
 	}
 
-	r := v.Replication
-	switch {
-	case r == nil || v.Deleting:
-		return true
-	case r.Restoring, Wanted(v) == 1, r.RecoverFrom != 0 || r.RepairFrom != 0:
-		return false
-	case !s.isSteady(v.NodeId) || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
+	hasOpenOrder := r.Restoring || r.RecoverFrom != 0 || r.RepairFrom != 0
+	endsReplication := Wanted(v) == 1
+	if hasOpenOrder || endsReplication {
 		return false
 	}
-	return len(v.Copies) == Wanted(v)-1 && !s.isApart(v, users) && !slices.ContainsFunc(v.Copies, needsStep)
+
+	hasHealthyWriter := s.isSteady(v.NodeId) && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
+	if !hasHealthyWriter {
+		return false
+	}
+
+	wantedMirrors := Wanted(v) - 1
+	if len(v.Copies) != wantedMirrors || s.isApart(v, users) {
+		return false
+	}
+	return !slices.ContainsFunc(v.Copies, s.needsStep)
+}
+
+// needsStep reports whether Plan may have to change the record of a copy.
+func (s Site) needsStep(c *logv1.VolumeCopy) bool {
+	m := c.Mirror
+	isHealthy := staysInSync(m) && m.AbsentSince == 0 && m.Error == ""
+	if !isHealthy || !s.isSteady(c.NodeId) {
+		return true
+	}
+	return s.isVerificationDue(m)
 }
 
 // isApart reports whether a user of a volume, or other data of that VM, is on another host than the volume's writer.
 func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
-	isOther := func(id uint64) bool { return id != 0 && id != v.NodeId }
+	isOtherHost := func(id uint64) bool { return id != 0 && id != v.NodeId }
+	isOnOtherHost := func(hold *logv1.VolumeHold) bool { return isOtherHost(s.Volume(hold.Uid).GetNodeId()) }
+
 	for vm := range users {
-		if isOther(cmp.Or(vm.Placement.GetNodeId(), s.requiredHost(vm, false))) {
-			return true
+		host := vm.Placement.GetNodeId()
+		if host == 0 {
+			host = s.requiredHost(vm)
 		}
-		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isOther(s.Volume(h.Uid).GetNodeId()) }) {
+		if isOtherHost(host) || slices.ContainsFunc(vm.Volumes, isOnOtherHost) {
 			return true
 		}
 	}
@@ -109,7 +130,7 @@ func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) 
 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
 func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
-	hasWriter := responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.Contains(InSyncHosts(v), v.NodeId)
+	hasWriter := s.hasUsableWriter(v) && v.Status.GetMade()
 	if !hasWriter || v.Replication.GetRestoring() {
 		return false
 	}
@@ -118,7 +139,7 @@ func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 		m := c.Mirror
 		canProgress := m != nil && !isFailing(m) && m.Condition != writerUnreadable
 		isChanging := canProgress && !staysInSync(m)
-		return responds(s.Node(c.NodeId)) && (c.Removing || isChanging)
+		return s.hostResponds(c.NodeId) && (c.Removing || isChanging)
 	})
 }
 
@@ -178,13 +199,12 @@ func (s Site) planBound(g Group, edits []*Edit) {
 // neededHosts returns the hosts that have an in-sync copy of each volume, unless enough of their successors are.
 // A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
 func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
-	common := InSyncHosts(edits[0].Volume)
-	successors := slices.Clone(hosts)
+	common := InSyncHosts(edits[0].Volume) // have each volume in sync now
+	successors := slices.Clone(hosts)      // are chosen for each volume
 	wanted := len(hosts)
 	for _, e := range edits {
-		common = slices.DeleteFunc(common, func(id uint64) bool { return !slices.Contains(InSyncHosts(e.Volume), id) })
-		own := s.hostsFor(e.Volume, hosts)
-		successors = slices.DeleteFunc(successors, func(id uint64) bool { return !slices.Contains(own, id) })
+		common = intersect(common, InSyncHosts(e.Volume))
+		successors = intersect(successors, s.hostsFor(e.Volume, hosts))
 		wanted = min(wanted, Wanted(e.Volume))
 	}
 
@@ -196,10 +216,16 @@ func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
 	return nil
 }
 
+// intersect deletes the hosts that are not among others, in place, and returns the remaining ones.
+func intersect(hosts, others []uint64) []uint64 {
+	return slices.DeleteFunc(hosts, func(id uint64) bool { return !slices.Contains(others, id) })
+}
+
 // canEndReplication reports whether a volume has become the single, intact copy that it should be.
 func canEndReplication(v *logv1.ClusterVolume) bool {
 	hasMirror := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.Mirror != nil })
-	if Wanted(v) > 1 || hasMirror || hasLostWriter(v) {
+	isSingle := Wanted(v) == 1 && !hasMirror
+	if !isSingle || hasLostWriter(v) {
 		return false
 	}
 	return v.Replication.RecoverFrom == 0 && v.Replication.RepairFrom == 0
@@ -215,19 +241,19 @@ func (e *Edit) endReplication() {
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
 func (e *Edit) trackAbsence() {
 	for _, c := range slices.Clone(e.Volume.Copies) {
-		n := e.site.Node(c.NodeId)
 		m := c.Mirror
 		if m == nil {
 			continue
 		}
 
+		host := e.site.Node(c.NodeId)
 		switch {
-		case !isMember(n):
+		case !isMember(host):
 			e.forget(c.NodeId)
-		case responds(n) && !isFailing(m):
+		case responds(host) && !isFailing(m):
 			m.AbsentSince = 0
 		case m.AbsentSince == 0:
-			m.AbsentSince = max(e.site.Now, 1)
+			m.AbsentSince = max(e.site.Now, 1) // 0 means that the mirror is not absent
 		}
 	}
 }
@@ -244,48 +270,69 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 			continue
 		}
 
-		best := s.mainHost(g, edits)
-		canJoinGroup := best != v.NodeId && slices.Contains(hosts, best) && s.isSteady(best)
-		isWriterStartable := hosts[0] == v.NodeId
-		if isWriterStartable && s.isSteady(v.NodeId) && !canJoinGroup {
-			continue
-		}
-
-		// Only a writer can pass its data on, so a drained host is better than no working writer.
-		mayWrite := s.isSteady
-		hasWorkingWriter := isWriterStartable && responds(s.Node(v.NodeId))
-		if !hasWorkingWriter && !slices.ContainsFunc(hosts, s.isSteady) {
-			mayWrite = func(id uint64) bool { return responds(s.Node(id)) }
-		}
-
-		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !mayWrite(id) })
-		switch {
-		case slices.Contains(hosts, best):
-			e.Promote(best)
-		case len(hosts) > 0:
-			e.Promote(hosts[0])
+		if successor := s.chooseSuccessor(v, hosts, s.mainHost(g, edits)); successor != 0 {
+			e.Promote(successor)
 		}
 	}
 }
 
+// chooseSuccessor returns the host whose mirror should become the writer of an unused volume, or 0 if the writer stays.
+// startable is the result of Startable, is not empty, and is modified. best is the main host of the group.
+func (s Site) chooseSuccessor(v *logv1.ClusterVolume, startable []uint64, best uint64) uint64 {
+	isWriterStartable := startable[0] == v.NodeId
+	writerCanStay := isWriterStartable && s.isSteady(v.NodeId)
+	canJoinGroup := best != v.NodeId && slices.Contains(startable, best) && s.isSteady(best)
+	if writerCanStay && !canJoinGroup {
+		return 0
+	}
+
+	// Only a writer can pass its data on, so a drained host is better than no working writer.
+	mayWrite := s.isSteady
+	hasWorkingWriter := isWriterStartable && s.hostResponds(v.NodeId)
+	if !hasWorkingWriter && !slices.ContainsFunc(startable, s.isSteady) {
+		mayWrite = s.hostResponds
+	}
+
+	candidates := slices.DeleteFunc(startable, func(id uint64) bool { return id == v.NodeId || !mayWrite(id) })
+	switch {
+	case slices.Contains(candidates, best):
+		return best
+	case len(candidates) > 0:
+		return candidates[0]
+	}
+	return 0
+}
+
 // mainHost returns the host for the writers of a group: that of its VM, or else the first writer that can have all its volumes.
 func (s Site) mainHost(g Group, edits []*Edit) uint64 {
-	var member uint64
+	if g.Host != 0 {
+		return g.Host
+	}
+
+	var firstMember uint64
 	for _, e := range edits {
-		n := s.Node(e.Volume.NodeId)
-		if !isMember(n) {
+		host := s.Node(e.Volume.NodeId)
+		if !isMember(host) {
 			continue
 		}
 
 		hasOrphanThere := func(other *Edit) bool {
-			return other.Volume.NodeId != n.Id && On(other.Volume, n.Id) == nil && hasOtherFile(other.Volume, n)
+			hasRecord := other.Volume.NodeId == host.Id || On(other.Volume, host.Id) != nil
+			return !hasRecord && hasOtherFile(other.Volume, host)
 		}
 		if !slices.ContainsFunc(edits, hasOrphanThere) {
-			return cmp.Or(g.Host, n.Id)
+			return host.Id
 		}
-		member = cmp.Or(member, n.Id)
+		if firstMember == 0 {
+			firstMember = host.Id
+		}
 	}
-	return cmp.Or(g.Host, member, edits[0].Volume.NodeId)
+
+	// No writer's host can have all volumes.
+	if firstMember != 0 {
+		return firstMember
+	}
+	return edits[0].Volume.NodeId
 }
 
 // chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
@@ -299,7 +346,10 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 		if !slices.ContainsFunc(edits, isShort) || slices.Contains(hosts, id) {
 			continue
 		}
-		if n := s.Node(id); isMember(n) && n.Drain == nil && s.canKeep(edits, n, hosts) {
+
+		host := s.Node(id)
+		isStaying := isMember(host) && host.Drain == nil
+		if isStaying && s.canKeep(edits, host, hosts) {
 			hosts = append(hosts, id)
 		}
 	}
@@ -317,50 +367,66 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 // rankExistingHosts returns the hosts with copies of a group, those with the most first. A writer or an in-sync
 // mirror counts twice, and a retiring mirror not at all.
 func rankExistingHosts(g Group, edits []*Edit) []uint64 {
+	const (
+		inSyncScore    = 2
+		outOfSyncScore = 1
+	)
+
 	score := map[uint64]int{}
 	var existing []uint64
 	for _, e := range edits {
 		v := e.Volume
 		existing = append(existing, v.NodeId)
-		score[v.NodeId] += 2
+		score[v.NodeId] += inSyncScore
 		if g.IsInUse { // such a writer can't be retired, so it outranks each host with only mirrors
-			score[v.NodeId] += 2 * len(edits)
+			score[v.NodeId] += inSyncScore * len(edits)
 		}
+
 		for _, c := range v.Copies {
-			if m := c.Mirror; m != nil && !m.Retiring {
-				existing = append(existing, c.NodeId)
-				score[c.NodeId]++
-				if m.InSync {
-					score[c.NodeId]++
-				}
+			if c.Mirror == nil || c.Mirror.Retiring {
+				continue
+			}
+			existing = append(existing, c.NodeId)
+			if c.Mirror.InSync {
+				score[c.NodeId] += inSyncScore
+			} else {
+				score[c.NodeId] += outOfSyncScore
 			}
 		}
 	}
 
-	slices.SortFunc(existing, func(a, b uint64) int { return cmp.Or(score[b]-score[a], cmp.Compare(a, b)) })
+	byScoreThenID := func(a, b uint64) int { return cmp.Or(cmp.Compare(score[b], score[a]), cmp.Compare(a, b)) }
+	slices.SortFunc(existing, byScoreThenID)
 	return slices.Compact(existing)
 }
 
 // hostsFor returns the best hosts of a group that can hold one of its volumes, as many as that wants.
 func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
-	hosts = slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return id != v.NodeId && !s.canHold(v, s.Node(id)) })
-	return hosts[:min(len(hosts), Wanted(v))]
+	isUnsuitable := func(id uint64) bool { return id != v.NodeId && !s.canHold(v, s.Node(id)) }
+	suitable := slices.DeleteFunc(slices.Clone(hosts), isUnsuitable)
+	return suitable[:min(len(suitable), Wanted(v))]
 }
 
 // canHold reports whether a host can get a mirror of a volume, or has one that is not absent for too long.
 // A suspect host counts until it is fenced, so that the VMs of a lost host get the free space first.
 func (s Site) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
 	isActive := n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
-	if m := On(v, n.GetId()).GetMirror(); m != nil {
-		// The writer may report the mirror as unreachable before the fence. A replacement from earlier continues.
-		hasReplacement := len(v.Copies) >= Wanted(v)
-		awaitsFence := isActive && n.Host.Suspect && !hasReplacement
-		isUsable := isActive && !isFailing(m)
-		return isUsable || awaitsFence || !s.isAbsentTooLong(m)
+
+	m := On(v, n.GetId()).GetMirror()
+	if m == nil {
+		return isActive && !hasOtherFile(v, n) && s.freeMiB(n) >= record.VolumeMiB(v)
 	}
-	return isActive && !hasOtherFile(v, n) && s.freeMiB(n) >= record.VolumeMiB(v)
+	if isActive && !isFailing(m) {
+		return true
+	}
+
+	// The writer may report the mirror as unreachable before the fence. A replacement from earlier continues.
+	hasReplacement := len(v.Copies) >= Wanted(v)
+	awaitsFence := isActive && n.Host.Suspect && !hasReplacement
+	return awaitsFence || !s.isAbsentTooLong(m)
 }
 
+// needsMore reports whether hosts can't hold all copies that a volume should have.
 func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
 	return len(s.hostsFor(v, hosts)) < Wanted(v)
 }
@@ -368,29 +434,33 @@ func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
 // canKeep reports whether a host with some copies of a group has none that is absent for too long, and can get the
 // others. better has the hosts that are chosen already.
 func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
-	var missing uint64
+	var missingMiB uint64
 	for _, e := range edits {
 		v := e.Volume
 		if v.NodeId == n.Id || !s.needsMore(v, better) {
 			continue
 		}
 
-		switch {
-		case On(v, n.Id).GetMirror() == nil && !hasOtherFile(v, n):
-			missing += record.VolumeMiB(v)
-		case !s.canHold(v, n):
+		needsNewMirror := On(v, n.Id).GetMirror() == nil && !hasOtherFile(v, n)
+		if needsNewMirror {
+			missingMiB += record.VolumeMiB(v)
+			continue
+		}
+		if !s.canHold(v, n) {
 			return false
 		}
 	}
-	return missing <= s.freeMiB(n)
+	return missingMiB <= s.freeMiB(n)
 }
 
 func (s Site) isAbsentTooLong(m *logv1.Mirror) bool {
-	return m.AbsentSince != 0 && s.Now >= m.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*record.Millisecond
+	limit := uint64(s.Settings.GetCopyAbsenceMs()) * record.Millisecond
+	return m.AbsentSince != 0 && s.Now >= m.AbsentSince+limit
 }
 
 // chooseNewHost returns the emptiest candidate in a zone without a copy, or else the emptiest one, or 0.
 func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) uint64 {
+	// The new host needs space for each volume that still lacks a copy. holders are the hosts that those volumes have.
 	var mib uint64
 	var holders []uint64
 	for _, e := range edits {
@@ -400,33 +470,50 @@ func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) ui
 		}
 	}
 
-	var zones []string
-	for _, id := range holders {
-		if zone := s.Labels(s.Node(id))[schedule.ZoneLabel]; zone != "" {
-			zones = append(zones, zone)
+	isSuitable := func(host *logv1.Node) bool {
+		if slices.Contains(hosts, host.Id) || slices.Contains(existing, host.Id) {
+			return false
 		}
+		return !slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, host) })
 	}
 
-	for _, avoided := range [][]string{zones, nil} {
-		for n := range g.Candidates(mib, avoided) {
-			if slices.Contains(hosts, n.Id) || slices.Contains(existing, n.Id) {
-				continue
-			}
-			if !slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
-				return n.Id
+	// The first round avoids the zones that have a copy already, and the second one accepts any zone.
+	for _, avoidedZones := range [][]string{s.zonesOf(holders), nil} {
+		for host := range g.Candidates(mib, avoidedZones) {
+			if isSuitable(host) {
+				return host.Id
 			}
 		}
 	}
 	return 0
 }
 
-// hasOtherFile reports whether a host has a file of a volume that can't become a mirror now.
-func hasOtherFile(v *logv1.ClusterVolume, n *logv1.Node) bool {
-	return On(v, n.Id) != nil || slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == v.Uid })
+// zonesOf returns the zone of each host that has one.
+func (s Site) zonesOf(hosts []uint64) []string {
+	var zones []string
+	for _, id := range hosts {
+		labels := s.Labels(s.Node(id))
+		if zone := labels[schedule.ZoneLabel]; zone != "" {
+			zones = append(zones, zone)
+		}
+	}
+	return zones
 }
 
+// hasOtherFile reports whether a host has a file of a volume that can't become a mirror now.
+func hasOtherFile(v *logv1.ClusterVolume, n *logv1.Node) bool {
+	if On(v, n.Id) != nil {
+		return true
+	}
+	return slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(orphan *logv1.VolumeReport) bool { return orphan.Uid == v.Uid })
+}
+
+// freeMiB returns the disk space of a host that neither the state nor an earlier edit of the plan has reserved.
 func (s Site) freeMiB(n *logv1.Node) uint64 {
-	free := int64(n.GetHost().GetFacts().GetCapacity().GetDiskMib()) - int64(n.GetHost().GetAllocated().GetDiskMib())
+	capacity := n.GetHost().GetFacts().GetCapacity().GetDiskMib()
+	allocated := n.GetHost().GetAllocated().GetDiskMib()
+
+	free := int64(capacity) - int64(allocated)
 	for _, e := range s.planned {
 		free -= Reservations(e.Volume)[n.Id] - Reservations(e.old)[n.Id]
 	}
@@ -439,7 +526,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	v := e.Volume
 	s := e.site
 	inSync := InSyncHosts(v)
-	ready := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !slices.Contains(inSync, id) })
+	ready := intersect(slices.Clone(hosts), inSync)
 
 	if target != 0 && !slices.Contains(hosts, target) {
 		hosts = append(slices.Clip(hosts), target)
@@ -450,16 +537,11 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	}
 
 	hasEnough := len(ready) >= Wanted(v)
-	mayDeleteRetired := hasSource && hasEnough && responds(s.Node(v.NodeId))
-	isCreating := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
-		return c.Mirror != nil && !c.Mirror.Made && c.Mirror.Error == "" && slices.Contains(hosts, c.NodeId)
-	})
+	mayDeleteRetired := hasSource && hasEnough && s.hostResponds(v.NodeId)
+	isCreating := isCreatingMirror(v, hosts)
 	for _, c := range slices.Clone(v.Copies) {
 		m := c.Mirror
-		if m == nil || v.Replication.RecoverFrom == c.NodeId {
-			continue
-		}
-		if staysInSync(m) && v.Replication.RepairFrom != 0 { // the repair may need it
+		if m == nil || isPossibleSource(v, c) {
 			continue
 		}
 		if s.isRetired(m) && mayDeleteRetired {
@@ -467,10 +549,12 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 			continue
 		}
 
-		// A failing mirror stays until its replacement has a file. Otherwise its host could be chosen again, and displace that.
-		awaitsReplacement := isCreating && m.Error != "" && s.isAbsentTooLong(m)
+		// A mirror without a file need not retire first. But a failing one stays until its replacement has a file.
+		// Otherwise its host could be chosen again, and displace the replacement.
 		isChosen := slices.Contains(hosts, c.NodeId)
-		if !m.Made && !isChosen && !awaitsReplacement {
+		isUseless := !m.Made && !isChosen
+		awaitsReplacement := isCreating && m.Error != "" && s.isAbsentTooLong(m)
+		if isUseless && !awaitsReplacement {
 			e.giveUpMirror(c)
 			continue
 		}
@@ -484,6 +568,22 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	}
 }
 
+// isCreatingMirror reports whether one of hosts is still creating the file of a mirror, and has reported no error.
+func isCreatingMirror(v *logv1.ClusterVolume, hosts []uint64) bool {
+	return slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+		isPlanned := c.Mirror != nil && !c.Mirror.Made
+		return isPlanned && c.Mirror.Error == "" && slices.Contains(hosts, c.NodeId)
+	})
+}
+
+// isPossibleSource reports whether a recovery or a repair that is under way may need a mirror.
+func isPossibleSource(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
+	if v.Replication.RecoverFrom == c.NodeId {
+		return true
+	}
+	return v.Replication.RepairFrom != 0 && staysInSync(c.Mirror)
+}
+
 // addMirrors plans a mirror on each of hosts that has no copy, and can get one now.
 func (e *Edit) addMirrors(hosts []uint64) {
 	v := e.Volume
@@ -492,11 +592,16 @@ func (e *Edit) addMirrors(hosts []uint64) {
 		if hasCopy || len(v.Copies) >= maxMirrors {
 			continue
 		}
-		if n := e.site.Node(id); !responds(n) || !e.site.canHold(v, n) {
+		if host := e.site.Node(id); !responds(host) || !e.site.canHold(v, host) {
 			continue
 		}
 
-		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: e.site.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})
+		v.Copies = append(v.Copies, &logv1.VolumeCopy{
+			NodeId:  id,
+			Copy:    e.site.Index,
+			SizeMib: v.Spec.SizeMib,
+			Mirror:  &logv1.Mirror{Partial: true},
+		})
 		e.Reorder()
 		e.addEvent(vocab.EventCopyPlanned, id, text.CopyPlanned)
 	}
@@ -504,7 +609,10 @@ func (e *Edit) addMirrors(hosts []uint64) {
 
 // isRetired reports whether a retiring mirror is out of sync, and its last verification has ended or never will.
 func (s Site) isRetired(m *logv1.Mirror) bool {
-	return m.Retiring && !m.InSync && (m.Verification == nil || s.isAbsentTooLong(m))
+	if !m.Retiring || m.InSync {
+		return false
+	}
+	return m.Verification == nil || s.isAbsentTooLong(m)
 }
 
 // giveUpMirror deletes a mirror that is not needed, or orphans its file if that may have the only good version of a region.
@@ -514,7 +622,7 @@ func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
 	case len(m.Differences) > 0:
 		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKept)
 		e.forget(c.NodeId)
-	case m.Verification != nil && !responds(e.site.Node(c.NodeId)):
+	case m.Verification != nil && !e.site.hostResponds(c.NodeId):
 		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKeptUnverified)
 		e.forget(c.NodeId)
 	default:

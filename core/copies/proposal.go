@@ -31,7 +31,9 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 	var stillApplies bool
 	switch change.Kind {
 	case proposesOpen: // an Open from before the present session must not end that session
-		stillApplies = change.Version >= r.Epoch.GetIndex() && !bytes.Equal(change.SessionKey, r.SessionKey)
+		isOlderThanSession := change.Version < r.Epoch.GetIndex()
+		isOfSession := bytes.Equal(change.SessionKey, r.SessionKey)
+		stillApplies = !isOlderThanSession && !isOfSession
 	case proposesDrop:
 		stillApplies = hasStayedInSync
 	case proposesNewer:
@@ -50,18 +52,21 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 	if len(change.GetSessionKey()) != keyBytes {
 		return
 	}
-	if change.Kind != proposesOpen && !bytes.Equal(change.SessionKey, e.Volume.Replication.SessionKey) {
+	isOfSession := bytes.Equal(change.SessionKey, e.Volume.Replication.SessionKey)
+	if !isOfSession && change.Kind != proposesOpen {
 		return
 	}
+
+	// A proposal that has no effect gets a new version too, because the session waits for the result.
 	e.Reorder()
 
 	c := e.mirrorWithID(change.Id)
 	switch {
 	case change.Kind == proposesOpen:
 		e.open(change.SessionKey)
-	case c == nil:
+	case c == nil: // all other proposals are about a mirror
 		return
-	case change.Kind == proposesAdd && c.Mirror.Made && !c.Mirror.InSync:
+	case change.Kind == proposesAdd && canJoin(c.Mirror):
 		e.markInSync(c)
 	case change.Kind == proposesDrop && c.Mirror.InSync:
 		e.drop(c)
@@ -75,9 +80,18 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 	}
 
 	e.raiseConfirmed(change.Confirmed)
-	for _, each := range e.Volume.Copies {
-		if m := each.Mirror; m != nil && !m.InSync && m.LeftAt == nil {
-			m.LeftAt = change.Checkpoint
+	e.noteLeftAt(change.Checkpoint)
+}
+
+// canJoin reports whether a mirror has a file, and is not in sync yet.
+func canJoin(m *logv1.Mirror) bool { return m.Made && !m.InSync }
+
+// noteLeftAt stores the writer's checkpoint in each out-of-sync mirror that has none yet.
+func (e *Edit) noteLeftAt(checkpoint *logv1.Checkpoint) {
+	for _, c := range e.Volume.Copies {
+		isOutOfSync := c.Mirror != nil && !c.Mirror.InSync
+		if isOutOfSync && c.Mirror.LeftAt == nil {
+			c.Mirror.LeftAt = checkpoint
 		}
 	}
 }
@@ -91,7 +105,7 @@ func (e *Edit) open(sessionKey []byte) {
 
 	// After a failover, the guest would otherwise wait until the session has given up on the lost host.
 	for _, c := range e.Volume.Copies {
-		if c.Mirror.GetInSync() && !responds(e.site.Node(c.NodeId)) {
+		if c.Mirror.GetInSync() && !e.site.hostResponds(c.NodeId) {
 			e.drop(c)
 		}
 	}

@@ -20,38 +20,49 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 	}
 
 	m := On(v, from.Id).GetMirror()
+	isWriter := v.NodeId == from.Id
+	hasCopy := isWriter || m.GetMade()
+	isRespondingMirror := func(id uint64) bool { return id != v.NodeId && s.hostResponds(id) }
+
 	switch {
-	case !m.GetMade() && v.NodeId != from.Id, v.Deleting:
+	case v.Deleting || !hasCopy:
 		return refuse(text.RecoverWithoutCopy)
 	case m.GetCondition() == writerUnreadable && s.hasUsableWriter(v):
 		return refuse(text.RecoverUnreadable, v.Node)
 	case m.GetPartial() && !m.InSync:
 		return refuse(text.RecoverPartial)
-	case s.hasUsableWriter(v), v.NodeId == from.Id && !hasOutdatedWriter(v):
+	case s.hasUsableWriter(v):
 		return refuse(text.RecoverNeedless, v.Node)
-	case slices.ContainsFunc(InSyncHosts(v), func(id uint64) bool { return id != v.NodeId && responds(s.Node(id)) }):
+	case isWriter && !hasOutdatedWriter(v):
+		return refuse(text.RecoverNeedless, v.Node)
+	case slices.ContainsFunc(InSyncHosts(v), isRespondingMirror):
 		return refuse(text.RecoverHasInSyncCopy)
-	}
-	if !responds(from) {
+	case !responds(from):
 		return refuse(text.RecoverFromSilent)
 	}
 	return nil
 }
 
+// hasUsableWriter reports whether the writer's file is not lost, and its host responds.
 func (s Site) hasUsableWriter(v *logv1.ClusterVolume) bool {
-	return slices.Contains(InSyncHosts(v), v.NodeId) && responds(s.Node(v.NodeId))
+	return slices.Contains(InSyncHosts(v), v.NodeId) && s.hostResponds(v.NodeId)
 }
 
 // Recover orders the recovery of the volumes of a group that have neither a usable writer nor an in-sync copy on a host.
 // The error is that of the first one which can't be recovered.
 func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
 	for _, v := range g.Volumes {
-		if slices.Contains(InSyncHosts(v), from.Id) || v.NodeId == 0 || s.hasUsableWriter(v) {
+		isBound := v.NodeId != 0
+		if !isBound || s.hasUsableWriter(v) {
+			continue
+		}
+		if slices.Contains(InSyncHosts(v), from.Id) {
 			continue
 		}
 		if err := s.WhyNotRecoverable(v, from); err != nil {
 			return nil, err
 		}
+
 		e := s.Edit(v)
 		e.Volume.Replication.RecoverFrom = from.Id
 		e.addEvent(vocab.EventRecoveryOrdered, from.Id, text.RecoveryOrdered)
@@ -65,12 +76,12 @@ func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error)
 func (e *Edit) continueRecovery(isInUse bool) {
 	v := e.Volume
 	from := e.site.Node(v.Replication.RecoverFrom)
-	switch {
-	case from == nil || e.site.WhyNotRecoverable(v, from) != nil:
+	if from == nil || e.site.WhyNotRecoverable(v, from) != nil {
 		e.addEvent(vocab.EventRecoveryCancelled, v.Replication.RecoverFrom, text.RecoveryCancelled)
 		v.Replication.RecoverFrom = 0
 		return
-	case isInUse:
+	}
+	if isInUse {
 		return
 	}
 
@@ -83,8 +94,9 @@ func (e *Edit) recoverFrom(chosen uint64) {
 	v := e.Volume
 	r := e.Volume.Replication
 
+	// Any complete copy may have fallen out of sync later than the chosen one, so it is kept as an orphaned disk.
 	var newer []uint64
-	for _, c := range v.Copies { // any complete copy may have fallen out of sync later than the chosen one
+	for _, c := range v.Copies {
 		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetMade() && !c.Mirror.Partial)
 		if isComplete && c.NodeId != chosen {
 			newer = append(newer, c.NodeId)
@@ -92,7 +104,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 	}
 
 	if chosen == v.NodeId {
-		v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: v.Status.SizeMib}
+		v.Status = readyStatus(v.Status.SizeMib)
 		r.SessionKey = nil
 		r.RecoverFrom = 0
 		e.Reorder()

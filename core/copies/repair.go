@@ -30,37 +30,57 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 		return err
 	}
 
-	switch running := v.Replication.RepairFrom; running {
-	case 0: // no repair is under way
-	case from.Id:
-		return nil
-	default:
+	running := v.Replication.RepairFrom
+	if running != 0 {
+		if running == from.Id { // the request is repeated
+			return nil
+		}
 		return text.FailedPrecondition("", text.RepairUnderWay, v.Name, e.site.Node(running).GetName())
 	}
 
-	source := On(v, from.Id).GetMirror()
-	fillsUnreadable := source.GetCondition() == writerUnreadable
-	hasDifferences := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return canBeRepaired(c.Mirror) })
-	switch {
-	case fillsUnreadable && isFailing(source), !responds(from):
-		return text.FailedPrecondition("", text.RepairWithoutSource, v.Name, from.Name)
-	case fillsUnreadable: // the cases below don't apply
-	case from.Id != v.NodeId && !staysInSync(source):
-		return text.FailedPrecondition("", text.RepairWithoutSource, v.Name, from.Name)
-	case !hasDifferences:
-		return text.FailedPrecondition("", text.RepairNeedless, v.Name)
+	if err := whyNotSource(v, from); err != nil {
+		return err
 	}
+	source := On(v, from.Id).GetMirror() // nil for the writer
 	if obstacle := g.repairObstacle(source); obstacle != nil {
 		return text.FailedPrecondition("", obstacle, v.Name)
 	}
 
 	v.Replication.RepairFrom = from.Id
 	switch {
-	case fillsUnreadable:
+	case source.GetCondition() == writerUnreadable:
 		source.FillsUnreadable = true
 		e.Reorder()
 	case canBeRepaired(source):
 		e.startVerification(source, source.Differences, reportOnly)
+	}
+	return nil
+}
+
+// whyNotSource returns why the copy on a host can't be the source of a repair, or has nothing to repair, or nil.
+func whyNotSource(v *logv1.ClusterVolume, from *logv1.Node) *logv1.Error {
+	noSource := text.FailedPrecondition("", text.RepairWithoutSource, v.Name, from.Name)
+	if !responds(from) {
+		return noSource
+	}
+
+	// A mirror that supplies unreadable blocks is not in sync, and needs no differences.
+	source := On(v, from.Id).GetMirror()
+	if source.GetCondition() == writerUnreadable {
+		if isFailing(source) {
+			return noSource
+		}
+		return nil
+	}
+
+	isWriter := from.Id == v.NodeId
+	if !isWriter && !staysInSync(source) {
+		return noSource
+	}
+
+	hasDifferences := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return canBeRepaired(c.Mirror) })
+	if !hasDifferences {
+		return text.FailedPrecondition("", text.RepairNeedless, v.Name)
 	}
 	return nil
 }
@@ -103,6 +123,7 @@ func (e *Edit) continueRepair(g Group) {
 	if hasRunningStep || suppliesBlocks {
 		return
 	}
+
 	if canBeRepaired(source) {
 		e.repairWriter(source)
 	} else {
@@ -149,7 +170,7 @@ func (e *Edit) finishRepairStep(c *logv1.VolumeCopy, resolution logv1.Resolution
 	source := e.site.Node(v.Replication.RepairFrom).GetName()
 
 	switch {
-	case stillDiffers && resolution == reportOnly:
+	case stillDiffers && resolution == reportOnly: // step 1 has confirmed the differences
 		return
 	case stillDiffers: // another attempt would fail in the same way
 		e.cancelRepair(text.CopyStillDiffers.With(e.site.Node(c.NodeId).GetName()))

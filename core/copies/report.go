@@ -30,13 +30,12 @@ const (
 // the host had carried out. The status of the writer's copy is left to the caller.
 func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	v := e.Volume
-	c := On(e.Volume, node)
-	isFromWriter := v.NodeId == node && !r.Absent && r.Copy == v.Copy
-
 	if v.Replication == nil || v.Deleting {
 		return
 	}
 
+	c := On(v, node)
+	isFromWriter := v.NodeId == node && !r.Absent && r.Copy == v.Copy
 	switch {
 	case isFromWriter && revision >= v.OrderRevision:
 		e.observeWriter(r.Replication, r.Label)
@@ -47,6 +46,7 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	}
 }
 
+// observeWriter applies the report of a writer that has carried out its newest order.
 func (e *Edit) observeWriter(r *logv1.ReplicationReport, label *logv1.CopyLabel) {
 	v := e.Volume
 	if len(r.GetKey()) == keyBytes {
@@ -66,7 +66,8 @@ func (e *Edit) observeWriter(r *logv1.ReplicationReport, label *logv1.CopyLabel)
 	confirmed := label.GetConfirmed()
 	isOfNewSession := replica.CompareEpochs(confirmed.GetEpoch(), v.Replication.Confirmed.GetEpoch()) != 0
 	isDue := e.site.Now >= v.Replication.ConfirmedAt+confirmedInterval
-	if !r.GetInSession() || isOfNewSession || isDue {
+	canWait := r.GetInSession() && !isOfNewSession && !isDue
+	if !canWait {
 		e.raiseConfirmed(confirmed)
 	}
 }
@@ -90,13 +91,13 @@ func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
 // noteHealed adds an event for each copy on which the session has begun to replace unreadable blocks.
 func (e *Edit) noteHealed(healed []*logv1.CopyID) {
 	v := e.Volume
-	r := e.Volume.Replication
+	r := v.Replication
+	writer := &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}
+
 	for _, id := range healed {
-		isWriter := replica.SameCopy(id, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
-		if !isWriter && e.mirrorWithID(id) == nil {
-			continue
-		}
-		if slices.ContainsFunc(r.Healed, func(known *logv1.CopyID) bool { return replica.SameCopy(known, id) }) {
+		isCopy := replica.SameCopy(id, writer) || e.mirrorWithID(id) != nil
+		isNoted := slices.ContainsFunc(r.Healed, func(noted *logv1.CopyID) bool { return replica.SameCopy(noted, id) })
+		if !isCopy || isNoted {
 			continue
 		}
 
@@ -116,49 +117,78 @@ func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
 
 // IsOtherFile reports whether a host has another file of a volume than the copy in the record.
 func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
+	if r.Absent || r.Copy == c.Copy {
+		return false
+	}
+
 	// A host that fails to read the id of a file reports 0. That file may be the last in-sync copy.
-	// A disk that hangs or is full adds its fault to such a report, and says nothing about the file.
+	// A disk that hangs or is full adds its fault to such a report, which is no evidence about the file.
 	lacksData := r.Fault == shrunk || r.Fault == outdated
 	isUnidentified := r.Copy == 0 && r.Error != "" && !lacksData
-	return !r.Absent && r.Copy != c.Copy && !isUnidentified
+	return !isUnidentified
 }
 
+// observeMirror applies the report of a mirror that has carried out its newest order.
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m := c.Mirror
-	key := r.Replication.GetKey()
 
 	// The file of the last in-sync copy may return, as with a directory that was not mounted.
-	isLast := m.InSync && !slices.ContainsFunc(InSyncHosts(e.Volume), func(id uint64) bool { return id != c.NodeId && responds(e.site.Node(id)) })
-	hasVanished := r.Absent && m.Made && !isLast
-	isOtherFile := IsOtherFile(c, r) || (!r.Absent && r.Arriving)
-	if hasVanished || isOtherFile {
-		e.remove(c) // a host removes only the file with this id
-		if hasVanished {
-			e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyLost)
-		} else {
-			e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyInTheWay)
-		}
+	hasVanished := r.Absent && m.Made && !e.isLastInSync(c)
+	if hasVanished {
+		e.remove(c)
+		e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyLost)
 		return
 	}
 
-	if len(key) == keyBytes && (!m.Made || !bytes.Equal(key, m.Key)) {
+	isArriving := !r.Absent && r.Arriving
+	if isArriving || IsOtherFile(c, r) {
+		e.remove(c) // a host removes only the file with this id
+		e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyInTheWay)
+		return
+	}
+
+	key := r.Replication.GetKey()
+	isKnownKey := m.Made && bytes.Equal(key, m.Key)
+	if len(key) == keyBytes && !isKnownKey {
 		m.Made = true
 		m.Key = key
 		e.Reorder()
 	}
 
-	why := strings.ToValidUTF8(r.Error[:min(len(r.Error), maxErrorBytes)], "")
-	if why != "" && m.Error == "" {
+	e.noteError(c, r.Error)
+	e.noteFault(c, r)
+}
+
+// isLastInSync reports whether a mirror is in sync, and no other responding host has an in-sync copy.
+func (e *Edit) isLastInSync(c *logv1.VolumeCopy) bool {
+	isRespondingOther := func(id uint64) bool { return id != c.NodeId && e.site.hostResponds(id) }
+	return c.Mirror.InSync && !slices.ContainsFunc(InSyncHosts(e.Volume), isRespondingOther)
+}
+
+// noteError stores the error that the host of a mirror reports, which is "" if the mirror works.
+func (e *Edit) noteError(c *logv1.VolumeCopy, reported string) {
+	m := c.Mirror
+	if len(reported) > maxErrorBytes {
+		reported = reported[:maxErrorBytes]
+	}
+	why := strings.ToValidUTF8(reported, "")
+
+	hadError := m.Error != ""
+	hasError := why != ""
+	if hasError && !hadError {
 		e.addEvent(vocab.EventCopyFailed, c.NodeId, text.CopyFailed, why)
 	}
-	if m.InSync && (why == "") != (m.Error == "") { // see CopyPeer.failing
+	if m.InSync && hasError != hadError { // the writer's order shows that in CopyPeer.failing
 		e.Reorder()
 	}
-
-	label := r.Label
 	m.Error = why
+}
+
+// noteFault stores whether the file of a mirror lacks data, and marks such a mirror as out of sync.
+func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
+	m := c.Mirror
 	m.Fault = r.Fault
-	m.Partial = label == nil || label.Partial || r.Fault == shrunk
+	m.Partial = r.Label == nil || r.Label.Partial || r.Fault == shrunk
 	if r.Fault == shrunk {
 		m.Differences = nil // the writer fills the whole file again
 	}
@@ -176,5 +206,6 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 // IsStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest
 // order.
 func IsStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
-	return (v.Copy != 0 || v.Replication != nil) && revision < v.OrderRevision
+	hasOrdersForCopies := v.Copy != 0 || v.Replication != nil
+	return hasOrdersForCopies && revision < v.OrderRevision
 }

@@ -23,7 +23,7 @@ func (e *Edit) StartSearch(generation uint64) {
 	v := e.Volume
 	if r := v.Replication; r != nil {
 		switch {
-		case len(r.SessionKey) > 0:
+		case len(r.SessionKey) > 0: // the present writer has begun that epoch
 			v.Epoch = r.Epoch
 		case r.Epoch != nil: // the writer has changed since that epoch
 			v.Epoch = &logv1.Incarnation{Generation: generation, Index: v.OrderRevision}
@@ -81,7 +81,12 @@ func compareAge(v *logv1.ClusterVolume, a, b *logv1.FoundCopy) int {
 // lastEpoch returns the last epoch from which a file has data, as the writer or as a mirror.
 func lastEpoch(file *logv1.FoundCopy) *logv1.Incarnation {
 	label := file.Report.Label
-	return slices.MaxFunc([]*logv1.Incarnation{label.GetWrote(), label.GetCheckpoint().GetEpoch()}, replica.CompareEpochs)
+	wrote := label.GetWrote()
+	received := label.GetCheckpoint().GetEpoch()
+	if replica.CompareEpochs(received, wrote) > 0 {
+		return received
+	}
+	return wrote
 }
 
 // isLastWriter reports whether a file has been the writer, and no label shows a write that the file lacks.
@@ -115,9 +120,11 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 		return text.SearchFoundNothing.With()
 	}
 
-	if slices.ContainsFunc(found, func(file *logv1.FoundCopy) bool { return file.Report.Uid != v.Uid }) {
+	isOfOtherVolume := func(file *logv1.FoundCopy) bool { return file.Report.Uid != v.Uid }
+	if slices.ContainsFunc(found, isOfOtherVolume) {
 		return text.SearchFoundOther.With()
 	}
+
 	for _, file := range found {
 		switch {
 		case file.Report.Label == nil && !file.Report.Arriving:
@@ -132,6 +139,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 		return text.SearchFoundOlder.With()
 	}
 
+	// Each member could have succeeded that writer, so a missing one may have later data.
 	for _, member := range label.Members {
 		isMember := func(file *logv1.FoundCopy) bool { return replica.SameCopy(idOf(file), member) }
 		if !slices.ContainsFunc(found, isMember) {
@@ -147,7 +155,9 @@ func isRival(v *logv1.ClusterVolume, file, newest *logv1.FoundCopy) bool {
 	if isMirror(file) || record.IsNewer(v.Epoch, wrote) {
 		return false
 	}
-	return !names(file, newest) || record.SameIncarnation(wrote, newest.Report.Label.GetWrote())
+
+	hasPassedOn := hasMember(file, newest) && !record.SameIncarnation(wrote, newest.Report.Label.GetWrote())
+	return !hasPassedOn
 }
 
 // isMirror reports whether a file has only data that it got from another writer.
@@ -156,8 +166,8 @@ func isMirror(file *logv1.FoundCopy) bool {
 	return label.GetWrote() == nil || record.IsNewer(label.Session, label.Wrote)
 }
 
-// names reports whether the label of writer has another file as a member.
-func names(writer, file *logv1.FoundCopy) bool {
+// hasMember reports whether the label of writer has another file as a member.
+func hasMember(writer, file *logv1.FoundCopy) bool {
 	isFile := func(id *logv1.CopyID) bool { return replica.SameCopy(id, idOf(file)) }
 	return slices.ContainsFunc(writer.Report.Label.GetMembers(), isFile)
 }
@@ -185,22 +195,44 @@ func (e *Edit) EndSearch() {
 	}
 
 	for _, file := range found {
-		report := file.Report
-		key := report.Replication.GetKey()
-		if file == writer || len(key) != keyBytes || len(v.Copies) >= maxMirrors {
-			continue
+		if file != writer && len(v.Copies) < maxMirrors {
+			e.adoptAsMirror(file, writer)
 		}
-
-		isOutdated := names(writer, file) || isMirror(file)
-		fits := report.SizeMib <= v.Spec.SizeMib && e.site.freeMiB(e.site.Node(file.NodeId)) >= record.VolumeMiB(v)
-		if !isOutdated || !fits {
-			continue
-		}
-
-		mirror := &logv1.Mirror{Made: true, Key: key, Partial: !IsComplete(file), Superseded: !names(writer, file)}
-		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: file.NodeId, Copy: report.Copy, SizeMib: v.Spec.SizeMib, Mirror: mirror})
 	}
 	e.Reorder()
+}
+
+// adoptAsMirror makes a found file an out-of-sync mirror, if the writer may overwrite it and its host has the space.
+func (e *Edit) adoptAsMirror(file, writer *logv1.FoundCopy) {
+	v := e.Volume
+	report := file.Report
+	key := report.Replication.GetKey()
+	if len(key) != keyBytes {
+		return
+	}
+
+	isOutdated := hasMember(writer, file) || isMirror(file)
+	if !isOutdated {
+		return
+	}
+
+	host := e.site.Node(file.NodeId)
+	fits := report.SizeMib <= v.Spec.SizeMib && e.site.freeMiB(host) >= record.VolumeMiB(v)
+	if !fits {
+		return
+	}
+
+	v.Copies = append(v.Copies, &logv1.VolumeCopy{
+		NodeId:  file.NodeId,
+		Copy:    report.Copy,
+		SizeMib: v.Spec.SizeMib,
+		Mirror: &logv1.Mirror{
+			Made:       true,
+			Key:        key,
+			Partial:    !IsComplete(file),
+			Superseded: !hasMember(writer, file),
+		},
+	})
 }
 
 // bindTo makes a found file the volume. The new epoch makes that file the newest one for a later restore.
@@ -215,7 +247,7 @@ func (e *Edit) bindTo(file *logv1.FoundCopy) {
 	v.Copy = report.Copy
 	v.Epoch = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}
 	v.Spec.SizeMib = max(v.Spec.SizeMib, report.SizeMib)
-	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: report.SizeMib}
+	v.Status = readyStatus(report.SizeMib)
 
 	if key := report.Replication.GetKey(); v.Replication != nil && len(key) == keyBytes {
 		v.Replication.Key = key
@@ -231,7 +263,8 @@ var validUID = regexp.MustCompile(`^[A-Za-z0-9._-]{1,128}$`)
 
 // BelongsTo reports whether a reported file is one of a volume, or of a later volume with its name. The report is untrusted.
 func BelongsTo(r *logv1.VolumeReport, v *logv1.ClusterVolume) bool {
-	if r.Absent || r.SizeMib > vmspec.MaxDiskMiB || len(r.Label.GetMembers()) > maxMembers {
+	exceedsLimits := r.SizeMib > vmspec.MaxDiskMiB || len(r.Label.GetMembers()) > maxMembers
+	if r.Absent || exceedsLimits {
 		return false
 	}
 	if r.Uid == v.Uid {
@@ -243,5 +276,6 @@ func BelongsTo(r *logv1.VolumeReport, v *logv1.ClusterVolume) bool {
 
 	const raw = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 	hasSameFormat := cmp.Or(r.Format, raw) == cmp.Or(v.Spec.Format, raw)
-	return r.Name == v.Name && hasSameFormat && record.IsNewer(record.OriginOf(r.Uid), record.OriginOf(v.Uid))
+	isLater := record.IsNewer(record.OriginOf(r.Uid), record.OriginOf(v.Uid))
+	return r.Name == v.Name && hasSameFormat && isLater
 }

@@ -23,6 +23,7 @@ func (s Site) Startable(v *logv1.ClusterVolume) []uint64 {
 	if !hasStalledWriter(v) {
 		return Startable(v)
 	}
+
 	better := slices.DeleteFunc(InSyncHosts(v), func(id uint64) bool { return !s.canRelieve(v, id) })
 	if len(better) == 0 {
 		return InSyncHosts(v)
@@ -34,7 +35,8 @@ func (s Site) Startable(v *logv1.ClusterVolume) []uint64 {
 func (s Site) canRelieve(v *logv1.ClusterVolume, node uint64) bool {
 	mirror := On(v, node).GetMirror()
 	host := s.Node(node)
-	if mirror == nil || mirror.Error != "" || !responds(host) {
+	hasWorkingMirror := mirror != nil && mirror.Error == ""
+	if !hasWorkingMirror || !responds(host) {
 		return false
 	}
 
@@ -52,16 +54,23 @@ func (s Site) MustAbandon(vm *logv1.VM) bool {
 	if !slices.ContainsFunc(volumes, hasStalledWriter) {
 		return false
 	}
-	return slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool {
-		staysStalled := func(v *logv1.ClusterVolume) bool { return hasStalledWriter(v) && !s.canRelieve(v, id) }
-		return !slices.ContainsFunc(volumes, staysStalled) && s.CouldRun(vm, s.Node(id))
-	})
+
+	for _, host := range vm.CopyNodes {
+		staysStalled := func(v *logv1.ClusterVolume) bool { return hasStalledWriter(v) && !s.canRelieve(v, host) }
+		if slices.ContainsFunc(volumes, staysStalled) {
+			continue
+		}
+		if s.CouldRun(vm, s.Node(host)) {
+			return true
+		}
+	}
+	return false
 }
 
 // describeStalledWriter returns what a placed VM with a stalled volume waits for, or "".
 func (s Site) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
 	i := slices.IndexFunc(volumes, hasStalledWriter)
-	if i < 0 || !responds(s.Node(vm.Placement.NodeId)) {
+	if i < 0 || !s.hostResponds(vm.Placement.NodeId) {
 		return ""
 	}
 
@@ -78,7 +87,8 @@ func (s Site) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume
 // IsStaleReport is like IsStaleInventory, for the report of a volume's writer. A host can't carry out orders while its
 // disk hangs, so that fault counts at any revision.
 func IsStaleReport(v *logv1.ClusterVolume, r *logv1.VolumeReport, revision uint64) bool {
-	isAboutWriter := v.Replication != nil && !r.Absent && !r.Arriving && r.Copy == v.Copy
+	hasWriterFile := !r.Absent && !r.Arriving && r.Copy == v.Copy
+	isAboutWriter := v.Replication != nil && hasWriterFile
 	if isAboutWriter && r.Fault == logv1.FileFault_FILE_FAULT_HUNG {
 		return false
 	}

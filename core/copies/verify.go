@@ -131,14 +131,20 @@ func clipExtents(extents []*logv1.Extent, sizeBytes uint64) []*logv1.Extent {
 
 // noteCompared records that a whole mirror has just been compared with the writer.
 func (e *Edit) noteCompared(m *logv1.Mirror) {
-	m.VerifiedAt = max(e.site.Now, 1)
+	m.VerifiedAt = max(e.site.Now, 1) // 0 means never
 	m.VerifyTime = e.site.WallTime
 }
 
 // isVerificationDue reports whether the periodic verification of a mirror, which may be nil, is due.
 func (s Site) isVerificationDue(m *logv1.Mirror) bool {
 	interval := uint64(s.Settings.GetVerifyIntervalMs()) * record.Millisecond
-	return interval != 0 && staysInSync(m) && m.Verification == nil && s.Now >= m.VerifiedAt+interval
+	if interval == 0 { // periodic verifications are turned off
+		return false
+	}
+	if !staysInSync(m) || m.Verification != nil {
+		return false
+	}
+	return s.Now >= m.VerifiedAt+interval
 }
 
 // startDueVerifications begins the periodic verifications on the hosts that have no other work for copies.
@@ -152,12 +158,7 @@ func (e *Edit) startDueVerifications() {
 			return
 		}
 
-		isHostIdle := true
-		e.visitOtherBusyMirrors(c.NodeId, func(*logv1.Mirror) bool {
-			isHostIdle = false
-			return false
-		})
-		if isHostIdle {
+		if !e.hasOtherBusyMirror(c.NodeId) {
 			e.startVerification(c.Mirror, nil, reportOnly)
 		}
 	}

@@ -34,14 +34,21 @@ func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
 // above all one on the volume's host.
 func Writer(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) (stopped *logv1.VM) {
 	for vm, readOnly := range users {
-		switch {
-		case !isIdle(vm) && readOnly:
-			return nil
-		case !isIdle(vm):
+		if !isIdle(vm) {
+			if readOnly {
+				return nil
+			}
 			return vm
-		case readOnly:
+		}
+		if readOnly {
 			continue
-		case stopped.GetPlacement() == nil, isBeside(vm, v) && !isBeside(stopped, v):
+		}
+
+		if stopped.GetPlacement() == nil {
+			stopped = vm
+			continue
+		}
+		if isBeside(vm, v) && !isBeside(stopped, v) {
 			stopped = vm
 		}
 	}
@@ -63,9 +70,11 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 	}
 	for _, hold := range writer.GetVolumes() {
 		held := s.Volume(hold.Uid)
-		if held.GetReplication() == nil || hold.ReadOnly || slices.Contains(g.Volumes, held) {
+		writesReplicated := held.GetReplication() != nil && !hold.ReadOnly
+		if !writesReplicated || slices.Contains(g.Volumes, held) {
 			continue
 		}
+		// A volume that several VMs hold belongs only to the group of its own Writer.
 		if Writer(held, uses(hold.Uid)).GetUid() == writer.Uid {
 			g.Volumes = append(g.Volumes, held)
 		}
@@ -73,13 +82,19 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 
 	g.Host = writer.GetPlacement().GetNodeId()
 	for _, vm := range claimants(g.Volumes, uses) {
-		if vm.Placement != nil {
+		switch {
+		case vm.Placement != nil:
 			g.IsInUse = true
-		} else if g.Host == 0 {
-			g.Host = s.requiredHost(vm, vm == writer)
+		case g.Host != 0: // the first host that was found stays
+		case vm == writer:
+			g.Host = s.requiredHostOfWriter(vm)
+		default:
+			g.Host = s.requiredHost(vm)
 		}
 	}
-	g.IsClosed = !slices.ContainsFunc(g.Volumes, func(v *logv1.ClusterVolume) bool { return !s.isClosed(v, uses(v.Uid)) })
+
+	isOpen := func(v *logv1.ClusterVolume) bool { return !s.isClosed(v, uses(v.Uid)) }
+	g.IsClosed = !slices.ContainsFunc(g.Volumes, isOpen)
 	return g
 }
 
@@ -120,17 +135,29 @@ func claimants(volumes []*logv1.ClusterVolume, uses func(uid string) iter.Seq2[*
 	return others
 }
 
-// requiredHost returns the only host on which an unplaced VM can start, or 0. A volume that the VM only reads keeps
+// requiredHost returns the only host on which an unplaced VM can start, or 0.
+func (s Site) requiredHost(vm *logv1.VM) uint64 {
+	return s.hostOfFixedData(vm, s.isUnreplicated)
+}
+
+// requiredHostOfWriter is requiredHost for the Writer of a group. A volume that the VM only reads keeps
 // its own number of copies. So either that volume or the VM's disks may be on a single host.
-func (s Site) requiredHost(vm *logv1.VM, isWriter bool) uint64 {
+func (s Site) requiredHostOfWriter(vm *logv1.VM) uint64 {
+	return s.hostOfFixedData(vm, func(hold *logv1.VolumeHold) bool { return hold.ReadOnly || s.isUnreplicated(hold) })
+}
+
+func (s Site) isUnreplicated(hold *logv1.VolumeHold) bool {
+	return s.Volume(hold.Uid).GetReplication() == nil
+}
+
+// hostOfFixedData returns the host of a VM's share, of its first volume that can't follow it, or of its snapshot, or 0.
+func (s Site) hostOfFixedData(vm *logv1.VM, isFixed func(*logv1.VolumeHold) bool) uint64 {
 	if record.IsTiedByShare(vm) {
 		return vm.ShareNodeId
 	}
 	for _, hold := range vm.Volumes {
-		v := s.Volume(hold.Uid)
-		staysThere := v.GetReplication() == nil || (isWriter && hold.ReadOnly)
-		if staysThere && v.GetNodeId() != 0 {
-			return v.NodeId
+		if host := s.Volume(hold.Uid).GetNodeId(); host != 0 && isFixed(hold) {
+			return host
 		}
 	}
 	return vm.Restore.GetNodeId()
@@ -142,16 +169,20 @@ func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
 		return nil
 	}
 
-	for i, h := range vm.Volumes {
-		v := s.Volume(h.Uid)
-		if h.ReadOnly || v.GetReplication() == nil {
+	for i, hold := range vm.Volumes {
+		v := s.Volume(hold.Uid)
+		if hold.ReadOnly || v.GetReplication() == nil {
 			return nil
 		}
+
 		if i == 0 {
 			nodes = InSyncHosts(v)
+		} else {
+			nodes = intersect(nodes, InSyncHosts(v))
 		}
-		nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == vm.Placement.GetNodeId() || !slices.Contains(InSyncHosts(v), id) })
 	}
+
+	nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == vm.Placement.GetNodeId() })
 	slices.Sort(nodes)
 	return nodes
 }
@@ -168,7 +199,8 @@ func (s Site) VolumesOf(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 
 // HasCopiesOn reports whether a host has an in-sync copy of each replicated volume of a VM.
 func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
-	return !slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return !slices.Contains(InSyncHosts(v), node) })
+	lacksCopy := func(v *logv1.ClusterVolume) bool { return !slices.Contains(InSyncHosts(v), node) }
+	return !slices.ContainsFunc(s.VolumesOf(vm), lacksCopy)
 }
 
 // AwaitsWriter reports whether a placed VM can't start, because another VM has taken one of its volumes to another host
@@ -180,10 +212,10 @@ func (s Site) AwaitsWriter(vm *logv1.VM) bool {
 // MustLeave reports whether a placed VM can only continue on another host, or after a recovery.
 func (s Site) MustLeave(vm *logv1.VM) bool {
 	host := vm.Placement.NodeId
-	hasOtherHost := slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return responds(s.Node(id)) })
+	hasOtherHost := slices.ContainsFunc(vm.CopyNodes, s.hostResponds)
 
-	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
-		if v.Replication.RecoverFrom != 0 {
+	for _, v := range s.VolumesOf(vm) {
+		if v.Replication.RecoverFrom != 0 { // a recovery waits until no instance can use the volume
 			return true
 		}
 
@@ -191,10 +223,17 @@ func (s Site) MustLeave(vm *logv1.VM) bool {
 		if hasStalledWriter(v) { // see MustAbandon
 			hosts = InSyncHosts(v)
 		}
-		isUnusable := v.NodeId != host || v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
 		hasBetterCopy := len(hosts) > 0 && hosts[0] != host
-		return hasBetterCopy && (hasOtherHost || isUnusable)
-	})
+		if !hasBetterCopy {
+			continue
+		}
+
+		isUnusable := v.NodeId != host || hasLostWriter(v)
+		if hasOtherHost || isUnusable {
+			return true
+		}
+	}
+	return false
 }
 
 // Risk is a reason why a VM would not start on another host with its data, if its own were lost now.
@@ -211,14 +250,16 @@ const (
 
 // Risk returns the first risk of a VM, or "". fits reports whether a host could run the VM now.
 func (s Site) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1.Node) bool) Risk {
+	hostFits := func(id uint64) bool { return fits(s.Node(id)) }
+
 	switch {
-	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return responds(s.Node(id)) }):
+	case !slices.ContainsFunc(vm.CopyNodes, s.hostResponds):
 		return NoCopy
 	case !Survives(vm):
 		return Waits
 	case !hasQuorumWithout(servers, vm.Placement.GetNodeId()):
 		return NoQuorum
-	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return fits(s.Node(id)) }):
+	case !slices.ContainsFunc(vm.CopyNodes, hostFits):
 		return NoHostFits
 	case vm.Placement != nil && vm.Placement.TargetLease != logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return LongLease
@@ -229,11 +270,12 @@ func (s Site) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1
 func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
 	var voters, remaining int
 	for n := range servers {
-		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			voters++
-			if n.Id != node && record.Responds(n) {
-				remaining++
-			}
+		if n.Server != logv1.ServerState_SERVER_STATE_VOTER {
+			continue
+		}
+		voters++
+		if n.Id != node && record.Responds(n) {
+			remaining++
 		}
 	}
 	return remaining > voters/2
@@ -258,12 +300,17 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	if risk != NoCopy {
 		return "; " + s.describeTakeover(vm, risk) + describeShortage(volumes)
 	}
+	return s.describeNoCopy(vm, volumes)
+}
 
+// describeNoCopy is the part of Describe for a placed VM with the risk NoCopy.
+func (s Site) describeNoCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
 	hasNoSession := func(v *logv1.ClusterVolume) bool { return v.Replication.Epoch == nil }
-	isRunning := responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
+	isRunning := s.hostResponds(vm.Placement.NodeId) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
 	if isRunning && slices.ContainsFunc(volumes, hasNoSession) {
 		return fmt.Sprintf("; it would not survive the loss of its host until 'blixard vm restart %s' begins the copies", vm.Name)
 	}
+
 	if advice := s.describeRecovery(volumes); advice != "" {
 		return advice
 	}
@@ -292,10 +339,14 @@ func (s Site) describeRecovery(volumes []*logv1.ClusterVolume) string {
 
 // describeAwaitedCopy names a volume that lacks a copy on the only host that can run an unplaced VM, or returns "".
 func (s Site) describeAwaitedCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
-	host := s.Node(s.requiredHost(vm, false))
+	host := s.Node(s.requiredHost(vm))
+	if host == nil {
+		return ""
+	}
+
 	for _, v := range volumes {
 		inSync := InSyncHosts(v)
-		if host == nil || len(inSync) == 0 || slices.Contains(inSync, host.Id) {
+		if len(inSync) == 0 || slices.Contains(inSync, host.Id) {
 			continue
 		}
 
@@ -349,7 +400,7 @@ func (s Site) describeOutdatedWriter(v *logv1.ClusterVolume) string {
 	case len(inSync) == 0:
 		return fmt.Sprintf("the copy of %s on %s has gone back in time, and no in-sync copy is left; "+
 			"'blixard volume recover %s --from %s' continues with it, and loses the newer writes", v.Name, v.Node, v.Name, v.Node)
-	case slices.ContainsFunc(inSync, func(id uint64) bool { return responds(s.Node(id)) }):
+	case slices.ContainsFunc(inSync, s.hostResponds):
 		return ""
 	}
 	return fmt.Sprintf("the copy of %s on %s has gone back in time, and only %s has an in-sync copy, so the VM waits for that host; "+
@@ -359,18 +410,20 @@ func (s Site) describeOutdatedWriter(v *logv1.ClusterVolume) string {
 
 // areScattered reports whether the in-sync copies of a VM on a silent host are on different responding hosts.
 func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
+	hasAllCopies := func(id uint64) bool { return s.HasCopiesOn(vm, id) }
 	for _, v := range volumes {
-		hosts := slices.DeleteFunc(InSyncHosts(v), func(id uint64) bool { return !responds(s.Node(id)) })
-		if len(hosts) == 0 || slices.ContainsFunc(hosts, func(id uint64) bool { return s.HasCopiesOn(vm, id) }) {
+		responding := slices.DeleteFunc(InSyncHosts(v), func(id uint64) bool { return !s.hostResponds(id) })
+		if len(responding) == 0 || slices.ContainsFunc(responding, hasAllCopies) {
 			return false
 		}
 	}
-	return !responds(s.Node(vm.Placement.NodeId))
+	return !s.hostResponds(vm.Placement.NodeId)
 }
 
 // describeRepair returns how the first volume that has a usable writer and lacks an in-sync copy gets one, or "".
 func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
-	i := slices.IndexFunc(volumes, func(v *logv1.ClusterVolume) bool { return s.hasUsableWriter(v) && len(InSyncHosts(v)) < Wanted(v) })
+	lacksCopy := func(v *logv1.ClusterVolume) bool { return s.hasUsableWriter(v) && len(InSyncHosts(v)) < Wanted(v) }
+	i := slices.IndexFunc(volumes, lacksCopy)
 	if i < 0 {
 		return ""
 	}
@@ -378,18 +431,22 @@ func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
 	v := volumes[i]
 	note := describeShortage(volumes[i:])
 	for _, c := range v.Copies {
-		host := s.Node(c.NodeId).GetName()
-		switch m := c.Mirror; {
-		case m == nil || m.InSync || m.Retiring:
+		m := c.Mirror
+		shouldCatchUp := m != nil && !m.InSync && !m.Retiring
+		if !shouldCatchUp {
 			continue
-		case m.Queued || s.describeStall(v, c) != "": // see DescribeFaults
-			continue
-		case m.AbsentSince == 0:
-			return fmt.Sprintf("; the copy of %s on %s is not up to date yet; 'blixard volume list' shows the progress", v.Name, host)
-		default:
-			note = fmt.Sprintf("; the copy of %s on %s catches up when it is usable again, or is replaced after %s if another host fits",
-				v.Name, host, text.Millis(s.Settings.GetCopyAbsenceMs()))
 		}
+		if m.Queued || s.describeStall(v, c) != "" { // DescribeFaults has a clause for this mirror
+			continue
+		}
+
+		// A mirror that catches up now takes precedence over an absent one.
+		host := s.Node(c.NodeId).GetName()
+		if m.AbsentSince == 0 {
+			return fmt.Sprintf("; the copy of %s on %s is not up to date yet; 'blixard volume list' shows the progress", v.Name, host)
+		}
+		note = fmt.Sprintf("; the copy of %s on %s catches up when it is usable again, or is replaced after %s if another host fits",
+			v.Name, host, text.Millis(s.Settings.GetCopyAbsenceMs()))
 	}
 	return note
 }
@@ -443,18 +500,24 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 // those with a copy of one of its volumes, and the present ones up to the number in its spec.
 func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 	add := func(id uint64) {
-		if id != vm.Placement.GetNodeId() && s.Node(id).GetHost() != nil && !slices.Contains(nodes, id) {
+		isOtherHost := id != vm.Placement.GetNodeId() && s.Node(id).GetHost() != nil
+		if isOtherHost && !slices.Contains(nodes, id) {
 			nodes = append(nodes, id)
 		}
 	}
 
-	for _, h := range vm.Volumes {
-		if v := s.Volume(h.Uid); v != nil && !h.Leaving && vm.Spec.GetBoot() == nil {
-			add(v.NodeId)
-			for _, c := range v.Copies {
-				if c.Mirror != nil {
-					add(c.NodeId)
-				}
+	isBuiltByNix := vm.Spec.GetBoot() == nil
+	for _, hold := range vm.Volumes {
+		v := s.Volume(hold.Uid)
+		isKept := v != nil && !hold.Leaving
+		if !isBuiltByNix || !isKept {
+			continue
+		}
+
+		add(v.NodeId)
+		for _, c := range v.Copies {
+			if c.Mirror != nil {
+				add(c.NodeId)
 			}
 		}
 	}
@@ -464,6 +527,7 @@ func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 			add(id)
 		}
 	}
+
 	slices.Sort(nodes)
 	return nodes
 }

@@ -17,7 +17,7 @@ func InSyncHosts(v *logv1.ClusterVolume) (nodes []uint64) {
 	if v.GetNodeId() == 0 {
 		return nil
 	}
-	if v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
+	if !hasLostWriter(v) {
 		nodes = append(nodes, v.NodeId)
 	}
 	for _, c := range v.Copies {
@@ -33,7 +33,7 @@ func InSyncHosts(v *logv1.ClusterVolume) (nodes []uint64) {
 func Startable(v *logv1.ClusterVolume) []uint64 {
 	nodes := InSyncHosts(v)
 	if len(nodes) > 1 && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED {
-		return nodes[1:]
+		return nodes[1:] // the first one is the writer
 	}
 	return nodes
 }
@@ -81,6 +81,7 @@ func (e *Edit) Reorder() {
 	}
 }
 
+// addEvent adds an event about a node. The first two arguments of the template are the names of the volume and the node.
 func (e *Edit) addEvent(kind vocab.EventType, node uint64, t *text.Template, args ...any) {
 	name := e.site.Node(node).GetName()
 	message := t.With(append([]any{e.Volume.Name, name}, args...)...)
@@ -122,10 +123,11 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 // OrderedMiB returns the size in the order for a copy. A mirror grows only after the writer, because the target of a live
 // migration must give the guest a disk of the same size.
 func OrderedMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
-	if mib := v.Status.GetSizeMib(); c.Mirror != nil && mib != 0 {
-		return min(mib, c.SizeMib)
+	writerMiB := v.Status.GetSizeMib()
+	if c.Mirror == nil || writerMiB == 0 {
+		return c.SizeMib
 	}
-	return c.SizeMib
+	return min(writerMiB, c.SizeMib)
 }
 
 // IsLost reports whether a volume, which may be nil, has no in-sync copy left.
@@ -137,10 +139,11 @@ func (s Site) IsLost(v *logv1.ClusterVolume) bool {
 // has handed its guest over. The caller has checked that the host is one of Startable.
 func (e *Edit) Promote(node uint64) {
 	v := e.Volume
-	c := On(e.Volume, node)
+	c := On(v, node)
 	r := v.Replication
-	from := v.NodeId
-	phase := v.Status.GetPhase()
+	oldHost := v.NodeId
+	oldPhase := v.Status.GetPhase()
+
 	if r.RepairFrom != 0 {
 		e.cancelRepair(text.CopiesHaveChanged.With())
 	}
@@ -156,8 +159,13 @@ func (e *Edit) Promote(node uint64) {
 
 	// The two copies swap their records.
 	c.Mirror = &logv1.Mirror{
-		InSync: phase != logv1.VolumePhase_VOLUME_PHASE_FAILED, Made: true, Key: r.Key, JoinedRevision: e.site.Index,
-		Differences: promoted.Differences, VerifiedAt: promoted.VerifiedAt, VerifyTime: promoted.VerifyTime,
+		InSync:         oldPhase != logv1.VolumePhase_VOLUME_PHASE_FAILED,
+		Made:           true,
+		Key:            r.Key,
+		JoinedRevision: e.site.Index,
+		Differences:    promoted.Differences,
+		VerifiedAt:     promoted.VerifiedAt,
+		VerifyTime:     promoted.VerifyTime,
 	}
 	v.NodeId, c.NodeId = c.NodeId, v.NodeId
 	v.Copy, c.Copy = c.Copy, v.Copy
@@ -165,13 +173,20 @@ func (e *Edit) Promote(node uint64) {
 	r.Key = promoted.Key
 	r.SessionKey = nil
 	r.RecoverFrom = 0
+	v.Status = readyStatus(v.Status.GetSizeMib())
 
-	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: v.Status.GetSizeMib()}
-	if e.site.Node(from).GetHost() == nil || phase == logv1.VolumePhase_VOLUME_PHASE_LOST {
-		e.forget(from)
+	isOldFileGone := e.site.Node(oldHost).GetHost() == nil || oldPhase == logv1.VolumePhase_VOLUME_PHASE_LOST
+	if isOldFileGone {
+		e.forget(oldHost)
 	}
+
 	e.Reorder()
 	e.addEvent(vocab.EventCopyPromoted, node, text.CopyPromoted)
+}
+
+// readyStatus returns the status of a volume whose writer has a usable file.
+func readyStatus(sizeMiB uint64) *logv1.VolumeStatus {
+	return &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: sizeMiB}
 }
 
 // remove orders a host to delete its mirror, which no longer counts as in sync.
@@ -198,35 +213,50 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 		return nil
 	}
 
-	o := &logv1.ReplicationOrder{
-		Generation: s.Generation, Version: v.OrderRevision, Epoch: r.Epoch, SessionKey: r.SessionKey, Id: &logv1.CopyID{NodeId: node, Copy: v.Copy},
-	}
-	if c == nil || c.Mirror.InSync {
-		o.Confirmed = r.Confirmed
-	}
-	if c != nil {
-		o.Id.Copy = c.Copy
-		o.Prefetch = prefetch()
-		return o
+	order := &logv1.ReplicationOrder{
+		Generation: s.Generation,
+		Version:    v.OrderRevision,
+		Epoch:      r.Epoch,
+		SessionKey: r.SessionKey,
+		Id:         &logv1.CopyID{NodeId: node, Copy: v.Copy},
 	}
 
-	o.Writer = true
-	o.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
-	for _, c := range v.Copies {
-		if c.Mirror.GetMade() {
-			o.Peers = append(o.Peers, s.peer(c, r.Restoring))
+	// Only the in-sync copies must have had the confirmed checkpoint.
+	isWriter := c == nil
+	if isWriter || c.Mirror.InSync {
+		order.Confirmed = r.Confirmed
+	}
+
+	if !isWriter {
+		order.Id.Copy = c.Copy
+		order.Prefetch = prefetch()
+		return order
+	}
+
+	order.Writer = true
+	order.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
+	for _, other := range v.Copies {
+		if other.Mirror.GetMade() {
+			order.Peers = append(order.Peers, s.peer(other, r.Restoring))
 		}
 	}
-	return o
+	return order
 }
 
 // peer returns a mirror as the writer's order shows it.
 func (s Site) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 	m := c.Mirror
 	p := &logv1.CopyPeer{
-		Id: &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}, Address: s.Node(c.NodeId).GetAddress(), Key: m.Key,
-		InSync: m.InSync, Failing: m.InSync && m.Error != "", LeftAt: m.LeftAt, Superseded: m.Superseded, Queued: m.Queued,
-		Differences: m.Differences, FillsUnreadable: m.FillsUnreadable,
+		Id:              &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy},
+		Address:         s.Node(c.NodeId).GetAddress(),
+		Key:             m.Key,
+		InSync:          m.InSync,
+		Failing:         m.InSync && m.Error != "",
+		LeftAt:          m.LeftAt,
+		Superseded:      m.Superseded,
+		Queued:          m.Queued,
+		Differences:     m.Differences,
+		FillsUnreadable: m.FillsUnreadable,
 	}
 
 	switch {
@@ -253,10 +283,10 @@ func Reservations(v *logv1.ClusterVolume) map[uint64]int64 {
 func AddedReservations(edits []*Edit, stored func(string) *logv1.ClusterVolume) map[uint64]int64 {
 	added := map[uint64]int64{}
 	for _, e := range edits {
-		was := Reservations(stored(e.Volume.Name))
+		before := Reservations(stored(e.Volume.Name))
 		// any order: sums
 		for id, mib := range Reservations(e.Volume) {
-			added[id] += mib - was[id]
+			added[id] += mib - before[id]
 		}
 	}
 	return added

@@ -164,12 +164,12 @@ func (o Obstacle) Text() string {
 }
 
 // shortageText describes a lack of a countable resource.
-func (o Obstacle) shortageText(free, all *text.Template, number func(uint64) string) string {
-	t := free
+func (o Obstacle) shortageText(ofFree, ofCapacity *text.Template, format func(uint64) string) string {
+	template := ofFree
 	if o.All {
-		t = all
+		template = ofCapacity
 	}
-	return t.With(number(o.Free), number(o.Need), o.Want)
+	return template.With(format(o.Free), format(o.Need), o.Want)
 }
 
 func formatCount(n uint64) string { return strconv.FormatUint(n, 10) }
@@ -183,27 +183,7 @@ func formatMilli(n uint64) string {
 
 // Obstacles appends every reason why the host cannot take the VM. A host without obstacles fits.
 func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
-	if h.Away {
-		to = append(to, Obstacle{Kind: Away})
-	}
-	if need.Only != 0 && need.Only != h.ID {
-		to = append(to, Obstacle{Kind: Snapshot})
-	}
-	if h.Cordoned {
-		to = append(to, Obstacle{Kind: Cordoned})
-	}
-	if h.Suspect {
-		to = append(to, Obstacle{Kind: Suspect})
-	}
-	if h.Hung {
-		to = append(to, Obstacle{Kind: Hung})
-	}
-	if h.ShuttingDown {
-		to = append(to, Obstacle{Kind: ShuttingDown})
-	}
-	if h.Full != nil && need.Only != h.ID && !slices.ContainsFunc(need.Local, func(l Local) bool { return l.IsOn(h.ID) }) {
-		to = append(to, Obstacle{Kind: Full, Need: h.Full.NeededMiB, Free: h.Full.FreeMiB})
-	}
+	to = appendStateObstacles(to, h, &need)
 
 	if _, ok := chooseHypervisor(h, need); !ok {
 		to = appendHypervisorObstacles(to, h, need)
@@ -222,6 +202,44 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 		to = appendNetworkObstacles(to, h, need)
 	}
 
+	to = appendDataObstacles(to, h, &need)
+	to = appendAttachmentObstacles(to, h, &need)
+	return appendResourceObstacles(to, h, &need)
+}
+
+// appendStateObstacles appends the reasons that rule out a host whatever it can run.
+func appendStateObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
+	if h.Away {
+		to = append(to, Obstacle{Kind: Away})
+	}
+	if need.Only != 0 && need.Only != h.ID {
+		to = append(to, Obstacle{Kind: Snapshot})
+	}
+	if h.Cordoned {
+		to = append(to, Obstacle{Kind: Cordoned})
+	}
+	if h.Suspect {
+		to = append(to, Obstacle{Kind: Suspect})
+	}
+	if h.Hung {
+		to = append(to, Obstacle{Kind: Hung})
+	}
+	if h.ShuttingDown {
+		to = append(to, Obstacle{Kind: ShuttingDown})
+	}
+	if h.Full != nil && !need.hasDataOn(h.ID) {
+		to = append(to, Obstacle{Kind: Full, Need: h.Full.NeededMiB, Free: h.Full.FreeMiB})
+	}
+	return to
+}
+
+// hasDataOn reports whether a host has the VM's snapshot, or one of its disks or volumes.
+func (n *Need) hasDataOn(host uint64) bool {
+	return n.Only == host || slices.ContainsFunc(n.Local, func(l Local) bool { return l.IsOn(host) })
+}
+
+// appendDataObstacles appends the shares, directories, disks and volumes that the VM can't use on a host.
+func appendDataObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 	if need.Shares && !h.Shares {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
@@ -240,7 +258,11 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: Elsewhere, Want: l.What, Have: l.Where})
 		}
 	}
+	return to
+}
 
+// appendAttachmentObstacles appends the interfaces, helpers and ports that a host lacks, or that other VMs use.
+func appendAttachmentObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 	for _, name := range need.Interfaces {
 		if vm := h.Interfaces[name]; vm != "" {
 			to = append(to, Obstacle{Kind: Interface, Want: name, Have: vm})
@@ -251,21 +273,28 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: Link, Want: name})
 		}
 	}
+
 	if need.BridgeHelper && !h.BridgeHelper {
 		to = append(to, Obstacle{Kind: BridgeHelper})
 	}
 	if need.DiskFiles && !h.DiskFiles {
 		to = append(to, Obstacle{Kind: DiskFiles})
 	}
+
 	for _, t := range h.Taken {
 		to = append(to, Obstacle{Kind: Ports, Want: t.Port.String(), Have: t.By, Where: t.Where})
 	}
+	return to
+}
 
+// appendResourceObstacles appends each countable resource of which a host has too little.
+func appendResourceObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 	for _, d := range need.Devices {
 		if free := h.Devices[d.Kind]; free < d.Count {
 			to = append(to, Obstacle{Kind: Device, Want: d.Kind, Need: uint64(d.Count), Free: uint64(free), All: h.Empty})
 		}
 	}
+
 	to = appendShortage(to, CPU, need.MilliCPU, h.Capacity.MilliCPU, h.Used.MilliCPU, h.Empty)
 	to = appendShortage(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
 	return appendShortage(to, Disk, need.DiskMiB, h.Capacity.DiskMiB, h.Used.DiskMiB, h.Empty)
@@ -275,7 +304,8 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 // another VM has to release a port.
 func (o Obstacle) Forever() bool {
 	switch o.Kind {
-	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface, NoNetworking, Rootless, Link, BridgeHelper, DiskFiles:
+	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface,
+		NoNetworking, Rootless, Link, BridgeHelper, DiskFiles:
 		return true
 	case CPU, Memory, Disk, Device:
 		return o.All
@@ -288,18 +318,23 @@ func (o Obstacle) Forever() bool {
 func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	before := len(to)
 	var names []string
-	for _, k := range need.Accept {
-		names = append(names, k.Name)
-		i := slices.IndexFunc(h.Hypervisors, func(has Hypervisor) bool { return has.ID == k.ID })
+	for _, choice := range need.Accept {
+		names = append(names, choice.Name)
+
+		// A missing hypervisor is reported only if all are missing. A Nix build includes its hypervisor.
+		i := slices.IndexFunc(h.Hypervisors, func(installed Hypervisor) bool { return installed.ID == choice.ID })
+		if i < 0 && !need.Nix {
+			continue
+		}
+
 		switch {
-		case i < 0 && !need.Nix: // a missing hypervisor is reported only if all are missing
-		case k.KVM && h.NoKVM:
-			to = append(to, Obstacle{Kind: KVM, Have: k.Name})
-		case lacksTaps(h, need, k):
-			to = append(to, Obstacle{Kind: Rootless, Want: k.Name})
+		case choice.KVM && h.NoKVM:
+			to = append(to, Obstacle{Kind: KVM, Have: choice.Name})
+		case lacksTaps(h, need, choice):
+			to = append(to, Obstacle{Kind: Rootless, Want: choice.Name})
 		default:
-			has := h.Hypervisors[i]
-			to = append(to, Obstacle{Kind: Lacks, Have: k.Name, Want: need.Wants[firstUnsupported(has, need.Wants)].Name})
+			unsupported := need.Wants[firstUnsupported(h.Hypervisors[i], need.Wants)]
+			to = append(to, Obstacle{Kind: Lacks, Have: choice.Name, Want: unsupported.Name})
 		}
 	}
 
@@ -349,13 +384,6 @@ func appendShortage(to []Obstacle, kind Kind, need, capacity, used uint64, all b
 		to = append(to, Obstacle{Kind: kind, Need: need, Free: free, All: all})
 	}
 	return to
-}
-
-func (p Port) String() string {
-	if p.UDP {
-		return fmt.Sprintf("%d/udp", p.Number)
-	}
-	return fmt.Sprintf("%d/tcp", p.Number)
 }
 
 // FitsWhenEmpty reports whether one of hosts could run a VM if no other one used its resources.

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"encoding/binary"
+	"fmt"
 	"iter"
 	"maps"
 	"slices"
@@ -93,6 +94,14 @@ type Shortage struct{ FreeMiB, NeededMiB uint64 }
 type Port struct {
 	Number uint16
 	UDP    bool // or TCP
+}
+
+// String returns the number and the protocol, such as "80/tcp".
+func (p Port) String() string {
+	if p.UDP {
+		return fmt.Sprintf("%d/udp", p.Number)
+	}
+	return fmt.Sprintf("%d/tcp", p.Number)
 }
 
 // Taken is a port that the VM named By uses.
@@ -203,26 +212,55 @@ func (n *Need) Excludes(host uint64) bool {
 // only the other VM.
 func (n *Need) AtLeast(m *Need) bool {
 	needsAsMuch := n.MilliCPU >= m.MilliCPU && n.MemoryMiB >= m.MemoryMiB && n.DiskMiB >= m.DiskMiB
-	if !needsAsMuch {
+	if !needsAsMuch || !n.includesFeaturesOf(m) {
 		return false
 	}
+	return n.includesListsOf(m) && n.equalsInOtherFields(m)
+}
 
-	needsAllFeatures := n.Nix == m.Nix && n.Only == m.Only && (n.Bridges || !m.Bridges) && (n.Shares || !m.Shares)
-	if !needsAllFeatures {
-		return false
+// includesFeaturesOf reports whether n needs bridges and shares if m does.
+func (n *Need) includesFeaturesOf(m *Need) bool {
+	omitsBridges := m.Bridges && !n.Bridges
+	omitsShares := m.Shares && !n.Shares
+	return !omitsBridges && !omitsShares
+}
+
+// includesListsOf reports whether n needs all ports, devices and directories that m does.
+func (n *Need) includesListsOf(m *Need) bool {
+	for _, port := range m.Ports {
+		if !slices.Contains(n.Ports, port) {
+			return false
+		}
 	}
-
-	omitsSome := slices.ContainsFunc(m.Ports, func(p Port) bool { return !slices.Contains(n.Ports, p) }) ||
-		slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.deviceCount(d.Kind) < d.Count }) ||
-		slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) })
-	if omitsSome {
-		return false
+	for _, devices := range m.Devices {
+		if n.deviceCount(devices.Kind) < devices.Count {
+			return false
+		}
 	}
+	for _, directory := range m.Directories {
+		if !slices.Contains(n.Directories, directory) {
+			return false
+		}
+	}
+	return true
+}
 
-	// Equality is stricter than necessary, which can only cause a false negative.
-	return slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
-		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces) && slices.Equal(n.Networks, m.Networks) && n.Limits == m.Limits &&
-		slices.Equal(n.SharedPaths, m.SharedPaths) && slices.Equal(n.Links, m.Links) && n.BridgeHelper == m.BridgeHelper && n.DiskFiles == m.DiskFiles
+// equalsInOtherFields compares the remaining fields that can cause an Obstacle. Equality is stricter than
+// necessary, which can only cause a false negative of AtLeast.
+func (n *Need) equalsInOtherFields(m *Need) bool {
+	return n.Nix == m.Nix &&
+		n.Only == m.Only &&
+		n.Limits == m.Limits &&
+		n.BridgeHelper == m.BridgeHelper &&
+		n.DiskFiles == m.DiskFiles &&
+		slices.Equal(n.Accept, m.Accept) &&
+		slices.Equal(n.Wants, m.Wants) &&
+		maps.Equal(n.Require, m.Require) &&
+		slices.Equal(n.Local, m.Local) &&
+		slices.Equal(n.Interfaces, m.Interfaces) &&
+		slices.Equal(n.Networks, m.Networks) &&
+		slices.Equal(n.SharedPaths, m.SharedPaths) &&
+		slices.Equal(n.Links, m.Links)
 }
 
 // deviceCount returns the number of needed devices of a kind.
@@ -242,6 +280,7 @@ func (h *Host) Load() uint32 {
 		usedShare(h.Used.DiskMiB, h.Capacity.DiskMiB))
 }
 
+// usedShare returns used/capacity in parts per million, and at most a million.
 func usedShare(used, capacity uint64) uint32 {
 	switch {
 	case used == 0 && capacity > 0:
@@ -265,23 +304,27 @@ func (h *Host) Key() string {
 // of the hosts with the fewest replicas, and then with the fewest in their zones.
 // Hosts must come in the order of their keys.
 func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok bool) {
-	var least [2]int // replicas on the best host so far, and in its zone
-	left := len(need.Replicas) + spreadHosts
+	var least [2]int                              // replicas on the best host so far, and in its zone
+	remaining := len(need.Replicas) + spreadHosts // fitting hosts that may still be compared
 	replicas := crowdingOf(need.Replicas)
+
 	for h := range hosts {
 		if len(Obstacles(nil, h, need)) > 0 {
 			continue
 		}
-		if counts := replicas.at(h); !ok || slices.Compare(counts[:], least[:]) < 0 {
-			hypervisor, _ = chooseHypervisor(h, need)
+
+		counts := replicas.at(h)
+		isLessCrowded := slices.Compare(counts[:], least[:]) < 0
+		if !ok || isLessCrowded {
+			hypervisor, _ = chooseHypervisor(h, need) // a host that fits has one
 			id = h.ID
 			least = counts
 			ok = true
 		}
 
-		left--
+		remaining--
 		isIdeal := least == [2]int{}
-		if left == 0 || isIdeal {
+		if remaining == 0 || isIdeal {
 			break
 		}
 	}
@@ -290,17 +333,18 @@ func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok b
 
 // chooseHypervisor returns the first accepted hypervisor that can run the VM on h.
 func chooseHypervisor(h *Host, need Need) (kind int32, ok bool) {
-	for _, k := range need.Accept {
-		lacksKVM := k.KVM && h.NoKVM
-		if lacksKVM || lacksTaps(h, need, k) {
+	for _, choice := range need.Accept {
+		lacksKVM := choice.KVM && h.NoKVM
+		if lacksKVM || lacksTaps(h, need, choice) {
 			continue
 		}
+
 		if need.Nix {
-			return k.ID, true
+			return choice.ID, true
 		}
-		for _, has := range h.Hypervisors {
-			if has.ID == k.ID && firstUnsupported(has, need.Wants) < 0 {
-				return k.ID, true
+		for _, installed := range h.Hypervisors {
+			if installed.ID == choice.ID && firstUnsupported(installed, need.Wants) < 0 {
+				return choice.ID, true
 			}
 		}
 	}

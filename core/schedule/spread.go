@@ -23,7 +23,7 @@ type crowding struct {
 
 func crowdingOf(replicas []Replica) (c crowding) {
 	if len(replicas) > 0 {
-		c = crowding{map[uint64]int{}, map[string]int{}}
+		c = crowding{onHost: map[uint64]int{}, inZone: map[string]int{}}
 	}
 	for _, r := range replicas {
 		c.onHost[r.Host]++

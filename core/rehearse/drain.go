@@ -21,6 +21,33 @@ type Copy struct {
 // copies of replicated volumes would move.
 func DrainCopies(frozen *cluster.State, nodes []*logv1.Node) (list []Copy) {
 	r := New(frozen)
+	r.drain(nodes)
+
+	// The writer of a volume is replaced only when its VM has left. A fence moves the VM without reports of the hosts.
+	r.lose(nodes, map[uint64]int64{})
+
+	// Several copies of a volume may leave, and each gets a replacement of its own.
+	assigned := map[string]int{} // the number of replacements in list, by volume
+	for _, node := range nodes {
+		for _, before := range volumesOn(frozen, node) {
+			if before.Replication == nil {
+				continue
+			}
+
+			remaining, replacements := r.hostsAfterDrain(before)
+			forecast := Copy{Volume: before.Name, From: node.Name, Leaves: len(remaining) >= copies.Wanted(before)}
+			if next := assigned[before.Name]; forecast.Leaves && next < len(replacements) {
+				forecast.To = r.state.Node(replacements[next]).GetName()
+				assigned[before.Name]++
+			}
+			list = append(list, forecast)
+		}
+	}
+	return list
+}
+
+// drain cordons all nodes and then drains them, so that no VM moves from one of them to another.
+func (r *Rehearsal) drain(nodes []*logv1.Node) {
 	for _, n := range nodes {
 		r.apply(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: n.Name, Cordoned: true}}})
 	}
@@ -30,28 +57,22 @@ func DrainCopies(frozen *cluster.State, nodes []*logv1.Node) (list []Copy) {
 	for r.state.NeedsPlaceOp() {
 		r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 	}
+}
 
-	// The writer of a volume is replaced only when its VM has left. A fence moves the VM without reports of the hosts.
-	r.lose(nodes, map[uint64]int64{})
-
-	named := map[string]int{} // by volume: the replacements in list
-	for _, n := range nodes {
-		for _, was := range volumesOn(frozen, n) {
-			if was.Replication == nil {
-				continue
-			}
-
-			hosts := slices.DeleteFunc(hostsOf(r.state.Volume(was.Name)), func(id uint64) bool { return r.state.Node(id).GetDrain() != nil })
-			added := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return slices.Contains(copies.InSyncHosts(was), id) })
-			c := Copy{Volume: was.Name, From: n.Name, Leaves: len(hosts) >= copies.Wanted(was)}
-			if i := named[was.Name]; i < len(added) && c.Leaves {
-				c.To = r.state.Node(added[i]).GetName()
-				named[was.Name] = i + 1
-			}
-			list = append(list, c)
+// hostsAfterDrain returns the hosts that have a copy of a volume in the rehearsal and are not drained.
+// replacements are those of them that had no in-sync copy before.
+func (r *Rehearsal) hostsAfterDrain(before *logv1.ClusterVolume) (remaining, replacements []uint64) {
+	inSyncBefore := copies.InSyncHosts(before)
+	for _, id := range hostsOf(r.state.Volume(before.Name)) {
+		if r.state.Node(id).GetDrain() != nil {
+			continue
+		}
+		remaining = append(remaining, id)
+		if !slices.Contains(inSyncBefore, id) {
+			replacements = append(replacements, id)
 		}
 	}
-	return list
+	return remaining, replacements
 }
 
 // hostsOf returns the hosts of a volume's writer and mirrors.

@@ -96,6 +96,7 @@ type Baseline struct {
 func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 	b := &Baseline{}
 	r := New(frozen)
+
 	var suspects []*logv1.Node
 	for n := range frozen.Nodes {
 		if slices.Contains(except, n) {
@@ -109,7 +110,7 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 		}
 	}
 
-	r.fence(suspects, false, map[uint64]int64{})
+	r.fence(suspects, shortLeases, map[uint64]int64{})
 	b.state = r.state.Freeze()
 	return b
 }
@@ -121,6 +122,7 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 		l.isLost[n.Id] = true
 	}
 
+	// Without a quorum, no entry is committed, and the state stays as it is.
 	delays := map[uint64]int64{}
 	l.countVotes()
 	if l.Quorum {
@@ -150,37 +152,42 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 // lose marks hosts as suspect, and lets all their leases expire.
 func (r *Rehearsal) lose(nodes []*logv1.Node, delays map[uint64]int64) {
 	for _, n := range nodes {
-		if n.Host.GetEpoch() != 0 {
-			r.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: true}}})
+		if n.Host.GetEpoch() == 0 {
+			continue
 		}
+		op := &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: true}
+		r.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 	}
-	r.fence(nodes, false, delays)
-	r.fence(nodes, true, delays)
+
+	r.fence(nodes, shortLeases, delays)
+	r.fence(nodes, longLeases, delays)
 }
+
+// leaseKind selects the leases that a fence ends.
+type leaseKind int
+
+const (
+	shortLeases leaseKind = iota
+	longLeases
+)
 
 // placeInterval is the time between the leader's entries that continue a placement, in nanoseconds.
 const placeInterval = record.Second
 
 // fence fences hosts in the order in which their windows end, and places the released VMs. delays gets the
 // time of each entry by its index.
-func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int64) {
-	var ops []*logv1.FenceOp
-	for _, n := range nodes {
-		n = r.state.Node(n.Id)
-		if n.GetHost().GetEpoch() != 0 && (!long || n.Host.Instances > 0) {
-			ops = append(ops, &logv1.FenceOp{
-				NodeId: n.Id, Epoch: n.Host.Epoch, Term: r.state.Meta().AppliedTerm, Long: long, WaitedNs: r.state.WindowOf(n, long),
-			})
-		}
-	}
-	slices.SortStableFunc(ops, func(a, b *logv1.FenceOp) int { return cmp.Compare(a.WaitedNs, b.WaitedNs) })
-
+func (r *Rehearsal) fence(nodes []*logv1.Node, leases leaseKind, delays map[uint64]int64) {
+	ops := r.fenceOps(nodes, leases)
 	replaceAt := replacementDelay(r.state.Meta().Settings)
+	hasReplaced := false
+
 	for i, op := range ops {
-		isFirstAfterReplacement := op.WaitedNs > replaceAt && (i == 0 || ops[i-1].WaitedNs <= replaceAt)
-		if isFirstAfterReplacement {
+		// The replacements of copies reserve space, which the VMs of later fences then can't use.
+		if op.WaitedNs > replaceAt && !hasReplaced {
 			r.replaceCopies(nodes)
+			hasReplaced = true
 		}
+
 		r.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 		delays[r.state.Revision()] = op.WaitedNs
 
@@ -190,6 +197,33 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int6
 		}
 		r.placeWaiting(op.WaitedNs, delays)
 	}
+}
+
+// fenceOps returns the fences that the leader would propose for nodes, the earliest first.
+func (r *Rehearsal) fenceOps(nodes []*logv1.Node, leases leaseKind) []*logv1.FenceOp {
+	isLong := leases == longLeases
+
+	var ops []*logv1.FenceOp
+	for _, original := range nodes {
+		node := r.state.Node(original.Id)
+		if node.GetHost().GetEpoch() == 0 {
+			continue
+		}
+		if isLong && node.Host.Instances == 0 {
+			continue
+		}
+
+		ops = append(ops, &logv1.FenceOp{
+			NodeId:   node.Id,
+			Epoch:    node.Host.Epoch,
+			Term:     r.state.Meta().AppliedTerm,
+			Long:     isLong,
+			WaitedNs: r.state.WindowOf(node, isLong),
+		})
+	}
+
+	slices.SortStableFunc(ops, func(a, b *logv1.FenceOp) int { return cmp.Compare(a.WaitedNs, b.WaitedNs) })
+	return ops
 }
 
 // placeWaiting finishes the pass over the waiting VMs, and plans once more as the leader would. delays gets
@@ -215,7 +249,9 @@ func (r *Rehearsal) placeWaiting(now int64, delays map[uint64]int64) {
 // replacementDelay returns the time from a loss until other hosts reserve space for its copies, in nanoseconds.
 // The host is suspect after three renewals, and the leader checks the copies once a second.
 func replacementDelay(s *logv1.Settings) int64 {
-	return (3*int64(s.GetRenewMs())+int64(s.GetCopyAbsenceMs()))*record.Millisecond + record.Second
+	untilSuspect := 3 * int64(s.GetRenewMs()) * record.Millisecond
+	absenceLimit := int64(s.GetCopyAbsenceMs()) * record.Millisecond
+	return untilSuspect + absenceLimit + record.Second
 }
 
 // replaceCopies records the absence of the copies on nodes, and lets its limit pass.
@@ -226,14 +262,19 @@ func (r *Rehearsal) replaceCopies(nodes []*logv1.Node) {
 	}
 
 	meta := r.state.Meta()
-	for _, passed := range []uint64{0, uint64(meta.Settings.CopyAbsenceMs) * record.Millisecond} {
-		r.apply(&logv1.Command{LoggedTime: meta.LoggedTime + 1 + passed, Op: &logv1.Command_RepairCopies{RepairCopies: op}})
+	absenceLimit := uint64(meta.Settings.CopyAbsenceMs) * record.Millisecond
+	for _, passed := range []uint64{0, absenceLimit} {
+		r.apply(&logv1.Command{
+			LoggedTime: meta.LoggedTime + 1 + passed,
+			Op:         &logv1.Command_RepairCopies{RepairCopies: op},
+		})
 	}
 }
 
 // remains reports whether a node responds after the loss.
 func (l *Loss) remains(id uint64) bool { return !l.isLost[id] && record.Responds(l.before.Node(id)) }
 
+// countVotes sets Quorum and Critical.
 func (l *Loss) countVotes() {
 	voters := l.before.Meta().GetVoters()
 	var names []string
@@ -251,56 +292,78 @@ func (l *Loss) countVotes() {
 }
 
 func isStarted(vm *logv1.VM) bool {
-	return vm.Run && !vm.Deleting && !record.HasFinished(vm) && !vm.Placement.GetHeld()
+	shouldRun := vm.Run && !vm.Deleting && !record.HasFinished(vm)
+	return shouldRun && !vm.Placement.GetHeld()
 }
 
 // followVM compares a VM of a lost host with its record after the entries.
-func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
-	out := VM{Name: was.Name, From: was.Placement.Node, Fate: Waits}
-	is := l.after.VM(was.Name)
-	p := is.GetPlacement()
+func (l *Loss) followVM(before *logv1.VM, delays map[uint64]int64) VM {
+	forecast := VM{Name: before.Name, From: before.Placement.Node, Fate: Waits}
+	after := l.after.VM(before.Name)
+	placement := after.GetPlacement()
+
 	switch {
-	case !isStarted(was):
-		out.Fate = Stopped
-		if record.StaysWithData(was) {
-			out.Reason = l.whyNoData(was)
+	case !isStarted(before):
+		forecast.Fate = Stopped
+		if record.StaysWithData(before) {
+			forecast.Reason = l.whyNoData(before)
 		}
-	case p != nil && !l.isLost[p.NodeId]:
-		out.Fate = Restarts
-		out.To = p.Node
-		out.Delay = delays[p.Incarnation.GetIndex()]
-		if hasNewDisks(was, is) {
-			out.Fate = RestartsEmpty
+
+	case placement != nil && !l.isLost[placement.NodeId]:
+		forecast.To = placement.Node
+		forecast.Delay = delays[placement.Incarnation.GetIndex()]
+		switch {
+		case l.lacksImage(before):
+			forecast.Reason = NoImage
+		case hasNewDisks(before, after):
+			forecast.Fate = RestartsEmpty
+		default:
+			forecast.Fate = Restarts
 		}
-		if l.lacksImage(was) {
-			out.Fate = Waits
-			out.Reason = NoImage
-		}
-	case !l.Quorum:
-		out.Reason = NoQuorum
-	case was.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
-		out.Reason = Policy
-	case record.StaysWithData(was), !record.AllowsNewDisks(was) && slices.ContainsFunc(was.Volumes, l.isUnavailable):
-		out.Reason = l.whyNoData(was)
-	case l.after.IsHeldBack(is):
-		out.Reason = Restored
-	case p != nil:
-		out.Reason = NoLease
+
 	default:
-		out.Fate = NoHost
-		out.Reason = NoHostFits
+		forecast.Reason = l.whyNotMoved(before, after)
+		if forecast.Reason == NoHostFits {
+			forecast.Fate = NoHost
+		}
 	}
-	return out
+	return forecast
+}
+
+// whyNotMoved returns why a started VM of a lost host is not placed on a remaining one.
+func (l *Loss) whyNotMoved(before, after *logv1.VM) Reason {
+	switch {
+	case !l.Quorum:
+		return NoQuorum
+	case before.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
+		return Policy
+	case l.waitsForData(before):
+		return l.whyNoData(before)
+	case l.after.IsHeldBack(after):
+		return Restored
+	case after.GetPlacement() != nil: // the fences have not released the VM
+		return NoLease
+	}
+	return NoHostFits
+}
+
+// waitsForData reports whether a VM can't leave its lost host, because it would lose data.
+func (l *Loss) waitsForData(vm *logv1.VM) bool {
+	if record.StaysWithData(vm) {
+		return true
+	}
+	return !record.AllowsNewDisks(vm) && slices.ContainsFunc(vm.Volumes, l.isUnavailable)
 }
 
 // hasNewDisks reports whether an own disk of a VM is another volume in its later record.
-func hasNewDisks(was, is *logv1.VM) bool {
-	return slices.ContainsFunc(was.Volumes, func(old *logv1.VolumeHold) bool {
-		now := record.OwnHold(is, old.OwnDisk)
-		return now != nil && now.Uid != old.Uid
+func hasNewDisks(before, after *logv1.VM) bool {
+	return slices.ContainsFunc(before.Volumes, func(old *logv1.VolumeHold) bool {
+		current := record.OwnHold(after, old.OwnDisk)
+		return current != nil && current.Uid != old.Uid
 	})
 }
 
+// isUnavailable reports whether a held volume has in-sync copies, and none of them is on a remaining host.
 func (l *Loss) isUnavailable(h *logv1.VolumeHold) bool {
 	nodes := copies.InSyncHosts(l.before.VolumeByUID(h.Uid))
 	return len(nodes) > 0 && !slices.ContainsFunc(nodes, l.remains)
@@ -343,7 +406,13 @@ func (l *Loss) addExpiringVMs() {
 		p := vm.Placement
 		runsWithLease := p != nil && isStarted(vm) && p.TargetLease != logv1.LeaseClass_LEASE_CLASS_NONE
 		if runsWithLease && l.remains(p.NodeId) {
-			l.VMs = append(l.VMs, VM{Name: vm.Name, From: p.Node, Fate: Ends, Reason: NoQuorum, Delay: int64(p.TargetLeaseMs) * record.Millisecond})
+			l.VMs = append(l.VMs, VM{
+				Name:   vm.Name,
+				From:   p.Node,
+				Fate:   Ends,
+				Reason: NoQuorum,
+				Delay:  int64(p.TargetLeaseMs) * record.Millisecond,
+			})
 		}
 		return true
 	})
@@ -358,9 +427,16 @@ func volumesOn(s *cluster.State, nodes ...*logv1.Node) (list []*logv1.ClusterVol
 		}
 		return true
 	}
+	addIfMirror := func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
+		if c.Mirror != nil {
+			add(v)
+		}
+		return true
+	}
+
 	for _, n := range nodes {
 		s.VolumesOn(n.Id, add)
-		s.CopiesOn(n.Id, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool { return c.Mirror == nil || add(v) })
+		s.CopiesOn(n.Id, addIfMirror)
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
@@ -369,6 +445,7 @@ func volumesOn(s *cluster.State, nodes ...*logv1.Node) (list []*logv1.ClusterVol
 	return list
 }
 
+// followVolumes sets Degraded and Unavailable.
 func (l *Loss) followVolumes() {
 	for _, v := range volumesOn(l.before, l.Nodes...) {
 		nodes := copies.InSyncHosts(v)
@@ -386,15 +463,17 @@ func (l *Loss) followVolumes() {
 	}
 }
 
+// followAddresses sets Addresses.
 func (l *Loss) followAddresses() {
-	for _, was := range l.before.FloatingAddresses() {
-		if !l.isLost[was.NodeId] {
+	for _, before := range l.before.FloatingAddresses() {
+		if !l.isLost[before.NodeId] {
 			continue
 		}
-		a := Address{Address: was.Address}
-		if id := l.after.FloatingAddress(was.Address).NodeId; l.remains(id) {
-			a.To = l.after.Node(id).Name
+
+		forecast := Address{Address: before.Address}
+		if id := l.after.FloatingAddress(before.Address).NodeId; l.remains(id) {
+			forecast.To = l.after.Node(id).Name
 		}
-		l.Addresses = append(l.Addresses, a)
+		l.Addresses = append(l.Addresses, forecast)
 	}
 }

@@ -1,25 +1,28 @@
 package rehearse
 
 import (
-	"cmp"
-
 	"github.com/blixard/blixard/core/schedule"
 )
 
 // NearestHost returns the remaining host that has the fewest obstacles for a VM with the fate NoHost, or "".
 // Among equal hosts, it is the one with the most free resources. The cost grows with the number of hosts.
 func (l *Loss) NearestHost(vm string) (name string, obstacles []schedule.Obstacle) {
-	free := func(list []schedule.Obstacle) uint64 { return list[0].Free }
-	for n, list := range l.after.Obstacles(l.after.VM(vm)) {
-		if !l.remains(n.Id) || len(list) == 0 {
+	for node, list := range l.after.Obstacles(l.after.VM(vm)) {
+		if !l.remains(node.Id) || len(list) == 0 {
 			continue
 		}
-
-		isNearest := name == "" || cmp.Or(len(list)-len(obstacles), cmp.Compare(free(obstacles), free(list))) < 0
-		if isNearest {
-			name = n.Name
+		if name == "" || isNearer(list, obstacles) {
+			name = node.Name
 			obstacles = list
 		}
 	}
 	return name, obstacles
+}
+
+// isNearer reports whether a host with the obstacles a is closer to fitting than one with b. Neither list is empty.
+func isNearer(a, b []schedule.Obstacle) bool {
+	if len(a) != len(b) {
+		return len(a) < len(b)
+	}
+	return a[0].Free > b[0].Free
 }

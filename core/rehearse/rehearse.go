@@ -41,6 +41,7 @@ func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
 	if resp.Error != nil {
 		return Outcome{Refusal: resp.Error}
 	}
+
 	vm := r.state.VM(resp.GetVm().GetName())
 	if vm == nil || !record.NeedsHost(vm) {
 		return Outcome{Node: vm.GetPlacement().GetNode()}
@@ -65,6 +66,7 @@ func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 			hosts = append(hosts, v.Node+" "+strings.Join(v.Reasons, ", "))
 		}
 	}
+
 	switch {
 	case len(hosts) == 0:
 		return explanation.Summary
@@ -77,34 +79,46 @@ func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 // AssumeImages adds the files, the container image and the kernel that a spec requires and the cluster lacks.
 // Try reports what is wrong with the spec, so the answers here are dropped.
 func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
-	announce := func(a *blixardv1.ImageRef) *blixardv1.ImageRef {
-		for n := range r.state.Nodes {
-			r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.GetDigest(), Size: a.GetSizeBytes(), NodeId: n.Id}}})
-			break
-		}
-		return a
-	}
-	for _, a := range record.SpecArtifacts(spec) {
-		announce(a)
+	for _, file := range record.SpecArtifacts(spec) {
+		r.announce(file)
 	}
 
-	c := spec.GetImage()
-	if c == nil {
+	container := spec.GetImage()
+	if container == nil {
 		return
 	}
-	for _, f := range c.Files {
-		announce(f.Source)
+	for _, file := range container.Files {
+		r.announce(file.Source)
 	}
 
-	empty := announce(&blixardv1.ImageRef{Digest: strings.Repeat("0", 64), SizeBytes: 1 << 20})
+	const assumedBytes = 1 << 20
+	empty := &blixardv1.ImageRef{Digest: strings.Repeat("0", 64), SizeBytes: assumedBytes}
+	r.announce(empty)
 	if len(r.state.Kernels()) == 0 {
 		kernel := &logv1.GuestKernel{Version: "6.0", Kernel: empty, Initrd: empty}
 		r.apply(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: kernel}}})
 	}
 
-	if reference, _ := vmspec.ImageReference("", c.Reference); r.state.Image(reference) == nil {
-		image := announce(&blixardv1.ImageRef{Digest: fmt.Sprintf("%064x", r.state.Revision()), SizeBytes: empty.SizeBytes})
-		r.apply(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{
-			Digest: image.Digest, Container: &logv1.ContainerConfig{References: []string{reference}, Command: []string{"/unknown"}}}}})
+	reference, _ := vmspec.ImageReference("", container.Reference)
+	if r.state.Image(reference) != nil {
+		return
+	}
+
+	// The revision gives each assumed image a digest of its own.
+	image := &blixardv1.ImageRef{Digest: fmt.Sprintf("%064x", r.state.Revision()), SizeBytes: assumedBytes}
+	r.announce(image)
+	op := &logv1.AddContainerOp{
+		Digest:    image.Digest,
+		Container: &logv1.ContainerConfig{References: []string{reference}, Command: []string{"/unknown"}},
+	}
+	r.apply(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
+}
+
+// announce records that the first node has a file.
+func (r *Rehearsal) announce(file *blixardv1.ImageRef) {
+	for node := range r.state.Nodes {
+		op := &logv1.AnnounceOp{Digest: file.GetDigest(), Size: file.GetSizeBytes(), NodeId: node.Id}
+		r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: op}})
+		return
 	}
 }

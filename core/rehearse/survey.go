@@ -25,32 +25,45 @@ type Summary struct {
 
 // Survey rehearses the loss of each node of a frozen state.
 func Survey(frozen *cluster.State) (s Summary) {
-	b := NewBaseline(frozen)
-	for n := range frozen.Nodes {
-		l := b.Lose(n)
-		if !record.Responds(n) {
-			if slices.ContainsFunc(l.VMs, VM.IsDown) {
-				s.Awaited = append(s.Awaited, n.Name)
+	baseline := NewBaseline(frozen)
+	for node := range frozen.Nodes {
+		loss := baseline.Lose(node)
+		switch {
+		case !record.Responds(node):
+			if slices.ContainsFunc(loss.VMs, VM.IsDown) {
+				s.Awaited = append(s.Awaited, node.Name)
 			}
-			continue
-		}
-		if !l.Quorum {
-			s.NoQuorum = append(s.NoQuorum, n.Name)
-			continue
-		}
-
-		s.HasPolicyWaits = s.HasPolicyWaits || slices.ContainsFunc(l.VMs, func(vm VM) bool { return vm.Fate == Waits && vm.Reason == Policy })
-		down := slices.DeleteFunc(l.VMs, func(vm VM) bool { return !vm.IsDown() })
-		s.MostDown = max(s.MostDown, len(down))
-		if slices.ContainsFunc(down, func(vm VM) bool { return vm.Fate == NoHost }) {
-			s.NoHost = append(s.NoHost, n.Name)
-		}
-		if slices.ContainsFunc(down, func(vm VM) bool { return vm.Fate == Waits }) {
-			s.Waits = append(s.Waits, n.Name)
-		}
-		if l.LosesAddress() {
-			s.NoAddress = append(s.NoAddress, n.Name)
+		case !loss.Quorum:
+			s.NoQuorum = append(s.NoQuorum, node.Name)
+		default:
+			s.add(node.Name, loss)
 		}
 	}
 	return s
+}
+
+// add counts the loss of a responding node, after which the quorum remains.
+func (s *Summary) add(node string, loss *Loss) {
+	down := 0
+	downWithFate := map[Fate]bool{}
+	for _, vm := range loss.VMs {
+		if vm.Fate == Waits && vm.Reason == Policy {
+			s.HasPolicyWaits = true
+		}
+		if vm.IsDown() {
+			down++
+			downWithFate[vm.Fate] = true
+		}
+	}
+
+	s.MostDown = max(s.MostDown, down)
+	if downWithFate[NoHost] {
+		s.NoHost = append(s.NoHost, node)
+	}
+	if downWithFate[Waits] {
+		s.Waits = append(s.Waits, node)
+	}
+	if loss.LosesAddress() {
+		s.NoAddress = append(s.NoAddress, node)
+	}
 }

@@ -24,10 +24,12 @@ func Markers(s string, f func(name string, args []string)) {
 			return
 		}
 
-		for _, a := range parts[1:] {
-			Markers(a, f)
+		name := parts[0]
+		args := parts[1:]
+		for _, arg := range args {
+			Markers(arg, f)
 		}
-		f(parts[0], parts[1:])
+		f(name, args)
 		s = rest
 	}
 }
@@ -35,7 +37,8 @@ func Markers(s string, f func(name string, args []string)) {
 // splitMarker returns the name and the arguments of a marker, and the text after it. s starts at the name.
 // ok is false if the marker is truncated.
 func splitMarker(s string) (parts []string, rest string, ok bool) {
-	var depth, from int
+	depth := 0 // of the markers inside the arguments
+	from := 0  // where the present part begins
 	for i := range len(s) {
 		switch {
 		case s[i] == begin:

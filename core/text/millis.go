@@ -7,18 +7,24 @@ type Millis uint32
 
 // String formats the duration as flags and spec files accept it, such as "1m30s".
 func (ms Millis) String() string {
-	if ms < 1000 {
+	const (
+		second = 1000
+		minute = 60 * second
+		hour   = 60 * minute
+	)
+	if ms < second {
 		return fmt.Sprintf("%dms", uint32(ms))
 	}
+
 	s := ""
-	if h := uint32(ms) / 3_600_000; h > 0 {
-		s = fmt.Sprintf("%dh", h)
+	if hours := uint32(ms) / hour; hours > 0 {
+		s = fmt.Sprintf("%dh", hours)
 	}
-	if m := uint32(ms) / 60_000 % 60; m > 0 {
-		s += fmt.Sprintf("%dm", m)
+	if minutes := uint32(ms) % hour / minute; minutes > 0 {
+		s += fmt.Sprintf("%dm", minutes)
 	}
-	if rest := ms % 60_000; rest > 0 {
-		s += fmt.Sprintf("%gs", float64(rest)/1000)
+	if rest := ms % minute; rest > 0 {
+		s += fmt.Sprintf("%gs", float64(rest)/second)
 	}
 	return s
 }

@@ -107,6 +107,7 @@ func (t *Template) With(args ...any) string {
 	return b.String()
 }
 
+// formatArgument returns an argument as it is stored: valid UTF-8, of bounded length, and without stray separators.
 func formatArgument(a any) string {
 	s, isString := a.(string)
 	if !isString {
@@ -123,8 +124,9 @@ func formatArgument(a any) string {
 		}
 		return r
 	}, s)
+
 	if len(s) > maxArgument {
-		s = strings.ToValidUTF8(s[:maxArgument], "") + "..."
+		s = strings.ToValidUTF8(s[:maxArgument], "") + "..." // the cut may have split a character
 	}
 	return s
 }
@@ -159,6 +161,7 @@ type reader struct{ s string }
 func (r *reader) expandText(depth int) string {
 	var b strings.Builder
 	for r.s != "" {
+		// Plain text is copied up to the next special byte.
 		i := strings.IndexAny(r.s, string([]byte{begin, next, end}))
 		if i < 0 {
 			i = len(r.s)
@@ -169,6 +172,7 @@ func (r *reader) expandText(depth int) string {
 			break
 		}
 
+		// Inside a marker, next and end belong to expandMarker.
 		isMarker := r.s[0] == begin
 		if !isMarker && depth > 0 {
 			break
@@ -185,16 +189,18 @@ func (r *reader) expandText(depth int) string {
 
 // expandMarker consumes a marker from its name on, and returns its sentence.
 func (r *reader) expandMarker(depth int) string {
-	parts := []string{r.expandText(depth)}
+	name := r.expandText(depth)
+
+	var args []string
 	for r.s != "" && r.s[0] == next {
 		r.s = r.s[1:]
-		parts = append(parts, r.expandText(depth))
+		args = append(args, r.expandText(depth))
 	}
 
 	if r.s != "" { // a truncated marker has no end
 		r.s = r.s[1:]
 	}
-	return renderTemplate(parts[0], parts[1:])
+	return renderTemplate(name, args)
 }
 
 // renderTemplate returns a template's message. An unknown template, from a newer version, is shown
@@ -230,11 +236,12 @@ func Strip(err *logv1.Error) {
 	}
 }
 
+// fillFormat puts args into format, which is the message or the advice of the template.
 func (t *Template) fillFormat(format string, args []string) string {
 	if t.compute != nil {
 		return t.compute(args)
 	}
-	if !strings.Contains(format, "%") {
+	if !strings.Contains(format, "%") { // Sprintf would append a complaint about the unused arguments
 		return format
 	}
 

@@ -22,10 +22,15 @@ func isValidLog(log *logv1.ActivityLog) bool {
 	return log.RegionBytes <= maxRegionBytes && len(log.Bitmap)*8 <= maxRegions
 }
 
+// hasRegion reports whether bit i of a bitmap is set. The lowest bit of a byte comes first.
 func hasRegion(bitmap []byte, i uint64) bool {
-	return i/8 < uint64(len(bitmap)) && bitmap[i/8]>>(i%8)&1 != 0
+	if i/8 >= uint64(len(bitmap)) {
+		return false
+	}
+	return bitmap[i/8]&(1<<(i%8)) != 0
 }
 
+// addRegion sets bit i of a bitmap, which grows if necessary.
 func addRegion(bitmap []byte, i uint64) []byte {
 	for uint64(len(bitmap)) <= i/8 {
 		bitmap = append(bitmap, 0)
@@ -40,6 +45,7 @@ func isLogged(log *logv1.ActivityLog, offset, length uint64) bool {
 	if region == 0 {
 		return length == 0
 	}
+
 	for i := offset / region; i*region < offset+length; i++ {
 		if !hasRegion(log.Bitmap, i) {
 			return false
@@ -51,7 +57,9 @@ func isLogged(log *logv1.ActivityLog, offset, length uint64) bool {
 // withRange returns a log that also has a range. region is the size of the regions if the log, which may be nil, has none.
 func withRange(log *logv1.ActivityLog, offset, length, region uint64) *logv1.ActivityLog {
 	next := &logv1.ActivityLog{RegionBytes: region}
-	proto.Merge(next, log)
+	proto.Merge(next, log) // the size of the regions in log takes precedence
+
+	// The bitmap is bounded, so a large volume needs larger regions.
 	for offset+length > maxRegions*next.RegionBytes {
 		doubleRegions(next)
 	}

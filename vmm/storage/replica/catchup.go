@@ -22,8 +22,12 @@ func (w *Writer) feed(l *link) {
 	w.flushIfDue(l)
 }
 
+// mayCatchUp reports whether the limits allow another message of a mirror's catch-up.
 func (w *Writer) mayCatchUp(l *link) bool {
-	if !l.up || l.catchingUp >= w.config.Window || !w.hasBackgroundRoom(l) {
+	if !l.up {
+		return false
+	}
+	if l.catchingUp >= w.config.Window || !w.hasBackgroundRoom(l) {
 		return false
 	}
 	// A disk may take seconds for each read that fails, and the guest waits meanwhile.
@@ -31,7 +35,10 @@ func (w *Writer) mayCatchUp(l *link) bool {
 		return false
 	}
 	// Flushes wait for a counted mirror, so no rate applies to it.
-	return l.counted || (w.allowance > 0 && !l.peer.Queued)
+	if l.counted {
+		return true
+	}
+	return w.allowance > 0 && !l.peer.Queued
 }
 
 // isSpared reports whether a complete, out-of-sync mirror gets no writes yet, because the writer has not read all that
@@ -48,12 +55,12 @@ func (w *Writer) sendMissing(l *link) bool {
 	switch {
 	case !l.dirty.isEmpty() && !l.isSpared():
 		for _, r := range w.readRun(&l.dirty, w.dataRun(l), onUnreadable) {
-			w.sendCatchUp(l, Message{Kind: l.overwriteKind(r), Offset: r.offset, Length: r.length, Data: r.data})
+			w.sendCatchUp(l, r.dataMessage(l.overwriteKind(r)))
 		}
 	case !l.unknown.isEmpty():
 		for _, r := range w.readRun(&l.unknown, w.config.Run, onUnreadable) {
 			l.checks++
-			w.sendCatchUp(l, Message{Kind: Check, Offset: r.offset, Length: r.length, Data: hashChunks(r.data, r.length, w.config.Chunk)})
+			w.sendCatchUp(l, r.hashMessage(Check, w.config.Chunk))
 		}
 	default:
 		return false
@@ -88,10 +95,11 @@ func (l *link) isDisputed(offset, length uint64) bool {
 // block notes that a mirror lacks a chunk which the writer can't read, and asks the copies that have it.
 func (w *Writer) block(l *link, offset, length uint64) {
 	if l.blocked.isEmpty() {
-		l.retryDelay = min(max(2*l.retryDelay, minRetryDelay), maxRetryDelay)
+		l.retryDelay = clamp(2*l.retryDelay, minRetryDelay, maxRetryDelay)
 		l.retryAt = w.now + l.retryDelay
 	}
 	l.blocked.add(offset, length)
+
 	w.heal(offset, length, func(isHealed bool) {
 		if isHealed {
 			l.blocked.remove(offset, length)
@@ -113,6 +121,16 @@ type run struct {
 	data           []byte
 }
 
+// dataMessage returns a Write, Replace or Repair with the data of the run.
+func (r run) dataMessage(kind Kind) Message {
+	return Message{Kind: kind, Offset: r.offset, Length: r.length, Data: r.data}
+}
+
+// hashMessage returns a Check or Verify with the hash of each chunk of the run.
+func (r run) hashMessage(kind Kind, chunk uint64) Message {
+	return Message{Kind: kind, Offset: r.offset, Length: r.length, Data: hashChunks(r.data, r.length, chunk)}
+}
+
 // readRun takes at most limit consecutive chunks from a set, and returns their readable parts. It calls onUnreadable
 // for each other chunk. If the file has shrunk, the session ends, and the result is empty.
 func (w *Writer) readRun(chunks *chunkSet, limit uint64, onUnreadable func(offset, length uint64)) []run {
@@ -129,13 +147,16 @@ func (w *Writer) read(offset, length uint64, onUnreadable func(offset, length ui
 		return []run{{offset, length, data}}
 	}
 
-	for at := offset; at < offset+length; at += w.config.Chunk {
-		n := min(w.config.Chunk, offset+length-at)
-		if data, err := w.file.Read(at, n); err == nil {
-			runs = append(runs, run{at, n, data})
-		} else {
-			onUnreadable(at, n)
+	// A part of the range is unreadable, so each chunk is read on its own.
+	end := offset + length
+	for at := offset; at < end; at += w.config.Chunk {
+		chunkLength := min(w.config.Chunk, end-at)
+		data, err := w.file.Read(at, chunkLength)
+		if err != nil {
+			onUnreadable(at, chunkLength)
+			continue
 		}
+		runs = append(runs, run{at, chunkLength, data})
 	}
 	return runs
 }
@@ -159,6 +180,7 @@ func (w *Writer) neededNumber(l *link) uint64 {
 	if !l.counted {
 		return 1 // one flush after all missing data, before it is counted
 	}
+
 	needed := max(w.openAt, l.joinAt, w.lastFlush, w.checkpoints.stored)
 	if l.scrub != nil {
 		needed = max(needed, l.scrub.lastRepair)
@@ -169,27 +191,34 @@ func (w *Writer) neededNumber(l *link) uint64 {
 // flushAll sends a flush to a mirror that lacks nothing. A counted mirror also gets the news of the writer's label.
 func (w *Writer) flushAll(l *link) {
 	l.flushedAt = w.number
-	s := sent{number: w.number}
+	record := sent{number: w.number}
 	if !l.counted {
-		w.sendFlush(l, Message{Kind: Flush}, s)
+		w.sendFlush(l, Message{Kind: Flush}, record)
 		return
 	}
 
-	m := Message{Kind: FlushWhole}
-	if !l.hasLabel || l.labelAt < w.checkpoints.stored {
+	message := Message{Kind: FlushWhole}
+	hasCurrentLabel := l.hasLabel && l.labelAt >= w.checkpoints.stored
+	if !hasCurrentLabel {
 		l.hasLabel = true
 		l.labelAt = w.number
-		s.mark = w.nextMark()
-		s.checkpoint = w.label.Checkpoint
-
-		label := &logv1.CopyLabel{Mark: s.mark, Checkpoint: s.checkpoint, Log: w.label.Log}
-		// The cluster records how far the writer was when a mirror fell out of sync. A later one would pass for a newer history.
-		if l.isInSync() {
-			label.Confirmed = w.label.Confirmed
-		}
-		m.Data = encodeLabel(label)
+		record.mark = w.nextMark()
+		record.checkpoint = w.label.Checkpoint
+		message.Data = encodeLabel(w.labelFor(l, record.mark))
 	}
-	w.sendFlush(l, m, s)
+	w.sendFlush(l, message, record)
+}
+
+// labelFor returns the part of the writer's label that a counted mirror takes over, with a mark.
+func (w *Writer) labelFor(l *link, mark uint64) *logv1.CopyLabel {
+	label := &logv1.CopyLabel{Mark: mark, Checkpoint: w.label.Checkpoint, Log: w.label.Log}
+
+	// The cluster records how far the writer was when a mirror fell out of sync. A mirror that had confirmed
+	// a later checkpoint would pass for one with a newer history.
+	if l.isInSync() {
+		label.Confirmed = w.label.Confirmed
+	}
+	return label
 }
 
 func (w *Writer) sendFlush(l *link, m Message, s sent) {
@@ -198,6 +227,7 @@ func (w *Writer) sendFlush(l *link, m Message, s sent) {
 		s.mark = w.nextMark()
 		m.Data = encodeLabel(&logv1.CopyLabel{Mark: s.mark})
 	}
+
 	s.covers = l.sinceFlush
 	l.flushes++
 	w.send(l, m, s)

@@ -45,7 +45,8 @@ func (w *Writer) takeCheckpoints() {
 		return
 	}
 
-	if c.pending != nil && w.synced >= c.syncedBy {
+	isPendingSynced := c.pending != nil && w.synced >= c.syncedBy
+	if isPendingSynced {
 		checkpoint := c.pending
 		c.pending = nil
 		w.storeCheckpoint(checkpoint)
@@ -68,41 +69,69 @@ func (w *Writer) takeCheckpoints() {
 
 	newest := w.label.Checkpoint
 	if c.isNeeded {
-		c.count++
-		c.isNeeded = false
-		c.pending = &logv1.Checkpoint{Epoch: w.order.Epoch, Count: c.count}
-		c.syncedBy = w.syncFile()
-		newest = c.pending
+		newest = w.startCheckpoint()
 	} else {
-		w.storeCheckpoint(newest)
+		w.storeCheckpoint(newest) // only the confirmed checkpoint and the log can change
+	}
+	w.prepareNextLog(newest)
+}
+
+// startCheckpoint returns a new checkpoint after all writes so far, which is pending until the local file is synced.
+func (w *Writer) startCheckpoint() *logv1.Checkpoint {
+	c := &w.checkpoints
+	c.count++
+	c.isNeeded = false
+	c.pending = &logv1.Checkpoint{Epoch: w.order.Epoch, Count: c.count}
+	c.syncedBy = w.syncFile()
+	return c.pending
+}
+
+// prepareNextLog starts a log at the newest checkpoint, which may later replace the one in the label.
+func (w *Writer) prepareNextLog(newest *logv1.Checkpoint) {
+	c := &w.checkpoints
+	if c.nextLog != nil || isEmptyLog(w.label.Log) {
+		return
+	}
+	// A log that begins at the checkpoint is empty only if no write has followed that checkpoint.
+	if c.isNeeded {
+		return
 	}
 
-	// No write has followed the newest checkpoint, so a log that begins there is empty now.
-	if c.nextLog == nil && !c.isNeeded && !isEmptyLog(w.label.Log) {
-		c.nextLog = &logv1.ActivityLog{Since: newest}
-		c.nextLogSince = w.now
-	}
+	c.nextLog = &logv1.ActivityLog{Since: newest}
+	c.nextLogSince = w.now
 }
 
 // storeCheckpoint stores a checkpoint that the local file has, with what the mirrors have confirmed meanwhile.
 func (w *Writer) storeCheckpoint(checkpoint *logv1.Checkpoint) {
 	c := &w.checkpoints
 	log := w.label.Log
-	isLogReplaced := c.nextLog != nil && w.now-c.nextLogSince >= holdTime && w.allCopiesHave(c.nextLog.Since)
+	isLogReplaced := w.mayReplaceLog()
 	if isLogReplaced {
 		log = c.nextLog
 	}
 
-	err := w.storeProgress(checkpoint, log)
-	switch {
-	case err == nil && isLogReplaced:
-		c.nextLog = nil
-	case err != nil && w.phase == closing:
-		w.Fail(err)
-	case err != nil:
+	if err := w.storeProgress(checkpoint, log); err != nil {
+		if w.phase == closing {
+			w.Fail(err)
+			return
+		}
 		// The guest's next write repeats the store and gets its error, which may only mean that the disk is full.
 		c.isNeeded = true
+		return
 	}
+
+	if isLogReplaced {
+		c.nextLog = nil
+	}
+}
+
+// mayReplaceLog reports whether the next log is old enough, and no copy needs the regions from before its start.
+func (w *Writer) mayReplaceLog() bool {
+	c := &w.checkpoints
+	if c.nextLog == nil || w.now-c.nextLogSince < holdTime {
+		return false
+	}
+	return w.allCopiesHave(c.nextLog.Since)
 }
 
 // storeProgress stores a checkpoint and a log in the label. If that changes, the counted mirrors get it with a flush.
@@ -110,6 +139,7 @@ func (w *Writer) storeProgress(checkpoint *logv1.Checkpoint, log *logv1.Activity
 	if log.GetSince() == nil {
 		log = &logv1.ActivityLog{Since: checkpoint, RegionBytes: log.GetRegionBytes(), Bitmap: log.GetBitmap()}
 	}
+
 	before := w.label
 	err := w.relabel(func(label *logv1.CopyLabel) {
 		label.Confirmed = w.confirmed()
@@ -140,13 +170,15 @@ func (w *Writer) allCopiesHave(checkpoint *logv1.Checkpoint) bool {
 	if isBefore(w.label.Checkpoint, checkpoint) {
 		return false
 	}
-	return !slices.ContainsFunc(w.links, func(l *link) bool { return !l.isInSync() || isBefore(l.checkpoint, checkpoint) })
+	isBehind := func(l *link) bool { return !l.isInSync() || isBefore(l.checkpoint, checkpoint) }
+	return !slices.ContainsFunc(w.links, isBehind)
 }
 
 // hasLastCheckpoint reports whether a closing session has passed a checkpoint with all its writes to the counted copies.
 func (w *Writer) hasLastCheckpoint() bool {
 	c := &w.checkpoints
-	return !c.isNeeded && c.pending == nil && w.isMirrored(c.stored)
+	isStored := !c.isNeeded && c.pending == nil
+	return isStored && w.isMirrored(c.stored)
 }
 
 // storeLastLabel confirms the last checkpoint, and empties the log if all copies have that checkpoint.
@@ -154,6 +186,7 @@ func (w *Writer) storeLastLabel() error {
 	if !w.hasOpened {
 		return nil
 	}
+
 	last := w.label.Checkpoint
 	log := w.label.Log
 	if w.allCopiesHave(last) {
@@ -165,6 +198,7 @@ func (w *Writer) storeLastLabel() error {
 // hasCheckpointWork reports whether a checkpoint has not passed all its steps.
 func (w *Writer) hasCheckpointWork() bool {
 	c := &w.checkpoints
+	isUnstored := c.isNeeded || c.pending != nil
 	isUnconfirmed := isBefore(w.label.Confirmed, w.label.Checkpoint)
-	return c.isNeeded || c.pending != nil || isUnconfirmed || !isEmptyLog(w.label.Log)
+	return isUnstored || isUnconfirmed || !isEmptyLog(w.label.Log)
 }

@@ -23,7 +23,13 @@ func (s *chunkSet) bytes() uint64 { return min(s.count*s.chunk, s.size) }
 
 func (s *chunkSet) clear() { *s = chunkSet{size: s.size, chunk: s.chunk} }
 
-func (s *chunkSet) has(i uint64) bool { return s.count > 0 && s.words[i/64]>>(i%64)&1 != 0 }
+// has reports whether the set has the chunk with a number.
+func (s *chunkSet) has(i uint64) bool {
+	if s.isEmpty() { // words may be nil
+		return false
+	}
+	return s.words[i/64]&(1<<(i%64)) != 0
+}
 
 // span returns the numbers of the first chunk that overlaps a range, and of the one after the last.
 func (s *chunkSet) span(offset, length uint64) (first, end uint64) {
@@ -39,6 +45,7 @@ func (s *chunkSet) add(offset, length uint64) {
 	if s.words == nil {
 		s.words = make([]uint64, s.size/s.chunk/64+1)
 	}
+
 	first, end := s.span(offset, length)
 	for i := first; i < end; i++ {
 		if !s.has(i) {
@@ -61,8 +68,10 @@ func (s *chunkSet) remove(offset, length uint64) {
 
 // addMask adds a chunk for each bit of a mask. The lowest bit stands for the chunk at offset.
 func (s *chunkSet) addMask(offset, mask uint64) {
-	for ; mask != 0; mask &= mask - 1 {
-		s.add(offset+uint64(bits.TrailingZeros64(mask))*s.chunk, 1)
+	for mask != 0 {
+		lowest := uint64(bits.TrailingZeros64(mask))
+		s.add(offset+lowest*s.chunk, 1)
+		mask &^= 1 << lowest
 	}
 }
 
@@ -85,7 +94,11 @@ func (s *chunkSet) takeRun(limit uint64) (offset, length uint64) {
 	first := uint64(s.next*64 + bits.TrailingZeros64(s.words[s.next]))
 
 	end := first
-	for end-first < limit && end*s.chunk < s.size && s.has(end) {
+	for end-first < limit {
+		isInVolume := end*s.chunk < s.size
+		if !isInVolume || !s.has(end) {
+			break
+		}
 		end++
 	}
 
@@ -104,10 +117,12 @@ func (s *chunkSet) moveTo(other *chunkSet) {
 
 // extents returns a list that covers the set, as UniteExtents does.
 func (s *chunkSet) extents() (list []*logv1.Extent) {
-	for w, word := range s.words {
-		for ; word != 0; word &= word - 1 {
-			offset := uint64(w*64+bits.TrailingZeros64(word)) * s.chunk
+	for i, word := range s.words {
+		for word != 0 {
+			lowest := bits.TrailingZeros64(word)
+			offset := uint64(i*64+lowest) * s.chunk
 			list = appendExtent(list, offset, min(s.chunk, s.size-offset))
+			word &^= 1 << lowest
 		}
 	}
 	return list

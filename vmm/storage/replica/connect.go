@@ -16,23 +16,29 @@ func (w *Writer) Unconnected() (peers []*logv1.CopyPeer) {
 
 func (w *Writer) needsStream(l *link) bool {
 	isActive := w.phase >= reconciling && w.phase <= closing
-	return isActive && !l.up && !l.peer.Retiring && l.newer == nil
+	if !isActive || l.up {
+		return false
+	}
+	return !l.peer.Retiring && l.newer == nil
 }
 
 // Connected begins a stream to a mirror, with the result of Receiver.Accept. The label is untrusted, but has passed
 // DecodeLabel. If the result is false, the caller closes the connection.
-func (w *Writer) Connected(id *logv1.CopyID, has *logv1.CopyLabel) bool {
+func (w *Writer) Connected(id *logv1.CopyID, mirrorLabel *logv1.CopyLabel) bool {
 	l := w.linkTo(id)
 	if l == nil || !w.needsStream(l) {
 		return false
 	}
 	defer w.step()
-	if !w.isAsLeft(l, has) && !w.adopt(l, has) {
-		return false
+
+	if !w.isAsLeft(l, mirrorLabel) {
+		if isAdopted := w.adopt(l, mirrorLabel); !isAdopted {
+			return false
+		}
 	}
 
 	l.up = true
-	l.wasWhole = !l.counted && !has.Partial
+	l.wasWhole = !l.counted && !mirrorLabel.Partial
 	if l.counted {
 		w.send(l, Message{Kind: Adopt}, sent{})
 	} else {
@@ -42,55 +48,57 @@ func (w *Writer) Connected(id *logv1.CopyID, has *logv1.CopyLabel) bool {
 }
 
 // isAsLeft reports whether a mirror is as the last stream of this session has left it, so that the bitmaps are right.
-func (w *Writer) isAsLeft(l *link, has *logv1.CopyLabel) bool {
-	return l.adopted && w.isOfSession(has) && has.Mark >= l.mark
+func (w *Writer) isAsLeft(l *link, mirrorLabel *logv1.CopyLabel) bool {
+	return l.adopted && w.isOfSession(mirrorLabel) && mirrorLabel.Mark >= l.mark
 }
 
-func (w *Writer) isOfSession(has *logv1.CopyLabel) bool {
-	return CompareEpochs(has.Session, w.order.Epoch) == 0
+func (w *Writer) isOfSession(mirrorLabel *logv1.CopyLabel) bool {
+	return CompareEpochs(mirrorLabel.Session, w.order.Epoch) == 0
 }
 
 // adopt finds the chunks in which a mirror may differ, from its label. The result is false if the mirror must not be
 // changed now: it is newer than the writer, or it must be dropped first.
-func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
+func (w *Writer) adopt(l *link, mirrorLabel *logv1.CopyLabel) bool {
 	l.adopted = false
 	l.checkpoint = nil
+
 	// Flushes have relied on this mirror, and it has lost some of them.
 	if l.counted && w.hasOpened {
 		l.drop()
 		return false
 	}
-	if w.isNewer(l, has) {
-		l.newer = has.Confirmed
+	if w.isNewer(l, mirrorLabel) {
+		l.newer = mirrorLabel.Confirmed
 		return false
 	}
 
-	areLogsComplete := w.areLogsComplete(l, has)
+	areLogsComplete := w.areLogsComplete(l, mirrorLabel)
 	l.unknown.clear()
 	if areLogsComplete {
 		l.unknown.addLogged(w.label.Log)
-		l.unknown.addLogged(has.Log)
+		l.unknown.addLogged(mirrorLabel.Log)
 	} else {
 		l.unknown.add(0, w.config.Size)
 	}
 
 	// After a crash, an in-sync mirror differs only by writes that no guest was told are durable. Either version of
 	// those is right, so the mirror stays usable while it is reconciled, and the guest waits for that.
-	hasConfirmedWrites := !has.Partial && !isBefore(has.Checkpoint, w.label.Confirmed)
+	hasConfirmedWrites := !mirrorLabel.Partial && !isBefore(mirrorLabel.Checkpoint, w.label.Confirmed)
 	isQuick := areLogsComplete && l.unknown.bytes() <= w.config.MaxReconciled
-	mayStay := hasConfirmedWrites && isQuick
-	if l.counted && !mayStay {
+	mayStayInSync := hasConfirmedWrites && isQuick
+	if l.counted && !mayStayInSync {
 		l.drop()
 		return false
 	}
 
 	l.adopted = true
 	l.mark = 0
-	if w.isOfSession(has) {
-		l.mark = has.Mark
+	if w.isOfSession(mirrorLabel) {
+		l.mark = mirrorLabel.Mark
 	}
+
 	// A mirror that has never been complete has nothing that is worth saving.
-	l.isInDoubt = !areLogsComplete && has.Checkpoint != nil
+	l.isInDoubt = !areLogsComplete && mirrorLabel.Checkpoint != nil
 	l.resetProgress(w.now)
 	return true
 }
@@ -111,24 +119,30 @@ func (w *Writer) isInHistory(l *link, checkpoint *logv1.Checkpoint) bool {
 
 // isNewer reports whether a mirror has confirmed writes that the writer lacks. Then the writer's file, or that of an
 // earlier writer, has gone back in time.
-func (w *Writer) isNewer(l *link, has *logv1.CopyLabel) bool {
+func (w *Writer) isNewer(l *link, mirrorLabel *logv1.CopyLabel) bool {
 	// A user has given up such writes, or this session has examined the mirror before.
-	if l.peer.Superseded || w.isOfSession(has) {
+	if l.peer.Superseded || w.isOfSession(mirrorLabel) {
 		return false
 	}
 	// No honest mirror has this, and the cluster would not accept it.
-	if CompareEpochs(has.Confirmed.GetEpoch(), w.order.Epoch) >= 0 {
+	if CompareEpochs(mirrorLabel.Confirmed.GetEpoch(), w.order.Epoch) >= 0 {
 		return false
 	}
-	return !w.isInHistory(l, has.Confirmed)
+	return !w.isInHistory(l, mirrorLabel.Confirmed)
 }
 
 // areLogsComplete reports whether the activity logs of the writer and of a mirror have all writes that only one of them has.
-func (w *Writer) areLogsComplete(l *link, has *logv1.CopyLabel) bool {
-	own := w.label.Log.GetSince()
-	other := has.Log.GetSince()
-	if l.peer.Superseded || own == nil || other == nil {
+func (w *Writer) areLogsComplete(l *link, mirrorLabel *logv1.CopyLabel) bool {
+	if l.peer.Superseded {
 		return false
 	}
-	return !isBefore(has.Checkpoint, own) && w.isInHistory(l, other)
+
+	ownStart := w.label.Log.GetSince()
+	mirrorStart := mirrorLabel.Log.GetSince()
+	if ownStart == nil || mirrorStart == nil {
+		return false
+	}
+
+	// Each copy must have the checkpoint at which the log of the other begins.
+	return !isBefore(mirrorLabel.Checkpoint, ownStart) && w.isInHistory(l, mirrorStart)
 }

@@ -28,10 +28,12 @@ func appendExtent(list []*logv1.Extent, offset, length uint64) []*logv1.Extent {
 	if length == 0 {
 		return list
 	}
+
 	if len(list) > 0 {
 		last := list[len(list)-1]
 		touches := offset <= last.Offset+last.Length
-		if touches || len(list) == MaxExtents {
+		isFull := len(list) == MaxExtents
+		if touches || isFull {
 			last.Length = max(last.Length, offset+length-last.Offset)
 			return list
 		}

@@ -27,9 +27,11 @@ func (w *Writer) Fetch(id, offset, length uint64) {
 	if w.endIfShrunk() != nil {
 		return
 	}
+
+	// A disk replaces only whole blocks, so the range is widened to those.
 	block := w.config.Block
 	start := offset / block * block
-	end := min((offset+length+block-1)/block*block, w.config.Size)
+	end := min(divideUp(offset+length, block)*block, w.config.Size)
 
 	f := &fetch{offset: start, length: end - start}
 	f.accepts = func(l *link) bool { return w.hasValidVersion(l, f.offset, f.length) }
@@ -39,6 +41,7 @@ func (w *Writer) Fetch(id, offset, length uint64) {
 		}
 		w.effects.Fetched(id, part(data, offset-start, length))
 	}
+
 	w.startFetch(f)
 	w.step()
 }
@@ -52,6 +55,7 @@ func (w *Writer) heal(offset, length uint64, done func(isHealed bool)) {
 			done(false)
 			return
 		}
+
 		w.rewriteUnreadable(f, data)
 		_, err := w.file.Read(offset, length)
 		done(err == nil)
@@ -65,7 +69,10 @@ func (w *Writer) hasValidVersion(l *link, offset, length uint64) bool {
 		return false
 	}
 	// Before the guest has read anything, the version of each in-sync copy is right.
-	return !w.hasOpened || !l.lacks(offset, length)
+	if !w.hasOpened {
+		return true
+	}
+	return !l.lacks(offset, length)
 }
 
 func (w *Writer) startFetch(f *fetch) {
@@ -89,6 +96,7 @@ func (w *Writer) askNextSource(f *fetch) {
 	if w.phase == ended {
 		return
 	}
+
 	for len(f.sources) > 0 {
 		l := f.sources[0]
 		f.sources = f.sources[1:]
@@ -105,7 +113,7 @@ func (w *Writer) noteFetched(f *fetch, ack Ack) {
 	switch {
 	case ack.Unreadable != 0:
 		w.askNextSource(f)
-	case len(ack.Data) == 0:
+	case len(ack.Data) == 0: // the range has only zeros
 		w.endFetch(f, make([]byte, f.length))
 	default:
 		w.endFetch(f, ack.Data)
@@ -134,6 +142,7 @@ func (w *Writer) rewriteUnreadable(f *fetch, data []byte) {
 	if f.isOutdated || isTooLate || w.phase > closing {
 		return
 	}
+
 	if size, err := w.file.Size(); err != nil || size < w.label.SizeBytes {
 		return // the next step ends the session
 	}
@@ -144,19 +153,26 @@ func (w *Writer) rewriteUnreadable(f *fetch, data []byte) {
 		if _, err := w.file.Read(offset, length); err == nil {
 			continue
 		}
-		if f.mayDiffer && w.noteChange(offset, length) != nil {
-			return
+
+		// Another version than the disk had is a change, which the mirrors must learn of.
+		if f.mayDiffer {
+			if err := w.noteChange(offset, length); err != nil {
+				return
+			}
 		}
-		if w.file.Write(offset, length, data[at:at+length]) != nil {
+		if err := w.file.Write(offset, length, data[at:at+length]); err != nil {
 			return
 		}
 		w.noteHealed(w.order.Id)
+
+		// The guest must not begin before the new block is durable.
 		if !w.hasOpened {
 			w.openAt = w.syncFile()
 		}
 	}
 }
 
+// acceptsOutdatedBlocks reports whether a user has chosen an out-of-sync mirror to supply the unreadable blocks.
 func (w *Writer) acceptsOutdatedBlocks() bool {
 	return slices.ContainsFunc(w.links, func(l *link) bool { return l.peer.FillsUnreadable })
 }

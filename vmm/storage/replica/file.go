@@ -28,10 +28,13 @@ type File interface {
 // read would take it for a hole.
 func checkSize(f File, label *logv1.CopyLabel) error {
 	size, err := f.Size()
-	if err == nil && size < label.GetSizeBytes() {
+	if err != nil {
+		return err
+	}
+	if size < label.GetSizeBytes() {
 		return ErrShrunk
 	}
-	return err
+	return nil
 }
 
 func isZero(data []byte) bool {
@@ -56,16 +59,24 @@ func part(data []byte, offset, length uint64) []byte {
 
 // hashChunks returns the SHA-256 of each chunk of a range with some data. The hash of a chunk of zeros is zero.
 func hashChunks(data []byte, length, chunk uint64) []byte {
-	hashes := make([]byte, (length+chunk-1)/chunk*sha256.Size)
+	hashes := make([]byte, divideUp(length, chunk)*sha256.Size)
 	for at := uint64(0); at < uint64(len(data)); at += chunk {
 		piece := data[at:min(at+chunk, length)]
 		if !isZero(piece) {
 			sum := sha256.Sum256(piece)
-			copy(hashes[at/chunk*sha256.Size:], sum[:])
+			copy(hashAt(hashes, at/chunk), sum[:])
 		}
 	}
 	return hashes
 }
+
+// hashAt returns the hash of chunk i in a result of hashChunks.
+func hashAt(hashes []byte, i uint64) []byte {
+	return hashes[i*sha256.Size : (i+1)*sha256.Size]
+}
+
+// divideUp returns the number of units that cover a length.
+func divideUp(length, unit uint64) uint64 { return (length + unit - 1) / unit }
 
 // saveLoser saves the present version of a range, unless it is the same as the next one. Blocks that can't be read have
 // no version to lose.
@@ -77,13 +88,14 @@ func saveLoser(f File, offset, length uint64, next []byte, block uint64) error {
 		}
 		return f.Save(offset, length, old)
 	}
+
+	// The range has an unreadable block. The others are saved one by one.
 	if length <= block {
 		return nil
 	}
-
 	for at := uint64(0); at < length; at += block {
-		n := min(block, length-at)
-		if err := saveLoser(f, offset+at, n, part(next, at, n), block); err != nil {
+		blockLength := min(block, length-at)
+		if err := saveLoser(f, offset+at, blockLength, part(next, at, blockLength), block); err != nil {
 			return err
 		}
 	}

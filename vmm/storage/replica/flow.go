@@ -1,5 +1,7 @@
 package replica
 
+import "cmp"
+
 // A flush waits until a mirror has synced all that was sent before it. So the writer keeps that amount below what the
 // mirror has synced in the last three quarters of a second. The limit grows with each answer of a fast mirror, as in
 // TCP's slow start, and falls when the mirror slows down or the guest pauses. A slow but steady mirror therefore
@@ -28,13 +30,20 @@ type meter struct {
 }
 
 func (m *meter) advance(now int64) {
-	switch age := now - m.since; {
+	age := now - m.since
+	switch {
 	case age >= 2*meterInterval:
 		*m = meter{since: now}
 	case age >= meterInterval:
 		*m = meter{previous: m.present, since: m.since + meterInterval}
 	}
 }
+
+// total returns the bytes of both intervals.
+func (m *meter) total() uint64 { return m.present + m.previous }
+
+// clamp returns the value between least and most that is nearest to value.
+func clamp[T cmp.Ordered](value, least, most T) T { return min(max(value, least), most) }
 
 // flow is the part of a stream that limits what is sent.
 type flow struct {
@@ -84,7 +93,7 @@ func (f *flow) noteSynced(covered load) {
 
 // limit returns how many bytes a mirror may have unsynced.
 func (w *Writer) limit(l *link) uint64 {
-	return min(max(l.meter.present+l.meter.previous, w.config.MinUnsynced), w.config.MaxUnsynced)
+	return clamp(l.meter.total(), w.config.MinUnsynced, w.config.MaxUnsynced)
 }
 
 // flushThreshold returns the load for which a mirror gets a flush that nobody has asked for.
@@ -107,7 +116,8 @@ func (w *Writer) hasBackgroundRoom(l *link) bool { return l.unsynced.background 
 
 // dataRun returns the most chunks of data for one message of a catch-up or a repair.
 func (w *Writer) dataRun(l *link) uint64 {
-	return min(max(w.limit(l)/4/w.config.Chunk, 1), w.config.Run)
+	quarter := w.limit(l) / 4
+	return clamp(quarter/w.config.Chunk, 1, w.config.Run)
 }
 
 // isLagging reports whether a mirror has left a message unanswered for longer than Timeout.
@@ -121,7 +131,10 @@ func (w *Writer) getsWrites(l *link) bool {
 	if !l.up || l.isSpared() {
 		return false
 	}
-	return l.counted || (!l.peer.Queued && !w.isLagging(l))
+	if l.counted {
+		return true
+	}
+	return !l.peer.Queued && !w.isLagging(l)
 }
 
 // ownFlow limits the unsynced data of the local file in the same way. Otherwise one sync of a slow disk could take so
@@ -150,14 +163,15 @@ func (f *ownFlow) noteSynced(number uint64) {
 // ownLimit returns how many bytes the local file may have unsynced. No deadline is as short as Timeout here, so the
 // least limit is higher than a mirror's.
 func (w *Writer) ownLimit() uint64 {
-	return max(w.own.meter.present+w.own.meter.previous, 16*w.config.MinUnsynced)
+	return max(w.own.meter.total(), 16*w.config.MinUnsynced)
 }
 
 func (w *Writer) hasOwnRoom() bool { return w.own.written-w.own.synced < w.ownLimit() }
 
 // syncIfDue syncs the local file before its limit is reached.
 func (w *Writer) syncIfDue() {
-	if w.phase == open && w.own.written-w.own.requested > w.ownLimit()/4 {
+	unrequested := w.own.written - w.own.requested
+	if w.phase == open && unrequested > w.ownLimit()/4 {
 		w.syncFile()
 	}
 }

@@ -19,13 +19,16 @@ const (
 
 // updateLinks follows a new order.
 func (w *Writer) updateLinks() {
-	w.links = slices.DeleteFunc(slices.Clone(w.links), func(l *link) bool {
-		isListed := slices.ContainsFunc(w.order.Peers, func(p *logv1.CopyPeer) bool { return SameCopy(p.Id, l.peer.Id) })
-		if !isListed {
+	var listed []*link
+	for _, l := range w.links {
+		isPeer := func(p *logv1.CopyPeer) bool { return SameCopy(p.Id, l.peer.Id) }
+		if slices.ContainsFunc(w.order.Peers, isPeer) {
+			listed = append(listed, l)
+		} else {
 			w.hangUp(l)
 		}
-		return !isListed
-	})
+	}
+	w.links = listed
 
 	for _, peer := range w.order.Peers {
 		l := w.linkTo(peer.Id)
@@ -33,14 +36,18 @@ func (w *Writer) updateLinks() {
 			w.addLink(peer)
 			continue
 		}
-		if l.peer.InSync && !peer.InSync {
+
+		wasDroppedByCluster := l.peer.InSync && !peer.InSync
+		if wasDroppedByCluster {
 			l.drop()
 		}
+		// The unreadable blocks have a new source, so the next attempt need not wait.
 		if peer.FillsUnreadable && !l.peer.FillsUnreadable {
 			l.retryAt = w.now
 		}
 		w.setPeer(l, peer)
 	}
+
 	w.storeMembers() // one log entry can drop a copy and remove it
 }
 
@@ -67,30 +74,35 @@ func (w *Writer) storeMembers() {
 }
 
 // propose replaces the open proposal. Nil withdraws it.
-func (w *Writer) propose(c *logv1.InSyncChange) {
-	if c == w.proposal || w.phase == ended {
+func (w *Writer) propose(change *logv1.InSyncChange) {
+	if change == w.proposal || w.phase == ended {
 		return
 	}
-	if c != nil {
-		c.Version = w.order.Version
-		c.SessionKey = w.key
-		c.Checkpoint = w.label.Checkpoint
-		if c.Confirmed == nil {
-			c.Confirmed = w.label.Confirmed
+
+	if change != nil {
+		change.Version = w.order.Version
+		change.SessionKey = w.key
+		change.Checkpoint = w.label.Checkpoint
+		if change.Confirmed == nil {
+			change.Confirmed = w.label.Confirmed
 		}
 	}
-	w.proposal = c
-	w.effects.Propose(c)
+
+	w.proposal = change
+	w.effects.Propose(change)
 }
 
 // changeInSyncCopies stops counting the copies that have fallen out of sync, and makes the next proposal. One is open at a time.
 func (w *Writer) changeInSyncCopies() {
 	for _, l := range w.links {
+		// Flushes must still wait for a copy whose Add may commit.
 		mayStillJoin := w.proposal != nil && SameCopy(w.proposal.Id, l.peer.Id)
-		if l.dropping && !l.peer.InSync && !mayStillJoin {
+		isDropped := l.dropping && !l.peer.InSync
+		if isDropped && !mayStillJoin {
 			w.uncount(l)
 		}
 	}
+
 	if w.proposal != nil {
 		return
 	}
@@ -107,9 +119,10 @@ func (w *Writer) nextProposal() *logv1.InSyncChange {
 	// The Drop of a mirror with newer data would let the guest start on older ones.
 	for _, l := range w.links {
 		if l.newer != nil && l.peer.InSync {
-			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
+			return l.newerProposal()
 		}
 	}
+
 	// Flushes wait for a Drop.
 	for _, l := range w.links {
 		if l.dropping {
@@ -121,7 +134,7 @@ func (w *Writer) nextProposal() *logv1.InSyncChange {
 		isJoining := l.counted && !l.peer.InSync
 		switch {
 		case l.newer != nil:
-			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
+			return l.newerProposal()
 		case isJoining && l.whole >= l.joinAt:
 			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, Id: l.peer.Id}
 		case w.isScrubDone(l):
@@ -131,12 +144,21 @@ func (w *Writer) nextProposal() *logv1.InSyncChange {
 	return nil
 }
 
+// newerProposal returns the proposal which reports that a mirror has confirmed writes that the writer lacks.
+func (l *link) newerProposal() *logv1.InSyncChange {
+	return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
+}
+
 // countIfCaughtUp lets flushes wait for a mirror that has all data. Its Add follows after one more flush.
 func (w *Writer) countIfCaughtUp(l *link) {
-	isCaughtUp := l.lacksNothing() && l.wasFlushedWhole
-	if l.counted || l.peer.Retiring || !isCaughtUp || w.now < l.mayJoinAt {
+	if l.counted || l.peer.Retiring {
 		return
 	}
+	isCaughtUp := l.lacksNothing() && l.wasFlushedWhole
+	if !isCaughtUp || w.now < l.mayJoinAt {
+		return
+	}
+
 	l.counted = true
 	l.countedSince = w.now
 	l.joinAt = w.nextNumber()
@@ -170,18 +192,19 @@ func (l *link) dropAsUnreliable() {
 // checkDeadlines ends the streams, and drops the mirrors, that have kept the session waiting for too long.
 func (w *Writer) checkDeadlines(l *link) {
 	if !l.counted {
-		if l.awaitsAnswer() && w.now-l.silentSince > silenceTimeout {
+		if l.awaitsAnswer() && w.silence(l) > silenceTimeout {
 			w.hangUp(l)
 		}
 		return
 	}
 
-	// The age of the oldest message counts, and not that of the last answer: a mirror could answer drop by drop.
+	// The age of the oldest message counts, and not that of the last answer,
+	// because a mirror could work slowly through a long backlog.
 	if w.isLagging(l) {
 		l.dropAsUnreliable()
 		w.hangUp(l)
 	}
-	if !l.up && w.now-l.silentSince > Timeout {
+	if !l.up && w.silence(l) > Timeout {
 		l.dropAsUnreliable()
 	}
 	// A mirror could also keep a flush waiting with new streams, each of which it answers in time.
@@ -194,19 +217,27 @@ func (w *Writer) checkDeadlines(l *link) {
 	}
 }
 
+// silence returns the time since a mirror's last answer, or since the start of the wait for one.
+func (w *Writer) silence(l *link) int64 { return w.now - l.silentSince }
+
 // delaysGuest reports whether the start, a flush or the end of the session has waited too long for a counted mirror.
 func (w *Writer) delaysGuest(l *link) bool {
+	// A mirror is not responsible for the time before it was counted.
 	isOverdue := func(number uint64, since, timeout int64) bool {
-		return l.whole < number && w.now-max(since, l.countedSince) > timeout
+		waited := w.now - max(since, l.countedSince)
+		return l.whole < number && waited > timeout
 	}
+
 	switch {
 	case len(w.flushes) > 0:
 		return slices.ContainsFunc(w.flushes, func(f flush) bool { return isOverdue(f.number, f.since, Timeout) })
 	case w.phase == reconciling:
 		return isOverdue(w.openAt, w.phaseSince, reconcileTimeout)
 	case w.phase == closing:
-		sharedAt := max(w.phaseSince, w.checkpoints.storedAt)
-		return isOverdue(w.lastFlush, w.phaseSince, Timeout) || isOverdue(w.checkpoints.stored, sharedAt, Timeout)
+		checkpointSince := max(w.phaseSince, w.checkpoints.storedAt)
+		delaysLastFlush := isOverdue(w.lastFlush, w.phaseSince, Timeout)
+		delaysLastCheckpoint := isOverdue(w.checkpoints.stored, checkpointSince, Timeout)
+		return delaysLastFlush || delaysLastCheckpoint
 	}
 	return false
 }

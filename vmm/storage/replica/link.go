@@ -109,8 +109,11 @@ func (l *link) lacks(offset, length uint64) bool {
 }
 
 func (l *link) isBusy() bool {
-	isAtRest := l.up && l.isInSync() && l.lacksNothing()
-	return !isAtRest || l.awaitsAnswer() || l.strikes > 0 || l.scrub != nil
+	isComplete := l.up && l.isInSync() && l.lacksNothing()
+	if !isComplete || l.awaitsAnswer() {
+		return true
+	}
+	return l.strikes > 0 || l.scrub != nil // time ends the probation, and renews the allowance of a scrub
 }
 
 func (w *Writer) linkTo(id *logv1.CopyID) *link {
@@ -129,7 +132,7 @@ func (w *Writer) addLink(peer *logv1.CopyPeer) {
 		unknown:      newChunkSet(w.config),
 		blocked:      newChunkSet(w.config),
 	}
-	l.unknown.add(0, w.config.Size)
+	l.unknown.add(0, w.config.Size) // until adopt has seen the mirror's label
 	l.resetProgress(w.now)
 	w.setPeer(l, peer)
 	w.links = append(w.links, l)
@@ -142,10 +145,14 @@ func (w *Writer) setPeer(l *link, peer *logv1.CopyPeer) {
 		l.drop()
 	}
 
-	if peer.Verification == nil || !peer.InSync {
+	verification := peer.Verification
+	if verification == nil || !peer.InSync {
 		l.scrub = nil
-	} else if l.scrub == nil || l.scrub.order.Id != peer.Verification.Id {
-		l.scrub = newScrub(w.config, peer.Verification)
+		return
+	}
+	isRunning := l.scrub != nil && l.scrub.order.Id == verification.Id
+	if !isRunning {
+		l.scrub = newScrub(w.config, verification)
 	}
 }
 
@@ -162,6 +169,7 @@ func (w *Writer) hangUp(l *link) {
 	if !l.up {
 		return
 	}
+
 	unanswered := l.unanswered
 	uncertain := slices.Concat(l.unmarked, unanswered)
 	if len(unanswered) == 0 {
@@ -175,30 +183,39 @@ func (w *Writer) hangUp(l *link) {
 		l.dropAsUnreliable()
 	}
 
-	for _, s := range uncertain {
-		switch s.kind {
-		case Check:
-			l.unknown.add(s.offset, s.length)
-		case Write, Replace:
-			l.dirty.add(s.offset, s.length)
-		case Verify, Repair:
-			s.scrub.unverified.add(s.offset, s.length)
-		}
+	for _, message := range uncertain {
+		l.requeue(message)
 	}
-	for _, s := range unanswered {
-		if s.kind == Verify {
-			s.scrub.isWaiting = false
-		}
-		if s.kind == Fetch {
-			w.askNextSource(s.fetch)
+
+	// These answers will never come.
+	for _, message := range unanswered {
+		switch message.kind {
+		case Verify:
+			message.scrub.isWaiting = false
+		case Fetch:
+			w.askNextSource(message.fetch)
 		}
 	}
 }
 
+// requeue returns the range of a message that the copy may have lost to the bitmap from which it is sent again.
+func (l *link) requeue(s sent) {
+	switch s.kind {
+	case Check:
+		l.unknown.add(s.offset, s.length)
+	case Write, Replace:
+		l.dirty.add(s.offset, s.length)
+	case Verify, Repair:
+		s.scrub.unverified.add(s.offset, s.length)
+	}
+}
+
+// send appends a message to the stream to a mirror. s has the fields of its record that the message does not show.
 func (w *Writer) send(l *link, m Message, s sent) {
 	if !l.awaitsAnswer() {
 		l.silentSince = w.now
 	}
+
 	s.kind = m.Kind
 	s.offset = m.Offset
 	s.length = m.Length
@@ -217,7 +234,9 @@ func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
 		return
 	}
 	defer w.step()
-	if !l.awaitsAnswer() || !w.isAnswerTo(l.unanswered[0], ack) {
+
+	isExpected := l.awaitsAnswer() && w.isAnswerTo(l.unanswered[0], ack)
+	if !isExpected {
 		w.hangUp(l)
 		return
 	}
@@ -230,6 +249,12 @@ func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
 		l.catchingUp--
 	}
 
+	w.applyAnswer(l, s, ack)
+	l.noteProgress(w.now)
+}
+
+// applyAnswer passes a valid answer to the bitmaps, the scrub or the fetch that its message belongs to.
+func (w *Writer) applyAnswer(l *link, s sent, ack Ack) {
 	switch s.kind {
 	case Write, Replace, Repair:
 		l.unmarked = append(l.unmarked, s)
@@ -244,25 +269,35 @@ func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
 	case Flush, FlushWhole:
 		l.noteFlushed(s)
 	}
+
+	// The chunks that a comparison has found unreadable are sent again, which replaces them on the mirror.
 	if ack.Unreadable != 0 && s.kind != Fetch {
 		w.noteHealed(l.peer.Id)
 	}
-	l.noteProgress(w.now)
 }
 
 // isAnswerTo reports whether an answer is valid for a message.
 func (w *Writer) isAnswerTo(s sent, ack Ack) bool {
-	chunks := (s.length + w.config.Chunk - 1) / w.config.Chunk
-	if ack.Kind != s.kind || uint64(bits.Len64(ack.Differing|ack.Unreadable)) > chunks {
+	if ack.Kind != s.kind {
 		return false
 	}
-	if s.kind == Fetch {
-		return len(ack.Data) == 0 || uint64(len(ack.Data)) == s.length
+
+	highestChunk := uint64(bits.Len64(ack.Differing | ack.Unreadable)) // counted from 1
+	if highestChunk > divideUp(s.length, w.config.Chunk) {
+		return false
 	}
-	isComparison := s.kind == Check || s.kind == Verify
-	return len(ack.Data) == 0 && (isComparison || ack.Unreadable == 0)
+
+	hasData := len(ack.Data) > 0
+	switch s.kind {
+	case Fetch:
+		return !hasData || uint64(len(ack.Data)) == s.length
+	case Check, Verify:
+		return !hasData
+	}
+	return !hasData && ack.Unreadable == 0
 }
 
+// noteFlushed records what the answer to a flush proves about the copy.
 func (l *link) noteFlushed(s sent) {
 	l.flushes--
 	l.failures = 0

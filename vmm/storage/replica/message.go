@@ -75,7 +75,8 @@ func encodeLabel(label *logv1.CopyLabel) []byte {
 // DecodeLabel decodes an untrusted label. The error is ErrProtocol.
 func DecodeLabel(data []byte) (*logv1.CopyLabel, error) {
 	label := new(logv1.CopyLabel)
-	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(data, label); err != nil {
+	options := proto.UnmarshalOptions{DiscardUnknown: true}
+	if err := options.Unmarshal(data, label); err != nil {
 		return nil, ErrProtocol
 	}
 	if len(label.Members) > MaxCopies || !isValidLog(label.Log) {

@@ -20,16 +20,19 @@ func SameCopy(a, b *logv1.CopyID) bool {
 // NeedsSession reports whether a host's order has a mirror that must catch up, be dropped, be verified, or show
 // that it works again. The writer's host then runs a session, even without a guest.
 func NeedsSession(o *logv1.ReplicationOrder) bool {
-	return o.GetWriter() && slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool {
-		mustJoin := !p.InSync && !p.Retiring
-		mustLeave := p.InSync && p.Retiring
-		mustBeVerified := p.InSync && p.Verification != nil
-		return mustJoin || mustLeave || mustBeVerified || p.Failing
-	})
+	return o.GetWriter() && slices.ContainsFunc(o.Peers, needsWork)
+}
+
+func needsWork(p *logv1.CopyPeer) bool {
+	mustJoin := !p.InSync && !p.Retiring
+	mustLeave := p.InSync && p.Retiring
+	mustBeVerified := p.InSync && p.Verification != nil
+	return mustJoin || mustLeave || mustBeVerified || p.Failing
 }
 
 // MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in sync, and
 // no session with that order proposes to add one. The result of MarkChanged must be stored first.
 func MayReplace(o *logv1.ReplicationOrder) bool {
-	return o.GetWriter() && !slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool { return p.InSync || !p.Retiring })
+	isOrMayBeInSync := func(p *logv1.CopyPeer) bool { return p.InSync || !p.Retiring }
+	return o.GetWriter() && !slices.ContainsFunc(o.Peers, isOrMayBeInSync)
 }

@@ -31,12 +31,13 @@ func (l *link) noteProgress(now int64) {
 
 // watchProgress follows each tick.
 func (w *Writer) watchProgress(l *link) {
-	// Neither wait is the mirror's fault.
-	if l.up && (l.peer.Queued || !l.blocked.isEmpty()) {
+	// A wait in the queue, or for the writer's disk, is not the mirror's fault.
+	waitsForOthers := l.peer.Queued || !l.blocked.isEmpty()
+	if l.up && waitsForOthers {
 		l.resetProgress(w.now)
 	}
 	// The writes during a long absence must not count against the mirror when it is back.
-	if !l.up && w.now-l.silentSince > stallTime {
+	if !l.up && w.silence(l) > stallTime {
 		l.leastWork = math.MaxUint64
 	}
 }
@@ -45,15 +46,15 @@ func (w *Writer) watchProgress(l *link) {
 // catch-ups and verifications are.
 func (w *Writer) Progress() (list []*logv1.CopyProgress) {
 	for _, l := range w.links {
-		p := &logv1.CopyProgress{Id: l.peer.Id, Condition: w.condition(l)}
+		progress := &logv1.CopyProgress{Id: l.peer.Id, Condition: w.condition(l)}
 		if l.scrub != nil {
-			p.Percent = l.scrub.percent()
+			progress.Percent = l.scrub.percent()
 		} else if !l.peer.InSync {
-			p.Percent = w.percent(l)
+			progress.Percent = w.percent(l)
 		}
 
-		if l.scrub != nil || p.Condition != logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED {
-			list = append(list, p)
+		if l.scrub != nil || progress.Condition != logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED {
+			list = append(list, progress)
 		}
 	}
 	return list
@@ -66,13 +67,17 @@ func (w *Writer) percent(l *link) uint32 {
 	return uint32((size - missing) * 100 / max(size, 1))
 }
 
+// condition returns why a mirror is not in sync, or is unreliable. The first case that applies takes precedence.
 func (w *Writer) condition(l *link) logv1.CopyCondition {
 	isStalled := !l.counted && w.now-l.advancedAt > stallTime
-	isSilent := !l.up || (l.awaitsAnswer() && w.now-l.silentSince > Timeout)
+	isOverdue := l.awaitsAnswer() && w.silence(l) > Timeout
+	isSilent := !l.up || isOverdue
+	waitsForWriter := l.up && !l.counted && !l.blocked.isEmpty()
+
 	switch {
 	case l.peer.Retiring || l.newer != nil:
 		return logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED
-	case l.up && !l.counted && !l.blocked.isEmpty():
+	case waitsForWriter:
 		return logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
 	case isStalled && isSilent:
 		return logv1.CopyCondition_COPY_CONDITION_UNREACHABLE

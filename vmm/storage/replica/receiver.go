@@ -51,7 +51,7 @@ func (r *Receiver) Accept(epoch *logv1.Incarnation, size uint64) (*Stream, *logv
 	if CompareEpochs(epoch, r.label.Epoch) < 0 {
 		return nil, nil, ErrFenced
 	}
-	r.stream = nil
+	r.stream = nil // the previous stream ends, also if this one fails below
 
 	// The directory may have been put back from a snapshot while the receiver was running.
 	stored, err := r.mirror.LoadLabel()
@@ -124,14 +124,17 @@ func (s *Stream) Handle(m Message) (Ack, error) {
 
 func (s *Stream) apply(m Message) (Ack, error) {
 	r := s.receiver
-	if m.Offset > s.size || m.Length > s.size-m.Offset {
+	isInVolume := m.Offset <= s.size && m.Length <= s.size-m.Offset
+	if !isInVolume {
 		return Ack{}, ErrProtocol
 	}
+
 	// The first message of a stream must adopt the copy, and no later one may.
 	isAdopt := m.Kind == Adopt || m.Kind == AdoptPartial
 	if isAdopt == s.adopted {
 		return Ack{}, ErrProtocol
 	}
+
 	if err := checkSize(r.file, r.label); err != nil {
 		return Ack{}, err
 	}
@@ -162,6 +165,7 @@ func (s *Stream) adopt(kind Kind) error {
 	})
 }
 
+// write applies a Write, a Replace or a Repair.
 func (s *Stream) write(m Message) error {
 	r := s.receiver
 	if len(m.Data) == 0 {
@@ -170,6 +174,7 @@ func (s *Stream) write(m Message) error {
 		return ErrProtocol
 	}
 
+	// The mirror may have the only good version of the range.
 	if m.Kind != Write {
 		if m.Length > maxRun*r.config.Chunk {
 			return ErrProtocol
@@ -178,12 +183,16 @@ func (s *Stream) write(m Message) error {
 			return err
 		}
 	}
+
+	// A catch-up sends its chunks out of order, so the file is not the volume of any one moment until it has ended.
 	if s.isCatchingUp {
 		if err := r.relabel(func(label *logv1.CopyLabel) { label.Partial = true }); err != nil {
 			return err
 		}
 		s.isCatchingUp = false
 	}
+
+	// The log must have a range before it changes. See Repair for the exception.
 	if m.Kind != Repair {
 		if err := r.logRange(m.Offset, m.Length, r.config.Region); err != nil {
 			return err
@@ -195,29 +204,34 @@ func (s *Stream) write(m Message) error {
 // compare answers a Check or a Verify.
 func (r *Receiver) compare(m Message) (ack Ack, _ error) {
 	chunk := r.config.Chunk
-	chunks := (m.Length + chunk - 1) / chunk
+	chunks := divideUp(m.Length, chunk)
 	if chunks > maxRun || uint64(len(m.Data)) != chunks*sha256.Size {
 		return ack, ErrProtocol
 	}
+
 	if m.Kind == Verify {
 		r.file.DropCache(m.Offset, m.Length)
 		defer r.file.DropCache(m.Offset, m.Length) // a scrub would otherwise displace what guests have cached
 	}
 
-	all, errOfAll := r.file.Read(m.Offset, m.Length)
-	for i := range chunks {
-		length := min(chunk, m.Length-i*chunk)
-		var data []byte
-		var err error
-		if errOfAll == nil {
-			data = part(all, i*chunk, length)
-		} else {
-			data, err = r.file.Read(m.Offset+i*chunk, length)
+	// One read usually suffices. After a failure, a read of each chunk finds the unreadable ones.
+	whole, wholeErr := r.file.Read(m.Offset, m.Length)
+	readChunk := func(at, length uint64) ([]byte, error) {
+		if wholeErr != nil {
+			return r.file.Read(m.Offset+at, length)
 		}
+		return part(whole, at, length), nil
+	}
 
+	for i := range chunks {
+		at := i * chunk
+		length := min(chunk, m.Length-at)
+		data, err := readChunk(at, length)
 		if err != nil {
 			ack.Unreadable |= 1 << i
-		} else if !bytes.Equal(hashChunks(data, length, chunk), m.Data[i*sha256.Size:][:sha256.Size]) {
+			continue
+		}
+		if hash := hashChunks(data, length, chunk); !bytes.Equal(hash, hashAt(m.Data, i)) {
 			ack.Differing |= 1 << i
 		}
 	}
@@ -235,13 +249,15 @@ func (r *Receiver) fetch(m Message) (Ack, error) {
 	return Ack{Data: data}, nil
 }
 
+// flush applies a Flush or a FlushWhole.
 func (s *Stream) flush(m Message) error {
 	r := s.receiver
-	writers, err := DecodeLabel(m.Data)
+	writerLabel, err := DecodeLabel(m.Data)
 	if err != nil {
 		return err
 	}
-	if CompareEpochs(writers.Checkpoint.GetEpoch(), s.epoch) > 0 {
+	// No writer has a checkpoint of a later session than its own.
+	if CompareEpochs(writerLabel.Checkpoint.GetEpoch(), s.epoch) > 0 {
 		return ErrProtocol
 	}
 
@@ -252,19 +268,24 @@ func (s *Stream) flush(m Message) error {
 	if isWhole {
 		s.isCatchingUp = false
 	}
-	hasMark := writers.Mark != 0
+
+	// Without a mark there is nothing to store, unless a failed store must be repeated.
+	hasMark := writerLabel.Mark != 0
 	if !hasMark && !r.isUnsure {
 		return nil
 	}
 
 	return r.relabel(func(label *logv1.CopyLabel) {
-		label.Mark = max(label.Mark, writers.Mark)
+		label.Mark = max(label.Mark, writerLabel.Mark)
 		if hasMark && isWhole {
 			// The file is durably equal to the writer's now, so the writer's log is right for it too.
 			label.Partial = false
-			label.Checkpoint = writers.Checkpoint
-			label.Log = writers.Log
-			label.Confirmed = earlier(later(label.Confirmed, writers.Confirmed), writers.Checkpoint)
+			label.Checkpoint = writerLabel.Checkpoint
+			label.Log = writerLabel.Log
+
+			// The confirmed checkpoint is the latest known one, but never after the copy's own checkpoint.
+			confirmed := later(label.Confirmed, writerLabel.Confirmed)
+			label.Confirmed = earlier(confirmed, writerLabel.Checkpoint)
 		}
 	})
 }

@@ -29,6 +29,7 @@ func newScrub(config Config, order *logv1.Verification) *scrub {
 		toFetch:    newChunkSet(config),
 		differing:  newChunkSet(config),
 	}
+
 	for _, e := range order.Extents {
 		s.unverified.add(e.GetOffset(), e.GetLength())
 	}
@@ -46,11 +47,13 @@ func (s *scrub) changesWriter() bool {
 func (s *scrub) isUnderWay() bool { return s.isWaiting || s.fetching > 0 }
 
 func (s *scrub) hasWork() bool {
-	return s.isUnderWay() || !s.unverified.isEmpty() || !s.toSend.isEmpty() || !s.toFetch.isEmpty()
+	hasChunks := !s.unverified.isEmpty() || !s.toSend.isEmpty() || !s.toFetch.isEmpty()
+	return s.isUnderWay() || hasChunks
 }
 
 func (s *scrub) percent() uint32 {
-	return uint32(100 * (s.total - min(s.unverified.count, s.total)) / max(s.total, 1))
+	verified := s.total - min(s.unverified.count, s.total)
+	return uint32(100 * verified / max(s.total, 1))
 }
 
 func (s *scrub) result(id *logv1.CopyID) *logv1.InSyncChange {
@@ -64,39 +67,55 @@ func (s *scrub) result(id *logv1.CopyID) *logv1.InSyncChange {
 
 // repairsWriter reports whether the scrub of a mirror may still change the local file.
 func (l *link) repairsWriter() bool {
-	return l.scrub != nil && l.scrub.changesWriter() && l.scrub.hasWork() && l.isInSync()
+	if l.scrub == nil || !l.isInSync() {
+		return false
+	}
+	return l.scrub.changesWriter() && l.scrub.hasWork()
 }
 
+// isScrubDone reports whether the scrub of a mirror has a result, and its repairs are durable on both copies.
 func (w *Writer) isScrubDone(l *link) bool {
 	s := l.scrub
-	return s != nil && !s.hasWork() && l.whole >= s.lastRepair && w.synced >= s.lastLocalRepair
+	if s == nil || s.hasWork() {
+		return false
+	}
+	return l.whole >= s.lastRepair && w.synced >= s.lastLocalRepair
 }
 
 // mayScrub reports whether the scrub of a mirror may take its next step.
 func (w *Writer) mayScrub(l *link) bool {
 	s := l.scrub
-	if s == nil || s.isUnderWay() || !s.hasWork() {
+	if s == nil {
 		return false
 	}
-	// Any other mirror may rightly differ.
-	if !l.up || !l.isInSync() || !l.lacksNothing() {
+	if s.isUnderWay() || !s.hasWork() {
 		return false
 	}
 
-	if s.changesWriter() && w.phase == reconciling {
-		return true // the guest waits, so no rate applies
-	}
-	// A guest's cache would not match its disk any more.
-	if s.changesWriter() && w.config.HasGuest {
+	// Any other mirror may rightly differ.
+	shouldBeEqual := l.up && l.isInSync() && l.lacksNothing()
+	if !shouldBeEqual {
 		return false
 	}
-	return w.phase == open && w.allowance > 0 && w.hasBackgroundRoom(l)
+
+	if s.changesWriter() {
+		if w.phase == reconciling {
+			return true // the guest waits, so no rate applies
+		}
+		if w.config.HasGuest {
+			return false // the guest's cache would not match its disk any more
+		}
+	}
+
+	isWithinLimits := w.allowance > 0 && w.hasBackgroundRoom(l)
+	return w.phase == open && isWithinLimits
 }
 
 // continueScrub takes steps until one waits for the mirror.
 func (w *Writer) continueScrub(l *link) {
 	for w.mayScrub(l) {
-		switch s := l.scrub; {
+		s := l.scrub
+		switch {
 		case !s.toSend.isEmpty():
 			w.repairMirror(l, s)
 		case !s.toFetch.isEmpty():
@@ -110,21 +129,24 @@ func (w *Writer) continueScrub(l *link) {
 // verifyNext sends the hashes of the next chunks, as the local disk has them.
 func (w *Writer) verifyNext(l *link, s *scrub) {
 	offset, length := s.unverified.takeRun(w.config.Run)
+	onUnreadable := func(offset, length uint64) { w.healForScrub(s, offset, length) }
+
 	w.file.DropCache(offset, length)
-	runs := w.read(offset, length, func(offset, length uint64) { w.healForScrub(s, offset, length) })
+	runs := w.read(offset, length, onUnreadable)
 	w.file.DropCache(offset, length) // a scrub would otherwise displace what guests have cached
 	if len(runs) == 0 {
 		return
 	}
 
-	for _, later := range runs[1:] {
-		s.unverified.add(later.offset, later.length)
+	// Only one message may be under way, so the runs after an unreadable chunk wait for another turn.
+	for _, postponed := range runs[1:] {
+		s.unverified.add(postponed.offset, postponed.length)
 	}
-	r := runs[0]
+
+	first := runs[0]
 	s.isWaiting = true
-	w.allowance -= int64(len(r.data))
-	m := Message{Kind: Verify, Offset: r.offset, Length: r.length, Data: hashChunks(r.data, r.length, w.config.Chunk)}
-	w.send(l, m, sent{origin: fromScrub, scrub: s})
+	w.allowance -= int64(len(first.data))
+	w.send(l, first.hashMessage(Verify, w.config.Chunk), sent{origin: fromScrub, scrub: s})
 }
 
 // healForScrub verifies an unreadable chunk of the local file again after it is healed. Otherwise the chunk is a difference.
@@ -161,7 +183,7 @@ func (s *scrub) noteAnswer(offset uint64, ack Ack) {
 func (w *Writer) repairMirror(l *link, s *scrub) {
 	for _, r := range w.readRun(&s.toSend, w.dataRun(l), s.differing.add) {
 		w.allowance -= int64(len(r.data))
-		w.send(l, Message{Kind: Repair, Offset: r.offset, Length: r.length, Data: r.data}, sent{origin: fromScrub, scrub: s})
+		w.send(l, r.dataMessage(Repair), sent{origin: fromScrub, scrub: s})
 		s.lastRepair = w.nextNumber()
 	}
 }
@@ -170,27 +192,33 @@ func (w *Writer) repairMirror(l *link, s *scrub) {
 func (w *Writer) repairWriter(l *link, s *scrub) {
 	f := &fetch{accepts: func(source *link) bool { return source == l }}
 	f.offset, f.length = s.toFetch.takeRun(w.dataRun(l))
-	f.done = func(data []byte) {
-		s.fetching--
-		isCancelled := l.scrub != s
-		isReadByGuest := w.hasOpened && w.config.HasGuest
-		if data == nil && l.up { // the mirror can't read what it has just compared, and a retry might never end
-			s.differing.add(f.offset, f.length)
-			return
-		}
-		if data == nil || isCancelled || isReadByGuest || w.phase > closing {
-			s.unverified.add(f.offset, f.length)
-			return
-		}
+	f.done = func(data []byte) { w.finishWriterRepair(l, s, f, data) }
 
-		if err := w.replaceLocally(f.offset, data); err != nil {
-			w.Fail(err)
-			return
-		}
-		s.lastLocalRepair = w.syncFile()
-	}
 	s.fetching++
 	w.startFetch(f)
+}
+
+// finishWriterRepair handles the result of a fetch of repairWriter. data is nil if the mirror has not delivered the range.
+func (w *Writer) finishWriterRepair(l *link, s *scrub, f *fetch, data []byte) {
+	s.fetching--
+	if data == nil && l.up { // the mirror can't read what it has just compared, and a retry might never end
+		s.differing.add(f.offset, f.length)
+		return
+	}
+
+	isCancelled := l.scrub != s || w.phase > closing
+	isReadByGuest := w.hasOpened && w.config.HasGuest
+	mayReplace := !isCancelled && !isReadByGuest
+	if data == nil || !mayReplace {
+		s.unverified.add(f.offset, f.length)
+		return
+	}
+
+	if err := w.replaceLocally(f.offset, data); err != nil {
+		w.Fail(err)
+		return
+	}
+	s.lastLocalRepair = w.syncFile()
 }
 
 // replaceLocally saves a range of the local file, and overwrites it. The range is not logged: see Repair.

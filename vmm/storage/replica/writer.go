@@ -114,8 +114,7 @@ func (w *Writer) enter(p phase) {
 
 // Update passes the host's order for the volume. Orders may repeat, and an older one is ignored.
 func (w *Writer) Update(o *logv1.ReplicationOrder) {
-	isKnown := w.order != nil && o.GetGeneration() == w.order.Generation && o.GetVersion() <= w.order.Version
-	if w.phase == ended || isKnown {
+	if w.phase == ended || w.hasSeen(o) {
 		return
 	}
 	if err := w.checkRight(o); err != nil {
@@ -126,7 +125,7 @@ func (w *Writer) Update(o *logv1.ReplicationOrder) {
 	w.order = o
 	w.propose(nil) // the cluster has decided it, or the next step repeats it
 	switch {
-	case !w.owns(o):
+	case !w.owns(o): // the session has no epoch yet
 		w.propose(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN})
 	case w.phase == awaitingEpoch:
 		w.enter(syncing)
@@ -137,20 +136,20 @@ func (w *Writer) Update(o *logv1.ReplicationOrder) {
 	}
 }
 
+// hasSeen reports whether the session has had an order, or a later one of the same generation.
+func (w *Writer) hasSeen(o *logv1.ReplicationOrder) bool {
+	if w.order == nil {
+		return false
+	}
+	return o.GetGeneration() == w.order.Generation && o.GetVersion() <= w.order.Version
+}
+
 // owns reports whether the epoch of an order is this session's.
 func (w *Writer) owns(o *logv1.ReplicationOrder) bool { return bytes.Equal(o.GetSessionKey(), w.key) }
 
 // checkRight returns why the session can't continue with a new order, or nil.
 func (w *Writer) checkRight(o *logv1.ReplicationOrder) error {
-	isRestored := w.order != nil && o.GetGeneration() != w.order.Generation
-	if !o.GetWriter() || isRestored {
-		return ErrDeposed
-	}
-	if w.phase > awaitingEpoch && !w.owns(o) {
-		return ErrDeposed
-	}
-	// The file has been a mirror of a later session, whose order this host has not passed yet.
-	if w.phase == awaitingEpoch && w.owns(o) && CompareEpochs(o.Epoch, w.label.Epoch) <= 0 {
+	if w.isDeposedBy(o) {
 		return ErrDeposed
 	}
 
@@ -165,6 +164,22 @@ func (w *Writer) checkRight(o *logv1.ReplicationOrder) error {
 		return ErrPartial
 	}
 	return nil
+}
+
+// isDeposedBy reports whether an order shows that the session has lost the right to write.
+func (w *Writer) isDeposedBy(o *logv1.ReplicationOrder) bool {
+	isRestored := w.order != nil && o.GetGeneration() != w.order.Generation
+	if !o.GetWriter() || isRestored {
+		return true
+	}
+
+	// A session that has begun continues only while the epoch is its own.
+	if w.phase > awaitingEpoch {
+		return !w.owns(o)
+	}
+
+	// The file has been a mirror of a later session, whose order this host has not passed yet.
+	return w.owns(o) && CompareEpochs(o.Epoch, w.label.Epoch) <= 0
 }
 
 // begin stores the label of the session, after the local file is durable.
@@ -192,7 +207,8 @@ func (w *Writer) CanWrite(length uint64) bool {
 	if w.phase != open || !w.hasOwnRoom() {
 		return false
 	}
-	return !slices.ContainsFunc(w.links, func(l *link) bool { return w.getsWrites(l) && !w.hasRoom(l, length) })
+	mustWaitFor := func(l *link) bool { return w.getsWrites(l) && !w.hasRoom(l, length) }
+	return !slices.ContainsFunc(w.links, mustWaitFor)
 }
 
 // Write stores data at offset, or length zeros if data is nil. Write requires CanWrite(len(data)), and a range within
@@ -201,6 +217,8 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 	if err := w.endIfShrunk(); err != nil {
 		return err
 	}
+
+	// The activity log must have the range before the file changes.
 	isNewRegion := !isLogged(w.label.Log, offset, length)
 	if err := w.logRange(offset, length, w.config.Region); err != nil {
 		return err
@@ -211,16 +229,19 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 
 	err := w.file.Write(offset, length, data)
 	for _, l := range w.links {
+		// After a failure the content of the range is unknown, so the catch-up must read it from the file.
 		if err == nil && w.getsWrites(l) {
-			m := Message{Kind: Write, Offset: offset, Length: length, Data: data}
-			w.send(l, m, sent{origin: fromGuest, isNewRegion: isNewRegion})
+			write := Message{Kind: Write, Offset: offset, Length: length, Data: data}
+			w.send(l, write, sent{origin: fromGuest, isNewRegion: isNewRegion})
 		} else {
 			l.dirty.add(offset, length)
 		}
+
 		if l.blocked.overlaps(offset, length) { // the write may have replaced the bad block
 			l.retryAt = min(l.retryAt, w.now+minRetryDelay)
 		}
 	}
+
 	w.step()
 	return err
 }
@@ -258,9 +279,13 @@ func (w *Writer) syncFile() uint64 {
 
 // Synced reports that the Effects.Sync with a number has succeeded, and so have those before it.
 func (w *Writer) Synced(number uint64) {
-	if w.phase == ended || w.endIfShrunk() != nil {
+	if w.phase == ended {
 		return
 	}
+	if err := w.endIfShrunk(); err != nil {
+		return
+	}
+
 	w.synced = max(w.synced, number)
 	w.own.noteSynced(number)
 	if w.phase == syncing {
@@ -272,7 +297,7 @@ func (w *Writer) Synced(number uint64) {
 // Close ends the session cleanly, after the guest's last request. Close waits like a flush.
 func (w *Writer) Close() {
 	switch {
-	case w.phase < reconciling:
+	case w.phase < reconciling: // the session has changed nothing
 		w.Fail(nil)
 	case w.phase < closing:
 		w.enter(closing)
@@ -286,6 +311,7 @@ func (w *Writer) Fail(err error) {
 	if w.phase == ended {
 		return
 	}
+
 	w.propose(nil)
 	w.enter(ended)
 	for _, l := range w.links {
@@ -296,9 +322,7 @@ func (w *Writer) Fail(err error) {
 
 // Tick sets the time. The caller ticks about ten times a second, and after a stall first passes waiting answers.
 func (w *Writer) Tick(now int64) {
-	rate := int64(w.order.GetCatchUpBytesPerSecond())
-	elapsed := float64(min(now-w.now, second)) / float64(second)
-	w.allowance = min(w.allowance+int64(float64(rate)*elapsed), max(rate/4, 1))
+	w.refillAllowance(now - w.now)
 	w.now = now
 	w.own.meter.advance(now)
 
@@ -309,6 +333,16 @@ func (w *Writer) Tick(now int64) {
 		l.retryBlocked(now)
 	}
 	w.step()
+}
+
+// refillAllowance adds the bytes that catch-ups and scrubs have earned in elapsed nanoseconds. At most those of
+// a quarter of a second accumulate.
+func (w *Writer) refillAllowance(elapsed int64) {
+	rate := int64(w.order.GetCatchUpBytesPerSecond())
+	seconds := float64(min(elapsed, second)) / float64(second)
+	earned := int64(float64(rate) * seconds)
+	most := max(rate/4, 1)
+	w.allowance = min(w.allowance+earned, most)
 }
 
 // IsBusy reports whether the passing of time alone may make the session act. A caller that also ticks before each
@@ -328,7 +362,7 @@ func (w *Writer) HasOtherCopy() bool {
 // step does all that is due.
 func (w *Writer) step() {
 	if w.phase == closed && !slices.ContainsFunc(w.links, (*link).awaitsAnswer) {
-		w.Fail(nil)
+		w.Fail(nil) // a clean end: the mirrors have stored the last label
 	}
 	if w.phase < reconciling || w.phase > closing {
 		return
@@ -341,20 +375,35 @@ func (w *Writer) step() {
 		w.checkpoints.isNeeded = true // the file has writes after its checkpoint, if the last session has crashed
 		w.effects.Open()
 	}
+
 	w.takeCheckpoints()
 	w.syncIfDue()
 	for _, l := range w.links {
 		w.feed(l)
 	}
-	w.changeInSyncCopies()
+	w.changeInSyncCopies() // feed may have counted a mirror, or finished its scrub
 
-	for w.phase != ended && len(w.flushes) > 0 && w.isDurable(w.flushes[0].number) {
-		w.effects.Complete(w.flushes[0].id)
-		w.flushes = w.flushes[1:]
-	}
-	if w.phase == closing && w.isDurable(w.lastFlush) && w.hasLastCheckpoint() {
+	w.completeFlushes()
+	if w.mayFinishClose() {
 		w.finishClose()
 	}
+}
+
+// completeFlushes answers the oldest flushes, as far as their writes are durable.
+func (w *Writer) completeFlushes() {
+	for w.phase != ended && len(w.flushes) > 0 {
+		oldest := w.flushes[0]
+		if !w.isDurable(oldest.number) {
+			return
+		}
+		w.effects.Complete(oldest.id)
+		w.flushes = w.flushes[1:]
+	}
+}
+
+// mayFinishClose reports whether the counted copies have all writes of a closing session, and its last checkpoint.
+func (w *Writer) mayFinishClose() bool {
+	return w.phase == closing && w.isDurable(w.lastFlush) && w.hasLastCheckpoint()
 }
 
 // mayOpen reports whether each in-sync copy is durably equal to the local file, and no repair will change that file.
@@ -381,7 +430,8 @@ func (w *Writer) finishClose() {
 
 	w.enter(closed)
 	for _, l := range w.links {
-		if l.up && l.counted && l.lacksNothing() {
+		isEqual := l.up && l.counted && l.lacksNothing()
+		if isEqual {
 			w.flushAll(l)
 		} else {
 			w.hangUp(l)

@@ -72,6 +72,7 @@ func Create(f *os.File, size int64) error {
 	if !isInRange(size) || size%sectorSize != 0 {
 		return fmt.Errorf("%d bytes is not a valid size of a qcow2 image", size)
 	}
+
 	if _, err := f.WriteAt(newHeader(size), 0); err != nil {
 		return err
 	}
@@ -118,14 +119,17 @@ func Size(f io.ReaderAt) (size int64, err error) {
 	}
 
 	size = int64(be.Uint64(header[sizeAt:]))
+	isVersion3 := be.Uint32(header[magicAt:]) == magic && be.Uint32(header[versionAt:]) == version
+	incompatibleFeatures := be.Uint64(header[incompatibleFeaturesAt:])
+
 	switch {
-	case be.Uint32(header[magicAt:]) != magic || be.Uint32(header[versionAt:]) != version:
+	case !isVersion3:
 		return 0, errors.New("the file is not a qcow2 image of version 3")
 	case be.Uint64(header[backingFileAt:]) != 0:
 		return 0, errors.New("the qcow2 image has a backing file")
 	case be.Uint32(header[encryptionAt:]) != 0:
 		return 0, errors.New("the qcow2 image is encrypted")
-	case be.Uint64(header[incompatibleFeaturesAt:])&featureExternalData != 0:
+	case incompatibleFeatures&featureExternalData != 0:
 		return 0, errors.New("the data of the qcow2 image are in another file")
 	case !isInRange(size):
 		return 0, fmt.Errorf("the qcow2 image has an invalid size of %d bytes", size)
@@ -151,15 +155,21 @@ func Grow(f *os.File, size int64) error {
 		return errors.New("the qcow2 image has internal snapshots, so it can't grow")
 	}
 
-	// An uploaded image may have other clusters. An L1 entry leads to one cluster of L2 entries, each of which has
-	// 1<<3 bytes and leads to one cluster of the disk.
-	bits := be.Uint32(header[clusterBitsAt:])
-	bytesPerEntry := int64(1) << (2*bits - 3)
-	neededEntries := (size + bytesPerEntry - 1) / bytesPerEntry
-	if neededEntries > int64(be.Uint32(header[l1EntriesAt:])) {
+	if neededL1Entries(header, size) > int64(be.Uint32(header[l1EntriesAt:])) {
 		return errors.New("the L1 table is too small for this size: the image was not created by Blixard")
 	}
 
 	_, err = f.WriteAt(be.AppendUint64(nil, uint64(size)), sizeAt)
 	return err
+}
+
+// neededL1Entries returns the length of the L1 table for a disk of size bytes. An uploaded image may have clusters
+// of another size than a new one, so that size comes from the header.
+func neededL1Entries(header []byte, size int64) int64 {
+	const entryBits = 3 // 1<<3 is entryBytes
+
+	// An L1 entry leads to one cluster of L2 entries, and each of those to one cluster of the disk.
+	bits := be.Uint32(header[clusterBitsAt:])
+	bytesPerEntry := int64(1) << (2*bits - entryBits)
+	return (size + bytesPerEntry - 1) / bytesPerEntry
 }

@@ -64,11 +64,11 @@ const convertAdvice = "convert it with qemu-img convert -O qcow2"
 // ErrRefused.
 func Recognise(head []byte) (uint64, error) {
 	for _, format := range refusedFormats {
-		if len(head) >= format.at && bytes.HasPrefix(head[format.at:], []byte(format.magic)) {
+		if hasMagicAt(head, format.at, format.magic) {
 			return 0, fmt.Errorf("%w: the image is %s; %s", ErrRefused, format.name, format.advice)
 		}
 	}
-	if !bytes.HasPrefix(head, []byte(qcow2Magic)) {
+	if !hasMagicAt(head, 0, qcow2Magic) {
 		return 0, nil
 	}
 
@@ -80,6 +80,10 @@ func Recognise(head []byte) (uint64, error) {
 		return 0, fmt.Errorf("%w: %v", ErrRefused, err)
 	}
 	return header.Size, nil
+}
+
+func hasMagicAt(head []byte, offset int, magic string) bool {
+	return len(head) >= offset && bytes.HasPrefix(head[offset:], []byte(magic))
 }
 
 // The least sizes of a qcow2 header, by version.
@@ -100,19 +104,30 @@ type imageHeader struct {
 	IncompatibleFeatures uint64
 }
 
+// The offsets of those fields. Numbers are big-endian.
+const (
+	versionAt              = 4
+	backingFileAt          = 8
+	clusterBitsAt          = 20
+	sizeAt                 = 24
+	cryptMethodAt          = 32
+	l1EntriesAt            = 36
+	incompatibleFeaturesAt = 72 // from version 3 on
+)
+
 // parseHeader requires at least headerBytesV2 bytes.
 func parseHeader(head []byte) imageHeader {
 	be := binary.BigEndian
 	header := imageHeader{
-		Version:           be.Uint32(head[4:]),
-		BackingFileOffset: be.Uint64(head[8:]),
-		ClusterBits:       be.Uint32(head[20:]),
-		Size:              be.Uint64(head[24:]),
-		CryptMethod:       be.Uint32(head[32:]),
-		L1Entries:         be.Uint32(head[36:]),
+		Version:           be.Uint32(head[versionAt:]),
+		BackingFileOffset: be.Uint64(head[backingFileAt:]),
+		ClusterBits:       be.Uint32(head[clusterBitsAt:]),
+		Size:              be.Uint64(head[sizeAt:]),
+		CryptMethod:       be.Uint32(head[cryptMethodAt:]),
+		L1Entries:         be.Uint32(head[l1EntriesAt:]),
 	}
 	if header.Version >= 3 && len(head) >= headerBytesV3 {
-		header.IncompatibleFeatures = be.Uint64(head[72:])
+		header.IncompatibleFeatures = be.Uint64(head[incompatibleFeaturesAt:])
 	}
 	return header
 }

@@ -29,10 +29,15 @@ import (
 const (
 	blockBits  = 12
 	blockSize  = 1 << blockBits
-	slotBits   = 5 // inodes are addressed in slots of 32 bytes
+	maxBlocks  = 1<<32 - 1
+	slotSize   = 32 // inodes are addressed in slots
 	inodeSize  = 64
 	direntSize = 12
-	maxXattrs  = 2048
+	maxXattrs  = 2048 // bytes of the packed attributes of one inode
+
+	superblockOffset = 1024
+	firstDataBlock   = 1
+	bufferSize       = 1 << 20
 )
 
 // Types of files in Inode.Mode, as in stat(2).
@@ -56,7 +61,7 @@ type Inode struct {
 	Entries  map[string]*Inode // of a directory
 	Data     *Extent           // of a regular file; nil if it is empty
 
-	nid          uint64
+	nid          uint64 // the number of the inode's slot in the metadata
 	links        uint32
 	parent       *Inode // of a directory
 	subdirs      int
@@ -64,7 +69,7 @@ type Inode struct {
 	size         uint64
 	tail         uint64 // trailing bytes that are stored inline, with the inode
 	block        uint32 // first block of the other bytes
-	placed       bool
+	collected    bool
 }
 
 // IsDir reports whether the inode is a directory.
@@ -74,7 +79,7 @@ func (i *Inode) IsDir() bool { return i.Mode&TypeMask == TypeDir }
 type Extent struct {
 	block uint32
 	size  uint64
-	live  bool
+	live  bool // the file is in the final tree
 }
 
 // File is the destination of a file system.
@@ -96,120 +101,127 @@ type Writer struct {
 var ErrTooLarge = errors.New("a file system has at most 16 TiB")
 
 // NewWriter returns a Writer to an empty file.
-func NewWriter(f File) *Writer { return &Writer{f: f, nextBlock: 1, buf: make([]byte, 1<<20)} }
+func NewWriter(f File) *Writer {
+	return &Writer{f: f, nextBlock: firstDataBlock, buf: make([]byte, bufferSize)}
+}
 
-// Write stores the data of a file.
+// Write stores the data of a file. The result is nil for an empty file.
 func (w *Writer) Write(r io.Reader) (*Extent, error) {
-	e := &Extent{block: w.nextBlock}
-	for {
-		n, err := io.ReadFull(r, w.buf)
-		if n > 0 {
-			if _, werr := w.f.WriteAt(w.buf[:n], int64(e.block)<<blockBits+int64(e.size)); werr != nil {
-				return nil, fmt.Errorf("write file content to the disk image: %w", werr)
-			}
-			e.size += uint64(n)
-		}
-		if err == io.EOF || err == io.ErrUnexpectedEOF {
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
+	size, err := w.copyData(blockOffset(w.nextBlock), r)
+	if err != nil {
+		return nil, err
 	}
-
-	if e.size == 0 {
+	if size == 0 {
 		return nil, nil
 	}
-	blocks := blocksFor(e.size)
-	if uint64(w.nextBlock)+blocks > 1<<32-1 {
+
+	blocks := blocksFor(size)
+	if uint64(w.nextBlock)+blocks > maxBlocks {
 		return nil, ErrTooLarge
 	}
+
+	extent := &Extent{block: w.nextBlock, size: size}
 	w.nextBlock += uint32(blocks)
-	w.extents = append(w.extents, e)
-	return e, nil
+	w.extents = append(w.extents, extent)
+	return extent, nil
+}
+
+// copyData writes all of r at an offset, and returns the number of bytes.
+func (w *Writer) copyData(offset int64, r io.Reader) (uint64, error) {
+	var size uint64
+	for {
+		n, readErr := io.ReadFull(r, w.buf)
+		if n > 0 {
+			if _, err := w.f.WriteAt(w.buf[:n], offset+int64(size)); err != nil {
+				return 0, fmt.Errorf("write file content to the disk image: %w", err)
+			}
+			size += uint64(n)
+		}
+
+		if readErr == io.EOF || readErr == io.ErrUnexpectedEOF {
+			return size, nil
+		}
+		if readErr != nil {
+			return 0, readErr
+		}
+	}
 }
 
 // Finish writes the directory tree. Data of files that are not in it is removed.
 func (w *Writer) Finish(root *Inode, uuid [16]byte) error {
-	var all []*Inode
-	if err := w.collectInodes(root, &all); err != nil {
+	inodes, err := collectInodes(root)
+	if err != nil {
 		return err
 	}
 	if err := w.compactExtents(); err != nil {
 		return fmt.Errorf("compact the disk image: %w", err)
 	}
 
-	at := uint64(2) << slotBits // 0 is not a valid inode number, and tools expect a gap before the first
-	for _, i := range all {
-		at = i.assignNid(at)
-	}
-	for _, i := range all {
-		if whole := i.size - i.tail; i.Data == nil && whole > 0 {
-			i.block = w.nextBlock
-			w.nextBlock += uint32(blocksFor(whole))
-		}
-	}
-	meta := w.nextBlock
-	total := uint64(meta) + blocksFor(at)
-	if total > 1<<32-1 {
+	// The metadata follows the last block of content.
+	metaBytes := assignNids(inodes)
+	w.assignBlocks(inodes)
+	metaBlock := w.nextBlock
+	totalBlocks := uint64(metaBlock) + blocksFor(metaBytes)
+	if totalBlocks > maxBlocks {
 		return ErrTooLarge
 	}
 
-	out := &writeBuffer{f: w.f, at: int64(meta) << blockBits}
-	for _, i := range all {
-		if err := w.writeInode(out, int64(meta)<<blockBits, i); err != nil {
-			return fmt.Errorf("write the inodes: %w", err)
-		}
-	}
-	if err := out.flush(); err != nil {
+	if err := w.writeInodes(inodes, blockOffset(metaBlock)); err != nil {
 		return fmt.Errorf("write the inodes: %w", err)
 	}
-	if _, err := w.f.WriteAt(encodeSuperblock(root, len(all), uint32(total), meta, uuid), 1024); err != nil {
+	superblock := encodeSuperblock(root, len(inodes), uint32(totalBlocks), metaBlock, uuid)
+	if _, err := w.f.WriteAt(superblock, superblockOffset); err != nil {
 		return fmt.Errorf("write the superblock: %w", err)
 	}
-	if err := w.f.Truncate(int64(total) << blockBits); err != nil {
+	if err := w.f.Truncate(blockOffset(uint32(totalBlocks))); err != nil {
 		return fmt.Errorf("set the size of the disk image: %w", err)
 	}
 	return nil
 }
 
-// collectInodes appends each inode of a tree once, directories before their entries, and computes
+// collectInodes returns each inode of a tree once, directories before their entries, and computes
 // link counts and sizes.
-func (w *Writer) collectInodes(root *Inode, all *[]*Inode) error {
+func collectInodes(root *Inode) ([]*Inode, error) {
 	root.parent = root
-	list := []*Inode{root}
-	for len(list) > 0 {
-		i := list[len(list)-1]
-		list = list[:len(list)-1]
-		i.links++
-		if i.placed {
+
+	var inodes []*Inode
+	stack := []*Inode{root}
+	for len(stack) > 0 {
+		inode := stack[len(stack)-1]
+		stack = stack[:len(stack)-1]
+
+		inode.links++
+		if inode.collected { // this is a further hard link
 			continue
 		}
-		i.placed = true
-		*all = append(*all, i)
-		if err := i.computeSizes(); err != nil {
-			return err
+		inode.collected = true
+		inodes = append(inodes, inode)
+		if err := inode.computeSizes(); err != nil {
+			return nil, err
 		}
 
-		for _, name := range slices.Backward(slices.Sorted(maps.Keys(i.Entries))) {
-			child := i.Entries[name]
+		// The entries are pushed in reverse, so that they are visited in the order of their names.
+		names := slices.Sorted(maps.Keys(inode.Entries))
+		for _, name := range slices.Backward(names) {
+			child := inode.Entries[name]
 			if child.IsDir() {
-				i.subdirs++
-				child.parent = i
+				inode.subdirs++
+				child.parent = inode
 			}
-			list = append(list, child)
+			stack = append(stack, child)
 		}
 	}
-	return nil
+	return inodes, nil
 }
 
+// computeSizes sets the size of an inode, and how much of it is inline. It also marks the data of a file as live.
 func (i *Inode) computeSizes() (err error) {
 	i.packedXattrs, err = packXattrs(i.Xattrs)
 	if err != nil {
 		return err
 	}
 
-	room := uint64(blockSize - inodeSize - len(i.packedXattrs))
+	room := uint64(blockSize - inodeSize - len(i.packedXattrs)) // for inline data
 	switch i.Mode & TypeMask {
 	case TypeDir:
 		i.size = i.directorySize()
@@ -231,37 +243,53 @@ func (i *Inode) computeSizes() (err error) {
 	return nil
 }
 
-// assignNid places an inode at or after an offset, and returns its end. An inode and its inline data
-// must not cross a block boundary.
-func (i *Inode) assignNid(at uint64) uint64 {
-	size := inodeSize + uint64(len(i.packedXattrs)) + i.tail
-	at = (at + 1<<slotBits - 1) >> slotBits << slotBits
-	if at>>blockBits != (at+size-1)>>blockBits {
-		at = blocksFor(at) << blockBits
+// assignNids places the inodes one after the other, and returns the size of the metadata in bytes.
+func assignNids(inodes []*Inode) uint64 {
+	at := uint64(2 * slotSize) // 0 is not a valid inode number, and tools expect a gap before the first
+	for _, inode := range inodes {
+		size := inodeSize + uint64(len(inode.packedXattrs)) + inode.tail
+		at = roundUp(at, slotSize)
+
+		// An inode and its inline data must not cross a block boundary.
+		if at%blockSize+size > blockSize {
+			at = roundUp(at, blockSize)
+		}
+
+		inode.nid = at / slotSize
+		at += size
 	}
-	i.nid = at >> slotBits
-	return at + size
+	return at
+}
+
+// assignBlocks reserves blocks for the parts of directories and link targets that are not inline.
+func (w *Writer) assignBlocks(inodes []*Inode) {
+	for _, inode := range inodes {
+		bytesInBlocks := inode.size - inode.tail
+		if inode.Data == nil && bytesInBlocks > 0 {
+			inode.block = w.nextBlock
+			w.nextBlock += uint32(blocksFor(bytesInBlocks))
+		}
+	}
 }
 
 // compactExtents closes the gaps left by files that are not in the tree.
 func (w *Writer) compactExtents() error {
-	next := uint32(1)
-	for _, e := range w.extents {
-		if !e.live {
+	next := uint32(firstDataBlock)
+	for _, extent := range w.extents {
+		if !extent.live {
 			continue
 		}
-		blocks := uint32(blocksFor(e.size))
-		if e.block != next {
-			if err := w.moveData(int64(next)<<blockBits, int64(e.block)<<blockBits, int64(e.size)); err != nil {
+		if extent.block != next {
+			if err := w.moveData(blockOffset(next), blockOffset(extent.block), int64(extent.size)); err != nil {
 				return err
 			}
-			e.block = next
+			extent.block = next
 		}
-		next += blocks
+		next += uint32(blocksFor(extent.size))
 	}
 
 	if next != w.nextBlock { // later writes assume that the rest is zero
-		if err := w.f.Truncate(int64(next) << blockBits); err != nil {
+		if err := w.f.Truncate(blockOffset(next)); err != nil {
 			return err
 		}
 	}
@@ -269,6 +297,7 @@ func (w *Writer) compactExtents() error {
 	return nil
 }
 
+// moveData copies size bytes to a lower offset, and pads them to whole blocks.
 func (w *Writer) moveData(to, from, size int64) error {
 	for done := int64(0); done < size; {
 		piece := w.buf[:min(int64(len(w.buf)), size-done)]
@@ -278,8 +307,8 @@ func (w *Writer) moveData(to, from, size int64) error {
 
 		// Without padding, the last block would keep data of the file that was there before.
 		isLast := done+int64(len(piece)) == size
-		if rest := len(piece) % blockSize; isLast && rest != 0 {
-			piece = append(piece[:len(piece):len(piece)], make([]byte, blockSize-rest)...)
+		if isLast {
+			piece = padTo(slices.Clip(piece), blockSize)
 		}
 		if _, err := w.f.WriteAt(piece, to+done); err != nil {
 			return err
@@ -289,63 +318,96 @@ func (w *Writer) moveData(to, from, size int64) error {
 	return nil
 }
 
-// writeInode writes an inode, with its directory entries or link target.
-func (w *Writer) writeInode(out *writeBuffer, meta int64, i *Inode) error {
-	const (
-		extended = 1
-		plain    = 0
-		inline   = 2
-	)
-	layout := uint16(plain)
-	data := i.block
-	if i.tail > 0 {
-		layout = inline
-	}
-	if i.Data != nil {
-		data = i.Data.block
-	}
-	links := i.links
-	if i.IsDir() {
-		links = uint32(2 + i.subdirs)
-	}
+// writeInodes writes the metadata, which starts at metaOffset, and the blocks of directories and link targets.
+func (w *Writer) writeInodes(inodes []*Inode, metaOffset int64) error {
+	out := &writeBuffer{f: w.f, at: metaOffset}
+	for _, inode := range inodes {
+		content := inode.content()
+		inlineFrom := len(content) - int(inode.tail)
+		if inlineFrom > 0 {
+			if _, err := w.f.WriteAt(content[:inlineFrom], blockOffset(inode.block)); err != nil {
+				return err
+			}
+		}
 
-	var content []byte
-	switch i.Mode & TypeMask {
-	case TypeDir:
-		content = i.encodeDirectory()
-	case TypeLink:
-		content = []byte(i.Target)
-	}
-	whole := uint64(len(content)) - min(i.tail, uint64(len(content)))
-	if whole > 0 {
-		if _, err := w.f.WriteAt(content[:whole], int64(i.block)<<blockBits); err != nil {
+		encoded := inode.encode(content[inlineFrom:])
+		if err := out.writeAt(metaOffset+int64(inode.nid)*slotSize, encoded); err != nil {
 			return err
 		}
 	}
+	return out.flush()
+}
 
-	// The fields are those of struct erofs_inode_extended.
-	b := make([]byte, 0, inodeSize+len(i.packedXattrs)+int(i.tail))
-	b = binary.LittleEndian.AppendUint16(b, extended|layout<<1)
-	count := uint16(0)
-	if len(i.packedXattrs) > 0 {
-		count = uint16((len(i.packedXattrs)-12)/4 + 1)
+// content returns the entries of a directory or the target of a link, and otherwise nil.
+func (i *Inode) content() []byte {
+	switch i.Mode & TypeMask {
+	case TypeDir:
+		return i.encodeDirectory()
+	case TypeLink:
+		return []byte(i.Target)
 	}
-	b = binary.LittleEndian.AppendUint16(b, count)
-	b = binary.LittleEndian.AppendUint16(b, uint16(i.Mode))
-	b = binary.LittleEndian.AppendUint16(b, 0)
-	b = binary.LittleEndian.AppendUint64(b, i.size)
-	b = binary.LittleEndian.AppendUint32(b, data)
-	b = binary.LittleEndian.AppendUint32(b, uint32(i.nid))
-	b = binary.LittleEndian.AppendUint32(b, i.UID)
-	b = binary.LittleEndian.AppendUint32(b, i.GID)
-	b = binary.LittleEndian.AppendUint64(b, uint64(i.MtimeSec))
-	b = binary.LittleEndian.AppendUint32(b, i.MtimeNs)
-	b = binary.LittleEndian.AppendUint32(b, links)
-	b = append(b, make([]byte, 16)...)
+	return nil
+}
+
+// encode returns a struct erofs_inode_extended, followed by the extended attributes and the inline data.
+func (i *Inode) encode(inline []byte) []byte {
+	const (
+		formatExtended = 1
+		formatInline   = 2 << 1 // EROFS_INODE_FLAT_INLINE, in the bits for the layout
+		reservedBytes  = 16
+	)
+
+	format := uint16(formatExtended)
+	if i.tail > 0 {
+		format |= formatInline
+	}
+
+	// The header of the attributes counts as 1, and so do each 4 bytes after it.
+	var xattrCount uint16
+	if len(i.packedXattrs) > 0 {
+		xattrCount = uint16(1 + (len(i.packedXattrs)-xattrHeaderSize)/xattrAlignment)
+	}
+
+	firstBlock := i.block
+	if i.Data != nil {
+		firstBlock = i.Data.block
+	}
+
+	links := i.links
+	if i.IsDir() {
+		links = uint32(2 + i.subdirs) // its name, its ".", and the ".." of each subdirectory
+	}
+
+	le := binary.LittleEndian
+	b := make([]byte, 0, inodeSize+len(i.packedXattrs)+len(inline))
+	b = le.AppendUint16(b, format)
+	b = le.AppendUint16(b, xattrCount)
+	b = le.AppendUint16(b, uint16(i.Mode))
+	b = le.AppendUint16(b, 0) // reserved
+	b = le.AppendUint64(b, i.size)
+	b = le.AppendUint32(b, firstBlock)
+	b = le.AppendUint32(b, uint32(i.nid))
+	b = le.AppendUint32(b, i.UID)
+	b = le.AppendUint32(b, i.GID)
+	b = le.AppendUint64(b, uint64(i.MtimeSec))
+	b = le.AppendUint32(b, i.MtimeNs)
+	b = le.AppendUint32(b, links)
+	b = append(b, make([]byte, reservedBytes)...)
 	b = append(b, i.packedXattrs...)
-	b = append(b, content[whole:]...)
-	return out.writeAt(meta+int64(i.nid)<<slotBits, b)
+	return append(b, inline...)
 }
 
 // blocksFor returns the number of blocks that hold size bytes.
-func blocksFor(size uint64) uint64 { return (size + blockSize - 1) >> blockBits }
+func blocksFor(size uint64) uint64 { return (size + blockSize - 1) / blockSize }
+
+// blockOffset returns the position of a block in the file, in bytes.
+func blockOffset(block uint32) int64 { return int64(block) * blockSize }
+
+// roundUp returns the least multiple of unit that is at least n.
+func roundUp(n, unit uint64) uint64 { return (n + unit - 1) / unit * unit }
+
+// padTo appends zeros until the length is a multiple of unit.
+func padTo(b []byte, unit uint64) []byte {
+	length := uint64(len(b))
+	return append(b, make([]byte, roundUp(length, unit)-length)...)
+}

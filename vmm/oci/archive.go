@@ -22,6 +22,7 @@ func Open(f io.ReadSeeker, at io.ReaderAt, architecture string) (*Image, error) 
 	if err := a.indexFiles(f); err != nil {
 		return nil, err
 	}
+
 	if _, ok := a.files["index.json"]; ok {
 		return a.readLayout(architecture)
 	}
@@ -47,10 +48,10 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 		return err
 	}
 
-	r := tar.NewReader(f)
+	entries := tar.NewReader(f)
 	links := map[string]string{}
 	for {
-		h, err := r.Next()
+		header, err := entries.Next()
 		if err == io.EOF {
 			break
 		}
@@ -58,36 +59,42 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 			return fmt.Errorf("%w: it is not a tar archive: %w", ErrInvalid, err)
 		}
 
-		name := path.Clean("/" + h.Name)[1:]
 		if len(a.files)+len(links) == maxArchiveFiles {
 			return fmt.Errorf("%w: the archive has more than %d files", ErrLimit, maxArchiveFiles)
 		}
-		switch h.Typeflag {
+
+		name := cleanPath(header.Name)
+		switch header.Typeflag {
 		case tar.TypeReg:
 			offset, err := f.Seek(0, io.SeekCurrent) // the reader has read the header, and no more
 			if err != nil {
 				return err
 			}
-			a.files[name] = section{offset, h.Size}
+			a.files[name] = section{offset, header.Size}
 		case tar.TypeSymlink: // older versions of Docker link equal layers
-			links[name] = path.Join("/", path.Dir(name), h.Linkname)[1:]
+			links[name] = cleanPath(path.Dir(name) + "/" + header.Linkname)
 		}
 	}
 
 	for name, target := range links {
-		if p, ok := a.files[target]; ok {
-			a.files[name] = p
+		if file, ok := a.files[target]; ok {
+			a.files[name] = file
 		}
 	}
 	return nil
 }
 
+// cleanPath returns the shortest form of a path in an archive, relative to its root. The result never leaves the root.
+func cleanPath(name string) string {
+	return strings.TrimPrefix(path.Clean("/"+name), "/")
+}
+
 func (a archive) openFile(name string) (*io.SectionReader, error) {
-	p, ok := a.files[path.Clean("/" + name)[1:]]
+	file, ok := a.files[cleanPath(name)]
 	if !ok {
 		return nil, fmt.Errorf("%w: the archive has no file %.200q", ErrInvalid, name)
 	}
-	return io.NewSectionReader(a.at, p.offset, p.size), nil
+	return io.NewSectionReader(a.at, file.offset, file.size), nil
 }
 
 // readSmall reads a file of at most maxConfig bytes into memory.
@@ -102,55 +109,62 @@ func (a archive) readSmall(name string) ([]byte, error) {
 	return io.ReadAll(r)
 }
 
+// decodeJSON decodes a small file. Each error wraps ErrInvalid or ErrLimit.
 func (a archive) decodeJSON(name string, to any) error {
-	b, err := a.readSmall(name)
-	if err == nil {
-		err = json.Unmarshal(b, to)
+	content, err := a.readSmall(name)
+	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrLimit) {
+		return err
 	}
-	if err != nil && !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrLimit) {
-		err = fmt.Errorf("%w: %s: %w", ErrInvalid, name, err)
+	if err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrInvalid, name, err)
 	}
-	return err
+
+	if err := json.Unmarshal(content, to); err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrInvalid, name, err)
+	}
+	return nil
 }
 
 // readDocker reads an archive of 'docker save'.
 func (a archive) readDocker(architecture string) (*Image, error) {
-	var list []struct {
+	var manifests []struct {
 		Config   string
 		RepoTags []string
 		Layers   []string
 	}
-	if err := a.decodeJSON("manifest.json", &list); err != nil {
+	if err := a.decodeJSON("manifest.json", &manifests); err != nil {
 		return nil, err
 	}
-	if len(list) != 1 {
-		return nil, fmt.Errorf("%w: the archive has %d images, and should have one", ErrInvalid, len(list))
+	if len(manifests) != 1 {
+		return nil, fmt.Errorf("%w: the archive has %d images, and should have one", ErrInvalid, len(manifests))
 	}
 
-	config, err := a.readSmall(list[0].Config)
+	config, err := a.readSmall(manifests[0].Config)
 	if err != nil {
 		return nil, err
 	}
-	i, err := newImage(config, architecture)
+	image, err := newImage(config, architecture)
 	if err != nil {
 		return nil, err
 	}
-	i.References = list[0].RepoTags
-	return i, a.attachLayers(i, list[0].Layers)
+	image.References = manifests[0].RepoTags
+	return image, a.attachLayers(image, manifests[0].Layers)
 }
 
-func (a archive) attachLayers(i *Image, names []string) error {
-	if len(names) != len(i.layers) {
-		return fmt.Errorf("%w: it has %d layers, and its configuration has %d", ErrInvalid, len(names), len(i.layers))
+// attachLayers lets an image read its layers from the files with these names, in that order.
+func (a archive) attachLayers(image *Image, names []string) error {
+	if len(names) != len(image.layers) {
+		return fmt.Errorf("%w: it has %d layers, and its configuration has %d", ErrInvalid, len(names), len(image.layers))
 	}
-	for n, name := range names {
-		r, err := a.openFile(name)
+
+	for index, name := range names {
+		file, err := a.openFile(name)
 		if err != nil {
 			return err
 		}
-		i.Size += r.Size()
-		i.layers[n].open = func(context.Context) (io.ReadCloser, error) {
-			return io.NopCloser(io.NewSectionReader(r, 0, r.Size())), nil
+		image.Size += file.Size()
+		image.layers[index].open = func(context.Context) (io.ReadCloser, error) {
+			return io.NopCloser(io.NewSectionReader(file, 0, file.Size())), nil
 		}
 	}
 	return nil
@@ -158,15 +172,23 @@ func (a archive) attachLayers(i *Image, names []string) error {
 
 // readBlob reads a file by its digest, and checks it.
 func (a archive) readBlob(d v1.Hash) ([]byte, error) {
-	b, err := a.readSmall("blobs/" + d.Algorithm + "/" + d.Hex)
+	content, err := a.readSmall(blobPath(d))
 	if err != nil {
 		return nil, err
 	}
-	if sum := sha256.Sum256(b); d.Algorithm != "sha256" || hex.EncodeToString(sum[:]) != d.Hex {
+
+	sum := sha256.Sum256(content)
+	if d.Algorithm != "sha256" || hex.EncodeToString(sum[:]) != d.Hex {
 		return nil, fmt.Errorf("%w: a file of the archive does not have the digest %.80s", ErrInvalid, d)
 	}
-	return b, nil
+	return content, nil
 }
+
+// blobPath returns the name of the file with a digest in an OCI image layout.
+func blobPath(d v1.Hash) string { return "blobs/" + d.Algorithm + "/" + d.Hex }
+
+// maxIndexDepth limits how deeply the indexes below index.json are nested.
+const maxIndexDepth = 3
 
 // readLayout reads an OCI image layout.
 func (a archive) readLayout(architecture string) (*Image, error) {
@@ -175,46 +197,61 @@ func (a archive) readLayout(architecture string) (*Image, error) {
 		return nil, err
 	}
 
-	var names []string
+	// An index leads to the manifest or to another index. The outermost entry with a name names the image.
+	var references []string
 	for depth := 0; ; depth++ {
-		var fit []v1.Descriptor
-		for _, d := range index.Manifests {
-			if fitsHost(d, architecture) {
-				fit = append(fit, d)
-			}
+		fitting := fittingEntries(index, architecture)
+		if len(fitting) != 1 || depth > maxIndexDepth {
+			return nil, fmt.Errorf("%w: the archive has %d images for linux/%s, and should have one", ErrInvalid, len(fitting), architecture)
 		}
-		if len(fit) != 1 || depth > 3 {
-			return nil, fmt.Errorf("%w: the archive has %d images for linux/%s, and should have one", ErrInvalid, len(fit), architecture)
-		}
-
-		for _, key := range []string{"io.containerd.image.name", "org.opencontainers.image.ref.name"} {
-			name := fit[0].Annotations[key]
-			isReference := strings.ContainsAny(name, "/:") // and not only a tag
-			if isReference && len(names) == 0 {
-				names = append(names, name)
-			}
+		entry := fitting[0]
+		if len(references) == 0 {
+			references = referencesOf(entry)
 		}
 
-		b, err := a.readBlob(fit[0].Digest)
+		content, err := a.readBlob(entry.Digest)
 		if err != nil {
 			return nil, err
 		}
-		if fit[0].MediaType.IsIndex() {
+		if entry.MediaType.IsIndex() {
 			index = v1.IndexManifest{}
-			if err := json.Unmarshal(b, &index); err != nil {
+			if err := json.Unmarshal(content, &index); err != nil {
 				return nil, fmt.Errorf("%w: an index: %w", ErrInvalid, err)
 			}
 			continue
 		}
 
-		i, err := a.readManifest(b, architecture)
+		image, err := a.readManifest(content, architecture)
 		if err != nil {
 			return nil, err
 		}
-		i.References = names
-		i.ManifestDigest = fit[0].Digest.Hex
-		return i, nil
+		image.References = references
+		image.ManifestDigest = entry.Digest.Hex
+		return image, nil
 	}
+}
+
+// referencesOf returns the name that the annotations of an entry give its image, as a list of at most one.
+func referencesOf(entry v1.Descriptor) []string {
+	for _, key := range []string{"io.containerd.image.name", "org.opencontainers.image.ref.name"} {
+		name := entry.Annotations[key]
+		isReference := strings.ContainsAny(name, "/:") // and not only a tag
+		if isReference {
+			return []string{name}
+		}
+	}
+	return nil
+}
+
+// fittingEntries returns the entries of an index for which fitsHost is true.
+func fittingEntries(index v1.IndexManifest, architecture string) []v1.Descriptor {
+	var fitting []v1.Descriptor
+	for _, entry := range index.Manifests {
+		if fitsHost(entry, architecture) {
+			fitting = append(fitting, entry)
+		}
+	}
+	return fitting
 }
 
 // fitsHost reports whether an entry of an index may lead to an image for Linux on an architecture.
@@ -228,24 +265,24 @@ func fitsHost(d v1.Descriptor, architecture string) bool {
 	return d.Platform.OS == "linux" && d.Platform.Architecture == architecture
 }
 
-func (a archive) readManifest(b []byte, architecture string) (*Image, error) {
-	var m v1.Manifest
-	if err := json.Unmarshal(b, &m); err != nil {
+func (a archive) readManifest(content []byte, architecture string) (*Image, error) {
+	var manifest v1.Manifest
+	if err := json.Unmarshal(content, &manifest); err != nil {
 		return nil, fmt.Errorf("%w: its manifest: %w", ErrInvalid, err)
 	}
 
-	config, err := a.readBlob(m.Config.Digest)
+	config, err := a.readBlob(manifest.Config.Digest)
 	if err != nil {
 		return nil, err
 	}
-	i, err := newImage(config, architecture)
+	image, err := newImage(config, architecture)
 	if err != nil {
 		return nil, err
 	}
 
 	var names []string
-	for _, l := range m.Layers {
-		names = append(names, "blobs/"+l.Digest.Algorithm+"/"+l.Digest.Hex)
+	for _, l := range manifest.Layers {
+		names = append(names, blobPath(l.Digest))
 	}
-	return i, a.attachLayers(i, names)
+	return image, a.attachLayers(image, names)
 }

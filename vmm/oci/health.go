@@ -24,20 +24,27 @@ func readHealth(config []byte) (Health, error) {
 		return Health{}, err
 	}
 
-	h := file.Config.Healthcheck
-	shell := file.Config.Shell
-	if len(shell) == 0 {
-		shell = []string{"/bin/sh", "-c"}
-	}
-	switch {
-	case len(h.Argv) == 0 || h.Argv[0] == "NONE":
+	health := file.Config.Healthcheck
+	if len(health.Argv) == 0 {
 		return Health{}, nil
-	case h.Argv[0] == "CMD":
-		h.Argv = h.Argv[1:]
-	case h.Argv[0] == "CMD-SHELL":
-		h.Argv = append(shell, h.Argv[1:]...)
-	default:
-		return Health{}, fmt.Errorf("the kind %.20q is unknown", h.Argv[0])
 	}
-	return h, nil
+
+	// The first word is the kind of the check, as in a Dockerfile.
+	kind := health.Argv[0]
+	command := health.Argv[1:]
+	switch kind {
+	case "NONE":
+		return Health{}, nil
+	case "CMD":
+		health.Argv = command
+	case "CMD-SHELL":
+		shell := file.Config.Shell
+		if len(shell) == 0 {
+			shell = []string{"/bin/sh", "-c"}
+		}
+		health.Argv = append(shell, command...)
+	default:
+		return Health{}, fmt.Errorf("the kind %.20q is unknown", kind)
+	}
+	return health, nil
 }

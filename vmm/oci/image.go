@@ -75,50 +75,71 @@ type layer struct {
 
 // newImage reads the configuration of an image.
 func newImage(config []byte, architecture string) (*Image, error) {
-	sum := sha256.Sum256(config)
-	var c v1.ConfigFile
-	if err := json.Unmarshal(config, &c); err != nil {
+	var file v1.ConfigFile
+	if err := json.Unmarshal(config, &file); err != nil {
 		return nil, fmt.Errorf("%w: its configuration: %w", ErrInvalid, err)
 	}
 
-	otherOS := c.OS != "" && c.OS != "linux"
-	otherArchitecture := c.Architecture != "" && c.Architecture != architecture
-	if otherOS || otherArchitecture {
-		return nil, fmt.Errorf("%w here: it is for %s/%s, and this host is linux/%s", ErrInvalid, c.OS, c.Architecture, architecture)
+	isOtherOS := file.OS != "" && file.OS != "linux"
+	isOtherArchitecture := file.Architecture != "" && file.Architecture != architecture
+	if isOtherOS || isOtherArchitecture {
+		return nil, fmt.Errorf("%w here: it is for %s/%s, and this host is linux/%s", ErrInvalid, file.OS, file.Architecture, architecture)
 	}
 
-	i := &Image{ID: hex.EncodeToString(sum[:]), Config: Config{
-		Architecture: architecture,
-		Entrypoint:   c.Config.Entrypoint,
-		Command:      c.Config.Cmd,
-		Env:          map[string]string{},
-		WorkingDir:   c.Config.WorkingDir,
-		User:         c.Config.User,
-		StopSignal:   c.Config.StopSignal,
-		Volumes:      slices.Sorted(maps.Keys(c.Config.Volumes)),
-		ExposedPorts: slices.Sorted(maps.Keys(c.Config.ExposedPorts)),
-	}}
-	var err error
-	i.Config.Health, err = readHealth(config)
+	health, err := readHealth(config)
 	if err != nil {
 		return nil, fmt.Errorf("%w: its health check: %w", ErrInvalid, err)
 	}
-	for _, e := range c.Config.Env {
-		if k, v, ok := strings.Cut(e, "="); ok && k != "" {
-			i.Config.Env[k] = v
-		}
+	layers, err := newLayers(file.RootFS.DiffIDs)
+	if err != nil {
+		return nil, err
 	}
 
-	for _, d := range c.RootFS.DiffIDs {
-		if d.Algorithm != "sha256" {
-			return nil, fmt.Errorf("%w: a layer has a digest of the kind %.20q", ErrInvalid, d.Algorithm)
+	sum := sha256.Sum256(config)
+	return &Image{
+		ID: hex.EncodeToString(sum[:]),
+		Config: Config{
+			Architecture: architecture,
+			Entrypoint:   file.Config.Entrypoint,
+			Command:      file.Config.Cmd,
+			Env:          parseEnv(file.Config.Env),
+			WorkingDir:   file.Config.WorkingDir,
+			User:         file.Config.User,
+			StopSignal:   file.Config.StopSignal,
+			Health:       health,
+			Volumes:      slices.Sorted(maps.Keys(file.Config.Volumes)),
+			ExposedPorts: slices.Sorted(maps.Keys(file.Config.ExposedPorts)),
+		},
+		layers: layers,
+	}, nil
+}
+
+// parseEnv returns the variables of a list of NAME=VALUE, and skips other entries.
+func parseEnv(entries []string) map[string]string {
+	env := map[string]string{}
+	for _, entry := range entries {
+		name, value, hasValue := strings.Cut(entry, "=")
+		if hasValue && name != "" {
+			env[name] = value
 		}
-		i.layers = append(i.layers, layer{diffID: d.Hex})
 	}
-	if len(i.layers) == 0 {
+	return env
+}
+
+// newLayers returns the layers with the digests of a configuration. The caller sets their open functions.
+func newLayers(diffIDs []v1.Hash) ([]layer, error) {
+	if len(diffIDs) == 0 {
 		return nil, fmt.Errorf("%w: it has no layers", ErrInvalid)
 	}
-	return i, nil
+
+	var layers []layer
+	for _, digest := range diffIDs {
+		if digest.Algorithm != "sha256" {
+			return nil, fmt.Errorf("%w: a layer has a digest of the kind %.20q", ErrInvalid, digest.Algorithm)
+		}
+		layers = append(layers, layer{diffID: digest.Hex})
+	}
+	return layers, nil
 }
 
 // Write writes the files of the image as an EROFS file system, whose bytes depend only on the image.
@@ -135,17 +156,19 @@ func (i *Image) Write(ctx context.Context, f erofs.File, limits Limits) error {
 	if err != nil {
 		return fmt.Errorf("decode the id of the image: %w", err)
 	}
-	return t.w.Finish(t.root, [16]byte(id[:16])) // the UUID separates images that differ only in their configuration
+	uuid := [16]byte(id[:16]) // separates images that differ only in their configuration
+	return t.w.Finish(t.root, uuid)
 }
 
 // addLayer applies a layer, and verifies its digest against the configuration.
 func (t *tree) addLayer(ctx context.Context, l layer) error {
-	r, err := l.open(ctx)
+	stored, err := l.open(ctx)
 	if err != nil {
 		return err
 	}
-	defer r.Close()
-	plain, err := decompressLayer(r)
+	defer stored.Close()
+
+	plain, err := decompressLayer(stored)
 	if err != nil {
 		return err
 	}
@@ -166,23 +189,34 @@ func (t *tree) addLayer(ctx context.Context, l layer) error {
 	return nil
 }
 
+// The first bytes of compressed data.
+var (
+	gzipMagic = []byte{0x1f, 0x8b}
+	zstdMagic = []byte{0x28, 0xb5, 0x2f, 0xfd}
+)
+
+// maxZstdWindow bounds the memory that a layer can make the decoder use.
+const maxZstdWindow = 128 << 20
+
 // decompressLayer removes a layer's compression: gzip, zstd or none.
 func decompressLayer(r io.Reader) (io.ReadCloser, error) {
-	b := bufio.NewReaderSize(r, 64<<10)
-	head, err := b.Peek(4)
-	switch {
-	case err != nil && err != io.EOF:
+	buffered := bufio.NewReaderSize(r, 64<<10)
+	head, err := buffered.Peek(len(zstdMagic))
+	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("read: %w", err)
-	case bytes.HasPrefix(head, []byte{0x1f, 0x8b}):
-		return gzip.NewReader(b)
-	case bytes.Equal(head, []byte{0x28, 0xb5, 0x2f, 0xfd}):
-		z, err := zstd.NewReader(b, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128<<20))
+	}
+
+	switch {
+	case bytes.HasPrefix(head, gzipMagic):
+		return gzip.NewReader(buffered)
+	case bytes.HasPrefix(head, zstdMagic):
+		decoder, err := zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxZstdWindow))
 		if err != nil {
 			return nil, err
 		}
-		return z.IOReadCloser(), nil
+		return decoder.IOReadCloser(), nil
 	}
-	return io.NopCloser(b), nil
+	return io.NopCloser(buffered), nil
 }
 
 // digestReader is a reader that hashes its data, and fails after a limit.
@@ -197,6 +231,7 @@ func (m *digestReader) Read(p []byte) (int, error) {
 	if err := m.ctx.Err(); err != nil {
 		return 0, context.Cause(m.ctx)
 	}
+
 	n, err := m.r.Read(p)
 	m.sum.Write(p[:n])
 	*m.bytesLeft -= int64(n)

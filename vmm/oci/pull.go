@@ -49,65 +49,77 @@ var ErrAddress = egress.ErrAddress
 // progress with the number of bytes so far. Token is for the repository, and may be empty.
 func (p *Puller) Pull(ctx context.Context, reference, token string, progress func(done int64)) (*Image, error) {
 	p.once.Do(func() { p.http = p.Registries.Transport(http.ProxyFromEnvironment) })
-	ref, err := name.ParseReference(reference)
-	if err == nil && p.Registries.Contains(ref.Context().RegistryStr()) {
-		ref, err = name.ParseReference(reference, name.Insecure)
-	}
+	ref, err := p.parseReference(reference)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
+
 	auth := authn.Anonymous
 	if token != "" {
 		auth = authn.FromConfig(authn.AuthConfig{RegistryToken: token})
 	}
 
-	idle := &idleTimer{limit: p.Idle}
-	if idle.limit == 0 {
-		idle.limit = time.Minute
-	}
-	idle.ctx, idle.cancel = context.WithCancelCause(ctx)
-	idle.timer = time.AfterFunc(idle.limit, func() {
-		idle.cancel(fmt.Errorf("%w: the registry has sent nothing for %v", ErrTemporary, idle.limit))
-	})
-
-	img, err := remote.Image(ref, remote.WithContext(idle.ctx), remote.WithTransport(p.http), remote.WithAuth(auth),
-		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Architecture}))
+	idle := startIdleTimer(ctx, p.Idle)
+	source, err := remote.Image(ref,
+		remote.WithContext(idle.ctx),
+		remote.WithTransport(p.http),
+		remote.WithAuth(auth),
+		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Architecture}),
+	)
 	if err != nil {
 		return nil, idle.explainError(err)
 	}
-	i, err := p.readImage(img)
+	image, err := p.readImage(source)
 	if err != nil {
 		return nil, idle.explainError(err)
 	}
 
-	layers, err := img.Layers()
-	if err != nil || len(layers) != len(i.layers) {
-		return nil, errors.Join(err, fmt.Errorf("%w: it has %d layers, and its configuration has %d", ErrInvalid, len(layers), len(i.layers)))
+	if err := attachRemoteLayers(image, source, idle, progress); err != nil {
+		return nil, err
 	}
-	done := int64(0)
-	for n, l := range layers {
-		size, err := l.Size()
-		if err != nil {
-			return nil, idle.explainError(err)
-		}
-		i.Size += size
-		i.layers[n].open = func(ctx context.Context) (io.ReadCloser, error) {
-			idle.timer.Reset(idle.limit)
-			r, err := l.Compressed()
-			if err != nil {
-				return nil, idle.explainError(err)
-			}
-			return &idleReader{ReadCloser: r, idle: idle, onRead: func(n int) {
-				done += int64(n)
-				progress(done)
-			}}, nil
-		}
-	}
-	return i, nil
+	return image, nil
 }
 
-func (p *Puller) readImage(img v1.Image) (*Image, error) {
-	manifest, err := img.Manifest()
+// parseReference parses a reference, and permits HTTP without TLS if its registry is in Registries.
+func (p *Puller) parseReference(reference string) (name.Reference, error) {
+	ref, err := name.ParseReference(reference)
+	if err != nil {
+		return nil, err
+	}
+	if p.Registries.Contains(ref.Context().RegistryStr()) {
+		return name.ParseReference(reference, name.Insecure)
+	}
+	return ref, nil
+}
+
+// attachRemoteLayers lets an image download its layers. progress gets the bytes that were read from all of them.
+func attachRemoteLayers(image *Image, source v1.Image, idle *idleTimer, progress func(done int64)) error {
+	layers, err := source.Layers()
+	if err != nil || len(layers) != len(image.layers) {
+		mismatch := fmt.Errorf("%w: it has %d layers, and its configuration has %d", ErrInvalid, len(layers), len(image.layers))
+		return errors.Join(err, mismatch)
+	}
+
+	var done int64
+	onRead := func(n int) {
+		done += int64(n)
+		progress(done)
+	}
+
+	for i, remoteLayer := range layers {
+		size, err := remoteLayer.Size()
+		if err != nil {
+			return idle.explainError(err)
+		}
+		image.Size += size
+		image.layers[i].open = func(context.Context) (io.ReadCloser, error) { return idle.openLayer(remoteLayer, onRead) }
+	}
+	return nil
+}
+
+// readImage reads the manifest and the configuration of a remote image.
+func (p *Puller) readImage(source v1.Image) (*Image, error) {
+	manifest, err := source.Manifest()
 	if err != nil {
 		return nil, err
 	}
@@ -115,17 +127,21 @@ func (p *Puller) readImage(img v1.Image) (*Image, error) {
 		return nil, fmt.Errorf("%w: its configuration has %d bytes", ErrLimit, size)
 	}
 
-	config, err := img.RawConfigFile()
+	config, err := source.RawConfigFile()
 	if err != nil {
 		return nil, err
 	}
-	i, err := newImage(config, p.Architecture)
+	image, err := newImage(config, p.Architecture)
 	if err != nil {
 		return nil, err
 	}
-	digest, err := img.Digest()
-	i.ManifestDigest = digest.Hex
-	return i, err
+
+	digest, err := source.Digest()
+	if err != nil {
+		return nil, err
+	}
+	image.ManifestDigest = digest.Hex
+	return image, nil
 }
 
 // idleTimer cancels a pull when the registry sends no data for too long.
@@ -134,6 +150,30 @@ type idleTimer struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	timer  *time.Timer
+}
+
+// startIdleTimer returns a running timer whose context is derived from ctx. A limit of 0 means one minute.
+func startIdleTimer(ctx context.Context, limit time.Duration) *idleTimer {
+	if limit == 0 {
+		limit = time.Minute
+	}
+
+	idle := &idleTimer{limit: limit}
+	idle.ctx, idle.cancel = context.WithCancelCause(ctx)
+	idle.timer = time.AfterFunc(limit, func() {
+		idle.cancel(fmt.Errorf("%w: the registry has sent nothing for %v", ErrTemporary, limit))
+	})
+	return idle
+}
+
+// openLayer starts the download of a layer. onRead gets the number of bytes of each read.
+func (i *idleTimer) openLayer(remoteLayer v1.Layer, onRead func(n int)) (io.ReadCloser, error) {
+	i.timer.Reset(i.limit)
+	body, err := remoteLayer.Compressed()
+	if err != nil {
+		return nil, i.explainError(err)
+	}
+	return &idleReader{ReadCloser: body, idle: i, onRead: onRead}, nil
 }
 
 // explainError converts an error of the registry client to one for users.
@@ -147,6 +187,7 @@ func (i *idleTimer) explainError(err error) error {
 	return explainRegistryError(err)
 }
 
+// explainRegistryError marks the errors that a retry may avoid, and replaces those for a missing or private image.
 func explainRegistryError(err error) error {
 	status := 0
 	var refused *transport.Error
@@ -192,8 +233,12 @@ func (w *idleReader) Close() error {
 // WithLoopback returns a puller that also allows the registry of a reference, if that is on the loopback.
 func (p *Puller) WithLoopback(reference string) *Puller {
 	loopback := egress.Allowed{"localhost", "127.0.0.1", "::1"}
-	if ref, err := name.ParseReference(reference); err != nil || !loopback.Contains(ref.Context().RegistryStr()) {
-		return p // a public registry must not redirect there
+	ref, err := name.ParseReference(reference)
+	if err != nil {
+		return p // Pull reports the error
+	}
+	if !loopback.Contains(ref.Context().RegistryStr()) {
+		return p // a public registry must not redirect to the loopback
 	}
 	return &Puller{Registries: append(loopback, p.Registries...), Architecture: p.Architecture, Idle: p.Idle}
 }

@@ -28,6 +28,7 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	repository := ref.Context()
 	credentials, err := authn.Resolve(ctx, authn.DefaultKeychain, repository)
 	if err != nil {
@@ -41,18 +42,19 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("ask the registry how to log in: %w", err)
 	}
-	if challenge.Scheme == "" {
+	if challenge.Scheme == "" { // the registry requires no login
 		return "", nil
 	}
 	if !strings.EqualFold(challenge.Scheme, "bearer") {
 		return "", ErrNoTokens
 	}
 
-	token, err := transport.Exchange(ctx, repository.Registry, credentials, http.DefaultTransport, []string{repository.Scope(transport.PullScope)}, challenge)
+	scopes := []string{repository.Scope(transport.PullScope)}
+	token, err := transport.Exchange(ctx, repository.Registry, credentials, http.DefaultTransport, scopes, challenge)
 	if err != nil {
 		return "", fmt.Errorf("request a token: %w", err)
 	}
-	return cmp.Or(token.AccessToken, token.Token), nil
+	return cmp.Or(token.AccessToken, token.Token), nil // a registry may use either field
 }
 
 // Download writes an image as an archive for Open. Download runs on the machine of the user, with the
@@ -62,8 +64,12 @@ func Download(ctx context.Context, reference, architecture string, w io.Writer) 
 	if err != nil {
 		return err
 	}
-	image, err := remote.Image(ref, remote.WithContext(ctx), remote.WithAuthFromKeychain(authn.DefaultKeychain),
-		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: architecture}))
+
+	image, err := remote.Image(ref,
+		remote.WithContext(ctx),
+		remote.WithAuthFromKeychain(authn.DefaultKeychain),
+		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: architecture}),
+	)
 	if err != nil {
 		return explainRegistryError(err)
 	}

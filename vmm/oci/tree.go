@@ -17,7 +17,7 @@ type tree struct {
 	root *erofs.Inode
 	// inLayer holds the inodes of the current layer, which an opaque whiteout keeps.
 	inLayer map[*erofs.Inode]bool
-	// cleared are the fresh inodes without files of lower layers, so that whiteouts visit each only once.
+	// cleared are the inodes of inLayer without files of lower layers, so that whiteouts visit each only once.
 	cleared map[*erofs.Inode]bool
 	// devices has the paths of the device files that were left out. Hard links to them are left out, too.
 	devices        map[string]bool
@@ -38,7 +38,14 @@ const (
 )
 
 func newTree(w *erofs.Writer, limits Limits) *tree {
-	return &tree{w: w, root: newDir(), devices: map[string]bool{}, layerBytesLeft: limits.Bytes, fileBytesLeft: limits.Bytes, entriesLeft: limits.Files}
+	return &tree{
+		w:              w,
+		root:           newDir(),
+		devices:        map[string]bool{},
+		layerBytesLeft: limits.Bytes,
+		fileBytesLeft:  limits.Bytes,
+		entriesLeft:    limits.Files,
+	}
 }
 
 func newDir() *erofs.Inode {
@@ -50,9 +57,10 @@ func newDir() *erofs.Inode {
 func (t *tree) applyLayer(r io.Reader) error {
 	t.inLayer = map[*erofs.Inode]bool{}
 	t.cleared = map[*erofs.Inode]bool{}
+
 	archive := tar.NewReader(r)
 	for {
-		h, err := archive.Next()
+		header, err := archive.Next()
 		if err == io.EOF {
 			return nil
 		}
@@ -60,17 +68,22 @@ func (t *tree) applyLayer(r io.Reader) error {
 			return wrapTarError(err)
 		}
 
-		size := len(h.Name) + len(h.Linkname)
-		for key, value := range h.PAXRecords {
-			size += len(key) + len(value) + recordBytes
-		}
-		if err := t.countFiles(1 + size/entryBytes); err != nil {
+		if err := t.countFiles(entryCost(header)); err != nil {
 			return err
 		}
-		if err := t.applyEntry(h, archive); err != nil {
-			return fmt.Errorf("%.200q: %w", h.Name, err)
+		if err := t.applyEntry(header, archive); err != nil {
+			return fmt.Errorf("%.200q: %w", header.Name, err)
 		}
 	}
+}
+
+// entryCost returns as how many entries a header counts. Long names and attributes use memory too.
+func entryCost(h *tar.Header) int {
+	size := len(h.Name) + len(h.Linkname)
+	for key, value := range h.PAXRecords {
+		size += len(key) + len(value) + recordBytes
+	}
+	return 1 + size/entryBytes
 }
 
 // countFiles counts entries against the limit, which bounds the memory of the tree.
@@ -91,18 +104,17 @@ func wrapTarError(err error) error {
 
 // splitPath validates a path, and returns its components below the root.
 func splitPath(name string) ([]string, error) {
-	if len(name) > maxPath || strings.ContainsRune(name, 0) {
+	if !isValidPath(name) {
 		return nil, fmt.Errorf("%w: the path is too long or has a NUL", ErrInvalid)
 	}
-	var parts []string
-	for p := range strings.SplitSeq(name, "/") {
-		switch {
-		case p == "..":
+
+	parts := components(name)
+	for _, part := range parts {
+		if part == ".." {
 			return nil, fmt.Errorf("%w: the path has '..'", ErrInvalid)
-		case len(p) > maxName:
+		}
+		if len(part) > maxName {
 			return nil, fmt.Errorf("%w: a name has more than %d bytes", ErrInvalid, maxName)
-		case p != "" && p != ".":
-			parts = append(parts, p)
 		}
 	}
 	if len(parts) > maxPathDepth {
@@ -111,19 +123,34 @@ func splitPath(name string) ([]string, error) {
 	return parts, nil
 }
 
+func isValidPath(name string) bool { return len(name) <= maxPath && !strings.ContainsRune(name, 0) }
+
+// components returns the names in a path, without "." and empty ones.
+func components(name string) []string {
+	var parts []string
+	for part := range strings.SplitSeq(name, "/") {
+		if part != "" && part != "." {
+			parts = append(parts, part)
+		}
+	}
+	return parts
+}
+
+// applyEntry applies one entry of a layer. data has the content of a regular file.
 func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 	if h.Typeflag == tar.TypeXGlobalHeader {
 		return nil
 	}
+
 	parts, err := splitPath(h.Name)
 	if err != nil {
 		return err
 	}
-	if len(parts) == 0 {
-		if h.Typeflag == tar.TypeDir {
-			return copyMetadata(t.root, h)
+	if isRoot := len(parts) == 0; isRoot {
+		if h.Typeflag != tar.TypeDir {
+			return fmt.Errorf("%w: the root is not a directory", ErrInvalid)
 		}
-		return fmt.Errorf("%w: the root is not a directory", ErrInvalid)
+		return copyMetadata(t.root, h)
 	}
 
 	dir, err := t.resolveDir(parts[:len(parts)-1])
@@ -131,109 +158,151 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 		return err
 	}
 	name := parts[len(parts)-1]
-	if name == opaque {
-		for n := range dir.Entries {
-			t.hideLower(dir, n)
-		}
-		return nil
-	}
-	if hidden, ok := strings.CutPrefix(name, whiteout); ok {
-		if strings.HasPrefix(hidden, whiteout) { // metadata of a storage driver
-			return nil
-		}
-		t.hideLower(dir, hidden)
+	if strings.HasPrefix(name, whiteout) {
+		t.applyWhiteout(dir, name)
 		return nil
 	}
 
-	i := &erofs.Inode{}
-	delete(t.devices, path.Join(parts...))
+	fullPath := path.Join(parts...)
+	delete(t.devices, fullPath) // the entry replaces what was at its path
+	switch h.Typeflag {
+	case tar.TypeChar, tar.TypeBlock: // the guest mounts its own /dev
+		delete(dir.Entries, name)
+		t.devices[fullPath] = true
+		return nil
+	case tar.TypeLink:
+		return t.addHardLink(dir, name, h.Linkname)
+	}
+
+	inode, err := t.inodeFor(h, data, dir.Entries[name])
+	if err != nil {
+		return err
+	}
+	t.addEntry(dir, name, inode)
+	return copyMetadata(inode, h)
+}
+
+// applyWhiteout applies an entry of a directory whose name starts with the prefix of whiteouts.
+func (t *tree) applyWhiteout(dir *erofs.Inode, name string) {
+	if name == opaque {
+		for entry := range dir.Entries {
+			t.hideLower(dir, entry)
+		}
+		return
+	}
+
+	hidden := strings.TrimPrefix(name, whiteout)
+	if strings.HasPrefix(hidden, whiteout) { // metadata of a storage driver
+		return
+	}
+	t.hideLower(dir, hidden)
+}
+
+// addHardLink gives the file at the path target another name. A link to a device is left out, as the device was.
+func (t *tree) addHardLink(dir *erofs.Inode, name, target string) error {
+	if t.devices[cleanPath(target)] {
+		delete(dir.Entries, name)
+		return nil
+	}
+
+	inode, err := t.hardLinkTarget(target)
+	if err != nil {
+		return err
+	}
+	t.addEntry(dir, name, inode)
+	return nil
+}
+
+// addEntry gives an inode a name, as a part of the present layer.
+func (t *tree) addEntry(dir *erofs.Inode, name string, inode *erofs.Inode) {
+	t.inLayer[inode] = true
+	dir.Entries[name] = inode
+}
+
+// inodeFor returns the inode for an entry, without its metadata. existing is the inode at its path, or nil.
+func (t *tree) inodeFor(h *tar.Header, data io.Reader, existing *erofs.Inode) (*erofs.Inode, error) {
 	switch h.Typeflag {
 	case tar.TypeDir:
-		i = dir.Entries[name]
-		if i == nil || !i.IsDir() {
-			i = newDir()
+		if existing != nil && existing.IsDir() { // a directory keeps the files of lower layers
+			return existing, nil
 		}
+		return newDir(), nil
+
 	case tar.TypeReg, tar.TypeGNUSparse:
 		t.fileBytesLeft -= h.Size
 		if t.fileBytesLeft < 0 {
-			return fmt.Errorf("%w: its files have more bytes than the limit", ErrLimit)
+			return nil, fmt.Errorf("%w: its files have more bytes than the limit", ErrLimit)
 		}
-		i.Mode = erofs.TypeRegular
-		i.Data, err = t.w.Write(data)
+		extent, err := t.w.Write(data)
 		if err != nil {
-			return err
+			return nil, err
 		}
+		return &erofs.Inode{Mode: erofs.TypeRegular, Data: extent}, nil
+
 	case tar.TypeSymlink:
-		if h.Linkname == "" || len(h.Linkname) > maxPath || strings.ContainsRune(h.Linkname, 0) {
-			return fmt.Errorf("%w: the link has no valid target", ErrInvalid)
+		if h.Linkname == "" || !isValidPath(h.Linkname) {
+			return nil, fmt.Errorf("%w: the link has no valid target", ErrInvalid)
 		}
-		i.Mode = erofs.TypeLink
-		i.Target = h.Linkname
-	case tar.TypeLink:
-		if t.devices[path.Clean("/" + h.Linkname)[1:]] {
-			delete(dir.Entries, name)
-			return nil
-		}
-		if i, err = t.hardLinkTarget(h.Linkname); err != nil {
-			return err
-		}
-		t.inLayer[i] = true
-		dir.Entries[name] = i
-		return nil
+		return &erofs.Inode{Mode: erofs.TypeLink, Target: h.Linkname}, nil
+
 	case tar.TypeFifo:
-		i.Mode = erofs.TypeFifo
-	case tar.TypeChar, tar.TypeBlock:
-		delete(dir.Entries, name) // the guest mounts its own /dev
-		t.devices[path.Join(parts...)] = true
-		return nil
-	default:
-		return fmt.Errorf("%w: it has a file of the unknown type %q", ErrInvalid, h.Typeflag)
+		return &erofs.Inode{Mode: erofs.TypeFifo}, nil
 	}
-	t.inLayer[i] = true
-	dir.Entries[name] = i
-	return copyMetadata(i, h)
+	return nil, fmt.Errorf("%w: it has a file of the unknown type %q", ErrInvalid, h.Typeflag)
 }
 
 // hideLower removes the files that lower layers have at a name, and keeps those of the present layer.
 func (t *tree) hideLower(dir *erofs.Inode, name string) {
-	i := dir.Entries[name]
-	if !t.inLayer[i] {
+	inode := dir.Entries[name]
+	if !t.inLayer[inode] {
 		delete(dir.Entries, name)
 		return
 	}
-	if t.cleared[i] {
+	if t.cleared[inode] {
 		return
 	}
 
-	t.cleared[i] = true
-	for below := range i.Entries {
-		t.hideLower(i, below)
+	t.cleared[inode] = true
+	for below := range inode.Entries {
+		t.hideLower(inode, below)
 	}
 }
 
 // copyMetadata copies the mode, owner, time and supported extended attributes from a tar header.
 func copyMetadata(i *erofs.Inode, h *tar.Header) error {
-	if h.Uid < 0 || h.Gid < 0 || h.Uid >= 1<<32-1 || h.Gid >= 1<<32-1 {
+	if !isValidOwner(h.Uid) || !isValidOwner(h.Gid) {
 		return fmt.Errorf("%w: it has no valid owner", ErrInvalid)
 	}
 
-	i.Mode = i.Mode&erofs.TypeMask | uint32(h.Mode)&0o7777
+	const permissionBits = 0o7777 // with setuid, setgid and sticky
+	i.Mode = (i.Mode & erofs.TypeMask) | (uint32(h.Mode) & permissionBits)
 	i.UID = uint32(h.Uid)
 	i.GID = uint32(h.Gid)
 	i.MtimeSec = max(h.ModTime.Unix(), 0)
 	i.MtimeNs = uint32(h.ModTime.Nanosecond())
-
-	i.Xattrs = nil
-	for key, value := range h.PAXRecords {
-		name, ok := strings.CutPrefix(key, "SCHILY.xattr.")
-		if ok && (name == "security.capability" || strings.HasPrefix(name, "user.")) {
-			if i.Xattrs == nil {
-				i.Xattrs = map[string]string{}
-			}
-			i.Xattrs[name] = value
-		}
-	}
+	i.Xattrs = supportedXattrs(h)
 	return nil
+}
+
+// isValidOwner reports whether Linux accepts the id of a user or group. The highest 32-bit number is reserved.
+func isValidOwner(id int) bool { return id >= 0 && id < 1<<32-1 }
+
+// supportedXattrs returns the capabilities and the user's extended attributes in a header, or nil.
+func supportedXattrs(h *tar.Header) map[string]string {
+	var xattrs map[string]string
+	for key, value := range h.PAXRecords {
+		name, isXattr := strings.CutPrefix(key, "SCHILY.xattr.")
+		isSupported := name == "security.capability" || strings.HasPrefix(name, "user.")
+		if !isXattr || !isSupported {
+			continue
+		}
+
+		if xattrs == nil {
+			xattrs = map[string]string{}
+		}
+		xattrs[name] = value
+	}
+	return xattrs
 }
 
 // hardLinkTarget returns the file that a hard link names.
@@ -247,39 +316,42 @@ func (t *tree) hardLinkTarget(name string) (*erofs.Inode, error) {
 	if err != nil {
 		return nil, err
 	}
-	i := dir.Entries[parts[len(parts)-1]]
-	if i == nil || i.IsDir() {
+	target := dir.Entries[parts[len(parts)-1]]
+	if target == nil || target.IsDir() {
 		return nil, fmt.Errorf("%w: a link leads to %.200q, which is not a file of the image", ErrInvalid, name)
 	}
-	return i, nil
+	return target, nil
 }
 
 // resolveDir returns a directory, and creates it if necessary. Symbolic links are followed within
 // the tree, as they would be in the running VM.
 func (t *tree) resolveDir(parts []string) (*erofs.Inode, error) {
-	stack := []*erofs.Inode{t.root}
+	const maxResolvedDepth = 2 * maxPathDepth
+
+	stack := []*erofs.Inode{t.root} // the directories from the root to the present one
 	links := 0
 	for len(parts) > 0 {
 		name := parts[0]
-		dir := stack[len(stack)-1]
 		parts = parts[1:]
-		if name == ".." {
-			stack = stack[:len(stack)-1]
-			if len(stack) == 0 {
+
+		if name == ".." { // only the target of a link can have this
+			if len(stack) == 1 {
 				return nil, fmt.Errorf("%w: a link on the path leaves the root", ErrInvalid)
 			}
+			stack = stack[:len(stack)-1]
 			continue
 		}
 
-		entry := dir.Entries[name]
-		switch {
-		case entry == nil:
-			if err := t.countFiles(1); err != nil {
-				return nil, err
-			}
-			entry = newDir()
-			dir.Entries[name] = entry
-		case entry.Mode&erofs.TypeMask == erofs.TypeLink:
+		entry, err := t.lookUpOrCreateDir(stack[len(stack)-1], name)
+		if err != nil {
+			return nil, err
+		}
+
+		switch entry.Mode & erofs.TypeMask {
+		case erofs.TypeDir:
+			t.inLayer[entry] = true
+			stack = append(stack, entry)
+		case erofs.TypeLink: // the path continues with the target
 			links++
 			if links > maxLinks {
 				return nil, fmt.Errorf("%w: the path leads through too many links", ErrInvalid)
@@ -287,26 +359,28 @@ func (t *tree) resolveDir(parts []string) (*erofs.Inode, error) {
 			if path.IsAbs(entry.Target) {
 				stack = stack[:1]
 			}
-			var more []string
-			for p := range strings.SplitSeq(entry.Target, "/") {
-				if p != "" && p != "." {
-					more = append(more, p)
-				}
-			}
-			parts = append(more, parts...)
-			if len(parts) > 2*maxPathDepth {
-				return nil, fmt.Errorf("%w: the path has too many directories", ErrInvalid)
-			}
-			continue
-		case !entry.IsDir():
+			parts = append(components(entry.Target), parts...)
+		default:
 			return nil, fmt.Errorf("%w: %.200q is a file and not a directory", ErrInvalid, name)
 		}
 
-		t.inLayer[entry] = true
-		stack = append(stack, entry)
-		if len(stack) > 2*maxPathDepth {
+		if len(parts) > maxResolvedDepth || len(stack) > maxResolvedDepth {
 			return nil, fmt.Errorf("%w: the path has too many directories", ErrInvalid)
 		}
 	}
 	return stack[len(stack)-1], nil
+}
+
+// lookUpOrCreateDir returns the entry of a directory with a name, which may be of any type. A missing one becomes a directory.
+func (t *tree) lookUpOrCreateDir(dir *erofs.Inode, name string) (*erofs.Inode, error) {
+	if entry := dir.Entries[name]; entry != nil {
+		return entry, nil
+	}
+
+	if err := t.countFiles(1); err != nil {
+		return nil, err
+	}
+	entry := newDir()
+	dir.Entries[name] = entry
+	return entry, nil
 }

@@ -71,7 +71,8 @@ func tempName(path string) string { return filepath.Join(filepath.Dir(path), Tem
 
 // Commit syncs the file and gives it its name. An existing file with that name is replaced.
 func (f *File) Commit() error {
-	if f.temp == "" { // only a rename can replace a file, and a rename needs a name
+	// Only a rename can replace a file, and a rename needs a name.
+	if f.temp == "" {
 		temp := tempName(f.path)
 		if err := linkNameless(f.File, temp); err != nil {
 			return &fs.PathError{Op: "create", Path: f.path, Err: err}
@@ -114,9 +115,11 @@ func Rename(from, to string) error {
 // MkdirAll is [os.MkdirAll], and also syncs the parent of each new directory.
 func MkdirAll(path string, perm fs.FileMode) error {
 	parent := filepath.Dir(filepath.Clean(path))
+	isRoot := parent == path
+
 	_, err := os.Stat(path)
 	isMissing := errors.Is(err, fs.ErrNotExist)
-	if !isMissing || parent == path {
+	if !isMissing || isRoot {
 		return os.MkdirAll(path, perm) // creates nothing, but reports a path that is not a directory
 	}
 
@@ -161,5 +164,10 @@ func syncPath(path string, flags int) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close())
+
+	if err := f.Sync(); err != nil {
+		_ = f.Close()
+		return err
+	}
+	return f.Close()
 }

@@ -45,7 +45,7 @@ const maxArchiveFiles = 10_000
 // indexFiles records the offset and size of each file in the archive.
 func (a archive) indexFiles(f io.ReadSeeker) error {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return err
+		return fmt.Errorf("seek to the start of the archive: %w", err)
 	}
 
 	entries := tar.NewReader(f)
@@ -68,7 +68,7 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 		case tar.TypeReg:
 			offset, err := f.Seek(0, io.SeekCurrent) // the reader has read the header, and no more
 			if err != nil {
-				return err
+				return fmt.Errorf("locate %.200q in the archive: %w", name, err)
 			}
 			a.files[name] = section{offset, header.Size}
 		case tar.TypeSymlink: // older versions of Docker link equal layers

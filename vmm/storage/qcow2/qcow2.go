@@ -74,12 +74,12 @@ func Create(f *os.File, size int64) error {
 	}
 
 	if _, err := f.WriteAt(newHeader(size), 0); err != nil {
-		return err
+		return fmt.Errorf("write the header of a qcow2 image: %w", err)
 	}
 
 	table := be.AppendUint64(nil, refcountBlockCluster*clusterSize)
 	if _, err := f.WriteAt(table, refcountTableCluster*clusterSize); err != nil {
-		return err
+		return fmt.Errorf("write the refcount table of a qcow2 image: %w", err)
 	}
 
 	var refcounts []byte
@@ -87,11 +87,14 @@ func Create(f *os.File, size int64) error {
 		refcounts = be.AppendUint16(refcounts, 1)
 	}
 	if _, err := f.WriteAt(refcounts, refcountBlockCluster*clusterSize); err != nil {
-		return err
+		return fmt.Errorf("write the refcounts of a qcow2 image: %w", err)
 	}
 
 	// The L1 table is all zeros.
-	return f.Truncate(usedClusters * clusterSize)
+	if err := f.Truncate(usedClusters * clusterSize); err != nil {
+		return fmt.Errorf("create the L1 table of a qcow2 image: %w", err)
+	}
+	return nil
 }
 
 func isInRange(size int64) bool { return size > 0 && size <= maxSize }
@@ -149,7 +152,7 @@ func Grow(f *os.File, size int64) error {
 
 	header := make([]byte, headerSize)
 	if _, err := f.ReadAt(header, 0); err != nil {
-		return err
+		return fmt.Errorf("read the header of a qcow2 image: %w", err)
 	}
 	if be.Uint32(header[snapshotsAt:]) != 0 {
 		return errors.New("the qcow2 image has internal snapshots, so it can't grow")
@@ -159,8 +162,10 @@ func Grow(f *os.File, size int64) error {
 		return errors.New("the L1 table is too small for this size: the image was not created by Blixard")
 	}
 
-	_, err = f.WriteAt(be.AppendUint64(nil, uint64(size)), sizeAt)
-	return err
+	if _, err := f.WriteAt(be.AppendUint64(nil, uint64(size)), sizeAt); err != nil {
+		return fmt.Errorf("write the new size of a qcow2 image: %w", err)
+	}
+	return nil
 }
 
 // neededL1Entries returns the length of the L1 table for a disk of size bytes. An uploaded image may have clusters

@@ -36,7 +36,8 @@ const (
 	Keep = 16 << 20
 	// maxFileSize is the file size, with holes, at which a log is truncated.
 	maxFileSize = 1 << 40
-	block       = 4096
+	// block is the unit of holes, in bytes.
+	block = 4096
 )
 
 // Mark writes the line that begins an attempt.
@@ -54,8 +55,9 @@ func Mark(path string, attempt uint32) error {
 		recordMark(path, start, start+int64(len(line)))
 	}
 
-	_, err = f.WriteString(line)
-	if err = errors.Join(err, f.Close()); err != nil {
+	_, writeErr := f.WriteString(line)
+	closeErr := f.Close()
+	if err := errors.Join(writeErr, closeErr); err != nil {
 		return fmt.Errorf("mark the attempt in the console log: %w", err)
 	}
 	return nil
@@ -68,6 +70,7 @@ func End(path string) (string, error) {
 		return "", err
 	}
 	defer r.Close()
+
 	r.at, err = r.f.Seek(0, io.SeekEnd)
 	if err != nil {
 		return r.Position(), fmt.Errorf("find the end of the console log: %w", err)
@@ -78,7 +81,10 @@ func End(path string) (string, error) {
 // endsLine reports whether a log is empty or ends with a newline.
 func endsLine(path string) bool {
 	last, err := Tail(path, 1)
-	return err != nil || len(last) == 0 || last[0] == '\n'
+	if err != nil || len(last) == 0 {
+		return true
+	}
+	return last[0] == '\n'
 }
 
 // firstOffset returns the offset of the oldest byte that is kept.
@@ -97,6 +103,7 @@ func Tail(path string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	defer r.Close()
+
 	data, err := io.ReadAll(io.LimitReader(r, limit))
 	if err != nil {
 		return data, fmt.Errorf("read the console log: %w", err)
@@ -109,8 +116,8 @@ type Reader struct {
 	ctx        context.Context
 	cancel     context.CancelFunc
 	f          *os.File
-	id         string // of the file, also after another has its name or its inode number
-	at         int64
+	id         string // identifies the file, also after another has its name or its inode number
+	at         int64  // the offset of the next Read
 	follow     bool
 	timestamps bool
 	done       <-chan struct{} // nil, or closed when nothing more comes
@@ -133,8 +140,9 @@ func Open(ctx context.Context, path string, follow bool, tail uint64) (*Reader, 
 	}
 
 	r := &Reader{f: f, follow: follow, at: firstOffset(f), id: idOf(f)}
-	if size := st.Size(); tail > 0 && tail < uint64(size-r.at) {
-		r.at = size - int64(tail)
+	keptBytes := uint64(st.Size() - r.at)
+	if tail > 0 && tail < keptBytes {
+		r.at = st.Size() - int64(tail)
 	}
 	r.ctx, r.cancel = context.WithCancel(ctx)
 	return r, nil
@@ -162,11 +170,14 @@ func (r *Reader) Position() string {
 func (r *Reader) Resume(position string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.at = firstOffset(r.f)
-	id, offset, _ := strings.Cut(position, ".")
-	if at, err := strconv.ParseInt(offset, 10, 64); err == nil && id == r.id && at > r.at {
-		r.at = at
+	id, offsetText, _ := strings.Cut(position, ".")
+	offset, err := strconv.ParseInt(offsetText, 10, 64)
+	if err != nil || id != r.id {
+		return
 	}
+	r.at = max(r.at, offset)
 }
 
 // Until makes the reader stop at the end of the log once done is closed. Call it before the first
@@ -180,22 +191,18 @@ func (r *Reader) Read(b []byte) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
+
 	for {
 		// Check before reading, so that the last data are not missed.
-		over := !r.follow
-		select {
-		case <-r.done:
-			over = true
-		default:
-		}
-
-		n, gone, err := r.readAvailable(b)
+		isLastRead := !r.follow || r.isDone()
+		n, isDeleted, err := r.readAvailable(b)
 		if n > 0 || err != nil {
 			return n, err
 		}
-		if over || gone {
+		if isLastRead || isDeleted {
 			return 0, io.EOF
 		}
+
 		select {
 		case <-r.done:
 		case <-r.ctx.Done():
@@ -205,7 +212,18 @@ func (r *Reader) Read(b []byte) (int, error) {
 	}
 }
 
-func (r *Reader) readAvailable(b []byte) (n int, gone bool, err error) {
+// isDone reports whether the channel of Until is closed.
+func (r *Reader) isDone() bool {
+	select {
+	case <-r.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// readAvailable reads without waiting. At the end of the log, it returns 0 and no error.
+func (r *Reader) readAvailable(b []byte) (n int, isDeleted bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
@@ -220,8 +238,8 @@ func (r *Reader) readAvailable(b []byte) (n int, gone bool, err error) {
 		r.at = 0 // the file was truncated
 	}
 	if r.at < st.Size { // the position may be in a hole by now
-		if data, err := unix.Seek(int(r.f.Fd()), r.at, unix.SEEK_DATA); err == nil {
-			r.at = data
+		if nextData, err := unix.Seek(int(r.f.Fd()), r.at, unix.SEEK_DATA); err == nil {
+			r.at = nextData
 		}
 	}
 
@@ -240,6 +258,7 @@ func (r *Reader) readAvailable(b []byte) (n int, gone bool, err error) {
 // Close ends the reader, and a Read that waits.
 func (r *Reader) Close() error {
 	r.cancel()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {

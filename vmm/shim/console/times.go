@@ -2,7 +2,6 @@ package console
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"io"
 	"math"
@@ -28,7 +27,8 @@ const (
 )
 
 func appendRecord(b []byte, offset, unixNano int64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(offset)), uint64(unixNano))
+	b = binary.BigEndian.AppendUint64(b, uint64(offset))
+	return binary.BigEndian.AppendUint64(b, uint64(unixNano))
 }
 
 // recordMark records that a line of Mark is between two offsets.
@@ -37,11 +37,14 @@ func recordMark(path string, start, end int64) {
 	if err != nil {
 		return
 	}
-	defer w.Close()
-	if start == 0 { // the times of a removed log
+	defer w.Close() // the times may be lost
+
+	if start == 0 { // the log is new, so existing times belong to a removed log
 		_ = w.f.Truncate(0)
 	}
-	_, _ = w.Write(appendRecord(appendRecord(nil, start, markTime), end, time.Now().UnixNano()))
+	records := appendRecord(nil, start, markTime)
+	records = appendRecord(records, end, time.Now().UnixNano())
+	_, _ = w.Write(records)
 }
 
 // recordTime records the time of the next write.
@@ -59,7 +62,7 @@ func (w *Writer) recordTime() {
 // buffer of each Read must then be longer than a timestamp. Call AddTimestamps before the first Read.
 func (r *Reader) AddTimestamps() { r.timestamps = true }
 
-// readWithTimes reads the available output.
+// readWithTimes reads the available output, with a timestamp before each line and without the lines of Mark.
 func (r *Reader) readWithTimes(b []byte) (int, error) {
 	if len(b) <= len(timeLayout) {
 		return 0, io.ErrShortBuffer
@@ -78,17 +81,20 @@ func (r *Reader) readWithTimes(b []byte) (int, error) {
 	startsLine := r.startsLine(times)
 	data = data[:n]
 	for len(data) > 0 && len(b)-len(out) > len(timeLayout) {
+		// All bytes of a piece have the same time.
 		unixNano, _, end := times.lookUp(r.at)
-		piece := data[:min(int64(len(data)), end-r.at)]
+		pieceLength := min(int64(len(data)), end-r.at)
+		piece := data[:pieceLength]
+
 		if unixNano != markTime {
 			if startsLine {
 				out = time.Unix(0, unixNano).UTC().AppendFormat(out, timeLayout)
 			}
-			lineEnd := cmp.Or(bytes.IndexByte(piece, '\n')+1, len(piece))
-			piece = piece[:min(len(b)-len(out), lineEnd)]
+			piece = firstLine(piece, len(b)-len(out))
 			out = append(out, piece...)
 			startsLine = piece[len(piece)-1] == '\n'
 		}
+
 		data = data[len(piece):]
 		r.at += int64(len(piece))
 	}
@@ -97,6 +103,14 @@ func (r *Reader) readWithTimes(b []byte) (int, error) {
 		return r.readWithTimes(b)
 	}
 	return len(out), nil
+}
+
+// firstLine returns the first line of data with its newline, but at most limit bytes.
+func firstLine(data []byte, limit int) []byte {
+	if newline := bytes.IndexByte(data, '\n'); newline >= 0 {
+		data = data[:newline+1]
+	}
+	return data[:min(len(data), limit)]
 }
 
 // startsLine reports whether the next output begins a line, apart from the lines of Mark.
@@ -117,8 +131,9 @@ func (r *Reader) startsLine(times *timeIndex) bool {
 // timeIndex reads the records of a log.
 type timeIndex struct {
 	f     *os.File // nil without records
-	first int64
-	count int
+	first int64    // the offset in f of the oldest record that is kept
+	count int      // of the records
+
 	// The result of the last lookUp.
 	unixNano, start, end int64
 }
@@ -128,15 +143,19 @@ func openTimes(path string) *timeIndex {
 	if err != nil {
 		return &timeIndex{}
 	}
+
 	first := firstOffset(f)
-	size, _ := f.Seek(0, io.SeekEnd)
-	return &timeIndex{f: f, first: first, count: int(max(size-first, 0) / recordBytes)}
+	size, _ := f.Seek(0, io.SeekEnd) // 0 after an error, which means no records
+	keptBytes := max(size-first, 0)
+	return &timeIndex{f: f, first: first, count: int(keptBytes / recordBytes)}
 }
 
 func (t *timeIndex) record(i int) (offset, unixNano int64) {
 	var b [recordBytes]byte
 	_, _ = t.f.ReadAt(b[:], t.first+int64(i)*recordBytes) // zeros are an unknown time
-	return int64(binary.BigEndian.Uint64(b[:])), int64(binary.BigEndian.Uint64(b[8:]))
+	offset = int64(binary.BigEndian.Uint64(b[:8]))
+	unixNano = int64(binary.BigEndian.Uint64(b[8:]))
+	return offset, unixNano
 }
 
 // lookUp returns the time of a byte, and the range of the bytes with that time. The time is 0 if its record is not kept.
@@ -145,6 +164,7 @@ func (t *timeIndex) lookUp(at int64) (unixNano, start, end int64) {
 		return t.unixNano, t.start, t.end
 	}
 
+	// The byte lies between the records next-1 and next. Either of them may be missing.
 	next := sort.Search(t.count, func(i int) bool {
 		offset, _ := t.record(i)
 		return offset > at

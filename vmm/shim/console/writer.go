@@ -44,10 +44,13 @@ func openWriter(path string, keep int64, flags int) (*Writer, error) {
 
 // Write appends b, which is the end of the log afterwards, unless the disk is full.
 func (w *Writer) Write(b []byte) (int, error) {
+	maxUsed := w.keep + w.keep/4
+	maxPiece := w.keep/8 + 1 // fits below maxUsed after releaseOldest
+
 	written := 0
 	for len(b) > 0 {
-		piece := b[:min(int64(len(b)), w.keep/8+1)]
-		if w.used+int64(len(piece)) > w.keep+w.keep/4 {
+		piece := b[:min(int64(len(b)), maxPiece)]
+		if w.used+int64(len(piece)) > maxUsed {
 			if err := w.releaseOldest(); err != nil {
 				return written, err
 			}
@@ -75,7 +78,7 @@ func (w *Writer) releaseOldest() error {
 		return fmt.Errorf("the log %s is not a regular file", w.f.Name())
 	}
 
-	hole := (st.Size() - w.keep) / block * block
+	hole := (st.Size() - w.keep) / block * block // rounded down to whole blocks
 	if hole <= 0 {
 		w.used = st.Size()
 		return nil
@@ -88,6 +91,7 @@ func (w *Writer) releaseOldest() error {
 		}
 	}
 
+	// The file system has no holes, or the file is too large.
 	if err := w.f.Truncate(0); err != nil { // every write appends, so the next one is at 0
 		return fmt.Errorf("empty the full log: %w", err)
 	}

@@ -41,8 +41,11 @@ func Create(dir string, p shim.Page) (*Page, error) {
 		return nil, fmt.Errorf("create the lease page: %w", err)
 	}
 	defer func() { _ = os.Remove(f.Name()) }() // nothing reads a temporary file that remains
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Chmod(0o644), f.Close()); err != nil {
+
+	_, writeErr := f.Write(b)
+	chmodErr := f.Chmod(0o644)
+	closeErr := f.Close()
+	if err := errors.Join(writeErr, chmodErr, closeErr); err != nil {
 		return nil, fmt.Errorf("write the lease page %s: %w", path, err)
 	}
 
@@ -73,7 +76,8 @@ func mapPage(path string, flags, prot int) (*Page, error) {
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, fmt.Errorf("inspect the lease page %s: %w", path, err)
 	}
-	if st.Mode&unix.S_IFMT != unix.S_IFREG || st.Size != shim.PageSize {
+	isRegular := st.Mode&unix.S_IFMT == unix.S_IFREG
+	if !isRegular || st.Size != shim.PageSize {
 		return nil, fmt.Errorf("%w: %s is not a file of %d bytes", shim.ErrPage, path, shim.PageSize)
 	}
 
@@ -97,16 +101,18 @@ func (p *Page) Load() (shim.Page, error) {
 	var b [shim.PageSize]byte
 	copy(b[:], p.mem)
 	// The copy is not atomic, so a concurrent Extend could leave it with parts of two deadlines.
-	binary.NativeEndian.PutUint64(b[shim.DeadlineAt:], atomic.LoadUint64(p.deadlineWord()))
+	deadline := atomic.LoadUint64(p.deadlineWord())
+	binary.NativeEndian.PutUint64(b[shim.DeadlineAt:], deadline)
 	return shim.DecodePage(b[:])
 }
 
 // Extend raises the deadline, which is in nanoseconds of [Now], and never lowers it. Once the
 // deadline has passed, Extend always returns ErrLapsed. The page must not come from Watch.
 func (p *Page) Extend(deadline uint64) error {
+	newWord := swapIfBigEndian(deadline)
 	for {
-		raw := atomic.LoadUint64(p.deadlineWord())
-		old := swapIfBigEndian(raw)
+		oldWord := atomic.LoadUint64(p.deadlineWord())
+		old := swapIfBigEndian(oldWord)
 		if Now() >= old {
 			return ErrLapsed
 		}
@@ -114,15 +120,15 @@ func (p *Page) Extend(deadline uint64) error {
 			return nil
 		}
 
-		if !atomic.CompareAndSwapUint64(p.deadlineWord(), raw, swapIfBigEndian(deadline)) {
-			continue
+		if !atomic.CompareAndSwapUint64(p.deadlineWord(), oldWord, newWord) {
+			continue // another Extend came first
 		}
 
 		// We may have been stopped between the check and the store. Then the timers have ended the
 		// VMs, and the page must not start others. A VM that started meanwhile is safe: it ends at
 		// deadline, which was granted.
 		if Now() >= old {
-			atomic.CompareAndSwapUint64(p.deadlineWord(), swapIfBigEndian(deadline), raw)
+			atomic.CompareAndSwapUint64(p.deadlineWord(), newWord, oldWord)
 			return ErrLapsed
 		}
 		return nil

@@ -14,7 +14,7 @@ import (
 // CgroupEmpty reports whether a cgroup and its descendants have no processes. A missing cgroup is
 // empty.
 func CgroupEmpty(dir string) (bool, error) {
-	b, err := os.ReadFile(filepath.Join(dir, "cgroup.events"))
+	events, err := os.ReadFile(filepath.Join(dir, "cgroup.events"))
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENODEV) {
 		_, err := os.Stat(dir)
 		if errors.Is(err, os.ErrNotExist) {
@@ -25,7 +25,7 @@ func CgroupEmpty(dir string) (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("check whether the cgroup is empty: %w", err)
 	}
-	return bytes.Contains(b, []byte("populated 0\n")), nil
+	return bytes.Contains(events, []byte("populated 0\n")), nil
 }
 
 // KillCgroup kills the processes that a shim has left in its cgroup, and removes the cgroup. KillCgroup waits
@@ -33,7 +33,9 @@ func CgroupEmpty(dir string) (bool, error) {
 func KillCgroup(dir string, timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
 	for {
-		if err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0); errors.Is(err, os.ErrNotExist) {
+		// CgroupEmpty shows whether the kill has worked, so other errors need no check.
+		err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0)
+		if errors.Is(err, os.ErrNotExist) {
 			return nil
 		}
 

@@ -23,7 +23,8 @@ func openLock(dir string, flags int) (int, error) {
 // held until every copy of the descriptor is closed; it is not passed on to a
 // program that is executed.
 func Lock(dir string) (fd int, err error) {
-	if fd, err = openLock(dir, unix.O_CREAT); err != nil {
+	fd, err = openLock(dir, unix.O_CREAT)
+	if err != nil {
 		return -1, err
 	}
 
@@ -57,9 +58,9 @@ func Held(dir string) (bool, error) {
 	}
 	defer unix.Close(fd)
 
-	q := unix.Flock_t{Type: unix.F_WRLCK}
-	if err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_GETLK, &q); err != nil {
+	query := unix.Flock_t{Type: unix.F_WRLCK}
+	if err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_GETLK, &query); err != nil {
 		return false, fmt.Errorf("test the lock of %s: %w", dir, err)
 	}
-	return q.Type != unix.F_UNLCK, nil
+	return query.Type != unix.F_UNLCK, nil
 }

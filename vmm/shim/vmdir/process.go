@@ -24,27 +24,27 @@ func Alive(p shim.Process) bool {
 	if p.PID <= 0 {
 		return false
 	}
-	now, err := readStat(p.PID)
+	current, err := readStat(p.PID)
 	if err != nil {
 		return false
 	}
-	if now.start != p.Start {
+	if current.start != p.Start {
 		return false // another process has reused the pid
 	}
 
-	firstThreadEnded := now.state == 'Z' || now.state == 'X'
-	return !firstThreadEnded || now.threads > 1
+	firstThreadEnded := current.state == 'Z' || current.state == 'X'
+	return !firstThreadEnded || current.threads > 1
 }
 
 // IsExiting reports whether the first thread of a process has begun its exit, or the process is gone.
 func IsExiting(p shim.Process) bool {
 	const exiting = 0x4 // PF_EXITING
 
-	now, err := readStat(p.PID)
+	current, err := readStat(p.PID)
 	if err != nil {
 		return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
 	}
-	return now.start != p.Start || now.flags&exiting != 0
+	return current.start != p.Start || current.flags&exiting != 0
 }
 
 // Parent returns the pid of the present parent.
@@ -75,21 +75,26 @@ func readStat(pid int) (s stats, err error) {
 		return s, fmt.Errorf("/proc/%d/stat: %q", pid, b)
 	}
 
-	const first = 3 // the number of fields[0] in proc(5)
-	s.state = fields[0][0]
-	s.parent, err = strconv.Atoi(string(fields[4-first]))
+	// field returns the field with that number in proc(5).
+	field := func(number int) string {
+		const firstAfterName = 3
+		return string(fields[number-firstAfterName])
+	}
+
+	s.state = field(3)[0]
+	s.parent, err = strconv.Atoi(field(4))
 	if err != nil {
 		return s, err
 	}
-	s.flags, err = strconv.ParseUint(string(fields[9-first]), 10, 64)
+	s.flags, err = strconv.ParseUint(field(9), 10, 64)
 	if err != nil {
 		return s, err
 	}
-	s.threads, err = strconv.Atoi(string(fields[20-first]))
+	s.threads, err = strconv.Atoi(field(20))
 	if err != nil {
 		return s, err
 	}
-	s.start, err = strconv.ParseUint(string(fields[22-first]), 10, 64)
+	s.start, err = strconv.ParseUint(field(22), 10, 64)
 	return s, err
 }
 

@@ -50,27 +50,27 @@ func Adopt(dir string) (*Shim, State, error) {
 			return nil, State{}, err
 		}
 		if dead {
-			st, err := readEnded(dir)
-			return nil, st, err
+			state, err := readEnded(dir)
+			return nil, state, err
 		}
 
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
-		s, err := dialShim(ctx, dir)
+		conn, err := dialShim(ctx, dir)
 		cancel()
 		if err == nil {
-			hello := s.Hello()
-			return s, State{Fate: Alive, Shim: &hello}, nil
+			hello := conn.Hello()
+			return conn, State{Fate: Alive, Shim: &hello}, nil
 		}
 		if errors.Is(err, errProtocol) {
 			return nil, State{}, err
 		}
 
 		if time.Now().After(deadline) {
-			st, err := readState(dir)
-			if err != nil && !errors.Is(err, os.ErrNotExist) {
+			state, err := readStateIfAny(dir)
+			if err != nil {
 				return nil, State{}, err
 			}
-			return nil, State{Fate: Silent, Shim: st}, nil
+			return nil, State{Fate: Silent, Shim: state}, nil
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
@@ -78,16 +78,16 @@ func Adopt(dir string) (*Shim, State, error) {
 
 // readEnded reads the files of a VM that has ended.
 func readEnded(dir string) (State, error) {
-	st, err := readState(dir)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	state, err := readStateIfAny(dir)
+	if err != nil {
 		return State{}, err
 	}
 
-	e, err := readExit(dir)
-	switch {
-	case err == nil:
-		return State{Fate: Ended, Shim: st, Exit: e}, nil
-	case !errors.Is(err, os.ErrNotExist):
+	exit, err := readExit(dir)
+	if err == nil {
+		return State{Fate: Ended, Shim: state, Exit: exit}, nil
+	}
+	if !errors.Is(err, os.ErrNotExist) {
 		return State{}, err
 	}
 
@@ -99,14 +99,14 @@ func readEnded(dir string) (State, error) {
 	if err != nil {
 		return State{}, fmt.Errorf("look for the lock of the VM: %w", err)
 	}
-	return State{Fate: Vanished, Shim: st}, nil
+	return State{Fate: Vanished, Shim: state}, nil
 }
 
 // Dead reports whether all processes of the VM in dir have ended. The lock must be free, the
 // program gone, and the cgroup empty. Dead returns false after an error.
 func Dead(dir string) bool {
-	d, err := checkDead(dir)
-	return err == nil && d
+	dead, err := checkDead(dir)
+	return err == nil && dead
 }
 
 func checkDead(dir string) (bool, error) {
@@ -120,7 +120,7 @@ func checkDead(dir string) (bool, error) {
 // unheldDead reports whether processes without the lock have ended too. A program can close its
 // descriptors, or leave children in its cgroup.
 func unheldDead(dir string) (bool, error) {
-	st, err := readState(dir)
+	state, err := readState(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return true, nil // without shim.json, all started processes hold the lock
 	}
@@ -128,19 +128,19 @@ func unheldDead(dir string) (bool, error) {
 		return false, err
 	}
 
-	if vmdir.Alive(st.VM) || vmdir.Alive(st.Shim) {
+	if vmdir.Alive(state.VM) || vmdir.Alive(state.Shim) {
 		return false, nil
 	}
-	if st.Cgroup == "" {
+	if state.Cgroup == "" {
 		return true, nil
 	}
-	return vmdir.CgroupEmpty(st.Cgroup)
+	return vmdir.CgroupEmpty(state.Cgroup)
 }
 
 // Sweep kills the shim of a directory and all processes of its VM, for the fates Silent and
 // Vanished. Dead reports when they have ended.
 func Sweep(dir string) error {
-	st, err := readState(dir)
+	state, err := readState(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -149,13 +149,13 @@ func Sweep(dir string) error {
 	}
 
 	var errs []error
-	for _, p := range []shim.Process{st.Shim, st.VM} {
-		if vmdir.Alive(p) {
-			errs = append(errs, vmdir.KillProcess(p))
+	for _, process := range []shim.Process{state.Shim, state.VM} {
+		if vmdir.Alive(process) {
+			errs = append(errs, vmdir.KillProcess(process))
 		}
 	}
-	if st.Cgroup != "" {
-		errs = append(errs, vmdir.KillCgroup(st.Cgroup, 10*time.Second))
+	if state.Cgroup != "" {
+		errs = append(errs, vmdir.KillCgroup(state.Cgroup, 10*time.Second))
 	}
 	return errors.Join(errs...)
 }
@@ -164,6 +164,15 @@ const maxReport = 64 << 10
 
 func readState(dir string) (*shim.State, error) { return readJSON[shim.State](dir, vmdir.StateFile) }
 func readExit(dir string) (*shim.Exit, error)   { return readJSON[shim.Exit](dir, vmdir.ExitFile) }
+
+// readStateIfAny returns nil if shim.json does not exist.
+func readStateIfAny(dir string) (*shim.State, error) {
+	state, err := readState(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	return state, err
+}
 
 func readJSON[T any](dir, name string) (*T, error) {
 	b, err := vmdir.ReadFile(filepath.Join(dir, name), maxReport)

@@ -35,33 +35,34 @@ var (
 	ErrGone = errors.New("the shim has ended")
 )
 
-// RefusedError is a shim's refusal of a request: one of shim's Error words, and
-// maybe a colon and more.
+// RefusedError is a shim's refusal of a request. Text is a constant such as shim.ErrorLapsed,
+// optionally followed by a colon and details.
 type RefusedError struct{ Text string }
 
 func (e *RefusedError) Error() string { return "the shim refused: " + e.Text }
 
+// dialShim connects to the shim in dir, and reads its hello.
 func dialShim(ctx context.Context, dir string) (*Shim, error) {
 	path, err := vmdir.SocketPath(dir)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
+	var dialer net.Dialer
+	conn, err := dialer.DialContext(ctx, "unix", path)
 	if err != nil {
 		return nil, err
 	}
 
-	if d, ok := ctx.Deadline(); ok {
-		conn.SetReadDeadline(d)
+	// The end of ctx interrupts the read of the hello.
+	if deadline, ok := ctx.Deadline(); ok {
+		conn.SetReadDeadline(deadline)
 	}
-	stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
-	defer stop()
+	longAgo := time.Unix(1, 0)
+	stopInterrupt := context.AfterFunc(ctx, func() { conn.SetReadDeadline(longAgo) })
+	defer stopInterrupt()
 
 	in := bufio.NewReaderSize(conn, shim.MaxLine)
-	hello, err := readMessage(in)
-	if err == nil && hello.Type != shim.MsgHello {
-		err = fmt.Errorf("%w: its first message is not a hello", errProtocol)
-	}
+	hello, err := readHello(in)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("connect to the shim in %s: %w", dir, err)
@@ -73,30 +74,50 @@ func dialShim(ctx context.Context, dir string) (*Shim, error) {
 	}
 
 	// If ctx has ended, its callback could set the deadline again after we have cleared it.
-	if !stop() {
+	if !stopInterrupt() {
 		conn.Close()
 		return nil, ctx.Err()
 	}
 	conn.SetReadDeadline(time.Time{})
 
-	s := &Shim{
-		dir: dir, conn: conn, version: version, hello: *hello.State,
-		waiting: map[uint64]chan shim.Message{}, gone: make(chan struct{}),
-	}
+	s := newShim(dir, conn, version)
+	s.hello = *hello.State
 	go s.readLoop(in)
 	return s, nil
+}
+
+func newShim(dir string, conn net.Conn, version int) *Shim {
+	return &Shim{
+		dir:     dir,
+		conn:    conn,
+		version: version,
+		waiting: map[uint64]chan shim.Message{},
+		gone:    make(chan struct{}),
+	}
 }
 
 // endedShim returns a Shim without a connection, for a shim that has already ended. Only Wait works.
 func endedShim(dir string) *Shim {
 	near, far := net.Pipe()
 	far.Close()
-	s := &Shim{dir: dir, conn: near, version: shim.ProtocolMax, waiting: map[uint64]chan shim.Message{}, gone: make(chan struct{})}
-	if st, err := readState(dir); err == nil {
-		s.hello = *st
+
+	s := newShim(dir, near, shim.ProtocolMax)
+	if state, err := readState(dir); err == nil {
+		s.hello = *state
 	}
 	close(s.gone)
 	return s
+}
+
+func readHello(in *bufio.Reader) (shim.Message, error) {
+	message, err := readMessage(in)
+	if err != nil {
+		return shim.Message{}, err
+	}
+	if message.Type != shim.MsgHello {
+		return shim.Message{}, fmt.Errorf("%w: its first message is not a hello", errProtocol)
+	}
+	return message, nil
 }
 
 func readMessage(in *bufio.Reader) (shim.Message, error) {
@@ -111,22 +132,28 @@ func readMessage(in *bufio.Reader) (shim.Message, error) {
 func (s *Shim) readLoop(in *bufio.Reader) {
 	defer close(s.gone)
 	defer s.conn.Close()
+
 	for {
-		m, err := readMessage(in)
+		message, err := readMessage(in)
 		if err != nil {
 			return
 		}
-		switch m.Type {
+		switch message.Type {
 		case shim.MsgExit:
-			s.exit = m.Exit
+			s.exit = message.Exit
 		case shim.MsgReply:
-			s.mu.Lock()
-			if c := s.waiting[m.ID]; c != nil {
-				delete(s.waiting, m.ID)
-				c <- m
-			}
-			s.mu.Unlock()
+			s.deliverReply(message)
 		}
+	}
+}
+
+// deliverReply passes a reply to its call, if that still waits.
+func (s *Shim) deliverReply(reply shim.Message) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if answer := s.waiting[reply.ID]; answer != nil {
+		delete(s.waiting, reply.ID)
+		answer <- reply
 	}
 }
 
@@ -157,44 +184,56 @@ func (s *Shim) Rebind(ctx context.Context, page string) error {
 	return err
 }
 
-func (s *Shim) sendRequest(ctx context.Context, r shim.Request) (shim.State, error) {
+// sendRequest sends a request, and waits for its reply.
+func (s *Shim) sendRequest(ctx context.Context, request shim.Request) (shim.State, error) {
 	answer := make(chan shim.Message, 1)
-	s.mu.Lock()
-	s.lastID++
-	r.V = s.version
-	r.ID = s.lastID
-	s.waiting[r.ID] = answer
-
-	// The write blocks only if a stopped shim has many unread requests. An incomplete line would
-	// corrupt the next request.
-	s.conn.SetWriteDeadline(time.Now().Add(dialTimeout))
-	_, err := s.conn.Write(shim.EncodeLine(r))
-	if err != nil {
-		s.conn.Close()
-	}
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		delete(s.waiting, r.ID)
-		s.mu.Unlock()
-	}()
+	id, err := s.writeRequest(request, answer)
+	defer s.stopWaiting(id)
 	if err != nil {
 		return shim.State{}, fmt.Errorf("%w: %w", ErrGone, err)
 	}
 
 	select {
-	case m := <-answer:
-		return decodeReply(m)
+	case reply := <-answer:
+		return decodeReply(reply)
 	case <-ctx.Done():
 		return shim.State{}, ctx.Err()
 	case <-s.gone:
-		select {
-		case m := <-answer: // the reply arrived just before the end
-			return decodeReply(m)
-		default:
-			return shim.State{}, ErrGone
-		}
 	}
+
+	// The reply may have arrived just before the end of the connection.
+	select {
+	case reply := <-answer:
+		return decodeReply(reply)
+	default:
+		return shim.State{}, ErrGone
+	}
+}
+
+// writeRequest writes a request, and registers answer for the reply. It returns the id of the request, also
+// after an error.
+func (s *Shim) writeRequest(request shim.Request, answer chan shim.Message) (id uint64, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.lastID++
+	request.V = s.version
+	request.ID = s.lastID
+	s.waiting[request.ID] = answer
+
+	// The write blocks only if a stopped shim has many unread requests.
+	s.conn.SetWriteDeadline(time.Now().Add(dialTimeout))
+	if _, err := s.conn.Write(shim.EncodeLine(request)); err != nil {
+		s.conn.Close() // an incomplete line would corrupt the next request
+		return request.ID, err
+	}
+	return request.ID, nil
+}
+
+func (s *Shim) stopWaiting(id uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.waiting, id)
 }
 
 func decodeReply(m shim.Message) (shim.State, error) {
@@ -215,32 +254,44 @@ func (s *Shim) Wait(ctx context.Context) (shim.Exit, error) {
 		return shim.Exit{}, ctx.Err()
 	case <-s.gone:
 	}
-
-	for pause := time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		dead, err := checkDead(s.dir)
-		if err != nil {
-			return shim.Exit{}, err
-		}
-		if dead {
-			break
-		}
-
-		select {
-		case <-ctx.Done():
-			return shim.Exit{}, ctx.Err()
-		case <-time.After(pause):
-		}
+	if err := awaitDead(ctx, s.dir); err != nil {
+		return shim.Exit{}, err
 	}
 
 	if s.exit != nil {
 		return *s.exit, nil
 	}
-	st, err := readEnded(s.dir)
+
+	// The connection has ended without an exit message, but exit.json may exist.
+	state, err := readEnded(s.dir)
 	if err != nil {
 		return shim.Exit{}, err
 	}
-	if st.Exit == nil {
+	if state.Exit == nil {
 		return shim.Exit{}, ErrVanished
 	}
-	return *st.Exit, nil
+	return *state.Exit, nil
+}
+
+// awaitDead polls until all processes of the VM in dir have ended.
+func awaitDead(ctx context.Context, dir string) error {
+	const maxPause = 100 * time.Millisecond
+
+	pause := time.Millisecond
+	for {
+		dead, err := checkDead(dir)
+		if err != nil {
+			return err
+		}
+		if dead {
+			return nil
+		}
+
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pause):
+		}
+		pause = min(2*pause, maxPause)
+	}
 }

@@ -18,8 +18,9 @@ const haltTimeout = 5 * time.Second
 // the VM. Unlike Sweep and Dead, it does not wait for threads that are stuck in the kernel: they run no more code
 // of their program. The caller must not be spawning a shim there.
 func Halt(dir string) error {
-	// A shim removes the old shim.json before it reads start.json. So after this step, a shim.json that is missing or
-	// old belongs to a shim that has not published its own yet, or to one that will find no order.
+	// Without start.json, a late shim starts nothing. A shim removes the old shim.json before it reads start.json, so
+	// from here on, a shim.json that is missing or old means one of two things: the shim has not published its
+	// process yet, or it will find no order.
 	err := os.Remove(filepath.Join(dir, vmdir.StartFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("withdraw the order to start: %w", err)
@@ -53,6 +54,7 @@ func Halt(dir string) error {
 	return nil
 }
 
+// checkUnlocked returns an error if a process holds the lock of a directory that has no shim.json.
 func checkUnlocked(dir string) error {
 	isHeld, err := vmdir.Held(dir)
 	if err != nil {

@@ -79,23 +79,25 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 		return nil, err
 	}
 
-	ended := make(chan error, 1)
+	// The shim writes to the pipe once the VM runs. If the start fails, the pipe ends without data.
 	vmStarted := make(chan bool, 1)
-	go func() { // reaps the shim
-		b, _ := io.ReadAll(ready)
+	shimEnded := make(chan error, 1)
+	go func() {
+		message, _ := io.ReadAll(ready)
 		_ = ready.Close() // only read
-		vmStarted <- len(b) > 0
-		ended <- cmd.Wait()
+		vmStarted <- len(message) > 0
+		shimEnded <- cmd.Wait() // reaps the shim, also long after Spawn has returned
 	}()
+
 	select {
 	case <-ctx.Done():
 		return nil, fmt.Errorf("start VM in %s: %w", dir, ctx.Err())
-	case ok := <-vmStarted:
-		if ok {
-			return connectStarted(ctx, dir)
+	case started := <-vmStarted:
+		if !started {
+			return nil, startError(dir, <-shimEnded)
 		}
+		return connectStarted(ctx, dir)
 	}
-	return nil, startError(dir, <-ended)
 }
 
 // Command returns the command for an argv that begins with shim.Self, to run it outside of a VM.
@@ -120,6 +122,7 @@ func connectStarted(ctx context.Context, dir string) (*Shim, error) {
 		if dead, _ := checkDead(dir); dead {
 			return endedShim(dir), nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil, fmt.Errorf("start VM in %s: it is running, but: %w", dir, err)
@@ -156,32 +159,37 @@ func writeStart(dir string, start shim.Start) error {
 	return nil
 }
 
-// startShim starts the shim as the leader of a session of its own.
+// readyFD is the shim's descriptor for the first of exec.Cmd.ExtraFiles.
+const readyFD = 3
+
+// startShim starts the shim as the leader of a session of its own. It also returns the pipe to which the shim
+// writes once the VM runs.
 func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 	log, err := os.OpenFile(filepath.Join(dir, vmdir.LogFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the log of the shim: %w", err)
 	}
 	defer log.Close()
-	r, w, err := os.Pipe()
+
+	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return nil, nil, fmt.Errorf("create a pipe for the shim: %w", err)
 	}
-	defer w.Close()
+	defer writeEnd.Close()
 
 	cmd := &exec.Cmd{
 		Path:        binary,
-		Args:        []string{shimproc.Name, "-dir", dir, "-ready", strconv.Itoa(3)},
+		Args:        []string{shimproc.Name, "-dir", dir, "-ready", strconv.Itoa(readyFD)},
 		Env:         []string{}, // the daemon's environment may have secrets
 		Dir:         "/",
 		Stderr:      log,
-		ExtraFiles:  []*os.File{w},
+		ExtraFiles:  []*os.File{writeEnd},
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 	if s.Cgroup != "" {
 		fd, err := unix.Open(s.Cgroup, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 		if err != nil {
-			_ = r.Close()
+			_ = readEnd.Close()
 			return nil, nil, fmt.Errorf("open the cgroup of the shims: %w", err)
 		}
 		defer unix.Close(fd)
@@ -190,10 +198,10 @@ func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 	}
 
 	if err := cmd.Start(); err != nil {
-		_ = r.Close()
+		_ = readEnd.Close()
 		return nil, nil, fmt.Errorf("start the shim: %w", err)
 	}
-	return cmd, r, nil
+	return cmd, readEnd, nil
 }
 
 // startError converts the exit code of a shim to an error.
@@ -204,30 +212,31 @@ func startError(dir string, ended error) error {
 	}
 
 	text := exit.String()
-	if e, err := readExit(dir); err == nil && e.Error != "" {
-		text = e.Error
+	if report, err := readExit(dir); err == nil && report.Error != "" {
+		text = report.Error
 	}
 
-	errorsByCode := map[int]error{
-		shim.CodeLocked: ErrLocked,
-		shim.CodePage:   ErrPage,
-		shim.CodeLapsed: ErrLapsed,
-		shim.CodeStart:  ErrStart,
-		shim.CodeExec:   ErrExec,
-	}
-	why := errorsByCode[exit.ExitCode()]
-	if why == nil {
+	sentinel := errorsByCode[exit.ExitCode()]
+	if sentinel == nil {
 		return fmt.Errorf("the shim in %s failed (see %s there): %s", dir, vmdir.LogFile, text)
 	}
-	return fmt.Errorf("%w: %s: %s", why, dir, text)
+	return fmt.Errorf("%w: %s: %s", sentinel, dir, text)
+}
+
+var errorsByCode = map[int]error{
+	shim.CodeLocked: ErrLocked,
+	shim.CodePage:   ErrPage,
+	shim.CodeLapsed: ErrLapsed,
+	shim.CodeStart:  ErrStart,
+	shim.CodeExec:   ErrExec,
 }
 
 func (s Spawner) findBinary() (string, error) {
 	if s.Binary != "" {
 		return s.Binary, nil
 	}
-	if b := os.Getenv("BLIXARD_SHIM"); b != "" {
-		return b, nil
+	if path := os.Getenv("BLIXARD_SHIM"); path != "" {
+		return path, nil
 	}
 
 	self, err := os.Executable()
@@ -235,15 +244,24 @@ func (s Spawner) findBinary() (string, error) {
 		return "", fmt.Errorf("find %s: %w", shimproc.Name, err)
 	}
 	here := filepath.Dir(self)
-	for _, b := range []string{
+	candidates := []string{
 		filepath.Join(here, shimproc.Name),
 		filepath.Join(here, "..", "libexec", "blixard", shimproc.Name),
-	} {
-		if st, err := os.Stat(b); err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0 {
-			return b, nil
+	}
+	for _, path := range candidates {
+		if isExecutable(path) {
+			return path, nil
 		}
 	}
 
 	// Not os.Executable: that file may have been replaced by an upgrade.
 	return "/proc/self/exe", nil
+}
+
+func isExecutable(path string) bool {
+	st, err := os.Stat(path)
+	if err != nil {
+		return false
+	}
+	return st.Mode().IsRegular() && st.Mode()&0o111 != 0
 }

@@ -14,17 +14,17 @@ import (
 // controlSocket is the socket that daemons connect to. A daemon can't block the shim: it is disconnected if
 // it does not read, or sends too long a line.
 type controlSocket struct {
-	path  string
-	fd    int // -1: not open
-	last  uint64
-	conns []*conn
+	path   string
+	fd     int    // -1: not open
+	lastID uint64 // of the newest connection
+	conns  []*conn
 }
 
 type conn struct {
 	id   uint64
 	fd   int
-	buf  []byte
-	gone bool
+	buf  []byte // an incomplete line
+	gone bool   // closeEnded will close the connection
 }
 
 const maxConns = 16
@@ -50,23 +50,34 @@ func listenUnix(path string) (int, error) {
 		return -1, err
 	}
 
-	mask := unix.Umask(0o177)
-	err = unix.Bind(fd, &unix.SockaddrUnix{Name: path})
-	unix.Umask(mask)
-	if err == nil {
-		err = unix.Listen(fd, 128)
-	}
-	if err != nil {
+	if err := bindAndListen(fd, path); err != nil {
 		_ = unix.Close(fd)
 		return -1, os.NewSyscallError("listen on "+path, err)
 	}
 	return fd, nil
 }
 
+func bindAndListen(fd int, path string) error {
+	const backlog = 128
+
+	if err := bindPrivate(fd, path); err != nil {
+		return err
+	}
+	return unix.Listen(fd, backlog)
+}
+
+// bindPrivate binds a socket to a new file with the mode 0600.
+func bindPrivate(fd int, path string) error {
+	oldMask := unix.Umask(0o177)
+	defer unix.Umask(oldMask)
+	return unix.Bind(fd, &unix.SockaddrUnix{Name: path})
+}
+
 func (d *controlSocket) close() {
 	if d.fd < 0 {
 		return
 	}
+
 	_ = unix.Close(d.fd)
 	_ = unix.Unlink(d.path) // we hold the lock: it is ours
 	for _, c := range d.conns {
@@ -87,8 +98,8 @@ func (d *controlSocket) accept(state shim.State) {
 		d.closeEnded()
 	}
 
-	d.last++
-	c := &conn{id: d.last, fd: fd}
+	d.lastID++
+	c := &conn{id: d.lastID, fd: fd}
 	d.conns = append(d.conns, c)
 	c.sendMessage(shim.Message{Type: shim.MsgHello, Min: shim.ProtocolMin, Max: shim.ProtocolMax, State: &state})
 }
@@ -122,8 +133,12 @@ func (d *controlSocket) closeEnded() {
 
 // sendMessage sends one line. An incomplete write ends the connection.
 func (c *conn) sendMessage(m shim.Message) {
+	if c.gone {
+		return
+	}
+
 	line := shim.EncodeLine(m)
-	for !c.gone {
+	for {
 		n, err := unix.SendmsgN(c.fd, line, nil, nil, unix.MSG_NOSIGNAL)
 		if errors.Is(err, unix.EINTR) {
 			continue
@@ -133,8 +148,8 @@ func (c *conn) sendMessage(m shim.Message) {
 	}
 }
 
-// readRequests reads the available data, and passes each complete request on.
-func (c *conn) readRequests(occurred func(shim.Input)) {
+// readRequests reads the available data, and queues each complete request.
+func (c *conn) readRequests(queue func(shim.Input)) {
 	var chunk [1024]byte
 	n, err := readRetrying(c.fd, chunk[:])
 	if errors.Is(err, unix.EAGAIN) {
@@ -151,14 +166,15 @@ func (c *conn) readRequests(occurred func(shim.Input)) {
 		if !whole {
 			break
 		}
-		r, err := shim.DecodeRequest(line)
+		request, err := shim.DecodeRequest(line)
 		if err != nil {
 			c.gone = true
 			return
 		}
-		occurred(shim.Input{Kind: shim.Asked, Conn: c.id, Request: r})
+		queue(shim.Input{Kind: shim.Asked, Conn: c.id, Request: request})
 		c.buf = append([]byte(nil), rest...)
 	}
+
 	if len(c.buf) > shim.MaxLine {
 		c.gone = true
 	}

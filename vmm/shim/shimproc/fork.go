@@ -30,23 +30,19 @@ const (
 	sweepTimeout  = 30 * time.Second
 )
 
-// startVM starts the VM from this thread, after the timer was set.
+// startVM starts the VM from this thread, after the timer was set. The descriptors that the VM inherits must be
+// open until the fork, so they are all closed when this function returns.
 func (p *process) startVM() error {
-	s := p.start
-	dir := s.Dir
-	if dir == "" {
-		dir = p.dir
-	}
-	attr := &syscall.ProcAttr{Dir: dir, Env: s.Env}
-	attr.Sys = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	start := p.start
 	p.vm = vm{pidfd: -1, ctl: -1}
-	attr.Sys.PidFD = &p.vm.pidfd
+	attr := p.childAttributes()
 
 	stdin, err := p.openStdin()
 	if err != nil {
 		return fmt.Errorf("standard input: %w", err)
 	}
 	defer unix.Close(stdin)
+
 	if err := p.openLogs(); err != nil {
 		p.vm.abortStart()
 		return err
@@ -60,14 +56,14 @@ func (p *process) startVM() error {
 	attr.Files = []uintptr{uintptr(stdin), uintptr(console), uintptr(console)}
 
 	// The VM inherits the lock.
-	held, err := unix.FcntlInt(uintptr(p.lockFD), unix.F_DUPFD, inheritedLock)
+	lockCopy, err := unix.FcntlInt(uintptr(p.lockFD), unix.F_DUPFD, inheritedLock)
 	if err != nil {
 		return fmt.Errorf("keep the lock: %w", err)
 	}
-	defer unix.Close(held)
+	defer unix.Close(lockCopy)
 
 	// The VM inherits the locks of its disks, too.
-	for _, dir := range s.Locks {
+	for _, dir := range start.Locks {
 		fd, err := lockForProgram(dir)
 		if err != nil {
 			p.vm.abortStart()
@@ -76,45 +72,73 @@ func (p *process) startVM() error {
 		defer unix.Close(fd)
 	}
 
-	if s.Inherit.Path != "" {
-		if err := openInherited(s.Inherit); err != nil {
+	if start.Inherit.Path != "" {
+		if err := openInherited(start.Inherit); err != nil {
 			p.vm.abortStart()
-			return fmt.Errorf("open %s: %w", s.Inherit.Path, err)
+			return fmt.Errorf("open %s: %w", start.Inherit.Path, err)
 		}
 		defer unix.Close(shim.InheritedFD)
 	}
 
-	if s.Cgroup != "" {
-		fd, err := freshCgroup(s.Cgroup)
+	if start.Cgroup != "" {
+		fd, err := freshCgroup(start.Cgroup)
 		if err != nil {
 			return err
 		}
 		defer unix.Close(fd)
-		p.vm.cgroup = s.Cgroup
+		p.vm.cgroup = start.Cgroup
 		attr.Sys.UseCgroupFD = true
 		attr.Sys.CgroupFD = fd
+
 		// If the shim is killed, the daemon must be able to find the cgroup.
-		if err := vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()); err != nil {
+		if err := p.writeState(); err != nil {
 			p.vm.abortStart()
 			return fmt.Errorf("write shim.json: %w", err)
 		}
 	}
 
-	if s.PIDNamespace || s.Steps != nil {
+	if err := p.forkChild(attr); err != nil {
+		p.vm.abortStart()
+		return fmt.Errorf("start %s: %w", start.Argv[0], err)
+	}
+	p.vm.process = vmdir.Identify(p.vm.pid)
+	return nil
+}
+
+// childAttributes returns the attributes of a child that ends with this thread. The fork sets p.vm.pidfd.
+func (p *process) childAttributes() *syscall.ProcAttr {
+	dir := p.start.Dir
+	if dir == "" {
+		dir = p.dir
+	}
+	return &syscall.ProcAttr{
+		Dir: dir,
+		Env: p.start.Env,
+		Sys: &syscall.SysProcAttr{
+			Pdeathsig: syscall.SIGKILL,
+			Setpgid:   true,
+			PidFD:     &p.vm.pidfd,
+		},
+	}
+}
+
+// forkChild starts the program, or an init that starts it. A child may exist also after an error.
+func (p *process) forkChild(attr *syscall.ProcAttr) error {
+	start := p.start
+	var err error
+	if start.PIDNamespace || start.Steps != nil {
 		err = p.forkInit(attr)
 	} else {
-		p.vm.pid, err = forkProgram(s.User, s.Nice, s.Argv[0], s.Argv, attr)
-	}
-	if err == nil && p.vm.pidfd < 0 {
-		_ = unix.Kill(p.vm.pid, unix.SIGKILL)
-		err = errors.New("the kernel does not support pidfd: use Linux 5.4 or newer")
+		p.vm.pid, err = forkProgram(start.User, start.Nice, start.Argv[0], start.Argv, attr)
 	}
 	if err != nil {
-		p.vm.abortStart()
-		return fmt.Errorf("start %s: %w", s.Argv[0], err)
+		return err
 	}
 
-	p.vm.process = vmdir.Identify(p.vm.pid)
+	if p.vm.pidfd < 0 {
+		_ = unix.Kill(p.vm.pid, unix.SIGKILL)
+		return errors.New("the kernel does not support pidfd: use Linux 5.4 or newer")
+	}
 	return nil
 }
 
@@ -137,19 +161,28 @@ func openInherited(f shim.File) error {
 	defer unix.Close(fd)
 
 	var st unix.Stat_t
-	if unix.Fstat(fd, &st) != nil || st.Dev != f.Device || st.Ino != f.Inode {
+	statErr := unix.Fstat(fd, &st)
+	isSameFile := statErr == nil && st.Dev == f.Device && st.Ino == f.Inode
+	if !isSameFile {
 		return errors.New("the file was replaced")
 	}
 
+	// A descriptor with this number and without close-on-exec is not the shim's own. The shell that has started the
+	// daemon has left it open.
 	if flags, err := unix.FcntlInt(shim.InheritedFD, unix.F_GETFD, 0); err == nil && flags == 0 {
-		_ = unix.Close(shim.InheritedFD) // left open by the shell that has started the daemon
+		_ = unix.Close(shim.InheritedFD)
 	}
+
+	// F_DUPFD takes the lowest free number from InheritedFD on, so it never replaces a descriptor.
 	copied, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD, shim.InheritedFD)
-	if err == nil && copied != shim.InheritedFD {
+	if err != nil {
+		return err
+	}
+	if copied != shim.InheritedFD {
 		_ = unix.Close(copied)
 		return unix.EBUSY
 	}
-	return err
+	return nil
 }
 
 // freshCgroup creates a cgroup, and fails if it exists. The kernel kills new processes in a cgroup
@@ -158,7 +191,7 @@ func freshCgroup(dir string) (fd int, err error) {
 	if err := unix.Mkdir(dir, 0o755); err != nil {
 		return -1, fmt.Errorf("create the cgroup %s: %w", dir, err)
 	}
-	if _, err := vmdir.CgroupEmpty(dir); err != nil {
+	if _, err := vmdir.CgroupEmpty(dir); err != nil { // fails if dir is not a cgroup of version 2
 		_ = unix.Rmdir(dir)
 		return -1, err
 	}
@@ -171,51 +204,71 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	if err != nil {
 		return err
 	}
+	shimEnd := pair[0]
+	initEnd := pair[1]
 
-	args := []string{Name, initFlag, "-nice", strconv.Itoa(p.start.Nice)}
-	if u := p.start.User; u != nil {
-		args = append(args, "-user", userArg(u))
+	args, err := initArgs(p.start)
+	if err != nil {
+		return err
 	}
-	if steps := p.start.Steps; steps != nil {
-		text, err := json.Marshal(steps)
-		if err != nil {
-			return err
-		}
-		args = append(args, "-steps", string(text))
-		if steps.PrivateMounts {
-			attr.Sys.Unshareflags = unix.CLONE_NEWNS
-		}
+	if p.start.Steps != nil && p.start.Steps.PrivateMounts {
+		attr.Sys.Unshareflags = unix.CLONE_NEWNS
 	}
-	args = append(append(args, "--"), p.start.Argv...)
 	if p.start.PIDNamespace {
 		attr.Sys.Cloneflags = unix.CLONE_NEWPID
 	}
+	attr.Files = append(attr.Files, uintptr(initEnd)) // becomes initCtl
 
-	attr.Files = append(attr.Files, uintptr(pair[1]))
-	p.vm.ctl = pair[0]
-	p.vm.pid, err = syscall.ForkExec("/proc/self/exe", args, attr)
-	_ = unix.Close(pair[1])
+	p.vm.ctl = shimEnd
+	p.vm.pid, err = syscall.ForkExec(shim.Self, args, attr)
+	_ = unix.Close(initEnd)
 	if err != nil {
 		return err
 	}
 
+	// The daemon must be able to find init before the program runs.
 	p.vm.process = vmdir.Identify(p.vm.pid)
-	if err := vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()); err != nil {
+	if err := p.writeState(); err != nil {
 		return fmt.Errorf("write shim.json: %w", err)
 	}
-	if _, err := unix.Write(p.vm.ctl, []byte("go")); err != nil {
+	return releaseInit(p.vm.ctl)
+}
+
+// initArgs returns the command line that parseInitArgs reads.
+func initArgs(start shim.Start) ([]string, error) {
+	args := []string{Name, initFlag, "-nice", strconv.Itoa(start.Nice)}
+	if start.User != nil {
+		args = append(args, "-user", userArg(start.User))
+	}
+	if start.Steps != nil {
+		text, err := json.Marshal(start.Steps)
+		if err != nil {
+			return nil, err
+		}
+		args = append(args, "-steps", string(text))
+	}
+
+	args = append(args, "--")
+	return append(args, start.Argv...), nil
+}
+
+// releaseInit tells init to start the program, and waits for the result.
+func releaseInit(ctl int) error {
+	if _, err := unix.Write(ctl, []byte(initGo)); err != nil {
 		return fmt.Errorf("namespace's init: %w", err)
 	}
 
-	var b [512]byte
-	n, err := readRetrying(p.vm.ctl, b[:])
+	var buf [512]byte
+	n, err := readRetrying(ctl, buf[:])
 	if err != nil || n == 0 {
 		return fmt.Errorf("namespace's init ended: %v", err)
 	}
-	if word := string(b[:n]); word != "started" {
-		return errors.New(word)
+	if answer := string(buf[:n]); answer != initStarted {
+		return errors.New(answer)
 	}
-	return unix.SetNonblock(p.vm.ctl, true)
+
+	// readEnd must not wait for a report that a killed init has never sent.
+	return unix.SetNonblock(ctl, true)
 }
 
 // sendSignal sends a signal to the program. SIGKILL also reaches its whole cgroup.
@@ -225,6 +278,7 @@ func (v *vm) sendSignal(s syscall.Signal) error {
 			return nil
 		}
 	}
+
 	err := unix.PidfdSendSignal(v.pidfd, s, nil, 0)
 	if errors.Is(err, unix.ESRCH) {
 		return nil
@@ -237,9 +291,9 @@ func (v *vm) sendSignal(s syscall.Signal) error {
 // ended by the namespace or cgroup, or keep the directory locked.
 func (v *vm) killRemaining() (shim.Status, error) {
 	_ = unix.Kill(-v.pid, unix.SIGKILL) // the group may be empty
-	var err error
+	var cgroupErr error
 	if v.cgroup != "" {
-		err = vmdir.KillCgroup(v.cgroup, sweepTimeout)
+		cgroupErr = vmdir.KillCgroup(v.cgroup, sweepTimeout)
 	}
 
 	end := v.reap()
@@ -248,8 +302,9 @@ func (v *vm) killRemaining() (shim.Status, error) {
 			end = *sent
 		}
 	}
+
 	v.flushLogs()
-	return end, err
+	return end, cgroupErr
 }
 
 // abortStart kills a child that did not become a VM.

@@ -42,22 +42,26 @@ func (j Jail) Argv(program ...string) ([]string, error) {
 	return append([]string{shim.Self, jailFlag, string(text), "--"}, program...), err
 }
 
+// jailMain creates a jail, and executes the program after --. It returns only after a failure.
 func jailMain(args []string) int {
-	var j Jail
-	if len(args) < 3 || args[1] != "--" || json.Unmarshal([]byte(args[0]), &j) != nil {
+	var jail Jail
+	program, ok := parseWrapperArgs(args, &jail)
+	if !ok {
 		return printFailure(shim.CodeUsage, usage)
 	}
-	if err := j.mountRoot(); err != nil {
+
+	if err := jail.mountRoot(); err != nil {
 		return printFailure(shim.StepFailed, fmt.Sprintf("blixard: create the jail: %v\n", err))
 	}
-	err := unix.Exec(args[2], args[2:], os.Environ())
-	return printFailure(shim.StepFailed, fmt.Sprintf("blixard: start the program in the jail: %s: %v\n", args[2], err))
+	err := unix.Exec(program[0], program, os.Environ())
+	return printFailure(shim.StepFailed, fmt.Sprintf("blixard: start the program in the jail: %s: %v\n", program[0], err))
 }
 
 func (j Jail) mountRoot() error {
 	if err := unshareMounts(); err != nil {
 		return err
 	}
+
 	// The jailer creates devices here and executes from here, so nodev and noexec are not set.
 	options := "mode=0700,nr_inodes=256,size=" + strconv.FormatUint(j.Bytes, 10)
 	if err := unix.Mount("blixard-jail", j.At, "tmpfs", unix.MS_NOSUID, options); err != nil {
@@ -70,12 +74,13 @@ func (j Jail) mountRoot() error {
 	if err := os.MkdirAll(root, 0o755); err != nil {
 		return err
 	}
-	for _, s := range j.Mounts {
-		if !filepath.IsLocal(s.To) {
-			return fmt.Errorf("%q is not a valid path in a jail", s.To)
+
+	for _, mount := range j.Mounts {
+		if !filepath.IsLocal(mount.To) {
+			return fmt.Errorf("%q is not a valid path in a jail", mount.To)
 		}
-		if err := s.mountAt(filepath.Join(root, s.To)); err != nil {
-			return fmt.Errorf("mount %s as %s: %w", s.From, s.To, err)
+		if err := mount.mountAt(filepath.Join(root, mount.To)); err != nil {
+			return fmt.Errorf("mount %s as %s: %w", mount.From, mount.To, err)
 		}
 	}
 	return nil
@@ -87,51 +92,37 @@ func (s BindMount) mountAt(at string) error {
 		return err
 	}
 	defer unix.Close(from)
-	var st unix.Stat_t
-	if err := unix.Fstat(from, &st); err != nil {
-		return err
-	}
 
-	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
+	if err := createJailEntry(from, at); err != nil {
 		return err
-	}
-	switch st.Mode & unix.S_IFMT {
-	case unix.S_IFDIR:
-		if err := os.Mkdir(at, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
-	case unix.S_IFREG, unix.S_IFIFO:
-		if err := os.WriteFile(at, nil, 0o600); err != nil {
-			return err
-		}
-	default:
-		return errors.New("the path is not a file, a FIFO or a directory")
 	}
 
 	attr := uint64(unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NOEXEC)
 	if s.ReadOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY
 	}
-	return bindMount(from, at, attr, 0)
+	return bindMount(from, at, attr, withoutSubmounts)
 }
 
-// unshareMounts moves this thread to a private mount namespace.
-func unshareMounts() error {
-	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-		return os.NewSyscallError("unshare", err)
+// createJailEntry creates an empty file or directory on which source can be mounted.
+func createJailEntry(source int, at string) error {
+	var st unix.Stat_t
+	if err := unix.Fstat(source, &st); err != nil {
+		return err
 	}
-	return os.NewSyscallError("mount", unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
-}
+	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
+		return err
+	}
 
-// bindMount bind-mounts an open file or directory.
-func bindMount(from int, at string, attributes uint64, recursive uint) error {
-	tree, err := unix.OpenTree(from, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH|recursive)
-	if err != nil {
-		return os.NewSyscallError("open_tree", err)
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFDIR:
+		if err := os.Mkdir(at, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		return nil
+	case unix.S_IFREG, unix.S_IFIFO:
+		return os.WriteFile(at, nil, 0o600)
+	default:
+		return errors.New("the path is not a file, a FIFO or a directory")
 	}
-	defer unix.Close(tree)
-	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|recursive, &unix.MountAttr{Attr_set: attributes}); err != nil {
-		return os.NewSyscallError("mount_setattr", err)
-	}
-	return attachTree(tree, at)
 }

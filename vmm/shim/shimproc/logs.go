@@ -39,18 +39,19 @@ const (
 
 // openLogs begins to copy the logs that the program opens itself.
 func (p *process) openLogs() error {
-	for _, l := range p.start.Logs {
-		if l.Socket != "" {
-			if err := listenForLog(l); err != nil {
-				return fmt.Errorf("listen for a log at %s: %w", l.Socket, err)
+	for _, log := range p.start.Logs {
+		if log.Socket != "" {
+			if err := listenForLog(log); err != nil {
+				return fmt.Errorf("listen for a log at %s: %w", log.Socket, err)
 			}
 			continue
 		}
-		fd, err := openFIFO(l.Pipe, unix.O_NONBLOCK)
+
+		fd, err := openFIFO(log.Pipe, unix.O_NONBLOCK)
 		if err != nil {
 			return fmt.Errorf("open the pipe of a log: %w", err)
 		}
-		if err := p.vm.startCopier(fd, l); err != nil {
+		if err := p.vm.startCopier(fd, log); err != nil {
 			return err
 		}
 	}
@@ -67,15 +68,19 @@ func (p *process) openConsole() (int, error) {
 	if err := unix.Pipe2(pair[:], unix.O_CLOEXEC); err != nil {
 		return -1, fmt.Errorf("create the pipe of the console: %w", err)
 	}
-	err := unix.SetNonblock(pair[0], true)
-	if err == nil {
-		err = p.vm.startCopier(pair[0], p.start.Console)
-	}
-	if err != nil {
+	if err := p.vm.startConsoleCopier(pair[0], p.start.Console); err != nil {
 		_ = unix.Close(pair[1])
 		return -1, fmt.Errorf("start to copy the console: %w", err)
 	}
 	return pair[1], nil
+}
+
+// startConsoleCopier is startCopier for a pipe that still blocks. flushLogs could not interrupt a read of such a pipe.
+func (v *vm) startConsoleCopier(fd int, l shim.Log) error {
+	if err := unix.SetNonblock(fd, true); err != nil {
+		return err
+	}
+	return v.startCopier(fd, l)
 }
 
 // startCopier copies a pipe to its log until the program has ended.
@@ -85,7 +90,13 @@ func (v *vm) startCopier(fd int, l shim.Log) error {
 		_ = unix.Close(fd)
 		return err
 	}
-	c := &copier{pipe: os.NewFile(uintptr(fd), l.File), fd: fd, log: log, done: make(chan struct{})}
+
+	c := &copier{
+		pipe: os.NewFile(uintptr(fd), l.File),
+		fd:   fd,
+		log:  log,
+		done: make(chan struct{}),
+	}
 	v.logs = append(v.logs, c)
 	go c.run()
 	return nil
@@ -93,38 +104,51 @@ func (v *vm) startCopier(fd int, l shim.Log) error {
 
 func (c *copier) run() {
 	defer close(c.done)
+
 	buf := make([]byte, copySize)
+	c.copyUntilFlush(buf)
+	c.copyRest(buf)
+
+	_ = c.log.Close() // like a failed write, this loses only output
+	_ = c.pipe.Close()
+}
+
+// copyUntilFlush copies until the pipe ends, or flushLogs interrupts the read.
+func (c *copier) copyUntilFlush(buf []byte) {
 	for {
 		n, err := c.pipe.Read(buf)
 		_, _ = c.log.Write(buf[:n])
 		if err != nil {
-			break // the end, or finish
+			return
 		}
 		if n == len(buf) {
 			time.Sleep(copyPause)
 		}
 	}
+}
 
-	// The deadline of flushLogs fails c.pipe.Read even if data remain, so the rest is read directly.
-	for left := maxFlushBytes; left > 0; {
+// copyRest copies the data that are in the pipe now. It reads the descriptor directly, because the deadline of
+// flushLogs fails c.pipe.Read even if data remain.
+func (c *copier) copyRest(buf []byte) {
+	copied := 0
+	for copied < maxFlushBytes {
 		n, err := unix.Read(c.fd, buf)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		}
 		if n <= 0 {
-			break
+			return
 		}
 		_, _ = c.log.Write(buf[:n])
-		left -= n
+		copied += n
 	}
-	_ = c.log.Close() // like a failed write, this loses only output
-	_ = c.pipe.Close()
 }
 
 // flushLogs copies the data that an ended program has left in its pipes.
 func (v *vm) flushLogs() {
+	longAgo := time.Unix(1, 0)
 	for _, c := range v.logs {
-		_ = c.pipe.SetReadDeadline(time.Unix(1, 0)) // closed: it has finished
+		_ = c.pipe.SetReadDeadline(longAgo) // fails if the copier has already finished
 	}
 
 	timeout := time.After(copyTimeout)

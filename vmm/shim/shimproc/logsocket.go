@@ -46,27 +46,36 @@ func listenForLog(l shim.Log) error {
 // serveLog stores the data of the newest connection with the token. After a snapshot, a hypervisor may
 // keep a connection open that the guest has lost.
 func serveLog(listener *os.File, token string, log io.Writer) {
-	var current atomic.Pointer[os.File]
-	var storing sync.Mutex
-	for ; ; time.Sleep(copyPause) {
-		conn, err := acceptConn(listener)
-		if err != nil {
-			continue
+	server := &logServer{token: token, log: log}
+	for {
+		if conn, err := acceptConn(listener); err == nil {
+			go server.serveConn(conn)
 		}
-		go func() {
-			defer conn.Close()
-			if !beginsWith(conn, token) {
-				return
-			}
-
-			// Closing the previous connection makes its goroutine release the lock.
-			previous := current.Swap(conn)
-			_ = previous.Close() // nil for the first connection
-			storing.Lock()
-			defer storing.Unlock()
-			storeAndConfirm(conn, log)
-		}()
+		time.Sleep(copyPause)
 	}
+}
+
+// logServer is the state that the connections to one log share.
+type logServer struct {
+	token   string
+	log     io.Writer
+	current atomic.Pointer[os.File] // the newest connection with the token
+	storing sync.Mutex              // held by the connection that writes to log
+}
+
+func (s *logServer) serveConn(conn *os.File) {
+	defer conn.Close()
+	if !beginsWith(conn, s.token) {
+		return
+	}
+
+	// Closing the previous connection makes its goroutine release the lock.
+	previous := s.current.Swap(conn)
+	_ = previous.Close() // nil for the first connection
+
+	s.storing.Lock()
+	defer s.storing.Unlock()
+	storeAndConfirm(conn, s.log)
 }
 
 // tokenTimeout is how long a connection may exist without its token.
@@ -85,12 +94,15 @@ func acceptConn(listener *os.File) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Read waits for the listener, and calls the function again, until that returns true.
 	var fd int
-	waitErr := raw.Read(func(listener uintptr) bool {
-		fd, _, err = unix.Accept4(int(listener), unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
-		return err != unix.EAGAIN
+	var acceptErr error
+	waitErr := raw.Read(func(listenerFD uintptr) bool {
+		fd, _, acceptErr = unix.Accept4(int(listenerFD), unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
+		return acceptErr != unix.EAGAIN
 	})
-	if err := errors.Join(waitErr, err); err != nil {
+	if err := errors.Join(waitErr, acceptErr); err != nil {
 		return nil, err
 	}
 	return os.NewFile(uintptr(fd), listener.Name()), nil
@@ -109,7 +121,9 @@ func storeAndConfirm(conn *os.File, log io.Writer) {
 		if n == len(buf) {
 			time.Sleep(copyPause)
 		}
-		if _, err := conn.Write(binary.BigEndian.AppendUint32(buf[:0], uint32(n))); err != nil {
+
+		confirmation := binary.BigEndian.AppendUint32(buf[:0], uint32(n))
+		if _, err := conn.Write(confirmation); err != nil {
 			return
 		}
 	}

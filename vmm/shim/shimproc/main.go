@@ -19,6 +19,7 @@
 package shimproc
 
 import (
+	"encoding/json"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -75,7 +76,7 @@ func shimMain(args []string) int {
 			dir = args[1]
 		case "-ready":
 			fd, err := strconv.Atoi(args[1])
-			if err != nil || fd < 3 {
+			if err != nil || fd <= unix.Stderr {
 				return printFailure(shim.CodeUsage, usage)
 			}
 			ready = fd
@@ -84,12 +85,25 @@ func shimMain(args []string) int {
 		}
 		args = args[2:]
 	}
+
 	if dir == "" {
 		return printFailure(shim.CodeUsage, usage)
 	}
 	return newProcess(dir, ready).run()
 }
 
+// parseWrapperArgs parses the arguments `JSON -- PROGRAM...` of -share and -jail. It decodes the JSON into config.
+func parseWrapperArgs(args []string, config any) (program []string, ok bool) {
+	if len(args) < 3 || args[1] != "--" {
+		return nil, false
+	}
+	if err := json.Unmarshal([]byte(args[0]), config); err != nil {
+		return nil, false
+	}
+	return args[2:], true
+}
+
+// printFailure writes text to stderr, and returns code.
 func printFailure(code int, text string) int {
 	_, _ = os.Stderr.WriteString(text)
 	return code

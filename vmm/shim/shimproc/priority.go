@@ -25,6 +25,8 @@ const maxNice = 19
 func forkProgram(u *shim.User, nice int, path string, argv []string, attr *syscall.ProcAttr) (int, error) {
 	attr.Sys.Setpgid = false
 	attr.Sys.Setsid = true
+
+	// openAutogroup needs a pidfd, also if the caller does not.
 	if attr.Sys.PidFD == nil {
 		pidfd := -1
 		attr.Sys.PidFD = &pidfd
@@ -32,13 +34,17 @@ func forkProgram(u *shim.User, nice int, path string, argv []string, attr *sysca
 	}
 
 	pid, err := forkAs(u, path, argv, attr)
-	if err != nil || nice == 0 {
+	if err != nil {
 		return pid, err
+	}
+	if nice == 0 {
+		return pid, nil
 	}
 
 	// A failure does not end the VM: the program may have ended, or the kernel has no autogroups.
-	if own, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil { // the system call returns 20 - nice
-		_ = unix.Setpriority(unix.PRIO_PGRP, pid, min(20-own+nice, maxNice))
+	if priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil {
+		ownNice := 20 - priority // the system call returns 20 - nice
+		_ = unix.Setpriority(unix.PRIO_PGRP, pid, min(ownNice+nice, maxNice))
 	}
 	if f, err := openAutogroup(*attr.Sys.PidFD); err == nil {
 		go setAutogroupNice(f, nice)
@@ -52,6 +58,7 @@ func openAutogroup(pidfd int) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var pid int
 	_, rest, _ := strings.Cut(string(info), "\nPid:")
 	if _, err := fmt.Sscan(rest, &pid); err != nil {
@@ -62,10 +69,12 @@ func openAutogroup(pidfd int) (*os.File, error) {
 
 // setAutogroupNice writes and closes an autogroup file. Without root, the whole machine gets ten such writes a second.
 func setAutogroupNice(f *os.File, nice int) {
-	defer f.Close()
+	defer f.Close() // a write to /proc reports its own errors
+
 	fd := int(f.Fd())
+	value := []byte(strconv.Itoa(nice))
 	for {
-		if _, err := unix.Write(fd, []byte(strconv.Itoa(nice))); !errors.Is(err, unix.EAGAIN) {
+		if _, err := unix.Write(fd, value); !errors.Is(err, unix.EAGAIN) {
 			return
 		}
 		time.Sleep(100 * time.Millisecond)

@@ -39,12 +39,16 @@ func newProcess(dir string, ready int) *process {
 		unix.CloseOnExec(ready)
 	}
 	return &process{
-		dir: dir, ready: ready, lockFD: -1,
-		pages: map[string]*lease.Page{}, control: controlSocket{fd: -1},
-		inbox: []shim.Input{{Kind: shim.Begin}},
+		dir:     dir,
+		ready:   ready,
+		lockFD:  -1,
+		pages:   map[string]*lease.Page{},
+		control: controlSocket{fd: -1},
+		inbox:   []shim.Input{{Kind: shim.Begin}},
 	}
 }
 
+// run runs the machine to its end, and returns the exit code of the shim.
 func (p *process) run() int {
 	if _, err := vmdir.SocketPath(p.dir); err != nil {
 		return printFailure(shim.CodeUsage, Name+": "+err.Error()+"\n")
@@ -52,19 +56,25 @@ func (p *process) run() int {
 	if err := p.forwardSignals(); err != nil {
 		return printFailure(shim.CodeTrouble, Name+": "+err.Error()+"\n")
 	}
+
 	for {
-		for len(p.inbox) > 0 && !p.ended {
-			in := p.inbox[0]
-			p.inbox = p.inbox[1:]
-			for _, out := range p.m.Step(lease.Now(), in) {
-				p.performOutput(out)
-			}
-		}
+		p.handleInbox()
 		if p.ended {
 			p.control.close()
 			return p.code
 		}
 		p.pollInputs()
+	}
+}
+
+// handleInbox passes the queued inputs to the machine, including the results of its outputs.
+func (p *process) handleInbox() {
+	for len(p.inbox) > 0 && !p.ended {
+		in := p.inbox[0]
+		p.inbox = p.inbox[1:]
+		for _, out := range p.m.Step(lease.Now(), in) {
+			p.performOutput(out)
+		}
 	}
 }
 
@@ -87,10 +97,7 @@ func (p *process) logError(what string, err error) {
 func (p *process) performOutput(out shim.Output) {
 	switch out.Kind {
 	case shim.Lock:
-		fd, err := vmdir.Lock(p.dir)
-		p.lockFD = fd
-		p.logError("lock", err)
-		p.queueInput(shim.Input{Kind: shim.Locked, Held: errors.Is(err, vmdir.ErrLocked), Err: errorText(err)})
+		p.queueInput(p.lockDir())
 	case shim.Load:
 		p.queueInput(p.loadStart())
 	case shim.Read:
@@ -106,7 +113,7 @@ func (p *process) performOutput(out shim.Output) {
 		err := p.startVM()
 		p.queueInput(shim.Input{Kind: shim.Forked, PID: p.vm.pid, Err: errorText(err)})
 	case shim.Publish:
-		p.logError("shim.json", vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()))
+		p.logError("shim.json", p.writeState())
 		p.forgetPages()
 		p.notifyReady()
 	case shim.Signal:
@@ -119,8 +126,8 @@ func (p *process) performOutput(out shim.Output) {
 		p.recordExit(*out.Exit)
 	case shim.Reply:
 		p.forgetPages() // a rejected page may be replaced before the next request
-		s := p.state()
-		p.control.sendTo(out.Conn, shim.Message{Type: shim.MsgReply, ID: out.ID, Error: out.Error, State: &s})
+		state := p.state()
+		p.control.sendTo(out.Conn, shim.Message{Type: shim.MsgReply, ID: out.ID, Error: out.Error, State: &state})
 	case shim.Die:
 		_ = unix.Kill(unix.Getpid(), unix.SIGKILL) // a process may always signal itself
 	case shim.End:
@@ -129,7 +136,14 @@ func (p *process) performOutput(out shim.Output) {
 	}
 }
 
-// loadStart reads start.json. We hold the lock, so the files of an earlier shim are obsolete.
+func (p *process) lockDir() shim.Input {
+	fd, err := vmdir.Lock(p.dir)
+	p.lockFD = fd
+	p.logError("lock", err)
+	return shim.Input{Kind: shim.Locked, Held: errors.Is(err, vmdir.ErrLocked), Err: errorText(err)}
+}
+
+// loadStart reads start.json, and opens the control socket. We hold the lock, so the files of an earlier shim are obsolete.
 func (p *process) loadStart() shim.Input {
 	in := shim.Input{Kind: shim.Loaded}
 	for _, name := range []string{vmdir.ExitFile, vmdir.StateFile, vmdir.Socket} {
@@ -205,6 +219,12 @@ func (p *process) state() shim.State {
 	return s
 }
 
+// writeState writes shim.json.
+func (p *process) writeState() error {
+	return vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state())
+}
+
+// notifyReady tells the parent that the VM runs, once.
 func (p *process) notifyReady() {
 	if p.ready < 0 {
 		return
@@ -214,11 +234,11 @@ func (p *process) notifyReady() {
 	p.ready = -1
 }
 
-func (p *process) recordExit(e shim.Exit) {
-	e.Wall = time.Now().UTC().Format(time.RFC3339Nano)
-	p.logError("exit.json", vmdir.WriteJSON(p.dir, vmdir.ExitFile, e))
-	p.control.sendToAll(shim.Message{Type: shim.MsgExit, Exit: &e})
-	if e.Error != "" {
-		_, _ = os.Stderr.WriteString(Name + ": " + string(e.Reason) + ": " + e.Error + "\n")
+func (p *process) recordExit(exit shim.Exit) {
+	exit.Wall = time.Now().UTC().Format(time.RFC3339Nano)
+	p.logError("exit.json", vmdir.WriteJSON(p.dir, vmdir.ExitFile, exit))
+	p.control.sendToAll(shim.Message{Type: shim.MsgExit, Exit: &exit})
+	if exit.Error != "" {
+		_, _ = os.Stderr.WriteString(Name + ": " + string(exit.Reason) + ": " + exit.Error + "\n")
 	}
 }

@@ -13,7 +13,7 @@ import (
 
 const shareFlag = "-share"
 
-// shareFD is the listening socket's descriptor, of the server's too.
+// shareFD is the descriptor of the listening socket, which the server inherits.
 const shareFD = 3
 
 // shareMain prepares a shared directory and a socket, and executes the server after --.
@@ -24,34 +24,37 @@ const shareFD = 3
 //
 // The listening socket is descriptor 3 of the server. Only the hypervisor's user can connect.
 func shareMain(args []string) int {
-	var s ShareMount
-	if len(args) < 3 || json.Unmarshal([]byte(args[0]), &s) != nil || args[1] != "--" {
+	var share ShareMount
+	server, ok := parseWrapperArgs(args, &share)
+	if !ok {
 		return printFailure(shim.CodeUsage, usage)
 	}
-	server := args[2:]
+	fail := func(err error) int {
+		return printFailure(shim.CodeTrouble, fmt.Sprintf("blixard: share %s: %v\n", share.Source, err))
+	}
 
-	var err error
 	switch {
-	case s.Owner == nil:
-		if err = unshareMounts(); err == nil {
-			err = errors.Join(s.mount(), s.listen())
+	case share.Owner == nil:
+		if err := share.prepareWithoutOwner(); err != nil {
+			return fail(err)
 		}
-	case s.Socket != "": // runAsOwner repeats the step without a socket, which is the next case
-		if err = s.listen(); err == nil {
-			err = s.runAsOwner(server)
+	case share.Socket != "":
+		// A share with an owner takes two processes. This one listens, and its child is in the next case.
+		if err := share.listen(); err != nil {
+			return fail(err)
 		}
-		if err == nil {
-			return 0
+		if err := share.runAsOwner(server); err != nil {
+			return fail(err)
 		}
+		return 0
 	default:
-		err = s.mountAsOwner()
-	}
-	if err != nil {
-		return printFailure(shim.CodeTrouble, fmt.Sprintf("blixard: share %s: %v\n", s.Source, err))
+		if err := share.mountAsOwner(); err != nil {
+			return fail(err)
+		}
 	}
 
-	err = unix.Exec(server[0], server, os.Environ())
-	return printFailure(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", s.Source, server[0], err))
+	err := unix.Exec(server[0], server, os.Environ())
+	return printFailure(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", share.Source, server[0], err))
 }
 
 // ShareMount describes a directory that a server, such as virtiofsd, shares with a hypervisor.
@@ -73,12 +76,24 @@ func (s ShareMount) Step(server ...string) []string {
 	return append([]string{shim.Self, shareFlag, string(text), "--"}, server...)
 }
 
+// prepareWithoutOwner mounts the directory in a new mount namespace, and listens.
+func (s ShareMount) prepareWithoutOwner() error {
+	if err := unshareMounts(); err != nil {
+		return err
+	}
+	mountErr := s.mount()
+	listenErr := s.listen()
+	return errors.Join(mountErr, listenErr)
+}
+
 func (s ShareMount) mount() error {
-	source, err := unix.Openat2(unix.AT_FDCWD, s.Source, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
+	source, err := unix.Openat2(unix.AT_FDCWD, s.Source, how)
 	if err != nil {
 		return os.NewSyscallError("open it without following symbolic links", err)
 	}
 	defer unix.Close(source)
+
 	if s.Owner != nil {
 		if err := createMountPoint(source, s.At); err != nil {
 			return err
@@ -89,13 +104,17 @@ func (s ShareMount) mount() error {
 	if s.ReadOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY
 	}
-	return bindMount(source, s.At, attr, unix.AT_RECURSIVE)
+	return bindMount(source, s.At, attr, withSubmounts)
 }
 
+// listen creates the listening socket as shareFD.
 func (s ShareMount) listen() error {
-	if len(s.Socket)+1 >= len(unix.RawSockaddrUnix{}.Path) {
+	// The socket gets its final name only when it accepts connections.
+	temporary := s.Socket + "~"
+	if len(temporary) >= len(unix.RawSockaddrUnix{}.Path) {
 		return fmt.Errorf("%s is too long for a socket", s.Socket)
 	}
+
 	if err := unix.Unlink(s.Socket); err != nil && !errors.Is(err, unix.ENOENT) {
 		return err
 	}
@@ -103,25 +122,10 @@ func (s ShareMount) listen() error {
 	if err != nil {
 		return err
 	}
-
-	// The socket gets its final name only when it accepts connections.
-	fresh := s.Socket + "~"
-	if err := unix.Unlink(fresh); err != nil && !errors.Is(err, unix.ENOENT) {
+	if err := unix.Unlink(temporary); err != nil && !errors.Is(err, unix.ENOENT) {
 		return err
 	}
-	mask := unix.Umask(0o177)
-	err = unix.Bind(fd, &unix.SockaddrUnix{Name: fresh})
-	unix.Umask(mask)
-	if err == nil && s.Client != nil {
-		err = unix.Lchown(fresh, int(s.Client.UID), int(s.Client.GID))
-	}
-	if err == nil {
-		err = unix.Listen(fd, 1)
-	}
-	if err == nil {
-		err = unix.Rename(fresh, s.Socket)
-	}
-	if err != nil {
+	if err := s.listenAndRename(fd, temporary); err != nil {
 		return os.NewSyscallError("listen on "+s.Socket, err)
 	}
 
@@ -129,4 +133,22 @@ func (s ShareMount) listen() error {
 		return nil
 	}
 	return os.NewSyscallError("dup3", unix.Dup3(fd, shareFD, 0))
+}
+
+// listenAndRename makes a socket listen at a temporary path, for the client only, and then moves it to s.Socket.
+func (s ShareMount) listenAndRename(fd int, temporary string) error {
+	const backlog = 1
+
+	if err := bindPrivate(fd, temporary); err != nil {
+		return err
+	}
+	if s.Client != nil {
+		if err := unix.Lchown(temporary, int(s.Client.UID), int(s.Client.GID)); err != nil {
+			return err
+		}
+	}
+	if err := unix.Listen(fd, backlog); err != nil {
+		return err
+	}
+	return unix.Rename(temporary, s.Socket)
 }

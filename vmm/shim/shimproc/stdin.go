@@ -11,7 +11,8 @@ import (
 
 // openStdin returns what becomes the program's standard input. The caller closes it.
 func (p *process) openStdin() (int, error) {
-	switch in := p.start.Stdin; {
+	in := p.start.Stdin
+	switch {
 	case in.Terminal:
 		return openTerminal(in.Pipe)
 	case in.Pipe != "":
@@ -38,6 +39,7 @@ func openFIFO(path string, flags int) (int, error) {
 	if err != nil {
 		return -1, &os.PathError{Op: "open", Path: path, Err: err}
 	}
+
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO {
 		_ = unix.Close(fd)
@@ -59,14 +61,22 @@ func openTerminal(pipe string) (int, error) {
 
 	raw := unix.Termios{Cflag: unix.CS8 | unix.CREAD}
 	raw.Cc[unix.VMIN] = 1
-	if err := errors.Join(unix.IoctlSetPointerInt(master, unix.TIOCSPTLCK, 0), unix.IoctlSetTermios(master, unix.TCSETS, &raw)); err != nil {
+	unlockErr := unix.IoctlSetPointerInt(master, unix.TIOCSPTLCK, 0)
+	rawErr := unix.IoctlSetTermios(master, unix.TCSETS, &raw)
+	if err := errors.Join(unlockErr, rawErr); err != nil {
 		return -1, fmt.Errorf("set up a terminal: %w", err)
 	}
-	slave, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(master), unix.TIOCGPTPEER, unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC)
+
+	const slaveFlags = unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC
+	slave, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(master), unix.TIOCGPTPEER, slaveFlags)
 	if errno != 0 {
 		return -1, fmt.Errorf("open a terminal: %w", errno)
 	}
 
-	go func() { _, _ = io.Copy(os.NewFile(uintptr(master), "terminal"), os.NewFile(uintptr(from), pipe)) }()
+	go func() {
+		terminal := os.NewFile(uintptr(master), "terminal")
+		fifo := os.NewFile(uintptr(from), pipe)
+		_, _ = io.Copy(terminal, fifo) // a failure loses only input
+	}()
 	return int(slave), nil
 }

@@ -19,14 +19,17 @@ import (
 
 // stepRunner is an init process that runs steps around its program. The process forks only from its first
 // thread.
+//
+// Several methods return a *shim.Status. If that is not nil, the VM ends with this status.
 type stepRunner struct {
 	steps   *shim.Steps
 	user    *shim.User
 	nice    int // of the program
 	signals chan os.Signal
 
-	main, stop int              // pids; 0: none
-	beside     map[int][]string // what runs beside the program, by pid
+	main   int              // the pid of the program; 0 before its start, and reaped after its end
+	stop   int              // the pid of the step Stop; 0 while it does not run
+	beside map[int][]string // the commands of the running helpers, by pid
 }
 
 // reaped is stepRunner.main after the end of the program.
@@ -51,10 +54,13 @@ func (s *stepRunner) run(argv []string) int {
 	// Adopt orphans also without a namespace.
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 	raiseLimits()
-	reportToShim([]byte("started"))
+	reportToShim([]byte(initStarted))
+
 	end := s.runSteps(argv)
+
 	s.finishHelpers()
-	if unix.Getpid() != 1 {
+	hasNamespace := unix.Getpid() == 1
+	if !hasNamespace {
 		killChildren()
 	}
 	reportEnd(end)
@@ -73,10 +79,11 @@ func (s *stepRunner) runSteps(argv []string) shim.Status {
 	}
 
 	var err error
-	s.main, err = s.startChild(argv, s.user, nil)
+	s.main, err = s.startProgram(argv)
 	if err != nil {
 		return s.reportFailure(argv, err.Error())
 	}
+
 	for {
 		child, end := s.awaitChild(nil)
 		if end != nil {
@@ -93,6 +100,7 @@ func (s *stepRunner) finishHelpers() {
 	if s.steps.FinishSeconds == 0 || s.main != reaped {
 		return
 	}
+
 	for pid := range s.beside {
 		_ = unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
 	}
@@ -101,33 +109,36 @@ func (s *stepRunner) finishHelpers() {
 	defer timeout.Stop()
 	for len(s.beside) > 0 {
 		if child, _ := s.awaitChild(timeout.C); child == nil {
-			return
+			return // the timeout
 		}
 	}
 }
 
 // awaitAfterHelper waits briefly for the program after a helper has ended. A program that continues counts as
 // failed: without virtiofsd, a guest would hang permanently.
-func (s *stepRunner) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
+func (s *stepRunner) awaitAfterHelper(argv []string, helperStatus shim.Status) shim.Status {
 	timeout := time.NewTimer(helperExitGrace)
 	defer timeout.Stop()
-	if s.steps.FinishSeconds > 0 && st != (shim.Status{}) { // the guest must not continue with errors of its disk
+
+	// A helper that needs time to finish serves a disk, and the guest must not continue with errors of its disk.
+	if s.steps.FinishSeconds > 0 && !succeeded(helperStatus) {
 		timeout.Reset(0)
 	}
+
 	for {
 		child, end := s.awaitChild(timeout.C)
 		switch {
 		case end != nil:
 			return *end
-		case child == nil:
-			return s.reportFailure(argv, "the process ended with "+describeStatus(st)+shim.WhileItRan)
+		case child == nil: // the timeout
+			return s.reportFailure(argv, "the process ended with "+describeStatus(helperStatus)+shim.WhileItRan)
 		}
 	}
 }
 
 // runStep runs one step to its end, and returns nil if it succeeded.
 func (s *stepRunner) runStep(argv []string) *shim.Status {
-	pid, err := s.startChild(argv, nil, openNull)
+	pid, err := s.startStep(argv, nil, openNull)
 	if err != nil {
 		return s.failureStatus(argv, err.Error())
 	}
@@ -141,8 +152,9 @@ func (s *stepRunner) runStep(argv []string) *shim.Status {
 			return end
 		case child == nil:
 			return s.failureStatus(argv, fmt.Sprintf("the process has not ended after %v", s.stepTimeout()))
-		case child.pid != pid: // not the step, so keep waiting
-		case child.status == shim.Status{}:
+		case child.pid != pid:
+			continue // an orphan
+		case succeeded(child.status):
 			return nil
 		default:
 			return s.failureStatus(argv, "the process ended with "+describeStatus(child.status))
@@ -155,23 +167,29 @@ func (s *stepRunner) startHelpers() *shim.Status {
 	if len(s.steps.Beside) == 0 {
 		return nil
 	}
-	for _, p := range s.steps.Sockets { // left by an earlier start
-		if isSocket(p) {
-			_ = os.Remove(p)
+
+	for _, path := range s.steps.Sockets {
+		if isSocket(path) { // left by an earlier start
+			_ = os.Remove(path)
 		}
 	}
 
 	s.beside = map[int][]string{}
 	for _, argv := range s.steps.Beside {
-		pid, err := s.startChild(argv, nil, openNull)
+		pid, err := s.startStep(argv, nil, openNull)
 		if err != nil {
 			return s.failureStatus(argv, err.Error())
 		}
 		s.beside[pid] = argv
 	}
+	return s.awaitSockets()
+}
 
+// awaitSockets returns nil once the helpers have created all their sockets.
+func (s *stepRunner) awaitSockets() *shim.Status {
 	poll := time.NewTicker(socketPollInterval)
 	defer poll.Stop()
+
 	deadline := time.Now().Add(s.stepTimeout())
 	for {
 		child, end := s.awaitChild(poll.C)
@@ -182,19 +200,26 @@ func (s *stepRunner) startHelpers() *shim.Status {
 			return s.failureStatus(child.helper, "the process ended with "+describeStatus(child.status))
 		}
 
-		missing := ""
-		for _, p := range s.steps.Sockets {
-			if !isSocket(p) {
-				missing = p
-			}
-		}
+		missing := s.missingSocket()
 		if missing == "" {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return s.failureStatus(s.steps.Beside[0], fmt.Sprintf("the socket %s does not exist after %v", missing, s.stepTimeout()))
+			why := fmt.Sprintf("the socket %s does not exist after %v", missing, s.stepTimeout())
+			return s.failureStatus(s.steps.Beside[0], why)
 		}
 	}
+}
+
+// missingSocket returns the last of the sockets that does not exist yet, or "".
+func (s *stepRunner) missingSocket() string {
+	missing := ""
+	for _, path := range s.steps.Sockets {
+		if !isSocket(path) {
+			missing = path
+		}
+	}
+	return missing
 }
 
 // childExit is a child that was reaped.
@@ -204,24 +229,17 @@ type childExit struct {
 	helper []string // the command, if the child ran beside the program
 }
 
-// awaitChild handles signals until a child ends, or the timer fires (nil, nil). A status means that the
-// program has ended, or was stopped before its start.
-func (s *stepRunner) awaitChild(timer <-chan time.Time) (*childExit, *shim.Status) {
+// awaitChild handles signals until one of three things happens:
+//
+//   - The program ends, or is stopped before its start. Then end is set.
+//   - Another child ends. Then child is set.
+//   - The timer fires. Then both are nil.
+func (s *stepRunner) awaitChild(timer <-chan time.Time) (child *childExit, end *shim.Status) {
 	for {
-		var ws unix.WaitStatus
-		pid, err := unix.Wait4(-1, &ws, unix.WNOHANG, nil)
+		var status unix.WaitStatus
+		pid, err := unix.Wait4(-1, &status, unix.WNOHANG, nil)
 		if err == nil && pid > 0 {
-			st := statusOf(ws)
-			switch pid {
-			case s.main:
-				s.main = reaped
-				return nil, &st
-			case s.stop:
-				s.stop = 0
-			}
-			helper := s.beside[pid]
-			delete(s.beside, pid)
-			return &childExit{pid, st, helper}, nil
+			return s.recordReaped(pid, statusOf(status))
 		}
 
 		select {
@@ -235,57 +253,122 @@ func (s *stepRunner) awaitChild(timer <-chan time.Time) (*childExit, *shim.Statu
 	}
 }
 
+// recordReaped forgets a child that has ended, and returns the results of awaitChild.
+func (s *stepRunner) recordReaped(pid int, status shim.Status) (child *childExit, end *shim.Status) {
+	switch pid {
+	case s.main:
+		s.main = reaped
+		return nil, &status
+	case s.stop:
+		s.stop = 0
+	}
+
+	helper := s.beside[pid]
+	delete(s.beside, pid)
+	return &childExit{pid: pid, status: status, helper: helper}, nil
+}
+
 // handleSignal forwards a signal to the program, or starts the step Stop.
 func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
-	switch {
-	case sig == unix.SIGCHLD: // awaitChild reaps the child
-	case s.main == 0 && (sig == unix.SIGTERM || sig == unix.SIGINT):
-		return &shim.Status{Signal: int(sig)}
-	case s.main == 0, s.main == reaped: // there is no program to forward it to
-	case sig != unix.SIGTERM || len(s.steps.Stop) == 0:
-		_ = unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
-	case s.stop == 0:
-		var err error
-		s.stop, err = s.startChild(s.steps.Stop, s.user, openIdlePipe, "MAINPID="+strconv.Itoa(s.main))
-		if err != nil {
-			s.reportFailure(s.steps.Stop, err.Error())
-		}
+	if sig == unix.SIGCHLD {
+		return nil // awaitChild reaps the child
 	}
+
+	asksToEnd := sig == unix.SIGTERM || sig == unix.SIGINT
+	if s.main == 0 && asksToEnd {
+		return &shim.Status{Signal: int(sig)}
+	}
+	if s.main == 0 || s.main == reaped {
+		return nil // there is no program to forward it to
+	}
+
+	if sig == unix.SIGTERM && len(s.steps.Stop) > 0 {
+		s.startStop()
+		return nil
+	}
+	_ = unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	return nil
 }
 
-// startChild starts a child with the same console, which ends when init does. Without openStdin, the
-// child is the program, and gets the standard input of init.
-func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
-	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
-	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	path := argv[0]
-	if path == shim.Self {
-		argv = append([]string{Name}, argv[1:]...)
-	} else if p, ok := s.steps.Programs[path]; ok {
-		fd, err := openExecutable(p)
-		if err != nil {
-			return 0, err
-		}
-		defer unix.Close(fd)
-		path = "/proc/self/fd/" + strconv.Itoa(fd)
+// startStop starts the step Stop, unless it is running. The program continues after a failure.
+func (s *stepRunner) startStop() {
+	if s.stop != 0 {
+		return
 	}
 
-	if openStdin == nil {
-		return forkProgram(user, s.nice, path, argv, attr)
+	var err error
+	s.stop, err = s.startStep(s.steps.Stop, s.user, openIdlePipe, "MAINPID="+strconv.Itoa(s.main))
+	if err != nil {
+		s.reportFailure(s.steps.Stop, err.Error())
 	}
+}
+
+// startProgram starts the program, with the standard input of init.
+func (s *stepRunner) startProgram(argv []string) (pid int, err error) {
+	path, closePath, err := s.findExecutable(argv[0])
+	if err != nil {
+		return 0, err
+	}
+	defer closePath()
+
+	return forkProgram(s.user, s.nice, path, childArgv(argv), stepAttributes(nil))
+}
+
+// startStep starts a child other than the program. A nil user is that of init.
+func (s *stepRunner) startStep(argv []string, user *shim.User, openStdin func() (int, error), extraEnv ...string) (pid int, err error) {
+	path, closePath, err := s.findExecutable(argv[0])
+	if err != nil {
+		return 0, err
+	}
+	defer closePath()
+
 	stdin, err := openStdin()
 	if err != nil {
 		return 0, err
 	}
 	defer unix.Close(stdin)
+
+	attr := stepAttributes(extraEnv)
 	attr.Files[0] = uintptr(stdin)
-	return forkAs(user, path, argv, attr)
+	return forkAs(user, path, childArgv(argv), attr)
+}
+
+// stepAttributes returns the attributes of a child that has the console of init, and ends when init does.
+func stepAttributes(extraEnv []string) *syscall.ProcAttr {
+	return &syscall.ProcAttr{
+		Env:   append(os.Environ(), extraEnv...),
+		Files: []uintptr{0, 1, 2},
+		Sys:   &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL},
+	}
+}
+
+// childArgv replaces a leading shim.Self with Name, by which a daemon's program recognizes that it is a shim.
+func childArgv(argv []string) []string {
+	if argv[0] != shim.Self {
+		return argv
+	}
+	return append([]string{Name}, argv[1:]...)
+}
+
+// findExecutable returns the path to execute for the first word of a command. The path is valid until closePath is called.
+func (s *stepRunner) findExecutable(word string) (path string, closePath func(), err error) {
+	owner, isOfProcess := s.steps.Programs[word]
+	if word == shim.Self || !isOfProcess {
+		return word, func() {}, nil
+	}
+
+	fd, err := openExecutable(owner)
+	if err != nil {
+		return "", nil, err
+	}
+	return "/proc/self/fd/" + strconv.Itoa(fd), func() { _ = unix.Close(fd) }, nil
 }
 
 // openExecutable opens the executable of a process, and not that of a later process with its pid.
 func openExecutable(p shim.Process) (int, error) {
 	fd, err := unix.Open(fmt.Sprintf("/proc/%d/exe", p.PID), unix.O_PATH|unix.O_CLOEXEC, 0)
+
+	// The process is checked after the open, so its pid was not reused before.
 	if vmdir.Alive(p) {
 		return fd, os.NewSyscallError("open the executable", err)
 	}
@@ -296,8 +379,8 @@ func openExecutable(p shim.Process) (int, error) {
 }
 
 func (s *stepRunner) stepTimeout() time.Duration {
-	if n := s.steps.Seconds; n != 0 {
-		return time.Duration(n) * time.Second
+	if s.steps.Seconds != 0 {
+		return time.Duration(s.steps.Seconds) * time.Second
 	}
 	return defaultStepTimeout
 }
@@ -314,16 +397,21 @@ func (s *stepRunner) reportFailure(argv []string, why string) shim.Status {
 
 // stepName returns the name of a step's program, without a wrapper such as -share.
 func stepName(argv []string) string {
-	if i := slices.Index(argv, "--"); argv[0] == shim.Self && i > 0 && i+1 < len(argv) {
-		argv = argv[i+1:]
+	dashes := slices.Index(argv, "--")
+	hasWrappedProgram := dashes > 0 && dashes+1 < len(argv)
+	if argv[0] == shim.Self && hasWrappedProgram {
+		argv = argv[dashes+1:]
 	}
 	return filepath.Base(argv[0])
 }
 
+// failureStatus is reportFailure for the methods that return a pointer.
 func (s *stepRunner) failureStatus(argv []string, why string) *shim.Status {
 	end := s.reportFailure(argv, why)
 	return &end
 }
+
+func succeeded(s shim.Status) bool { return s == shim.Status{} }
 
 func describeStatus(s shim.Status) string {
 	if s.Signal != 0 {
@@ -340,10 +428,14 @@ func isSocket(path string) bool {
 // raiseLimits raises the resource limits to those of microvm.nix's units, as far as permitted.
 func raiseLimits() {
 	const files = 1048576
-	var l syscall.Rlimit
+
 	err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: files, Max: files})
-	if err != nil && syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l) == nil {
-		_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: min(files, l.Max), Max: l.Max})
+	if err != nil { // without privileges, only the soft limit can rise
+		var limit syscall.Rlimit
+		if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) == nil {
+			limit.Cur = min(files, limit.Max)
+			_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit)
+		}
 	}
 
 	infinity := ^uint64(0)
@@ -353,27 +445,39 @@ func raiseLimits() {
 // killChildren kills all descendants when there is no namespace. Orphans become our children, and
 // are killed in the next round.
 func killChildren() {
-	me := " " + strconv.Itoa(unix.Getpid()) + " "
+	self := unix.Getpid()
 	for {
-		stats, _ := filepath.Glob("/proc/[0-9]*/stat")
-		for _, file := range stats {
-			b, err := os.ReadFile(file)
-			if err != nil {
+		statFiles, _ := filepath.Glob("/proc/[0-9]*/stat") // the pattern is valid
+		for _, file := range statFiles {
+			if !hasParent(file, self) {
 				continue
 			}
-			// After the name, which is in parentheses: state, and parent.
-			nameEnd := strings.LastIndexByte(string(b), ')')
-			isChild := nameEnd > 0 && len(b) > nameEnd+4 && strings.HasPrefix(string(b[nameEnd+3:]), me)
-			if isChild {
-				if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil {
-					_ = unix.Kill(pid, unix.SIGKILL) // the child may have ended
-				}
+			processDir := filepath.Dir(file)
+			if pid, err := strconv.Atoi(filepath.Base(processDir)); err == nil {
+				_ = unix.Kill(pid, unix.SIGKILL) // the child may have ended
 			}
 		}
 
-		var ws unix.WaitStatus
-		if _, err := unix.Wait4(-1, &ws, 0, nil); err == unix.ECHILD {
+		var status unix.WaitStatus
+		if _, err := unix.Wait4(-1, &status, 0, nil); err == unix.ECHILD {
 			return
 		}
 	}
+}
+
+// hasParent reports whether a file /proc/PID/stat describes a child of parent.
+func hasParent(statFile string, parent int) bool {
+	content, err := os.ReadFile(statFile)
+	if err != nil {
+		return false
+	}
+
+	// The file begins with "PID (NAME) STATE PARENT", and the name may have any characters.
+	stat := string(content)
+	nameEnd := strings.LastIndexByte(stat, ')')
+	if nameEnd <= 0 {
+		return false
+	}
+	fields := strings.Fields(stat[nameEnd+1:])
+	return len(fields) > 1 && fields[1] == strconv.Itoa(parent)
 }

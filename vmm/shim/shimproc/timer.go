@@ -2,6 +2,7 @@ package shimproc
 
 import (
 	"fmt"
+	"math"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -24,10 +25,10 @@ const timerAbsolute = 1 // TIMER_ABSTIME
 func newTimer() (*timer, error) {
 	ev := sigevent{signo: int32(unix.SIGKILL)} // notify 0: SIGEV_SIGNAL, to the process
 	t := &timer{}
-	_, _, e := unix.Syscall(unix.SYS_TIMER_CREATE, unix.CLOCK_BOOTTIME,
+	_, _, errno := unix.Syscall(unix.SYS_TIMER_CREATE, unix.CLOCK_BOOTTIME,
 		uintptr(unsafe.Pointer(&ev)), uintptr(unsafe.Pointer(&t.id)))
-	if e != 0 {
-		return nil, fmt.Errorf("timer_create: %w", e)
+	if errno != 0 {
+		return nil, fmt.Errorf("timer_create: %w", errno)
 	}
 	return t, nil
 }
@@ -37,12 +38,12 @@ func newTimer() (*timer, error) {
 func (t *timer) set(deadline uint64) error {
 	spec := struct{ interval, value unix.Timespec }{}
 	if deadline > 0 {
-		spec.value = unix.NsecToTimespec(int64(min(deadline, 1<<63-1)))
+		spec.value = unix.NsecToTimespec(int64(min(deadline, math.MaxInt64)))
 	}
-	_, _, e := unix.Syscall6(unix.SYS_TIMER_SETTIME, uintptr(t.id), timerAbsolute,
+	_, _, errno := unix.Syscall6(unix.SYS_TIMER_SETTIME, uintptr(t.id), timerAbsolute,
 		uintptr(unsafe.Pointer(&spec)), 0, 0, 0)
-	if e != 0 {
-		return fmt.Errorf("timer_settime: %w", e)
+	if errno != 0 {
+		return fmt.Errorf("timer_settime: %w", errno)
 	}
 	return nil
 }

@@ -33,25 +33,27 @@ func parseUser(text string) (u *shim.User) {
 
 // forkAs starts a program as a user, which may be nil.
 func forkAs(u *shim.User, path string, argv []string, attr *syscall.ProcAttr) (pid int, err error) {
-	fork := func() {
-		if err = PrepareUser(u, attr.Sys); err == nil {
-			pid, err = syscall.ForkExec(path, argv, attr)
-		}
-	}
 	if !NeedsMounts(u) {
-		fork()
-		return pid, err
+		return forkFromThisThread(u, path, argv, attr)
 	}
 
+	// The mounts change the namespace of the forking thread, so that thread must serve nothing else.
 	forked := make(chan struct{})
 	go func() {
 		runtime.LockOSThread()
-		fork()
+		pid, err = forkFromThisThread(u, path, argv, attr)
 		close(forked)
 		select {} // the end of this thread would kill the program
 	}()
 	<-forked
 	return pid, err
+}
+
+func forkFromThisThread(u *shim.User, path string, argv []string, attr *syscall.ProcAttr) (pid int, err error) {
+	if err := PrepareUser(u, attr.Sys); err != nil {
+		return 0, err
+	}
+	return syscall.ForkExec(path, argv, attr)
 }
 
 // NeedsMounts reports whether a program of the user requires a mount namespace. u may be nil.
@@ -73,6 +75,7 @@ func PrepareUser(u *shim.User, attr *syscall.SysProcAttr) error {
 	return nil
 }
 
+// mountForUser moves this thread to a mount namespace in which u can use its devices and paths.
 func mountForUser(u *shim.User) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return os.NewSyscallError("unshare", err)
@@ -88,11 +91,15 @@ func mountForUser(u *shim.User) error {
 			return err
 		}
 	}
+	return mountPaths(u)
+}
 
+// mountPaths makes u.Paths reachable for u. A path with symbolic links becomes a link to its target.
+func mountPaths(u *shim.User) error {
 	// All paths are opened before the first one is covered.
-	trees := map[string]int{}
-	targets := map[string]string{}
-	var all []string
+	trees := map[string]int{}       // by target
+	targetOf := map[string]string{} // by path
+	var targets []string
 	for _, path := range u.Paths {
 		target, err := filepath.EvalSymlinks(path)
 		if err != nil {
@@ -103,12 +110,12 @@ func mountForUser(u *shim.User) error {
 			return err
 		}
 		defer unix.Close(trees[target])
-		targets[path] = target
-		all = append(all, target)
+		targetOf[path] = target
+		targets = append(targets, target)
 	}
 
-	slices.Sort(all) // a directory comes before its content
-	for _, path := range append(all, u.Paths...) {
+	slices.Sort(targets) // a directory comes before its content
+	for _, path := range slices.Concat(targets, u.Paths) {
 		if err := coverClosedParents(u, path); err != nil {
 			return err
 		}
@@ -117,10 +124,10 @@ func mountForUser(u *shim.User) error {
 		}
 
 		var err error
-		if tree, ok := trees[path]; ok {
+		if tree, isTarget := trees[path]; isTarget {
 			err = createMount(tree, path)
 		} else {
-			err = os.Symlink(targets[path], path)
+			err = os.Symlink(targetOf[path], path)
 		}
 		if err != nil {
 			return err
@@ -132,12 +139,15 @@ func mountForUser(u *shim.User) error {
 // coverClosedParents replaces the directories above path that u can't enter with empty ones.
 func coverClosedParents(u *shim.User, path string) error {
 	dir := filepath.Dir(path)
-	if dir == filepath.Dir(dir) {
+	isRoot := dir == filepath.Dir(dir)
+	if isRoot {
 		return nil
 	}
 	if err := coverClosedParents(u, dir); err != nil {
 		return err
 	}
+
+	// The directory is missing if one above it was covered.
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return os.Mkdir(dir, 0o755)
 	}
@@ -150,9 +160,12 @@ func coverClosedParents(u *shim.User, path string) error {
 // Denies reports whether a file exists, and its mode refuses a user an access such as unix.X_OK.
 func Denies(path string, u *shim.User, access uint32) bool {
 	var st unix.Stat_t
-	switch {
-	case unix.Stat(path, &st) != nil:
+	if unix.Stat(path, &st) != nil {
 		return false
+	}
+
+	// A mode has three bits each for the owner, the group and others, and access has the position of the last.
+	switch {
 	case st.Uid == u.UID:
 		access <<= 6
 	case st.Gid == u.GID || slices.Contains(u.Groups, st.Gid):
@@ -167,6 +180,8 @@ func replaceDevice(u *shim.User, path string) error {
 	if err := unix.Stat(path, &st); err != nil {
 		return os.NewSyscallError("stat", err)
 	}
+
+	// The copy is created on a tmpfs that covers the directory only until the copy has been cloned.
 	dir := filepath.Dir(path)
 	if err := coverDir(dir); err != nil {
 		return err
@@ -179,36 +194,11 @@ func replaceDevice(u *shim.User, path string) error {
 		return err
 	}
 	defer unix.Close(tree)
-	if err := errors.Join(os.Lchown(path, int(u.UID), int(u.GID)), unix.Unmount(dir, unix.MNT_DETACH)); err != nil {
+
+	chownErr := os.Lchown(path, int(u.UID), int(u.GID))
+	uncoverErr := unix.Unmount(dir, unix.MNT_DETACH)
+	if err := errors.Join(chownErr, uncoverErr); err != nil {
 		return err
 	}
 	return attachTree(tree, path)
-}
-
-func coverDir(dir string) error {
-	return os.NewSyscallError("mount tmpfs on "+dir, unix.Mount("blixard", dir, "tmpfs", unix.MS_NOSUID, "mode=0755,size=64k"))
-}
-
-func cloneTree(path string) (int, error) {
-	tree, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
-	return tree, os.NewSyscallError("open_tree", err)
-}
-
-// createMount attaches a tree at a new file or directory.
-func createMount(tree int, at string) error {
-	var st unix.Stat_t
-	err := unix.Fstat(tree, &st)
-	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
-		err = os.Mkdir(at, 0o755)
-	} else if err == nil {
-		err = os.WriteFile(at, nil, 0o600)
-	}
-	if err != nil {
-		return err
-	}
-	return attachTree(tree, at)
-}
-
-func attachTree(tree int, at string) error {
-	return os.NewSyscallError("move_mount", unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH))
 }

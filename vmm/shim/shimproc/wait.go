@@ -15,7 +15,7 @@ import (
 // pollInputs blocks until there are inputs, and puts them into the inbox. Sleeping too long is safe,
 // because the kernel enforces the deadline.
 func (p *process) pollInputs() {
-	// The positions in fds.
+	// The positions in fds. The connections follow.
 	const (
 		wakeAt = iota
 		controlAt
@@ -30,7 +30,7 @@ func (p *process) pollInputs() {
 		fds = append(fds, unix.PollFd{Fd: int32(p.vm.pidfd), Events: unix.POLLIN})
 	}
 	conns := p.control.conns
-	first := len(fds)
+	firstConnAt := len(fds)
 	for _, c := range conns {
 		fds = append(fds, unix.PollFd{Fd: int32(c.fd), Events: unix.POLLIN})
 	}
@@ -51,7 +51,7 @@ func (p *process) pollInputs() {
 		p.queueInput(shim.Input{Kind: shim.Stopped, Signal: int(unix.SIGTERM)})
 	}
 	for i, c := range conns {
-		if fds[first+i].Revents != 0 {
+		if fds[firstConnAt+i].Revents != 0 {
 			c.readRequests(p.queueInput)
 		}
 	}
@@ -64,7 +64,7 @@ func (p *process) pollInputs() {
 	p.control.closeEnded()
 }
 
-// pollTimeout returns the timeout for poll, in ms.
+// pollTimeout returns the time until the pending read of the page, in ms and rounded up, or -1 for no limit.
 func (p *process) pollTimeout() int {
 	if p.pendingRead.Path == "" {
 		return -1
@@ -73,7 +73,8 @@ func (p *process) pollTimeout() int {
 	if now >= p.pendingRead.At {
 		return 0
 	}
-	return int(time.Duration(p.pendingRead.At-now)/time.Millisecond) + 1
+	remaining := time.Duration(p.pendingRead.At - now)
+	return int(remaining.Milliseconds()) + 1
 }
 
 // forwardSignals forwards SIGTERM and SIGINT to the VM as SIGTERM, so that an init system need
@@ -83,11 +84,12 @@ func (p *process) forwardSignals() error {
 	if err := unix.Pipe2(p.wake[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
 		return err
 	}
-	c := make(chan os.Signal, 4)
-	signal.Notify(c, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGPIPE)
+
+	signals := make(chan os.Signal, 4)
+	signal.Notify(signals, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGPIPE)
 	go func() {
-		for s := range c {
-			if s == syscall.SIGTERM || s == syscall.SIGINT {
+		for sig := range signals {
+			if sig == syscall.SIGTERM || sig == syscall.SIGINT {
 				_, _ = unix.Write(p.wake[1], []byte{0}) // a full pipe wakes the shim too
 			}
 		}

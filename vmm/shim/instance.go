@@ -40,40 +40,45 @@ func (h Host) validate() error {
 	return err
 }
 
-// covers reports whether a page of host p may apply to VMs of host h. The machine and boot must be
+// covers reports whether a page of pageHost may apply to VMs of h. The machine and boot must be
 // the same, and the epoch must not be older.
-func (h Host) covers(p Host) bool {
-	if p.ID != h.ID || p.Boot != h.Boot {
+func (h Host) covers(pageHost Host) bool {
+	if pageHost.ID != h.ID || pageHost.Boot != h.Boot {
 		return false
 	}
-	if p.Generation != h.Generation {
-		return p.Generation > h.Generation
+	if pageHost.Generation != h.Generation {
+		return pageHost.Generation > h.Generation
 	}
-	return p.Epoch >= h.Epoch
+	return pageHost.Epoch >= h.Epoch
 }
 
 var errBoot = errors.New("boot id must be a lower-case UUID")
 
-func parseBoot(s string) (b [16]byte, err error) {
-	if len(s) != 36 {
-		return b, errBoot
+// uuidShape has an x for each hexadecimal digit of a UUID.
+const uuidShape = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx"
+
+func parseBoot(text string) (id [16]byte, err error) {
+	if len(text) != len(uuidShape) {
+		return id, errBoot
 	}
-	n := 0
-	for i := 0; i < len(s); i++ {
-		if i == 8 || i == 13 || i == 18 || i == 23 {
-			if s[i] != '-' {
-				return b, errBoot
+
+	digits := 0
+	for i := range len(text) {
+		if uuidShape[i] == '-' {
+			if text[i] != '-' {
+				return id, errBoot
 			}
 			continue
 		}
-		d := strings.IndexByte("0123456789abcdef", s[i])
-		if d < 0 {
-			return b, errBoot
+
+		digit := strings.IndexByte("0123456789abcdef", text[i])
+		if digit < 0 {
+			return id, errBoot
 		}
-		b[n/2] = b[n/2]<<4 | byte(d)
-		n++
+		id[digits/2] = id[digits/2]<<4 | byte(digit)
+		digits++
 	}
-	return b, nil
+	return id, nil
 }
 
 func formatBoot(b [16]byte) string {

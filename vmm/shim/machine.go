@@ -95,8 +95,8 @@ type Machine struct {
 	Deadline   uint64  `json:"deadlineNs,omitempty"`
 	Change     *Change `json:"change,omitempty"`
 	PID        int     `json:"pid,omitempty"`
-	Started    uint64  `json:"startedNs,omitempty"`
-	Asked      int     `json:"asked,omitempty"`
+	Started    uint64  `json:"startedNs,omitempty"` // CLOCK_BOOTTIME
+	Asked      int     `json:"asked,omitempty"`     // the last signal that was requested for the VM
 	Terminated bool    // the shim itself has received a signal
 	Status     Status  `json:"status,omitzero"`
 }
@@ -163,6 +163,7 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 		}
 	}
 
+	// A daemon waits for a reply, also in a phase that takes no requests.
 	if in.Kind == Asked {
 		return []Output{m.replyTo(in, ErrorPhase+": "+string(m.Phase))}
 	}
@@ -182,14 +183,23 @@ func (m *Machine) endLapsed(now uint64) []Output {
 // refuseStart ends a shim whose VM never ran.
 func (m *Machine) refuseStart(now uint64, why Reason, code int, text string) []Output {
 	m.Phase = Over
-	return []Output{{Kind: Record, Exit: m.exitReport(now, why, text)}, {Kind: End, Code: code}}
+	return []Output{
+		{Kind: Record, Exit: m.exitReport(now, why, text)},
+		{Kind: End, Code: code},
+	}
 }
 
 func (m *Machine) exitReport(now uint64, why Reason, text string) *Exit {
 	return &Exit{
-		Version: ExitVersion, Instance: m.Instance, Reason: why, Error: text,
-		Code: m.Status.Code, Signal: m.Status.Signal, Asked: m.Asked,
-		Start: m.Started, End: now,
+		Version:  ExitVersion,
+		Instance: m.Instance,
+		Reason:   why,
+		Error:    text,
+		Code:     m.Status.Code,
+		Signal:   m.Status.Signal,
+		Asked:    m.Asked,
+		Start:    m.Started,
+		End:      now,
 	}
 }
 
@@ -200,9 +210,14 @@ func (m *Machine) replyTo(in Input, err string) Output {
 // State returns the state of the shim. The caller adds the details of the processes.
 func (m *Machine) State() State {
 	return State{
-		Phase: m.Phase, Instance: m.Instance, Host: m.Host, Page: m.Path,
-		Deadline: m.Deadline, Started: m.Started, Asked: m.Asked,
-		VM: Process{PID: m.PID},
+		Phase:    m.Phase,
+		Instance: m.Instance,
+		Host:     m.Host,
+		Page:     m.Path,
+		Deadline: m.Deadline,
+		Started:  m.Started,
+		Asked:    m.Asked,
+		VM:       Process{PID: m.PID},
 	}
 }
 
@@ -212,9 +227,11 @@ func (m *Machine) badPage(in Input) string {
 		return in.Err
 	}
 	if !m.Host.covers(in.Page.Host) {
-		return fmt.Sprintf("the lease page is for host %s in boot %s, generation %d, epoch %d; the shim has %s in boot %s, generation %d, epoch %d",
-			in.Page.Host.ID, in.Page.Host.Boot, in.Page.Host.Generation, in.Page.Host.Epoch,
-			m.Host.ID, m.Host.Boot, m.Host.Generation, m.Host.Epoch)
+		return fmt.Sprintf("the lease page is for host %s; the shim has %s", describeHost(in.Page.Host), describeHost(m.Host))
 	}
 	return ""
+}
+
+func describeHost(h Host) string {
+	return fmt.Sprintf("%s in boot %s, generation %d, epoch %d", h.ID, h.Boot, h.Generation, h.Epoch)
 }

@@ -37,13 +37,24 @@ type Page struct {
 }
 
 const (
-	PageSize     = 4096
-	PageVersion  = 1
-	DeadlineAt   = 128 // offset of the deadline
-	pageMagic    = "BLXLEASE"
-	pageCRC      = 124
-	pageHostAt   = 48
-	pageHostSize = 1 + maxHostID
+	PageSize    = 4096
+	PageVersion = 1
+	DeadlineAt  = 128 // offset of the deadline
+	pageMagic   = "BLXLEASE"
+)
+
+// The other offsets in a page; see the table at Page.
+const (
+	versionAt    = 8
+	firstZeroAt  = 12
+	generationAt = 16
+	epochAt      = 24
+	bootAt       = 32
+	hostLengthAt = 48
+	hostIDAt     = 49
+	leaseAt      = 112
+	secondZeroAt = 120
+	checksumAt   = 124
 )
 
 // ErrPage means that the data are not a valid lease page.
@@ -64,14 +75,14 @@ func EncodePage(p Page) ([]byte, error) {
 	b := make([]byte, PageSize)
 	le := binary.LittleEndian
 	copy(b, pageMagic)
-	le.PutUint32(b[8:], PageVersion)
-	le.PutUint64(b[16:], p.Host.Generation)
-	le.PutUint64(b[24:], p.Host.Epoch)
-	copy(b[32:], boot[:])
-	b[pageHostAt] = byte(len(p.Host.ID))
-	copy(b[pageHostAt+1:], p.Host.ID)
-	le.PutUint64(b[112:], p.Lease)
-	le.PutUint32(b[pageCRC:], crc32.Checksum(b[:pageCRC], castagnoli))
+	le.PutUint32(b[versionAt:], PageVersion)
+	le.PutUint64(b[generationAt:], p.Host.Generation)
+	le.PutUint64(b[epochAt:], p.Host.Epoch)
+	copy(b[bootAt:], boot[:])
+	b[hostLengthAt] = byte(len(p.Host.ID))
+	copy(b[hostIDAt:], p.Host.ID)
+	le.PutUint64(b[leaseAt:], p.Lease)
+	le.PutUint32(b[checksumAt:], crc32.Checksum(b[:checksumAt], castagnoli))
 	le.PutUint64(b[DeadlineAt:], p.Deadline)
 	return b, nil
 }
@@ -79,37 +90,38 @@ func EncodePage(p Page) ([]byte, error) {
 // DecodePage reads a page, and refuses whatever EncodePage cannot have written.
 func DecodePage(b []byte) (Page, error) {
 	bad := func(why string) (Page, error) { return Page{}, fmt.Errorf("%w: %s", ErrPage, why) }
+	le := binary.LittleEndian
+
 	if len(b) != PageSize {
 		return bad(fmt.Sprintf("%d bytes, not %d", len(b), PageSize))
 	}
-	le := binary.LittleEndian
-	if string(b[:8]) != pageMagic {
+	if string(b[:len(pageMagic)]) != pageMagic {
 		return bad("wrong magic number")
 	}
-	if v := le.Uint32(b[8:]); v != PageVersion {
-		return bad(fmt.Sprintf("version %d, not %d", v, PageVersion))
+	if version := le.Uint32(b[versionAt:]); version != PageVersion {
+		return bad(fmt.Sprintf("version %d, not %d", version, PageVersion))
 	}
-	if le.Uint32(b[pageCRC:]) != crc32.Checksum(b[:pageCRC], castagnoli) {
+	if le.Uint32(b[checksumAt:]) != crc32.Checksum(b[:checksumAt], castagnoli) {
 		return bad("checksum")
 	}
 
-	n := int(b[pageHostAt])
-	host := b[pageHostAt+1 : pageHostAt+pageHostSize]
-	if n > len(host) || len(bytes.Trim(host[n:], "\x00")) != 0 {
+	idLength := int(b[hostLengthAt])
+	paddedID := b[hostIDAt : hostIDAt+maxHostID]
+	if idLength > len(paddedID) || !allZero(paddedID[idLength:]) {
 		return bad("host id")
 	}
-	if le.Uint32(b[12:]) != 0 || le.Uint32(b[120:]) != 0 {
+	if le.Uint32(b[firstZeroAt:]) != 0 || le.Uint32(b[secondZeroAt:]) != 0 {
 		return bad("reserved bytes in use")
 	}
 
 	p := Page{
 		Host: Host{
-			ID:         string(host[:n]),
-			Generation: le.Uint64(b[16:]),
-			Boot:       formatBoot([16]byte(b[32:48])),
-			Epoch:      le.Uint64(b[24:]),
+			ID:         string(paddedID[:idLength]),
+			Generation: le.Uint64(b[generationAt:]),
+			Boot:       formatBoot([16]byte(b[bootAt:])),
+			Epoch:      le.Uint64(b[epochAt:]),
 		},
-		Lease:    le.Uint64(b[112:]),
+		Lease:    le.Uint64(b[leaseAt:]),
 		Deadline: le.Uint64(b[DeadlineAt:]),
 	}
 	if err := p.Host.validate(); err != nil {
@@ -117,6 +129,8 @@ func DecodePage(b []byte) (Page, error) {
 	}
 	return p, nil
 }
+
+func allZero(b []byte) bool { return len(bytes.Trim(b, "\x00")) == 0 }
 
 // PageName is the name of the page's file. A host has one page for each of its
 // epochs and lease lengths; two of them never share a name.

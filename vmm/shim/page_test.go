@@ -24,10 +24,10 @@ func TestPageLayout(t *testing.T) {
 		"6e62c347663341278433" + "8d72daad827e" + // boot id
 		"02" + "6831" + strings.Repeat("00", 61) + // host id
 		"00d6117e03000000" + "00000000" // L
-	if got := hex.EncodeToString(b[:pageCRC]); got != want {
+	if got := hex.EncodeToString(b[:checksumAt]); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
-	if got := hex.EncodeToString(b[pageCRC:136]); got != "386e33bc"+"000e5fa31c000000" {
+	if got := hex.EncodeToString(b[checksumAt:136]); got != "386e33bc"+"000e5fa31c000000" {
 		t.Errorf("checksum and deadline: %s", got)
 	}
 	if len(bytes.Trim(b[136:], "\x00")) != 0 || len(b) != 4096 {
@@ -120,7 +120,7 @@ func TestPageWithRightChecksumIsStillChecked(t *testing.T) {
 	} {
 		b, _ := EncodePage(testPage)
 		b[c.offset] = c.value
-		binary.LittleEndian.PutUint32(b[pageCRC:], crc32.Checksum(b[:pageCRC], castagnoli))
+		binary.LittleEndian.PutUint32(b[checksumAt:], crc32.Checksum(b[:checksumAt], castagnoli))
 		_, err := DecodePage(b)
 		wantError(t, err, ErrPage, c.cause)
 	}

@@ -3,8 +3,9 @@ package shim
 // This file has the phase Running: extensions of the page, requests of daemons, and the end of the
 // program.
 
+// The limits of the time between two reads of the page, in ns.
 const (
-	pollMost  = 1_000_000_000 // ns
+	pollMost  = 1_000_000_000
 	pollLeast = 50_000_000
 )
 
@@ -14,9 +15,11 @@ func (m *Machine) scheduleRead(now uint64) []Output {
 	if m.Path == "" {
 		return nil
 	}
+
 	wait := uint64(pollMost)
 	if m.Deadline > now {
-		wait = max(pollLeast, min(pollMost, (m.Deadline-now)/3))
+		remaining := m.Deadline - now
+		wait = max(pollLeast, min(pollMost, remaining/3))
 	}
 	return []Output{{Kind: Read, Path: m.Path, At: now + wait}}
 }
@@ -43,18 +46,21 @@ func (m *Machine) stepRunning(now uint64, in Input) []Output {
 }
 
 func (m *Machine) handleRequest(now uint64, in Input) []Output {
-	r := in.Request
-	switch {
-	case r.V < ProtocolMin || r.V > ProtocolMax:
+	request := in.Request
+	if request.V < ProtocolMin || request.V > ProtocolMax {
 		return []Output{m.replyTo(in, ErrorUnknown+": version")}
-	case r.Type == MsgStatus:
+	}
+
+	switch request.Type {
+	case MsgStatus:
 		return []Output{m.replyTo(in, "")}
-	case r.Type == MsgKill && (r.Signal < 1 || r.Signal > 31):
-		return []Output{m.replyTo(in, ErrorInvalid+": signal must be 1 to 31")}
-	case r.Type == MsgKill:
-		m.Asked = r.Signal
-		return []Output{{Kind: Signal, Signal: r.Signal}, m.replyTo(in, "")}
-	case r.Type == MsgRebind:
+	case MsgKill:
+		if request.Signal < 1 || request.Signal > 31 {
+			return []Output{m.replyTo(in, ErrorInvalid+": signal must be 1 to 31")}
+		}
+		m.Asked = request.Signal
+		return []Output{{Kind: Signal, Signal: request.Signal}, m.replyTo(in, "")}
+	case MsgRebind:
 		return m.handleRebind(in)
 	}
 	return []Output{m.replyTo(in, ErrorUnknown+": type")}
@@ -62,27 +68,32 @@ func (m *Machine) handleRequest(now uint64, in Input) []Output {
 
 // handleRebind begins the switch to another page, or to none. If the timer must move, finishChange replies.
 func (m *Machine) handleRebind(in Input) []Output {
-	r := in.Request
-	switch {
-	case m.Change != nil:
+	request := in.Request
+	if m.Change != nil {
 		return []Output{m.replyTo(in, ErrorPhase+": the timer is being moved")}
-	case r.Page == m.Path:
+	}
+	if request.Page == m.Path {
 		return []Output{m.replyTo(in, "")}
-	case r.Page == "":
-		m.Change = &Change{Host: m.Host, Armed: true, Rebind: true, Conn: in.Conn, ID: r.ID}
+	}
+
+	// Without a page there is nothing to read, so the timer is turned off at once.
+	if request.Page == "" {
+		m.Change = &Change{Host: m.Host, Armed: true, Rebind: true, Conn: in.Conn, ID: request.ID}
 		return []Output{{Kind: Arm, Deadline: 0}}
-	case !goodPath(r.Page):
+	}
+
+	if !goodPath(request.Page) {
 		return []Output{m.replyTo(in, ErrorInvalid+": page must be an absolute path")}
 	}
-	m.Change = &Change{Path: r.Page, Rebind: true, Conn: in.Conn, ID: r.ID}
-	return []Output{{Kind: Read, Path: r.Page}}
+	m.Change = &Change{Path: request.Page, Rebind: true, Conn: in.Conn, ID: request.ID}
+	return []Output{{Kind: Read, Path: request.Page}}
 }
 
 // handlePage handles a read of the current page, or of the page in a rebind request.
 func (m *Machine) handlePage(now uint64, in Input) []Output {
-	c := m.Change
-	rebindAwaitsPage := c != nil && c.Rebind && !c.Armed
-	if rebindAwaitsPage && in.Path == c.Path {
+	change := m.Change
+	rebindAwaitsPage := change != nil && change.Rebind && !change.Armed
+	if rebindAwaitsPage && in.Path == change.Path {
 		return m.handleRebindPage(now, in)
 	}
 
@@ -91,7 +102,7 @@ func (m *Machine) handlePage(now uint64, in Input) []Output {
 		return nil
 	}
 	// A second change would replace the pending one, and lose its reply.
-	if c != nil {
+	if change != nil {
 		return m.scheduleRead(now)
 	}
 	// Only a valid page of the same epoch extends the lease. Otherwise the timer stays at D.
@@ -117,29 +128,29 @@ func (m *Machine) handleRebindPage(now uint64, in Input) []Output {
 		return m.finishChange(now, ErrorLapsed+": the page's deadline has passed")
 	}
 
-	c := m.Change
-	c.Host = in.Page.Host
-	c.Deadline = in.Page.Deadline
-	c.Armed = true
-	return []Output{{Kind: Arm, Deadline: c.Deadline}}
+	change := m.Change
+	change.Host = in.Page.Host
+	change.Deadline = in.Page.Deadline
+	change.Armed = true
+	return []Output{{Kind: Arm, Deadline: change.Deadline}}
 }
 
 // handleRearmed handles the result of moving the timer.
 func (m *Machine) handleRearmed(now uint64, in Input) []Output {
-	c := m.Change
-	if c == nil || !c.Armed {
+	change := m.Change
+	if change == nil || !change.Armed {
 		return nil
 	}
 	if in.Err != "" {
 		return m.finishChange(now, ErrorTimer+": "+in.Err)
 	}
-	if in.Deadline != c.Deadline {
+	if in.Deadline != change.Deadline {
 		return nil // the result of another Arm
 	}
 
-	m.Path = c.Path
-	m.Host = c.Host
-	m.Deadline = c.Deadline
+	m.Path = change.Path
+	m.Host = change.Host
+	m.Deadline = change.Deadline
 	// Step has checked only the old deadline.
 	if m.Passed(now) {
 		return m.endLapsed(now)
@@ -149,15 +160,15 @@ func (m *Machine) handleRearmed(now uint64, in Input) []Output {
 
 // finishChange completes a change, replies if a daemon requested it, and schedules the next read.
 func (m *Machine) finishChange(now uint64, err string) []Output {
-	c := m.Change
+	change := m.Change
 	m.Change = nil
 
 	var out []Output
-	if c.Rebind {
+	if change.Rebind {
 		if err == "" {
 			out = append(out, Output{Kind: Publish})
 		}
-		out = append(out, Output{Kind: Reply, Conn: c.Conn, ID: c.ID, Error: err})
+		out = append(out, Output{Kind: Reply, Conn: change.Conn, ID: change.ID, Error: err})
 	}
 	return append(out, m.scheduleRead(now)...)
 }
@@ -175,5 +186,8 @@ func (m *Machine) handleSwept(now uint64, in Input) []Output {
 	}
 
 	m.Phase = Over
-	return []Output{{Kind: Record, Exit: m.exitReport(now, why, "")}, {Kind: End, Code: CodeEnded}}
+	return []Output{
+		{Kind: Record, Exit: m.exitReport(now, why, "")},
+		{Kind: End, Code: CodeEnded},
+	}
 }

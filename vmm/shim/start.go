@@ -83,10 +83,11 @@ type Log struct {
 }
 
 func (l Log) validate() error {
-	switch {
-	case !goodPath(l.File) || !goodOptionalPath(l.Pipe) || !goodOptionalPath(l.Socket):
+	hasGoodPaths := goodPath(l.File) && goodOptionalPath(l.Pipe) && goodOptionalPath(l.Socket)
+	if !hasGoodPaths {
 		return fmt.Errorf("a log's file, pipe and socket must be absolute paths of at most %d bytes", maxPath)
-	case l.Keep < 1<<12 || l.Keep > 1<<40:
+	}
+	if l.Keep < 4<<10 || l.Keep > 1<<40 {
 		return errors.New("a log must keep 4 KiB to 1 TiB")
 	}
 	return nil
@@ -94,17 +95,18 @@ func (l Log) validate() error {
 
 // Steps are helpers of a program that can't run alone:
 //
-//	Before   one after the other; each must end with 0     as the shim's user
-//	Beside   all at once, until the program ends; they make Sockets   as the shim's user;
-//	         one that ends before the program fails it all
-//	Argv     when all Sockets are there                     as User
-//	Stop     whenever the shim is asked to send a SIGTERM   as User, with MAINPID
+//	field    runs                                            as
+//	Before   one after the other; each must exit with 0      the shim's user
+//	Beside   all at once, until the program ends             the shim's user
+//	Argv     when Beside have created all Sockets            User
+//	Stop     whenever the shim is asked to send a SIGTERM    User, with MAINPID
+//
+// If one of Beside ends before the program, the VM fails.
 //
 // Steps have the program's environment, directory and console, and end with it. The standard input
-// of Stop, and of a program without Stdin, is an open pipe without data.
-// A step that fails or exceeds Seconds
-// ends the VM with the exit code StepFailed, and writes the reason to the console. Without Stop,
-// the program receives the SIGTERM.
+// of Stop, and of a program without Stdin, is an open pipe without data. A step that fails or
+// exceeds Seconds ends the VM with the exit code StepFailed, and writes the reason to the console.
+// Without Stop, the program receives the SIGTERM.
 //
 // An init process runs the steps, also without a PID namespace. In that case, children of the
 // program can outlive a killed init.
@@ -165,74 +167,103 @@ func DecodeStart(b []byte) (Start, error) {
 		return s, fmt.Errorf("%w: more than %d bytes", ErrStart, MaxStart)
 	}
 
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&s); err != nil {
+	decoder := json.NewDecoder(bytes.NewReader(b))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&s); err != nil {
 		return Start{}, fmt.Errorf("%w: %w", ErrStart, err)
 	}
-	if _, err := d.Token(); err != io.EOF {
+	if _, err := decoder.Token(); err != io.EOF {
 		return Start{}, fmt.Errorf("%w: something follows the object", ErrStart)
 	}
+
 	if err := s.Validate(); err != nil {
 		return Start{}, err
 	}
 	return s, nil
 }
 
-// Validate returns the first problem of s, or nil.
+// Validate returns the first problem of s as an ErrStart, or nil.
 func (s Start) Validate() error {
-	bad := func(why string) error { return fmt.Errorf("%w: %s", ErrStart, why) }
+	if err := s.validate(); err != nil {
+		return fmt.Errorf("%w: %s", ErrStart, err.Error())
+	}
+	return nil
+}
+
+func (s Start) validate() error {
 	if s.Version != StartVersion {
-		return bad(fmt.Sprintf("version %d, not %d", s.Version, StartVersion))
+		return fmt.Errorf("version %d, not %d", s.Version, StartVersion)
 	}
 	if s.Instance.UID == "" || len(s.Instance.UID) > 255 {
-		return bad("instance.uid must have 1 to 255 bytes")
+		return errors.New("instance.uid must have 1 to 255 bytes")
 	}
 	if err := s.Host.validate(); err != nil {
-		return bad(err.Error())
+		return err
 	}
 
-	if len(s.Argv) == 0 || !path.IsAbs(s.Argv[0]) {
-		return bad("argv[0] must be an absolute path")
+	if err := s.validatePaths(); err != nil {
+		return err
 	}
-	for _, f := range []struct{ name, path string }{
-		{"page", s.Page}, {"dir", s.Dir}, {"cgroup", s.Cgroup}, {"stdin", s.Stdin.Pipe}, {"inherit", s.Inherit.Path},
-	} {
-		if !goodOptionalPath(f.path) {
-			return bad(fmt.Sprintf("%s must be an absolute path of at most %d bytes", f.name, maxPath))
-		}
-	}
-	for _, dir := range s.Locks {
-		if !goodPath(dir) {
-			return bad(fmt.Sprintf("locks must be absolute paths of at most %d bytes", maxPath))
-		}
+	if err := s.validateLogs(); err != nil {
+		return err
 	}
 
-	consoleHasSource := s.Console.Pipe != "" || s.Console.Socket != ""
-	if s.Console != (Log{}) && (consoleHasSource || s.Console.validate() != nil) {
-		return bad("console must be a file with a limit, and without a pipe")
-	}
-	if len(s.Logs) > 16 {
-		return bad("at most 16 logs")
-	}
-	for _, l := range s.Logs {
-		hasOneSource := (l.Pipe == "") != (l.Socket == "")
-		if err := l.validate(); err != nil || !hasOneSource {
-			return bad(fmt.Sprintf("log %.100q needs a pipe or a socket, and a limit: %v", l.File, err))
-		}
-	}
-
-	for _, a := range s.Argv {
-		if strings.ContainsRune(a, 0) {
-			return bad("argv has a NUL")
-		}
+	if slices.ContainsFunc(s.Argv, hasNUL) {
+		return errors.New("argv has a NUL")
 	}
 	if err := s.Steps.validate(); err != nil {
-		return bad(err.Error())
+		return err
 	}
-	for _, e := range s.Env {
-		if strings.ContainsRune(e, 0) || strings.IndexByte(e, '=') <= 0 {
-			return bad("env must be KEY=VALUE")
+	for _, variable := range s.Env {
+		hasKey := strings.IndexByte(variable, '=') > 0
+		if !hasKey || hasNUL(variable) {
+			return errors.New("env must be KEY=VALUE")
+		}
+	}
+	return nil
+}
+
+func (s Start) validatePaths() error {
+	if len(s.Argv) == 0 || !path.IsAbs(s.Argv[0]) {
+		return errors.New("argv[0] must be an absolute path")
+	}
+
+	optional := []struct{ name, path string }{
+		{"page", s.Page},
+		{"dir", s.Dir},
+		{"cgroup", s.Cgroup},
+		{"stdin", s.Stdin.Pipe},
+		{"inherit", s.Inherit.Path},
+	}
+	for _, field := range optional {
+		if !goodOptionalPath(field.path) {
+			return fmt.Errorf("%s must be an absolute path of at most %d bytes", field.name, maxPath)
+		}
+	}
+
+	for _, dir := range s.Locks {
+		if !goodPath(dir) {
+			return fmt.Errorf("locks must be absolute paths of at most %d bytes", maxPath)
+		}
+	}
+	return nil
+}
+
+func (s Start) validateLogs() error {
+	if s.Console != (Log{}) {
+		hasSource := s.Console.Pipe != "" || s.Console.Socket != ""
+		if hasSource || s.Console.validate() != nil {
+			return errors.New("console must be a file with a limit, and without a pipe")
+		}
+	}
+
+	if len(s.Logs) > 16 {
+		return errors.New("at most 16 logs")
+	}
+	for _, log := range s.Logs {
+		hasOneSource := (log.Pipe == "") != (log.Socket == "")
+		if err := log.validate(); err != nil || !hasOneSource {
+			return fmt.Errorf("log %.100q needs a pipe or a socket, and a limit: %v", log.File, err)
 		}
 	}
 	return nil
@@ -242,7 +273,10 @@ func (s *Steps) validate() error {
 	if s == nil {
 		return nil
 	}
-	if len(s.Before) > 16 || len(s.Beside) > 64 || len(s.Sockets) > 64 || max(s.Seconds, s.FinishSeconds) > 3600 {
+
+	tooMany := len(s.Before) > 16 || len(s.Beside) > 64 || len(s.Sockets) > 64
+	tooLong := max(s.Seconds, s.FinishSeconds) > 3600
+	if tooMany || tooLong {
 		return errors.New("steps: at most 16 before, 64 beside, 64 sockets and 3600 seconds")
 	}
 
@@ -250,30 +284,32 @@ func (s *Steps) validate() error {
 		if len(argv) > 0 && !goodPath(argv[0]) {
 			return errors.New("steps: argv[0] must be an absolute path")
 		}
-		for _, a := range argv {
-			if strings.ContainsRune(a, 0) {
-				return errors.New("steps: argv has a NUL")
-			}
+		if slices.ContainsFunc(argv, hasNUL) {
+			return errors.New("steps: argv has a NUL")
 		}
 	}
+	// Only Stop may be empty.
 	for _, argv := range slices.Concat(s.Before, s.Beside) {
 		if len(argv) == 0 {
 			return errors.New("steps: the list of programs is empty")
 		}
 	}
 
-	for _, p := range s.Sockets {
-		if p == "" || len(p) > maxPath || strings.ContainsRune(p, 0) {
+	for _, socket := range s.Sockets {
+		hasGoodLength := socket != "" && len(socket) <= maxPath
+		if !hasGoodLength || hasNUL(socket) {
 			return fmt.Errorf("steps: a socket must be a path of at most %d bytes", maxPath)
 		}
 	}
 	return nil
 }
 
+func hasNUL(s string) bool { return strings.ContainsRune(s, 0) }
+
 const maxPath = 1024
 
 func goodPath(p string) bool {
-	return path.IsAbs(p) && len(p) <= maxPath && !strings.ContainsRune(p, 0)
+	return path.IsAbs(p) && len(p) <= maxPath && !hasNUL(p)
 }
 
 func goodOptionalPath(p string) bool { return p == "" || goodPath(p) }

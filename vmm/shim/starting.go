@@ -12,6 +12,7 @@ func (m *Machine) handleLocked(in Input) []Output {
 		m.Phase = Over
 		return []Output{{Kind: End, Code: CodeTrouble}}
 	}
+
 	m.Phase = Loading
 	return []Output{{Kind: Load}}
 }
@@ -26,10 +27,12 @@ func (m *Machine) handleLoaded(now uint64, in Input) []Output {
 		return m.refuseStart(now, ReasonStart, CodeStart, "the order to start is for boot "+m.Host.Boot+"; this is "+in.Boot)
 	}
 
+	// A VM without a lease needs no timer.
 	if in.Start.Page == "" {
 		m.Phase = Forking
 		return []Output{{Kind: Fork}}
 	}
+
 	m.Path = in.Start.Page
 	m.Phase = Reading
 	return []Output{{Kind: Read, Path: m.Path}}
@@ -59,14 +62,16 @@ func (m *Machine) handleArmed(now uint64, in Input) []Output {
 		return m.refuseStart(now, ReasonTimer, CodeTrouble, in.Err)
 	}
 	if in.Deadline != m.Change.Deadline {
-		return nil
+		return nil // the result of another Arm
 	}
 
 	m.Deadline = in.Deadline
 	m.Change = nil
+	// Step has checked the time before this deadline was set.
 	if m.Passed(now) {
 		return m.endLapsed(now)
 	}
+
 	m.Phase = Checking
 	return []Output{{Kind: Read, Path: m.Path}}
 }
@@ -80,6 +85,7 @@ func (m *Machine) handleSecondPage(now uint64, in Input) []Output {
 	if why := m.badStartPage(in); why != "" {
 		return m.refuseStart(now, ReasonPage, CodePage, why)
 	}
+
 	m.Phase = Forking
 	return []Output{{Kind: Fork}}
 }
@@ -88,13 +94,14 @@ func (m *Machine) handleForked(now uint64, in Input) []Output {
 	if in.Err != "" {
 		return m.refuseStart(now, ReasonExec, CodeExec, in.Err)
 	}
+
 	m.Phase = Running
 	m.PID = in.PID
 	m.Started = now
 	return append([]Output{{Kind: Publish}}, m.scheduleRead(now)...)
 }
 
-// badStartPage also requires that the first page has exactly the epoch in start.json.
+// badStartPage returns why a page can't start the VM, or "". Unlike badPage, it requires exactly the epoch in start.json.
 func (m *Machine) badStartPage(in Input) string {
 	if why := m.badPage(in); why != "" {
 		return why

@@ -1,7 +1,6 @@
 package member
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -48,33 +47,43 @@ type PreviousBoot struct {
 // The only voter has the whole cluster on its disk. A clone of that disk is a separate cluster that
 // this one can't control, and a plain reboot must succeed.
 func (p PreviousBoot) Refusal(boot string, machine []string) string {
-	h := p.Node.Host
-	was := h.GetFacts().GetMachineIds()
-	if h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || sameMachine(was, machine) {
+	host := p.Node.Host
+	oldMachine := host.GetFacts().GetMachineIds()
+	if host.EpochState == logv1.EpochState_EPOCH_STATE_OFF || sameMachine(oldMachine, machine) {
+		return ""
+	}
+
+	isOtherMachine := len(oldMachine) > 0 && len(machine) > 0
+	isClone := HasEvent(p.Node, vocab.EventHostCloned, boot)
+	if isOtherMachine && isClone {
+		return text.CopyIsOutdated.With(p.Node.Name)
+	}
+
+	// A completed shutdown replaces the proof, except for a clone, whose disks may be outdated.
+	lacksIdentities := len(oldMachine) == 0 && len(machine) == 0
+	if host.Shutdown.GetComplete() && lacksIdentities && !isClone {
 		return ""
 	}
 
 	why := text.RebootedUnproven.With()
-	isOtherMachine := len(was) > 0 && len(machine) > 0
 	if isOtherMachine {
 		why = text.OtherMachine.With()
 	}
-	confirm := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
+	remedy := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
 
-	lacksIdentities := len(was) == 0 && len(machine) == 0
-	isClone := HasEvent(p.Node, vocab.EventHostCloned, boot)
-	longLeaseVM := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG]
+	// No deadline ends a VM without a lease, so waiting proves nothing.
 	noLeaseVM := p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
-	needsLongWindow := longLeaseVM != "" || (noLeaseVM != "" && isOtherMachine)
-	switch {
-	case isOtherMachine && isClone:
-		return text.CopyIsOutdated.With(p.Node.Name)
-	case h.Shutdown.GetComplete() && lacksIdentities && !isClone: // the disks of a clone may be outdated
-		return ""
-	case noLeaseVM != "" && !p.OnlyVoter: // no deadline ends this VM, so waiting proves nothing
-		return text.OldMachineNoLease.With(why, noLeaseVM, confirm)
-	case needsLongWindow && h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG:
-		return text.OldMachineUntilLease.With(why, cmp.Or(longLeaseVM, noLeaseVM), p.LongWindowEnd, confirm)
+	if noLeaseVM != "" && !p.OnlyVoter {
+		return text.OldMachineNoLease.With(why, noLeaseVM, remedy)
+	}
+
+	awaitedVM := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG]
+	if awaitedVM == "" && isOtherMachine {
+		awaitedVM = noLeaseVM
+	}
+	hasLongWindowPassed := host.EpochState == logv1.EpochState_EPOCH_STATE_FENCED_LONG
+	if awaitedVM != "" && !hasLongWindowPassed {
+		return text.OldMachineUntilLease.With(why, awaitedVM, p.LongWindowEnd, remedy)
 	}
 	return ""
 }
@@ -84,19 +93,24 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 //   - The previous boot has completed a shutdown, and the machine has the same identity, or still none.
 //   - The host is the only voter, and has no VM with a short lease.
 func (p PreviousBoot) NeedsFence(boot string, machine []string) bool {
-	h := p.Node.Host
+	host := p.Node.Host
+
 	// The previous boot has not ended if it is this one, or has synced beside this one.
-	if h.BootId == boot || HasEvent(p.Node, vocab.EventHostCloned, boot) {
+	if host.BootId == boot || HasEvent(p.Node, vocab.EventHostCloned, boot) {
 		return true
 	}
 	if p.Refusal(boot, machine) != "" {
 		return true
 	}
 
-	was := h.GetFacts().GetMachineIds()
-	isRebooted := h.Shutdown.GetComplete() && (sameMachine(was, machine) || len(was)+len(machine) == 0)
-	isAloneWithoutShortLease := p.OnlyVoter && p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] == ""
-	return !isRebooted && !isAloneWithoutShortLease
+	oldMachine := host.GetFacts().GetMachineIds()
+	lacksIdentities := len(oldMachine) == 0 && len(machine) == 0
+	if host.Shutdown.GetComplete() && (sameMachine(oldMachine, machine) || lacksIdentities) {
+		return false
+	}
+
+	hasShortLeases := p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] != ""
+	return hasShortLeases || !p.OnlyVoter
 }
 
 // NextShutdown returns a host's record of its shutdown after the report in the entry at index. nil
@@ -114,7 +128,9 @@ func NextShutdown(recorded, reported *logv1.Shutdown, index uint64) *logv1.Shutd
 		return nil
 	case recorded == nil:
 		return &logv1.Shutdown{Index: index}
-	case reported.Complete && reported.Index == recorded.Index && !recorded.Complete:
+	case recorded.Complete:
+		return recorded
+	case reported.Complete && reported.Index == recorded.Index:
 		return reported
 	}
 	return recorded
@@ -133,7 +149,8 @@ func ShutdownEvent(s *logv1.Shutdown) (kind vocab.EventType, message string) {
 
 // ForgetRefusal deletes the refused boot of a host and the marks of all refusals, so that the next one of any boot is recorded again.
 func ForgetRefusal(h *logv1.HostState) {
-	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return strings.HasPrefix(b, string(vocab.EventHostRefused)+" ") })
+	isRefusal := func(mark string) bool { return strings.HasPrefix(mark, string(vocab.EventHostRefused)+" ") }
+	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, isRefusal)
 	h.RefusedBoot = ""
 	h.RefusedMachineIds = nil
 }

@@ -25,15 +25,16 @@ func hasHadKeys(n *logv1.Node) bool { return n.GetServerSince() != 0 }
 
 // Evict returns the record after the entry with an index has evicted a node. The record keeps the newest
 // limit evictions, so that their commands can be repeated, and all that are unfinished.
-func Evict(old *logv1.Authority, n *logv1.Node, index uint64, limit int) *logv1.Authority {
-	a := &logv1.Authority{}
-	proto.Merge(a, old)
-	a.Revision = index
-	for len(a.Evictions) >= limit && a.Evictions[0].KeysReplaced {
-		a.Evictions = a.Evictions[1:]
+func Evict(old *logv1.Authority, node *logv1.Node, index uint64, limit int) *logv1.Authority {
+	next := &logv1.Authority{}
+	proto.Merge(next, old)
+	next.Revision = index
+
+	for len(next.Evictions) >= limit && next.Evictions[0].KeysReplaced {
+		next.Evictions = next.Evictions[1:]
 	}
-	a.Evictions = append(a.Evictions, &logv1.Eviction{Name: n.Name, NodeId: n.Id})
-	return a
+	next.Evictions = append(next.Evictions, &logv1.Eviction{Name: node.Name, NodeId: node.Id})
+	return next
 }
 
 // AreKeysExposed reports whether an evicted server has had the present keys.
@@ -57,18 +58,19 @@ func ReplaceKeys(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, i
 	if keys.Revision != old.GetRevision() {
 		return nil, text.FailedPrecondition("", text.KeysChanged)
 	}
+
 	// An evicted server in the Raft configuration would receive the entry with the new keys.
 	if EvictedListener(old, node) != nil {
 		return nil, text.FailedPrecondition("", text.KeysChanged)
 	}
 
-	a := logv1.Clone(keys)
-	a.Revision = index
-	a.Evictions = nil
+	next := logv1.Clone(keys)
+	next.Revision = index
+	next.Evictions = nil
 	for _, e := range old.GetEvictions() {
-		a.Evictions = append(a.Evictions, &logv1.Eviction{Name: e.Name, NodeId: e.NodeId, KeysReplaced: true})
+		next.Evictions = append(next.Evictions, &logv1.Eviction{Name: e.Name, NodeId: e.NodeId, KeysReplaced: true})
 	}
-	return a, nil
+	return next, nil
 }
 
 // RestoreAuthority returns the record for a restored cluster, whose servers may lack secrets.key.

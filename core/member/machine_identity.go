@@ -15,28 +15,38 @@ const macKind = "mac"
 // machine. Each kind of identity that both boots have must agree: vendors give the same
 // serial number to many boards, and a network card can be moved. Network cards alone are
 // a proof only if none is missing.
-func sameMachine(was, is []string) bool {
-	proven := false
-	for _, id := range was {
+func sameMachine(oldIDs, newIDs []string) bool {
+	isProven := false
+	for _, id := range oldIDs {
 		kind, _, _ := strings.Cut(id, ":")
-		ofKind := func(id string) bool { return strings.HasPrefix(id, kind+":") }
-		if !slices.ContainsFunc(is, ofKind) {
+		if len(idsOfKind(newIDs, kind)) == 0 {
 			continue
 		}
 
-		var common, all int
-		for _, other := range was {
-			if ofKind(other) {
-				all++
-				if slices.Contains(is, other) {
-					common++
-				}
+		oldOfKind := idsOfKind(oldIDs, kind)
+		common := 0
+		for _, old := range oldOfKind {
+			if slices.Contains(newIDs, old) {
+				common++
 			}
 		}
 		if common == 0 {
 			return false
 		}
-		proven = proven || kind != macKind || common == all
+
+		if kind != macKind || common == len(oldOfKind) {
+			isProven = true
+		}
 	}
-	return proven
+	return isProven
+}
+
+// idsOfKind returns the identities of the form kind:value.
+func idsOfKind(ids []string, kind string) (found []string) {
+	for _, id := range ids {
+		if strings.HasPrefix(id, kind+":") {
+			found = append(found, id)
+		}
+	}
+	return found
 }

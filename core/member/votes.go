@@ -24,6 +24,9 @@ import (
 // standby server, so that the quorum never grows while it is missing. Then the open vote is filled.
 // Each step depends only on the state, so a new leader continues where the old one has stopped.
 
+// millisecond is in nanoseconds.
+const millisecond = 1_000_000
+
 // MaxServers is the maximum number of servers in a cluster, with or without a vote.
 const MaxServers = 7
 
@@ -72,7 +75,11 @@ func isSpare(n *logv1.Node) bool { return standsBy(n) && n.Absence == nil }
 // AwaitsStart reports whether a member was made a server, and its daemon has not started as one.
 // Such a node gets no Raft messages: a clone of its disk could still become that server.
 func AwaitsStart(n *logv1.Node) bool {
-	return n.GetServer() == joining && n.Start == 0 && n.ServerSince > n.Id
+	if n.GetServer() != joining {
+		return false
+	}
+	wasPromoted := n.ServerSince > n.Id // the id is the index of its admission as a member
+	return wasPromoted && n.Start == 0
 }
 
 func (g Group) count(matches func(*logv1.Node) bool) (count int) {
@@ -105,6 +112,7 @@ func (g Group) setOpen(n *logv1.Node, open int) {
 			candidates++
 		}
 	}
+
 	g.Meta.OpenVotes = uint32(max(0, min(open, candidates)))
 }
 
@@ -139,8 +147,10 @@ func (g Group) Admit(n *logv1.Node, role logv1.NodeRole) {
 	}
 }
 
+// openUsualVotes opens as many votes as the servers other than n lack for usualVoters.
 func (g Group) openUsualVotes(n *logv1.Node) {
-	g.setOpen(n, max(g.open(), usualVoters-g.without(n.Id).count(shallVote)))
+	missing := usualVoters - g.without(n.Id).count(shallVote)
+	g.setOpen(n, max(g.open(), missing))
 }
 
 // Readmit makes a node of an earlier generation a server again, at a log index. The node keeps the
@@ -158,10 +168,14 @@ func (g Group) Readmit(n *logv1.Node, index uint64) {
 
 // Remove marks a server as leaving, and opens its vote. An error leaves all unchanged.
 func (g Group) Remove(n *logv1.Node) *logv1.Error {
-	switch others := g.without(n.Id); {
-	case stays(n) && others.count(stays) == 0:
+	others := g.without(n.Id)
+	if stays(n) && others.count(stays) == 0 {
 		return text.FailedPrecondition("", text.LastServer, n.Name)
-	case slices.Equal(g.Meta.Voters, []uint64{n.Id}), mayVote(n) && others.count(mayVote) == 0:
+	}
+
+	isOnlyVoter := slices.Equal(g.Meta.Voters, []uint64{n.Id})
+	isLastThatMayVote := mayVote(n) && others.count(mayVote) == 0
+	if isOnlyVoter || isLastThatMayVote {
 		return text.FailedPrecondition("", text.OnlyVoter, n.Name)
 	}
 
@@ -188,16 +202,17 @@ func (g Group) SetVote(n *logv1.Node, vote bool, index uint64) (VoteEvent, *logv
 // promote orders a vote for a node. A host becomes a server.
 func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	isHost := n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
-	isReachable := !n.Host.GetSuspect() && n.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && n.Address != ""
-	switch {
-	case !isHost && shallVote(n):
+	if !isHost && shallVote(n) {
 		return VoteEvent{}, nil
-	case n.Server != voter && n.Absence != nil, isHost && !isReachable:
+	}
+
+	if n.Server != voter && n.Absence != nil {
 		return VoteEvent{}, text.FailedPrecondition("", text.PromoteSilent, n.Name)
-	case isHost && n.Host.GetFacts().GetHostOnly():
-		return VoteEvent{}, text.FailedPrecondition("", text.PromoteHostOnly, n.Name)
-	case isHost && g.IsFull():
-		return VoteEvent{}, text.FailedPrecondition("", text.PromoteBeyondLimit, MaxServers)
+	}
+	if isHost {
+		if err := g.checkNewServer(n); err != nil {
+			return VoteEvent{}, err
+		}
 	}
 
 	open := g.open()
@@ -209,37 +224,56 @@ func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	} else if standsBy(n) {
 		open--
 	}
+
 	n.Demoted = false
 	n.Standby = false
 	g.setOpen(n, open)
 	return VoteEvent{Type: vocab.EventNodePromoted, Message: message.With()}, nil
 }
 
+// checkNewServer returns why a host can't become a server, or nil.
+func (g Group) checkNewServer(n *logv1.Node) *logv1.Error {
+	responds := !n.Host.GetSuspect() && n.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+	switch {
+	case !responds || n.Address == "":
+		return text.FailedPrecondition("", text.PromoteSilent, n.Name)
+	case n.Host.GetFacts().GetHostOnly():
+		return text.FailedPrecondition("", text.PromoteHostOnly, n.Name)
+	case g.IsFull():
+		return text.FailedPrecondition("", text.PromoteBeyondLimit, MaxServers)
+	}
+	return nil
+}
+
 // demote orders that a server does not vote. The vote is not opened for another server.
 func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
-	others := g.without(n.Id)
-	rest := others.count(keepsVote)
-	responding := others.count(func(n *logv1.Node) bool { return keepsVote(n) && n.Absence == nil })
-	switch {
-	case n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED:
+	if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
 		return VoteEvent{}, text.FailedPrecondition("", text.DemoteHost, n.Name)
-	case n.Demoted:
+	}
+	if n.Demoted {
 		return VoteEvent{}, nil
-	case rest == 0:
+	}
+
+	// The remaining voters must have a quorum.
+	others := g.without(n.Id)
+	remaining := others.count(keepsVote)
+	if remaining == 0 {
 		return VoteEvent{}, text.FailedPrecondition("", text.OnlyVoter, n.Name)
-	case n.Server == voter && responding <= rest/2:
+	}
+	responding := remaining - others.count(isAbsentVoter)
+	if n.Server == voter && responding <= remaining/2 {
 		absent := others.Servers[slices.IndexFunc(others.Servers, isAbsentVoter)]
-		return VoteEvent{}, text.FailedPrecondition("", text.DemoteLosesQuorum, n.Name, responding, rest, absent.Name)
+		return VoteEvent{}, text.FailedPrecondition("", text.DemoteLosesQuorum, n.Name, responding, remaining, absent.Name)
 	}
 
 	n.Demoted = true
-	g.setOpen(n, g.open())
+	g.setOpen(n, g.open()) // n may have been the candidate for an open vote
 	return VoteEvent{Type: vocab.EventNodeDemoted, Message: text.DemoteOrdered.With()}, nil
 }
 
 // Follow updates a server that is not leaving to the Raft configuration in Meta.
 func (g Group) Follow(n *logv1.Node) VoteEvent {
-	was := n.Server
+	before := n.Server
 	switch {
 	case slices.Contains(g.Meta.Voters, n.Id):
 		n.Server = voter
@@ -247,15 +281,19 @@ func (g Group) Follow(n *logv1.Node) VoteEvent {
 		n.Server = learner
 	}
 
-	switch {
-	case was == learner && n.Server == voter:
+	hasGainedVote := before == learner && n.Server == voter
+	if hasGainedVote {
 		if n.Standby {
 			g.setOpen(n, g.open()-1)
 		}
 		return VoteEvent{Type: vocab.EventVoteGained, Message: text.VoteGained.With(len(g.Meta.Voters))}
-	case was != voter || n.Server != learner:
+	}
+
+	hasLostVote := before == voter && n.Server == learner
+	if !hasLostVote {
 		return VoteEvent{}
-	case n.Demoted:
+	}
+	if n.Demoted {
 		return VoteEvent{Type: vocab.EventVoteLost, Message: text.VoteGivenUp.With(len(g.Meta.Voters))}
 	}
 
@@ -268,7 +306,8 @@ func (g Group) Follow(n *logv1.Node) VoteEvent {
 // VoterSilence returns the nanoseconds without an answer after which a server is absent. A lost machine is
 // absent before its host is shown as unreachable.
 func VoterSilence(s *logv1.Settings) int64 {
-	return max(2*int64(s.GetRenewMs()), 1000) * 1e6
+	const leastMs = 1000
+	return max(2*int64(s.GetRenewMs()), leastMs) * millisecond
 }
 
 func (g Group) absenceLimit() text.Millis { return text.Millis(g.Meta.Settings.GetServerAbsenceMs()) }

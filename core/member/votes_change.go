@@ -77,15 +77,18 @@ func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
 	}
 
 	// Two voters stop when either is lost, so a third must be ready.
-	return slices.ContainsFunc(g.without(n.Id).Servers, func(s *logv1.Node) bool {
-		return g.mayGainVote(s) && l.HasCaughtUp(s.Id) && (!s.Standby || g.open() > 1)
-	})
+	isReadyToVote := func(other *logv1.Node) bool {
+		hasVoteLeft := !other.Standby || g.open() > 1 // n takes one of the open votes
+		return g.mayGainVote(other) && l.HasCaughtUp(other.Id) && hasVoteLeft
+	}
+	return slices.ContainsFunc(g.without(n.Id).Servers, isReadyToVote)
 }
 
 func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
 	if !g.mayLoseVote(n, l.Now) {
 		return false
 	}
+
 	// Without a quorum of the remaining voters, the cluster could commit nothing after the change.
 	if !l.HasQuorumWithout(n.Id, n.Revision) {
 		return false
@@ -99,17 +102,25 @@ func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
 	return l.IsSilent(n.Id) && slices.ContainsFunc(g.Servers, canReplace)
 }
 
+// mayGainVote reports whether the state permits a server to become a voter.
 func (g Group) mayGainVote(n *logv1.Node) bool {
-	return n.Server == learner && !n.Demoted && (!n.Standby || g.open() > 0)
-}
-
-func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
-	isOverdue := n.Absence != nil && now >= n.Absence.LoggedTime+uint64(g.absenceLimit())*1e6
-	isReplaceable := isOverdue && g.count(standsBy) > 0
-	if n.Server != voter || (!n.Demoted && !isReplaceable) {
+	if n.Server != learner || n.Demoted {
 		return false
 	}
-	return g.without(n.Id).count(keepsVote) > 0
+	return !n.Standby || g.open() > 0
+}
+
+// mayLoseVote reports whether the state permits a voter to become a learner at a logged time.
+func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
+	if n.Server != voter || g.without(n.Id).count(keepsVote) == 0 {
+		return false
+	}
+	if n.Demoted {
+		return true
+	}
+
+	isOverdue := n.Absence != nil && now >= n.Absence.LoggedTime+uint64(g.absenceLimit())*millisecond
+	return isOverdue && g.count(standsBy) > 0
 }
 
 // Allows reports whether a committed change, proposed at a logged time, may still be applied. The

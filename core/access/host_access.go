@@ -1,7 +1,6 @@
 package access
 
 import (
-	"cmp"
 	"iter"
 	"net/netip"
 	"slices"
@@ -35,6 +34,7 @@ func IsGuarded(s Records, vm *logv1.VM) bool {
 		return true
 	}
 
+	// The host may run any generation from the reported one on.
 	running := vm.GetStatus().GetSpecGeneration()
 	if running == 0 || running == vm.SpecGeneration {
 		return false
@@ -60,16 +60,13 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 	case *logv1.Command_UpdateVm:
 		return updateOversteps(s, op.UpdateVm)
 	case *logv1.Command_RollbackVm:
-		vm := s.VM(op.RollbackVm.GetName())
-		return slices.ContainsFunc(s.History(vm.GetName()), func(g *logv1.Generation) bool { return oversteps(s, g.Spec, vm.GetSpec()) })
+		return rollbackOversteps(s, s.VM(op.RollbackVm.GetName()))
 	case *logv1.Command_RestoreSnapshot:
 		return revertAffectsGuarded(s, s.Snapshot(op.RestoreSnapshot.GetName()))
 	case *logv1.Command_DeleteVm:
 		return isGuarded(s, logv1.Kind_KIND_VM, op.DeleteVm.GetName())
 	case *logv1.Command_Power:
-		vm := s.VM(op.Power.GetName())
-		deletes := !op.Power.GetRun() && vm.GetSpec().GetDeleteAfterEnd()
-		return (deletes || len(op.Power.GetNewDisks()) > 0) && IsGuarded(s, vm)
+		return powerAffectsGuarded(s, op.Power)
 	case *logv1.Command_TagOnly:
 		return isGuarded(s, op.TagOnly.GetKind(), op.TagOnly.GetName())
 	case *logv1.Command_CreateSnapshot:
@@ -96,6 +93,24 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return isGuardedSecret(s, op.PutSecret.GetName())
 	}
 	return false
+}
+
+// rollbackOversteps reports whether any earlier spec of a VM oversteps. The VM may be nil.
+func rollbackOversteps(s Records, vm *logv1.VM) bool {
+	for _, g := range s.History(vm.GetName()) {
+		if oversteps(s, g.Spec, vm.GetSpec()) {
+			return true
+		}
+	}
+	return false
+}
+
+// powerAffectsGuarded reports whether a start or a stop deletes a guarded VM, or replaces its disks.
+func powerAffectsGuarded(s Records, op *logv1.PowerOp) bool {
+	vm := s.VM(op.GetName())
+	deletesVM := !op.GetRun() && vm.GetSpec().GetDeleteAfterEnd()
+	replacesDisks := len(op.GetNewDisks()) > 0
+	return (deletesVM || replacesDisks) && IsGuarded(s, vm)
 }
 
 // revertAffectsGuarded is affectsGuarded for a revert to a snapshot, which may be nil.
@@ -135,8 +150,10 @@ func isGuardedSecret(s Records, name string) bool {
 	uses := func(spec *blixardv1.VMSpec) bool {
 		return slices.ContainsFunc(spec.GetSecrets(), func(m *blixardv1.SecretMount) bool { return m.Secret == name })
 	}
+	used := func(g *logv1.Generation) bool { return uses(g.Spec) }
+
 	return anyGuarded(s, s.Usage().OfSecret(name), func(vm *logv1.VM) bool {
-		return uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return uses(g.Spec) })
+		return uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), used)
 	})
 }
 
@@ -172,11 +189,16 @@ func isGuarded(s Records, kind logv1.Kind, name string) bool {
 			}
 		}
 	case logv1.Kind_KIND_IMAGE:
-		return isGuardedImage(s, cmp.Or(s.Image("sha256:"+name), s.Image(name)), "")
+		image := s.Image("sha256:" + name) // name may be a digest
+		if image == nil {
+			image = s.Image(name)
+		}
+		return isGuardedImage(s, image, "")
 	}
 	return false
 }
 
+// anyGuarded reports whether one of the named VMs is guarded, and matches.
 func anyGuarded(s Records, names iter.Seq[string], matches func(*logv1.VM) bool) bool {
 	for name := range names {
 		if vm := s.VM(name); IsGuarded(s, vm) && matches(vm) {
@@ -188,15 +210,22 @@ func anyGuarded(s Records, names iter.Seq[string], matches func(*logv1.VM) bool)
 
 // isGuardedImage reports whether a guarded VM uses an image, or was created from a name. The admin's next VM would use that name again.
 func isGuardedImage(s Records, image *logv1.ArtifactRecord, name string) bool {
-	reference, _ := vmspec.ImageReference("", name)
-	for _, r := range append([]string{reference}, image.GetContainer().GetReferences()...) {
-		if anyGuarded(s, s.Usage().OfReference(r), func(*logv1.VM) bool { return true }) {
+	reference, _ := vmspec.ImageReference("", name) // no VM has an invalid name
+	references := append([]string{reference}, image.GetContainer().GetReferences()...)
+	anyVM := func(*logv1.VM) bool { return true }
+	for _, r := range references {
+		if anyGuarded(s, s.Usage().OfReference(r), anyVM) {
 			return true
 		}
 	}
-	return image != nil && anyGuarded(s, s.Usage().OfArtifact(image.Digest), func(vm *logv1.VM) bool {
-		return slices.ContainsFunc(record.SpecArtifacts(vm.Spec), func(a *blixardv1.ImageRef) bool { return a.GetDigest() == image.Digest })
-	})
+	if image == nil {
+		return false
+	}
+
+	// The index also lists VMs for their earlier specs, which don't count here.
+	isImage := func(a *blixardv1.ImageRef) bool { return a.GetDigest() == image.Digest }
+	usesImage := func(vm *logv1.VM) bool { return slices.ContainsFunc(record.SpecArtifacts(vm.Spec), isImage) }
+	return anyGuarded(s, s.Usage().OfArtifact(image.Digest), usesImage)
 }
 
 // takesName reports whether an image gets a name that a guarded VM depends on.
@@ -240,16 +269,16 @@ func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 
 // probesElsewhere reports whether a health check has an address that is not the VM's own. Package vmspec limits the loopback to published ports.
 func probesElsewhere(spec *blixardv1.VMSpec) bool {
-	h := spec.GetHealth()
-	a, err := netip.ParseAddr(h.GetTcp().GetHost() + h.GetHttp().GetHost())
-	if err != nil || a.IsLoopback() || a.IsUnspecified() {
+	health := spec.GetHealth()
+	target, err := netip.ParseAddr(health.GetTcp().GetHost() + health.GetHttp().GetHost()) // a check has only one of the two
+	if err != nil || target.IsLoopback() || target.IsUnspecified() {
 		return false
 	}
 
-	hasAddress := func(i *blixardv1.Interface) bool {
-		address, _, _ := strings.Cut(i.GetAddress(), "/")
-		return address == a.String()
+	hasAddress := func(nic *blixardv1.Interface) bool {
+		address, _, _ := strings.Cut(nic.GetAddress(), "/")
+		return address == target.String()
 	}
-	isOwn := a.IsGlobalUnicast() && slices.ContainsFunc(spec.NetworkInterfaces(), hasAddress)
+	isOwn := target.IsGlobalUnicast() && slices.ContainsFunc(spec.NetworkInterfaces(), hasAddress)
 	return !isOwn
 }

@@ -67,35 +67,34 @@ func RightFor(s Records, cmd *logv1.Command) Right {
 
 // RightForAdmin returns the right for an operation alone. The affected VMs can only add ReachHost, which each admin has.
 func RightForAdmin(s Records, cmd *logv1.Command) Right {
-	editing := func(specs ...*blixardv1.VMSpec) Right {
-		if slices.ContainsFunc(specs, vmspec.ReachesHost) {
-			return ReachHost
-		}
-		return Edit
-	}
 	specOf := func(vm string) *blixardv1.VMSpec { return s.VM(vm).GetSpec() }
 
 	switch op := cmd.Op.(type) {
+	// Invitations and members.
 	case *logv1.Command_AddNode, *logv1.Command_Readmit:
 		return Join
 	case *logv1.Command_Login:
 		return Login
 	case *logv1.Command_SetAddress, *logv1.Command_Announce:
 		return AsServer
+
+	// Whether and where VMs run.
 	case *logv1.Command_Power:
-		if len(op.Power.GetNewDisks()) > 0 { // gives data up
-			return editing(specOf(op.Power.Name))
+		if len(op.Power.GetNewDisks()) > 0 { // new disks discard data
+			return rightToEdit(specOf(op.Power.Name))
 		}
 		return Operate
 	case *logv1.Command_Pause, *logv1.Command_MigrateVm, *logv1.Command_CancelMigration, *logv1.Command_SessionOp,
 		*logv1.Command_Cordon, *logv1.Command_Drain:
 		return Operate
+
+	// The specs of VMs. Both the old spec and the new one count.
 	case *logv1.Command_CreateVm:
-		return editing(op.CreateVm.GetSpec())
+		return rightToEdit(op.CreateVm.GetSpec())
 	case *logv1.Command_UpdateVm:
-		return editing(op.UpdateVm.GetSpec(), specOf(op.UpdateVm.GetName()))
+		return rightToEdit(op.UpdateVm.GetSpec(), specOf(op.UpdateVm.GetName()))
 	case *logv1.Command_DeleteVm:
-		return editing(specOf(op.DeleteVm.GetName()))
+		return rightToEdit(specOf(op.DeleteVm.GetName()))
 	case *logv1.Command_BuildVm:
 		return ReachHost
 	case *logv1.Command_RollbackVm:
@@ -103,22 +102,33 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		for _, g := range s.History(op.RollbackVm.GetName()) {
 			specs = append(specs, g.Spec)
 		}
-		return editing(specs...)
+		return rightToEdit(specs...)
 	case *logv1.Command_CloneSnapshot:
-		return editing(s.Snapshot(op.CloneSnapshot.GetName()).GetSpec())
+		return rightToEdit(s.Snapshot(op.CloneSnapshot.GetName()).GetSpec())
 	case *logv1.Command_RestoreSnapshot:
-		p := s.Snapshot(op.RestoreSnapshot.GetName())
-		return editing(p.GetSpec(), specOf(p.GetVm()))
+		snapshot := s.Snapshot(op.RestoreSnapshot.GetName())
+		return rightToEdit(snapshot.GetSpec(), specOf(snapshot.GetVm()))
+
+	// Other resources.
 	case *logv1.Command_TagOnly:
-		if k := op.TagOnly.GetKind(); k != logv1.Kind_KIND_NODE && k != logv1.Kind_KIND_NETWORK {
-			return Edit
+		if kind := op.TagOnly.GetKind(); kind == logv1.Kind_KIND_NODE || kind == logv1.Kind_KIND_NETWORK {
+			return Administer
 		}
+		return Edit
 	case *logv1.Command_CreateSnapshot, *logv1.Command_DeleteSnapshot,
-		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopies, *logv1.Command_RecoverVolume,
-		*logv1.Command_VerifyVolume, *logv1.Command_RepairVolume,
+		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopies,
+		*logv1.Command_RecoverVolume, *logv1.Command_VerifyVolume, *logv1.Command_RepairVolume,
 		*logv1.Command_PutSecret, *logv1.Command_DeleteSecret,
 		*logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:
 		return Edit
 	}
 	return Administer
+}
+
+// rightToEdit returns the right that a change requires if it involves these specs. A spec may be nil.
+func rightToEdit(specs ...*blixardv1.VMSpec) Right {
+	if slices.ContainsFunc(specs, vmspec.ReachesHost) {
+		return ReachHost
+	}
+	return Edit
 }

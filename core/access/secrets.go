@@ -40,18 +40,20 @@ func (s SecretSite) UsedBy(vm *logv1.VM) (names []string) {
 	}
 
 	mounts := vm.Spec.GetSecrets()
-	if running := vm.GetStatus().GetSpecGeneration(); vm.Placement != nil && running != vm.SpecGeneration {
+	running := vm.GetStatus().GetSpecGeneration()
+	isHostBehind := vm.Placement != nil && running != vm.SpecGeneration
+	if isHostBehind {
 		fallback := s.Fallback(vm)
-		for _, g := range s.History(vm.Name) {
-			mayBeRunning := g.SpecGeneration >= running && !record.HasEnded(vm)
-			if g == fallback || mayBeRunning {
-				mounts = slices.Concat(mounts, g.Spec.GetSecrets())
+		for _, earlier := range s.History(vm.Name) {
+			mayBeRunning := earlier.SpecGeneration >= running && !record.HasEnded(vm)
+			if earlier == fallback || mayBeRunning {
+				mounts = slices.Concat(mounts, earlier.Spec.GetSecrets())
 			}
 		}
 	}
 
-	for _, m := range mounts {
-		names = append(names, m.Secret)
+	for _, mount := range mounts {
+		names = append(names, mount.Secret)
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
@@ -115,6 +117,7 @@ func (s SecretSite) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string
 	return next, nil
 }
 
+// checkSealed checks the name of a secret, and the least size that its value can have without the encryption.
 func checkSealed(name string, encrypted []byte) *logv1.Error {
 	size := len(encrypted)
 	if size > sealBytes {
@@ -129,10 +132,12 @@ func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 	if old == nil {
 		return nil
 	}
+
 	// The operation has the value that was read earlier, and must not undo a user's replacement.
 	if !bytes.Equal(old.Encrypted, op.Replaces) {
 		return nil
 	}
+
 	if checkSealed(op.Name, op.Encrypted) != nil {
 		return nil
 	}
@@ -144,7 +149,8 @@ func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 
 // CheckDelete returns why a secret can't be deleted, or nil. A uid and a revision are those that the caller has read.
 func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error {
-	switch old := s.Secret(name); {
+	old := s.Secret(name)
+	switch {
 	case old == nil:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.SecretNotFound, name)
 	case uid != "" && uid != old.Uid:

@@ -32,22 +32,28 @@ type LeaderTime struct {
 }
 
 // CheckTicket returns nil if a ticket permits a use, and otherwise the reason. The caller verifies the signature.
-func CheckTicket(t *logv1.Ticket, u Use, now LeaderTime) *logv1.Error {
+func CheckTicket(ticket *logv1.Ticket, use Use, now LeaderTime) *logv1.Error {
 
-	permitted := Use{Holder: t.Holder.GetKey(), Target: t.TargetKey, Purpose: t.Purpose, Object: t.Object}
-	switch {
-	case u != permitted:
+	permitted := Use{Holder: ticket.Holder.GetKey(), Target: ticket.TargetKey, Purpose: ticket.Purpose, Object: ticket.Object}
+	if use != permitted {
 		return &logv1.Error{
 			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
 			Reason:  "TicketForOtherUse",
 			Message: "the ticket is for another holder, host, purpose or object",
 		}
-	case t.Term == now.Term && now.Logged+now.Age <= t.Deadline:
-		return nil
-	// A new leader continues from the last entry, so its time may be earlier. Such a ticket is younger than the reading.
-	case t.Term > now.Term && now.Term != 0 && now.Age <= TicketLifetime:
+	}
+
+	// Within one term, the ticket and the reading come from the same clock.
+	if ticket.Term == now.Term && now.Logged+now.Age <= ticket.Deadline {
 		return nil
 	}
+
+	// A new leader continues from the last entry, so its time may be earlier. Its ticket is younger than the reading.
+	isFromNewerLeader := now.Term != 0 && ticket.Term > now.Term
+	if isFromNewerLeader && now.Age <= TicketLifetime {
+		return nil
+	}
+
 	return &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
 		Reason:  "TicketExpired",
@@ -64,29 +70,46 @@ type Orders struct {
 }
 
 // Require reports whether the orders require a request to the node with the id target.
-func (o Orders) Require(target uint64, u Use) bool {
-	isBuild := func(r *logv1.Runner) bool {
-		return u.Purpose == logv1.Purpose_PURPOSE_BUILD && r.GetStorePath() == u.Object && slices.Contains(r.GetNodes(), target)
-	}
-	requires := func(a *logv1.Assignment) bool {
-		m := a.Migration
-		isMigration := m.GetPeerNodeId() == target && MigrationObject(a.Uid, m.Id) == u.Object
-		switch u.Purpose {
-		case logv1.Purpose_PURPOSE_IMAGE:
-			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool {
-				return src.Artifact.Digest == u.Object
-			})
-		case logv1.Purpose_PURPOSE_DIRECTORY:
-			return isMigration && m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
-		case logv1.Purpose_PURPOSE_MIGRATION:
-			return isMigration && !m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
+func (o Orders) Require(target uint64, use Use) bool {
+	for _, assignment := range o.Assignments {
+		if assignmentRequires(assignment, target, use) {
+			return true
 		}
-		return isBuild(a.Runner) || isBuild(a.Fallback.GetRunner())
 	}
-	prefetches := func(v *logv1.VolumeOrder) bool {
-		return u.Purpose == logv1.Purpose_PURPOSE_IMAGE && requires(&logv1.Assignment{Sources: v.Replication.GetPrefetch()})
+	for _, volume := range o.Volumes {
+		if use.Purpose == logv1.Purpose_PURPOSE_IMAGE && hasArtifact(volume.Replication.GetPrefetch(), use.Object) {
+			return true
+		}
 	}
+	for _, preparation := range o.Preparations {
+		if fetchesRunner(preparation.Runner, target, use) {
+			return true
+		}
+	}
+	return false
+}
 
-	return slices.ContainsFunc(o.Assignments, requires) || slices.ContainsFunc(o.Volumes, prefetches) ||
-		slices.ContainsFunc(o.Preparations, func(p *logv1.Preparation) bool { return isBuild(p.Runner) })
+func assignmentRequires(assignment *logv1.Assignment, target uint64, use Use) bool {
+	move := assignment.Migration
+	isThisMove := move.GetPeerNodeId() == target && MigrationObject(assignment.Uid, move.Id) == use.Object
+
+	switch use.Purpose {
+	case logv1.Purpose_PURPOSE_IMAGE:
+		return hasArtifact(assignment.Sources, use.Object)
+	case logv1.Purpose_PURPOSE_DIRECTORY: // the target of an offline move fetches from the source
+		return isThisMove && move.Offline && move.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
+	case logv1.Purpose_PURPOSE_MIGRATION: // the source of a live migration sends to the target
+		return isThisMove && !move.Offline && move.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
+	}
+	return fetchesRunner(assignment.Runner, target, use) || fetchesRunner(assignment.Fallback.GetRunner(), target, use)
+}
+
+func hasArtifact(sources []*logv1.ArtifactSource, digest string) bool {
+	return slices.ContainsFunc(sources, func(s *logv1.ArtifactSource) bool { return s.Artifact.Digest == digest })
+}
+
+// fetchesRunner reports whether a use gets a built runner from a node that stores it. The runner may be nil.
+func fetchesRunner(runner *logv1.Runner, target uint64, use Use) bool {
+	isForRunner := use.Purpose == logv1.Purpose_PURPOSE_BUILD && runner.GetStorePath() == use.Object
+	return isForRunner && slices.Contains(runner.GetNodes(), target)
 }

@@ -29,6 +29,7 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_VM, op.MigrateVm.GetName()
 	case *logv1.Command_CancelMigration:
 		return logv1.Kind_KIND_VM, op.CancelMigration.GetName()
+
 	case *logv1.Command_Cordon:
 		return logv1.Kind_KIND_NODE, op.Cordon.GetName()
 	case *logv1.Command_Drain:
@@ -39,6 +40,7 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_NODE, op.SetVote.GetName()
 	case *logv1.Command_RemoveNode:
 		return logv1.Kind_KIND_NODE, op.RemoveNode.GetName()
+
 	case *logv1.Command_SetCopies:
 		return logv1.Kind_KIND_VOLUME, op.SetCopies.GetName()
 	case *logv1.Command_RecoverVolume:
@@ -51,22 +53,26 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_VOLUME, op.GrowVolume.GetName()
 	case *logv1.Command_DeleteVolume:
 		return logv1.Kind_KIND_VOLUME, op.DeleteVolume.GetName()
+
 	case *logv1.Command_AllowHostPorts:
 		return logv1.Kind_KIND_NETWORK, op.AllowHostPorts.GetName()
 	case *logv1.Command_DeleteNetwork:
 		return logv1.Kind_KIND_NETWORK, op.DeleteNetwork.GetName()
+
 	case *logv1.Command_DeleteSnapshot:
 		return logv1.Kind_KIND_SNAPSHOT, op.DeleteSnapshot.GetName()
 	case *logv1.Command_RestoreSnapshot:
 		return logv1.Kind_KIND_SNAPSHOT, op.RestoreSnapshot.GetName()
 	case *logv1.Command_CloneSnapshot:
 		return logv1.Kind_KIND_SNAPSHOT, op.CloneSnapshot.GetName()
+
 	case *logv1.Command_AddContainer:
 		return logv1.Kind_KIND_IMAGE, op.AddContainer.GetDigest()
 	case *logv1.Command_DeleteImage:
 		return logv1.Kind_KIND_IMAGE, op.DeleteImage.GetName()
 	case *logv1.Command_Tag:
 		return logv1.Kind_KIND_IMAGE, op.Tag.GetDigest()
+
 	case *logv1.Command_TagOnly:
 		return op.TagOnly.GetKind(), op.TagOnly.GetName()
 	}
@@ -115,7 +121,9 @@ func AddsData(cmd *logv1.Command) bool {
 func RequestRevision(id string) (revision uint64, ok bool) {
 	digits, random, _ := strings.Cut(id, "-")
 	revision, err := strconv.ParseUint(digits, 10, 64)
-	ok = err == nil && strconv.FormatUint(revision, 10) == digits &&
-		len(random) == 32 && strings.Trim(random, "0123456789abcdef") == ""
-	return revision, ok
+	isCanonicalNumber := err == nil && strconv.FormatUint(revision, 10) == digits
+
+	const randomDigits = 32
+	isLowerHex := strings.Trim(random, "0123456789abcdef") == ""
+	return revision, isCanonicalNumber && isLowerHex && len(random) == randomDigits
 }

@@ -26,43 +26,44 @@ const CrashLoops = 3
 
 // DescribeRestart returns the failure after which a VM was restarted, or "".
 func DescribeRestart(vm *logv1.VM) string {
-	f := vm.GetStatus().GetLastFailure()
-	st := vm.GetStatus()
-	if f == nil || st.GetAttempt() <= f.Attempt || !vm.Run || vm.Paused {
+	status := vm.GetStatus()
+	failure := status.GetLastFailure()
+	hasRestarted := failure != nil && status.GetAttempt() > failure.Attempt
+	if !hasRestarted || !vm.Run || vm.Paused {
 		return ""
 	}
 
-	why := f.Reason + ": " + FirstLine(f.Message)
-	if vocab.ReasonOf(f) == vocab.Unhealthy {
-		why = FirstLine(f.Message)
+	why := FirstLine(failure.Message)
+	if vocab.ReasonOf(failure) != vocab.Unhealthy {
+		why = failure.Reason + ": " + why
 	}
-	return fmt.Sprintf("the VM was restarted at %s, because attempt %d had ended: %s",
-		f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
+	return fmt.Sprintf("the VM was restarted at %s, because attempt %d had ended: %s", DescribeTime(failure.Time), failure.Attempt, why)
 }
 
 // DescribeStop adds the reason to the reported status of a placed VM that the cluster stops. The host gets the order without its reason.
-func DescribeStop(st *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedForMove, awaitsDisks bool) {
-	p := vm.Placement
-	isKeptStopped := vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED
+func DescribeStop(status *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedForMove, awaitsDisks bool) {
+	placement := vm.Placement
+	isKeptStopped := vm.Run && status.Phase == logv1.Phase_PHASE_STOPPED
+	hasPlainReason := vocab.ReasonOf(status) == vocab.Stopped
 
 	switch {
-	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
-		st.Phase = logv1.Phase_PHASE_STOPPING
-		st.Reason = string(vocab.Moving)
-		st.Message = text.LeavesDrained.With(p.Node)
-		if movesOffline || p.UnlessRun || p.Evacuated {
-			st.Message = text.Leaves.With(p.Node)
+	case placement.Leaving && status.Phase == logv1.Phase_PHASE_DELETING:
+		status.Phase = logv1.Phase_PHASE_STOPPING
+		status.Reason = string(vocab.Moving)
+		status.Message = text.LeavesDrained.With(placement.Node)
+		if movesOffline || placement.UnlessRun || placement.Evacuated {
+			status.Message = text.Leaves.With(placement.Node)
 		}
-	case isStoppedForMove && st.Phase == logv1.Phase_PHASE_STOPPING:
-		st.Reason = string(vocab.Moving)
-		st.Message = text.Leaves.With(p.Node)
-	case isKeptStopped && p.Held:
-		st.Reason = string(vocab.HostDrained)
-		st.Message = text.HeldByDrain.With(p.Node)
-	case isKeptStopped && vocab.ReasonOf(st) == vocab.Stopped && isStoppedForMove:
-		st.Message = text.Leaves.With(p.Node)
-	case isKeptStopped && vocab.ReasonOf(st) == vocab.Stopped && awaitsDisks:
-		st.Message = text.StoppedForDisks.With(vm.Name)
+	case isStoppedForMove && status.Phase == logv1.Phase_PHASE_STOPPING:
+		status.Reason = string(vocab.Moving)
+		status.Message = text.Leaves.With(placement.Node)
+	case isKeptStopped && placement.Held:
+		status.Reason = string(vocab.HostDrained)
+		status.Message = text.HeldByDrain.With(placement.Node)
+	case isKeptStopped && hasPlainReason && isStoppedForMove:
+		status.Message = text.Leaves.With(placement.Node)
+	case isKeptStopped && hasPlainReason && awaitsDisks:
+		status.Message = text.StoppedForDisks.With(vm.Name)
 	}
 }
 
@@ -104,24 +105,25 @@ func DescribeEarlierHost(vm *logv1.VM) string {
 // DescribeHostLoss returns which host was lost before a VM was started where it is; "" if none was, or if
 // the VM has failed by itself since.
 func DescribeHostLoss(vm *logv1.VM) string {
-	l := vm.HostLoss
-	f := vm.GetStatus().GetLastFailure()
-	if l == nil || !vm.Run {
+	loss := vm.HostLoss
+	if loss == nil || !vm.Run {
 		return ""
 	}
-	hasFailedSince := f != nil && f.Time.AsTime().After(l.Time.AsTime())
+
+	failure := vm.GetStatus().GetLastFailure()
+	hasFailedSince := failure != nil && failure.Time.AsTime().After(loss.Time.AsTime())
 	if hasFailedSince {
 		return ""
 	}
 
 	when := ""
-	if l.Time != nil {
-		when = " at " + l.Time.AsTime().Format("2006-01-02 15:04:05 UTC")
+	if loss.Time != nil {
+		when = " at " + DescribeTime(loss.Time)
 	}
-	if l.Node == vm.GetPlacement().GetNode() {
+	if loss.Node == vm.GetPlacement().GetNode() {
 		return fmt.Sprintf("the host was lost%s, and has restarted the VM after its return", when)
 	}
-	return fmt.Sprintf("the earlier host %s was lost%s", l.Node, when)
+	return fmt.Sprintf("the earlier host %s was lost%s", loss.Node, when)
 }
 
 // DescribeToken returns the message of an event about a token.
@@ -134,7 +136,8 @@ func DescribeToken(t *logv1.Token) string {
 	case t.NodeRole == logv1.NodeRole_NODE_ROLE_UNSPECIFIED:
 		return text.TokenForNode.With(t.Id, "auto")
 	}
-	return text.TokenForNode.With(t.Id, strings.ToLower(strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")))
+	role := strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")
+	return text.TokenForNode.With(t.Id, strings.ToLower(role))
 }
 
 // DescribeRole returns the name of a role, such as "admin".
@@ -180,13 +183,14 @@ func leavesToMove(vm *logv1.VM) bool {
 
 // DescribeSilence returns since when a host does not respond, with a leading space, or "".
 func DescribeSilence(n *logv1.Node) string {
-	switch t := n.Host.GetSilentSince(); {
+	since := n.Host.GetSilentSince()
+	switch {
 	case n.Host.GetLapsed():
 		return " " + text.WithValidLease.With()
 	case n.Host.GetSilentEarlier():
-		return " " + text.SinceOrEarlier.With(DescribeTime(t))
-	case t != nil:
-		return " " + text.SinceTime.With(DescribeTime(t))
+		return " " + text.SinceOrEarlier.With(DescribeTime(since))
+	case since != nil:
+		return " " + text.SinceTime.With(DescribeTime(since))
 	}
 	return " lately"
 }
@@ -224,37 +228,43 @@ func DescribeNames(names []string) string {
 
 // DescribeMemory returns how much memory a guest has, if that differs from its spec; otherwise "".
 func DescribeMemory(vm *logv1.VM) string {
-	st := vm.GetStatus()
-	want := vm.GetSpec().MemoryMiB()
-	boot := st.GetBootedMemoryMib()
-	has := st.GetMemoryMib()
-	matchesSpec := boot == want && has == want
-	if boot == 0 || matchesSpec {
+	status := vm.GetStatus()
+	specMiB := vm.GetSpec().MemoryMiB()
+	bootedMiB := status.GetBootedMemoryMib()
+	currentMiB := status.GetMemoryMib()
+	matchesSpec := bootedMiB == specMiB && currentMiB == specMiB
+	if bootedMiB == 0 || matchesSpec {
 		return ""
 	}
 
-	why := fmt.Sprintf("%d MiB, as at its start", boot)
-	if has != boot && has != 0 {
-		why = fmt.Sprintf("%d of the %d MiB that it was started with; the balloon holds the rest, which stays reserved until the next start", has, boot)
+	description := fmt.Sprintf("%d MiB, as at its start", bootedMiB)
+	if currentMiB != bootedMiB && currentMiB != 0 {
+		description = fmt.Sprintf("%d of the %d MiB that it was started with; the balloon holds the rest, which stays reserved until the next start",
+			currentMiB, bootedMiB)
 	}
-	switch {
-	case has != min(want, boot) && st.GetMemoryMessage() != "":
-		why += fmt.Sprintf("; the target is %d MiB, but %s", min(want, boot), FirstLine(st.GetMemoryMessage()))
-	case has != min(want, boot):
-		why += fmt.Sprintf("; the target is %d MiB, and the guest has been asked", min(want, boot))
+
+	// The balloon can't give a guest more than it has booted with.
+	if targetMiB := min(specMiB, bootedMiB); currentMiB != targetMiB {
+		if obstacle := status.GetMemoryMessage(); obstacle != "" {
+			description += fmt.Sprintf("; the target is %d MiB, but %s", targetMiB, FirstLine(obstacle))
+		} else {
+			description += fmt.Sprintf("; the target is %d MiB, and the guest has been asked", targetMiB)
+		}
 	}
-	if want > boot {
-		why += fmt.Sprintf("; the next start gives the guest %d MiB, including the memory for its kernel", want)
+	if specMiB > bootedMiB {
+		description += fmt.Sprintf("; the next start gives the guest %d MiB, including the memory for its kernel", specMiB)
 	}
-	return why
+	return description
 }
 
 // DescribeVolumeUser names a VM that holds a volume, with the reason if its spec does not explain that.
 func DescribeVolumeUser(vm *logv1.VM, volumeUID string) string {
-	switch i := slices.IndexFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == volumeUID }); {
-	case vm.Deleting:
+	if vm.Deleting {
 		return text.TheVMBeingDeleted.With(vm.Name)
-	case vm.Volumes[i].Leaving:
+	}
+
+	i := slices.IndexFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == volumeUID })
+	if vm.Volumes[i].Leaving {
 		return text.TheVMWithEarlierSpec.With(vm.Name)
 	}
 	return text.TheVM.With(vm.Name)

@@ -13,10 +13,12 @@ func NeededDevices(spec *blixardv1.VMSpec) (list []schedule.Devices) {
 	for _, d := range spec.GetDevices() {
 		list = append(list, schedule.Devices{Kind: d.Kind, Count: int(max(1, d.GetCount()))})
 	}
+
 	// A flake names each device. The address serves as a kind of which there is one.
 	for _, address := range spec.GetFlake().GetConfig().GetPciDevices() {
-		if d := (schedule.Devices{Kind: address, Count: 1}); !slices.Contains(list, d) {
-			list = append(list, d)
+		device := schedule.Devices{Kind: address, Count: 1}
+		if !slices.Contains(list, device) {
+			list = append(list, device)
 		}
 	}
 	return list
@@ -37,9 +39,9 @@ func DevicesOfKind(devices []*logv1.Device, kind string) (list []*logv1.Device) 
 
 // DevicesForSpec returns the devices of the VM's placement that its current spec needs.
 func DevicesForSpec(vm *logv1.VM) (list []*logv1.Device) {
-	for _, d := range NeededDevices(vm.Spec) {
-		has := DevicesOfKind(vm.GetPlacement().GetDevices(), d.Kind)
-		list = append(list, has[:min(d.Count, len(has))]...)
+	for _, need := range NeededDevices(vm.Spec) {
+		assigned := DevicesOfKind(vm.GetPlacement().GetDevices(), need.Kind)
+		list = append(list, assigned[:min(need.Count, len(assigned))]...)
 	}
 	return list
 }

@@ -15,7 +15,8 @@ import (
 // HoldsData reports whether a VM may have written data to its host, under its current spec or an
 // earlier one that may still run.
 func HoldsData(vm *logv1.VM) bool {
-	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.OwnDisk != "" })
+	isOwnDisk := func(hold *logv1.VolumeHold) bool { return hold.OwnDisk != "" }
+	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Volumes, isOwnDisk)
 }
 
 // WaitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
@@ -24,8 +25,8 @@ func WaitsForHost(vm *logv1.VM) bool {
 	if IsTiedByShare(vm) { // even with on_host_loss replace
 		return true
 	}
-	if how := vm.Spec.GetOnHostLoss(); how != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
-		return how == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if policy := vm.Spec.GetOnHostLoss(); policy != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
+		return policy == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
 	return HoldsData(vm) && len(vm.CopyNodes) == 0
 }

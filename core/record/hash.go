@@ -12,6 +12,7 @@ func Hash(key string, b []byte) uint64 {
 	for i := range len(key) {
 		h = mixHash(h, uint64(key[i]))
 	}
+
 	for len(b) >= 8 {
 		h = mixHash(h, binary.LittleEndian.Uint64(b))
 		b = b[8:]
@@ -19,6 +20,7 @@ func Hash(key string, b []byte) uint64 {
 	for _, c := range b {
 		h = mixHash(h, uint64(c))
 	}
+
 	// SplitMix64's finalizer spreads the bits before they are summed.
 	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
 	h = (h ^ h>>27) * 0x94d049bb133111eb

@@ -12,19 +12,29 @@ import (
 // has restored leaves the list, and so do the oldest ones beyond limit. The generation that runs always stays,
 // because its secrets and files are in use, and because it decides who may change the VM.
 func NextHistory(history []*logv1.Generation, old *logv1.VM, restored uint32, limit int, now *timestamppb.Timestamp) []*logv1.Generation {
-	runs := func(g *logv1.Generation) bool {
+	isRunning := func(g *logv1.Generation) bool {
 		return old.Placement != nil && !HasEnded(old) && g.SpecGeneration == old.Status.GetSpecGeneration()
 	}
-	history = slices.DeleteFunc(slices.Clone(history), func(g *logv1.Generation) bool { return g.SpecGeneration == restored && !runs(g) })
+	history = slices.DeleteFunc(slices.Clone(history), func(g *logv1.Generation) bool {
+		return g.SpecGeneration == restored && !isRunning(g)
+	})
 
 	replaced := &logv1.Generation{
-		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: now, WrittenSpec: old.WrittenSpec,
+		SpecGeneration: old.SpecGeneration,
+		Spec:           old.Spec,
+		WrittenSpec:    old.WrittenSpec,
+		Pins:           old.Pins,
+		Runner:         old.Runner,
+		CreateTime:     now,
 	}
 	if IsTiedByShare(old) {
 		replaced.ShareNodeId = old.ShareNodeId
 	}
 	history = append(history, replaced)
 
-	oldest := history[max(0, len(history)-limit)].SpecGeneration
-	return slices.DeleteFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration < oldest && !runs(g) })
+	excess := max(0, len(history)-limit)
+	oldestKept := history[excess].SpecGeneration
+	return slices.DeleteFunc(history, func(g *logv1.Generation) bool {
+		return g.SpecGeneration < oldestKept && !isRunning(g)
+	})
 }

@@ -20,9 +20,16 @@ func Responds(n *logv1.Node) bool {
 	if n == nil || n.Lost || n.Absence != nil {
 		return false
 	}
-	h := n.Host
-	if h.GetEpoch() == 0 || h.Lapsed || h.RefusedBoot != "" {
+
+	// Without an epoch, only the absence of a server shows silence.
+	host := n.Host
+	if host.GetEpoch() == 0 {
 		return true
 	}
-	return !h.Suspect && h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+
+	// Such a host has no leases, although its Syncs arrive.
+	if host.Lapsed || host.RefusedBoot != "" {
+		return true
+	}
+	return !host.Suspect && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }

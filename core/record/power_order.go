@@ -11,9 +11,14 @@ func NewPowerOrder(vm *logv1.VM, revision uint64, stopGraceMs *uint32, awaitClie
 	if stopGraceMs == nil && !awaitClient {
 		return nil
 	}
-	o := &logv1.PowerOrder{Revision: revision, RunGeneration: vm.GetRunGeneration() + vm.GetPlacement().GetStarts(), AwaitClient: awaitClient}
-	if stopGraceMs != nil {
-		o.StopGraceMs = new(min(*stopGraceMs, vmspec.MaxGraceMs))
+
+	order := &logv1.PowerOrder{
+		Revision:      revision,
+		RunGeneration: vm.GetRunGeneration() + vm.GetPlacement().GetStarts(),
+		AwaitClient:   awaitClient,
 	}
-	return o
+	if stopGraceMs != nil {
+		order.StopGraceMs = new(min(*stopGraceMs, vmspec.MaxGraceMs))
+	}
+	return order
 }

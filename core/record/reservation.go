@@ -72,9 +72,10 @@ func KeptDiskMiB(spec *blixardv1.VMSpec, mib uint64) (kept uint64) {
 	if image.GetProgram() == nil {
 		return mib
 	}
-	for _, d := range image.Disks {
-		if d.ReadOnly && !slices.Contains(bootspec.SharedDisks(image), d) {
-			kept += d.SizeMiB()
+
+	for _, disk := range image.Disks {
+		if disk.ReadOnly && !slices.Contains(bootspec.SharedDisks(image), disk) {
+			kept += disk.SizeMiB()
 		}
 	}
 	return kept
@@ -120,7 +121,7 @@ func BlocksVolume(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
 // Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. placed has the VMs of the host.
 func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) (why []string) {
 	for _, o := range schedule.Obstacles(nil, h, need) {
-		if o.Kind == schedule.Ports || amounts[o.Kind] != nil {
+		if o.Kind == schedule.Ports || isCountable(o) {
 			why = append(why, o.Text())
 		}
 	}
@@ -137,11 +138,13 @@ var amounts = map[schedule.Kind]func(*logv1.Placement) uint64{
 	schedule.Disk:   (*logv1.Placement).GetDiskMib,
 }
 
+func isCountable(o schedule.Obstacle) bool { return amounts[o.Kind] != nil }
+
 // LargestUsers returns a clause with the VMs of placed that use most of the first resource that a host lacks for a need, or "".
 // volume returns the record with a name. LargestUsers may reorder placed.
 func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) string {
 	obstacles := schedule.Obstacles(nil, h, need)
-	i := slices.IndexFunc(obstacles, func(o schedule.Obstacle) bool { return amounts[o.Kind] != nil })
+	i := slices.IndexFunc(obstacles, isCountable)
 	if i < 0 {
 		return ""
 	}
@@ -154,10 +157,8 @@ func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volu
 
 	amount := func(vm *logv1.VM) uint64 {
 		sum := amounts[scarce](PlacementOn(vm, h.ID))
-		for _, hold := range vm.Volumes {
-			if scarce == schedule.Disk && hold.OwnDisk != "" {
-				sum += VolumeMiB(volume(hold.Volume))
-			}
+		if scarce == schedule.Disk {
+			sum += ownDisksMiB(vm, volume)
 		}
 		return sum
 	}
@@ -173,4 +174,14 @@ func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volu
 		return ""
 	}
 	return text.UsedBy.With(DescribeNames(users))
+}
+
+// ownDisksMiB returns the space that a VM's own disks reserve. They are volumes, so its placement does not include them.
+func ownDisksMiB(vm *logv1.VM, volume func(string) *logv1.ClusterVolume) (mib uint64) {
+	for _, hold := range vm.Volumes {
+		if hold.OwnDisk != "" {
+			mib += VolumeMiB(volume(hold.Volume))
+		}
+	}
+	return mib
 }

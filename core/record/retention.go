@@ -44,16 +44,28 @@ var overriddenLimits Limits
 
 // CurrentLimits returns the limits for a new state.
 func CurrentLimits() Limits {
-	o := overriddenLimits
+	override := overriddenLimits
 	return Limits{
-		Answers: cmp.Or(o.Answers, 200_000), Removals: cmp.Or(o.Removals, 1<<16),
-		EventBytes: cmp.Or(o.EventBytes, 8<<20), EventAge: cmp.Or(o.EventAge, 7*24*3600*Second),
-		PerEntry: cmp.Or(o.PerEntry, 128), Repairs: cmp.Or(o.Repairs, 64), Drains: cmp.Or(o.Drains, 8),
-		Generations: cmp.Or(o.Generations, 5), Kernels: cmp.Or(o.Kernels, 4), OpenSessions: cmp.Or(o.OpenSessions, 1000),
-		StartFailures: cmp.Or(o.StartFailures, 8), RefusedBoots: cmp.Or(o.RefusedBoots, 8), Orphans: cmp.Or(o.Orphans, 64),
-		BatchBytes: cmp.Or(o.BatchBytes, 1<<20), FlushBytes: cmp.Or(o.FlushBytes, 256<<10), Evictions: cmp.Or(o.Evictions, 16),
-		FutureRefusals: cmp.Or(o.FutureRefusals, 64), ArtifactAge: cmp.Or(o.ArtifactAge, 3600*Second), OtherBoots: cmp.Or(o.OtherBoots, 8),
-		FloatingAddresses: cmp.Or(o.FloatingAddresses, 64),
+		Answers:           cmp.Or(override.Answers, 200_000),
+		FutureRefusals:    cmp.Or(override.FutureRefusals, 64),
+		Removals:          cmp.Or(override.Removals, 1<<16),
+		EventBytes:        cmp.Or(override.EventBytes, 8<<20),
+		EventAge:          cmp.Or(override.EventAge, 7*24*3600*Second),
+		ArtifactAge:       cmp.Or(override.ArtifactAge, 3600*Second),
+		PerEntry:          cmp.Or(override.PerEntry, 128),
+		Repairs:           cmp.Or(override.Repairs, 64),
+		Drains:            cmp.Or(override.Drains, 8),
+		Generations:       cmp.Or(override.Generations, 5),
+		Kernels:           cmp.Or(override.Kernels, 4),
+		StartFailures:     cmp.Or(override.StartFailures, 8),
+		RefusedBoots:      cmp.Or(override.RefusedBoots, 8),
+		Orphans:           cmp.Or(override.Orphans, 64),
+		OpenSessions:      cmp.Or(override.OpenSessions, 1000),
+		OtherBoots:        cmp.Or(override.OtherBoots, 8),
+		FloatingAddresses: cmp.Or(override.FloatingAddresses, 64),
+		Evictions:         cmp.Or(override.Evictions, 16),
+		BatchBytes:        cmp.Or(override.BatchBytes, 1<<20),
+		FlushBytes:        cmp.Or(override.FlushBytes, 256<<10),
 	}
 }
 

@@ -24,12 +24,35 @@ const (
 	MaxDriftPpm = 200_000
 )
 
+// Units of the settings that end in Ms.
+const (
+	minuteMs = 60_000
+	hourMs   = 60 * minuteMs
+	dayMs    = 24 * hourMs
+)
+
 // DefaultSettings returns the default settings of a new cluster.
 func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
-		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
-		VcpuOvercommitMilli: 16_000, DiskOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
-		DefaultCopies: 1, CopyAbsenceMs: 600_000, CatchUpMib: 100, ServerAbsenceMs: 600_000, VerifyIntervalMs: 7 * 86_400_000,
+		Level: Level,
+
+		RenewMs:      3_000,
+		LeaseMs:      15_000,
+		LongLeaseMs:  hourMs,
+		MaxVmLeaseMs: hourMs,
+		KillMs:       5_000,
+		DriftPpm:     100_000,
+
+		VcpuOvercommitMilli:   16_000,
+		DiskOvercommitMilli:   10_000,
+		DedupeWindowMs:        10 * minuteMs,
+		UnprivilegedPortStart: 1024,
+		ServerAbsenceMs:       10 * minuteMs,
+
+		DefaultCopies:    1,
+		CopyAbsenceMs:    10 * minuteMs,
+		CatchUpMib:       100,
+		VerifyIntervalMs: 7 * dayMs,
 	}
 }
 
@@ -41,69 +64,73 @@ func (e InvalidSettingError) Error() string { return text.Sentence(string(e)) }
 // CompleteSettings returns a copy of given with defaults for zero values, or an error if a value is
 // out of range.
 func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
-	s := &logv1.Settings{}
-	defaults := DefaultSettings()
+	settings := &logv1.Settings{}
 	if given != nil {
-		s = logv1.Clone(given)
+		settings = logv1.Clone(given)
 	}
-	for _, f := range settingsOf(s) {
-		if *f.value == 0 {
-			*f.value = *f.of(defaults)
+
+	defaults := settingsOf(DefaultSettings())
+	for i, field := range settingsOf(settings) {
+		if *field.value == 0 {
+			*field.value = *defaults[i].value
 		}
-		if *f.value < f.low || *f.value > f.high {
-			return nil, InvalidSettingError(text.SettingOutOfRange.With(f.name, f.text(*f.value), f.text(f.low), f.text(f.high)))
+		if err := field.checkRange(); err != nil {
+			return nil, err
 		}
 	}
 
-	if s.LeaseMs < 3*s.RenewMs {
-		return nil, InvalidSettingError(text.LeaseBelowRenewals.With(msText(s.LeaseMs), msText(s.RenewMs)))
+	if settings.LeaseMs < 3*settings.RenewMs {
+		return nil, InvalidSettingError(text.LeaseBelowRenewals.With(msText(settings.LeaseMs), msText(settings.RenewMs)))
 	}
-	if s.LongLeaseMs <= s.LeaseMs {
-		return nil, InvalidSettingError(text.LongLeaseTooShort.With(msText(s.LongLeaseMs), msText(s.LeaseMs)))
+	if settings.LongLeaseMs <= settings.LeaseMs {
+		return nil, InvalidSettingError(text.LongLeaseTooShort.With(msText(settings.LongLeaseMs), msText(settings.LeaseMs)))
 	}
-	return s, nil
+	return settings, nil
 }
 
-// setting describes one field of Settings: its display name, range and format.
+// setting describes one field of a Settings: its display name, range and format.
 type setting struct {
 	name      string
-	of        func(*logv1.Settings) *uint32
 	value     *uint32
 	low, high uint32
 	text      func(uint32) string
 }
 
-// settingsOf returns the fields of s in display order.
-func settingsOf(s *logv1.Settings) []setting {
-	times := func(by float64, unit string) func(uint32) string {
-		return func(n uint32) string { return fmt.Sprintf("%.4g%s", float64(n)/by, unit) }
+func (s setting) checkRange() error {
+	if *s.value < s.low || *s.value > s.high {
+		return InvalidSettingError(text.SettingOutOfRange.With(s.name, s.text(*s.value), s.text(s.low), s.text(s.high)))
 	}
-	plain := func(n uint32) string { return fmt.Sprint(n) }
-	list := []setting{
-		{"renew", func(s *logv1.Settings) *uint32 { return &s.RenewMs }, nil, 100, 60_000, msText},
-		{"lease", func(s *logv1.Settings) *uint32 { return &s.LeaseMs }, nil, 1_000, 3_600_000, msText},
-		{"long lease", func(s *logv1.Settings) *uint32 { return &s.LongLeaseMs }, nil, 10_000, 86_400_000, msText},
-		{"max VM lease", func(s *logv1.Settings) *uint32 { return &s.MaxVmLeaseMs }, nil, 1_000, 3_600_000, msText},
-		{"kill time", func(s *logv1.Settings) *uint32 { return &s.KillMs }, nil, 5_000, MaxKillMs, msText},
-		{"clock drift", func(s *logv1.Settings) *uint32 { return &s.DriftPpm }, nil, 1_000, MaxDriftPpm, times(1e4, "%")},
-		{"overcommit", func(s *logv1.Settings) *uint32 { return &s.VcpuOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
-		{"disk overcommit", func(s *logv1.Settings) *uint32 { return &s.DiskOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
-		{"request memory", func(s *logv1.Settings) *uint32 { return &s.DedupeWindowMs }, nil, 60_000, 86_400_000, msText},
-		{"unprivileged port start", func(s *logv1.Settings) *uint32 { return &s.UnprivilegedPortStart }, nil, 1, 65_535, plain},
-		{"default copies", func(s *logv1.Settings) *uint32 { return &s.DefaultCopies }, nil, 1, vmspec.MaxCopies, plain},
-		{"copy absence", func(s *logv1.Settings) *uint32 { return &s.CopyAbsenceMs }, nil, 10_000, 7 * 86_400_000, msText},
-		{"verify interval", func(s *logv1.Settings) *uint32 { return &s.VerifyIntervalMs }, nil, 10_000, 45 * 86_400_000, msText},
-		{"server absence", func(s *logv1.Settings) *uint32 { return &s.ServerAbsenceMs }, nil, 10_000, 7 * 86_400_000, msText},
-		{"catch-up rate", func(s *logv1.Settings) *uint32 { return &s.CatchUpMib }, nil, 1, 100_000, times(1, " MiB/s")},
-		{"level", func(s *logv1.Settings) *uint32 { return &s.Level }, nil, 1, Level, plain},
-	}
-	for i := range list {
-		list[i].value = list[i].of(s)
-	}
-	return list
+	return nil
 }
 
-func msText(ms uint32) string { return text.Millis(ms).String() }
+// settingsOf returns the fields of s in display order.
+func settingsOf(s *logv1.Settings) []setting {
+	return []setting{
+		// name, value, low, high, text
+		{"renew", &s.RenewMs, 100, minuteMs, msText},
+		{"lease", &s.LeaseMs, 1_000, hourMs, msText},
+		{"long lease", &s.LongLeaseMs, 10_000, dayMs, msText},
+		{"max VM lease", &s.MaxVmLeaseMs, 1_000, hourMs, msText},
+		{"kill time", &s.KillMs, 5_000, MaxKillMs, msText},
+		{"clock drift", &s.DriftPpm, 1_000, MaxDriftPpm, ppmText},
+		{"overcommit", &s.VcpuOvercommitMilli, 1_000, 100_000, milliText},
+		{"disk overcommit", &s.DiskOvercommitMilli, 1_000, 100_000, milliText},
+		{"request memory", &s.DedupeWindowMs, minuteMs, dayMs, msText},
+		{"unprivileged port start", &s.UnprivilegedPortStart, 1, 65_535, numberText},
+		{"default copies", &s.DefaultCopies, 1, vmspec.MaxCopies, numberText},
+		{"copy absence", &s.CopyAbsenceMs, 10_000, 7 * dayMs, msText},
+		{"verify interval", &s.VerifyIntervalMs, 10_000, 45 * dayMs, msText},
+		{"server absence", &s.ServerAbsenceMs, 10_000, 7 * dayMs, msText},
+		{"catch-up rate", &s.CatchUpMib, 1, 100_000, rateText},
+		{"level", &s.Level, 1, Level, numberText},
+	}
+}
+
+func msText(ms uint32) string       { return text.Millis(ms).String() }
+func ppmText(ppm uint32) string     { return fmt.Sprintf("%.4g%%", float64(ppm)/1e4) }
+func milliText(milli uint32) string { return fmt.Sprintf("%.4g", float64(milli)/1e3) }
+func rateText(mib uint32) string    { return fmt.Sprintf("%.4g MiB/s", float64(mib)) }
+func numberText(n uint32) string    { return fmt.Sprint(n) }
 
 // FenceWindow returns the time after a grant by which all VMs under that lease have ended, in nanoseconds
 // of the leader's clock. With lease L, kill time K and clock drift r, it is
@@ -112,36 +139,39 @@ func msText(ms uint32) string { return text.Millis(ms).String() }
 func FenceWindow(s *logv1.Settings, leaseMs uint32) int64 {
 	r := float64(s.GetDriftPpm()) / 1e6
 	k := float64(s.GetKillMs())
-	return int64((float64(leaseMs)/(1-r) + k) * (1 + r) * 1e6)
+	return int64((float64(leaseMs)/(1-r) + k) * (1 + r) * Millisecond)
 }
 
 // MergeSettings returns old with the non-zero fields of given applied, or an error if a value is out
 // of range.
 func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
-	if l := given.GetLevel(); l != 0 && l != old.GetLevel() {
-		return nil, InvalidSettingError(text.LevelIsAutomatic.With(l))
+	if level := given.GetLevel(); level != 0 && level != old.GetLevel() {
+		return nil, InvalidSettingError(text.LevelIsAutomatic.With(level))
 	}
 
 	next := logv1.Clone(old)
 	proto.Merge(next, given)
 	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check
+
 	next, err := CompleteSettings(next)
-	if next != nil {
-		next.Level = old.GetLevel()
+	if err != nil {
+		return nil, err
 	}
-	return next, err
+	next.Level = old.GetLevel()
+	return next, nil
 }
 
 // DescribeSettingChanges describes the differences between old and next.
 func DescribeSettingChanges(old, next *logv1.Settings) string {
-	var list []string
-	for _, f := range settingsOf(next) {
-		if was := *f.of(old); was != *f.value {
-			list = append(list, text.SettingChanged.With(f.name, f.text(*f.value), f.text(was)))
+	var changes []string
+	oldFields := settingsOf(old)
+	for i, field := range settingsOf(next) {
+		if oldValue := *oldFields[i].value; oldValue != *field.value {
+			changes = append(changes, text.SettingChanged.With(field.name, field.text(*field.value), field.text(oldValue)))
 		}
 	}
 	if old.GetBlockLan() != next.GetBlockLan() {
-		list = append(list, text.SettingChanged.With("block LAN", next.GetBlockLan(), old.GetBlockLan()))
+		changes = append(changes, text.SettingChanged.With("block LAN", next.GetBlockLan(), old.GetBlockLan()))
 	}
-	return strings.Join(list, "; ")
+	return strings.Join(changes, "; ")
 }

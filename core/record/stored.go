@@ -17,17 +17,17 @@ func ShortenVM(vm *logv1.VM) *logv1.VM {
 }
 
 func hasSourceTwice(vm *logv1.VM) bool {
-	a := vm.GetWrittenSpec()
-	b := vm.GetSpec()
-	switch a.GetSource().(type) {
+	written := vm.GetWrittenSpec()
+	resolved := vm.GetSpec()
+	switch written.GetSource().(type) {
 	case *blixardv1.VMSpec_Boot:
-		return logv1.Equal(a.GetBoot(), b.GetBoot())
+		return logv1.Equal(written.GetBoot(), resolved.GetBoot())
 	case *blixardv1.VMSpec_Process:
-		return logv1.Equal(a.GetProcess(), b.GetProcess())
+		return logv1.Equal(written.GetProcess(), resolved.GetProcess())
 	case *blixardv1.VMSpec_Nixos:
-		return logv1.Equal(a.GetNixos(), b.GetNixos())
+		return logv1.Equal(written.GetNixos(), resolved.GetNixos())
 	case *blixardv1.VMSpec_Flake:
-		return logv1.Equal(a.GetFlake(), b.GetFlake())
+		return logv1.Equal(written.GetFlake(), resolved.GetFlake())
 	}
 	return false // a container image is resolved
 }
@@ -46,8 +46,9 @@ func NewAnswer(cmd *logv1.Command, resp *logv1.Response) *logv1.DedupeRecord {
 	if sent == nil || !logv1.Equal(sent, resp.GetVm().GetWrittenSpec()) {
 		return &logv1.DedupeRecord{Response: resp}
 	}
+
 	vm := ShortenVM(resp.GetVm())
-	if vm == resp.GetVm() {
+	if vm == resp.GetVm() { // ShortenVM has not copied it
 		vm = logv1.Shallow(vm)
 	}
 	vm.WrittenSpec = nil

@@ -78,7 +78,9 @@ func IsStandbyOn(vm *logv1.VM, node uint64) bool {
 
 // EnforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
 func EnforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
-	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !IsStandbyOn(vm, node.Id) { // the guest of a standby never runs
+	// The guest of a standby never runs.
+	mayOutliveShim := vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts())
+	if mayOutliveShim && !IsStandbyOn(vm, node.Id) {
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	}
 	return PlacementOn(vm, node.Id).Lease
@@ -92,6 +94,7 @@ func HypervisorOf(vm *logv1.VM) blixardv1.Hypervisor {
 	return vm.Placement.GetHypervisor()
 }
 
+// SameIncarnation reports whether two incarnations are equal. nil equals the zero value.
 func SameIncarnation(a, b *logv1.Incarnation) bool {
 	return a.GetGeneration() == b.GetGeneration() && a.GetIndex() == b.GetIndex()
 }
@@ -141,7 +144,8 @@ func ImageMounts(vm *logv1.VM) (mounts []*blixardv1.VolumeMount) {
 
 // IsImageVolume reports whether a volume of a VM's spec is there because of its image.
 func IsImageVolume(vm *logv1.VM, name string) bool {
-	return vm.WrittenSpec.GetImage() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == name })
+	isNamed := func(m *blixardv1.VolumeMount) bool { return m.Volume == name }
+	return vm.WrittenSpec.GetImage() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, isNamed)
 }
 
 // HostPorts returns the host ports that the flake of a spec forwards, sorted.

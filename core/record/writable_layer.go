@@ -33,122 +33,155 @@ func ImageOf(spec *blixardv1.VMSpec) string {
 
 // newNumber returns a number that no writable layer of the VM has had. The VM may have come from another cluster.
 func (c ImageChange) newNumber() uint64 {
-	was := programOf(c.Old.Spec)
-	return max(c.Meta.Generation<<40|c.Meta.Applied, slices.Max(append([]uint64{was.WritableLayer}, was.KeptWritableLayers...))+1)
+	const indexBits = 40
+	fromEntry := c.Meta.Generation<<indexBits | c.Meta.Applied
+
+	old := programOf(c.Old.Spec)
+	highest := old.WritableLayer
+	for _, layer := range old.KeptWritableLayers {
+		highest = max(highest, layer)
+	}
+	return max(fromEntry, highest+1)
 }
 
 // works reports whether the newest spec of a VM is a success: its program is running and healthy, or has ended with 0.
 func works(vm *logv1.VM) bool {
-	st := vm.GetStatus()
-	isHealthy := st.GetHealth() == logv1.HealthState_HEALTH_STATE_HEALTHY || st.GetHealth() == logv1.HealthState_HEALTH_STATE_UNSPECIFIED
-	if st.GetSpecGeneration() != vm.SpecGeneration || st.GetFailures() != 0 {
+	status := vm.GetStatus()
+	if status.GetSpecGeneration() != vm.SpecGeneration || status.GetFailures() != 0 {
 		return false
 	}
 
-	if st.GetPhase() == logv1.Phase_PHASE_RUNNING {
-		return isHealthy
+	if status.GetPhase() == logv1.Phase_PHASE_RUNNING {
+		return status.GetHealth() == logv1.HealthState_HEALTH_STATE_HEALTHY || status.GetHealth() == logv1.HealthState_HEALTH_STATE_UNSPECIFIED
 	}
-	return st.GetPhase() == logv1.Phase_PHASE_STOPPED && HasFinished(vm)
+	return status.GetPhase() == logv1.Phase_PHASE_STOPPED && HasFinished(vm)
 }
 
 // kept returns the present writable layer, and the kept ones that a rollback can reach.
 func (c ImageChange) kept() []uint64 {
-	was := programOf(c.Old.Spec)
-	older := slices.DeleteFunc(slices.Clone(was.KeptWritableLayers), func(n uint64) bool {
-		return !slices.ContainsFunc(c.History, func(g *logv1.Generation) bool { return programOf(g.Spec).GetWritableLayer() == n })
-	})
+	old := programOf(c.Old.Spec)
+	isUnreachable := func(layer uint64) bool { return !c.historyUses(layer) }
+	older := slices.DeleteFunc(slices.Clone(old.KeptWritableLayers), isUnreachable)
+
+	// The last layer that has worked comes first.
 	if works(c.Old) {
-		return slices.Insert(older, 0, was.WritableLayer)
+		return slices.Insert(older, 0, old.WritableLayer)
 	}
-	return append(older, was.WritableLayer)
+	return append(older, old.WritableLayer)
+}
+
+func (c ImageChange) historyUses(layer uint64) bool {
+	return slices.ContainsFunc(c.History, func(g *logv1.Generation) bool { return programOf(g.Spec).GetWritableLayer() == layer })
+}
+
+// keptExcept returns the result of kept without one layer.
+func (c ImageChange) keptExcept(layer uint64) []uint64 {
+	return slices.DeleteFunc(c.kept(), func(other uint64) bool { return other == layer })
 }
 
 // Update sets the writable layers of the next spec. Another name of the same image changes nothing.
 func (c ImageChange) Update(next *blixardv1.VMSpec) {
-	was := programOf(c.Old.Spec)
-	p := programOf(next)
-	if was == nil {
+	old := programOf(c.Old.Spec)
+	if old == nil {
 		return
 	}
 
-	switch {
-	case ImageOf(next) == ImageOf(c.Old.Spec):
-		p.Image = was.Image
-		p.WritableLayer = was.WritableLayer
-		p.KeptWritableLayers = was.KeptWritableLayers
-	default:
-		kept := c.kept()
-		p.WritableLayer = c.newNumber()
-		p.KeptWritableLayers = kept
-		if works(c.Old) { // its predecessor stays, because this update has not succeeded yet
-			p.KeptWritableLayers = p.KeptWritableLayers[:min(2, len(p.KeptWritableLayers))]
-		}
+	program := programOf(next)
+	if ImageOf(next) == ImageOf(c.Old.Spec) {
+		program.Image = old.Image
+		program.WritableLayer = old.WritableLayer
+		program.KeptWritableLayers = old.KeptWritableLayers
+		return
 	}
+
+	// If the present layer works, only it and its predecessor stay. The predecessor stays because this update has not succeeded yet.
+	kept := c.kept()
+	if works(c.Old) {
+		kept = kept[:min(2, len(kept))]
+	}
+	program.WritableLayer = c.newNumber()
+	program.KeptWritableLayers = kept
 }
 
 // Rollback returns an earlier generation with its writable layer, or with a new one if a guest may have deleted that.
 func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
-	was := programOf(c.Old.Spec)
-	if was == nil || g.WrittenSpec.GetImage() == nil {
+	old := programOf(c.Old.Spec)
+	if old == nil || g.WrittenSpec.GetImage() == nil {
 		return g
 	}
 
 	g = logv1.Clone(g)
-	p := programOf(g.Spec)
-	p.KeptWritableLayers = was.KeptWritableLayers
-	if p.WritableLayer == was.WritableLayer {
+	program := programOf(g.Spec)
+	program.KeptWritableLayers = old.KeptWritableLayers
+	if program.WritableLayer == old.WritableLayer {
 		return g
 	}
-	if !slices.Contains(was.KeptWritableLayers, p.WritableLayer) {
-		p.WritableLayer = c.newNumber()
+
+	if !slices.Contains(old.KeptWritableLayers, program.WritableLayer) {
+		program.WritableLayer = c.newNumber()
 	}
-	p.KeptWritableLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == p.WritableLayer })
+	program.KeptWritableLayers = c.keptExcept(program.WritableLayer)
 	return g
 }
 
 // Revert sets the writable layers of the next spec for a snapshot that has the given one. The snapshot brings that
 // layer back even if a guest has deleted it. The present layers are kept, because the revert may be cancelled.
 func (c ImageChange) Revert(next *blixardv1.VMSpec, layer uint64) {
-	p := programOf(next)
-	if p == nil || programOf(c.Old.Spec) == nil {
+	program := programOf(next)
+	if program == nil || programOf(c.Old.Spec) == nil {
 		return
 	}
-	p.WritableLayer = layer
-	p.KeptWritableLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == layer })
+	program.WritableLayer = layer
+	program.KeptWritableLayers = c.keptExcept(layer)
 }
 
 // KeepVolumes gives the next spec the unnamed volumes at some paths. The result is one that the spec would leave unused, or nil.
 // A volume that a rollback has detached returns with the next image that has its path. volume returns the record with a name.
 func (c ImageChange) KeepVolumes(next *blixardv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *blixardv1.VolumeMount) {
 	isSameImage := ImageOf(next) == ImageOf(c.Old.Spec)
-	for _, m := range ImageMounts(c.Old) {
-		isNamed := slices.ContainsFunc(next.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == m.Volume })
-		isWanted := slices.Contains(paths, m.MountPoint) || (isSameImage && !slices.Contains(c.Old.WrittenSpec.GetImage().Volumes, m.MountPoint))
-		if isNamed || slices.Contains(detach, m.MountPoint) {
+	for _, mount := range ImageMounts(c.Old) {
+		isNamed := slices.ContainsFunc(next.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == mount.Volume })
+		if isNamed || slices.Contains(detach, mount.MountPoint) {
 			continue
 		}
 
-		isMounted := isWanted && vmspec.AddImageMount(next, m)
+		// A volume that only the image declares stays for as long as the image does.
+		isFromSameImage := isSameImage && !slices.Contains(c.Old.WrittenSpec.GetImage().Volumes, mount.MountPoint)
+		isWanted := isFromSameImage || slices.Contains(paths, mount.MountPoint)
+		if !isWanted {
+			return mount
+		}
+		isMounted := vmspec.AddImageMount(next, mount)
 		if !isMounted {
-			return m
+			return mount
 		}
 	}
 
+	c.reattachVolumes(next, paths, detach, volume)
+	return nil
+}
+
+// reattachVolumes mounts the unnamed volumes that earlier specs had at the paths. The newest one at a path is used.
+func (c ImageChange) reattachVolumes(next *blixardv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) {
 	for _, g := range slices.Backward(c.History) {
-		for _, m := range ImageMounts(&logv1.VM{Spec: g.Spec, WrittenSpec: g.WrittenSpec}) {
-			if v := volume(m.Volume); v != nil && !v.Deleting && slices.Contains(paths, m.MountPoint) && !slices.Contains(detach, m.MountPoint) {
-				AddImageVolume(next, m.Volume, m.MountPoint, 0)
+		earlier := &logv1.VM{Spec: g.Spec, WrittenSpec: g.WrittenSpec}
+		for _, mount := range ImageMounts(earlier) {
+			stored := volume(mount.Volume)
+			exists := stored != nil && !stored.Deleting
+			isWanted := slices.Contains(paths, mount.MountPoint) && !slices.Contains(detach, mount.MountPoint)
+			if exists && isWanted {
+				AddImageVolume(next, mount.Volume, mount.MountPoint, 0)
 			}
 		}
 	}
-	return nil
 }
 
 const diskPrefix = "image-volume-"
 
 // AddImageVolume mounts an unnamed volume unless its path has a mount, and reports whether it did. The disk gets the first free number from n on.
 func AddImageVolume(spec *blixardv1.VMSpec, name, path string, n int) bool {
-	for slices.ContainsFunc(spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Disk == fmt.Sprint(diskPrefix, n) }) {
+	hasNumber := func(m *blixardv1.VolumeMount) bool { return m.Disk == fmt.Sprint(diskPrefix, n) }
+	for slices.ContainsFunc(spec.Volumes, hasNumber) {
 		n++
 	}
 	return vmspec.AddImageMount(spec, &blixardv1.VolumeMount{Volume: name, Disk: fmt.Sprint(diskPrefix, n), MountPoint: path})

@@ -27,12 +27,15 @@ func (x *Catalog) String() string { return fmt.Sprintf("%q %q", x.keys.Keys(), x
 // Update replaces the entries of the record old with those of now. Either may be nil.
 func (x *Catalog) Update(key string, old, now proto.Message) {
 	oldKind, oldName := identify(old)
-	newKind, newName := identify(now)
-	kind := max(oldKind, newKind) // a nil message has kind 0
-	if kind == 0 {
+	kind, newName := identify(now)
+	if now == nil {
+		kind = oldKind
+	}
+	if kind == 0 { // this type has no terms
 		return
 	}
 
+	// This runs for each change of a record, so the usual case allocates nothing, and skips the terms that rarely change.
 	var oldBuffer, newBuffer [4]Term
 	oldTerms := appendState(oldBuffer[:0], old)
 	newTerms := appendState(newBuffer[:0], now)
@@ -60,27 +63,31 @@ func Find[M proto.Message](x *Catalog, after string, terms ...Term) iter.Seq[str
 	var none M
 	kind, _ := identify(none)
 	return func(yield func(string) bool) {
-		from := after + "\x00" // the lowest name that can still match
-		matched := 0           // how many terms in a row have that name
+		candidate := after + "\x00" // the lowest name that can still match
+		matched := 0                // how many terms in a row have that name
+
+		// The terms take turns. Each one confirms the candidate, or replaces it by its own next name.
 		for i := 0; ; i = (i + 1) % len(terms) {
-			name, key := x.seek(terms[i].prefix(kind), from)
+			name, key := x.seek(terms[i].prefix(kind), candidate)
 			if key == "" {
 				return
 			}
 
-			if name != from {
-				from = name
-				matched = 0
+			if name == candidate {
+				matched++
+			} else {
+				candidate = name
+				matched = 1
 			}
-			matched++
+			if matched < len(terms) {
+				continue
+			}
 
-			if matched == len(terms) {
-				if !yield(key) {
-					return
-				}
-				from = name + "\x00"
-				matched = 0
+			if !yield(key) {
+				return
 			}
+			candidate = name + "\x00"
+			matched = 0
 		}
 	}
 }

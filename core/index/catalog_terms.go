@@ -102,41 +102,27 @@ func identify(record proto.Message) (kind byte, name string) {
 // isSameConfig reports whether two versions of a record certainly have the same result of appendConfig.
 // Nearly every entry of the log stores a VM and a node, and leaves these pointers as they are.
 func isSameConfig(old, now proto.Message) bool {
-	switch o := old.(type) {
+	switch old := old.(type) {
 	case *logv1.VM:
-		n, ok := now.(*logv1.VM)
-		return ok && o.Tags == n.Tags && o.Spec == n.Spec
+		vm, isVM := now.(*logv1.VM)
+		return isVM && old.Tags == vm.Tags && old.Spec == vm.Spec
 	case *logv1.Node:
-		n, ok := now.(*logv1.Node)
-		return ok && o.Level == n.Level && o.Tags == n.Tags && o.Host.GetFacts() == n.Host.GetFacts()
+		node, isNode := now.(*logv1.Node)
+		if !isNode {
+			return false
+		}
+		return old.Level == node.Level && old.Tags == node.Tags && old.Host.GetFacts() == node.Host.GetFacts()
 	}
 	return false
 }
 
 // appendConfig appends the terms of a record that rarely change.
 func appendConfig(terms []Term, record proto.Message) []Term {
-	var labels map[string]string
-	if r, ok := record.(interface{ GetTags() *logv1.Tags }); ok {
-		labels = r.GetTags().GetLabels()
-	}
-
 	switch r := record.(type) {
 	case *logv1.VM:
-		if project := r.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
-			terms = append(terms, OfProject(project))
-		}
-		for _, nic := range r.Spec.NetworkInterfaces() {
-			for _, p := range nic.Ports {
-				terms = append(terms, NearPorts(p.HostPort, vmspec.LastPort(vmspec.HostPorts(p)))...)
-			}
-		}
+		terms = appendVMConfig(terms, r)
 	case *logv1.Node:
-		terms = append(terms, Listed, AtLevel(r.Level))
-		terms = appendIf(terms, HasNix, r.Host.GetFacts().GetNix())
-		labels = placement.HostLabels(r)
-		for _, h := range r.Host.GetFacts().GetHypervisors() {
-			terms = appendIf(terms, WithHypervisor(h.Hypervisor, h.Version), h.Version != "")
-		}
+		terms = appendNodeConfig(terms, r)
 	case *logv1.ClusterVolume:
 		terms = appendIf(terms, Listed, r.Owner == "")
 	case *logv1.ClusterNetwork:
@@ -149,15 +135,50 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 		terms = appendNodes(terms, r.Nodes)
 	case *logv1.Secret:
 		terms = append(terms, Listed)
-		labels = r.Labels
 	case *logv1.User:
 		terms = append(terms, OnNode(r.NodeId))
 	}
 
-	if len(labels) == 0 {
-		return terms
+	if labels := labelsOf(record); len(labels) > 0 {
+		terms = append(terms, Labels(labels)...)
 	}
-	return append(terms, Labels(labels)...)
+	return terms
+}
+
+func appendVMConfig(terms []Term, vm *logv1.VM) []Term {
+	if project := vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
+		terms = append(terms, OfProject(project))
+	}
+	for _, nic := range vm.Spec.NetworkInterfaces() {
+		for _, port := range nic.Ports {
+			lastPort := vmspec.LastPort(vmspec.HostPorts(port))
+			terms = append(terms, NearPorts(port.HostPort, lastPort)...)
+		}
+	}
+	return terms
+}
+
+func appendNodeConfig(terms []Term, node *logv1.Node) []Term {
+	facts := node.Host.GetFacts()
+	terms = append(terms, Listed, AtLevel(node.Level))
+	terms = appendIf(terms, HasNix, facts.GetNix())
+	for _, h := range facts.GetHypervisors() {
+		terms = appendIf(terms, WithHypervisor(h.Hypervisor, h.Version), h.Version != "")
+	}
+	return terms
+}
+
+// labelsOf returns the labels by which a record is found.
+func labelsOf(stored proto.Message) map[string]string {
+	switch r := stored.(type) {
+	case *logv1.Node:
+		return placement.HostLabels(r)
+	case *logv1.Secret:
+		return r.Labels
+	case interface{ GetTags() *logv1.Tags }:
+		return r.GetTags().GetLabels()
+	}
+	return nil
 }
 
 // appendState appends the other terms of a record.
@@ -165,7 +186,9 @@ func appendState(terms []Term, stored proto.Message) []Term {
 	switch r := stored.(type) {
 	case *logv1.VM:
 		isPlaced := r.Placement != nil || r.Migration.GetOther() != nil
-		terms = appendIf(terms, CallsPeers, isPlaced && (record.IsMigrating(r) || r.Status.GetBuiltGeneration() != r.SpecGeneration))
+		isBuilt := r.Status.GetBuiltGeneration() == r.SpecGeneration
+		needsPeers := record.IsMigrating(r) || !isBuilt
+		terms = appendIf(terms, CallsPeers, isPlaced && needsPeers)
 		return appendNodes(terms, r.Runner.GetNodes())
 	case *logv1.ClusterVolume:
 		return appendIf(terms, Searching, r.Search != nil)

@@ -107,9 +107,11 @@ func (x *Usage) countSpec(vm string, spec *blixardv1.VMSpec, pins *logv1.Pins, d
 
 func (x *Usage) count(thing, vm string, delta int) {
 	key := thing + "\x00" + vm
-	if count, _ := x.counts.Get(key); count+delta == 0 {
+	count, _ := x.counts.Get(key) // 0 for a new key
+	count += delta
+	if count == 0 {
 		x.counts.Delete(key)
 	} else {
-		x.counts.Set(key, count+delta)
+		x.counts.Set(key, count)
 	}
 }

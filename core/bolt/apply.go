@@ -42,8 +42,8 @@ func applyOps(tx *bbolt.Tx, s *summaries, values *sealer, lists ...[]core.Op) er
 
 // put stores the summaries in our own bucket.
 func (s *summaries) put(b *bbolt.Bucket) error {
-	v, _ := sealValue(ownTable, summaryKey, s.encode())
-	return b.Put(summaryKey, v)
+	stored, _ := sealValue(ownTable, summaryKey, s.encode())
+	return b.Put(summaryKey, stored)
 }
 
 func applyOp(tx *bbolt.Tx, s *summary, values *sealer, op core.Op) error {
@@ -101,15 +101,17 @@ func dropFromSummary(b *bbolt.Bucket, s *summary, key []byte) error {
 // removeRange deletes [from, to); an empty to is the end. The keys are collected
 // first: a bbolt cursor skips records when it deletes as it goes.
 func removeRange(b *bbolt.Bucket, s *summary, from, to []byte) error {
+	isInRange := func(key []byte) bool { return len(to) == 0 || bytes.Compare(key, to) < 0 }
+
 	var keys [][]byte
-	c := b.Cursor()
-	for k, v := c.Seek(from); k != nil && (len(to) == 0 || bytes.Compare(k, to) < 0); k, v = c.Next() {
-		crc, err := crcOf(v)
+	cursor := b.Cursor()
+	for key, stored := cursor.Seek(from); key != nil && isInRange(key); key, stored = cursor.Next() {
+		crc, err := crcOf(stored)
 		if err != nil {
 			return err
 		}
 		s.drop(crc)
-		keys = append(keys, bytes.Clone(k))
+		keys = append(keys, bytes.Clone(key))
 	}
 
 	for _, k := range keys {

@@ -57,6 +57,7 @@ func (d *Disk) Write(b core.Batch) {
 			panic(fmt.Sprintf("bolt: operation %d of batch %d: %v", i, b.Seq, err))
 		}
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.closed {
@@ -77,6 +78,7 @@ func (d *Disk) Close() error {
 	if d.wal.file != nil {
 		_ = d.wal.file.Close() // each write was synced
 	}
+
 	if errors.Is(d.failed, errPanic) {
 		releaseFile(d.file)
 		return d.failed
@@ -150,21 +152,35 @@ func (d *Disk) commitBatches(group []core.Batch) error {
 		return errGate
 	}
 
-	ops := slices.Clip(group[0].Ops)
+	ops := slices.Clip(group[0].Ops) // append must not write into the caller's array
 	for _, b := range group[1:] {
 		ops = append(ops, b.Ops...)
 	}
-	if appended, err := d.wal.tryAppend(ops); appended || err != nil {
+
+	isAppended, err := d.wal.tryAppend(ops)
+	if err != nil {
 		return err
 	}
+	if isAppended {
+		return nil
+	}
 
+	// The log is full, or may not be used before a checkpoint, or does not exist yet.
 	if d.wal.file == nil {
-		d.wal, _ = createWAL(d.path + walSuffix) // without space for it, writes are only slower
+		d.wal, err = createWAL(d.path + walSuffix)
+		if err != nil { // without the log, writes are only slower
+			return d.checkpoint(ops, withoutWAL)
+		}
 	}
-	if d.wal.file == nil {
-		return d.checkpoint(ops, 0)
-	}
-	return d.checkpoint(ops, rand.Uint64()|1) // an odd id differs from 0, and from that of unused sectors
+	return d.checkpoint(ops, newCheckpointID())
+}
+
+// withoutWAL is the id of a checkpoint that no write-ahead log follows.
+const withoutWAL = 0
+
+// newCheckpointID returns a random id. An odd one differs from withoutWAL, and from the id in unused sectors.
+func newCheckpointID() uint64 {
+	return rand.Uint64() | 1
 }
 
 // removeWAL moves the content of the write-ahead log into the database, which is then complete without it.
@@ -175,16 +191,18 @@ func (d *Disk) removeWAL() error {
 	if !d.passGate(beforeCommit) {
 		return errGate
 	}
-	if err := d.checkpoint(nil, 0); err != nil {
+	if err := d.checkpoint(nil, withoutWAL); err != nil {
 		return fmt.Errorf("bolt: close %s: %w; %s", d.path, err, adviceFor(err))
 	}
 	return os.Remove(d.path + walSuffix)
 }
 
-// checkpoint writes the operations of the write-ahead log and more in one transaction. With an id of 0, no log follows it.
+// checkpoint writes the operations of the write-ahead log and more in one transaction. Later frames of the log have the id.
 func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	defer recoverFault(&err)()
 	d.values.reset()
+
+	// The summaries in memory change only if the transaction succeeds.
 	changed := d.summaries
 	changed.checkpoint = id
 
@@ -199,11 +217,8 @@ func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 		return err
 	}
 
-	clear(d.wal.ops)
 	d.summaries = changed
-	d.wal.checkpoint = id
-	d.wal.next = 0
-	d.wal.ops = d.wal.ops[:0]
+	d.wal.restart(id)
 	return nil
 }
 
@@ -214,14 +229,16 @@ func (d *Disk) replayWAL() (image core.Image, err error) {
 	if err != nil {
 		return image, err
 	}
-	if err := applyOps(tx, new(d.summaries), &sealer{}, d.wal.ops); err != nil {
+	scratch := d.summaries // the transaction is rolled back
+	if err := applyOps(tx, &scratch, &sealer{}, d.wal.ops); err != nil {
 		return image, errors.Join(err, tx.Rollback())
 	}
 
-	for t := range core.Table(core.Tables) {
-		c := tableBucket(tx, t).Cursor()
-		for k, v := c.First(); k != nil; k, v = c.Next() {
-			image[t] = append(image[t], core.KV{Key: bytes.Clone(k), Value: bytes.Clone(v[:len(v)-crcLen])})
+	for table := range core.Table(core.Tables) {
+		cursor := tableBucket(tx, table).Cursor()
+		for key, stored := cursor.First(); key != nil; key, stored = cursor.Next() {
+			value := stored[:len(stored)-crcLen]
+			image[table] = append(image[table], core.KV{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 		}
 	}
 	return image, tx.Rollback()

@@ -11,39 +11,49 @@ import (
 // loadImage reads and checks a whole database. For any content, it uses memory and time in proportion to
 // size, and never panics.
 func loadImage(r io.ReaderAt, size int64) (core.Image, summaries, error) {
-	var image core.Image
-	var found summaries
 	f, err := openFile(r, size)
 	if err != nil {
-		return image, found, err
+		return core.Image{}, summaries{}, err
 	}
 	buckets, err := f.readBuckets()
 	if err != nil {
-		return image, found, err
+		return core.Image{}, summaries{}, err
 	}
 	stored, err := f.readSummaries(buckets[string(ownBucket)])
 	if err != nil {
-		return image, found, err
+		return core.Image{}, summaries{}, err
 	}
 
-	for t := range core.Table(core.Tables) {
-		value, ok := buckets[t.String()]
-		if !ok {
-			return image, found, corruptionError("table %s is missing", t)
-		}
-		image[t], found.tables[t], err = f.readTable(t, value)
+	var image core.Image
+	for table := range core.Table(core.Tables) {
+		image[table], err = f.loadTable(table, buckets, stored.tables[table])
 		if err != nil {
-			return core.Image{}, found, fmt.Errorf("table %s: %w", t, err)
-		}
-		if found.tables[t] != stored.tables[t] {
-			return core.Image{}, found, corruptionError("table %s has %d records with checksum %x, want %d with checksum %x",
-				t, found.tables[t].count, found.tables[t].sum, stored.tables[t].count, stored.tables[t].sum)
+			return core.Image{}, summaries{}, err
 		}
 	}
-	if len(buckets) != 1+core.Tables {
-		return core.Image{}, found, corruptionError("the file has %d buckets", len(buckets))
+
+	if len(buckets) != core.Tables+1 { // the tables and ownBucket
+		return core.Image{}, summaries{}, corruptionError("the file has %d buckets", len(buckets))
 	}
 	return image, stored, nil
+}
+
+// loadTable returns the records of a table, if they match its stored summary.
+func (f *file) loadTable(table core.Table, buckets map[string][]byte, want summary) ([]core.KV, error) {
+	header, exists := buckets[table.String()]
+	if !exists {
+		return nil, corruptionError("table %s is missing", table)
+	}
+
+	records, found, err := f.readTable(table, header)
+	if err != nil {
+		return nil, fmt.Errorf("table %s: %w", table, err)
+	}
+	if found != want {
+		return nil, corruptionError("table %s has %d records with checksum %x, want %d with checksum %x",
+			table, found.count, found.sum, want.count, want.sum)
+	}
+	return records, nil
 }
 
 // readBuckets returns the header of each bucket by its name.
@@ -65,6 +75,7 @@ func (f *file) readSummaries(header []byte) (summaries, error) {
 	if header == nil {
 		return summaries{}, corruptionError("bucket %s is missing: this is not a database of blixard", ownBucket)
 	}
+
 	records := map[string][]byte{}
 	err := f.walkBucket(header, func(e element) error {
 		records[string(e.key)] = e.value
@@ -77,14 +88,15 @@ func (f *file) readSummaries(header []byte) (summaries, error) {
 	if err := checkVersion(records[string(versionKey)]); err != nil {
 		return summaries{}, err
 	}
-	if len(records) != 2 {
+	if len(records) != 2 { // the version and the summary
 		return summaries{}, corruptionError("bucket %s has %d records", ownBucket, len(records))
 	}
-	s, _, err := unsealValue(ownTable, summaryKey, records[string(summaryKey)])
+
+	encoded, _, err := unsealValue(ownTable, summaryKey, records[string(summaryKey)])
 	if err != nil {
 		return summaries{}, err
 	}
-	return decodeSummaries(s)
+	return decodeSummaries(encoded)
 }
 
 // checkVersion returns an error unless the stored record has the format version of this program.

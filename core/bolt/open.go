@@ -70,12 +70,9 @@ func Open(path string, opts Options) (*Disk, core.Image, error) {
 	return d, image, nil
 }
 
+// openDisk is Open without the writing goroutine, and without the advice in errors.
 func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
-	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
-		if err := createDatabase(path); err != nil {
-			return nil, core.Image{}, fmt.Errorf("create the file: %w", err)
-		}
-	} else if err != nil {
+	if err := ensureDatabase(path); err != nil {
 		return nil, core.Image{}, err
 	}
 
@@ -99,7 +96,9 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if !info.Mode().IsRegular() {
 		return nil, core.Image{}, fmt.Errorf("the path is not a regular file (%s)", info.Mode())
 	}
-	if err := f.Sync(); err != nil { // the last process may have ended before its sync
+
+	// The last process may have ended before its sync, and the node must not rely on content that a power cut can undo.
+	if err := f.Sync(); err != nil {
 		return nil, core.Image{}, err
 	}
 	image, found, err := loadImage(f, info.Size())
@@ -113,14 +112,27 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 		_ = d.wal.file.Close() // may be nil
 		return nil, core.Image{}, err
 	}
+
 	d.wake = sync.NewCond(&d.mu)
 	d.reserveSpace()
 	return d, image, nil
 }
 
+// ensureDatabase creates an empty database at path, unless a file exists there.
+func ensureDatabase(path string) error {
+	_, err := os.Stat(path)
+	if !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if err := createDatabase(path); err != nil {
+		return fmt.Errorf("create the file: %w", err)
+	}
+	return nil
+}
+
 // attach opens the write-ahead log and bbolt. The result is the image of the last checkpoint with the log's operations.
 func (d *Disk) attach(checkpointed core.Image) (_ core.Image, err error) {
-	if id := d.summaries.checkpoint; id != 0 {
+	if id := d.summaries.checkpoint; id != withoutWAL {
 		d.wal, err = openWAL(d.path+walSuffix, id)
 		if err != nil {
 			return core.Image{}, err
@@ -141,14 +153,14 @@ func (d *Disk) attach(checkpointed core.Image) (_ core.Image, err error) {
 // the open file, so bbolt gets it at once.
 func openBolt(f *os.File, opts Options) (db *bbolt.DB, err error) {
 	defer recoverFault(&err)()
-	b := opts.bbolt()
-	b.OpenFile = func(string, int, os.FileMode) (*os.File, error) { return f, nil }
-	b.Timeout = time.Second
-	return bbolt.Open(f.Name(), 0, b)
+	boltOpts := opts.bbolt()
+	boltOpts.OpenFile = func(string, int, os.FileMode) (*os.File, error) { return f, nil }
+	boltOpts.Timeout = time.Second
+	return bbolt.Open(f.Name(), 0, boltOpts)
 }
 
 // recoverFault converts a panic to an error. This includes faults of the mapped file, after a bad sector
-// or a truncation.
+// or a truncation. Use it as "defer recoverFault(&err)()".
 func recoverFault(err *error) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {
@@ -167,17 +179,22 @@ func lockFile(f *os.File, wait time.Duration) error {
 	if wait == 0 {
 		wait = time.Second
 	}
-	for until := time.Now().Add(wait); ; time.Sleep(20 * time.Millisecond) {
+
+	const retryInterval = 20 * time.Millisecond
+	deadline := time.Now().Add(wait)
+	for {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		switch {
 		case err == nil:
 			return nil
-		case errors.Is(err, syscall.EINTR):
-		case !errors.Is(err, syscall.EWOULDBLOCK):
+		case errors.Is(err, syscall.EWOULDBLOCK):
+			if time.Now().After(deadline) {
+				return ErrInUse
+			}
+		case !errors.Is(err, syscall.EINTR):
 			return fmt.Errorf("lock the file: %w", err)
-		case time.Now().After(until):
-			return ErrInUse
 		}
+		time.Sleep(retryInterval)
 	}
 }
 
@@ -212,9 +229,9 @@ func createDatabase(path string) error {
 	}
 
 	// Other temporary files are from crashes, or from processes that have lost the race.
-	stale, _ := filepath.Glob(path + ".new-*")
-	for _, s := range stale {
-		_ = os.Remove(s)
+	leftovers, _ := filepath.Glob(path + ".new-*")
+	for _, leftover := range leftovers {
+		_ = os.Remove(leftover)
 	}
 	return durable.SyncDir(dir)
 }
@@ -227,24 +244,31 @@ func formatDatabase(name string) (err error) {
 		return err
 	}
 
-	err = db.Update(func(tx *bbolt.Tx) error {
-		for t := range core.Table(core.Tables) {
-			if _, err := tx.CreateBucket(bucketName(t)); err != nil {
-				return err
-			}
-		}
-		b, err := tx.CreateBucket(ownBucket)
-		if err != nil {
-			return err
-		}
-		v, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, version))
-		if err := b.Put(versionKey, v); err != nil {
-			return err
-		}
-		return (&summaries{}).put(b)
-	})
-	if err == nil {
-		err = db.Sync()
+	if err := db.Update(createBuckets); err != nil {
+		return errors.Join(err, db.Close())
 	}
-	return errors.Join(err, db.Close())
+	if err := db.Sync(); err != nil {
+		return errors.Join(err, db.Close())
+	}
+	return db.Close()
+}
+
+// createBuckets creates the empty tables, and our own bucket with the version and the summaries.
+func createBuckets(tx *bbolt.Tx) error {
+	for table := range core.Table(core.Tables) {
+		if _, err := tx.CreateBucket(bucketName(table)); err != nil {
+			return err
+		}
+	}
+
+	own, err := tx.CreateBucket(ownBucket)
+	if err != nil {
+		return err
+	}
+	storedVersion, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, version))
+	if err := own.Put(versionKey, storedVersion); err != nil {
+		return err
+	}
+	var empty summaries
+	return empty.put(own)
 }

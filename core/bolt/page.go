@@ -39,6 +39,30 @@ const (
 	metaPageSpan = headerLen + metaLen
 )
 
+// The offsets of the fields above. The first field of each part is at 0.
+const (
+	pageFlagsAt    = 8
+	pageCountAt    = 10
+	pageOverflowAt = 12
+
+	leafPosAt       = 4
+	leafKeySizeAt   = 8
+	leafValueSizeAt = 12
+
+	branchKeySizeAt = 4
+	branchPageAt    = 8
+
+	bucketSequenceAt = 8
+
+	metaVersionAt  = 4
+	metaPageSizeAt = 8
+	metaRootAt     = 16
+	metaFreelistAt = 32
+	metaPagesAt    = 40
+	metaTxAt       = 48
+	metaChecksumAt = 56
+)
+
 var native = binary.NativeEndian
 
 // meta is the content of one of the two meta pages.
@@ -75,6 +99,7 @@ func openFile(r io.ReaderAt, size int64) (*file, error) {
 	if first.pageSize != second.pageSize || !alternates || !isSuccessive {
 		return nil, corruptionError("the two meta pages are not of successive transactions (%d and %d)", first.tx, second.tx)
 	}
+
 	if limit := uint64(size) / newest.pageSize; newest.pages > limit {
 		return nil, corruptionError("the file is truncated: it should have %d pages of %d bytes, but has %d",
 			newest.pages, newest.pageSize, limit)
@@ -87,30 +112,37 @@ func readMeta(r io.ReaderAt, offset int64) (meta, error) {
 	if err := readFull(r, page[:], offset); err != nil {
 		return meta{}, err
 	}
-	b := page[headerLen:]
+
+	fields := page[headerLen:]
 	sum := fnv.New64a()
-	sum.Write(b[:metaLen-8])
+	sum.Write(fields[:metaChecksumAt])
 	m := meta{
-		pageSize: uint64(native.Uint32(b[8:])),
-		root:     native.Uint64(b[16:]),
-		pages:    native.Uint64(b[40:]),
-		tx:       native.Uint64(b[48:]),
+		pageSize: uint64(native.Uint32(fields[metaPageSizeAt:])),
+		root:     native.Uint64(fields[metaRootAt:]),
+		pages:    native.Uint64(fields[metaPagesAt:]),
+		tx:       native.Uint64(fields[metaTxAt:]),
 	}
+	format := native.Uint32(fields[metaVersionAt:])
+	hasFreelist := native.Uint64(fields[metaFreelistAt:]) != noFreelist
 
 	switch {
-	case native.Uint32(b) != magic:
+	case native.Uint32(fields) != magic:
 		return m, corruptionError("no meta page at byte %d: this is not a database of blixard, or its first pages are lost", offset)
-	case native.Uint64(b[metaLen-8:]) != sum.Sum64():
+	case native.Uint64(fields[metaChecksumAt:]) != sum.Sum64():
 		return m, corruptionError("the meta page at byte %d does not match its checksum", offset)
-	case native.Uint32(b[4:]) != boltVersion:
-		return m, corruptionError("the meta page at byte %d has version %d", offset, native.Uint32(b[4:]))
-	case m.pageSize < minPageSize || m.pageSize > maxPageSize || m.pageSize&(m.pageSize-1) != 0:
+	case format != boltVersion:
+		return m, corruptionError("the meta page at byte %d has version %d", offset, format)
+	case !isValidPageSize(m.pageSize):
 		return m, corruptionError("the meta page at byte %d has an invalid page size of %d bytes", offset, m.pageSize)
-	case m.tx > 1 && native.Uint64(b[32:]) != noFreelist:
-		// The first two transactions are bbolt's own, and do store one.
+	case hasFreelist && m.tx > 1: // the first two transactions are bbolt's own, and do store one
 		return m, corruptionError("the meta page at byte %d has a free list, which blixard does not use", offset)
 	}
 	return m, nil
+}
+
+func isValidPageSize(size uint64) bool {
+	isPowerOfTwo := size&(size-1) == 0
+	return isPowerOfTwo && minPageSize <= size && size <= maxPageSize
 }
 
 // readFull fills b from the file of bbolt. The end of the file is ErrCorrupt, and an I/O error is not.
@@ -144,33 +176,36 @@ func (f *file) readNode(id uint64) (*node, error) {
 	if err := f.claimPages(id, 1); err != nil {
 		return nil, err
 	}
-	b := make([]byte, f.pageSize)
+
+	content := make([]byte, f.pageSize)
 	offset := int64(id * f.pageSize)
-	if err := readFull(f.r, b, offset); err != nil {
+	if err := readFull(f.r, content, offset); err != nil {
 		return nil, err
 	}
-	if got := native.Uint64(b); got != id {
+	if got := native.Uint64(content); got != id {
 		return nil, corruptionError("page %d has the number %d", id, got)
 	}
 
-	if more := uint64(native.Uint32(b[12:])); more > 0 {
-		if err := f.claimPages(id+1, more); err != nil {
+	// The header has the number of further pages, so a large node is read again in full.
+	if overflow := uint64(native.Uint32(content[pageOverflowAt:])); overflow > 0 {
+		if err := f.claimPages(id+1, overflow); err != nil {
 			return nil, err
 		}
-		b = make([]byte, (1+more)*f.pageSize)
-		if err := readFull(f.r, b, offset); err != nil {
+		content = make([]byte, (1+overflow)*f.pageSize)
+		if err := readFull(f.r, content, offset); err != nil {
 			return nil, err
 		}
 	}
 
-	n, err := parseNode(b)
+	parsed, err := parseNode(content)
 	if err != nil {
 		return nil, fmt.Errorf("page %d: %w", id, err)
 	}
-	if want := (uint64(n.used) + f.pageSize - 1) / f.pageSize * f.pageSize; want != uint64(len(b)) {
-		return nil, corruptionError("page %d has %d bytes, but its content needs %d", id, len(b), n.used)
+	neededPages := (uint64(parsed.used) + f.pageSize - 1) / f.pageSize
+	if neededPages*f.pageSize != uint64(len(content)) {
+		return nil, corruptionError("page %d has %d bytes, but its content needs %d", id, len(content), parsed.used)
 	}
-	return n, nil
+	return parsed, nil
 }
 
 // element is a key with its value in a leaf, or with its page in a branch.
@@ -188,90 +223,107 @@ type node struct {
 
 // parseNode reads a page exactly as bbolt packs it: the elements, then key and
 // value of each, in order, without a gap.
-func parseNode(b []byte) (*node, error) {
-	flags := native.Uint16(b[8:])
-	count := int(native.Uint16(b[10:]))
-	n := &node{leaf: flags == leafFlag, used: headerLen + count*leafLen}
+func parseNode(page []byte) (*node, error) {
+	flags := native.Uint16(page[pageFlagsAt:])
 	if flags != leafFlag && flags != branchFlag {
 		return nil, corruptionError("the page is neither a leaf nor a branch (%#x)", flags)
 	}
-	if !n.leaf && count == 0 {
+
+	count := int(native.Uint16(page[pageCountAt:]))
+	parsed := &node{leaf: flags == leafFlag, used: headerLen + count*leafLen}
+	if !parsed.leaf && count == 0 {
 		return nil, corruptionError("the branch has no children")
 	}
-	if n.used > len(b) {
+	if parsed.used > len(page) {
 		return nil, corruptionError("the %d elements do not fit", count)
 	}
 
-	n.elements = make([]element, count)
-	for i := range n.elements {
-		at := headerLen + i*leafLen
-		raw := b[at : at+leafLen]
-		var e element
-		var pos, keyLen, valueLen uint32
-		if n.leaf {
-			kind := native.Uint32(raw)
-			if kind > bucketFlag {
-				return nil, corruptionError("element %d has the kind %d", i, kind)
-			}
-			e.bucket = kind == bucketFlag
-			pos = native.Uint32(raw[4:])
-			keyLen = native.Uint32(raw[8:])
-			valueLen = native.Uint32(raw[12:])
-		} else {
-			pos = native.Uint32(raw)
-			keyLen = native.Uint32(raw[4:])
-			e.page = native.Uint64(raw[8:])
+	parsed.elements = make([]element, count)
+	for i := range count {
+		e, err := parsed.parseElement(page, i)
+		if err != nil {
+			return nil, err
 		}
-
-		followsPrevious := at+int(pos) == n.used
-		fits := uint64(keyLen)+uint64(valueLen) <= uint64(len(b)-n.used)
-		if !followsPrevious || keyLen == 0 || !fits {
-			return nil, corruptionError("element %d is at the wrong position", i)
-		}
-		value := n.used + int(keyLen)
-		end := value + int(valueLen)
-		e.key = b[n.used:value:value]
-		e.value = b[value:end:end]
-		n.used = end
-		if i > 0 && bytes.Compare(n.elements[i-1].key, e.key) >= 0 {
+		if i > 0 && bytes.Compare(parsed.elements[i-1].key, e.key) >= 0 {
 			return nil, corruptionError("element %d is out of order", i)
 		}
-		n.elements[i] = e
+		parsed.elements[i] = e
+		parsed.used += len(e.key) + len(e.value)
 	}
-	return n, nil
+	return parsed, nil
 }
 
-// walkBucket calls each for the elements of a bucket, in the order of their keys. value is the header
-// of the bucket.
-func (f *file) walkBucket(value []byte, each func(element) error) error {
-	if len(value) < bucketLen {
-		return corruptionError("a bucket's header has %d bytes", len(value))
-	}
-	root := native.Uint64(value)
-	sequence := native.Uint64(value[8:])
-	if sequence != 0 {
-		return corruptionError("a bucket has sequence %d, which blixard does not use", sequence)
-	}
-	if root != 0 {
-		if len(value) != bucketLen {
-			return corruptionError("a bucket's header has %d bytes", len(value))
+// parseElement reads element i of a page. Its key must begin at n.used.
+func (n *node) parseElement(page []byte, i int) (element, error) {
+	offset := headerLen + i*leafLen // the elements of leaves and branches have the same length
+	raw := page[offset : offset+leafLen]
+
+	var e element
+	var pos, keyLen, valueLen uint32
+	if n.leaf {
+		kind := native.Uint32(raw)
+		if kind > bucketFlag {
+			return element{}, corruptionError("element %d has the kind %d", i, kind)
 		}
-		return f.walkTree(root, each)
+		e.bucket = kind == bucketFlag
+		pos = native.Uint32(raw[leafPosAt:])
+		keyLen = native.Uint32(raw[leafKeySizeAt:])
+		valueLen = native.Uint32(raw[leafValueSizeAt:])
+	} else {
+		pos = native.Uint32(raw)
+		keyLen = native.Uint32(raw[branchKeySizeAt:])
+		e.page = native.Uint64(raw[branchPageAt:])
 	}
 
-	// A small bucket is a page of its own inside the value.
-	inner := value[bucketLen:]
-	if len(inner) < headerLen || native.Uint64(inner) != 0 || native.Uint32(inner[12:]) != 0 {
+	followsPrevious := offset+int(pos) == n.used
+	fits := uint64(keyLen)+uint64(valueLen) <= uint64(len(page)-n.used)
+	if !followsPrevious || keyLen == 0 || !fits {
+		return element{}, corruptionError("element %d is at the wrong position", i)
+	}
+
+	// The capacities are limited, so that an append can't overwrite the next element.
+	keyEnd := n.used + int(keyLen)
+	valueEnd := keyEnd + int(valueLen)
+	e.key = page[n.used:keyEnd:keyEnd]
+	e.value = page[keyEnd:valueEnd:valueEnd]
+	return e, nil
+}
+
+// walkBucket calls each for the elements of a bucket, in the order of their keys.
+func (f *file) walkBucket(header []byte, each func(element) error) error {
+	if len(header) < bucketLen {
+		return corruptionError("a bucket's header has %d bytes", len(header))
+	}
+	if sequence := native.Uint64(header[bucketSequenceAt:]); sequence != 0 {
+		return corruptionError("a bucket has sequence %d, which blixard does not use", sequence)
+	}
+
+	root := native.Uint64(header)
+	if root == 0 {
+		return walkSmallBucket(header[bucketLen:], each)
+	}
+	if len(header) != bucketLen {
+		return corruptionError("a bucket's header has %d bytes", len(header))
+	}
+	return f.walkTree(root, each)
+}
+
+// walkSmallBucket is walkBucket for a bucket whose only page follows its header. That page has no id and no overflow.
+func walkSmallBucket(page []byte, each func(element) error) error {
+	isInlinePage := len(page) >= headerLen && native.Uint64(page) == 0 && native.Uint32(page[pageOverflowAt:]) == 0
+	if !isInlinePage {
 		return corruptionError("a small bucket has no page")
 	}
-	n, err := parseNode(inner)
+
+	parsed, err := parseNode(page)
 	if err != nil {
 		return fmt.Errorf("small bucket: %w", err)
 	}
-	if !n.leaf || n.used != len(inner) {
-		return corruptionError("a small bucket has %d bytes, but its content needs %d", len(inner), n.used)
+	if !parsed.leaf || parsed.used != len(page) {
+		return corruptionError("a small bucket has %d bytes, but its content needs %d", len(page), parsed.used)
 	}
-	for _, e := range n.elements {
+
+	for _, e := range parsed.elements {
 		if err := each(e); err != nil {
 			return err
 		}
@@ -281,38 +333,55 @@ func (f *file) walkBucket(value []byte, each func(element) error) error {
 
 // walkTree calls each for every element of the tree under page root.
 func (f *file) walkTree(root uint64, each func(element) error) error {
-	var last []byte
-	var down func(id uint64, first []byte, depth int) error
-	down = func(id uint64, first []byte, depth int) error {
-		if depth > maxDepth {
-			return corruptionError("page %d is more than %d pages deep", id, maxDepth)
-		}
-		n, err := f.readNode(id)
-		if err != nil {
+	walk := treeWalk{file: f, each: each}
+	return walk.visitPage(root, nil, 0)
+}
+
+// treeWalk is the state of one walkTree.
+type treeWalk struct {
+	file    *file
+	each    func(element) error
+	lastKey []byte // of the previous element of a leaf
+}
+
+// visitPage walks the tree under a page. parentKey is the key of the page in its parent, or nil for the root.
+func (w *treeWalk) visitPage(id uint64, parentKey []byte, depth int) error {
+	if depth > maxDepth {
+		return corruptionError("page %d is more than %d pages deep", id, maxDepth)
+	}
+	page, err := w.file.readNode(id)
+	if err != nil {
+		return err
+	}
+
+	// bbolt finds a page in its parent by its first key, so they are equal. Only a root may be empty.
+	isRoot := parentKey == nil
+	beginsWithKey := len(page.elements) > 0 && bytes.Equal(parentKey, page.elements[0].key)
+	if !isRoot && !beginsWithKey {
+		return corruptionError("page %d does not begin with the key in its parent", id)
+	}
+
+	if page.leaf {
+		return w.visitLeaf(id, page)
+	}
+	for _, child := range page.elements {
+		if err := w.visitPage(child.page, child.key, depth+1); err != nil {
 			return err
 		}
-		// bbolt finds a page in its parent by its first key, so they are equal.
-		// Only a root may be empty.
-		if first != nil && (len(n.elements) == 0 || !bytes.Equal(first, n.elements[0].key)) {
-			return corruptionError("page %d does not begin with the key in its parent", id)
-		}
-
-		for _, e := range n.elements {
-			if !n.leaf {
-				if err := down(e.page, e.key, depth+1); err != nil {
-					return err
-				}
-				continue
-			}
-			if last != nil && bytes.Compare(last, e.key) >= 0 {
-				return corruptionError("page %d is out of order", id)
-			}
-			last = e.key
-			if err := each(e); err != nil {
-				return fmt.Errorf("page %d: %w", id, err)
-			}
-		}
-		return nil
 	}
-	return down(root, nil, 0)
+	return nil
+}
+
+func (w *treeWalk) visitLeaf(id uint64, leaf *node) error {
+	for _, e := range leaf.elements {
+		if w.lastKey != nil && bytes.Compare(w.lastKey, e.key) >= 0 {
+			return corruptionError("page %d is out of order", id)
+		}
+		w.lastKey = e.key
+
+		if err := w.each(e); err != nil {
+			return fmt.Errorf("page %d: %w", id, err)
+		}
+	}
+	return nil
 }

@@ -49,8 +49,11 @@ func (s *sealer) seal(t core.Table, key, value []byte) ([]byte, uint32) {
 	crc := checksum(t, key, value)
 	size := len(value) + crcLen
 	if cap(s.buffer)-len(s.buffer) < size {
-		s.buffer = make([]byte, 0, max(size, min(2*cap(s.buffer), 2*walSize)))
+		// Earlier results stay in the old buffer. The buffer doubles, up to about the size of one checkpoint.
+		doubled := min(2*cap(s.buffer), 2*walSize)
+		s.buffer = make([]byte, 0, max(size, doubled))
 	}
+
 	start := len(s.buffer)
 	s.buffer = binary.BigEndian.AppendUint32(append(s.buffer, value...), crc)
 	return slices.Clip(s.buffer[start:]), crc
@@ -111,13 +114,21 @@ func (s *summaries) encode() []byte {
 }
 
 func decodeSummaries(b []byte) (summaries, error) {
+	const (
+		numberLen  = 8
+		summaryLen = 2 * numberLen
+	)
+
 	var s summaries
-	if len(b) != 16*len(s.tables)+8 {
+	if len(b) != len(s.tables)*summaryLen+numberLen {
 		return s, corruptionError("the summary of the tables has %d bytes", len(b))
 	}
+
 	for i := range s.tables {
-		s.tables[i] = summary{binary.BigEndian.Uint64(b[16*i:]), binary.BigEndian.Uint64(b[16*i+8:])}
+		s.tables[i].count = binary.BigEndian.Uint64(b)
+		s.tables[i].sum = binary.BigEndian.Uint64(b[numberLen:])
+		b = b[summaryLen:]
 	}
-	s.checkpoint = binary.BigEndian.Uint64(b[len(b)-8:])
+	s.checkpoint = binary.BigEndian.Uint64(b)
 	return s, nil
 }

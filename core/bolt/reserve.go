@@ -37,10 +37,12 @@ func (d *Disk) reserveSpace() {
 	d.reservedAtSize = info.Size()
 	d.reserveIsShort = false
 	d.reserveTime = time.Now()
+
 	for extra := d.opts.Reserve; extra >= leastReserve; extra /= 2 {
 		err := unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, info.Size()+extra)
-		if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
-			return // done, or the file system can't
+		isDiskFull := errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
+		if !isDiskFull {
+			return // the space is reserved, or the file system can't reserve any
 		}
 		d.reserveIsShort = true
 	}

@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -26,8 +27,19 @@ const (
 	sectorHeader  = 16
 	sectorPayload = sectorSize - sectorHeader
 	// blockSize is the unit of writes. A drive would have to read a physical block to change a part of it.
-	blockSize = 4096
+	blockSize  = 4096
+	walSectors = walSize / sectorSize
 )
+
+// The offsets in the header of a sector, after its checksum.
+const (
+	sectorCheckpointAt = 4
+	sectorFrameStartAt = 12
+	sectorFrameSizeAt  = 14
+)
+
+// sectorAt returns sector i of content.
+func sectorAt(content []byte, i int) []byte { return content[i*sectorSize:][:sectorSize] }
 
 // wal is the write-ahead log: the operations after the last checkpoint, in frames. The package's comment has the format.
 type wal struct {
@@ -46,16 +58,36 @@ func createWAL(path string) (wal, error) {
 	if err != nil {
 		return wal{}, err
 	}
+	discard := func(cause error) (wal, error) { return wal{}, errors.Join(cause, f.Close(), os.Remove(path)) }
 
-	w := wal{file: f, content: unusedSectors(walSize / sectorSize)}
-	for at := 0; at < walSize && err == nil; at += blockSize { // one large write would be cached as one folio, which each sync must scan
-		_, err = f.Write(w.content[at:][:blockSize])
+	// One large write would be cached as one folio, which each sync must scan.
+	w := wal{file: f, content: unusedSectors(walSectors)}
+	for block := range slices.Chunk(w.content, blockSize) {
+		if _, err := f.Write(block); err != nil {
+			return discard(err)
+		}
 	}
-	if err = errors.Join(err, f.Truncate(walSize), f.Sync(), durable.SyncDir(filepath.Dir(path))); err != nil {
-		return wal{}, errors.Join(err, f.Close(), os.Remove(path))
+
+	if err := f.Truncate(walSize); err != nil { // the file may have existed
+		return discard(err)
 	}
+	if err := f.Sync(); err != nil {
+		return discard(err)
+	}
+	if err := durable.SyncDir(filepath.Dir(path)); err != nil {
+		return discard(err)
+	}
+
 	w.setFlags(unix.O_DIRECT)
 	return w, nil
+}
+
+// restart empties the log after a checkpoint. The old sectors stay in the file, and are ignored because of their id.
+func (w *wal) restart(checkpoint uint64) {
+	w.checkpoint = checkpoint
+	w.next = 0
+	clear(w.ops)
+	w.ops = w.ops[:0]
 }
 
 // setFlags sets the status flags of the file. O_DIRECT makes a write and its sync faster, and a filesystem may refuse it.
@@ -65,6 +97,7 @@ func (w *wal) setFlags(flags int) { _, _ = unix.FcntlInt(w.file.Fd(), unix.F_SET
 func (w *wal) writeBlocks(start, end int) error {
 	start = start / blockSize * blockSize
 	end = (end + blockSize - 1) / blockSize * blockSize
+
 	_, err := w.file.WriteAt(w.content[start:end], int64(start))
 	if errors.Is(err, unix.EINVAL) { // O_DIRECT needs a larger alignment here
 		w.setFlags(0)
@@ -75,11 +108,12 @@ func (w *wal) writeBlocks(start, end int) error {
 
 // unusedSectors returns sectors that follow no checkpoint. They have checksums, so that a sector of zeros means damage.
 func unusedSectors(count int) []byte {
-	b := bytes.Repeat([]byte{0xfe}, count*sectorSize) // the id of a checkpoint is odd
+	content := bytes.Repeat([]byte{0xfe}, count*sectorSize) // an even id, which no checkpoint has
 	for i := range count {
-		binary.BigEndian.PutUint32(b[i*sectorSize:], sectorChecksum(i, b[i*sectorSize:][:sectorSize]))
+		sector := sectorAt(content, i)
+		binary.BigEndian.PutUint32(sector, sectorChecksum(i, sector))
 	}
-	return b
+	return content
 }
 
 // openWAL returns the log that follows a checkpoint. The next write must be a checkpoint, because the last frame may be torn.
@@ -106,7 +140,7 @@ func openWAL(path string, checkpoint uint64) (w wal, err error) {
 
 // tryAppend writes ops as one durable frame, and reports whether it could. Otherwise they need a checkpoint.
 func (w *wal) tryAppend(ops []core.Op) (bool, error) {
-	free := walSize/sectorSize - w.next
+	free := walSectors - w.next
 	w.payload = protowire.AppendVarint(w.payload[:0], uint64(len(ops)))
 	for _, op := range ops {
 		if len(w.payload)+len(op.Value) > free*sectorPayload {
@@ -114,21 +148,13 @@ func (w *wal) tryAppend(ops []core.Op) (bool, error) {
 		}
 		w.payload = appendOp(w.payload, op)
 	}
+
 	count := (len(w.payload) + sectorPayload - 1) / sectorPayload
-	if w.checkpoint == 0 || count > free {
+	if w.checkpoint == withoutWAL || count > free {
 		return false, nil
 	}
 
-	for i := range count {
-		sector := w.content[(w.next+i)*sectorSize:][:sectorSize]
-		clear(sector)
-		binary.BigEndian.PutUint64(sector[4:], w.checkpoint)
-		binary.BigEndian.PutUint16(sector[12:], uint16(w.next))
-		binary.BigEndian.PutUint16(sector[14:], uint16(count))
-		copy(sector[sectorHeader:], w.payload[i*sectorPayload:])
-		binary.BigEndian.PutUint32(sector, sectorChecksum(w.next+i, sector))
-	}
-
+	w.fillSectors(count)
 	if err := w.writeBlocks(w.next*sectorSize, (w.next+count)*sectorSize); err != nil {
 		return false, err
 	}
@@ -137,9 +163,24 @@ func (w *wal) tryAppend(ops []core.Op) (bool, error) {
 	return true, os.NewSyscallError("fdatasync", unix.Fdatasync(int(w.file.Fd())))
 }
 
+// fillSectors stores the payload as a frame of count sectors in content, from the first free sector on.
+func (w *wal) fillSectors(count int) {
+	for i := range count {
+		position := w.next + i
+		sector := sectorAt(w.content, position)
+		clear(sector)
+
+		binary.BigEndian.PutUint64(sector[sectorCheckpointAt:], w.checkpoint)
+		binary.BigEndian.PutUint16(sector[sectorFrameStartAt:], uint16(w.next))
+		binary.BigEndian.PutUint16(sector[sectorFrameSizeAt:], uint16(count))
+		copy(sector[sectorHeader:], w.payload[i*sectorPayload:])
+		binary.BigEndian.PutUint32(sector, sectorChecksum(position, sector))
+	}
+}
+
 // sectorChecksum covers the position, so that a misdirected write is detected.
 func sectorChecksum(position int, sector []byte) uint32 {
-	return crc32.Update(uint32(position), castagnoli, sector[4:])
+	return crc32.Update(uint32(position), castagnoli, sector[crcLen:])
 }
 
 // readFrames returns the operations of the complete frames that follow a checkpoint. Only the last frame may lack sectors.
@@ -148,30 +189,37 @@ func readFrames(content []byte, checkpoint uint64) (ops []core.Op, err error) {
 		return nil, corruptionError("the file has %d bytes, and not %d", len(content), walSize)
 	}
 
-	var payload []byte
-	first := 0 // the sector after the last complete frame
-	for i := range walSize / sectorSize {
-		sector := content[i*sectorSize:][:sectorSize]
+	var payload []byte // of the sectors from first on
+	first := 0         // the sector after the last complete frame
+	for i := range walSectors {
+		sector := sectorAt(content, i)
 		if binary.BigEndian.Uint32(sector) != sectorChecksum(i, sector) {
 			return nil, corruptionError("sector %d does not match its checksum", i)
 		}
-		if binary.BigEndian.Uint64(sector[4:]) != checkpoint {
+
+		// The sector is unused or old. A torn write leaves such sectors within its frame.
+		if binary.BigEndian.Uint64(sector[sectorCheckpointAt:]) != checkpoint {
 			continue
 		}
 
-		frameStart := int(binary.BigEndian.Uint16(sector[12:]))
-		frameSectors := int(binary.BigEndian.Uint16(sector[14:]))
+		// A frame is written only after its predecessor is durable, so a gap before it is damage.
+		frameStart := int(binary.BigEndian.Uint16(sector[sectorFrameStartAt:]))
 		if frameStart != first {
 			return nil, corruptionError("the frame at sector %d is incomplete, and sector %d has a later one", first, i)
 		}
+
 		payload = append(payload, sector[sectorHeader:]...)
-		if len(payload) == frameSectors*sectorPayload {
-			if ops, err = decodeOps(ops, payload); err != nil {
-				return nil, corruptionError("the frame at sector %d: %v", first, err)
-			}
-			first = i + 1
-			payload = nil
+		frameSectors := int(binary.BigEndian.Uint16(sector[sectorFrameSizeAt:]))
+		if len(payload) != frameSectors*sectorPayload {
+			continue
 		}
+
+		ops, err = decodeOps(ops, payload)
+		if err != nil {
+			return nil, corruptionError("the frame at sector %d: %v", first, err)
+		}
+		first = i + 1
+		payload = nil
 	}
 	return ops, nil
 }
@@ -199,34 +247,51 @@ func appendOp(b []byte, op core.Op) []byte {
 }
 
 // decodeOps appends the operations in the payload of a frame to ops. They share its memory.
-func decodeOps(ops []core.Op, b []byte) ([]core.Op, error) {
-	// n is the length of the last field, which b still begins with. A negative n means that the field is incomplete.
-	count, n := protowire.ConsumeVarint(b)
-	for ; count > 0 && n >= 0 && len(b) >= n+2; count-- {
-		op := core.Op{Table: core.Table(b[n])}
-		kind := b[n+1]
-		b = b[n+2:]
-		op.Key, n = protowire.ConsumeBytes(b)
-		if n < 0 {
-			break
-		}
-		b = b[n:]
-		op.Value, n = protowire.ConsumeBytes(b)
-		if kind == kindRange {
-			op.Range = true
-			op.End = op.Value
-		}
+func decodeOps(ops []core.Op, payload []byte) ([]core.Op, error) {
+	count, size := protowire.ConsumeVarint(payload)
+	if size < 0 {
+		return nil, errIncompleteOp
+	}
+	payload = payload[size:]
 
-		if kind != kindPut {
-			op.Value = nil
-		}
-		if err := validateOp(op); err != nil {
+	for range count {
+		op, rest, err := decodeOp(payload)
+		if err != nil {
 			return nil, err
 		}
 		ops = append(ops, op)
-	}
-	if count > 0 || n < 0 {
-		return nil, errors.New("an operation is incomplete")
+		payload = rest
 	}
 	return ops, nil
+}
+
+var errIncompleteOp = errors.New("an operation is incomplete")
+
+// decodeOp undoes appendOp for the start of b, and returns the bytes that follow.
+func decodeOp(b []byte) (op core.Op, rest []byte, err error) {
+	if len(b) < 2 {
+		return core.Op{}, nil, errIncompleteOp
+	}
+	op.Table = core.Table(b[0])
+	kind := b[1]
+	b = b[2:]
+
+	key, keySize := protowire.ConsumeBytes(b)
+	if keySize < 0 {
+		return core.Op{}, nil, errIncompleteOp
+	}
+	value, valueSize := protowire.ConsumeBytes(b[keySize:])
+	if valueSize < 0 {
+		return core.Op{}, nil, errIncompleteOp
+	}
+
+	op.Key = key
+	switch kind {
+	case kindPut:
+		op.Value = value
+	case kindRange:
+		op.Range = true
+		op.End = value
+	}
+	return op, b[keySize+valueSize:], validateOp(op)
 }

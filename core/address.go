@@ -88,6 +88,10 @@ type contact struct {
 	nextAbsenceProposal int64
 }
 
+// isWaiting reports whether this server is at a new address, and takes no part in Raft yet (rule 3).
+func (s *server) isWaiting() bool { return s.starts.wait != 0 }
+
+// contactOf returns the contact of a server, and creates it if necessary.
 func (s *server) contactOf(id uint64) *contact {
 	c := s.starts.contacts[id]
 	if c == nil {
@@ -97,8 +101,10 @@ func (s *server) contactOf(id uint64) *contact {
 	return c
 }
 
+// isActive reports whether a server has recently sent a Raft message.
 func (s *server) isActive(id uint64) bool { return s.now.Boot < s.contactOf(id).activeUntil }
 
+// useAddress prefers an address to the recorded one, for contactTimeout.
 func (s *server) useAddress(id uint64, address string) {
 	c := s.contactOf(id)
 	c.address = address
@@ -113,16 +119,25 @@ func (s *server) beginStart(d *disk) {
 	if i := slices.Index(d.starts, self.GetStart()); i >= 0 {
 		numbers = d.starts[i:]
 	}
-	s.starts = starts{numbers: append(numbers, s.startNumber()), contacts: map[uint64]*contact{}, confirmAt: s.now.Boot + contactTimeout}
-	s.writer.extraOps = append(s.writer.extraOps, putMessage(Meta, keyStarts, &logv1.Hello{Starts: s.starts.numbers}))
+	s.starts = starts{
+		numbers:   append(numbers, s.startNumber()),
+		contacts:  map[uint64]*contact{},
+		confirmAt: s.now.Boot + contactTimeout,
+	}
+
+	stored := &logv1.Hello{Starts: s.starts.numbers}
+	s.writer.extraOps = append(s.writer.extraOps, putMessage(Meta, keyStarts, stored))
 	s.noteStarts(d.entries)
 
-	hasMoved := s.cfg.Address != "" && s.cfg.Address != cmp.Or(self.GetAddress(), d.identity.Address)
+	// Rule 3. In a cluster without other nodes, nobody could end the wait.
+	recordedAddress := cmp.Or(self.GetAddress(), d.identity.Address)
+	hasMoved := s.cfg.Address != "" && s.cfg.Address != recordedAddress
 	if hasMoved && !s.state.HasOnly(s.id.ID) {
 		s.starts.wait = WaitsForAnswer
 	}
 }
 
+// startNumber returns the random number of this process, which is never 0.
 func (s *server) startNumber() uint64 { return max(s.cfg.Seed, 1) }
 
 func (s *server) isStartRecorded() bool { return s.state.Node(s.id.ID).GetStart() == s.startNumber() }
@@ -130,9 +145,11 @@ func (s *server) isStartRecorded() bool { return s.state.Node(s.id.ID).GetStart(
 // noteStarts follows the log when entries are appended to it or replace its end.
 func (s *server) noteStarts(entries []*raftpb.Entry) {
 	for _, e := range entries {
+		// Forget the starts that this entry replaces, and those that the state has.
 		s.starts.logged = slices.DeleteFunc(s.starts.logged, func(l loggedStart) bool {
 			return l.index >= e.GetIndex() || l.index <= s.state.Revision()
 		})
+
 		if op := decodeSetAddress(e); op.GetStart() != 0 {
 			s.starts.logged = append(s.starts.logged, loggedStart{index: e.GetIndex(), op: op})
 		}
@@ -143,7 +160,8 @@ var setAddressField = (&logv1.Command{}).ProtoReflect().Descriptor().Fields().By
 
 // decodeSetAddress returns the SetAddressOp of an entry, or nil. Other commands are not decoded, for speed.
 func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
-	for data := e.GetData(); ; {
+	data := e.GetData()
+	for {
 		field, _, size := protowire.ConsumeField(data)
 		if size < 0 {
 			return nil
@@ -160,35 +178,44 @@ func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
 // lastStart returns the start number that a server has once the whole log is applied.
 func (s *server) lastStart(id uint64) uint64 {
 	number := s.state.Node(id).GetStart()
-	for _, l := range s.starts.logged {
-		isUnapplied := l.index > s.state.Revision()
-		continuesChain := l.op.NodeId == id && l.op.PreviousStart == number
+	for _, logged := range s.starts.logged {
+		isUnapplied := logged.index > s.state.Revision()
+		continuesChain := logged.op.NodeId == id && logged.op.PreviousStart == number
 		if isUnapplied && continuesChain {
-			number = l.op.Start
+			number = logged.op.Start
 		}
 	}
 	return number
 }
 
+// isFromLeader reports whether only a leader sends messages of this type.
 func isFromLeader(m *raftpb.Message) bool {
 	t := m.GetType()
 	return t == raftpb.MsgApp || t == raftpb.MsgHeartbeat || t == raftpb.MsgSnap || t == raftpb.MsgTimeoutNow
 }
 
+// needsStart reports whether a message is addressed to a start number (rule 2).
 func needsStart(m *raftpb.Message) bool {
 	return isFromLeader(m) || m.GetType() == raftpb.MsgVote || m.GetType() == raftpb.MsgPreVote
 }
 
 // isForThisDisk reports whether this server may pass a message to Raft.
 func (s *server) isForThisDisk(e *logv1.Envelope, m *raftpb.Message) bool {
-	if s.starts.wait == 0 {
+	// Rule 2.
+	if !s.isWaiting() {
 		return !needsStart(m) || slices.Contains(s.starts.numbers, e.ToStart)
 	}
+
+	// Rule 4: a waiting server needs the snapshot that is addressed to this very start.
 	if e.ToStart != s.startNumber() {
 		return false
 	}
+	if m.GetType() == raftpb.MsgSnap {
+		return true
+	}
+
 	// Raft ignores the snapshot of a lower term. The answer to another message makes the leader leave that term.
-	return m.GetType() == raftpb.MsgSnap || m.GetTerm() < s.raft.BasicStatus().GetTerm()
+	return m.GetTerm() < s.raft.BasicStatus().GetTerm()
 }
 
 // activeLeader returns the leader if it responds, and otherwise 0. In Raft, a learner keeps a lost leader.
@@ -207,6 +234,8 @@ func (s *server) tickStart() {
 	if s.isStartRecorded() || isMoveConfirmed {
 		st.wait = 0
 	}
+
+	// The other reasons for a wait come from answers, so they expire without a new one.
 	if s.now.Boot >= st.waitUntil {
 		st.wait = min(st.wait, WaitsForAnswer)
 	}
@@ -222,76 +251,95 @@ func (s *server) tickStart() {
 
 // announceStart sends this server's start numbers and address to the other servers. A leader proposes them itself.
 func (s *server) announceStart() {
-	st := &s.starts
+	hello := &logv1.Hello{Starts: s.starts.numbers, MachineAddresses: s.cfg.MachineAddresses}
 	if s.leading != nil {
-		s.leading.proposeStart(s.id.ID, &logv1.Hello{Address: s.cfg.Address, Starts: st.numbers, MachineAddresses: s.cfg.MachineAddresses})
+		hello.Address = s.cfg.Address
+		s.leading.proposeStart(s.id.ID, hello)
 		return
 	}
 
 	servers := s.servers
 	if s.hasState() {
-		servers = nil
-		s.state.Servers(func(n *logv1.Node) bool {
-			servers = append(servers, n)
-			return true
-		})
+		servers = slices.Collect(s.state.Servers)
 	}
-	if st.namedLeader != nil {
-		servers = append(slices.Clip(servers), st.namedLeader)
+	if named := s.starts.namedLeader; named != nil {
+		servers = append(slices.Clip(servers), named)
 	}
-	s.sendHellos(servers, &logv1.Hello{
-		Address: s.ownAddress(), Starts: st.numbers, Revision: s.state.Revision(), Waiting: st.wait != 0, MachineAddresses: s.cfg.MachineAddresses,
-	})
+
+	hello.Address = s.ownAddress()
+	hello.Revision = s.state.Revision()
+	hello.Waiting = s.isWaiting()
+	s.sendHellos(servers, hello)
 }
 
 // sendHellos tries each address that each server may have. The network delivers a message only
 // to the owner of its key.
-func (n *Node) sendHellos(servers []*logv1.Node, h *logv1.Hello) {
+func (n *Node) sendHellos(servers []*logv1.Node, hello *logv1.Hello) {
 	if n.now.Boot < n.nextHello {
 		return
 	}
 	n.nextHello = n.now.Boot + helloInterval
 
 	for _, to := range servers {
+		if to.Id == n.id.ID {
+			continue
+		}
+
 		addresses := append([]string{to.Address, n.addressOf(to.Id)}, n.cfg.ServerAddresses...)
 		slices.Sort(addresses)
 		for _, address := range slices.Compact(addresses) {
-			if to.Id != n.id.ID && address != "" && address != h.Address {
-				n.sendMessage(Message{To: to.Id, Address: address, Key: to.Key, Envelope: &logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: h}}})
+			if address == "" || address == hello.Address {
+				continue
 			}
+			envelope := &logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: hello}}
+			n.sendMessage(Message{To: to.Id, Address: address, Key: to.Key, Envelope: envelope})
 		}
 	}
 }
 
+// sendDirectory sends a node the servers, the leader, and what this server has recorded about that node.
 func (s *server) sendDirectory(to uint64, address string) {
-	s.sendMessage(Message{To: to, Address: address, Envelope: &logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: &logv1.Directory{
-		Servers: s.serverList(), Revision: s.state.Revision(), LeaderId: s.activeLeader(), Start: s.state.Node(to).GetStart(), Active: s.isActive(to),
-	}}}})
+	directory := &logv1.Directory{
+		Servers:  s.serverList(),
+		Revision: s.state.Revision(),
+		LeaderId: s.activeLeader(),
+		Start:    s.state.Node(to).GetStart(),
+		Active:   s.isActive(to),
+	}
+	envelope := &logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: directory}}
+	s.sendMessage(Message{To: to, Address: address, Envelope: envelope})
 }
 
+// handleHello answers a Hello with a Directory. If the sender is a server, a leader also records its start.
 func (s *server) handleHello(from uint64, hello *logv1.Hello) {
 	node := s.state.Node(from)
 	if node == nil || len(hello.GetAddress()) > cluster.MaxAddress {
 		return
 	}
 	s.sendDirectory(from, hello.Address)
+
+	// The rest is about starts, which only a server has.
 	if !cluster.IsServer(node) || len(hello.Starts) == 0 {
 		return
 	}
 
 	// A disk with a newer state may have dropped the number that this server has.
-	if !hello.Waiting && (slices.Contains(hello.Starts, node.Start) || hello.Revision > s.state.Revision()) {
+	isCurrentDisk := slices.Contains(hello.Starts, node.Start) || hello.Revision > s.state.Revision()
+	if isCurrentDisk && !hello.Waiting {
 		s.useAddress(from, hello.Address)
 	}
 
 	if s.Leads() == 0 {
 		return
 	}
+
 	isRecorded := node.Start == hello.Starts[len(hello.Starts)-1]
 	switch {
-	case hello.Waiting && isRecorded:
+	case !hello.Waiting:
+		s.leading.proposeStart(from, hello)
+	case isRecorded:
 		s.leading.sendAdmission(node)
-	case !hello.Waiting || s.leading.canReplace(from):
+	case s.leading.canReplace(from):
 		s.leading.proposeStart(from, hello)
 	}
 }
@@ -314,92 +362,118 @@ func (l *leader) canReplace(id uint64) bool {
 
 // proposeStart proposes the last of a disk's numbers, if the log ends with one of the others.
 func (l *leader) proposeStart(id uint64, hello *logv1.Hello) {
-	c := l.contactOf(id)
+	peer := l.contactOf(id)
 	previous := l.lastStart(id)
-	last := len(hello.Starts) - 1
-	if l.now.Boot < c.nextProposal || previous == hello.Starts[last] {
+	newest := hello.Starts[len(hello.Starts)-1]
+	if l.now.Boot < peer.nextProposal || previous == newest {
 		return
 	}
+
 	// Rule 1: another clone of this disk has started since.
 	if !slices.Contains(hello.Starts, previous) {
 		return
 	}
 
-	c.nextProposal = l.now.Boot + hostProposalRetry
-	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{
-		NodeId: id, Address: hello.Address, Start: hello.Starts[last], PreviousStart: previous, MachineAddresses: hello.MachineAddresses,
-	}}})
+	peer.nextProposal = l.now.Boot + hostProposalRetry
+	op := &logv1.SetAddressOp{
+		NodeId:           id,
+		Address:          hello.Address,
+		Start:            newest,
+		PreviousStart:    previous,
+		MachineAddresses: hello.MachineAddresses,
+	}
+	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: op}})
 }
 
 // sendAdmission sends the snapshot that ends a server's wait. Raft would send only the entries that
 // the original has not acknowledged.
-func (l *leader) sendAdmission(n *logv1.Node) {
-	c := l.contactOf(n.Id)
-	if l.now.Boot < c.nextSnapshot {
+func (l *leader) sendAdmission(node *logv1.Node) {
+	peer := l.contactOf(node.Id)
+	if l.now.Boot < peer.nextSnapshot {
 		return
 	}
-	c.nextSnapshot = l.now.Boot + admissionRetry
-	snapshot, _ := l.log.Snapshot()
+	peer.nextSnapshot = l.now.Boot + admissionRetry
+
+	snapshot, _ := l.log.Snapshot() // storage.Snapshot returns no error
 	l.sendRaft(&raftpb.Message{
-		Type: raftpb.MsgSnap.Enum(), From: proto.Uint64(l.id.ID), To: proto.Uint64(n.Id), Term: proto.Uint64(l.term), Snapshot: snapshot,
+		Type:     raftpb.MsgSnap.Enum(),
+		From:     proto.Uint64(l.id.ID),
+		To:       proto.Uint64(node.Id),
+		Term:     proto.Uint64(l.term),
+		Snapshot: snapshot,
 	})
 }
 
-func (s *server) handleDirectory(d *logv1.Directory) {
-	st := &s.starts
-	// An older state may have a number that this disk has dropped.
-	if d.Revision >= s.state.Revision() && !slices.Contains(st.numbers, d.Start) {
-		st.outdated = true
+// handleDirectory takes the answer to a Hello: whether this disk is outdated, who leads, and why this server waits.
+func (s *server) handleDirectory(directory *logv1.Directory) {
+	// An older state may have a number that this disk has dropped, so only a state as new as ours counts.
+	isStateCurrent := directory.Revision >= s.state.Revision()
+	if isStateCurrent && !slices.Contains(s.starts.numbers, directory.Start) {
+		s.starts.outdated = true
 	}
 
-	if i := slices.IndexFunc(d.Servers, func(n *logv1.Node) bool { return n.Id == d.LeaderId }); i >= 0 {
-		st.namedLeader = d.Servers[i]
-		if st.wait != 0 { // the leader may have moved too, and must learn of a higher term
-			s.useAddress(d.LeaderId, st.namedLeader.Address)
+	if named := findNode(directory.Servers, directory.LeaderId); named != nil {
+		s.starts.namedLeader = named
+		if s.isWaiting() { // the leader may have moved too, and must learn of a higher term
+			s.useAddress(named.Id, named.Address)
 		}
 	}
 
-	reason := WaitsForQuorum
-	if d.LeaderId != 0 {
-		reason = WaitsForCommit
-		st.confirmAt = s.now.Boot + contactTimeout // a quorum needs no confirmation
+	// A cluster with a leader can record the move, so the operator's confirmation is not needed yet.
+	if directory.LeaderId != 0 {
+		s.starts.confirmAt = s.now.Boot + contactTimeout
 	}
-	if d.Active {
-		reason = WaitsForOriginal
+
+	if reason := reasonToWait(directory); s.isWaiting() && reason >= s.starts.wait {
+		s.starts.wait = reason
+		s.starts.waitUntil = s.now.Boot + contactTimeout
 	}
-	if st.wait != 0 && reason >= st.wait {
-		st.wait = reason
-		st.waitUntil = s.now.Boot + contactTimeout
+}
+
+func reasonToWait(directory *logv1.Directory) Wait {
+	switch {
+	case directory.Active:
+		return WaitsForOriginal
+	case directory.LeaderId != 0:
+		return WaitsForCommit
+	default:
+		return WaitsForQuorum
 	}
 }
 
 // callHost sends the servers' addresses to a host that has missed a renewal: all of them may have changed.
 // A new leader calls each host at once. Otherwise a host asks the lost leader until little of its lease is left.
-func (l *leader) callHost(n *logv1.Node) {
-	v := l.viewOfHost(n.Id)
-	renew := int64(l.state.Settings().GetRenewMs()) * milli
-	contactAt := max(v.anySyncAt, v.calledAt)
+func (l *leader) callHost(node *logv1.Node) {
+	view := l.viewOfHost(node.Id)
+	if runsAsServer(node) {
+		return
+	}
+
+	contactAt := max(view.anySyncAt, view.calledAt)
 	isFirstContact := contactAt <= l.electedAt
-	missedRenewal := l.now.Boot-contactAt > renew+renew/2
-	if !runsAsServer(n) && (isFirstContact || missedRenewal) {
-		v.calledAt = l.now.Boot
-		l.sendDirectory(n.Id, n.Address)
+	if isFirstContact || l.hasMissedRenewal(contactAt) {
+		view.calledAt = l.now.Boot
+		l.sendDirectory(node.Id, node.Address)
 	}
 }
 
 // callAbsentHosts is callHost for a follower. A host accepts only the servers that it has stored, and
 // the leader may have joined since.
 func (s *server) callAbsentHosts() {
-	if s.leading != nil || s.now.Boot < s.starts.nextCall || s.activeLeader() == 0 {
+	if s.leading != nil || s.now.Boot < s.starts.nextCall {
+		return
+	}
+	if s.activeLeader() == 0 {
 		return
 	}
 	s.starts.nextCall = s.now.Boot + followerCallInterval
-	s.state.Nodes(func(n *logv1.Node) bool {
-		if !runsAsServer(n) && (n.Host.GetSuspect() || !hasActiveEpoch(n)) {
-			s.sendDirectory(n.Id, n.Address)
+
+	for node := range s.state.Nodes {
+		isAbsent := node.Host.GetSuspect() || !hasActiveEpoch(node)
+		if isAbsent && !runsAsServer(node) {
+			s.sendDirectory(node.Id, node.Address)
 		}
-		return true
-	})
+	}
 }
 
 // followHost records the new address of a host. Only the boot that has the epoch can move the
@@ -409,10 +483,12 @@ func (l *leader) followHost(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 	if !isValid || sync.Address == node.Address {
 		return
 	}
+
 	// A server announces its move with a start number, under the rules above.
 	if runsAsServer(node) {
 		return
 	}
+
 	if node.Lost || sync.BootId != node.Host.BootId {
 		return
 	}
@@ -421,10 +497,13 @@ func (l *leader) followHost(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 	}
 
 	view.addressProposedAt = l.now.Boot
-	if node.Address == "" && l.state.NodeAt(sync.Address) != nil {
+
+	isFirstAddress := node.Address == ""
+	if isFirstAddress && l.state.NodeAt(sync.Address) != nil { // another node has this address
 		return
 	}
-	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: node.Id, Address: sync.Address}}})
+	op := &logv1.SetAddressOp{NodeId: node.Id, Address: sync.Address}
+	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: op}})
 }
 
 // searchServers tries Config.ServerAddresses while no server answers this host.
@@ -439,6 +518,7 @@ func (h *host) searchServers() {
 	}
 }
 
+// handleDirectory takes the servers and the leader from a server's call, and asks that leader for a Grant.
 func (h *host) handleDirectory(d *logv1.Directory) {
 	if d.LeaderId != 0 && len(d.Servers) > 0 {
 		h.saveServers(d.Servers, d.Revision)

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -105,15 +104,30 @@ func Found(id Identity, f Founding, now Time) (Batch, error) {
 
 	id.ID = cluster.FirstID
 	state := cluster.New()
-	resp := state.Apply(1, 1, &logv1.Command{WallTime: now.Wall, Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: id.ClusterID, Generation: id.Generation, Settings: settings, Authority: f.CA, NetworkCidr: f.NetworkCIDR,
-		Node: &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: cluster.Level, Key: id.Key, Routes: f.Routes},
-	}}})
+	initOp := &logv1.InitOp{
+		ClusterId:   id.ClusterID,
+		Generation:  id.Generation,
+		Settings:    settings,
+		Authority:   f.CA,
+		NetworkCidr: f.NetworkCIDR,
+		Node:        id.asServer(cluster.Level),
+	}
+	initOp.Node.Routes = f.Routes
+
+	// The first term has two entries: one creates the cluster, and the next makes this node its only voter.
+	const initIndex = 1
+	const term = 1
+	resp := state.Apply(initIndex, term, &logv1.Command{WallTime: now.Wall, Op: &logv1.Command_Init{Init: initOp}})
 	if resp.Error != nil {
 		return Batch{}, Refusal{resp.Error}
 	}
-	state.Reconfigure(2, 1, []uint64{id.ID}, nil, nil)
+	state.Reconfigure(initIndex+1, term, []uint64{id.ID}, nil, nil)
 	return firstBatch(id, state), nil
+}
+
+// asServer returns the operation that adds this node as a server that supports a level.
+func (id Identity) asServer(level uint32) *logv1.AddNodeOp {
+	return &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: level, Key: id.Key}
 }
 
 // Restoring has the options of Restore.
@@ -134,23 +148,27 @@ func Restore(id Identity, backup *cluster.State, options Restoring, now Time) (I
 		return id, Batch{}, errors.New("the node that restores a cluster must be a server")
 	}
 
-	was := backup.Meta()
-	index := was.Applied + cluster.RestoreGap
-	term := was.AppliedTerm + 1
+	backupMeta := backup.Meta()
+	index := backupMeta.Applied + cluster.RestoreGap
+	term := backupMeta.AppliedTerm + 1
 	op := &logv1.RestoreOp{
 		NodeId:    id.ID,
-		Node:      &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: options.Level, Key: id.Key},
+		Node:      id.asServer(options.Level),
 		LocalUser: options.LocalUser,
 		Proof:     options.Proof,
 	}
-	resp := backup.Apply(index, term, &logv1.Command{LoggedTime: was.LoggedTime, WallTime: now.Wall, Op: &logv1.Command_Restore{Restore: op}})
+	cmd := &logv1.Command{LoggedTime: backupMeta.LoggedTime, WallTime: now.Wall, Op: &logv1.Command_Restore{Restore: op}}
+	resp := backup.Apply(index, term, cmd)
 	if resp.Error != nil {
 		return id, Batch{}, Refusal{resp.Error}
 	}
 
-	id.ClusterID = was.ClusterId
-	id.ID = cmp.Or(id.ID, index)
+	id.ClusterID = backupMeta.ClusterId
+	if id.ID == 0 {
+		id.ID = index // the id of a node is the index of its admission
+	}
 	id.Generation = backup.Meta().Generation
+
 	backup.Reconfigure(index+1, term, []uint64{id.ID}, nil, nil)
 	return id, firstBatch(id, backup), nil
 }
@@ -158,14 +176,20 @@ func Restore(id Identity, backup *cluster.State, options Restoring, now Time) (I
 // firstBatch returns the batch that initializes the disk of a sole voter with state. The log begins
 // after that state, so servers that join later get a snapshot.
 func firstBatch(id Identity, state *cluster.State) Batch {
-	m := state.Meta()
-	b := Batch{Seq: 1, Ops: append(wipeOps(),
+	meta := state.Meta()
+	hardState := &raftpb.HardState{
+		Term:   proto.Uint64(meta.AppliedTerm),
+		Vote:   proto.Uint64(id.ID),
+		Commit: proto.Uint64(meta.Applied),
+	}
+
+	ops := append(wipeOps(),
 		putIdentity(id),
-		putMessage(Meta, keyHardState, &raftpb.HardState{Term: proto.Uint64(m.AppliedTerm), Vote: proto.Uint64(id.ID), Commit: proto.Uint64(m.Applied)}),
+		putMessage(Meta, keyHardState, hardState),
 		putMessage(Meta, keyStart, startMeta(state)),
-	)}
-	b.Ops = append(b.Ops, stateOps(state)...)
-	return b
+	)
+	ops = append(ops, stateOps(state)...)
+	return Batch{Seq: 1, Ops: ops}
 }
 
 // wipeOps returns operations that empty all tables, which may contain an earlier generation.
@@ -178,17 +202,20 @@ func Join(id Identity, servers []*logv1.Node) (Batch, error) {
 	if id.ID == 0 || id.ClusterID == "" {
 		return Batch{}, errors.New("the cluster has returned no identity")
 	}
-	return Batch{Seq: 1, Ops: append(wipeOps(),
+
+	ops := append(wipeOps(),
 		putIdentity(id),
 		putMessage(Meta, keyServers, &logv1.Grant{Servers: servers}),
-	)}, nil
+	)
+	return Batch{Seq: 1, Ops: ops}, nil
 }
 
 // startMeta returns the metadata of a log that begins after the last entry applied to s.
 func startMeta(s *cluster.State) *raftpb.SnapshotMetadata {
 	m := s.Meta()
 	return &raftpb.SnapshotMetadata{
-		Index: proto.Uint64(m.Applied), Term: proto.Uint64(m.AppliedTerm),
+		Index:     proto.Uint64(m.Applied),
+		Term:      proto.Uint64(m.AppliedTerm),
 		ConfState: &raftpb.ConfState{Voters: m.Voters, Learners: m.Learners},
 	}
 }
@@ -211,42 +238,20 @@ type disk struct {
 	starts          []uint64
 }
 
+// readDisk decodes and checks an image. Its errors wrap ErrDisk.
 func readDisk(image Image) (*disk, error) {
-	d := &disk{hard: &raftpb.HardState{}, start: &raftpb.SnapshotMetadata{}}
-	id, ok, err := ReadIdentity(image)
+	id, hasIdentity, err := ReadIdentity(image)
 	if err != nil {
 		return nil, err
 	}
-	if !ok {
+	if !hasIdentity {
 		return nil, fmt.Errorf("%w: the node's identity is missing", ErrDisk)
 	}
-	d.identity = id
 
-	var hello logv1.Hello
-	for _, kv := range image[Meta] {
-		var m proto.Message
-		var grant logv1.Grant
-		switch string(kv.Key) {
-		case string(keyServers):
-			m = &grant
-		case string(keyHardState):
-			m = d.hard
-		case string(keyStart):
-			m = d.start
-		case string(keyStarts):
-			m = &hello
-		default:
-			continue
-		}
-		if err := proto.Unmarshal(kv.Value, m); err != nil {
-			return nil, fmt.Errorf("%w: decode the record %q: %v", ErrDisk, kv.Key, err)
-		}
-		if len(grant.Servers) > 0 {
-			d.servers = grant.Servers
-			d.serversRevision = grant.ServersRevision
-		}
+	d := &disk{identity: id, hard: &raftpb.HardState{}, start: &raftpb.SnapshotMetadata{}}
+	if err := d.readMeta(image[Meta]); err != nil {
+		return nil, err
 	}
-	d.starts = hello.Starts
 
 	d.state, err = cluster.Load(func(yield func(k, v []byte) bool) {
 		for _, kv := range image[State] {
@@ -261,6 +266,38 @@ func readDisk(image Image) (*disk, error) {
 	return d, d.readLog(image[Log])
 }
 
+// readMeta decodes the records of the table Meta, except the identity.
+func (d *disk) readMeta(records []KV) error {
+	var servers logv1.Grant
+	var starts logv1.Hello
+	for _, kv := range records {
+		var target proto.Message
+		switch string(kv.Key) {
+		case string(keyServers):
+			target = &servers
+		case string(keyHardState):
+			target = d.hard
+		case string(keyStart):
+			target = d.start
+		case string(keyStarts):
+			target = &starts
+		default:
+			continue
+		}
+		if err := proto.Unmarshal(kv.Value, target); err != nil {
+			return fmt.Errorf("%w: decode the record %q: %v", ErrDisk, kv.Key, err)
+		}
+	}
+
+	d.starts = starts.Starts
+	if len(servers.Servers) > 0 {
+		d.servers = servers.Servers
+		d.serversRevision = servers.ServersRevision
+	}
+	return nil
+}
+
+// readLog decodes the entries. They must have no gap, and must reach the applied index of the state.
 func (d *disk) readLog(log []KV) error {
 	next := d.start.GetIndex() + 1
 	for _, kv := range log {

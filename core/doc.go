@@ -43,6 +43,9 @@
 // lease, by the kill time and the drift of both clocks. So a VM has ended before a fence lets it
 // start elsewhere. An expired lease is never extended: the host needs a new epoch.
 //
+// To read the protocol, begin with host_sync.go, and follow the Sync to granter.go. The Grant returns in
+// host_grant.go, and host_lease.go extends the leases. Without Syncs, fence.go ends the epoch.
+//
 // # Files
 //
 //	env.go, input.go, output.go   the interface to the outside
@@ -54,7 +57,10 @@
 //	request.go, watchers.go       client requests
 //	round.go                      confirmation of leadership (ReadIndex)
 //	leader.go, migration.go       the duties of a leader
-//	granter.go, host.go           the leader's and the host's side of leases
+//	granter.go, fence.go          the leader's side of leases: Grants, and the end of an epoch
+//	host.go, host_disk.go         the VMs of a host, and the faults of its disk
+//	host_sync.go, host_grant.go   a host's Syncs, and the orders in the answers
+//	host_lease.go                 the host's side of leases
 //	network.go, withdrawal.go     the network table on its way to the hosts
 //	shutdown.go                   the orderly shutdown of the machine
 //	counts.go                     counters for metrics

@@ -61,6 +61,8 @@ const (
 	Log
 	// State holds the applied state.
 	State
+
+	// Tables is the number of tables.
 	Tables = 3
 )
 
@@ -122,12 +124,15 @@ func (m Message) PackInto(buffer *[]byte) *logv1.Envelope {
 // Unpack converts a received envelope to an Input, and decodes its Raft message.
 func Unpack(e *logv1.Envelope) (Receive, error) {
 	in := Receive{Envelope: e}
-	if b, ok := e.GetBody().(*logv1.Envelope_Raft); ok {
-		in.Raft = &raftpb.Message{}
-		if err := proto.Unmarshal(b.Raft, in.Raft); err != nil {
-			return in, fmt.Errorf("decode a Raft message: %w", err)
-		}
-		e.Body = nil
+	body, isRaft := e.GetBody().(*logv1.Envelope_Raft)
+	if !isRaft {
+		return in, nil
 	}
+
+	in.Raft = &raftpb.Message{}
+	if err := proto.Unmarshal(body.Raft, in.Raft); err != nil {
+		return in, fmt.Errorf("decode a Raft message: %w", err)
+	}
+	e.Body = nil
 	return in, nil
 }

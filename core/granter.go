@@ -31,6 +31,7 @@ func (s *server) handleSync(sync *logv1.Sync) {
 	if node := s.state.Node(sync.NodeId); node.GetHost() != nil {
 		l.observeSync(node, sync)
 	}
+
 	if sync.News {
 		return
 	}
@@ -59,10 +60,13 @@ func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
 		l.suspectIfRebooted(view, node)
 	}
 
+	// An overtaken Sync has outdated reports.
 	isDuplicate := sync.Nonce == view.newestNonce
-	if !view.noteNonce(sync.Nonce) {
+	if view.isOvertaken(sync.Nonce) {
 		return
 	}
+	view.newestNonce = sync.Nonce
+
 	// The network may repeat an old Sync, which does not show that the machine is on again.
 	if isDuplicate && node.Host.Off {
 		return
@@ -78,15 +82,12 @@ func hasActiveEpoch(node *logv1.Node) bool {
 // holdsLeases reports whether a node has an active epoch, and was not removed as lost. node may be nil.
 func holdsLeases(node *logv1.Node) bool { return hasActiveEpoch(node) && !node.Lost }
 
-// noteNonce reports whether no later Sync has overtaken one, whose reports would then be outdated.
-// A daemon counts its nonces up from a random number.
-func (v *hostView) noteNonce(nonce uint64) bool {
+// isOvertaken reports whether a later Sync of the same daemon has arrived already. A daemon counts its
+// nonces up from a random number, so a nonce far behind the newest one is from another daemon.
+func (v *hostView) isOvertaken(nonce uint64) bool {
 	const maxOvertaken = 1 << 16
-	if behind := v.newestNonce - nonce; behind > 0 && behind < maxOvertaken {
-		return false
-	}
-	v.newestNonce = nonce
-	return true
+	behind := v.newestNonce - nonce // wraps around for a later nonce
+	return behind > 0 && behind < maxOvertaken
 }
 
 // detectClone handles a Sync from a boot that does not own the host's epoch, which is normal for a
@@ -103,12 +104,16 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 	}
 
 	ownerSyncedSince := view.lastSyncAt > firstSyncAt
-	if ownerSyncedSince && l.mayProposeAgain(view.cloneProposedAt) && !member.HasEvent(node, vocab.EventHostCloned, boot) {
-		view.cloneProposedAt = l.now.Boot
-		l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: &logv1.CloneOp{
-			NodeId: node.Id, BootId: boot, Epoch: node.Host.Epoch,
-		}}})
+	if !ownerSyncedSince {
+		return
 	}
+	if !l.mayProposeAgain(view.cloneProposedAt) || member.HasEvent(node, vocab.EventHostCloned, boot) {
+		return
+	}
+
+	view.cloneProposedAt = l.now.Boot
+	op := &logv1.CloneOp{NodeId: node.Id, BootId: boot, Epoch: node.Host.Epoch}
+	l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: op}})
 }
 
 // suspectIfRebooted marks a host as suspect if the boot that owns its epoch stopped syncing while
@@ -120,11 +125,18 @@ func (l *leader) suspectIfRebooted(view *hostView, node *logv1.Node) {
 		return
 	}
 
-	renew := int64(l.state.Settings().GetRenewMs()) * milli
-	missedRenewal := l.now.Boot-view.lastSyncAt > renew+renew/2
-	if missedRenewal && countsAsResponding(node.Host) && l.mayProposeAgain(view.livenessProposedAt) {
-		l.proposeSuspect(view, node, true)
+	if !l.hasMissedRenewal(view.lastSyncAt) {
+		return
 	}
+	if countsAsResponding(node.Host) && l.mayProposeAgain(view.livenessProposedAt) {
+		l.proposeSuspect(view, node)
+	}
+}
+
+// hasMissedRenewal reports whether one and a half renewal intervals have passed since the last contact with a host.
+func (l *leader) hasMissedRenewal(contactAt int64) bool {
+	interval := int64(l.state.Settings().GetRenewMs()) * milli
+	return l.now.Boot-contactAt > interval+interval/2
 }
 
 // recordSync proposes the entries that a Sync calls for: a new epoch, the end of a
@@ -135,8 +147,9 @@ func (l *leader) recordSync(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 
 	// The answer makes a lost host stop its VMs. Until then, record only that its machine is on.
 	if node.Lost {
-		if host.Suspect && isOwner && l.mayProposeAgain(view.livenessProposedAt) {
-			l.proposeSuspect(view, node, false)
+		hasReturned := host.Suspect && isOwner
+		if hasReturned && l.mayProposeAgain(view.livenessProposedAt) {
+			l.proposeResponding(view, node)
 		}
 		return
 	}
@@ -150,6 +163,7 @@ func (l *leader) recordSync(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 	if !isOwner || host.Epoch != sync.Epoch {
 		return
 	}
+
 	l.recordLiveness(view, node, sync)
 	l.proposeReport(view, host, sync)
 }
@@ -160,7 +174,8 @@ func (l *leader) mayBeginEpoch(node *logv1.Node, sync *logv1.Sync) bool {
 	if !hasActiveEpoch(node) {
 		return true
 	}
-	return sync.Epoch == 0 && !l.state.NeedsFence(node, sync.BootId, sync.Facts.GetMachineIds())
+	hasNoEpoch := sync.Epoch == 0
+	return hasNoEpoch && !l.state.NeedsFence(node, sync.BootId, sync.Facts.GetMachineIds())
 }
 
 // proposeBoot proposes an epoch for the boot that sent a Sync.
@@ -171,18 +186,19 @@ func (l *leader) proposeBoot(view *hostView, node *logv1.Node, sync *logv1.Sync)
 	if wasRefused && l.state.MayNotBoot(node, sync.BootId, sync.Facts.GetMachineIds()) != "" {
 		return
 	}
+
 	// Only the facts show whether a new boot is on the same machine.
 	if sync.Facts == nil && node.Host.BootId != sync.BootId {
 		return
 	}
+
 	if !l.mayProposeAgain(view.bootProposedAt) {
 		return
 	}
 
 	view.bootProposedAt = l.now.Boot
-	l.propose(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
-		NodeId: node.Id, BootId: sync.BootId, Epoch: node.Host.Epoch, Facts: sync.Facts,
-	}}})
+	op := &logv1.HostBootOp{NodeId: node.Id, BootId: sync.BootId, Epoch: node.Host.Epoch, Facts: sync.Facts}
+	l.propose(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: op}})
 }
 
 // recordLiveness proposes that the lease of a responding host has expired, or that the host is no longer suspect.
@@ -196,56 +212,68 @@ func (l *leader) recordLiveness(view *hostView, node *logv1.Node, sync *logv1.Sy
 	case sync.Lapsed && !host.Lapsed:
 		// The host starts nothing more in this epoch, so a VM placed there would wait for the fence.
 		view.livenessProposedAt = l.now.Boot
-		l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{
-			NodeId: node.Id, Epoch: host.Epoch, Suspect: true, Lapsed: true,
-		}}})
+		op := &logv1.SuspectOp{NodeId: node.Id, Epoch: host.Epoch, Suspect: true, Lapsed: true}
+		l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 	case !sync.Lapsed && host.Suspect:
-		l.proposeSuspect(view, node, false)
+		l.proposeResponding(view, node)
 	}
 }
 
-// proposeReport proposes the parts of a Sync that the state lacks. An observation is proposed again
-// only if it was not applied in time.
+// proposeReport proposes the parts of a Sync that the state lacks.
 func (l *leader) proposeReport(view *hostView, host *logv1.HostState, sync *logv1.Sync) {
+	// A proposal that was not applied in time may be lost, so its observations count as new again.
 	if view.reportEpoch != sync.Epoch || l.mayProposeAgain(view.reportProposedAt) {
 		view.reportEpoch = sync.Epoch
 		view.proposedSequence = host.Sequence
 	}
-	fresh := slices.Clone(sync.Observations)
-	fresh = slices.DeleteFunc(fresh, func(o *logv1.Observation) bool { return o.Sequence <= max(view.proposedSequence, host.Sequence) })
 
-	facts := sync.Facts
-	if facts != nil && logv1.Equal(facts, host.Facts) {
-		facts = nil
-	}
-	ready := l.state.Unrecorded(sync.NodeId, sync.Prepared)
-	volumes := l.state.UnrecordedVolumesAt(sync.NodeId, sync.Volumes, l.loggedTime())
-	kept := sync.SnapshotsKept
-	missing := sync.SnapshotsMissing
-	if !l.state.AwaitsKept(sync.NodeId, kept, missing) {
-		kept = 0
-		missing = nil
-	}
-	network := l.unrecordedNetwork(sync)
-
-	hasVMNews := len(fresh) > 0 || len(ready) > 0
-	hasStorageNews := kept != 0 || volumes != nil
-	hasHostNews := member.NextShutdown(host.Shutdown, sync.Shutdown, 0) != host.Shutdown || facts != nil || network != nil
-	if !hasVMNews && !hasStorageNews && !hasHostNews {
+	report := l.newReport(host, sync, max(view.proposedSequence, host.Sequence))
+	if !changesState(report, host) {
 		return
 	}
 
 	view.reportProposedAt = l.now.Boot
-	isAccepted := l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
-		NodeId: sync.NodeId, BootId: sync.BootId, Epoch: sync.Epoch, Observations: fresh, Facts: facts, Prepared: ready,
-		Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing, Shutdown: sync.Shutdown, Network: network,
-	}}})
+	isAccepted := l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
 	if !isAccepted {
 		return // leave proposedSequence: a later report without these observations would make them stale
 	}
-	for _, o := range fresh {
-		view.proposedSequence = max(view.proposedSequence, o.Sequence)
+	for _, observation := range report.Observations {
+		view.proposedSequence = max(view.proposedSequence, observation.Sequence)
 	}
+}
+
+// newReport returns the reports of a Sync, without those that the state has, and without the observations
+// up to knownSequence.
+func (l *leader) newReport(host *logv1.HostState, sync *logv1.Sync, knownSequence uint64) *logv1.HostReportOp {
+	isKnown := func(o *logv1.Observation) bool { return o.Sequence <= knownSequence }
+	report := &logv1.HostReportOp{
+		NodeId:       sync.NodeId,
+		BootId:       sync.BootId,
+		Epoch:        sync.Epoch,
+		Observations: slices.DeleteFunc(slices.Clone(sync.Observations), isKnown),
+		Prepared:     l.state.Unrecorded(sync.NodeId, sync.Prepared),
+		Volumes:      l.state.UnrecordedVolumesAt(sync.NodeId, sync.Volumes, l.loggedTime()),
+		Network:      l.unrecordedNetwork(sync),
+		Shutdown:     sync.Shutdown,
+	}
+
+	if sync.Facts != nil && !logv1.Equal(sync.Facts, host.Facts) {
+		report.Facts = sync.Facts
+	}
+	if l.state.AwaitsKept(sync.NodeId, sync.SnapshotsKept, sync.SnapshotsMissing) {
+		report.SnapshotsKept = sync.SnapshotsKept
+		report.SnapshotsMissing = sync.SnapshotsMissing
+	}
+	return report
+}
+
+// changesState reports whether a result of newReport is worth a log entry.
+func changesState(report *logv1.HostReportOp, host *logv1.HostState) bool {
+	hasVMNews := len(report.Observations) > 0 || len(report.Prepared) > 0
+	hasStorageNews := report.SnapshotsKept != 0 || report.Volumes != nil
+	hasHostNews := report.Facts != nil || report.Network != nil
+	hasShutdownNews := member.NextShutdown(host.Shutdown, report.Shutdown, 0) != host.Shutdown
+	return hasVMNews || hasStorageNews || hasHostNews || hasShutdownNews
 }
 
 // grantOrRefuse answers a Sync whose round is confirmed. By then the state contains every node that
@@ -259,30 +287,53 @@ func (l *leader) grantOrRefuse(sync *logv1.Sync) {
 	}
 
 	view := l.viewOfHost(sync.NodeId)
-	switch {
-	case !hasActiveEpoch(node):
-		why := "the host has not joined yet"
-		if sync.Facts != nil {
-			why = cmp.Or(text.Sentence(l.state.MayNotBoot(node, sync.BootId, sync.Facts.GetMachineIds())), why)
-		}
-		l.answerSync(sync, &logv1.Grant{Refusal: why})
-	case host.BootId != sync.BootId:
-		// Two machines with the same leases would both run the host's VMs.
-		l.answerSync(sync, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
-			"If both machines are running, one is a clone"})
-	case sync.Lapsed && sync.Epoch == host.Epoch:
-		// The host can't use this epoch any more, and each grant would postpone the fence that ends it.
-		l.answerSync(sync, &logv1.Grant{Refusal: "the lease has expired; this host gets a new one when all its old leases have certainly expired"})
-	case view.fencingEpoch == host.Epoch:
-		// The proposed fence may still be committed, and a lease granted now would outlast it.
-		l.answerSync(sync, &logv1.Grant{Refusal: "the host is being fenced"})
-	default:
-		l.grantLeases(view, host, sync)
+	if refusal := l.whyNoLeases(view, node, sync); refusal != "" {
+		l.answerSync(sync, &logv1.Grant{Refusal: refusal})
+		return
 	}
+	l.grantLeases(view, host, sync)
+}
+
+// whyNoLeases returns why the sender of a Sync must not get leases, or "" if it may.
+func (l *leader) whyNoLeases(view *hostView, node *logv1.Node, sync *logv1.Sync) string {
+	// Leases belong to an epoch, so that a fence can end all of them.
+	if !hasActiveEpoch(node) {
+		return l.whyNoEpoch(node, sync)
+	}
+
+	// Two machines with the same leases would both run the host's VMs.
+	host := node.Host
+	if host.BootId != sync.BootId {
+		return "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
+			"If both machines are running, one is a clone"
+	}
+
+	// The host can't use this epoch any more, and each grant would postpone the fence that ends it.
+	if sync.Lapsed && sync.Epoch == host.Epoch {
+		return "the lease has expired; this host gets a new one when all its old leases have certainly expired"
+	}
+
+	// The proposed fence may still be committed, and a lease granted now would outlast it.
+	if view.fencingEpoch == host.Epoch {
+		return "the host is being fenced"
+	}
+	return ""
+}
+
+// whyNoEpoch returns the refusal for a host without an active epoch. The result is never empty.
+func (l *leader) whyNoEpoch(node *logv1.Node, sync *logv1.Sync) string {
+	if sync.Facts != nil {
+		obstacle := l.state.MayNotBoot(node, sync.BootId, sync.Facts.GetMachineIds())
+		if refusal := text.Sentence(obstacle); refusal != "" {
+			return refusal
+		}
+	}
+	return "the host has not joined yet"
 }
 
 // grantLeases restarts the host's fencing window, and answers a Sync with all orders that the host lacks.
 func (l *leader) grantLeases(view *hostView, host *logv1.HostState, sync *logv1.Sync) {
+	// The window starts before the Grant leaves, but after the host has sent the Sync from which it measures its leases.
 	view.grantedAt = l.now.Boot
 	view.renewMs = l.state.Settings().GetRenewMs()
 
@@ -292,6 +343,7 @@ func (l *leader) grantLeases(view *hostView, host *logv1.HostState, sync *logv1.
 	if entersEpoch {
 		from = 0
 	}
+
 	grant := &logv1.Grant{
 		Granted:          true,
 		Epoch:            host.Epoch,
@@ -307,6 +359,7 @@ func (l *leader) grantLeases(view *hostView, host *logv1.HostState, sync *logv1.
 	grant.To, grant.Assignments = l.state.Assignments(sync.NodeId, from)
 	view.assignmentRevision = grant.To
 
+	// The other lists are sent only if the host has another revision of them.
 	if grant.PrepareRevision != sync.PrepareRevision {
 		grant.Preparations = l.state.Preparations(sync.NodeId)
 	}
@@ -321,54 +374,41 @@ func (l *leader) grantLeases(view *hostView, host *logv1.HostState, sync *logv1.
 	l.answerSync(sync, grant)
 }
 
-// addVolumeOrders adds the host's volume orders to g if they are newer than the revision that the
-// host has.
-func (l *leader) addVolumeOrders(v *hostView, g *logv1.Grant, has uint64) {
-	if l.state.VolumeRevision(v.id) > has {
-		g.VolumeRevision, g.Volumes = l.state.VolumeOrders(v.id)
+// addVolumeOrders adds the host's volume orders to a Grant if they are newer than knownRevision, which the host has.
+func (l *leader) addVolumeOrders(view *hostView, grant *logv1.Grant, knownRevision uint64) {
+	if l.state.VolumeRevision(view.id) > knownRevision {
+		grant.VolumeRevision, grant.Volumes = l.state.VolumeOrders(view.id)
 	}
-	v.volumeRevision = max(has, g.VolumeRevision)
+	view.volumeRevision = max(knownRevision, grant.VolumeRevision)
 }
 
-// answerSync completes g, and sends it to the host that sent m.
-func (s *server) answerSync(m *logv1.Sync, g *logv1.Grant) {
-	g.NodeId = m.NodeId
-	g.BootId = m.BootId
-	g.Nonce = m.Nonce
-	g.Settings = s.state.Settings()
-	g.LeaderId = s.leaderID()
-	g.Promoted = member.AwaitsStart(s.state.Node(m.NodeId))
-	g.Servers = s.serverList()
-	g.ServersRevision = s.state.Revision()
+// answerSync adds the fields that every answer has, and sends the Grant to the sender of the Sync.
+func (s *server) answerSync(sync *logv1.Sync, grant *logv1.Grant) {
+	grant.NodeId = sync.NodeId
+	grant.BootId = sync.BootId
+	grant.Nonce = sync.Nonce
+	grant.Settings = s.state.Settings()
+	grant.LeaderId = s.leaderID()
+	grant.Promoted = member.AwaitsStart(s.state.Node(sync.NodeId))
+	grant.Servers = s.serverList()
+	grant.ServersRevision = s.state.Revision()
 
-	address := cmp.Or(s.addressOf(m.NodeId), m.Address)
-	if n := s.state.Node(m.NodeId); s.leading == nil && !runsAsServer(n) { // a host at a new address must find the leader
-		address = cmp.Or(m.Address, address)
-	}
-	s.sendGrant(m.NodeId, address, g)
+	s.sendGrant(sync.NodeId, s.answerAddress(sync), grant)
 }
 
-func (s *server) sendGrant(to uint64, address string, g *logv1.Grant) {
-	s.sendMessage(Message{To: to, Address: address, Envelope: &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: g}}})
+// answerAddress returns where the answer to a Sync goes. The leader prefers the recorded address. A follower
+// prefers the address in the Sync, because a host that has moved must find the leader to have its move recorded.
+func (s *server) answerAddress(sync *logv1.Sync) string {
+	recorded := s.addressOf(sync.NodeId)
+	if s.leading == nil && !runsAsServer(s.state.Node(sync.NodeId)) {
+		return cmp.Or(sync.Address, recorded)
+	}
+	return cmp.Or(recorded, sync.Address)
 }
 
-// serverList returns the voters and learners with their addresses. The list is cached and must not
-// be modified.
-func (s *server) serverList() []*logv1.Node {
-	if s.cachedServers != nil && s.serversVersion == s.state.ServersVersion() {
-		return s.cachedServers
-	}
-
-	list := []*logv1.Node{}
-	s.state.Servers(func(n *logv1.Node) bool {
-		if n.Server == logv1.ServerState_SERVER_STATE_VOTER || n.Server == logv1.ServerState_SERVER_STATE_LEARNER {
-			list = append(list, Contact(n))
-		}
-		return true
-	})
-	s.cachedServers = list
-	s.serversVersion = s.state.ServersVersion()
-	return list
+func (s *server) sendGrant(to uint64, address string, grant *logv1.Grant) {
+	envelope := &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: grant}}
+	s.sendMessage(Message{To: to, Address: address, Envelope: envelope})
 }
 
 // pushAssignments sends hosts the changes of this step without waiting for their next Sync. A push
@@ -379,32 +419,44 @@ func (l *leader) pushAssignments() {
 	}
 
 	for _, id := range slices.Sorted(maps.Keys(l.changedHosts)) {
-		node := l.state.Node(id)
-		if !holdsLeases(node) {
-			continue
-		}
-
-		// A push is a delta, so this leader must have sent the revision that it builds on.
-		view := l.hosts[id]
-		if view == nil || view.assignmentRevision == 0 {
-			continue
-		}
-
-		host := node.Host
-		hasNews := host.Revision > view.assignmentRevision || l.state.VolumeRevision(id) > view.volumeRevision
-		if !hasNews {
-			continue
-		}
-
-		grant := &logv1.Grant{
-			NodeId: id, BootId: host.BootId, Epoch: host.Epoch, Sequence: host.Sequence,
-			From: view.assignmentRevision, LeaderId: l.id.ID, SnapshotRevision: host.SnapshotRevision,
-		}
-		grant.To, grant.Assignments = l.state.Assignments(id, grant.From)
-		grant.VolumeRevision = l.state.VolumeRevision(id)
-		view.volumeRevision = max(view.volumeRevision, grant.VolumeRevision)
-		view.assignmentRevision = grant.To
-		l.sendGrant(id, l.addressOf(id), grant)
+		l.pushToHost(id)
 	}
 	clear(l.changedHosts)
+}
+
+// pushToHost sends a host the assignments that have changed since its last Grant, and the revisions of its other orders.
+func (l *leader) pushToHost(id uint64) {
+	node := l.state.Node(id)
+	if !holdsLeases(node) {
+		return
+	}
+
+	// A push is a delta, so this leader must have sent the revision that it builds on.
+	view := l.hosts[id]
+	if view == nil || view.assignmentRevision == 0 {
+		return
+	}
+
+	host := node.Host
+	volumeRevision := l.state.VolumeRevision(id)
+	hasNews := host.Revision > view.assignmentRevision || volumeRevision > view.volumeRevision
+	if !hasNews {
+		return
+	}
+
+	push := &logv1.Grant{
+		NodeId:           id,
+		BootId:           host.BootId,
+		Epoch:            host.Epoch,
+		Sequence:         host.Sequence,
+		From:             view.assignmentRevision,
+		LeaderId:         l.id.ID,
+		SnapshotRevision: host.SnapshotRevision,
+		VolumeRevision:   volumeRevision,
+	}
+	push.To, push.Assignments = l.state.Assignments(id, push.From)
+
+	view.volumeRevision = max(view.volumeRevision, volumeRevision)
+	view.assignmentRevision = push.To
+	l.sendGrant(id, l.addressOf(id), push)
 }

@@ -3,7 +3,6 @@ package core
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -35,21 +34,25 @@ func (h *host) noteHang() {
 
 // updateStalls renews the inventory if its faults have changed.
 func (h *host) updateStalls() {
-	s := &h.stalls
-	isHung := s.hangsSince != 0 && h.now.Boot-s.hangsSince >= hangDelay
+	reported := &h.stalls
+	isHung := reported.hangsSince != 0 && h.now.Boot-reported.hangsSince >= hangDelay
 
 	var fullVolumes []string
 	// any order: sorted below
-	for _, u := range h.units {
-		fullVolumes = append(fullVolumes, u.FullVolumes()...)
+	for _, unit := range h.units {
+		fullVolumes = append(fullVolumes, unit.FullVolumes()...)
 	}
 	slices.Sort(fullVolumes)
 
-	if s.listed == nil || (isHung == s.isHung && slices.Equal(fullVolumes, s.fullVolumes)) {
+	if reported.listed == nil {
 		return
 	}
-	s.isHung = isHung
-	s.fullVolumes = fullVolumes
+	if isHung == reported.isHung && slices.Equal(fullVolumes, reported.fullVolumes) {
+		return
+	}
+
+	reported.isHung = isHung
+	reported.fullVolumes = fullVolumes
 	h.renewInventory()
 }
 
@@ -59,28 +62,18 @@ func (h *host) renewInventory() {
 	h.volumes = logv1.Clone(h.stalls.listed)
 	h.volumes.Sequence = h.sequence
 
-	for _, r := range h.volumes.Volumes {
-		if r.Absent || r.Fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED {
+	for _, volume := range h.volumes.Volumes {
+		if volume.Absent || volume.Fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED {
 			continue
 		}
 
 		switch {
 		case h.stalls.isHung:
-			r.Fault = logv1.FileFault_FILE_FAULT_HUNG
-			r.Error = "the disk of its host does not respond"
-		case slices.Contains(h.stalls.fullVolumes, r.Uid):
-			r.Fault = logv1.FileFault_FILE_FAULT_FULL
-			r.Error = "the disk of its host is full or nearly full"
+			volume.Fault = logv1.FileFault_FILE_FAULT_HUNG
+			volume.Error = "the disk of its host does not respond"
+		case slices.Contains(h.stalls.fullVolumes, volume.Uid):
+			volume.Fault = logv1.FileFault_FILE_FAULT_FULL
+			volume.Error = "the disk of its host is full or nearly full"
 		}
 	}
-}
-
-// killTime returns the cluster's kill time on the fastest clock that any setting allows.
-func (h *host) killTime() int64 {
-	const million = 1_000_000
-	ms := int64(record.MaxKillMs)
-	if h.settings != nil {
-		ms = int64(h.settings.KillMs)
-	}
-	return ms * milli / million * (million + record.MaxDriftPpm)
 }

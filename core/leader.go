@@ -3,6 +3,7 @@ package core
 import (
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -18,19 +19,25 @@ type leader struct {
 	loggedBase uint64 // the logged time at loggedAt
 	loggedAt   int64
 
-	hosts               map[uint64]*hostView
-	changedHosts        map[uint64]struct{} // hosts whose record changed in this step
-	confProposedAt      int64               // last proposal of a configuration change
-	replannedAt         int64               // last call of replan
-	replanCursor        []byte              // see State.NeedsReplan
-	choreProposedAt     int64               // last proposal of a PlaceOp or CollectOp
-	levelProposedAt     map[uint64]int64    // by node id
-	migrationProposedAt map[uint64]int64    // last proposal of a switch or cancellation, by migration id
-	dueMigrations       []string            // names of the VMs for the next advanceMigrations
-	pushedTable         uint64              // Meta.network_revision at the start of the last push of the table
-	pushedHost          uint64              // the last node of an unfinished push, or 0
-	nextTablePushAt     int64
-	routedEverywhere    uint64 // the revision of the table that all routers had at the last tick
+	hosts        map[uint64]*hostView
+	changedHosts map[uint64]struct{} // hosts whose record changed in this step
+
+	// Periodic duties.
+	confProposedAt  int64            // last proposal of a configuration change
+	replannedAt     int64            // last call of replan
+	replanCursor    []byte           // see State.NeedsReplan
+	choreProposedAt int64            // last proposal of a PlaceOp or CollectOp
+	levelProposedAt map[uint64]int64 // by node id
+
+	// Live migrations.
+	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
+	dueMigrations       []string         // names of the VMs for the next advanceMigrations
+
+	// The network table.
+	pushedTable      uint64 // Meta.network_revision at the start of the last push of the table
+	pushedHost       uint64 // the last node of an unfinished push, or 0
+	nextTablePushAt  int64
+	routedEverywhere uint64 // the revision of the table that all routers had at the last tick
 
 	queued      []*raftpb.Entry // commands of clients that are not proposed yet
 	queuedBytes int
@@ -83,22 +90,37 @@ func (l *leader) mayProposeAgain(proposedAt int64) bool {
 
 func newLeader(s *server, term uint64) *leader {
 	l := &leader{
-		server: s, term: term, electedAt: s.now.Boot, outage: s.leadership.outageUntil(s.now.Boot),
-		loggedBase: s.state.Meta().LoggedTime, loggedAt: s.now.Boot,
-		hosts: map[uint64]*hostView{}, changedHosts: map[uint64]struct{}{}, levelProposedAt: map[uint64]int64{}, migrationProposedAt: map[uint64]int64{},
+		server:              s,
+		term:                term,
+		electedAt:           s.now.Boot,
+		outage:              s.leadership.outageUntil(s.now.Boot),
+		loggedBase:          s.state.Meta().LoggedTime,
+		loggedAt:            s.now.Boot,
+		hosts:               map[uint64]*hostView{},
+		changedHosts:        map[uint64]struct{}{},
+		levelProposedAt:     map[uint64]int64{},
+		migrationProposedAt: map[uint64]int64{},
 	}
 	l.assumeCurrentTables()
 	l.revisitMigrations()
 	return l
 }
 
+// viewOfHost returns the view of a host, and creates it if necessary. An earlier leader may have granted
+// leases until the election, so the fencing window of a new view starts then.
 func (l *leader) viewOfHost(id uint64) *hostView {
-	v := l.hosts[id]
-	if v == nil {
-		v = &hostView{id: id, lastSyncAt: l.electedAt, ownerSyncAt: l.electedAt, anySyncAt: l.electedAt, grantedAt: l.electedAt}
-		l.hosts[id] = v
+	view := l.hosts[id]
+	if view == nil {
+		view = &hostView{
+			id:          id,
+			lastSyncAt:  l.electedAt,
+			ownerSyncAt: l.electedAt,
+			anySyncAt:   l.electedAt,
+			grantedAt:   l.electedAt,
+		}
+		l.hosts[id] = view
 	}
-	return v
+	return view
 }
 
 // loggedTime returns the current logged time: the base plus the time elapsed on this node since
@@ -117,22 +139,24 @@ func (l *leader) propose(cmd *logv1.Command) bool {
 // The commands that arrive meanwhile share their messages and disk writes. Each keeps an entry of its own,
 // because its index is the revision, and a part of the uid. The client's server repeats a dropped command.
 func (l *leader) queueCommand(cmd *logv1.Command) {
-	e := l.newEntry(cmd)
-	l.queued = append(l.queued, e)
-	l.queuedBytes += len(e.Data)
+	entry := l.newEntry(cmd)
+	l.queued = append(l.queued, entry)
+	l.queuedBytes += len(entry.Data)
 	if l.queuedBytes >= l.batchBytes { // Raft limits only what it has
 		l.proposeQueued()
 	}
 }
 
+// proposeQueued proposes the queued commands. The next ones wait until the first of these is committed.
 func (l *leader) proposeQueued() {
 	if len(l.queued) == 0 {
 		return
 	}
 
-	last, _ := l.log.LastIndex()
-	if l.proposeEntries(l.queued) {
-		l.queuedUntil = last + 1
+	lastIndex := l.log.lastIndex()
+	isAccepted := l.proposeEntries(l.queued)
+	if isAccepted {
+		l.queuedUntil = lastIndex + 1
 	}
 	l.queued = nil
 	l.queuedBytes = 0
@@ -144,16 +168,26 @@ func (l *leader) proposeEntries(entries []*raftpb.Entry) bool {
 }
 
 func (l *leader) newEntry(cmd *logv1.Command) *raftpb.Entry {
-	return &raftpb.Entry{Data: encodeMessage(withTimes(cmd, l.loggedTime(), l.now.Wall))}
+	stamped := withTimes(cmd, l.loggedTime(), l.now.Wall)
+	return &raftpb.Entry{Data: encodeMessage(stamped)}
 }
 
 // withTimes returns a shallow copy of cmd with the given times. The RPC handler may still be reading
 // the original.
 func withTimes(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
 	return &logv1.Command{
-		LoggedTime: logged, WallTime: wall,
-		RequestId: cmd.RequestId, Principal: cmd.Principal, PayloadHash: cmd.PayloadHash, Session: cmd.Session, Op: cmd.Op,
-		IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, IfSession: cmd.IfSession, Tags: cmd.Tags, Credential: cmd.Credential,
+		LoggedTime:  logged,
+		WallTime:    wall,
+		RequestId:   cmd.RequestId,
+		Principal:   cmd.Principal,
+		PayloadHash: cmd.PayloadHash,
+		Session:     cmd.Session,
+		Op:          cmd.Op,
+		IfUid:       cmd.IfUid,
+		IfRevision:  cmd.IfRevision,
+		IfSession:   cmd.IfSession,
+		Tags:        cmd.Tags,
+		Credential:  cmd.Credential,
 	}
 }
 
@@ -174,18 +208,18 @@ func (l *leader) tick() {
 	}
 
 	l.revisitMigrations()
-	l.routedEverywhere = l.state.Revision()
-	l.state.Nodes(func(n *logv1.Node) bool {
-		if n.Host == nil {
-			return true
+
+	l.routedEverywhere = l.state.Revision() // noteRouted lowers it
+	for node := range l.state.Nodes {
+		if node.Host == nil {
+			continue
 		}
-		l.callHost(n)
-		l.noteRouted(n)
-		if n.Host.Epoch != 0 {
-			l.checkHost(settings, n)
+		l.callHost(node)
+		l.noteRouted(node)
+		if node.Host.Epoch != 0 {
+			l.checkHost(settings, node)
 		}
-		return true
-	})
+	}
 
 	servers := l.state.Voting()
 	l.recordAbsences(servers)
@@ -200,8 +234,7 @@ func (l *leader) tick() {
 
 // proposeChore continues the placement of waiting VMs, or else collects garbage.
 func (l *leader) proposeChore() {
-	last, _ := l.log.LastIndex()
-	isIdle := last == l.state.Revision() && !l.writer.busy
+	isIdle := l.log.lastIndex() == l.state.Revision() && !l.writer.busy
 	isDue := l.now.Boot-l.choreProposedAt >= second
 
 	switch {
@@ -230,72 +263,21 @@ func (l *leader) replan() {
 	}
 }
 
-// checkHost marks an unresponsive host as suspect, and fences it when its window has passed. The
-// window is skipped if an operator has confirmed that the machine is off and no Syncs arrive from
-// it.
-func (l *leader) checkHost(settings *logv1.Settings, node *logv1.Node) {
-	view := l.viewOfHost(node.Id)
-	host := node.Host
-	if view.grantEpoch != host.Epoch {
-		// A grant may have been in flight when the epoch began, so start the window now.
-		view.grantEpoch = host.Epoch
-		view.grantedAt = l.now.Boot
-		view.lastSyncAt = max(view.lastSyncAt, view.anySyncAt) // the Syncs of a new boot did not count before its epoch
-	}
-	if !l.mayProposeAgain(view.livenessProposedAt) {
-		return
+// noteChange marks the hosts and migrations that a changed record concerns.
+func (l *leader) noteChange(change *cluster.Change) {
+	if id, ok := change.Node(); ok {
+		l.changedHosts[id] = struct{}{}
+		l.noteRouted(l.state.Node(id)) // a host that returns counts before the next tick
 	}
 
-	threeRenewals := 3 * int64(max(settings.RenewMs, view.renewMs)) * milli
-	isOwnerSilent := l.now.Boot-max(view.ownerSyncAt, view.grantedAt) >= threeRenewals
-	isSilent := l.now.Boot-view.lastSyncAt >= threeRenewals
-	isActive := hasActiveEpoch(node)
-	isWatched := isActive || node.Lost || host.RefusedBoot != ""
-
-	switch {
-	case host.Off && isOwnerSilent:
-		// An operator may have confirmed the wrong machine, so the Syncs must have stopped too.
-		l.proposeFence(view, node, &logv1.FenceOp{Off: true})
-	case isActive && l.hasWindowPassed(view, node, false):
-		l.proposeFence(view, node, &logv1.FenceOp{})
-	case host.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.hasWindowPassed(view, node, true):
-		// VMs with a long lease may run beyond the first fence, so they have a second one.
-		l.proposeFence(view, node, &logv1.FenceOp{Long: true})
-	case isWatched && isSilent && countsAsResponding(host):
-		l.proposeSuspect(view, node, true)
+	if vm, ok := change.Record.(*logv1.VM); ok && vm.Migration.GetOther() != nil {
+		l.dueMigrations = append(l.dueMigrations, vm.Name)
 	}
-}
 
-// countsAsResponding reports whether the state lacks a record that a host has stopped syncing. A host that
-// has reported an expired lease is suspect although it responds.
-func countsAsResponding(host *logv1.HostState) bool { return !host.Suspect || host.Lapsed }
-
-// hasWindowPassed reports whether the host got no grant for its whole fencing window. LeastWindow is
-// checked first, because WindowOf scans all VMs of the host.
-func (l *leader) hasWindowPassed(view *hostView, node *logv1.Node, long bool) bool {
-	silent := l.now.Boot - view.grantedAt
-	return silent >= l.state.LeastWindow(long) && silent >= l.state.WindowOf(node, long)
-}
-
-// proposeFence proposes the end of a host's epoch, and blocks further grants for it in this term. A
-// leader of another term has no such block, so Apply ignores the entry unless it was appended in
-// this term.
-func (l *leader) proposeFence(view *hostView, node *logv1.Node, op *logv1.FenceOp) {
-	view.fencingEpoch = node.Host.Epoch
-	view.livenessProposedAt = l.now.Boot
-	op.NodeId = node.Id
-	op.Epoch = node.Host.Epoch
-	op.Term = l.term
-	op.WaitedNs = l.now.Boot - view.grantedAt
-	l.propose(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
-}
-
-func (l *leader) proposeSuspect(view *hostView, node *logv1.Node, suspect bool) {
-	view.livenessProposedAt = l.now.Boot
-	op := &logv1.SuspectOp{NodeId: node.Id, Epoch: node.Host.Epoch, Suspect: suspect}
-	if suspect && view.lastSyncAt == l.electedAt { // the host's last contact was with an earlier leader
-		op.OutageNs = l.outage.length
-		op.UnknownOutage = l.outage.isUnknown
+	if volume, ok := change.Record.(*logv1.ClusterVolume); ok {
+		l.changedHosts[volume.NodeId] = struct{}{}
+		for _, c := range volume.Copies {
+			l.changedHosts[c.NodeId] = struct{}{}
+		}
 	}
-	l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 }

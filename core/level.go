@@ -15,20 +15,22 @@ import (
 // applying entries, because its state could diverge.
 var ErrBehind = cluster.ErrBehind
 
+// checkLevel returns an error that wraps ErrBehind if this binary does not support the level of a state.
 func (s *server) checkLevel(state *cluster.State) error {
 	if level := state.Settings().GetLevel(); level > s.cfg.Level {
-		return &cluster.BehindError{Why: fmt.Sprintf("the cluster is at level %d, and this version of Blixard supports only %d", level, s.cfg.Level)}
+		why := fmt.Sprintf("the cluster is at level %d, and this version of Blixard supports only %d", level, s.cfg.Level)
+		return &cluster.BehindError{Why: why}
 	}
 	return nil
 }
 
 // recordLevel proposes the level that a node supports, if the state has another one.
 func (l *leader) recordLevel(id uint64, level uint32) {
-	n := l.state.Node(id)
-	if n == nil || level == 0 || n.Level == level {
+	node := l.state.Node(id)
+	if node == nil || level == 0 || node.Level == level {
 		return
 	}
-	if at := l.levelProposedAt[id]; at != 0 && !l.mayProposeAgain(at) {
+	if proposedAt := l.levelProposedAt[id]; proposedAt != 0 && !l.mayProposeAgain(proposedAt) {
 		return
 	}
 

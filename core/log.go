@@ -24,6 +24,8 @@ const (
 	flushEvery = 500 * milli
 	// defaultKeepEntries is the default of Config.KeepEntries.
 	defaultKeepEntries = 10_000
+	// maxKeepEntries limits Config.KeepEntries, so that its products don't overflow.
+	maxKeepEntries = 1 << 30
 	// keptEntryBytes is the average size of entries above which the log keeps fewer of them.
 	keptEntryBytes = 4 << 10
 )
@@ -33,6 +35,12 @@ const (
 type storage struct {
 	*raft.MemoryStorage
 	server *server
+}
+
+// lastIndex returns the index of the last entry.
+func (s *storage) lastIndex() uint64 {
+	index, _ := s.LastIndex() // a log in memory returns no error
+	return index
 }
 
 // Snapshot freezes the state in memory and returns only its metadata. The records are sent in
@@ -81,6 +89,7 @@ func (w *writer) appendEntries(ops []Op, entries []*raftpb.Entry, last uint64) [
 	if len(entries) == 0 {
 		return ops
 	}
+
 	if first := entries[0].GetIndex(); first <= last {
 		ops = append(ops, Op{Table: Log, Key: indexKey(first), Range: true})
 	}
@@ -104,23 +113,29 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 		limit += flushFactor * len(op.Value)
 	}
 
-	// The size is known only after encoding, so halve the number of changes until they fit.
-	for n := len(w.dirty); ; {
-		n = w.entryEnd(n)
-		if w.entryEnd(1) == n {
-			limit = math.MaxInt // the changes of an entry can't be divided
-		}
-		piece, fits := w.encodeChanges(n, limit)
-		if !fits {
-			middle := w.dirty[n/2].Index
-			n = slices.IndexFunc(w.dirty, func(c cluster.Change) bool { return c.Index == middle })
-			continue
-		}
+	count, stateOps := w.encodeOldestChanges(limit)
+	w.flushedIndex = w.dirty[count-1].Index
+	w.dropDirty(count)
+	return append(ops, stateOps...)
+}
 
-		w.flushedIndex = w.dirty[n-1].Index
-		w.dropDirty(n)
-		return append(ops, piece...)
+// encodeOldestChanges encodes the changes of the oldest entries within limit bytes, and returns how many
+// changes those are. The oldest entry is always included, because the changes of an entry can't be divided.
+func (w *writer) encodeOldestChanges(limit int) (count int, ops []Op) {
+	oldestEntryEnd := w.entryEnd(1)
+
+	// The size is known only after encoding, so halve the number of changes until they fit.
+	for count = len(w.dirty); count > oldestEntryEnd; {
+		if ops, fits := w.encodeChanges(count, limit); fits {
+			return count, ops
+		}
+		middleEntry := w.dirty[count/2].Index
+		middleStart := slices.IndexFunc(w.dirty, func(c cluster.Change) bool { return c.Index == middleEntry })
+		count = w.entryEnd(middleStart)
 	}
+
+	ops, _ = w.encodeChanges(oldestEntryEnd, math.MaxInt)
+	return oldestEntryEnd, ops
 }
 
 // dropDirty removes the n oldest changes. An emptied slice is reused, unless a burst has made it large.
@@ -153,18 +168,19 @@ func (w *writer) encodeChanges(n, limit int) (ops []Op, fits bool) {
 	}
 
 	ops = make([]Op, 0, len(newest))
-	bytes := 0
+	size := 0
 	for i := range w.dirty[:n] {
-		c := &w.dirty[i]
-		if newest[c.Key] != i {
+		change := &w.dirty[i]
+		if newest[change.Key] != i {
 			continue
 		}
-		v := c.Value()
-		bytes += len(c.Key) + len(v)
-		if bytes > limit {
+
+		value := change.Value()
+		size += len(change.Key) + len(value)
+		if size > limit {
 			return nil, false
 		}
-		ops = append(ops, Op{Table: State, Key: []byte(c.Key), Value: v})
+		ops = append(ops, Op{Table: State, Key: []byte(change.Key), Value: value})
 	}
 	return ops, true
 }
@@ -175,15 +191,24 @@ func (w *writer) needsBatch(now int64) bool {
 	return len(w.extraOps) > 0 || hasOldChanges
 }
 
+// ensureBatch returns ops, or the hard state if ops is empty. A Ready without operations would not wait for the disk.
+func (w *writer) ensureBatch(ops []Op) []Op {
+	if len(ops) > 0 {
+		return ops
+	}
+	return []Op{putMessage(Meta, keyHardState, w.hardState)}
+}
+
 // finishBatch turns ops into the batch in flight. Every batch includes the hard state, with a commit
 // index that is not behind the applied state (etcd#10217).
 func (w *writer) finishBatch(ops []Op) *Batch {
 	ops = append(ops, w.extraOps...)
 	w.extraOps = nil
+
 	if w.hardState != nil {
-		ops = append(ops, putMessage(Meta, keyHardState, &raftpb.HardState{
-			Term: w.hardState.Term, Vote: w.hardState.Vote, Commit: proto.Uint64(max(w.hardState.GetCommit(), w.flushedIndex)),
-		}))
+		commit := max(w.hardState.GetCommit(), w.flushedIndex)
+		hardState := &raftpb.HardState{Term: w.hardState.Term, Vote: w.hardState.Vote, Commit: proto.Uint64(commit)}
+		ops = append(ops, putMessage(Meta, keyHardState, hardState))
 	}
 
 	w.seq++
@@ -201,6 +226,7 @@ func (w *writer) compactLog(ops []Op, log *raft.MemoryStorage) []Op {
 	if cut == 0 {
 		return ops
 	}
+
 	term, err := log.Term(cut)
 	if err != nil {
 		return ops
@@ -220,12 +246,14 @@ func (w *writer) lastExcessEntry(log *raft.MemoryStorage) uint64 {
 		return 0
 	}
 
-	left := int(w.keepEntries) * keptEntryBytes
-	w.untilMeasure = left
+	tailBytes := int(w.keepEntries) * keptEntryBytes
+	w.untilMeasure = tailBytes
+
 	entries, _ := log.Entries(w.logStart+1, w.durableIndex+1, math.MaxUint64) // none after a snapshot
+	size := 0
 	for _, e := range slices.Backward(entries) {
-		left -= len(e.Data)
-		if left < 0 {
+		size += len(e.Data)
+		if size > tailBytes {
 			return e.GetIndex()
 		}
 	}

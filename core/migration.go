@@ -10,18 +10,19 @@ import (
 func (l *leader) advanceMigrations() (proposed bool) {
 	names := l.dueMigrations
 	l.dueMigrations = nil
+
 	for _, name := range names {
 		vm := l.state.VM(name)
-		m := vm.GetMigration()
-		if m.GetOther() == nil {
+		migration := vm.GetMigration()
+		if migration.GetOther() == nil {
 			continue
 		}
-		if at, wasProposed := l.migrationProposedAt[m.Id]; wasProposed && !l.mayProposeAgain(at) {
+		if proposedAt, wasProposed := l.migrationProposedAt[migration.Id]; wasProposed && !l.mayProposeAgain(proposedAt) {
 			continue
 		}
 
 		if cmd := l.nextMigrationCommand(vm); cmd != nil {
-			l.migrationProposedAt[m.Id] = l.now.Boot
+			l.migrationProposedAt[migration.Id] = l.now.Boot
 			l.propose(cmd)
 			proposed = true
 		}
@@ -41,29 +42,32 @@ func (l *leader) revisitMigrations() {
 
 // nextMigrationCommand returns the command that the VM's migration needs now, or nil.
 func (l *leader) nextMigrationCommand(vm *logv1.VM) *logv1.Command {
-	m := vm.Migration
-	switch m.State {
+	migration := vm.Migration
+	switch migration.State {
 	case logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING:
 	case logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
 		// A suspect target would probably not receive the switch.
-		if m.Loaded && !l.state.Node(m.Other.NodeId).GetHost().GetSuspect() {
+		if migration.Loaded && !l.state.Node(migration.Other.NodeId).GetHost().GetSuspect() {
 			return l.switchCommand(vm)
 		}
 	default:
 		return nil
 	}
 
-	if l.loggedTime() < m.Deadline {
+	if l.loggedTime() < migration.Deadline {
 		return nil
 	}
-	return &logv1.Command{Op: &logv1.Command_CancelMigration{CancelMigration: &logv1.CancelMigrationOp{
-		Name: vm.Name, Id: m.Id, Expired: true,
-	}}}
+	op := &logv1.CancelMigrationOp{Name: vm.Name, Id: migration.Id, Expired: true}
+	return &logv1.Command{Op: &logv1.Command_CancelMigration{CancelMigration: op}}
 }
 
 func (l *leader) switchCommand(vm *logv1.VM) *logv1.Command {
-	return &logv1.Command{Op: &logv1.Command_Switch{Switch: &logv1.SwitchOp{
-		Name: vm.Name, Id: vm.Migration.Id, Term: l.term,
-		SourceEpoch: vm.Placement.GetEpoch(), TargetEpoch: vm.Migration.Other.GetEpoch(),
-	}}}
+	op := &logv1.SwitchOp{
+		Name:        vm.Name,
+		Id:          vm.Migration.Id,
+		Term:        l.term,
+		SourceEpoch: vm.Placement.GetEpoch(),
+		TargetEpoch: vm.Migration.Other.GetEpoch(),
+	}
+	return &logv1.Command{Op: &logv1.Command_Switch{Switch: op}}
 }

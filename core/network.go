@@ -36,30 +36,38 @@ func (h *host) emitNetwork() {
 }
 
 func (h *host) takeNetworkPage(g *logv1.Grant) {
-	if h.network.table.Receive(g.Network) {
+	mustAsk := h.network.table.Receive(g.Network)
+	if mustAsk {
 		h.needsGrant = true
 	}
 }
 
 // unrecordedNetwork returns the report in a Sync if it would change the state, or nil.
-func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
-	if m.Network == nil {
+func (l *leader) unrecordedNetwork(sync *logv1.Sync) *logv1.HostNetwork {
+	if sync.Network == nil {
 		return nil
 	}
-	n := l.state.Node(m.NodeId)
-	if report := network.CleanReport(n, m.Network, l.state.Site()); !logv1.Equal(report, n.Host.Network) {
-		return report
+
+	node := l.state.Node(sync.NodeId)
+	report := network.CleanReport(node, sync.Network, l.state.Site())
+	if logv1.Equal(report, node.Host.Network) {
+		return nil
 	}
-	return nil
+	return report
 }
 
 // nextNetworkPage returns the page for a host that has a cursor, or nil, and notes where pushes continue.
-func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.NetworkPage {
-	page := l.state.NetworkTable().Page(has, cmp.Or(l.cfg.PageRows, network.PageRows))
-	v.continueAt(cmp.Or(page.GetTo(), has))
+func (l *leader) nextNetworkPage(view *hostView, cursor *logv1.NetworkCursor) *logv1.NetworkPage {
+	maxRows := cmp.Or(l.cfg.PageRows, network.PageRows)
+	page := l.state.NetworkTable().Page(cursor, maxRows)
+	if end := page.GetTo(); end != nil {
+		cursor = end
+	}
+	view.continueAt(cursor)
 	return page
 }
 
+// continueAt sets the cursor for the next push. A host in the middle of several pages gets no pushes.
 func (v *hostView) continueAt(cursor *logv1.NetworkCursor) {
 	v.networkCursor = cursor
 	if cursor.GetRows() != cursor.GetRemovals() {
@@ -105,25 +113,35 @@ func (l *leader) pushNetworkTable() {
 
 	pages := map[uint64]*logv1.NetworkPage{} // by cursor: most hosts have that of the previous push
 	for node := range l.state.NodesAfter(l.pushedHost) {
+		// The burst is used up. A later step continues after pushedHost.
 		if l.now.Boot < l.nextTablePushAt {
 			return
 		}
 		l.pushedHost = node.Id
 		l.nextTablePushAt += tablePushCost
-
-		view := l.hosts[node.Id]
-		host := node.Host
-		if view == nil || view.networkCursor == nil || !holdsLeases(node) {
-			continue
-		}
-		rows := view.networkCursor.Rows
-		if pages[rows] == nil {
-			pages[rows] = l.nextNetworkPage(view, view.networkCursor)
-		}
-		if page := pages[rows]; page != nil {
-			view.continueAt(page.To)
-			l.sendGrant(node.Id, l.addressOf(node.Id), &logv1.Grant{NodeId: node.Id, BootId: host.BootId, Epoch: host.Epoch, Network: page})
-		}
+		l.pushNetworkPage(node, pages)
 	}
 	l.pushedHost = 0
+}
+
+// pushNetworkPage sends a host the page after its cursor, if there is one. pages caches the pages by their start.
+func (l *leader) pushNetworkPage(node *logv1.Node, pages map[uint64]*logv1.NetworkPage) {
+	view := l.hosts[node.Id]
+	hasCursor := view != nil && view.networkCursor != nil
+	if !hasCursor || !holdsLeases(node) {
+		return
+	}
+
+	start := view.networkCursor.Rows
+	if pages[start] == nil {
+		pages[start] = l.nextNetworkPage(view, view.networkCursor)
+	}
+	page := pages[start]
+	if page == nil {
+		return
+	}
+
+	view.continueAt(page.To)
+	push := &logv1.Grant{NodeId: node.Id, BootId: node.Host.BootId, Epoch: node.Host.Epoch, Network: page}
+	l.sendGrant(node.Id, l.addressOf(node.Id), push)
 }

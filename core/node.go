@@ -14,6 +14,7 @@ import (
 
 type progress = tracker.Progress
 
+// Units of time, in nanoseconds.
 const (
 	milli  = 1_000_000
 	second = 1_000 * milli
@@ -97,26 +98,40 @@ type Node struct {
 	loopback []*logv1.Envelope // messages between this node's server and host
 }
 
-// Open creates a node from the contents of its disk, which must include an identity.
-func Open(cfg Config, image Image, now Time) (*Node, error) {
-	cfg.Tick = cmp.Or(cfg.Tick, 100*milli)
-	cfg.ElectionTicks = cmp.Or(cfg.ElectionTicks, 10)
-	cfg.HeartbeatTicks = cmp.Or(cfg.HeartbeatTicks, 1)
-	cfg.KeepEntries = min(cmp.Or(cfg.KeepEntries, defaultKeepEntries), 1<<30) // the writer multiplies it
-	cfg.Level = cmp.Or(cfg.Level, cluster.Level)
+// withDefaults returns the Config with defaults in place of zero values.
+func (c Config) withDefaults() Config {
+	c.Tick = cmp.Or(c.Tick, 100*milli)
+	c.ElectionTicks = cmp.Or(c.ElectionTicks, 10)
+	c.HeartbeatTicks = cmp.Or(c.HeartbeatTicks, 1)
+	c.Level = cmp.Or(c.Level, cluster.Level)
+	c.KeepEntries = min(cmp.Or(c.KeepEntries, defaultKeepEntries), maxKeepEntries)
+	return c
+}
 
-	d, err := readDisk(image)
+// Open creates a node from the contents of its disk, which must include an identity. An error wraps
+// [ErrDisk] if the image is unusable, and [ErrBehind] if the state needs a newer binary.
+func Open(cfg Config, image Image, now Time) (*Node, error) {
+	stored, err := readDisk(image)
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, id: d.identity, servers: cfg.Servers, serversRevision: d.serversRevision, now: now}
-	n.id.Address = cmp.Or(cfg.Address, n.id.Address)
-	if len(d.servers) > 0 {
-		n.servers = d.servers
+
+	n := &Node{
+		cfg:             cfg.withDefaults(),
+		id:              stored.identity,
+		servers:         cfg.Servers,
+		serversRevision: stored.serversRevision,
+		now:             now,
+	}
+	if cfg.Address != "" {
+		n.id.Address = cfg.Address
+	}
+	if len(stored.servers) > 0 {
+		n.servers = stored.servers
 	}
 
 	if n.id.Server {
-		n.server, err = newServer(n, d)
+		n.server, err = newServer(n, stored)
 		if err != nil {
 			return nil, err
 		}
@@ -145,9 +160,10 @@ func (n *Node) Step(now Time, in Input) (Output, error) {
 		if len(n.loopback) == 0 {
 			break
 		}
-		e := n.loopback[0]
+
+		envelope := n.loopback[0]
 		n.loopback = n.loopback[1:]
-		n.handleMessage(Receive{Envelope: e})
+		n.handleMessage(Receive{Envelope: envelope})
 	}
 
 	if n.host != nil {
@@ -226,26 +242,30 @@ func (n *Node) handleInput(in Input) error {
 
 // handleMessage dispatches a message, unless it is for another node, cluster or generation.
 func (n *Node) handleMessage(in Receive) {
-	e := in.Envelope
-	if e.GetClusterId() != n.id.ClusterID || e.Generation != n.id.Generation || e.To != n.id.ID {
+	envelope := in.Envelope
+	isForThisCluster := envelope.GetClusterId() == n.id.ClusterID && envelope.Generation == n.id.Generation
+	if !isForThisCluster || envelope.To != n.id.ID {
 		return
 	}
 
-	mayBeFromClone := e.GetHello() != nil || e.GetDirectory() != nil
-	if n.server != nil && n.server.leading != nil && !mayBeFromClone {
-		n.server.leading.recordLevel(e.From, e.Level)
+	// A clone may run another binary than the node, so its level does not count.
+	mayBeFromClone := envelope.GetHello() != nil || envelope.GetDirectory() != nil
+	isLeader := n.server != nil && n.server.leading != nil
+	if isLeader && !mayBeFromClone {
+		n.server.leading.recordLevel(envelope.From, envelope.Level)
 	}
 
 	if in.Raft != nil {
 		if n.server != nil {
-			n.server.senderKeys[e.From] = in.Sender.Key
+			n.server.senderKeys[envelope.From] = in.Sender.Key
 			n.server.stepRaft(in)
 		}
 		return
 	}
-	switch body := e.Body.(type) {
+
+	switch body := envelope.Body.(type) {
 	case *logv1.Envelope_Sync:
-		if n.server != nil && body.Sync.GetNodeId() == e.From {
+		if n.server != nil && body.Sync.GetNodeId() == envelope.From {
 			n.server.handleSync(body.Sync)
 		}
 	case *logv1.Envelope_Forward:
@@ -254,7 +274,7 @@ func (n *Node) handleMessage(in Receive) {
 		}
 	case *logv1.Envelope_Hello:
 		if n.server != nil {
-			n.server.handleHello(e.From, body.Hello)
+			n.server.handleHello(envelope.From, body.Hello)
 		}
 	case *logv1.Envelope_Directory:
 		if n.server != nil {
@@ -264,7 +284,7 @@ func (n *Node) handleMessage(in Receive) {
 		}
 	case *logv1.Envelope_Grant:
 		if n.host != nil {
-			n.host.handleGrant(e.From, body.Grant)
+			n.host.handleGrant(envelope.From, body.Grant)
 		}
 	}
 }
@@ -272,17 +292,18 @@ func (n *Node) handleMessage(in Receive) {
 // sendMessage fills in the envelope and emits the message. A message to this node is handled within
 // the same step.
 func (n *Node) sendMessage(m Message) {
-	e := m.Envelope
-	e.ClusterId = n.id.ClusterID
-	e.Generation = n.id.Generation
-	e.From = n.id.ID
-	e.To = m.To
-	e.Level = n.cfg.Level
+	envelope := m.Envelope
+	envelope.ClusterId = n.id.ClusterID
+	envelope.Generation = n.id.Generation
+	envelope.From = n.id.ID
+	envelope.To = m.To
+	envelope.Level = n.cfg.Level
 
 	if m.To == n.id.ID {
-		n.loopback = append(n.loopback, e)
+		n.loopback = append(n.loopback, envelope)
 		return
 	}
+
 	m.Key = cmp.Or(m.Key, n.keyOf(m.To))
 	n.out.Messages = append(n.out.Messages, m)
 }
@@ -290,27 +311,40 @@ func (n *Node) sendMessage(m Message) {
 // addressOf returns the last known address of a node, or "".
 func (n *Node) addressOf(id uint64) string {
 	if n.server != nil {
-		if c := n.server.starts.contacts[id]; c != nil && n.now.Boot < c.addressUntil {
-			return c.address
-		}
-		for _, s := range n.server.serverList() {
-			if s.Id == id {
-				return s.Address
-			}
-		}
-		if node := n.server.state.Node(id); node != nil {
-			return node.Address
-		}
-		if address := n.server.peerAddresses[id]; address != "" {
+		if address, isKnown := n.server.knownAddress(id); isKnown {
 			return address
 		}
 	}
-	for _, s := range n.servers {
-		if s.Id == id {
-			return s.Address
+	return findNode(n.servers, id).GetAddress()
+}
+
+// knownAddress returns the address of a node from the most recent source that the server has.
+func (s *server) knownAddress(id uint64) (address string, isKnown bool) {
+	// A server that has moved sends its address before the state has it.
+	if peer := s.starts.contacts[id]; peer != nil && s.now.Boot < peer.addressUntil {
+		return peer.address, true
+	}
+
+	if node := findNode(s.serverList(), id); node != nil {
+		return node.Address, true
+	}
+	if node := s.state.Node(id); node != nil {
+		return node.Address, true
+	}
+
+	// The state of a lagging server lacks the servers that have joined since.
+	address = s.peerAddresses[id]
+	return address, address != ""
+}
+
+// findNode returns the node with an id, or nil.
+func findNode(nodes []*logv1.Node, id uint64) *logv1.Node {
+	for _, node := range nodes {
+		if node.Id == id {
+			return node
 		}
 	}
-	return ""
+	return nil
 }
 
 // saveServers stores the list of servers, so that it survives a restart.
@@ -319,6 +353,7 @@ func (n *Node) saveServers(list []*logv1.Node, revision uint64) {
 	if revision < n.serversRevision {
 		return
 	}
+
 	// A new server needs its first list, which has joining servers too.
 	if n.server != nil && !n.hasState() {
 		return
@@ -334,7 +369,8 @@ func (n *Node) saveServers(list []*logv1.Node, revision uint64) {
 
 	n.servers = list
 	if n.server == nil { // a server has them in its state
-		n.hostWriter.extraOps = append(n.hostWriter.extraOps, putMessage(Meta, keyServers, &logv1.Grant{Servers: list, ServersRevision: revision}))
+		stored := &logv1.Grant{Servers: list, ServersRevision: revision}
+		n.hostWriter.extraOps = append(n.hostWriter.extraOps, putMessage(Meta, keyServers, stored))
 	}
 }
 
@@ -364,12 +400,13 @@ func (n *Node) Leads() uint64 {
 	if !n.server.writer.busy {
 		return n.server.leading.term
 	}
+
 	// Raft may have stepped down during the write, before its next Ready reports that.
-	b := n.server.raft.BasicStatus()
-	if b.Lead != n.id.ID || b.GetTerm() != n.server.leading.term {
+	status := n.server.raft.BasicStatus()
+	if status.Lead != n.id.ID || status.GetTerm() != n.server.leading.term {
 		return 0
 	}
-	return b.GetTerm()
+	return status.GetTerm()
 }
 
 // Status is a node's local view of itself and the cluster.
@@ -406,57 +443,61 @@ type Status struct {
 
 // Status returns the node's status. Call it only between steps.
 func (n *Node) Status() Status {
-	st := Status{Identity: n.id, Servers: n.servers, Shutdown: n.shutdownStatus(), Counts: n.counts}
+	status := Status{Identity: n.id, Servers: n.servers, Shutdown: n.shutdownStatus(), Counts: n.counts}
 	if n.server != nil {
-		n.server.fillStatus(&st)
+		n.server.fillStatus(&status)
 	}
 	if n.host != nil {
-		n.host.fillStatus(&st)
+		n.host.fillStatus(&status)
 	}
-	return st
+	return status
 }
 
-func (s *server) fillStatus(st *Status) {
+func (s *server) fillStatus(status *Status) {
 	basic := s.raft.BasicStatus()
-	st.Leader = basic.Lead
-	st.Term = basic.GetTerm()
-	st.Committed = basic.GetCommit()
-	st.Applied = s.state.Revision()
-	st.Leading = s.Leads() != 0
+	status.Leader = basic.Lead
+	status.Term = basic.GetTerm()
+	status.Committed = basic.GetCommit()
+	status.Applied = s.state.Revision()
+	status.Leading = s.Leads() != 0
 
 	// A learner never campaigns, so Raft keeps its last leader.
 	follows := basic.Lead != 0 && basic.Lead != s.id.ID
 	followsAsLearner := follows && !slices.Contains(s.state.Meta().GetVoters(), s.id.ID)
 	if followsAsLearner && !s.isActive(basic.Lead) {
-		st.Leader = 0
+		status.Leader = 0
 	}
-	st.Quorum = st.Leader != 0
+	status.Quorum = status.Leader != 0
 
-	st.Servers = s.serverList()
-	st.Wait = s.starts.wait
-	hasAppliedAdmission := s.state.Settings() != nil && st.Applied > s.id.ID // an id is the index of its admission
-	st.Removed = hasAppliedAdmission && s.state.Node(s.id.ID) == nil
-	if st.Leading {
-		st.LeaderTime = access.LeaderTime{Term: st.Term, Logged: s.leading.loggedTime()}
+	status.Servers = s.serverList()
+	status.Wait = s.starts.wait
+
+	// The id of a node is the index of its admission. Before that entry, the state lacks the node anyway.
+	hasAppliedAdmission := s.state.Settings() != nil && status.Applied > s.id.ID
+	status.Removed = hasAppliedAdmission && s.state.Node(s.id.ID) == nil
+
+	if status.Leading {
+		status.LeaderTime = access.LeaderTime{Term: status.Term, Logged: s.leading.loggedTime()}
 	}
 }
 
-func (h *host) fillStatus(st *Status) {
-	st.Epoch = h.epoch
-	st.Removed = st.Removed || h.removed
-	if h.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval {
-		st.Refusal = h.refusal
+func (h *host) fillStatus(status *Status) {
+	status.Epoch = h.epoch
+	status.Removed = status.Removed || h.removed
+	isAnswerRecent := h.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval
+	if isAnswerRecent {
+		status.Refusal = h.refusal
 	}
 	if h.settings != nil {
-		st.Granted = h.leaseDeadlines[h.settings.LeaseMs] > h.now.Boot && !h.removed
+		status.Granted = h.leaseDeadlines[h.settings.LeaseMs] > h.now.Boot && !h.removed
 	}
 
 	// Without a server, the node's view of the cluster comes from its Grants.
 	if h.server == nil {
-		st.Leader = h.leaderHint
-		st.Quorum = st.Granted
-		st.Promoted = h.promoted
-		st.LeaderTime = h.grantedTime
-		st.LeaderTime.Age = uint64(h.now.Boot - h.grantedSyncAt)
+		status.Leader = h.leaderHint
+		status.Quorum = status.Granted
+		status.Promoted = h.promoted
+		status.LeaderTime = h.grantedTime
+		status.LeaderTime.Age = uint64(h.now.Boot - h.grantedSyncAt)
 	}
 }

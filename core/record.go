@@ -39,7 +39,8 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind = "Tick"
 	case Receive:
 		r.Kind = "Receive"
-		r.Message = encodeMessage(Message{Envelope: logv1.Clone(in.Envelope), Raft: in.Raft}.Pack())
+		envelope := Message{Envelope: logv1.Clone(in.Envelope), Raft: in.Raft}.Pack()
+		r.Message = encodeMessage(envelope)
 		r.Sender = in.Sender
 	case PeerLost:
 		r.Kind = "PeerLost"
@@ -67,15 +68,15 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Network = in.Network
 		r.Routed = in.Routed
 		if in.Volumes != nil {
-			r.Volumes = append(encodeMessage(in.Volumes), 0)
+			r.Volumes = encodeOptional(in.Volumes)
 		}
 		if in.Facts != nil {
-			r.Message = append(encodeMessage(in.Facts), 0) // the extra byte distinguishes empty from nil
+			r.Message = encodeOptional(in.Facts)
 		}
 	case Request:
 		r.Kind = "Request"
 		if in.Command != nil {
-			r.Message = append(encodeMessage(in.Command), 0)
+			r.Message = encodeOptional(in.Command)
 		}
 		in.Command = nil
 		r.Request = &in
@@ -83,6 +84,14 @@ func Encode(at Time, in Input) ([]byte, error) {
 		return nil, fmt.Errorf("core: can't record an input of type %T", in)
 	}
 	return json.Marshal(r)
+}
+
+// encodeOptional encodes a message with an extra byte, so that an empty message differs from a missing one.
+func encodeOptional(m proto.Message) []byte { return append(encodeMessage(m), 0) }
+
+// decodeOptional decodes a result of encodeOptional into m.
+func decodeOptional(data []byte, m proto.Message) error {
+	return proto.Unmarshal(data[:len(data)-1], m)
 }
 
 // Decode parses a line from Encode. Replaying the inputs into a node with the same image and Config
@@ -104,47 +113,77 @@ func (r *inputRecord) toInput() (Input, error) {
 	case "Tick":
 		return Tick{}, nil
 	case "Receive":
-		e := &logv1.Envelope{}
-		if err := proto.Unmarshal(r.Message, e); err != nil {
-			return nil, err
-		}
-		in, err := Unpack(e)
-		in.Sender = r.Sender
-		return in, err
+		return r.toReceive()
 	case "PeerLost":
-		return PeerLost{r.Number}, nil
+		return PeerLost{Peer: r.Number}, nil
 	case "SnapshotSent":
 		return SnapshotSent{To: r.Number, OK: r.Flag}, nil
 	case "Shutdown":
-		return Shutdown{r.Flag}, nil
+		return Shutdown{Cancel: r.Flag}, nil
 	case "Wrote":
-		return Wrote{r.Number}, nil
+		return Wrote{Seq: r.Number}, nil
 	case "Observed":
-		in := Observed{
-			Inventory: r.Flag, Lapsed: r.Number, Reports: r.Reports, Done: r.Done,
-			Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing, Network: r.Network, Routed: r.Routed,
-		}
-		if len(r.Volumes) > 0 {
-			in.Volumes = &logv1.VolumeInventory{}
-			if err := proto.Unmarshal(r.Volumes[:len(r.Volumes)-1], in.Volumes); err != nil {
-				return nil, err
-			}
-		}
-		if len(r.Message) > 0 {
-			in.Facts = &logv1.HostFacts{}
-			return in, proto.Unmarshal(r.Message[:len(r.Message)-1], in.Facts)
-		}
-		return in, nil
+		return r.toObserved()
 	case "Request":
-		if r.Request == nil {
-			return nil, fmt.Errorf("the request is empty")
-		}
-		in := *r.Request
-		if len(r.Message) > 0 {
-			in.Command = &logv1.Command{}
-			return in, proto.Unmarshal(r.Message[:len(r.Message)-1], in.Command)
-		}
-		return in, nil
+		return r.toRequest()
 	}
 	return nil, fmt.Errorf("%q is not a kind of input", r.Kind)
+}
+
+func (r *inputRecord) toReceive() (Input, error) {
+	envelope := &logv1.Envelope{}
+	if err := proto.Unmarshal(r.Message, envelope); err != nil {
+		return nil, err
+	}
+
+	in, err := Unpack(envelope)
+	if err != nil {
+		return nil, err
+	}
+	in.Sender = r.Sender
+	return in, nil
+}
+
+func (r *inputRecord) toObserved() (Input, error) {
+	in := Observed{
+		Inventory: r.Flag,
+		Lapsed:    r.Number,
+		Reports:   r.Reports,
+		Done:      r.Done,
+		Prepared:  r.Prepared,
+		Pages:     r.Pages,
+		Kept:      r.Kept,
+		Missing:   r.Missing,
+		Network:   r.Network,
+		Routed:    r.Routed,
+	}
+
+	if len(r.Volumes) > 0 {
+		in.Volumes = &logv1.VolumeInventory{}
+		if err := decodeOptional(r.Volumes, in.Volumes); err != nil {
+			return nil, err
+		}
+	}
+	if len(r.Message) > 0 {
+		in.Facts = &logv1.HostFacts{}
+		if err := decodeOptional(r.Message, in.Facts); err != nil {
+			return nil, err
+		}
+	}
+	return in, nil
+}
+
+func (r *inputRecord) toRequest() (Input, error) {
+	if r.Request == nil {
+		return nil, fmt.Errorf("the request is empty")
+	}
+
+	in := *r.Request
+	if len(r.Message) > 0 {
+		in.Command = &logv1.Command{}
+		if err := decodeOptional(r.Message, in.Command); err != nil {
+			return nil, err
+		}
+	}
+	return in, nil
 }

@@ -16,6 +16,7 @@ type clients struct {
 	order   []string             // keys of waiting, oldest first
 }
 
+// mutation is a command that waits to be applied. A client that retries adds another reply.
 type mutation struct {
 	cmd        *logv1.Command
 	replies    []reply
@@ -74,22 +75,23 @@ func (s *server) answerRead(id uint64, vm string) {
 	s.out.Replies = append(s.out.Replies, r)
 }
 
-func (c *clients) addMutation(s *server, r Request, deadline int64) {
-	key := requestKey(r.Command)
-	m := c.waiting[key]
-	if m == nil {
-		m = &mutation{cmd: r.Command}
-		c.waiting[key] = m
+// addMutation submits the command of a request, unless the same request is already pending.
+func (c *clients) addMutation(s *server, request Request, deadline int64) {
+	key := requestKey(request.Command)
+	pending := c.waiting[key]
+	if pending == nil {
+		pending = &mutation{cmd: request.Command}
+		c.waiting[key] = pending
 		c.order = append(c.order, key)
-		s.submitMutation(m)
+		s.submitMutation(pending)
 	}
 
-	if !bytes.Equal(m.cmd.PayloadHash, r.Command.PayloadHash) {
-		s.replyError(r.ID, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED,
+	if !bytes.Equal(pending.cmd.PayloadHash, request.Command.PayloadHash) {
+		s.replyError(request.ID, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED,
 			"the request id is in use, for another request", "use a new request id")
 		return
 	}
-	m.replies = append(m.replies, reply{id: r.ID, deadline: deadline})
+	pending.replies = append(pending.replies, reply{id: request.ID, deadline: deadline})
 }
 
 // submitMutation proposes m if this server is the leader, and otherwise forwards it to the leader.
@@ -99,17 +101,21 @@ func (s *server) submitMutation(m *mutation) {
 		s.leading.queueCommand(m.cmd)
 		return
 	}
+
 	if to := s.leaderID(); to != 0 {
-		s.sendMessage(Message{To: to, Address: s.addressOf(to), Envelope: &logv1.Envelope{
-			Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{m.cmd}}},
-		}})
+		forward := &logv1.Forward{Commands: []*logv1.Command{m.cmd}}
+		envelope := &logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: forward}}
+		s.sendMessage(Message{To: to, Address: s.addressOf(to), Envelope: envelope})
 	}
 }
 
 // handleForward proposes the client mutations that another server has forwarded.
 func (s *server) handleForward(f *logv1.Forward) {
+	if s.leading == nil {
+		return // the sender repeats them
+	}
 	for _, cmd := range f.GetCommands() {
-		if s.leading != nil && cmd.GetRequestId() != "" && ClientOp(cmd) {
+		if cmd.GetRequestId() != "" && ClientOp(cmd) {
 			s.leading.queueCommand(cmd)
 		}
 	}
@@ -132,15 +138,19 @@ func (c *clients) answerApplied(n *Node, cmd *logv1.Command, resp *logv1.Respons
 	if cmd.RequestId == "" {
 		return
 	}
+
 	key := requestKey(cmd)
-	m := c.waiting[key]
-	if m == nil || !bytes.Equal(m.cmd.PayloadHash, cmd.PayloadHash) { // another request may have the same id
+	pending := c.waiting[key]
+	if pending == nil || !bytes.Equal(pending.cmd.PayloadHash, cmd.PayloadHash) { // another request may have the same id
 		return
 	}
 
 	delete(c.waiting, key)
-	for _, r := range m.replies {
-		if m.skipped && resp.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
+
+	// The entry that executed the request may be in a snapshot, and its stored answer may have expired since.
+	isOutcomeUnknown := pending.skipped && resp.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED
+	for _, r := range pending.replies {
+		if isOutcomeUnknown {
 			n.replyError(r.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM,
 				"this server missed the answer to the request: it may or may not have been executed", outcomeAdvice)
 			continue
@@ -170,28 +180,32 @@ func (c *clients) handleSnapshot(n *Node) {
 // expireAndRetry fails the requests that have timed out, and resubmits mutations that may have been
 // lost.
 func (c *clients) expireAndRetry(n *Node) {
-	s := n.server
 	c.order = slices.DeleteFunc(c.order, func(key string) bool { return c.waiting[key] == nil })
 	for _, key := range c.order {
-		m := c.waiting[key]
-		if m == nil {
+		pending := c.waiting[key]
+		if pending == nil {
 			continue // a request that was repeated after its answer is listed twice
 		}
 
-		m.replies = slices.DeleteFunc(m.replies, func(r reply) bool {
-			if n.now.Boot < r.deadline {
-				return false
-			}
-			n.replyError(r.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM,
-				"no leader confirmed the request in time: it may or may not have been executed", outcomeAdvice)
-			return true
-		})
-		if len(m.replies) == 0 {
+		pending.expireReplies(n)
+		if len(pending.replies) == 0 {
 			delete(c.waiting, key)
-		} else if n.now.Boot-m.proposedAt >= proposalRetry {
-			s.submitMutation(m)
+		} else if n.now.Boot-pending.proposedAt >= proposalRetry {
+			n.server.submitMutation(pending)
 		}
 	}
+}
+
+// expireReplies answers and drops the requests for this mutation that have timed out.
+func (m *mutation) expireReplies(n *Node) {
+	m.replies = slices.DeleteFunc(m.replies, func(r reply) bool {
+		if n.now.Boot < r.deadline {
+			return false
+		}
+		n.replyError(r.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM,
+			"no leader confirmed the request in time: it may or may not have been executed", outcomeAdvice)
+		return true
+	})
 }
 
 func (n *Node) replyError(id uint64, code logv1.ErrorCode, message, advice string) {

@@ -29,6 +29,7 @@ type ask struct {
 
 func (a ask) isEmpty() bool { return len(a.reads) == 0 && len(a.grants) == 0 }
 
+// confirmed is a round that a quorum has confirmed, with the commit index of that time.
 type confirmed struct {
 	ask
 	index uint64
@@ -48,6 +49,7 @@ func (r *rounds) requestContext() []byte {
 	return binary.BigEndian.AppendUint64(b, r.count)
 }
 
+// maybeStart starts a round for the waiting requests, unless one is in flight.
 func (r *rounds) maybeStart(s *server) {
 	if r.waiting.isEmpty() || !r.inFlight.isEmpty() {
 		return
@@ -82,24 +84,27 @@ func (r *rounds) sendReadIndex(s *server) {
 // expireAndRetry fails the reads that have timed out, and repeats a lost round. Confirmed reads
 // expire too, because a partitioned or removed server may never apply their index.
 func (r *rounds) expireAndRetry(s *server) {
-	lists := []*[]read{&r.waiting.reads, &r.inFlight.reads}
+	r.waiting.expireReads(s)
+	r.inFlight.expireReads(s)
 	for i := range r.done {
-		lists = append(lists, &r.done[i].reads)
-	}
-	for _, list := range lists {
-		*list = slices.DeleteFunc(*list, func(q read) bool {
-			if s.now.Boot < q.deadline {
-				return false
-			}
-			s.replyError(q.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "no quorum confirmed the read in time",
-				"'blixard cluster status' shows which servers are missing")
-			return true
-		})
+		r.done[i].expireReads(s)
 	}
 
-	if !r.inFlight.isEmpty() && s.now.Boot-r.startedAt >= roundRetry && s.leaderID() != 0 {
+	isOverdue := !r.inFlight.isEmpty() && s.now.Boot-r.startedAt >= roundRetry
+	if isOverdue && s.leaderID() != 0 {
 		r.sendReadIndex(s)
 	}
+}
+
+func (a *ask) expireReads(s *server) {
+	a.reads = slices.DeleteFunc(a.reads, func(q read) bool {
+		if s.now.Boot < q.deadline {
+			return false
+		}
+		s.replyError(q.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "no quorum confirmed the read in time",
+			"'blixard cluster status' shows which servers are missing")
+		return true
+	})
 }
 
 // handleReadState marks the current round as confirmed, if st belongs to it.
@@ -123,13 +128,14 @@ func (r *rounds) dropGrants() {
 // serveConfirmed answers the requests of the confirmed rounds whose index has been applied.
 func (r *rounds) serveConfirmed(s *server) {
 	for len(r.done) > 0 && s.state.Revision() >= r.done[0].index {
-		c := r.done[0]
+		round := r.done[0]
 		r.done = r.done[1:]
-		for _, q := range c.reads {
+
+		for _, q := range round.reads {
 			s.answerRead(q.id, q.vm)
 		}
 		if s.leading != nil {
-			for _, sync := range c.grants {
+			for _, sync := range round.grants {
 				s.leading.grantOrRefuse(sync)
 			}
 		}

@@ -34,19 +34,29 @@ func (n *Node) accepts(in Receive) bool {
 		return false
 	}
 
-	e := in.Envelope
-	from := n.peer(e.From)
-	switch {
-	case from != nil && from.Key != in.Sender.Key:
+	envelope := in.Envelope
+	from := n.peer(envelope.From)
+	if from != nil && from.Key != in.Sender.Key {
 		return false
-	case e.GetSync() != nil && in.Raft == nil:
-		return true // a host that the state does not have learns only that it was removed
-	case e.GetHello() != nil && in.Raft == nil:
-		return from != nil && (!from.Lost || cluster.IsServer(from))
-	case cluster.IsServer(from):
-		return !from.Lost || (e.GetForward() == nil && e.GetDirectory() == nil)
 	}
-	return n.endorsed(e.From, in.Sender.Endorsements)
+
+	// Hosts send only Syncs and Hellos. A Raft message beside one of them would take precedence.
+	if in.Raft == nil {
+		// A host that the state does not have learns only that it was removed.
+		if envelope.GetSync() != nil {
+			return true
+		}
+		if envelope.GetHello() != nil {
+			return from != nil && (!from.Lost || cluster.IsServer(from))
+		}
+	}
+
+	// All other messages must come from a server. A lost one takes part in Raft until it has left the configuration.
+	if cluster.IsServer(from) {
+		needsTrust := envelope.GetForward() != nil || envelope.GetDirectory() != nil
+		return !from.Lost || !needsTrust
+	}
+	return n.endorsed(envelope.From, in.Sender.Endorsements)
 }
 
 // hasState reports whether the node is a server that has received the state.
@@ -57,27 +67,30 @@ func (n *Node) peer(id uint64) *logv1.Node {
 	if n.hasState() {
 		return n.server.state.Node(id)
 	}
-	if i := slices.IndexFunc(n.servers, func(s *logv1.Node) bool { return s.Id == id }); i >= 0 {
-		return n.servers[i]
-	}
-	return nil
+	return findNode(n.servers, id)
 }
 
 // endorsed reports whether a chain leads from a node to a known server. Only admissions that this
 // server has not applied yet count: the state decides about all others.
 func (n *Node) endorsed(id uint64, chain []Endorsement) bool {
-	if n.server == nil || len(chain) == 0 || chain[0].Node != id {
+	isAboutNode := len(chain) > 0 && chain[0].Node == id
+	if n.server == nil || !isAboutNode {
 		return false
 	}
-	for _, e := range chain {
-		if e.Since <= max(n.server.state.Revision(), n.id.ID, n.id.ServerSince) {
+
+	// The id of this node and ServerSince are indexes of entries too, which may be newer than its state.
+	knownIndex := max(n.server.state.Revision(), n.id.ID, n.id.ServerSince)
+	for _, link := range chain {
+		if link.Since <= knownIndex {
 			return false
 		}
-		if cluster.IsServer(n.server.state.Member(e.Signer)) {
+		if cluster.IsServer(n.server.state.Member(link.Signer)) {
 			return true
 		}
+
 		// Until the state arrives, a new server has only the list from its admission.
-		if !n.hasState() && slices.ContainsFunc(n.servers, func(s *logv1.Node) bool { return s.Key == e.Signer }) {
+		isSigner := func(s *logv1.Node) bool { return s.Key == link.Signer }
+		if !n.hasState() && slices.ContainsFunc(n.servers, isSigner) {
 			return true
 		}
 	}
@@ -92,10 +105,7 @@ func (n *Node) keyOf(id uint64) string {
 	if n.server != nil && n.server.senderKeys[id] != "" {
 		return n.server.senderKeys[id]
 	}
-	if i := slices.IndexFunc(n.servers, func(s *logv1.Node) bool { return s.Id == id }); i >= 0 {
-		return n.servers[i].Key
-	}
-	return ""
+	return findNode(n.servers, id).GetKey()
 }
 
 // Contact returns the part of a node's record that other nodes need to reach and to recognise it.

@@ -16,21 +16,26 @@ import (
 // server is the part of a node that is a Raft voter or learner, with the log and the applied state.
 type server struct {
 	*Node
-	raft           *raft.RawNode
-	log            *storage
-	state          *cluster.State
-	writer         writer
-	ready          *raft.Ready // waits for the batch in flight
-	pendingState   *cluster.State
-	received       []*loadedSnapshot // since the last Ready
-	frozen         *frozen
+	raft   *raft.RawNode
+	log    *storage
+	state  *cluster.State
+	writer writer
+	ready  *raft.Ready // waits for the batch in flight
+
+	// Raft snapshots.
+	pendingState *cluster.State    // replaces state when the batch in flight is durable
+	received     []*loadedSnapshot // since the last Ready
+	frozen       *frozen
+
 	cachedView     *cluster.State // last result of frozenView
 	cachedServers  []*logv1.Node  // result of serverList at serversVersion
 	serversVersion uint64
+
 	// peerAddresses holds the sender addresses of received Raft requests. The state of a lagging server
 	// lacks recently added servers, and one of those may be the leader.
 	peerAddresses map[uint64]string
-	senderKeys    map[uint64]string
+	// senderKeys holds the keys of those senders.
+	senderKeys map[uint64]string
 	// needlessAck is the index of an append that has only announced a commit, or 0. One answer with that index is not sent.
 	// A leader that lacks the first answer asks again after a heartbeat, and then announces nothing new.
 	needlessAck uint64
@@ -46,70 +51,105 @@ type server struct {
 	campaignTicks int // remaining ticks of campaigning after the leader's process exited
 }
 
+// Raft's limits for the unacknowledged appends to one follower, and for the bytes of uncommitted entries.
 const (
 	maxInflight      = 256
 	maxInflightBytes = 64 << 20
 	maxUncommitted   = 128 << 20
 )
 
-func newServer(n *Node, d *disk) (*server, error) {
-	s := &server{Node: n, state: d.state, peerAddresses: map[uint64]string{}, senderKeys: map[uint64]string{}}
+func newServer(n *Node, stored *disk) (*server, error) {
+	s := &server{
+		Node:          n,
+		state:         stored.state,
+		peerAddresses: map[uint64]string{},
+		senderKeys:    map[uint64]string{},
+		batchBytes:    record.CurrentLimits().BatchBytes,
+	}
 	s.clients.init()
 	s.rounds.init(n.cfg.Seed)
-	s.log = &storage{raft.NewMemoryStorage(), s}
-	if err := s.checkLevel(d.state); err != nil {
+	if err := s.checkLevel(stored.state); err != nil {
 		return nil, err
 	}
 
-	meta := d.state.Meta()
-	if d.start.GetIndex() > 0 {
-		d.start.ConfState = &raftpb.ConfState{Voters: meta.Voters, Learners: meta.Learners}
-		if err := s.log.ApplySnapshot(&raftpb.Snapshot{Metadata: d.start}); err != nil {
-			return nil, fmt.Errorf("%w: %v", ErrDisk, err)
-		}
-	}
-	if err := s.log.Append(d.entries); err != nil {
+	if err := s.loadLog(stored); err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
 	}
-	if c := d.hard.GetCommit(); c < meta.Applied {
-		d.hard.Commit = proto.Uint64(meta.Applied)
-	}
-	if err := s.log.SetHardState(d.hard); err != nil {
-		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
+	meta := stored.state.Meta()
+	s.writer = writer{
+		hardState:    stored.hard,
+		logStart:     stored.start.GetIndex(),
+		flushedIndex: meta.Applied,
+		durableIndex: meta.Applied,
+		keepEntries:  n.cfg.KeepEntries,
 	}
 
-	s.writer.hardState = d.hard
-	s.writer.logStart = d.start.GetIndex()
-	s.writer.flushedIndex = meta.Applied
-	s.writer.durableIndex = meta.Applied
-	s.writer.keepEntries = n.cfg.KeepEntries
-	s.batchBytes = record.CurrentLimits().BatchBytes
-
-	rn, err := raft.NewRawNode(&raft.Config{
-		ID: n.id.ID, ElectionTick: n.cfg.ElectionTicks, HeartbeatTick: n.cfg.HeartbeatTicks,
-		Storage: s.log, Applied: meta.Applied,
-		MaxSizePerMsg: uint64(s.batchBytes), MaxInflightMsgs: maxInflight, MaxInflightBytes: maxInflightBytes,
-		MaxUncommittedEntriesSize: maxUncommitted, MaxCommittedSizePerReady: uint64(s.batchBytes),
-		CheckQuorum: true, PreVote: true, ReadOnlyOption: raft.ReadOnlySafe,
-		DisableProposalForwarding: true, StepDownOnRemoval: true,
-		Logger: quiet{},
-	})
+	var err error
+	s.raft, err = raft.NewRawNode(s.raftConfig())
 	if err != nil {
 		return nil, fmt.Errorf("core: start Raft: %w", err)
 	}
-	s.raft = rn
+	s.beginStart(stored)
 
-	s.beginStart(d)
-	if slices.Equal(meta.Voters, []uint64{n.id.ID}) && s.starts.wait == 0 {
-		_ = rn.Campaign() // the only voter need not wait for a timeout
+	// The only voter need not wait for a timeout.
+	isOnlyVoter := slices.Equal(meta.Voters, []uint64{n.id.ID})
+	if isOnlyVoter && !s.isWaiting() {
+		_ = s.raft.Campaign() // otherwise the timeout starts the election
 	}
 	return s, nil
+}
+
+// loadLog creates Raft's storage from the log and the hard state on the disk.
+func (s *server) loadLog(stored *disk) error {
+	s.log = &storage{MemoryStorage: raft.NewMemoryStorage(), server: s}
+	meta := stored.state.Meta()
+
+	// Raft reads its configuration from the snapshot, and continues after the applied index. So the snapshot
+	// gets the configuration of the state.
+	if stored.start.GetIndex() > 0 {
+		stored.start.ConfState = &raftpb.ConfState{Voters: meta.Voters, Learners: meta.Learners}
+		if err := s.log.ApplySnapshot(&raftpb.Snapshot{Metadata: stored.start}); err != nil {
+			return err
+		}
+	}
+	if err := s.log.Append(stored.entries); err != nil {
+		return err
+	}
+
+	// An applied entry is committed, and Raft panics if the commit index is behind it.
+	if stored.hard.GetCommit() < meta.Applied {
+		stored.hard.Commit = proto.Uint64(meta.Applied)
+	}
+	return s.log.SetHardState(stored.hard)
+}
+
+func (s *server) raftConfig() *raft.Config {
+	return &raft.Config{
+		ID:            s.id.ID,
+		ElectionTick:  s.cfg.ElectionTicks,
+		HeartbeatTick: s.cfg.HeartbeatTicks,
+		Storage:       s.log,
+		Applied:       s.state.Meta().Applied,
+		Logger:        quiet{},
+
+		MaxSizePerMsg:             uint64(s.batchBytes),
+		MaxCommittedSizePerReady:  uint64(s.batchBytes),
+		MaxInflightMsgs:           maxInflight,
+		MaxInflightBytes:          maxInflightBytes,
+		MaxUncommittedEntriesSize: maxUncommitted,
+
+		CheckQuorum:               true,
+		PreVote:                   true,
+		ReadOnlyOption:            raft.ReadOnlySafe,
+		DisableProposalForwarding: true,
+		StepDownOnRemoval:         true,
+	}
 }
 
 // tick advances Raft's clock, and handles timeouts and retries.
 func (s *server) tick() {
 	s.tickStart()
-	if s.starts.wait == 0 {
+	if !s.isWaiting() {
 		s.raft.Tick()
 		s.tickCampaign()
 		s.callAbsentHosts()
@@ -128,49 +168,74 @@ func (s *server) tick() {
 
 // stepRaft passes a peer's message to Raft.
 func (s *server) stepRaft(in Receive) {
-	e := in.Envelope
+	envelope := in.Envelope
 	m := in.Raft
-	if m.GetFrom() != e.From || raft.IsLocalMsg(m.GetType()) || !s.isForThisDisk(e, m) {
+
+	// Only the sender of the envelope is verified, and no peer may send Raft's internal messages.
+	if m.GetFrom() != envelope.From || raft.IsLocalMsg(m.GetType()) {
+		return
+	}
+	if !s.isForThisDisk(envelope, m) {
 		return
 	}
 
-	if e.Address != "" && s.peerAddresses[e.From] != e.Address {
-		s.peerAddresses[e.From] = e.Address
+	if envelope.Address != "" {
+		s.peerAddresses[envelope.From] = envelope.Address
 	}
 	if m.GetType() == raftpb.MsgSnap && m.Snapshot != nil {
 		m.Snapshot.Data = s.keepSnapshot(in)
 	}
-	isEmptyAppend := m.GetType() == raftpb.MsgApp && len(m.Entries) == 0
-	if isEmptyAppend && m.GetCommit() == m.GetIndex() && m.GetCommit() > s.raft.BasicStatus().GetCommit() {
+	if s.onlyAnnouncesCommit(m) {
 		s.needlessAck = m.GetIndex()
 	}
 
 	// An error only means that Raft ignored the message.
 	_ = s.raft.Step(m)
 
-	s.contactOf(e.From).activeUntil = s.now.Boot + contactTimeout
-	if t := m.GetType(); t == raftpb.MsgHeartbeatResp || t == raftpb.MsgAppResp { // a server that receives nothing still campaigns
-		s.contactOf(e.From).answeredAt = s.now.Boot
+	s.noteContact(envelope, m)
+}
+
+// onlyAnnouncesCommit reports whether m is an append without entries that newly commits the entry before it.
+func (s *server) onlyAnnouncesCommit(m *raftpb.Message) bool {
+	isEmptyAppend := m.GetType() == raftpb.MsgApp && len(m.Entries) == 0
+	if !isEmptyAppend {
+		return false
 	}
-	if isFromLeader(m) && e.Address != "" && m.GetTerm() == s.raft.BasicStatus().GetTerm() { // the state may lack the leader's move
-		s.useAddress(e.From, e.Address)
+	return m.GetCommit() == m.GetIndex() && m.GetCommit() > s.raft.BasicStatus().GetCommit()
+}
+
+// noteContact records what a message shows about its sender. Raft must have processed the message.
+func (s *server) noteContact(envelope *logv1.Envelope, m *raftpb.Message) {
+	peer := s.contactOf(envelope.From)
+	peer.activeUntil = s.now.Boot + contactTimeout
+
+	// Only an answer shows that the peer receives messages. A server that receives nothing still campaigns.
+	if m.GetType() == raftpb.MsgHeartbeatResp || m.GetType() == raftpb.MsgAppResp {
+		peer.answeredAt = s.now.Boot
+	}
+
+	// The state may lack the leader's move.
+	isFromCurrentLeader := isFromLeader(m) && m.GetTerm() == s.raft.BasicStatus().GetTerm()
+	if isFromCurrentLeader && envelope.Address != "" {
+		s.useAddress(envelope.From, envelope.Address)
 	}
 }
 
 // handlePeerLost starts an early election if the leader's process has exited. The first follower
 // campaigns immediately. Because it may lack the last entry, the others follow, one per tick.
 func (s *server) handlePeerLost(peer uint64) {
-	st := s.raft.BasicStatus()
-	if st.Lead != peer || s.leading != nil {
+	if s.leaderID() != peer || s.leading != nil {
 		return
 	}
-	_ = s.raft.ForgetLeader()
+	_ = s.raft.ForgetLeader() // if this or a campaign fails, the election timeout still follows
 
-	followers := slices.DeleteFunc(slices.Clone(s.state.Meta().GetVoters()), func(v uint64) bool { return v == peer })
+	voters := slices.Clone(s.state.Meta().GetVoters())
+	followers := slices.DeleteFunc(voters, func(id uint64) bool { return id == peer })
 	rank := slices.Index(followers, s.id.ID)
 	if rank < 0 {
 		return
 	}
+
 	s.campaignTicks = earlyCampaignTicks + rank
 	if rank == 0 {
 		_ = s.raft.Campaign()
@@ -181,11 +246,13 @@ func (s *server) handlePeerLost(peer uint64) {
 // they have also noticed the loss of the leader.
 const earlyCampaignTicks = 5
 
+// tickCampaign repeats an early campaign until there is a leader.
 func (s *server) tickCampaign() {
 	if s.campaignTicks == 0 {
 		return
 	}
 	s.campaignTicks--
+
 	if s.leaderID() != 0 || s.leading != nil {
 		s.campaignTicks = 0
 		return
@@ -218,8 +285,8 @@ func (s *server) processAndPush() error {
 // processReady handles Raft's Readys until none is left or one has to wait for the disk.
 func (s *server) processReady() error {
 	for !s.writer.busy {
-		if l := s.leading; l != nil && len(l.queued) > 0 && s.raft.BasicStatus().GetCommit() >= l.queuedUntil {
-			l.proposeQueued()
+		if s.isQueueDue() {
+			s.leading.proposeQueued()
 		}
 		s.rounds.maybeStart(s)
 		if !s.raft.HasReady() {
@@ -231,12 +298,14 @@ func (s *server) processReady() error {
 		if err != nil {
 			return err
 		}
+
 		if len(ops) == 0 {
 			if err := s.finishReady(&rd); err != nil {
 				return err
 			}
 			continue
 		}
+
 		s.ready = &rd
 		s.startWrite(ops)
 	}
@@ -247,47 +316,62 @@ func (s *server) processReady() error {
 	return nil
 }
 
+// isQueueDue reports whether this server leads, and has queued commands whose predecessors are committed.
+func (s *server) isQueueDue() bool {
+	if s.leading == nil || len(s.leading.queued) == 0 {
+		return false
+	}
+	return s.raft.BasicStatus().GetCommit() >= s.leading.queuedUntil
+}
+
 // prepareReady returns the operations that must be durable before rd takes effect, and sends the
 // messages that need not wait.
-func (s *server) prepareReady(rd *raft.Ready) (ops []Op, err error) {
+func (s *server) prepareReady(rd *raft.Ready) ([]Op, error) {
+	var ops []Op
 	if !raft.IsEmptySnap(rd.Snapshot) {
-		if ops, err = s.prepareInstall(rd.Snapshot); err != nil {
+		installOps, err := s.prepareInstall(rd.Snapshot)
+		if err != nil {
 			return nil, err
 		}
+		ops = installOps
 	}
 	s.received = nil
 
 	s.noteStarts(rd.Entries)
-	last, _ := s.log.LastIndex()
-	ops = s.writer.appendEntries(ops, rd.Entries, last)
+	ops = s.writer.appendEntries(ops, rd.Entries, s.log.lastIndex())
 
+	hasNewTermOrVote := false
 	if !raft.IsEmptyHardState(rd.HardState) {
 		old := s.writer.hardState
+		hasNewTermOrVote = rd.HardState.GetTerm() != old.GetTerm() || rd.HardState.GetVote() != old.GetVote()
 		s.writer.hardState = rd.HardState
-		// No message leaves before a new term or vote is durable, or the server could vote twice after a crash.
-		if rd.HardState.GetTerm() != old.GetTerm() || rd.HardState.GetVote() != old.GetVote() {
-			if len(ops) == 0 {
-				ops = []Op{putMessage(Meta, keyHardState, s.writer.hardState)}
-			}
-			return ops, nil
-		}
 	}
 
-	if len(ops) == 0 && hasConfChange(rd.CommittedEntries) {
-		// Persist the commit index before applying a configuration change. A removed server is switched off
-		// once its removal is visible. If only it and this server stored the entry, no peer could confirm
-		// the commit after a restart.
-		ops = []Op{putMessage(Meta, keyHardState, s.writer.hardState)}
+	// No message leaves before a new term or vote is durable, or the server could vote twice after a crash.
+	if hasNewTermOrVote {
+		return s.writer.ensureBatch(ops), nil
 	}
 
-	leads := s.leading != nil
-	if rd.SoftState != nil {
-		leads = rd.RaftState == raft.StateLeader
+	// Persist the commit index before applying a configuration change. A removed server is switched off
+	// once its removal is visible. If only it and this server stored the entry, no peer could confirm
+	// the commit after a restart.
+	if hasConfChange(rd.CommittedEntries) {
+		ops = s.writer.ensureBatch(ops)
 	}
-	if len(ops) > 0 && leads {
+
+	// The followers write the leader's entries while the leader does (Ongaro's thesis, 10.2.1).
+	if len(ops) > 0 && s.leadsAfter(rd) {
 		rd.Messages = s.sendAppends(rd.Messages)
 	}
 	return ops, nil
+}
+
+// leadsAfter reports whether this server is the leader once rd has taken effect.
+func (s *server) leadsAfter(rd *raft.Ready) bool {
+	if rd.SoftState != nil {
+		return rd.RaftState == raft.StateLeader
+	}
+	return s.leading != nil
 }
 
 // hasConfChange reports whether entries contain a change of the Raft configuration.
@@ -299,10 +383,10 @@ func hasConfChange(entries []*raftpb.Entry) bool {
 // its own disk, and returns the rest.
 func (s *server) sendAppends(messages []*raftpb.Message) (rest []*raftpb.Message) {
 	for _, m := range messages {
-		switch t := m.GetType(); {
-		case t == raftpb.MsgApp, t == raftpb.MsgHeartbeat:
+		isAppend := m.GetType() == raftpb.MsgApp || m.GetType() == raftpb.MsgHeartbeat
+		if isAppend {
 			s.sendRaft(m)
-		default:
+		} else {
 			rest = append(rest, m)
 		}
 	}
@@ -311,6 +395,7 @@ func (s *server) sendAppends(messages []*raftpb.Message) (rest []*raftpb.Message
 
 // startWrite emits a batch with ops, and with any state changes and log compaction that are due.
 func (s *server) startWrite(ops []Op) {
+	// The batch of a snapshot replaces the state and the log anyway.
 	if s.pendingState == nil {
 		ops = s.writer.flushState(s.now.Boot, ops)
 		ops = s.writer.compactLog(ops, s.log.MemoryStorage)
@@ -328,6 +413,8 @@ func (s *server) handleWrote(seq uint64) error {
 	w.busy = false
 	s.starts.durable = true
 	w.durableIndex = w.flushedIndex
+
+	// The disk has dropped the start of the log, so the log in memory follows.
 	if w.nextLogStart > 0 {
 		w.logStart = w.nextLogStart
 		w.nextLogStart = 0
@@ -347,15 +434,9 @@ func (s *server) handleWrote(seq uint64) error {
 // durable.
 func (s *server) finishReady(rd *raft.Ready) error {
 	if s.pendingState != nil {
-		if err := s.log.ApplySnapshot(rd.Snapshot); err != nil {
-			return fmt.Errorf("core: install a snapshot: %w", err)
+		if err := s.installSnapshot(rd.Snapshot); err != nil {
+			return err
 		}
-		s.state = s.pendingState
-		s.pendingState = nil
-		s.cachedView = nil
-		s.cachedServers = nil
-		s.writer.logStart = s.state.Revision()
-		s.clients.handleSnapshot(s.Node)
 	}
 
 	if err := s.log.Append(rd.Entries); err != nil {
@@ -371,12 +452,13 @@ func (s *server) finishReady(rd *raft.Ready) error {
 	for _, m := range rd.Messages {
 		s.sendRaft(m)
 	}
-	for _, r := range rd.ReadStates {
-		s.rounds.handleReadState(r)
+	for _, readState := range rd.ReadStates {
+		s.rounds.handleReadState(readState)
 	}
 
-	for _, e := range rd.CommittedEntries {
-		s.applyEntry(e)
+	// An entry can raise the cluster's level, and this binary must not apply anything beyond its own.
+	for _, entry := range rd.CommittedEntries {
+		s.applyEntry(entry)
 		if err := s.checkLevel(s.state); err != nil {
 			return err
 		}
@@ -390,26 +472,29 @@ func (s *server) finishReady(rd *raft.Ready) error {
 
 // updateRole creates or drops the leader state when Raft's role changes, and resubmits pending
 // mutations to a new leader.
-func (s *server) updateRole(st *raft.SoftState) {
-	if st == nil {
+func (s *server) updateRole(soft *raft.SoftState) {
+	if soft == nil {
 		return
 	}
+
 	term := s.raft.BasicStatus().GetTerm()
 	switch {
-	case st.RaftState != raft.StateLeader:
+	case soft.RaftState != raft.StateLeader:
 		s.leading = nil
 		s.rounds.dropGrants()
 	case s.leading == nil || s.leading.term != term:
 		s.leading = newLeader(s, term)
 	}
-	s.countLeaderChange(st.Lead)
-	if st.Lead != 0 {
+
+	s.countLeaderChange(soft.Lead)
+	if soft.Lead != 0 {
 		s.clients.resubmitAll(s)
 	}
 }
 
 func (s *server) leaderID() uint64 { return s.raft.BasicStatus().Lead }
 
+// applyEntry applies a committed entry, and passes its changes to the writer and to the output.
 func (s *server) applyEntry(e *raftpb.Entry) {
 	switch e.GetType() {
 	case raftpb.EntryConfChangeV2:
@@ -417,9 +502,10 @@ func (s *server) applyEntry(e *raftpb.Entry) {
 	default:
 		s.applyCommand(e)
 	}
-	list := s.takeChanges()
-	s.writer.addChanges(s.now.Boot, list)
-	s.out.Applied = append(s.out.Applied, list...)
+
+	changes := s.takeChanges()
+	s.writer.addChanges(s.now.Boot, changes)
+	s.out.Applied = append(s.out.Applied, changes...)
 }
 
 // frozenView returns a frozen copy of the state, cached per revision.
@@ -431,7 +517,7 @@ func (s *server) frozenView() *cluster.State {
 }
 
 func (s *server) applyCommand(e *raftpb.Entry) {
-	if len(e.GetData()) == 0 {
+	if len(e.GetData()) == 0 { // Raft's own entry, such as the first one of a term
 		s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 		return
 	}
@@ -451,60 +537,48 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 // takeChanges returns the changes of the last entry. A leader also notes the affected hosts for
 // pushAssignments.
 func (s *server) takeChanges() []cluster.Change {
-	list := s.state.Changes()
+	changes := s.state.Changes()
 	if s.leading != nil {
-		for i := range list {
-			s.leading.noteChange(&list[i])
+		for i := range changes {
+			s.leading.noteChange(&changes[i])
 		}
 	}
-	return list
+	return changes
 }
 
-// noteChange marks the hosts and migrations that a changed record concerns.
-func (l *leader) noteChange(change *cluster.Change) {
-	if id, ok := change.Node(); ok {
-		l.changedHosts[id] = struct{}{}
-		l.noteRouted(l.state.Node(id)) // a host that returns counts before the next tick
-	}
-	if vm, ok := change.Record.(*logv1.VM); ok && vm.Migration.GetOther() != nil {
-		l.dueMigrations = append(l.dueMigrations, vm.Name)
-	}
-	if volume, ok := change.Record.(*logv1.ClusterVolume); ok {
-		l.changedHosts[volume.NodeId] = struct{}{}
-		for _, c := range volume.Copies {
-			l.changedHosts[c.NodeId] = struct{}{}
-		}
-	}
-}
-
+// sendRaft sends a message of Raft, with the addresses and start numbers that its recipient checks.
 func (s *server) sendRaft(m *raftpb.Message) {
+	// A newer leader may have replaced the entries of an earlier term's append in the log, so lastStart could miss one.
 	if m.GetType() == raftpb.MsgApp && m.GetTerm() < s.writer.hardState.GetTerm() {
-		return // a newer leader may have replaced its entries in the log, so lastStart could miss one
+		return
 	}
+
 	isAck := m.GetType() == raftpb.MsgAppResp && !m.GetReject()
-	if isAck && s.needlessAck != 0 && m.GetIndex() == s.needlessAck {
+	isNeedless := s.needlessAck != 0 && m.GetIndex() == s.needlessAck
+	if isAck && isNeedless {
 		s.needlessAck = 0
 		return
 	}
 
-	msg := Message{To: m.GetTo(), Address: s.addressOf(m.GetTo()), Envelope: &logv1.Envelope{}, Raft: m}
+	to := m.GetTo()
+	outgoing := Message{To: to, Address: s.addressOf(to), Envelope: &logv1.Envelope{}, Raft: m}
 	if !raft.IsResponseMsg(m.GetType()) {
-		msg.Envelope.Address = s.ownAddress()
+		outgoing.Envelope.Address = s.ownAddress()
 	}
 	if needsStart(m) {
-		msg.Envelope.ToStart = s.lastStart(m.GetTo())
+		outgoing.Envelope.ToStart = s.lastStart(to)
 	}
+
 	if m.GetType() == raftpb.MsgSnap {
-		f := s.frozen
-		if f == nil || f.index != m.GetSnapshot().GetMetadata().GetIndex() {
-			// A newer snapshot has replaced the state for this one.
-			s.raft.ReportSnapshot(m.GetTo(), raft.SnapshotFailure)
+		// A newer snapshot may have replaced the state for this one.
+		if s.frozen == nil || s.frozen.index != m.GetSnapshot().GetMetadata().GetIndex() {
+			s.raft.ReportSnapshot(to, raft.SnapshotFailure)
 			return
 		}
-		msg.State = f.state
-		msg.Envelope.ToStart = f.state.Node(m.GetTo()).GetStart()
+		outgoing.State = s.frozen.state
+		outgoing.Envelope.ToStart = s.frozen.state.Node(to).GetStart()
 	}
-	s.sendMessage(msg)
+	s.sendMessage(outgoing)
 }
 
 // quiet is a Raft logger that discards messages and panics on fatal errors. Status and the recorded
@@ -525,3 +599,23 @@ func (quiet) Fatalf(f string, v ...any) {
 }
 func (quiet) Panic(v ...any)            { panic(fmt.Sprint(v...)) }
 func (quiet) Panicf(f string, v ...any) { panic(fmt.Sprintf(f, v...)) }
+
+// serverList returns the voters and learners with their addresses. The list is cached and must not
+// be modified.
+func (s *server) serverList() []*logv1.Node {
+	if s.cachedServers != nil && s.serversVersion == s.state.ServersVersion() {
+		return s.cachedServers
+	}
+
+	list := []*logv1.Node{}
+	s.state.Servers(func(n *logv1.Node) bool {
+		if isInRaftConfig(n) {
+			list = append(list, Contact(n))
+		}
+		return true
+	})
+
+	s.cachedServers = list
+	s.serversVersion = s.state.ServersVersion()
+	return list
+}

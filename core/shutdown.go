@@ -51,10 +51,11 @@ type shutdown struct {
 func (n *Node) handleShutdown(in Shutdown) {
 	if in.Cancel {
 		n.shutdown.begunAt = 0
-	} else {
-		n.shutdown.begunAt = cmp.Or(n.shutdown.begunAt, n.now.Boot)
+	} else if n.shutdown.begunAt == 0 {
+		n.shutdown.begunAt = n.now.Boot
 	}
 	n.handOver()
+
 	if h := n.host; h != nil {
 		h.planContext.ShutdownAt = n.shutdown.begunAt
 		h.shutdown.endedAt = 0
@@ -69,7 +70,9 @@ func (n *Node) handOver() {
 	if !due || n.Leads() == 0 {
 		return
 	}
-	if n.server.leading.transferLeadership() {
+
+	hasSuccessor := n.server.leading.transferLeadership()
+	if hasSuccessor {
 		n.shutdown.handoverAt = n.now.Boot + answerTimeout
 	}
 }
@@ -79,13 +82,24 @@ func (n *Node) shutdownStatus() ShutdownStatus {
 		return ShutdownStatus{}
 	}
 
-	handsOver := n.Leads() != 0 && n.now.Boot-n.shutdown.begunAt < answerTimeout && len(n.server.state.Meta().GetVoters()) > 1
-	st := ShutdownStatus{Begun: true, Done: !handsOver}
+	status := ShutdownStatus{Begun: true, Done: !n.awaitsHandover()}
 	if h := n.host; h != nil {
-		st.Running = h.runningVMs()
-		st.Done = st.Done && h.hasInventory && len(st.Running) == 0 && !h.awaitsCluster()
+		status.Running = h.runningVMs()
+		haveGuestsEnded := h.hasInventory && len(status.Running) == 0
+		if !haveGuestsEnded || h.awaitsCluster() {
+			status.Done = false
+		}
 	}
-	return st
+	return status
+}
+
+// awaitsHandover reports whether this node still leads during a shutdown, and another voter may yet take over.
+func (n *Node) awaitsHandover() bool {
+	if n.Leads() == 0 {
+		return false
+	}
+	inTime := n.now.Boot-n.shutdown.begunAt < answerTimeout
+	return inTime && len(n.server.state.Meta().GetVoters()) > 1
 }
 
 // runningVMs returns ShutdownStatus.Running.
@@ -113,6 +127,7 @@ func (h *host) hasShutdownNews() bool {
 	if h.shutdown.begunAt == 0 {
 		return h.shutdown.recorded != nil
 	}
+
 	// any order: one is enough
 	for uid, u := range h.units {
 		if u.Want.GetRemove() || h.observations[uid].GetSequence() > h.ackedSequence {
@@ -127,9 +142,10 @@ func (h *host) shutdownReport() *logv1.Shutdown {
 	if h.shutdown.begunAt == 0 {
 		return nil
 	}
+
 	ended := len(h.runningVMs()) == 0
-	if ended {
-		h.shutdown.endedAt = cmp.Or(h.shutdown.endedAt, h.now.Boot)
+	if ended && h.shutdown.endedAt == 0 {
+		h.shutdown.endedAt = h.now.Boot
 	}
 	return &logv1.Shutdown{Index: h.shutdown.recorded.GetIndex(), Complete: ended}
 }
@@ -139,8 +155,10 @@ func (h *host) takeShutdown(g *logv1.Grant) {
 	if g.ServersRevision < h.shutdown.revision {
 		return
 	}
+
 	h.shutdown.recorded = g.Shutdown
 	h.shutdown.revision = g.ServersRevision
+
 	if held := g.Shutdown != nil; held != h.planContext.Held {
 		h.planContext.Held = held
 		h.planAll()

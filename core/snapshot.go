@@ -29,8 +29,9 @@ func (in *Receive) LoadSnapshot(status func() Status) {
 	}
 
 	servers := status().Servers
-	isSenderOrSigner := func(s *logv1.Node) bool {
-		return s.Key == in.Sender.Key || slices.ContainsFunc(in.Sender.Endorsements, func(e Endorsement) bool { return e.Signer == s.Key })
+	isSenderOrSigner := func(server *logv1.Node) bool {
+		isSigner := func(e Endorsement) bool { return e.Signer == server.Key }
+		return server.Key == in.Sender.Key || slices.ContainsFunc(in.Sender.Endorsements, isSigner)
 	}
 	if len(servers) == 0 || slices.ContainsFunc(servers, isSenderOrSigner) {
 		in.snapshot = loadSnapshot(in.Envelope.GetSnapshot())
@@ -45,6 +46,7 @@ func loadSnapshot(data []byte) *loadedSnapshot {
 	if err := logv1.Decode(data, &decoded); err != nil {
 		return &loadedSnapshot{err: fmt.Errorf("core: decode a snapshot: %w", err)}
 	}
+
 	state, err := cluster.Load(func(yield func(k, v []byte) bool) {
 		for _, r := range decoded.Records {
 			if !yield(r.Key, r.Value) {
@@ -52,11 +54,14 @@ func loadSnapshot(data []byte) *loadedSnapshot {
 			}
 		}
 	})
+
 	if err != nil {
 		return &loadedSnapshot{err: fmt.Errorf("core: load a snapshot: %w", err)}
 	}
 
-	ops := append(make([]Op, 0, len(decoded.Records)+spareOps),
+	// Empty the log and the state, and then store the records.
+	ops := make([]Op, 0, len(decoded.Records)+spareOps)
+	ops = append(ops,
 		Op{Table: Log, Key: indexKey(0), Range: true},
 		Op{Table: State, Key: []byte{0}, Range: true},
 		putMessage(Meta, keyStart, startMeta(state)),
@@ -74,18 +79,21 @@ func (s *server) keepSnapshot(in Receive) []byte {
 		in.snapshot = loadSnapshot(in.Envelope.Snapshot)
 	}
 	s.received = append(s.received, in.snapshot)
-	return indexKey(uint64(len(s.received) - 1))
+	position := uint64(len(s.received) - 1)
+	return binary.BigEndian.AppendUint64(nil, position)
 }
 
 // prepareInstall returns the operations that replace the log and state on disk with a Raft snapshot.
 func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
-	loaded := s.received[binary.BigEndian.Uint64(snap.GetData())]
+	position := binary.BigEndian.Uint64(snap.GetData()) // from keepSnapshot
+	loaded := s.received[position]
 	if loaded.err != nil {
 		return nil, loaded.err
 	}
+
 	state := loaded.state
-	if state.Revision() != snap.GetMetadata().GetIndex() {
-		return nil, fmt.Errorf("core: the snapshot of entry %d contains the state of entry %d", snap.GetMetadata().GetIndex(), state.Revision())
+	if index := snap.GetMetadata().GetIndex(); state.Revision() != index {
+		return nil, fmt.Errorf("core: the snapshot of entry %d contains the state of entry %d", index, state.Revision())
 	}
 	if err := s.checkLevel(state); err != nil {
 		return nil, err
@@ -96,4 +104,20 @@ func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
 	s.writer.dirty = nil
 	s.writer.flushedIndex = state.Revision()
 	return loaded.ops, nil
+}
+
+// installSnapshot replaces the log and the state in memory, once the operations of prepareInstall are durable.
+func (s *server) installSnapshot(snap *raftpb.Snapshot) error {
+	if err := s.log.ApplySnapshot(snap); err != nil {
+		return fmt.Errorf("core: install a snapshot: %w", err)
+	}
+
+	s.state = s.pendingState
+	s.pendingState = nil
+	s.cachedView = nil
+	s.cachedServers = nil
+	s.writer.logStart = s.state.Revision()
+
+	s.clients.handleSnapshot(s.Node)
+	return nil
 }

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"errors"
 	"fmt"
 
 	"go.etcd.io/raft/v3"
@@ -19,27 +18,42 @@ import (
 const confChangeRetry = 500 * milli
 
 var confChangeTypes = map[member.Place]raftpb.ConfChangeType{
-	member.Learner: raftpb.ConfChangeAddLearnerNode, member.Voter: raftpb.ConfChangeAddNode, member.Outside: raftpb.ConfChangeRemoveNode,
+	member.Learner: raftpb.ConfChangeAddLearnerNode,
+	member.Voter:   raftpb.ConfChangeAddNode,
+	member.Outside: raftpb.ConfChangeRemoveNode,
 }
 
 // reconcileConfig moves the Raft configuration towards the servers listed in the state, one change
 // at a time. A leader that is to lose its vote hands the leadership over first.
-func (l *leader) reconcileConfig(g member.Group) {
+func (l *leader) reconcileConfig(group member.Group) {
 	if l.now.Boot-l.confProposedAt < confChangeRetry {
 		return
 	}
-	id, to := g.Next(member.Leader{ID: l.id.ID, Now: l.loggedTime(), HasCaughtUp: l.caughtUp, HasQuorumWithout: l.canRemoveServer, IsSilent: l.isSilent})
+
+	id, to := group.Next(member.Leader{
+		ID:               l.id.ID,
+		Now:              l.loggedTime(),
+		HasCaughtUp:      l.caughtUp,
+		HasQuorumWithout: l.canRemoveServer,
+		IsSilent:         l.isSilent,
+	})
 	if id == 0 {
 		return
 	}
 
 	l.confProposedAt = l.now.Boot
-	if id == l.id.ID && l.transferLeadership() {
-		return
+	if id == l.id.ID {
+		hasSuccessor := l.transferLeadership()
+		if hasSuccessor {
+			return
+		}
 	}
+
+	// A dropped proposal is repeated after confChangeRetry.
+	times := withTimes(&logv1.Command{}, l.loggedTime(), l.now.Wall)
 	_ = l.raft.ProposeConfChange(&raftpb.ConfChangeV2{
 		Changes: []*raftpb.ConfChangeSingle{newConfChange(confChangeTypes[to], id)},
-		Context: encodeMessage(withTimes(&logv1.Command{}, l.loggedTime(), l.now.Wall)),
+		Context: encodeMessage(times),
 	})
 }
 
@@ -48,63 +62,90 @@ func newConfChange(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle 
 }
 
 // applyConfChange applies a change, unless an earlier entry has made it wrong. All servers decide alike.
-func (s *server) applyConfChange(e *raftpb.Entry) {
-	var cc raftpb.ConfChangeV2
+func (s *server) applyConfChange(entry *raftpb.Entry) {
+	var confChange raftpb.ConfChangeV2
+	if err := proto.Unmarshal(entry.GetData(), &confChange); err != nil {
+		panic(fmt.Sprintf("core: decode entry %d: %v", entry.GetIndex(), err))
+	}
 	times := &logv1.Command{}
-	if err := errors.Join(proto.Unmarshal(e.GetData(), &cc), proto.Unmarshal(cc.Context, times)); err != nil {
-		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
+	if err := proto.Unmarshal(confChange.Context, times); err != nil {
+		panic(fmt.Sprintf("core: decode entry %d: %v", entry.GetIndex(), err))
 	}
 
-	change := cc.Changes[0]
+	// A stale change is applied as an empty entry. A removal is never stale.
+	change := confChange.Changes[0]
 	for _, to := range []member.Place{member.Learner, member.Voter} {
 		isStale := change.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(change.GetNodeId(), to, times.LoggedTime)
 		if isStale {
-			s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
+			s.state.Apply(entry.GetIndex(), entry.GetTerm(), nil)
 			return
 		}
 	}
 
-	conf := s.raft.ApplyConfChange(&cc)
-	s.state.Reconfigure(e.GetIndex(), e.GetTerm(), conf.GetVoters(), conf.GetLearners(), times)
-	if s.leading != nil {
-		s.leading.advanceLoggedTime(times)
-		if c := s.contactOf(change.GetNodeId()); c.answeredAt == 0 { // a new learner gets its first message only now
-			c.nextAbsenceProposal = s.now.Boot + member.VoterSilence(s.state.Settings())
-		}
+	conf := s.raft.ApplyConfChange(&confChange)
+	s.state.Reconfigure(entry.GetIndex(), entry.GetTerm(), conf.GetVoters(), conf.GetLearners(), times)
+	if s.leading == nil {
+		return
+	}
+	s.leading.advanceLoggedTime(times)
+
+	// A new learner gets its first message only now, so its silence until now is not an absence.
+	if peer := s.contactOf(change.GetNodeId()); peer.answeredAt == 0 {
+		peer.nextAbsenceProposal = s.now.Boot + member.VoterSilence(s.state.Settings())
 	}
 }
 
 // isSilent reports whether a server has not answered for a while. The time starts at the election.
 func (l *leader) isSilent(id uint64) bool {
-	return id != l.id.ID && l.now.Boot-max(l.contactOf(id).answeredAt, l.electedAt) >= member.VoterSilence(l.state.Settings())
+	if id == l.id.ID {
+		return false
+	}
+	silentSince := max(l.contactOf(id).answeredAt, l.electedAt)
+	return l.now.Boot-silentSince >= member.VoterSilence(l.state.Settings())
 }
 
 // recordAbsences proposes that servers are absent, or have returned. An absence that an earlier
 // leader has recorded lasts until the server answers.
-func (l *leader) recordAbsences(g member.Group) {
+func (l *leader) recordAbsences(group member.Group) {
 	silent := 0
-	for _, id := range g.Meta.Voters {
+	for _, id := range group.Meta.Voters {
 		if l.isSilent(id) {
 			silent++
 		}
 	}
-	if 2*silent >= len(g.Meta.Voters) { // this leader is the one that was paused or cut off
+	if 2*silent >= len(group.Meta.Voters) { // this leader is the one that was paused or cut off
 		return
 	}
 
-	for _, n := range g.Servers {
-		if n.Server != logv1.ServerState_SERVER_STATE_VOTER && n.Server != logv1.ServerState_SERVER_STATE_LEARNER {
-			continue
-		}
-		c := l.contactOf(n.Id)
-		absent := l.isSilent(n.Id)
-		isKnown := absent || n.Id == l.id.ID || c.answeredAt >= l.electedAt
-		isRecorded := absent == (n.Absence != nil)
-		if isKnown && !isRecorded && l.now.Boot >= c.nextAbsenceProposal {
-			c.nextAbsenceProposal = l.now.Boot + hostProposalRetry
-			l.propose(&logv1.Command{Op: &logv1.Command_Absence{Absence: &logv1.AbsenceOp{NodeId: n.Id, Absent: absent}}})
+	for _, node := range group.Servers {
+		if isInRaftConfig(node) {
+			l.recordAbsence(node)
 		}
 	}
+}
+
+// recordAbsence proposes the absence or the return of one server, if the state differs from what this leader has observed.
+func (l *leader) recordAbsence(node *logv1.Node) {
+	peer := l.contactOf(node.Id)
+	isAbsent := l.isSilent(node.Id)
+	isPresent := node.Id == l.id.ID || peer.answeredAt >= l.electedAt
+	if !isAbsent && !isPresent { // soon after the election, neither is known
+		return
+	}
+
+	isRecordedAbsent := node.Absence != nil
+	if isAbsent == isRecordedAbsent || l.now.Boot < peer.nextAbsenceProposal {
+		return
+	}
+
+	peer.nextAbsenceProposal = l.now.Boot + hostProposalRetry
+	op := &logv1.AbsenceOp{NodeId: node.Id, Absent: isAbsent}
+	l.propose(&logv1.Command{Op: &logv1.Command_Absence{Absence: op}})
+}
+
+// isInRaftConfig reports whether the state records a node as a voter or a learner.
+func isInRaftConfig(n *logv1.Node) bool {
+	return n.Server == logv1.ServerState_SERVER_STATE_VOTER || n.Server == logv1.ServerState_SERVER_STATE_LEARNER
 }
 
 // runsAsServer reports whether a node is a server whose daemon may have started as one.
@@ -136,7 +177,8 @@ func (l *leader) caughtUp(id uint64) (ok bool) {
 	const maxLagEntries = 64
 	l.raft.WithProgress(func(peer uint64, _ raft.ProgressType, pr progress) {
 		if peer == id {
-			ok = pr.RecentActive && pr.Match > 0 && pr.Match+maxLagEntries >= l.raft.BasicStatus().GetCommit()
+			hasResponded := pr.RecentActive && pr.Match > 0
+			ok = hasResponded && pr.Match+maxLagEntries >= l.raft.BasicStatus().GetCommit()
 		}
 	})
 	return ok
@@ -153,14 +195,14 @@ func (l *leader) transferLeadership() bool {
 
 // successor returns the active voter with the longest log that is not shutting down, or 0.
 func (l *leader) successor() (best uint64) {
-	var match uint64
+	var bestMatch uint64
 	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
 		stays := l.state.Node(peer).GetHost().GetShutdown() == nil
 		isOtherVoter := peer != l.id.ID && t == raft.ProgressTypePeer
 		isEligible := isOtherVoter && pr.RecentActive && stays
-		if isEligible && (best == 0 || pr.Match > match) {
+		if isEligible && (best == 0 || pr.Match > bestMatch) {
 			best = peer
-			match = pr.Match
+			bestMatch = pr.Match
 		}
 	})
 	return best

@@ -23,6 +23,7 @@ func (h *host) noteWithdrawals(change *logv1.NetworkTable) {
 	}
 }
 
+// takeRouted notes the revision of the table that the router has carried out. 0 stands for no report.
 func (h *host) takeRouted(revision uint64) {
 	if revision == 0 {
 		return
@@ -35,7 +36,8 @@ func (h *host) takeRouted(revision uint64) {
 
 // trackWithdrawal keeps the list for Sync.withdrawing. Sent messages share the list, so a change copies it.
 func (h *host) trackWithdrawal(uid string, waits bool) {
-	switch at, listed := slices.BinarySearch(h.network.withdrawing, uid); {
+	at, listed := slices.BinarySearch(h.network.withdrawing, uid)
+	switch {
 	case waits && !listed:
 		h.network.withdrawing = slices.Insert(slices.Clone(h.network.withdrawing), at, uid)
 	case listed && !waits:
@@ -55,20 +57,26 @@ func (h *host) takeWithdrawn(g *logv1.Grant, askedAt int64) {
 
 // noteRouted lowers routedEverywhere to the revision of a node's router, if that node may send connections. n may be nil.
 func (l *leader) noteRouted(n *logv1.Node) {
-	if holdsLeases(n) && !n.Host.Suspect && !n.Host.Shutdown.GetComplete() {
+	maySend := holdsLeases(n) && !n.Host.Suspect && !n.Host.Shutdown.GetComplete()
+	if maySend {
 		l.routedEverywhere = min(l.routedEverywhere, l.viewOfHost(n.Id).routedRevision)
 	}
 }
 
 // confirmWithdrawals returns Grant.withdrawn. The state must have the host's reports, because an earlier one
 // could put a replica back in service.
-func (l *leader) confirmWithdrawals(m *logv1.Sync, h *logv1.HostState) []string {
-	isUnrecorded := func(o *logv1.Observation) bool { return o.Sequence > h.Sequence }
-	if len(m.Withdrawing) == 0 || slices.ContainsFunc(m.Observations, isUnrecorded) {
+func (l *leader) confirmWithdrawals(sync *logv1.Sync, host *logv1.HostState) []string {
+	isUnrecorded := func(o *logv1.Observation) bool { return o.Sequence > host.Sequence }
+	if len(sync.Withdrawing) == 0 || slices.ContainsFunc(sync.Observations, isUnrecorded) {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(m.Withdrawing), func(uid string) bool {
+
+	var confirmed []string
+	for _, uid := range sync.Withdrawing {
 		vm := l.state.VMByUID(uid)
-		return !network.IsWithdrawn(vm) || vm.GetEndpointRevision() > l.routedEverywhere
-	})
+		if network.IsWithdrawn(vm) && vm.GetEndpointRevision() <= l.routedEverywhere {
+			confirmed = append(confirmed, uid)
+		}
+	}
+	return confirmed
 }

@@ -1,0 +1,284 @@
+package core
+
+import (
+	"github.com/blixard/blixard/core/access"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+)
+
+// This file processes the Grants that a host receives. Grants may be lost, repeated or reordered, so each
+// kind of order has a revision, and the host takes only newer ones.
+
+// handleGrant processes the answer to a Sync, or a push of assignments (nonce 0).
+func (h *host) handleGrant(from uint64, grant *logv1.Grant) {
+	// The Grant of an earlier boot would give this boot an epoch that it does not own.
+	if grant.NodeId != h.id.ID || grant.BootId != h.cfg.BootID {
+		return
+	}
+
+	// A Grant from before the removal can arrive after it.
+	if h.removed {
+		return
+	}
+
+	if grant.Nonce == 0 {
+		h.handlePush(grant)
+	} else {
+		h.handleAnswer(from, grant)
+	}
+}
+
+// handlePush takes the changes that the leader has sent without a Sync. A push neither begins an epoch nor
+// extends a lease, because no round has confirmed its sender.
+func (h *host) handlePush(push *logv1.Grant) {
+	if h.epoch == 0 || push.Epoch != h.epoch {
+		return
+	}
+
+	h.takeNetworkPage(push)
+	if push.To != 0 { // a push may have only a page
+		h.takeAssignments(push)
+	}
+
+	// Ask for the snapshot list and volume orders instead of trusting a push. A push meant for the
+	// previous daemon can arrive after its orders were executed, reverted and forgotten.
+	if push.SnapshotRevision > h.snapshotRevision || push.VolumeRevision > h.volumeRevision {
+		h.needsGrant = true
+	}
+}
+
+// handleAnswer processes the answer to a Sync, which may be a refusal.
+func (h *host) handleAnswer(from uint64, grant *logv1.Grant) {
+	// A lease is measured from when the Sync was sent, so an answer is useless without that time.
+	sentAt, isPending := h.pendingSyncs[grant.Nonce]
+	if !isPending {
+		return
+	}
+	delete(h.pendingSyncs, grant.Nonce)
+
+	if grant.Removed {
+		h.removed = true
+		h.planAll()
+		return
+	}
+
+	h.updateServers(from, grant)
+	h.lastAnswer = lastAnswer{
+		refused:      !grant.Granted,
+		refusal:      grant.Refusal,
+		lastAnswerAt: h.now.Boot,
+		promoted:     grant.Promoted,
+	}
+	if !grant.Granted {
+		return
+	}
+
+	// A delayed Grant must not take the host back to an epoch that has ended.
+	if grant.Epoch == 0 || grant.Epoch < h.epoch {
+		return
+	}
+	h.acceptGrant(grant, sentAt)
+}
+
+// acceptGrant takes the epoch, the orders and the leases of a Grant. sentAt is the send time of its Sync.
+func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
+	isRenewal := h.hasAssignments && grant.Epoch == h.epoch
+	isOvertaken := isRenewal && sentAt < h.grantedSyncAt
+	if isRenewal {
+		h.countRenewal()
+	}
+
+	if grant.Epoch > h.epoch {
+		h.enterEpoch(grant.Epoch)
+	}
+	if sentAt >= h.grantedSyncAt {
+		h.grantedSyncAt = sentAt
+		h.grantedTime = access.LeaderTime{Term: grant.Term, Logged: grant.LoggedTime}
+	}
+
+	h.takeShutdown(grant)
+	h.takeNetworkPage(grant)
+	h.takeVolumeOrders(grant)
+	h.takeAssignments(grant)
+	h.takeWithdrawn(grant, sentAt)
+	h.takePreparations(grant)
+	h.takeSnapshotList(grant)
+
+	// An overtaken Grant extends nothing, and its settings could bring back a lease length that is about to expire.
+	if !isOvertaken {
+		h.settings = grant.Settings
+		h.extendLeases(sentAt)
+	}
+
+	// A renewal matters only to the VMs that have waited for a lease.
+	if isRenewal {
+		h.planMatching((*vmm.Unit).Starved)
+	} else {
+		h.planAll()
+	}
+}
+
+// updateServers takes the leader hint and the list of servers from an answer. After a redirect, the host
+// asks the new leader without delay.
+func (h *host) updateServers(from uint64, grant *logv1.Grant) {
+	namesNewLeader := grant.LeaderId != 0 && grant.LeaderId != h.leaderHint
+	isRefusedByOther := !grant.Granted && from != grant.LeaderId
+	if namesNewLeader && isRefusedByOther {
+		h.needsGrant = true
+	}
+	h.leaderHint = grant.LeaderId
+
+	if len(grant.Servers) > 0 {
+		h.saveServers(grant.Servers, grant.ServersRevision)
+	}
+}
+
+// enterEpoch discards the leases, observations and revisions of the previous epoch. A restarted daemon
+// enters its old epoch again.
+func (h *host) enterEpoch(epoch uint64) {
+	h.epoch = epoch
+	h.planContext.Host = h.shimIdentity()
+
+	// The leader sends the full lists for a new epoch.
+	h.assignmentRevision = 0
+	h.hasAssignments = false
+	h.snapshotRevision = 0
+
+	// The host reports everything again.
+	clear(h.observations)
+	h.ackedSequence = 0
+	h.ackedVolumeSequence = 0
+	h.appliedSnapshotRevision = 0
+	h.missingSnapshots = nil
+
+	// The leases of another epoch have ended with it.
+	clear(h.leaseDeadlines)
+	h.lapsed = false
+	h.expiredLengths = nil
+	h.adoptLeasePages()
+
+	// Only a Sync of the epoch records the report about the network, and VMs wait for that.
+	if h.network.report != nil {
+		h.needsGrant = true
+	}
+}
+
+// takeAssignments applies the assignments in a Grant, if they are a current full list or a delta from the
+// host's revision. Stale ones are ignored.
+func (h *host) takeAssignments(grant *logv1.Grant) {
+	h.ackedSequence = max(h.ackedSequence, grant.Sequence)
+	h.ackedVolumeSequence = max(h.ackedVolumeSequence, grant.VolumeSequence)
+
+	// A push may replace the list, but only an answer brings the first list of an epoch.
+	isCurrentList := grant.From == 0 && grant.To >= h.assignmentRevision
+	mayReplaceList := grant.Granted || h.hasAssignments
+
+	// The revision of a delta must match, because an older delta could undo newer assignments.
+	isNextDelta := grant.From != 0 && grant.From == h.assignmentRevision
+
+	switch {
+	case isCurrentList && mayReplaceList:
+		h.replaceAssignments(grant.Assignments)
+	case isNextDelta && h.hasAssignments:
+		for _, assignment := range grant.Assignments {
+			h.ensureUnit(assignment.Uid).Want = assignment
+		}
+	case grant.From > h.assignmentRevision:
+		h.needsGrant = true // a delta was lost
+		return
+	default:
+		return
+	}
+
+	h.assignmentRevision = grant.To
+	h.hasAssignments = true
+	for _, assignment := range grant.Assignments {
+		h.planVM(assignment.Uid)
+	}
+	h.dropRemovedUnits()
+}
+
+// replaceAssignments replaces all of the host's assignments with list.
+func (h *host) replaceAssignments(list []*logv1.Assignment) {
+	// any order: units are independent
+	for _, unit := range h.units {
+		unit.Want = nil
+	}
+	for _, assignment := range list {
+		h.ensureUnit(assignment.Uid).Want = assignment
+	}
+
+	if h.hasInventory {
+		h.planAll()
+	}
+}
+
+// dropRemovedUnits drops the units whose removal the cluster has acknowledged.
+func (h *host) dropRemovedUnits() {
+	// any order: units are independent
+	for uid, unit := range h.units {
+		observation := h.observations[uid]
+		isAcknowledged := observation.GetRemoved() && observation.Sequence <= h.ackedSequence
+		if unit.Removed() && isAcknowledged {
+			delete(h.units, uid)
+			delete(h.observations, uid)
+		}
+	}
+}
+
+// takePreparations emits a Prepare action if the list of Nix runners to prepare has changed.
+func (h *host) takePreparations(grant *logv1.Grant) {
+	if grant.PrepareRevision <= h.prepareRevision { // a late Grant may omit its list
+		return
+	}
+
+	h.prepareRevision = grant.PrepareRevision
+	h.out.Actions = append(h.out.Actions, vmm.Action{
+		ID:           h.nextActionID(),
+		Verb:         vmm.Prepare,
+		Host:         h.shimIdentity(),
+		Preparations: grant.Preparations,
+	})
+}
+
+// takeVolumeOrders passes newer volume orders to the runner. The Grant must be an answer and not a push: see
+// handlePush.
+func (h *host) takeVolumeOrders(grant *logv1.Grant) {
+	if grant.VolumeRevision <= h.volumeRevision {
+		return
+	}
+
+	h.volumeRevision = grant.VolumeRevision
+	h.out.Actions = append(h.out.Actions, vmm.Action{
+		ID:       h.nextActionID(),
+		Verb:     vmm.Keep,
+		Host:     h.shimIdentity(),
+		Volumes:  grant.Volumes,
+		Revision: grant.VolumeRevision,
+	})
+}
+
+// takeSnapshotList passes a newer list of snapshots to keep to the runner.
+func (h *host) takeSnapshotList(grant *logv1.Grant) {
+	if grant.SnapshotRevision <= h.snapshotRevision {
+		return
+	}
+
+	// The assignments must be as new as the list, because older ones could still order a snapshot that the list has dropped.
+	if !h.hasAssignments || h.assignmentRevision < grant.To {
+		return
+	}
+
+	h.snapshotRevision = grant.SnapshotRevision
+	h.out.Actions = append(h.out.Actions, vmm.Action{
+		ID:   h.nextActionID(),
+		Verb: vmm.KeepSnapshots,
+		Host: h.shimIdentity(),
+		Keep: &vmm.KeepList{
+			Generation: h.id.Generation,
+			Revision:   grant.SnapshotRevision,
+			UIDs:       grant.Snapshots,
+			Known:      grant.Known,
+		},
+	})
+}

@@ -1,0 +1,195 @@
+package core
+
+import (
+	"cmp"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file decides when a host sends a Sync, to which server, and with which content.
+
+// maybeSync sends a Sync if a renewal is due, or if there is something to ask or report. A Sync that
+// only carries observations is marked as News, and the leader does not answer it.
+func (h *host) maybeSync() {
+	if h.removed || !h.hasInventory {
+		return
+	}
+
+	interval := h.renewalInterval()
+	isRenewalDue := h.now.Boot-h.lastRenewalAt >= h.shortenWhileWaiting(interval) || h.hasNewLeader()
+	hasReasonToSend := h.needsGrant || h.hasUnsent
+	maySendEarly := h.now.Boot-h.lastSyncAt >= minSyncInterval
+	sendsEarly := hasReasonToSend && maySendEarly
+	if !isRenewalDue && !sendsEarly {
+		return
+	}
+
+	// After two intervals without a Grant, the presumed leader may be gone.
+	isLeaderSilent := isRenewalDue && h.now.Boot-h.grantedSyncAt > 2*interval
+	to := h.syncTarget(isLeaderSilent)
+	if to == 0 {
+		return
+	}
+
+	hasUsableEpoch := h.epoch != 0 && !h.lapsed && !h.refused
+	needsAnswer := isRenewalDue || h.needsGrant
+	isOnlyNews := hasUsableEpoch && !needsAnswer
+	h.sendSync(to, isOnlyNews)
+}
+
+// renewalInterval returns the regular time between renewals.
+func (h *host) renewalInterval() int64 {
+	if h.settings == nil {
+		return defaultRenew
+	}
+
+	// A shorter lease may still be in use from before the cluster's lease was lengthened. Renew it often
+	// enough that one lost message stops no VM.
+	interval := int64(h.settings.RenewMs) * milli
+	// any order: computes a minimum
+	for lengthMs := range h.leaseDeadlines {
+		interval = min(interval, int64(lengthMs)*milli/renewalsPerLease)
+	}
+	return interval
+}
+
+// shortenWhileWaiting returns interval, or a shorter one while the host waits for a decision of the cluster.
+func (h *host) shortenWhileWaiting(interval int64) int64 {
+	if h.refused {
+		interval = min(interval, refusedRetryInterval)
+	}
+	if len(h.network.withdrawing) > 0 {
+		interval = min(interval, withdrawalSyncInterval)
+	}
+	if h.hasShutdownNews() {
+		interval = min(interval, shutdownSyncInterval)
+	}
+	return interval
+}
+
+// hasNewLeader reports whether the leader of this server has changed since the last renewal.
+// The election may have used up most of a lease.
+func (h *host) hasNewLeader() bool {
+	if h.server == nil {
+		return false
+	}
+	leader := h.server.leaderID()
+	return leader != 0 && leader != h.lastRenewalTo
+}
+
+// syncTarget returns the server to send a Sync to, or 0 if no server is known. Without a leader
+// hint, or if the leader has not granted the last renewals, the host tries the servers in turn.
+func (h *host) syncTarget(isLeaderSilent bool) uint64 {
+	if h.server != nil {
+		if leader := h.server.leaderID(); leader != 0 {
+			return leader
+		}
+		// Until the move of this server is recorded, answers would go to its old address.
+		if h.server.isWaiting() {
+			return 0
+		}
+	}
+
+	if h.leaderHint != 0 && !isLeaderSilent {
+		return h.leaderHint
+	}
+
+	// A promoted host must renew its leases before it has the state, so it still uses the stored list.
+	servers := h.servers
+	if h.hasState() {
+		servers = h.server.serverList()
+	}
+	if len(servers) == 0 {
+		return 0
+	}
+
+	h.serverCursor++
+	h.leaderHint = servers[h.serverCursor%len(servers)].Id
+	return h.leaderHint
+}
+
+// sendSync sends a Sync to a server, and notes the time from which its Grant will extend the leases.
+func (h *host) sendSync(to uint64, isOnlyNews bool) {
+	h.needsGrant = false
+	h.hasUnsent = false
+	h.lastSyncAt = h.now.Boot
+	if !isOnlyNews {
+		h.lastRenewalAt = h.now.Boot
+		h.lastRenewalTo = to
+	}
+
+	// The Grant repeats the nonce, by which the host finds this time again.
+	h.lastNonce++
+	h.pendingSyncs[h.lastNonce] = h.now.Boot
+	h.expireSyncs()
+
+	h.updateStalls()
+	envelope := &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: h.newSync(isOnlyNews)}}
+	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: envelope})
+}
+
+// newSync returns the Sync with the last nonce.
+func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
+	sync := &logv1.Sync{
+		NodeId:  h.id.ID,
+		BootId:  h.cfg.BootID,
+		Address: h.ownAddress(),
+		Epoch:   h.epoch,
+		Lapsed:  h.lapsed,
+		Nonce:   h.lastNonce,
+		News:    isOnlyNews,
+
+		// The orders that the host has.
+		Revision:         h.assignmentRevision,
+		PrepareRevision:  h.prepareRevision,
+		VolumeRevision:   h.volumeRevision,
+		SnapshotRevision: h.snapshotRevision,
+
+		// What the host has made of them.
+		Observations:     h.unackedObservations(),
+		Prepared:         h.prepared,
+		SnapshotsKept:    h.appliedSnapshotRevision,
+		SnapshotsMissing: h.missingSnapshots,
+		Shutdown:         h.shutdownReport(),
+		RoutedRevision:   h.network.routedRevision,
+		Withdrawing:      h.network.withdrawing,
+	}
+
+	// Nearly each VM has a volume, so the inventory would be most of a renewal.
+	if h.volumes.GetSequence() > h.ackedVolumeSequence {
+		sync.Volumes = h.volumes
+	}
+
+	// Facts are repeated, because no answer confirms that the state has them.
+	if !isOnlyNews {
+		sync.Facts = h.facts
+		sync.Network = h.network.report
+		sync.NetworkCursor = h.network.table.Cursor()
+	}
+	return sync
+}
+
+// unackedObservations returns the observations that the state may lack, oldest first.
+func (h *host) unackedObservations() []*logv1.Observation {
+	var list []*logv1.Observation
+	// any order: sorted below
+	for _, o := range h.observations {
+		if o.Sequence > h.ackedSequence {
+			list = append(list, o)
+		}
+	}
+	slices.SortFunc(list, func(a, b *logv1.Observation) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	return list
+}
+
+// expireSyncs drops the pending Syncs that are older than syncTimeout.
+func (h *host) expireSyncs() {
+	for ; h.oldestNonce != h.lastNonce; h.oldestNonce++ {
+		sentAt, isPending := h.pendingSyncs[h.oldestNonce]
+		if isPending && h.now.Boot-sentAt <= syncTimeout {
+			return
+		}
+		delete(h.pendingSyncs, h.oldestNonce)
+	}
+}

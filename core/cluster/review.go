@@ -24,19 +24,25 @@ func (s *State) IsKeySuspended(key string) bool {
 }
 
 // isSuspended reports whether the owner of a credential must wait for the review.
-func (s *State) isSuspended(c *logv1.Credential) bool {
+func (s *State) isSuspended(credential *logv1.Credential) bool {
 	if !s.AwaitsReview() {
 		return false
 	}
-	if c.GetToken() != "" {
+
+	// The restoring user has a key or is local, and any token may have been revoked after the backup.
+	if credential.GetToken() != "" {
 		return true
 	}
-	if s.IsKeySuspended(c.GetKey()) {
+	if s.IsKeySuspended(credential.GetKey()) {
 		return true
 	}
 
-	user := c.GetLocalUser()
-	return user != "" && user != rootUser && user != s.meta.Recovery.Restorer.GetLocalUser()
+	// Root can read the key of its node, so suspending root would protect nothing.
+	user := credential.GetLocalUser()
+	if user == "" || user == rootUser {
+		return false
+	}
+	return user != s.meta.Recovery.Restorer.GetLocalUser()
 }
 
 // errSuspended is also the answer to strangers, so that it doesn't show which credentials the backup has.
@@ -51,9 +57,9 @@ func (tx *tx) suspendAccess(op *logv1.RestoreOp) {
 	recovery.Proof = op.Proof
 
 	// The backup may give this user a lower role than trustFounder does, and the cluster would then have no admin.
-	own := localPrefix + tx.Member(op.Node.GetKey()).GetName() + "/" + op.LocalUser
-	if tx.User(own) != nil {
-		tx.deleteRecord(userPrefix + own)
+	restorer := localPrefix + tx.Member(op.Node.GetKey()).GetName() + "/" + op.LocalUser
+	if tx.User(restorer) != nil {
+		tx.deleteRecord(userPrefix + restorer)
 	}
 }
 

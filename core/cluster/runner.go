@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
@@ -15,6 +17,9 @@ import (
 
 // A runner is the result of a VM's Nix build, and is built only once. The first host reports its
 // store path. Hosts that later run or prebuild the VM fetch it from a host that has it.
+
+// awaitsNixBuild reports whether Nix builds the newest spec of a VM, and no host has reported the runner yet.
+func awaitsNixBuild(vm *logv1.VM) bool { return vm.Runner == nil && vmspec.NixBuilt(vm.Spec) }
 
 // pinsFor returns the cluster's current pins for a NixOS spec, and otherwise nil.
 func (s *State) pinsFor(spec *blixardv1.VMSpec) *logv1.Pins {
@@ -42,38 +47,42 @@ func (tx *tx) setPins(op *logv1.SetPinsOp) *logv1.Response {
 // observeRunner records in vm the runner that a host reports for the current spec. Hosts normally
 // fetch the recorded runner. A host that had to build it again may get another store path, which
 // then replaces the recorded one.
-func (tx *tx) observeRunner(vm *logv1.VM, node uint64, o *logv1.Observation) {
-	r := o.Runner
-	if r.GetStorePath() == "" || o.BuiltGeneration != vm.SpecGeneration {
+func (tx *tx) observeRunner(vm *logv1.VM, node uint64, observed *logv1.Observation) {
+	reported := observed.Runner
+	if reported.GetStorePath() == "" || observed.BuiltGeneration != vm.SpecGeneration {
 		return
 	}
-	if vm.Runner.GetStorePath() != r.StorePath {
-		vm.Runner = clone(r)
+
+	if vm.Runner.GetStorePath() != reported.StorePath {
+		vm.Runner = clone(reported)
 		vm.Runner.Nodes = []uint64{node}
 		vm.Fresh = false
 		tx.choosePrebuildHosts(vm)
 		return
 	}
+
 	if !slices.Contains(vm.Runner.Nodes, node) {
 		tx.addHolder(vm, node)
 		tx.notifyPrebuildHosts(vm.PreparedNodes) // the earlier holders may all be gone
 	}
 }
 
+// addHolder adds a node to the sorted list of those that have the runner of vm. The caller must store the modified vm.
 func (s *State) addHolder(vm *logv1.VM, node uint64) {
-	if at, has := slices.BinarySearch(vm.Runner.Nodes, node); !has {
-		vm.Runner.Nodes = slices.Insert(vm.Runner.Nodes, at, node)
+	position, isListed := slices.BinarySearch(vm.Runner.Nodes, node)
+	if !isListed {
+		vm.Runner.Nodes = slices.Insert(vm.Runner.Nodes, position, node)
 	}
 }
 
 // recordPrepared adds a host to the holders of the runners that it has prepared.
 func (tx *tx) recordPrepared(node uint64, list []*logv1.Prepared) {
-	for _, p := range list {
-		vm := tx.VMByUID(p.Uid)
-		if vm.GetRunner() == nil || vm.Runner.StorePath != p.StorePath || slices.Contains(vm.Runner.Nodes, node) {
+	for _, prepared := range list {
+		if !tx.isNewRunnerHolder(node, prepared) {
 			continue
 		}
-		vm = clone(vm)
+
+		vm := clone(tx.VMByUID(prepared.Uid))
 		tx.addHolder(vm, node)
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
@@ -81,12 +90,19 @@ func (tx *tx) recordPrepared(node uint64, list []*logv1.Prepared) {
 
 // Unrecorded returns the runners in list for which the state does not yet list node as a holder.
 func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.Prepared) {
-	for _, p := range list {
-		if r := s.VMByUID(p.Uid).GetRunner(); r != nil && r.StorePath == p.StorePath && !slices.Contains(r.Nodes, node) {
-			fresh = append(fresh, p)
+	for _, prepared := range list {
+		if s.isNewRunnerHolder(node, prepared) {
+			fresh = append(fresh, prepared)
 		}
 	}
 	return fresh
+}
+
+// isNewRunnerHolder reports whether a node has prepared the current runner of a VM, and is not listed as a holder yet.
+func (s *State) isNewRunnerHolder(node uint64, prepared *logv1.Prepared) bool {
+	runner := s.VMByUID(prepared.Uid).GetRunner()
+	isCurrent := runner != nil && runner.StorePath == prepared.StorePath
+	return isCurrent && !slices.Contains(runner.Nodes, node)
 }
 
 // choosePrebuildHosts sets vm.PreparedNodes, the other hosts that keep a copy of the VM's runner.
@@ -94,33 +110,46 @@ func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.
 // when the VM changes, not when a host joins.
 func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 	nodes := tx.copySite().PrebuildHosts(vm)
-	want := int(vm.Spec.GetPrebuild())
-	here := vm.GetPlacement().GetNodeId()
 	if vm.Runner != nil && vm.Placement != nil {
-		n := tx.specNeed(vm.Spec)
-		n.DiskMiB += tx.ownDisksMiB(vm.Spec)
-		search := n
-		if tx.VM(vm.Name).GetPlacement().GetNodeId() != here { // the index still has the VM's ports on the host that it leaves
-			search.Ports = nil
-			search.Interfaces = nil
-			search.Devices = nil
-		}
-
-		for h := range tx.candidates(tx.hosts.Fitting(&search), schedule.Need{}) {
-			if len(nodes) >= want {
-				break
-			}
-			tx.fillPortsAndDevices(h, n, vm.Uid)
-			if h.ID != here && !slices.Contains(nodes, h.ID) && len(schedule.Obstacles(nil, h, n)) == 0 {
-				nodes = append(nodes, h.ID)
-			}
-		}
+		nodes = tx.appendEmptiestPrebuildHosts(nodes, vm)
 	}
-
 	slices.Sort(nodes)
+
 	old := vm.PreparedNodes
 	vm.PreparedNodes = nodes
 	tx.notifyPrebuildHosts(slices.Concat(old, nodes))
+}
+
+// appendEmptiestPrebuildHosts appends other hosts that could run a placed VM, until nodes has as many as its spec requests.
+func (s *State) appendEmptiestPrebuildHosts(nodes []uint64, vm *logv1.VM) []uint64 {
+	wanted := int(vm.Spec.GetPrebuild())
+	ownHost := vm.Placement.NodeId
+	need := s.specNeed(vm.Spec)
+	need.DiskMiB += s.ownDisksMiB(vm.Spec)
+
+	// The index still has the VM's ports and devices on the host that it leaves, so the search would skip that host.
+	search := need
+	storedHost := s.VM(vm.Name).GetPlacement().GetNodeId()
+	if storedHost != ownHost {
+		search.Ports = nil
+		search.Interfaces = nil
+		search.Devices = nil
+	}
+
+	for host := range s.candidates(s.hosts.Fitting(&search), schedule.Need{}) {
+		if len(nodes) >= wanted {
+			break
+		}
+
+		s.fillPortsAndDevices(host, need, vm.Uid)
+		if host.ID == ownHost || slices.Contains(nodes, host.ID) {
+			continue
+		}
+		if len(schedule.Obstacles(nil, host, need)) == 0 {
+			nodes = append(nodes, host.ID)
+		}
+	}
+	return nodes
 }
 
 // notifyPrebuildHosts advances the PrepareRevision of nodes, so that they receive their new list of
@@ -131,32 +160,41 @@ func (tx *tx) notifyPrebuildHosts(nodes []uint64) {
 		if tx.Node(id).GetHost() == nil {
 			continue
 		}
-		n := clone(tx.Node(id))
-		n.Host.PrepareRevision = tx.index
-		tx.putRecord(nodeKey(id), n)
+
+		node := clone(tx.Node(id))
+		node.Host.PrepareRevision = tx.index
+		tx.putRecord(nodeKey(id), node)
 	}
 }
 
 // Preparations returns the runners that a host must prepare for VMs on other hosts, sorted by uid.
 func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
 	prefix := sortKey(node)
-	s.idx.PreparedRunners.Ascend(prefix, func(k string, _ struct{}) bool {
-		if k[:8] != prefix {
+	s.idx.PreparedRunners.Ascend(prefix, func(key string, _ struct{}) bool {
+		uid, isOnNode := strings.CutPrefix(key, prefix)
+		if !isOnNode {
 			return false
 		}
-		vm := s.VMByUID(k[8:])
-		list = append(list, &logv1.Preparation{Uid: vm.Uid, Runner: vm.Runner, Addresses: s.runnerAddresses(vm.Runner, node)})
+
+		vm := s.VMByUID(uid)
+		list = append(list, &logv1.Preparation{
+			Uid:       vm.Uid,
+			Runner:    vm.Runner,
+			Addresses: s.runnerAddresses(vm.Runner, node),
+		})
 		return true
 	})
 	return list
 }
 
 // runnerAddresses returns the addresses of the nodes that have a runner, except besides.
-func (s *State) runnerAddresses(r *logv1.Runner, besides uint64) (list []string) {
-	for _, id := range r.GetNodes() {
+func (s *State) runnerAddresses(runner *logv1.Runner, besides uint64) (list []string) {
+	for _, id := range runner.GetNodes() {
 		// Another node may have the address of a lost one by now.
-		if n := s.Node(id); n != nil && !n.Lost && id != besides {
-			list = append(list, n.Address)
+		node := s.Node(id)
+		hasAddress := node != nil && !node.Lost
+		if hasAddress && id != besides {
+			list = append(list, node.Address)
 		}
 	}
 	return list
@@ -166,17 +204,16 @@ func (s *State) runnerAddresses(r *logv1.Runner, besides uint64) (list []string)
 func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Need) []*schedule.Host {
 	var hosts []*schedule.Host
 	for _, id := range vm.GetRunner().GetNodes() {
-		if n := s.Node(id); n != nil && placement.IsSchedulable(n) {
-			h := placement.HostOf(n, s.vcpuOvercommit())
-			s.fillPortsAndDevices(h, need, "")
-			hosts = append(hosts, h)
+		node := s.Node(id)
+		if node == nil || !placement.IsSchedulable(node) {
+			continue
 		}
+
+		host := placement.HostOf(node, s.vcpuOvercommit())
+		s.fillPortsAndDevices(host, need, "")
+		hosts = append(hosts, host)
 	}
-	slices.SortFunc(hosts, func(a, b *schedule.Host) int {
-		if a.Key() < b.Key() {
-			return -1
-		}
-		return 1
-	})
+
+	slices.SortFunc(hosts, func(a, b *schedule.Host) int { return cmp.Compare(a.Key(), b.Key()) })
 	return hosts
 }

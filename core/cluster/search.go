@@ -40,11 +40,16 @@ type SearchedVolume struct {
 
 // SearchedVolumes returns the searched volumes, by name.
 func (s *State) SearchedVolumes() (list []SearchedVolume) {
-	for v := range s.searched() {
-		newest := copies.Newest(v)
-		others := slices.DeleteFunc(slices.Clone(v.Search.Found), func(file *logv1.FoundCopy) bool { return file == newest })
-		why := cmp.Or(s.whyReportsLack(), s.whyInDoubt(v))
-		list = append(list, SearchedVolume{Volume: v, Newest: newest, Others: others, Why: why})
+	for volume := range s.searched() {
+		newest := copies.Newest(volume)
+		isNewest := func(file *logv1.FoundCopy) bool { return file == newest }
+		others := slices.DeleteFunc(slices.Clone(volume.Search.Found), isNewest)
+
+		why := s.whyReportsLack()
+		if why == "" {
+			why = s.whyInDoubt(volume)
+		}
+		list = append(list, SearchedVolume{Volume: volume, Newest: newest, Others: others, Why: why})
 	}
 	return list
 }
@@ -61,11 +66,15 @@ func (s *State) UnreportedHosts() []*logv1.Node {
 
 // SearchedFor returns the searched volume to which a reported file belongs, or nil.
 func (s *State) SearchedFor(r *logv1.VolumeReport) *logv1.ClusterVolume {
-	v := cmp.Or(s.VolumeByUID(r.Uid), s.Volume(r.Name))
-	if v.GetSearch() == nil || !copies.BelongsTo(r, v) {
+	volume := s.VolumeByUID(r.Uid)
+	if volume == nil {
+		volume = s.Volume(r.Name)
+	}
+
+	if volume.GetSearch() == nil || !copies.BelongsTo(r, volume) {
 		return nil
 	}
-	return v
+	return volume
 }
 
 func (s *State) searched() iter.Seq[*logv1.ClusterVolume] {
@@ -121,33 +130,40 @@ func (tx *tx) continueSearch(before, host *logv1.Node) {
 	}
 
 	hasChanged := tx.recordFound(host.Id, before.Host.OrphanVolumes, host.Host.OrphanVolumes)
-	if hasChanged || before.Host.Unsearched {
+
+	// The searches may have waited only for this host, even if it has none of their files.
+	wasAwaited := before.Host.Unsearched
+	if hasChanged || wasAwaited {
 		tx.endProvenSearches()
 	}
 }
 
 // recordFound replaces the files that the searches have from a host, and reports whether that has changed one.
 func (tx *tx) recordFound(node uint64, before, now []*logv1.VolumeReport) (hasChanged bool) {
-	files := map[string][]*logv1.FoundCopy{}
-	for _, r := range before {
-		if v := tx.SearchedFor(r); v != nil {
-			files[v.Name] = nil
+	// A volume whose files the host no longer reports gets an empty list, which removes them below.
+	filesByVolume := map[string][]*logv1.FoundCopy{}
+	for _, report := range before {
+		if volume := tx.SearchedFor(report); volume != nil {
+			filesByVolume[volume.Name] = nil
 		}
 	}
-	for _, r := range now {
-		if v := tx.SearchedFor(r); v != nil {
-			files[v.Name] = append(files[v.Name], &logv1.FoundCopy{NodeId: node, Report: tx.withArrival(r, now)})
+	for _, report := range now {
+		if volume := tx.SearchedFor(report); volume != nil {
+			file := &logv1.FoundCopy{NodeId: node, Report: tx.withArrival(report, now)}
+			filesByVolume[volume.Name] = append(filesByVolume[volume.Name], file)
 		}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(files)) {
-		v := clone(tx.Volume(name))
-		elsewhere := slices.DeleteFunc(v.Search.Found, func(file *logv1.FoundCopy) bool { return file.NodeId == node })
-		v.Search.Found = slices.Concat(elsewhere, files[name])
-		slices.SortStableFunc(v.Search.Found, func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.NodeId, b.NodeId) })
+	isOnNode := func(file *logv1.FoundCopy) bool { return file.NodeId == node }
+	byNode := func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.NodeId, b.NodeId) }
+	for _, name := range slices.Sorted(maps.Keys(filesByVolume)) {
+		volume := clone(tx.Volume(name))
+		elsewhere := slices.DeleteFunc(volume.Search.Found, isOnNode)
+		volume.Search.Found = slices.Concat(elsewhere, filesByVolume[name])
+		slices.SortStableFunc(volume.Search.Found, byNode)
 
-		if !logv1.Equal(v, tx.Volume(name)) {
-			tx.putRecord(volumeKey(name), v)
+		if !logv1.Equal(volume, tx.Volume(name)) {
+			tx.putRecord(volumeKey(name), volume)
 			hasChanged = true
 		}
 	}
@@ -156,29 +172,30 @@ func (tx *tx) recordFound(node uint64, before, now []*logv1.VolumeReport) (hasCh
 
 // withArrival returns the report of an arriving file as complete, if another volume of its VM has arrived by the same move.
 // A move switches all volumes at once, but the target relabels one after the other. Without this, they would end on two hosts.
-func (s *State) withArrival(r *logv1.VolumeReport, inventory []*logv1.VolumeReport) *logv1.VolumeReport {
-	if !r.Arriving {
-		return r
+func (s *State) withArrival(report *logv1.VolumeReport, inventory []*logv1.VolumeReport) *logv1.VolumeReport {
+	if !report.Arriving {
+		return report
 	}
 
 	for _, other := range inventory {
-		hasArrived := other.Copy == r.Copy && !other.Arriving && other.Label.GetWrote() != nil
-		if !hasArrived || !s.haveCommonUser(r.Uid, other.Uid) {
+		hasArrived := other.Copy == report.Copy && !other.Arriving && other.Label.GetWrote() != nil
+		if !hasArrived || !s.haveCommonUser(report.Uid, other.Uid) {
 			continue
 		}
 
-		arrived := clone(r)
+		arrived := clone(report)
 		arrived.Arriving = false
 		arrived.Label = &logv1.CopyLabel{Wrote: other.Label.Wrote}
 		return arrived
 	}
-	return r
+	return report
 }
 
 // haveCommonUser reports whether one VM holds the volumes with two uids.
-func (s *State) haveCommonUser(a, b string) bool {
-	for vm := range s.VolumeUses(a) {
-		if slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool { return hold.Uid == b }) {
+func (s *State) haveCommonUser(uid, otherUID string) bool {
+	isOfOther := func(hold *logv1.VolumeHold) bool { return hold.Uid == otherUID }
+	for vm := range s.VolumeUses(uid) {
+		if slices.ContainsFunc(vm.Volumes, isOfOther) {
 			return true
 		}
 	}
@@ -186,11 +203,13 @@ func (s *State) haveCommonUser(a, b string) bool {
 }
 
 // mayHaveSearchedFile reports whether a search depends on a node.
-func (s *State) mayHaveSearchedFile(n *logv1.Node) bool {
-	if n.Host.GetUnsearched() {
+func (s *State) mayHaveSearchedFile(node *logv1.Node) bool {
+	if node.Host.GetUnsearched() {
 		return s.HasSearchedVolumes()
 	}
-	return slices.ContainsFunc(n.Host.GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return s.SearchedFor(r) != nil })
+
+	isSearched := func(orphan *logv1.VolumeReport) bool { return s.SearchedFor(orphan) != nil }
+	return slices.ContainsFunc(node.Host.GetOrphanVolumes(), isSearched)
 }
 
 // joinSearch lets the searches wait for the report of a new host, which may be an old machine with a new id.
@@ -203,15 +222,16 @@ func (tx *tx) joinSearch(host *logv1.HostState) {
 	host.WithdrawnRevision = tx.index // a host answers each list of orders with its inventory
 }
 
-// leaveSearch gives up the files of a host that is being removed. The caller must store the modified n.
-func (tx *tx) leaveSearch(n *logv1.Node) {
-	if !tx.mayHaveSearchedFile(n) {
+// leaveSearch gives up the files of a host that is being removed. The caller must store the modified node.
+func (tx *tx) leaveSearch(node *logv1.Node) {
+	if !tx.mayHaveSearchedFile(node) {
 		return
 	}
 
+	// The host may have the newest file of a volume, so from now on only an operator can end a search.
 	tx.editRecovery().LacksReports = true
-	tx.recordFound(n.Id, n.Host.OrphanVolumes, nil)
-	n.Host.Unsearched = false
+	tx.recordFound(node.Id, node.Host.OrphanVolumes, nil)
+	node.Host.Unsearched = false
 }
 
 // endProvenSearches makes each volume ready whose newest file is certain.
@@ -220,12 +240,12 @@ func (tx *tx) endProvenSearches() {
 		return
 	}
 
-	for _, v := range slices.Collect(tx.searched()) {
-		if tx.whyInDoubt(v) != "" {
+	for _, volume := range slices.Collect(tx.searched()) {
+		if tx.whyInDoubt(volume) != "" {
 			continue
 		}
 
-		edit := tx.copySite().Edit(v)
+		edit := tx.copySite().Edit(volume)
 		edit.EndSearch()
 		tx.storeFound(edit)
 	}
@@ -238,43 +258,51 @@ func (tx *tx) acceptVolumes(op *logv1.AcceptVolumesOp) *logv1.Response {
 	}
 
 	for i, choice := range op.Choices {
-		v := tx.Volume(choice.Name)
+		volume := tx.Volume(choice.Name)
 		if choice.Empty {
-			tx.beginEmpty(v, fmt.Sprintf("%d-%d.empty-%d", tx.meta.Generation, tx.index, i))
+			uid := fmt.Sprintf("%s.empty-%d", tx.uidOfEntry(), i)
+			tx.beginEmpty(volume, uid)
 			continue
 		}
 
-		edit := tx.copySite().Edit(v)
-		edit.Accept(chosenFile(v, choice))
+		edit := tx.copySite().Edit(volume)
+		edit.Accept(chosenFile(volume, choice))
 		tx.storeFound(edit)
 	}
 	return &logv1.Response{}
 }
 
+// checkChoices returns a refusal unless each choice names another searched volume, and a complete file of it or none.
 func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if s.AwaitsConfirmation() {
 		return refuse(code, text.AcceptUnconfirmed)
 	}
 
-	isNamed := map[string]bool{}
-	isChosen := map[string]bool{}
+	seenNames := map[string]bool{}
+	seenUIDs := map[string]bool{}
 	for _, choice := range choices {
-		v := s.Volume(choice.Name)
-		if v.GetSearch() == nil || isNamed[v.Name] {
+		// The first choice for a volume ends its search, so a second one is refused too.
+		volume := s.Volume(choice.Name)
+		if volume.GetSearch() == nil || seenNames[volume.Name] {
 			return refuse(code, text.AcceptNotSearched, choice.Name)
 		}
-		isNamed[v.Name] = true
+		seenNames[volume.Name] = true
 		if choice.Empty {
 			continue
 		}
 
-		// Hosts may report one uid under two names, and no two volumes may get it.
-		file := chosenFile(v, choice)
-		if file == nil || isChosen[choice.Uid] || s.SearchedFor(file.Report) != v {
-			return refuse(code, text.AcceptNotFound, v.Name)
+		file := chosenFile(volume, choice)
+		if file == nil {
+			return refuse(code, text.AcceptNotFound, volume.Name)
 		}
-		isChosen[choice.Uid] = true
+
+		// Hosts may report one uid under two names, and no two volumes may get it.
+		isOfOtherVolume := seenUIDs[choice.Uid] || s.SearchedFor(file.Report) != volume
+		if isOfOtherVolume {
+			return refuse(code, text.AcceptNotFound, volume.Name)
+		}
+		seenUIDs[choice.Uid] = true
 	}
 	return nil
 }
@@ -291,18 +319,18 @@ func chosenFile(v *logv1.ClusterVolume, choice *logv1.VolumeChoice) *logv1.Found
 
 // storeFound stores a volume that has got a file. Its space is reserved even beyond the host's capacity, because the file exists.
 func (tx *tx) storeFound(edit *copies.Edit) {
-	v := edit.Volume
-	tx.passHoldsOn(tx.Volume(v.Name), v)
+	volume := edit.Volume
+	tx.passHoldsOn(tx.Volume(volume.Name), volume)
 	tx.storeEdit(edit)
 
-	for _, id := range slices.Sorted(maps.Keys(copies.Reservations(v))) {
+	for _, id := range slices.Sorted(maps.Keys(copies.Reservations(volume))) {
 		host := copyNode(tx.Node(id))
 		host.Host.OrphanVolumes = tx.withoutRecorded(id, host.Host.OrphanVolumes)
 		tx.putRecord(nodeKey(id), host)
 	}
 
 	// A clone that has a file has started since the backup, so its snapshot must not replace the file.
-	for _, vm := range tx.holdersOf(v) {
+	for _, vm := range tx.holdersOf(volume) {
 		if vm.Restore != nil {
 			vm = copyVM(vm)
 			vm.Restore = nil
@@ -314,33 +342,36 @@ func (tx *tx) storeFound(edit *copies.Edit) {
 
 // withoutRecorded returns those orphans of a host that have not become a volume or a mirror since they were reported.
 func (s *State) withoutRecorded(node uint64, orphans []*logv1.VolumeReport) []*logv1.VolumeReport {
-	return slices.DeleteFunc(slices.Clone(orphans), func(r *logv1.VolumeReport) bool {
-		v := s.VolumeByUID(r.Uid)
-		if c := copies.On(v, node); c != nil {
-			return c.Copy == r.Copy
+	isRecorded := func(orphan *logv1.VolumeReport) bool {
+		volume := s.VolumeByUID(orphan.Uid)
+		if hostCopy := copies.On(volume, node); hostCopy != nil {
+			return hostCopy.Copy == orphan.Copy
 		}
-		return v.GetNodeId() == node && v.Copy == r.Copy
-	})
+		return volume.GetNodeId() == node && volume.Copy == orphan.Copy
+	}
+	return slices.DeleteFunc(slices.Clone(orphans), isRecorded)
 }
 
 // beginEmpty makes a searched volume a new one. With its new uid, no file that appears later can pass for it.
 func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
-	v := clone(old)
-	v.Uid = uid
-	v.Search = nil
-	v.Epoch = nil
-	v.Status.Message = text.VolumeUnplaced.With()
+	volume := clone(old)
+	volume.Uid = uid
+	volume.Search = nil
+	volume.Epoch = nil
+	volume.Status.Message = text.VolumeUnplaced.With()
 
-	// The start of a VM provides the content again, but an upload doesn't.
-	isOfClone := slices.ContainsFunc(tx.holdersOf(old), func(vm *logv1.VM) bool { return vm.Restore != nil })
-	if v.Owner == "" && !isOfClone {
-		v.Written = false
+	// A host waits for the content of a written volume. The start of its owner or of a clone provides that content
+	// again, but nobody repeats an upload.
+	startsFromSnapshot := func(vm *logv1.VM) bool { return vm.Restore != nil }
+	isOfClone := slices.ContainsFunc(tx.holdersOf(old), startsFromSnapshot)
+	if volume.Owner == "" && !isOfClone {
+		volume.Written = false
 	}
 
-	tx.passHoldsOn(old, v)
-	tx.putRecord(volumeKey(v.Name), v)
-	tx.addEvent(vocab.EventVolumeAccepted, "", "", text.VolumeEmptied.With(v.Name))
-	tx.retryPending() // as in storeFound
+	tx.passHoldsOn(old, volume)
+	tx.putRecord(volumeKey(volume.Name), volume)
+	tx.addEvent(vocab.EventVolumeAccepted, "", "", text.VolumeEmptied.With(volume.Name))
+	tx.retryPending() // the VMs of the backup come before new ones
 }
 
 // passHoldsOn lets the VMs of a searched volume hold its next version, which may have another uid.

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"fmt"
 
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/member"
@@ -18,8 +17,8 @@ func (s *State) Secret(name string) *logv1.Secret {
 
 // Secrets returns all secrets, sorted by name.
 func (s *State) Secrets() (list []*logv1.Secret) {
-	ascendRecords(s, secretPrefix, "", func(r *logv1.Secret) bool {
-		list = append(list, r)
+	ascendRecords(s, secretPrefix, "", func(secret *logv1.Secret) bool {
+		list = append(list, secret)
 		return true
 	})
 	return list
@@ -27,8 +26,13 @@ func (s *State) Secrets() (list []*logv1.Secret) {
 
 // SecretSite returns the queries about the use of secrets.
 func (s *State) SecretSite() access.SecretSite {
-	secret := func(name string) *logv1.Secret { return s.Secret(name) }
-	return access.SecretSite{Secret: secret, VM: s.VM, Mounting: s.usage.OfSecret, History: s.History, Fallback: s.fallbackGeneration}
+	return access.SecretSite{
+		Secret:   s.Secret,
+		VM:       s.VM,
+		Mounting: s.usage.OfSecret,
+		History:  s.History,
+		Fallback: s.fallbackGeneration,
+	}
 }
 
 // MayReadSecret reports whether a node may get the value of a secret for a VM.
@@ -42,16 +46,17 @@ func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 }
 
 func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
-	site := tx.SecretSite()
-	old := tx.Secret(op.GetName())
 	if err := member.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
 		return &logv1.Response{Error: err}
 	}
 
-	next, err := site.Put(op, tx.cmd.Tags, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), tx.index, tx.wallTime())
-	switch {
-	case err != nil:
+	old := tx.Secret(op.GetName())
+	next, err := tx.SecretSite().Put(op, tx.cmd.Tags, tx.uidOfEntry(), tx.index, tx.wallTime())
+	if err != nil {
 		return &logv1.Response{Error: err}
+	}
+
+	switch {
 	case old == nil:
 		tx.addEvent(vocab.EventSecretCreated, "", "", text.SecretCreated.With(op.Name))
 	case !bytes.Equal(old.Encrypted, next.Encrypted):
@@ -76,10 +81,11 @@ func (tx *tx) resealSecret(op *logv1.ResealSecretOp) *logv1.Response {
 }
 
 func (tx *tx) deleteSecret(name string) *logv1.Response {
-	old := tx.Secret(name)
 	if err := tx.SecretSite().CheckDelete(name, tx.cmd.IfUid, tx.cmd.IfRevision); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
+	old := tx.Secret(name)
 	tx.deleteRecord(secretPrefix + name)
 	tx.addEvent(vocab.EventSecretDeleted, "", "", text.SecretDeleted.With(name))
 	return access.SecretResponse(old)

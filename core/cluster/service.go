@@ -20,8 +20,10 @@ func (s *State) otherReplicas(vm *logv1.VM) (list []*logv1.VM) {
 	return list
 }
 
+// replicaPlaces returns where the other replicas of a VM's service are, for the scheduler.
 func (s *State) replicaPlaces(vm *logv1.VM) []schedule.Replica {
-	return network.ReplicaPlaces(s.otherReplicas(vm), func(id uint64) map[string]string { return placement.HostLabels(s.Node(id)) })
+	labelsOf := func(id uint64) map[string]string { return placement.HostLabels(s.Node(id)) }
+	return network.ReplicaPlaces(s.otherReplicas(vm), labelsOf)
 }
 
 // awaitsReplica reports whether a drain must not stop a VM yet, because of another replica.
@@ -33,37 +35,45 @@ func (s *State) awaitsReplica(vm *logv1.VM) bool {
 // just before its first healthy one, which would wait for them.
 func (s *State) drainOrder(node uint64) []*logv1.VM {
 	placed := s.placedByPriority(node)
-	isReached := map[string]bool{} // by service: its first healthy replica is in the list
+	hasHealthyListed := map[string]bool{} // by service
+
 	var list []*logv1.VM
 	for i, vm := range placed {
 		service := vm.Spec.GetService()
 		isHealthy := network.MayServe(vm)
-		if !isHealthy && isReached[service] {
-			continue
+		if !isHealthy && hasHealthyListed[service] {
+			continue // listed before the first healthy replica
 		}
 
-		if isHealthy && !isReached[service] {
-			isReached[service] = true
-			for _, later := range placed[i+1:] {
-				if later.Spec.GetService() == service && !network.MayServe(later) {
-					list = append(list, later)
-				}
-			}
+		if isHealthy && !hasHealthyListed[service] {
+			hasHealthyListed[service] = true
+			list = append(list, unhealthyReplicasAmong(placed[i+1:], service)...)
 		}
 		list = append(list, vm)
 	}
 	return list
 }
 
-// predictReplicaStop adds to the plan for a VM that is to stop what it waits for, or that its service is
-// interrupted. others are the other replicas.
+func unhealthyReplicasAmong(vms []*logv1.VM, service string) (list []*logv1.VM) {
+	for _, vm := range vms {
+		if vm.Spec.GetService() == service && !network.MayServe(vm) {
+			list = append(list, vm)
+		}
+	}
+	return list
+}
+
+// predictReplicaStop adds a note to the plan for stopping a VM: which replica the stop waits for, or that it
+// interrupts the service. others are the other replicas.
 func predictReplicaStop(move *logv1.DrainMove, vm *logv1.VM, others []*logv1.VM) {
 	if awaited := network.AwaitedReplica(vm, others); awaited != nil {
 		move.AwaitedReplica = awaited.Name
 		move.Message += "; " + text.DrainAwaitsReplica.With(awaited.Name)
 		return
 	}
-	if network.MayServe(vm) && !slices.ContainsFunc(others, network.InService) {
+
+	isLastInService := network.MayServe(vm) && !slices.ContainsFunc(others, network.InService)
+	if isLastInService {
 		move.Message += "; " + text.DrainInterruptsService.With(vm.Spec.Service)
 	}
 }

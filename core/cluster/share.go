@@ -20,7 +20,7 @@ import (
 // dataPaths returns the paths of its host that the next start of a VM may use.
 func (s *State) dataPaths(vm *logv1.VM) []string {
 	paths := vmspec.DataPaths(vm.Spec, vm.Runner)
-	if !vmspec.NixBuilt(vm.Spec) || vm.Runner != nil {
+	if !awaitsNixBuild(vm) {
 		return paths
 	}
 
@@ -35,20 +35,22 @@ func (s *State) dataPaths(vm *logv1.VM) []string {
 
 // unsharedPath returns the first of paths that a host, which may be nil, has not declared as shared, or "".
 func unsharedPath(paths []string, host *logv1.Node) string {
+	shared := host.GetHost().GetFacts().GetSharedPaths()
 	for _, path := range paths {
-		if !bootspec.Within(path, host.GetHost().GetFacts().GetSharedPaths()) {
+		if !bootspec.Within(path, shared) {
 			return path
 		}
 	}
 	return ""
 }
 
-// tyingPath returns a path that keeps a VM on its host, or "". The last declaration of a removed host remains valid.
+// tyingPath returns a path that keeps a VM on its host, or "".
 func (s *State) tyingPath(vm *logv1.VM) string {
 	if vm.ShareNodeId == 0 {
 		return ""
 	}
 
+	// A removed host has no facts, but its last declaration of shared paths remains valid.
 	host := s.Node(vm.ShareNodeId)
 	if host.GetHost().GetFacts() == nil && vm.UsesSharedPaths {
 		return ""
@@ -61,6 +63,7 @@ func (s *State) recordShares(vm *logv1.VM) bool {
 	oldHost := vm.ShareNodeId
 	wasShared := vm.UsesSharedPaths
 
+	// An unplaced VM that has paths keeps its last host, because the data is still there.
 	switch {
 	case len(s.dataPaths(vm)) == 0:
 		vm.ShareNodeId = 0
@@ -83,7 +86,12 @@ func (s *State) addShareNeeds(need *schedule.Need, vm *logv1.VM) {
 		need.SharedPaths = s.dataPaths(vm)
 		return
 	}
-	need.Local = append(need.Local, schedule.Local{Host: vm.ShareNodeId, What: text.PathNamed.With(path), Where: s.Node(vm.ShareNodeId).GetName()})
+
+	need.Local = append(need.Local, schedule.Local{
+		Host:  vm.ShareNodeId,
+		What:  text.PathNamed.With(path),
+		Where: s.Node(vm.ShareNodeId).GetName(),
+	})
 }
 
 // hasSharesOn reports whether another host than that of a VM has the VM's directories.
@@ -97,7 +105,9 @@ func (s *State) whySharesStay(vm *logv1.VM) (why, advice string) {
 	if path == "" {
 		return "", ""
 	}
-	return text.TiedByShare.With(path, s.Node(vm.ShareNodeId).GetName()), text.DeclareSharedPath.With(path)
+
+	hostName := s.Node(vm.ShareNodeId).GetName()
+	return text.TiedByShare.With(path, hostName), text.DeclareSharedPath.With(path)
 }
 
 // checkEarlierShares refuses a rollback to paths of a host that the VM has left. Elsewhere they are empty, or have other data.
@@ -135,9 +145,12 @@ func (tx *tx) giveUpLostShare(vm *logv1.VM) {
 
 // touchShares has the VMs of a host checked again, if its new facts declare other paths as shared.
 func (tx *tx) touchShares(old, next *logv1.Node) {
-	if slices.Equal(old.GetHost().GetFacts().GetSharedPaths(), next.GetHost().GetFacts().GetSharedPaths()) {
+	oldPaths := old.GetHost().GetFacts().GetSharedPaths()
+	nextPaths := next.GetHost().GetFacts().GetSharedPaths()
+	if slices.Equal(oldPaths, nextPaths) {
 		return
 	}
+
 	for _, vm := range tx.placedOn(next.GetId()) {
 		tx.touchedVMs = append(tx.touchedVMs, vm.Name)
 	}
@@ -153,8 +166,12 @@ func localDataOf(vm *logv1.VM) string {
 
 // explainShares returns a clause about the directory that ties a VM to an existing host, or "".
 func (s *State) explainShares(vm *logv1.VM) string {
+	if vm.Deleting || s.hasLostShare(vm) {
+		return ""
+	}
+
 	why, advice := s.whySharesStay(vm)
-	if why == "" || vm.Deleting || s.hasLostShare(vm) {
+	if why == "" {
 		return ""
 	}
 	return "; " + why + ", so it stays there whatever on_host_loss is; " + advice

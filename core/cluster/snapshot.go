@@ -13,18 +13,18 @@ import (
 
 // Encode returns all records as a snapshot for Raft.
 func (s *State) Encode() *logv1.Snapshot {
-	out := &logv1.Snapshot{Records: make([]*logv1.Record, 0, s.records.Len())}
-	s.records.Scan(func(k string, r storedRecord) bool {
-		out.Records = append(out.Records, &logv1.Record{Key: []byte(k), Value: encodeRecord(r.msg)})
+	snapshot := &logv1.Snapshot{Records: make([]*logv1.Record, 0, s.records.Len())}
+	s.records.Scan(func(key string, stored storedRecord) bool {
+		snapshot.Records = append(snapshot.Records, &logv1.Record{Key: []byte(key), Value: encodeRecord(stored.msg)})
 		return true
 	})
-	return out
+	return snapshot
 }
 
 // Records calls f for every encoded record, in the order of the keys.
 func (s *State) Records(f func(key string, value []byte)) {
-	s.records.Scan(func(k string, r storedRecord) bool {
-		f(k, encodeRecord(r.msg))
+	s.records.Scan(func(k string, stored storedRecord) bool {
+		f(k, encodeRecord(stored.msg))
 		return true
 	})
 }
@@ -32,25 +32,27 @@ func (s *State) Records(f func(key string, value []byte)) {
 // Load builds a state from records in any order. The disk or transport has verified their checksums,
 // so an error means that another version wrote them.
 func Load(pairs func(yield func(key, value []byte) bool)) (*State, error) {
-	s := New()
-	type pair struct {
+	type decoded struct {
 		key string
-		rec storedRecord
+		msg proto.Message
 	}
-	var list []pair
-	for k, v := range pairs {
-		m, err := decodeRecord(string(k), v)
+
+	// Insert no record until meta is known, because the order of the hosts in their index depends on the settings.
+	s := New()
+	var list []decoded
+	for key, value := range pairs {
+		msg, err := decodeRecord(string(key), value)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, pair{string(k), storedRecord{msg: m}})
-		if meta, ok := m.(*logv1.Meta); ok {
-			s.meta = meta // before the hosts: their order depends on the settings
+		list = append(list, decoded{key: string(key), msg: msg})
+		if meta, ok := msg.(*logv1.Meta); ok {
+			s.meta = meta
 		}
 	}
 
-	for _, p := range list {
-		s.insertRecord(p.key, p.rec)
+	for _, item := range list {
+		s.insertRecord(item.key, storedRecord{msg: item.msg})
 	}
 	return s, nil
 }
@@ -63,60 +65,67 @@ func encodeRecord(m proto.Message) []byte {
 }
 
 func decodeRecord(key string, value []byte) (proto.Message, error) {
-	var m proto.Message
-	prefix, _, _ := strings.Cut(key, "/")
-	switch prefix + "/" {
-	case artifactPrefix:
-		m = &logv1.ArtifactRecord{}
-	case dedupePrefix:
-		m = &logv1.DedupeRecord{}
-	case eventPrefix:
-		m = &logv1.Event{}
-	case floatingPrefix:
-		m = &logv1.FloatingAddress{}
-	case floorPrefix:
-		m = &logv1.DedupeFloor{}
-	case historyPrefix:
-		m = &logv1.History{}
-	case hostKeyPrefix:
-		m = &logv1.HostKey{}
-	case kernelsKey + "/":
-		m = &logv1.GuestKernels{}
-	case metaKey + "/":
-		m = &logv1.Meta{}
-	case removedPrefix:
-		m = &logv1.Removed{}
-	case secretPrefix:
-		m = &logv1.Secret{}
-	case sessionPrefix:
-		m = &logv1.Session{}
-	case snapshotPrefix:
-		m = &logv1.VMSnapshot{}
-	case tokenPrefix:
-		m = &logv1.Token{}
-	case userPrefix:
-		m = &logv1.User{}
-	case caKey + "/":
-		m = &logv1.Authority{}
-	case networkPrefix:
-		m = &logv1.ClusterNetwork{}
-	case nodePrefix:
-		m = &logv1.Node{}
-	case volumePrefix:
-		m = &logv1.ClusterVolume{}
-	case vmPrefix:
-		m = &logv1.VM{}
-	default:
+	msg := emptyRecordFor(key)
+	if msg == nil {
 		return nil, &BehindError{Why: fmt.Sprintf("the state has a record %q that this version does not support", key)}
 	}
 
-	if err := logv1.Decode(value, m); err != nil {
+	if err := logv1.Decode(value, msg); err != nil {
 		return nil, fmt.Errorf("decode the record %q of the state: %w", key, err)
 	}
-	if vm, ok := m.(*logv1.VM); ok {
+	if vm, ok := msg.(*logv1.VM); ok {
 		record.ExpandVM(vm)
 	}
-	return m, nil
+	return msg, nil
+}
+
+// emptyRecordFor returns a new message of the type that is stored under a key, or nil for an unknown kind of key.
+func emptyRecordFor(key string) proto.Message {
+	// A prefix ends with a slash. The key of a record that exists only once has none, and gets it here.
+	kind, _, _ := strings.Cut(key, "/")
+	switch kind + "/" {
+	case artifactPrefix:
+		return &logv1.ArtifactRecord{}
+	case dedupePrefix:
+		return &logv1.DedupeRecord{}
+	case eventPrefix:
+		return &logv1.Event{}
+	case floatingPrefix:
+		return &logv1.FloatingAddress{}
+	case floorPrefix:
+		return &logv1.DedupeFloor{}
+	case historyPrefix:
+		return &logv1.History{}
+	case hostKeyPrefix:
+		return &logv1.HostKey{}
+	case kernelsKey + "/":
+		return &logv1.GuestKernels{}
+	case metaKey + "/":
+		return &logv1.Meta{}
+	case removedPrefix:
+		return &logv1.Removed{}
+	case secretPrefix:
+		return &logv1.Secret{}
+	case sessionPrefix:
+		return &logv1.Session{}
+	case snapshotPrefix:
+		return &logv1.VMSnapshot{}
+	case tokenPrefix:
+		return &logv1.Token{}
+	case userPrefix:
+		return &logv1.User{}
+	case caKey + "/":
+		return &logv1.Authority{}
+	case networkPrefix:
+		return &logv1.ClusterNetwork{}
+	case nodePrefix:
+		return &logv1.Node{}
+	case volumePrefix:
+		return &logv1.ClusterVolume{}
+	case vmPrefix:
+		return &logv1.VM{}
+	}
+	return nil
 }
 
 // AllRecords yields each record with its key, in the order of the keys. The records are read-only.

@@ -7,51 +7,62 @@ import (
 )
 
 // recordDiskHang adds an event when the disk of a host stops responding, and when it responds again. The caller must
-// store the modified n.
-func (tx *tx) recordDiskHang(n *logv1.Node, facts *logv1.HostFacts) {
-	if facts.GetDiskHangs() == n.Host.Facts.GetDiskHangs() {
+// store the modified node.
+func (tx *tx) recordDiskHang(node *logv1.Node, facts *logv1.HostFacts) {
+	if facts.GetDiskHangs() == node.Host.Facts.GetDiskHangs() {
 		return
 	}
 
-	n.Host.HeardRevision = tx.index // Shown depends on the fact
+	node.Host.HeardRevision = tx.index // Shown depends on the fact
 	if facts.GetDiskHangs() {
-		tx.addEvent(vocab.EventHostDiskHung, "", n.Name, text.NodeDiskHangs.With())
+		tx.addEvent(vocab.EventHostDiskHung, "", node.Name, text.NodeDiskHangs.With())
 	} else {
-		tx.addEvent(vocab.EventHostDiskResponds, "", n.Name, text.NodeDiskResponds.With())
+		tx.addEvent(vocab.EventHostDiskResponds, "", node.Name, text.NodeDiskResponds.With())
 	}
 }
 
 // showDiskHang returns a VM with the reason why it may not work, although it runs or starts on a host that responds.
 func showDiskHang(vm *logv1.VM, host *logv1.Node) *logv1.VM {
-	phase := vm.GetStatus().GetPhase()
-	isActive := phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_STARTING || phase == logv1.Phase_PHASE_STOPPING
-	if !isActive || !host.GetHost().GetFacts().GetDiskHangs() {
+	if !host.GetHost().GetFacts().GetDiskHangs() {
 		return vm
 	}
 
-	vm = clone(vm)
-	vm.Status.Reason = string(vocab.DiskHung)
-	vm.Status.Message = text.NodeDiskHangs.With()
+	switch vm.GetStatus().GetPhase() {
+	case logv1.Phase_PHASE_STARTING, logv1.Phase_PHASE_RUNNING, logv1.Phase_PHASE_STOPPING:
+		vm = clone(vm)
+		vm.Status.Reason = string(vocab.DiskHung)
+		vm.Status.Message = text.NodeDiskHangs.With()
+	}
 	return vm
 }
 
 // mustAbandon reports whether the order to abandon a VM is due. The VM may be nil.
 func (s *State) mustAbandon(vm *logv1.VM) bool {
-	p := vm.GetPlacement()
-	if p == nil || p.Abandoned || p.UnlessRun || vm.Deleting {
+	placed := vm.GetPlacement()
+	if placed == nil {
 		return false
 	}
+
+	hasRemovalOrder := placed.Abandoned || placed.UnlessRun || vm.Deleting
+	if hasRemovalOrder {
+		return false
+	}
+
 	// Only a fence releases a VM from a host that does not respond.
-	return !isUnresponsive(s.Node(p.NodeId)) && s.copySite().MustAbandon(vm)
+	if isUnresponsive(s.Node(placed.NodeId)) {
+		return false
+	}
+	return s.copySite().MustAbandon(vm)
 }
 
 // abandon orders the host of a VM to kill it, so that the VM starts beside a copy. vm and host must be copies.
 func (tx *tx) abandon(vm *logv1.VM, host *logv1.Node) {
-	p := vm.Placement
-	p.Leaving = true
-	p.Evacuated = true
-	p.Abandoned = true
-	p.Held = false
+	placed := vm.Placement
+	placed.Leaving = true
+	placed.Evacuated = true
+	placed.Abandoned = true
+	placed.Held = false
+
 	tx.putAssignment(vm, host)
 	tx.addEvent(vocab.EventVMMoving, vm.Name, host.Name, text.LeavesFailedDisk.With())
 }

@@ -32,63 +32,109 @@ const (
 
 // handleStartFailure orders a VM that repeatedly failed to start to leave its host, if an untried
 // host fits. The order is withdrawn if the VM has started after all. The caller must store the
-// modified n, vm and st.
-func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
-	p := vm.Placement
-	if o.AssignmentRevision < vm.AssignmentRevision {
+// modified node, vm and status.
+func (tx *tx) handleStartFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) {
+	// A report about an older assignment does not show what the host did with the newest order.
+	if observed.AssignmentRevision < vm.AssignmentRevision {
 		return
 	}
-	if p.Leaving && p.UnlessRun && !o.NeverRun {
-		p.Leaving = false
-		p.UnlessRun = false
+
+	// The guest has run before the host took the order, so its disks may have data now.
+	placed := vm.Placement
+	isOrderedToLeave := placed.Leaving && placed.UnlessRun
+	if isOrderedToLeave && !observed.NeverRun {
+		placed.Leaving = false
+		placed.UnlessRun = false
 		vm.AssignmentRevision = tx.index
-		n.Host.Revision = tx.index
+		node.Host.Revision = tx.index
 		return
 	}
 
-	keepsFailing := o.NeverRun && o.Phase == logv1.Phase_PHASE_FAILED && o.Failures >= startTries
-	if !keepsFailing || !vm.Run || isBeingRemoved(vm) {
+	keepsFailing := observed.NeverRun && observed.Phase == logv1.Phase_PHASE_FAILED && observed.Failures >= startTries
+	if !keepsFailing {
 		return
 	}
-	isMoving := n.Drain != nil || vm.GetMigration().GetOther() != nil || record.IsMigratingOffline(vm)
-	if isMoving || p.Held || vm.Restore != nil {
+	if !tx.mayTryOtherHost(node, vm, observed) {
 		return
 	}
-
-	// A disk that is missing, or that was written before, is the VM's data: its owner decides.
-	hasOnlyCopy := p.HasDisks && slices.ContainsFunc(tx.disksOf(vm), isPlainDisk)
-	if hasOnlyCopy || vocab.ReasonOf(o) == vocab.DiskMissing || len(tx.MissingDisks(vm)) > 0 {
+	if !tx.fitsUntriedHost(vm, node.Id) {
 		return
 	}
 
-	need := tx.vmNeed(vm)
-	tried := append(tx.failedHosts(vm), n.Id)
+	why := observed.Reason + ": " + record.FirstLine(observed.Message)
+	tx.recordStartFailure(vm, node, why)
+
+	placed.Leaving = true
+	placed.UnlessRun = true
+	vm.AssignmentRevision = tx.index
+	node.Host.Revision = tx.index
+
+	status.Phase = logv1.Phase_PHASE_PENDING
+	status.Reason = string(vocab.NotStarted)
+	status.Message = text.DidNotStartOn.With(node.Name, why)
+	tx.addEvent(vocab.EventVMNotStarted, vm.Name, node.Name, text.TriedElsewhereBecause.With(why))
+}
+
+// mayTryOtherHost reports whether a VM that does not start on its host may leave it, and lose its disks there.
+func (s *State) mayTryOtherHost(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) bool {
+	if !vm.Run || isBeingRemoved(vm) {
+		return false
+	}
+
+	// A drain or a migration decides where the VM goes.
+	isMoving := node.Drain != nil || vm.GetMigration().GetOther() != nil || record.IsMigratingOffline(vm)
+	if isMoving || vm.Placement.Held {
+		return false
+	}
+
+	// Only this host has the files of the snapshot.
+	if vm.Restore != nil {
+		return false
+	}
+
+	// A disk that was written before, or that is missing, is the VM's data: its owner decides.
+	hasOnlyCopy := vm.Placement.HasDisks && slices.ContainsFunc(s.disksOf(vm), isPlainDisk)
+	if hasOnlyCopy {
+		return false
+	}
+	lacksDisk := vocab.ReasonOf(observed) == vocab.DiskMissing || len(s.MissingDisks(vm)) > 0
+	return !lacksDisk
+}
+
+// fitsUntriedHost reports whether a VM fits on a host other than its present one, on which it has not failed lately.
+func (s *State) fitsUntriedHost(vm *logv1.VM, presentHost uint64) bool {
+	need := s.vmNeed(vm)
+	tried := append(s.failedHosts(vm), presentHost)
+
 	untried := func(yield func(*schedule.Host) bool) {
-		for h := range tx.emptiestFirst(need) {
-			if !slices.Contains(tried, h.ID) && !yield(h) {
+		for host := range s.emptiestFirst(need) {
+			if slices.Contains(tried, host.ID) {
+				continue
+			}
+			if !yield(host) {
 				return
 			}
 		}
 	}
-	if _, _, ok := schedule.Choose(untried, need); !ok {
-		return
-	}
+	_, _, fits := schedule.Choose(untried, need)
+	return fits
+}
 
-	why := o.Reason + ": " + record.FirstLine(o.Message)
-	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, func(f *logv1.StartFailure) bool { return f.NodeId == n.Id })
-	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: tx.meta.LoggedTime})
-	if k := len(vm.StartFailures); k > tx.retention.StartFailures {
-		vm.StartFailures = vm.StartFailures[k-tx.retention.StartFailures:]
-	}
+// recordStartFailure adds a host to vm.StartFailures, which has each host once and keeps only the newest ones.
+func (tx *tx) recordStartFailure(vm *logv1.VM, node *logv1.Node, why string) {
+	isOnNode := func(failure *logv1.StartFailure) bool { return failure.NodeId == node.Id }
+	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, isOnNode)
+	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{
+		NodeId:     node.Id,
+		Node:       node.Name,
+		Message:    why,
+		LoggedTime: tx.meta.LoggedTime,
+	})
 
-	p.Leaving = true
-	p.UnlessRun = true
-	vm.AssignmentRevision = tx.index
-	n.Host.Revision = tx.index
-	st.Phase = logv1.Phase_PHASE_PENDING
-	st.Reason = string(vocab.NotStarted)
-	st.Message = text.DidNotStartOn.With(n.Name, why)
-	tx.addEvent(vocab.EventVMNotStarted, vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
+	excess := len(vm.StartFailures) - tx.retention.StartFailures
+	if excess > 0 {
+		vm.StartFailures = vm.StartFailures[excess:]
+	}
 }
 
 // needsHostToLeave reports whether a VM may leave only when its host confirms that it has never run.
@@ -97,11 +143,16 @@ func needsHostToLeave(vm *logv1.VM) bool {
 	return vm.Placement.UnlessRun && !vm.Deleting && record.WaitsForHost(vm)
 }
 
+// isRecentStartFailure reports whether the host of a failure is still avoided.
+func (s *State) isRecentStartFailure(failure *logv1.StartFailure) bool {
+	return s.meta.LoggedTime < failure.LoggedTime+retryHostAfter
+}
+
 // failedHosts returns the hosts on which a VM did not start lately.
 func (s *State) failedHosts(vm *logv1.VM) (list []uint64) {
-	for _, f := range vm.StartFailures {
-		if s.meta.LoggedTime < f.LoggedTime+retryHostAfter {
-			list = append(list, f.NodeId)
+	for _, failure := range vm.StartFailures {
+		if s.isRecentStartFailure(failure) {
+			list = append(list, failure.NodeId)
 		}
 	}
 	return list
@@ -109,18 +160,19 @@ func (s *State) failedHosts(vm *logv1.VM) (list []uint64) {
 
 // whyAvoided returns why a host is avoided for a VM; "" for one that is not.
 func (s *State) whyAvoided(vm *logv1.VM, node uint64) string {
-	for _, f := range vm.StartFailures {
-		if f.NodeId == node && s.meta.LoggedTime < f.LoggedTime+retryHostAfter {
-			return fmt.Sprintf("did not start the VM (%s)", f.Message)
+	for _, failure := range vm.StartFailures {
+		if failure.NodeId == node && s.isRecentStartFailure(failure) {
+			return fmt.Sprintf("did not start the VM (%s)", failure.Message)
 		}
 	}
 	return ""
 }
 
 // lossOf returns the loss of the host that a VM is placed on; nil if the host is not lost.
-func lossOf(vm *logv1.VM, n *logv1.Node) *logv1.HostLoss {
-	if !vm.Run || record.HasFinished(vm) || n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
+func lossOf(vm *logv1.VM, node *logv1.Node) *logv1.HostLoss {
+	shouldRun := vm.Run && !record.HasFinished(vm)
+	if !shouldRun || node.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return nil
 	}
-	return &logv1.HostLoss{Node: n.Name, Time: n.Host.SilentSince}
+	return &logv1.HostLoss{Node: node.Name, Time: node.Host.SilentSince}
 }

@@ -109,27 +109,30 @@ func New() *State {
 // Freeze returns an immutable copy of the state in constant time. The copy may be read from any
 // goroutine.
 func (s *State) Freeze() *State {
-	c := *s
-	c.records = s.records.Copy()
-	s.idx.copyTo(&c.idx)
-	c.addresses = s.addresses.Copy()
-	c.hosts = s.hosts.Copy()
-	c.usage = s.usage.Copy()
-	c.catalog = s.catalog.Copy()
-	c.holders = s.holders.Copy()
-	c.dirty = nil
-	c.trackChanges = false
-	return &c
+	frozen := *s
+	frozen.records = s.records.Copy()
+	s.idx.copyTo(&frozen.idx)
+	frozen.addresses = s.addresses.Copy()
+	frozen.hosts = s.hosts.Copy()
+	frozen.usage = s.usage.Copy()
+	frozen.catalog = s.catalog.Copy()
+	frozen.holders = s.holders.Copy()
+
+	frozen.dirty = nil
+	frozen.trackChanges = false
+	return &frozen
 }
 
 // Fork returns a private copy of a frozen state, to which entries can be applied. Any goroutine may call it.
 func (s *State) Fork() *State {
-	c := *s
-	records := *s.records // Freeze writes to the roots of the trees
-	c.records = &records
-	return c.Freeze()
+	// Freeze writes to the roots of the trees, which other goroutines read. So it gets private roots.
+	private := *s
+	records := *s.records
+	private.records = &records
+	return private.Freeze()
 }
 
+// The key of a record is one of these prefixes and its name or id. A record that exists only once has a fixed key.
 const (
 	artifactPrefix = "a/"
 	dedupePrefix   = "d/"
@@ -157,42 +160,54 @@ func vmKey(name string) string         { return vmPrefix + name }
 func nodeKey(id uint64) string         { return nodePrefix + sortKey(id) }
 func historyKey(name string) string    { return historyPrefix + name }
 func artifactKey(digest string) string { return artifactPrefix + digest }
+
+// eventKey returns the key of the nth event of the entry at index. The key has only the two low bytes of n.
 func eventKey(index uint64, n int) string {
-	return eventPrefix + sortKey(index) + sortKey(uint64(n))[6:]
+	lowBytes := sortKey(uint64(n))[sortKeyBytes-2:]
+	return eventPrefix + sortKey(index) + lowBytes
 }
+
+// sortKeyBytes is the length of each result of sortKey.
+const sortKeyBytes = 8
 
 // sortKey encodes n as eight big-endian bytes, which sort in numeric order.
 func sortKey(n uint64) string {
-	var b [8]byte
+	var b [sortKeyBytes]byte
 	binary.BigEndian.PutUint64(b[:], n)
 	return string(b[:])
 }
 
-func getRecord[M proto.Message](s *State, key string) (m M) {
-	if r, ok := s.records.Get(key); ok {
-		return r.msg.(M)
+// getRecord returns the record with a key, or nil.
+func getRecord[M proto.Message](s *State, key string) M {
+	stored, ok := s.records.Get(key)
+	if !ok {
+		var none M
+		return none
 	}
-	return m
+	return stored.msg.(M)
 }
 
+// ascendRecords calls f for each record with a prefix whose key comes after prefix+after, until f returns false.
 func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bool) {
-	s.records.Ascend(prefix+after, func(k string, r storedRecord) bool {
-		if !strings.HasPrefix(k, prefix) {
+	s.records.Ascend(prefix+after, func(key string, stored storedRecord) bool {
+		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
-		if k == prefix+after {
+		if key == prefix+after { // Ascend includes its starting point
 			return true
 		}
-		return f(r.msg.(M))
+		return f(stored.msg.(M))
 	})
 }
 
-func (s *State) insertRecord(key string, r storedRecord) {
-	r.bytes = resourceSize(r.msg)
-	old, _ := s.records.Set(key, r)
-	s.resourceBytes += r.bytes - old.bytes
-	s.hash += r.hash - old.hash
-	s.reindexRecord(key, old.msg, r.msg)
+// insertRecord adds or replaces a record in the table, and updates the sums and the indexes.
+func (s *State) insertRecord(key string, stored storedRecord) {
+	stored.bytes = resourceSize(stored.msg)
+	old, _ := s.records.Set(key, stored)
+
+	s.resourceBytes += stored.bytes - old.bytes
+	s.hash += stored.hash - old.hash
+	s.reindexRecord(key, old.msg, stored.msg)
 }
 
 // Hash returns a checksum for comparing states. The first call encodes every record. From then on
@@ -203,32 +218,37 @@ func (s *State) Hash() uint64 {
 		return s.hash
 	}
 
+	isFrozen := !s.trackChanges
+
 	var sum uint64
 	hashed := make(map[string]storedRecord, s.records.Len())
-	s.records.Scan(func(key string, r storedRecord) bool {
-		r.hash = record.Hash(key, encodeRecord(r.msg))
-		sum += r.hash
-		if s.trackChanges {
-			hashed[key] = r
+	s.records.Scan(func(key string, stored storedRecord) bool {
+		stored.hash = record.Hash(key, encodeRecord(stored.msg))
+		sum += stored.hash
+		if !isFrozen {
+			hashed[key] = stored
 		}
 		return true
 	})
 
-	if s.trackChanges {
-		// any order: the keys are distinct
-		for key, r := range hashed {
-			s.records.Set(key, r)
-		}
-		s.hash = sum
-		s.hashing = true
+	// Other goroutines may read a frozen state, so it can't store the result.
+	if isFrozen {
+		return sum
 	}
+
+	// any order: the keys are distinct
+	for key, stored := range hashed {
+		s.records.Set(key, stored)
+	}
+	s.hash = sum
+	s.hashing = true
 	return sum
 }
 
 // Changes returns the changes since its last call, oldest first. The slice is valid only until the
 // state changes again.
 func (s *State) Changes() []Change {
-	d := s.dirty
+	changes := s.dirty
 	s.dirty = s.dirty[:0]
-	return d
+	return changes
 }

@@ -10,23 +10,25 @@ import (
 
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
 // A server may request everything, and a host only what its orders require.
-func (s *State) AllowedUse(u access.Use) *logv1.Error {
-	holder := s.Member(u.Holder)
-	target := s.Member(u.Target)
-	switch {
-	case holder == nil || target == nil:
+func (s *State) AllowedUse(use access.Use) *logv1.Error {
+	holder := s.Member(use.Holder)
+	target := s.Member(use.Target)
+	if holder == nil || target == nil {
 		return &logv1.Error{
 			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
 			Reason:  "UseOutsideCluster",
 			Message: "one of the two nodes is not a member of the cluster",
 			Advice:  "'blixard node list' shows the members",
 		}
-	case IsServer(holder) || s.hostNeeds(holder.Id, target.Id, u):
+	}
+
+	if IsServer(holder) || s.hostNeeds(holder.Id, target.Id, use) {
 		return nil
 	}
 
-	purpose := strings.ToLower(strings.TrimPrefix(u.Purpose.String(), "PURPOSE_"))
-	object := strings.ToValidUTF8(u.Object, "\uFFFD") // the holder chooses it
+	// The holder chooses the object, so the message gets only a short and valid string of it.
+	object := strings.ToValidUTF8(use.Object, "\uFFFD")
+	purpose := strings.ToLower(strings.TrimPrefix(use.Purpose.String(), "PURPOSE_"))
 	return &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
 		Reason:  "UseNotNeeded",
@@ -35,21 +37,32 @@ func (s *State) AllowedUse(u access.Use) *logv1.Error {
 }
 
 // IssueTicket returns the ticket for a use at the leader's present time, or the refusal.
-func (s *State) IssueTicket(u access.Use, now access.LeaderTime) (*logv1.Ticket, *logv1.Error) {
-	if err := s.AllowedUse(u); err != nil {
+func (s *State) IssueTicket(use access.Use, now access.LeaderTime) (*logv1.Ticket, *logv1.Error) {
+	if err := s.AllowedUse(use); err != nil {
 		return nil, err
 	}
-	n := s.Member(u.Holder)
+
+	holder := s.Member(use.Holder)
 	return &logv1.Ticket{
-		Holder:    &logv1.Node{Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server, Key: n.Key},
-		TargetKey: u.Target, Purpose: u.Purpose, Object: u.Object, Term: now.Term, Deadline: now.Logged + access.TicketLifetime,
+		Holder: &logv1.Node{
+			Id:      holder.Id,
+			Name:    holder.Name,
+			Address: holder.Address,
+			Server:  holder.Server,
+			Key:     holder.Key,
+		},
+		TargetKey: use.Target,
+		Purpose:   use.Purpose,
+		Object:    use.Object,
+		Term:      now.Term,
+		Deadline:  now.Logged + access.TicketLifetime,
 	}, nil
 }
 
 // hostNeeds reports whether the orders of a host require a request to the target.
-func (s *State) hostNeeds(host, target uint64, u access.Use) bool {
-	o := access.Orders{Preparations: s.Preparations(host)}
-	_, o.Assignments = s.Assignments(host, 0)
-	_, o.Volumes = s.VolumeOrders(host)
-	return o.Require(target, u)
+func (s *State) hostNeeds(host, target uint64, use access.Use) bool {
+	orders := access.Orders{Preparations: s.Preparations(host)}
+	_, orders.Assignments = s.Assignments(host, 0)
+	_, orders.Volumes = s.VolumeOrders(host)
+	return orders.Require(target, use)
 }

@@ -22,33 +22,42 @@ const (
 // Authority returns the cluster's CA, with its private key.
 func (s *State) Authority() *logv1.Authority { return getRecord[*logv1.Authority](s, caKey) }
 
-// setAuthority replaces the CA. Each token contains the hash of the old one.
+// setAuthority replaces the CA. All tokens are deleted, because each contains the hash of the old CA.
 func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 	if op.GetAuthority() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 	}
-	a, err := member.ReplaceKeys(tx.Authority(), op.Authority, tx.Node, tx.index)
+	authority, err := member.ReplaceKeys(tx.Authority(), op.Authority, tx.Node, tx.index)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
-	tx.putRecord(caKey, a)
-	tx.deleteTokens(func(*logv1.Token) bool { return true })
+
+	tx.putRecord(caKey, authority)
+	tx.deleteAllTokens()
 	tx.addEvent(vocab.EventAuthorityReplaced, "", "", text.AuthorityReplaced.With())
 	return nil
 }
 
-// exposeKeys records the eviction of a node that has been a server. Clients have sent it their tokens.
-func (tx *tx) exposeKeys(n *logv1.Node) {
-	tx.putRecord(caKey, member.Evict(tx.Authority(), n, tx.index, tx.retention.Evictions))
-	tx.deleteTokens(func(*logv1.Token) bool { return true })
+// exposeKeys records the eviction of a node that has been a server. All tokens are deleted, because clients have
+// sent theirs to that node.
+func (tx *tx) exposeKeys(node *logv1.Node) {
+	authority := member.Evict(tx.Authority(), node, tx.index, tx.retention.Evictions)
+	tx.putRecord(caKey, authority)
+	tx.deleteAllTokens()
 }
 
 // token returns the unexpired token with a hash, or nil.
 func (s *State) token(hash string) *logv1.Token {
-	if t, _ := s.idx.TokenByHash.Get(hash); hash != "" && t != nil && t.Deadline >= s.meta.LoggedTime {
-		return t
+	if hash == "" {
+		return nil
 	}
-	return nil
+
+	// An expired token keeps its record until the leader collects it.
+	token, _ := s.idx.TokenByHash.Get(hash)
+	if token == nil || token.Deadline < s.meta.LoggedTime {
+		return nil
+	}
+	return token
 }
 
 // Tokens returns all tokens, in the order of their hashes.
@@ -64,23 +73,33 @@ func tokenPrincipal(t *logv1.Token) string { return "token/" + t.Name }
 
 // tokenDue reports whether tokens require a log entry at a logged time.
 func (s *State) tokenDue(loggedTime uint64) bool {
-	return slices.ContainsFunc(s.Tokens(), func(t *logv1.Token) bool {
-		return min(t.Deadline, s.meta.LoggedTime+tokenClockStep) < loggedTime
-	})
+	isLogIdle := s.meta.LoggedTime+tokenClockStep < loggedTime
+	for _, token := range s.Tokens() {
+		hasExpired := token.Deadline < loggedTime
+		if hasExpired || isLogIdle {
+			return true
+		}
+	}
+	return false
 }
 
 // ValidateToken returns why a token can't be created in any state.
 func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
+	const minLifetimeMs = 1000
 	switch {
 	case op.GetKind() < logv1.TokenKind_TOKEN_KIND_NODE || op.Kind > logv1.TokenKind_TOKEN_KIND_API:
 		return text.Invalid("kind", text.TokenKindInvalid)
 	case op.NodeRole < 0 || op.NodeRole > logv1.NodeRole_NODE_ROLE_STANDBY:
 		return text.Invalid("node_role", text.TokenKindInvalid)
-	case op.LifetimeMs < 1000 || op.LifetimeMs > maxTokenLifetimeMs:
+	case op.LifetimeMs < minLifetimeMs || op.LifetimeMs > maxTokenLifetimeMs:
 		return text.Invalid("lifetime", text.TokenLifetime)
-	case op.Kind == logv1.TokenKind_TOKEN_KIND_NODE:
+	}
+
+	// The invitation of a node has neither a user's role nor a name.
+	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
 		return nil
-	case !validRole(op.Role):
+	}
+	if !validRole(op.Role) {
 		return text.Invalid("role", text.RoleInvalid)
 	}
 	return vmspec.ValidateDNSLabel(op.Name)
@@ -90,30 +109,36 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	if err := ValidateToken(op); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	all := tx.Tokens()
-	if len(all) >= maxTokens {
+	existing := tx.Tokens()
+	if len(existing) >= maxTokens {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyTokens, maxTokens)
 	}
-	isNamesake := func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name }
-	if op.Kind == logv1.TokenKind_TOKEN_KIND_API && slices.ContainsFunc(all, isNamesake) {
+
+	// The name of an API token is its principal, so two tokens with one name could not be told apart.
+	isNamesake := func(other *logv1.Token) bool { return other.Kind == op.Kind && other.Name == op.Name }
+	if op.Kind == logv1.TokenKind_TOKEN_KIND_API && slices.ContainsFunc(existing, isNamesake) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.TokenNameInUse, op.Name)
 	}
 
 	lifetime := op.LifetimeMs * record.Millisecond
-	t := &logv1.Token{
-		Hash: op.Hash, Id: tx.index, Kind: op.Kind, Creator: tx.cmd.Principal,
-		Deadline: tx.meta.LoggedTime + lifetime, ExpireTime: tx.timeBefore(-int64(lifetime)),
+	token := &logv1.Token{
+		Hash:       op.Hash,
+		Id:         tx.index,
+		Kind:       op.Kind,
+		Creator:    tx.cmd.Principal,
+		Deadline:   tx.meta.LoggedTime + lifetime,
+		ExpireTime: tx.timeAfter(int64(lifetime)),
 	}
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
-		t.NodeRole = tx.Voting().InvitedRole(op.NodeRole)
+		token.NodeRole = tx.Voting().InvitedRole(op.NodeRole)
 	} else {
-		t.Name = op.Name
-		t.Role = op.Role
+		token.Name = op.Name
+		token.Role = op.Role
 	}
 
-	tx.putRecord(tokenPrefix+t.Hash, t)
-	tx.addEvent(vocab.EventTokenCreated, "", "", record.DescribeToken(t))
-	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
+	tx.putRecord(tokenPrefix+token.Hash, token)
+	tx.addEvent(vocab.EventTokenCreated, "", "", record.DescribeToken(token))
+	return &logv1.Response{Result: &logv1.Response_Token{Token: token}}
 }
 
 func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
@@ -121,8 +146,14 @@ func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
 	if len(deleted) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
 	}
-	tx.addEvent(vocab.EventTokenRevoked, "", "", record.DescribeToken(deleted[0]))
-	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
+
+	token := deleted[0]
+	tx.addEvent(vocab.EventTokenRevoked, "", "", record.DescribeToken(token))
+	return &logv1.Response{Result: &logv1.Response_Token{Token: token}}
+}
+
+func (tx *tx) deleteAllTokens() {
+	tx.deleteTokens(func(*logv1.Token) bool { return true })
 }
 
 func (tx *tx) spendToken(c *logv1.Credential) {

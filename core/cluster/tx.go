@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"fmt"
+
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -30,6 +32,11 @@ type tx struct {
 	orphanedMiB   map[uint64]int64
 }
 
+// uidOfEntry returns the uid for a resource that the entry creates. The index alone would not be unique, because
+// a restored cluster uses indexes again.
+func (tx *tx) uidOfEntry() string { return fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index) }
+
+// wallTime returns the time that the proposer has stamped on the entry.
 func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }
 
 // timeBefore returns the wall time ns nanoseconds before the entry.
@@ -38,67 +45,80 @@ func (tx *tx) timeBefore(ns int64) *timestamppb.Timestamp {
 	return &timestamppb.Timestamp{Seconds: t / record.Second, Nanos: int32(t % record.Second)}
 }
 
+// timeAfter returns the wall time ns nanoseconds after the entry.
+func (tx *tx) timeAfter(ns int64) *timestamppb.Timestamp { return tx.timeBefore(-ns) }
+
 // putRecord stores a record, and updates its revision, the hash and the indexes. The record must not
 // be modified afterwards.
-func (tx *tx) putRecord(key string, m proto.Message) {
-	switch m := m.(type) {
+func (tx *tx) putRecord(key string, next proto.Message) {
+	revision := tx.meta.GetApplied()
+	switch next := next.(type) {
 	case *logv1.VM:
-		m.Revision = tx.meta.GetApplied()
-		tx.touchLayer(m)
+		next.Revision = revision
+		tx.touchLayer(next)
 	case *logv1.Node:
-		m.Revision = tx.meta.GetApplied()
+		next.Revision = revision
 	case *logv1.ArtifactRecord:
-		m.Revision = tx.meta.GetApplied()
+		next.Revision = revision
 	case *logv1.ClusterVolume:
-		m.Revision = tx.meta.GetApplied()
+		next.Revision = revision
 	case *logv1.VMSnapshot:
-		m.Revision = tx.meta.GetApplied()
-	case *logv1.Meta, *logv1.Event, *logv1.DedupeRecord: // each request stores them, and no other record depends on them
-		tx.storeRecord(key, m)
+		next.Revision = revision
+	case *logv1.Meta, *logv1.Event, *logv1.DedupeRecord:
+		// Each request stores these, and no other record depends on them. So they skip the work below.
+		tx.storeRecord(key, next)
 		return
 	}
+	tx.touchCopies(next)
 
-	tx.touchCopies(m)
+	// The change may move a floating address, or concern the network tables of the hosts.
 	old := getRecord[proto.Message](tx.State, key)
-	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, m)
-	network.StampRow(old, m, tx.meta.GetApplied())
-	if network.RowRevision(m) > tx.meta.NetworkRevision {
-		tx.meta.NetworkRevision = tx.meta.Applied
+	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, next)
+	network.StampRow(old, next, revision)
+	if network.RowRevision(next) > tx.meta.NetworkRevision {
+		tx.meta.NetworkRevision = revision
 	}
-	tx.storeRecord(key, m)
 
+	tx.storeRecord(key, next)
+
+	// Drains and pending VMs may have waited for this change.
 	tx.touchDrains(old)
-	tx.touchDrains(m)
-	tx.offerRoom(old, m)
+	tx.touchDrains(next)
+	tx.offerRoom(old, next)
 }
 
-func (tx *tx) storeRecord(key string, m proto.Message) {
-	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
-	r := storedRecord{msg: m}
+// storeRecord writes a record to the table and to the list of changes, without any effect on other records.
+func (tx *tx) storeRecord(key string, msg proto.Message) {
+	written := Change{Index: tx.meta.GetApplied(), Key: key, Record: msg}
+	stored := storedRecord{msg: msg}
 	if tx.hashing {
-		r.hash = record.Hash(key, c.Value())
+		stored.hash = record.Hash(key, written.Value())
 	}
-	tx.insertRecord(key, r)
+
+	tx.insertRecord(key, stored)
 	if tx.trackChanges {
-		tx.dirty = append(tx.dirty, c)
+		tx.dirty = append(tx.dirty, written)
 	}
 }
 
 // deleteRecord deletes a record, if it exists, and updates the hash and the indexes.
 func (tx *tx) deleteRecord(key string) {
-	old, ok := tx.records.Delete(key)
-	if !ok {
+	old, existed := tx.records.Delete(key)
+	if !existed {
 		return
 	}
-
 	tx.touchDrains(old.msg)
+
 	tx.hash -= old.hash
 	tx.resourceBytes -= old.bytes
 	tx.reindexRecord(key, old.msg, nil)
+
+	// The deletion may move a floating address, or concern the network tables of the hosts.
 	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old.msg, nil)
 	if network.RowRevision(old.msg) != 0 {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
+
 	if tx.trackChanges {
 		tx.dirty = append(tx.dirty, Change{Index: tx.meta.GetApplied(), Key: key})
 	}

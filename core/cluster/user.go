@@ -31,6 +31,7 @@ func (s *State) Users() (list []*logv1.User) {
 
 func validRole(r logv1.Role) bool { return r >= logv1.Role_ROLE_NONE && r <= logv1.Role_ROLE_ADMIN }
 
+// isUserID reports whether s is a Unix user id in its only spelling, so that one user can't have two records.
 func isUserID(s string) bool {
 	id, err := strconv.ParseUint(s, 10, 32)
 	return err == nil && strconv.FormatUint(id, 10) == s
@@ -40,32 +41,50 @@ func userResponse(u *logv1.User) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_User{User: u}}
 }
 
-// trustFounder gives all rights to the local users of the node that has created or restored the cluster.
+// trustFounder gives all rights to the local users of the node that has created or restored the cluster. added is the
+// response to adding that node, and is returned unchanged.
 func (tx *tx) trustFounder(added *logv1.Response) *logv1.Response {
-	if n := added.GetNode(); n != nil {
-		u := &logv1.User{Name: localPrefix + n.Name, NodeId: n.Id, Role: logv1.Role_ROLE_ADMIN, CreateTime: tx.wallTime()}
-		tx.putRecord(userPrefix+u.Name, u)
+	node := added.GetNode()
+	if node == nil {
+		return added
 	}
+
+	user := &logv1.User{
+		Name:       localPrefix + node.Name,
+		NodeId:     node.Id,
+		Role:       logv1.Role_ROLE_ADMIN,
+		CreateTime: tx.wallTime(),
+	}
+	tx.putRecord(userPrefix+user.Name, user)
 	return added
 }
 
 // login spends an invitation. The new key of an existing user replaces the old one.
 func (tx *tx) login() *logv1.Response {
-	c := tx.cmd.Credential
-	if u := ownerOf[logv1.User](tx.State, c.GetKey()); u != nil { // the first answer was lost
-		return userResponse(u)
+	credential := tx.cmd.Credential
+
+	// A client whose first answer was lost tries again, but its invitation is spent by then.
+	if user := ownerOf[logv1.User](tx.State, credential.GetKey()); user != nil {
+		return userResponse(user)
 	}
-	t := tx.token(c.GetToken())
-	if t == nil {
+
+	invitation := tx.token(credential.GetToken())
+	if invitation == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, text.TokenInvalid)
 	}
-	if _, used := tx.idx.OwnerByPublicKey.Get(c.Key); used {
+	if _, isInUse := tx.idx.OwnerByPublicKey.Get(credential.Key); isInUse {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
 
-	resp := tx.putUser(vocab.EventUserLoggedIn, &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: tx.wallTime()})
+	user := &logv1.User{
+		Name:       invitation.Name,
+		Role:       invitation.Role,
+		Key:        credential.Key,
+		CreateTime: tx.wallTime(),
+	}
+	resp := tx.putUser(vocab.EventUserLoggedIn, user)
 	if resp.Error == nil {
-		tx.spendToken(c)
+		tx.spendToken(credential)
 	}
 	return resp
 }
@@ -75,52 +94,74 @@ func (tx *tx) setRole(op *logv1.SetRoleOp) *logv1.Response {
 		return &logv1.Response{Error: text.Invalid("role", text.RoleInvalid)}
 	}
 
-	u := tx.User(op.Name)
-	if local, ok := strings.CutPrefix(op.Name, localPrefix); ok {
-		node, id, hasID := strings.Cut(local, "/")
-		if n := tx.NodeByName(node); n != nil && (!hasID || isUserID(id)) {
-			u = &logv1.User{Name: op.Name, NodeId: n.Id, CreateTime: tx.wallTime()}
-		}
+	// A local user needs no invitation, so setting the role creates the record.
+	user := tx.User(op.Name)
+	if node := tx.nodeOfLocalUser(op.Name); node != nil {
+		user = &logv1.User{Name: op.Name, NodeId: node.Id, CreateTime: tx.wallTime()}
 	}
-	if u == nil {
+	if user == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.Name)
 	}
 
-	u = clone(u)
-	u.Role = op.Role
-	return tx.putUser(vocab.EventUserChanged, u)
+	user = clone(user)
+	user.Role = op.Role
+	return tx.putUser(vocab.EventUserChanged, user)
 }
 
-func (tx *tx) putUser(event vocab.EventType, u *logv1.User) *logv1.Response {
-	if tx.User(u.Name) == nil && tx.records.Count(userPrefix, userPrefix+"\xff") >= maxUsers {
+// nodeOfLocalUser returns the node in a name of the form local/NODE or local/NODE/ID, and otherwise nil.
+func (s *State) nodeOfLocalUser(name string) *logv1.Node {
+	rest, isLocal := strings.CutPrefix(name, localPrefix)
+	if !isLocal {
+		return nil
+	}
+
+	nodeName, id, hasID := strings.Cut(rest, "/")
+	if hasID && !isUserID(id) {
+		return nil
+	}
+	return s.NodeByName(nodeName)
+}
+
+func (tx *tx) putUser(event vocab.EventType, user *logv1.User) *logv1.Response {
+	isNew := tx.User(user.Name) == nil
+	if isNew && tx.userCount() >= maxUsers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyUsers, maxUsers)
 	}
-	tx.putRecord(userPrefix+u.Name, u)
-	if u.Role != logv1.Role_ROLE_ADMIN {
-		tx.revokeTokensOf(u)
+
+	tx.putRecord(userPrefix+user.Name, user)
+	if user.Role != logv1.Role_ROLE_ADMIN { // a former admin could get the role back with a token
+		tx.revokeTokensOf(user)
 	}
-	tx.addEvent(event, "", "", text.UserHasRole.With(u.Name, record.DescribeRole(u.Role)))
-	return userResponse(u)
+	tx.addEvent(event, "", "", text.UserHasRole.With(user.Name, record.DescribeRole(user.Role)))
+	return userResponse(user)
+}
+
+func (s *State) userCount() int {
+	const afterAllUsers = userPrefix + "\xff"
+	return s.records.Count(userPrefix, afterAllUsers)
 }
 
 func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {
-	u := tx.User(op.GetName())
-	if u == nil {
+	user := tx.User(op.GetName())
+	if user == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.GetName())
 	}
-	tx.deleteRecord(userPrefix + u.Name)
-	tx.revokeTokensOf(u)
-	tx.addEvent(vocab.EventUserRemoved, "", "", text.UserRemoved.With(u.Name))
-	return userResponse(u)
+
+	tx.deleteRecord(userPrefix + user.Name)
+	tx.revokeTokensOf(user)
+	tx.addEvent(vocab.EventUserRemoved, "", "", text.UserRemoved.With(user.Name))
+	return userResponse(user)
 }
 
 // revokeTokensOf revokes the tokens with which a user could get lost rights back.
-func (tx *tx) revokeTokensOf(u *logv1.User) {
-	tx.revokeTokens(func(t *logv1.Token) bool {
-		isByUser := t.Creator == u.Name
-		isByLocalUser := u.NodeId != 0 && strings.HasPrefix(t.Creator, u.Name+"/") // u stands for all users of a node
-		invitesUser := t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == u.Name
-		return isByUser || isByLocalUser || invitesUser
+func (tx *tx) revokeTokensOf(user *logv1.User) {
+	tx.revokeTokens(func(token *logv1.Token) bool {
+		isByUser := token.Creator == user.Name
+		invitesUser := token.Kind == logv1.TokenKind_TOKEN_KIND_USER && token.Name == user.Name
+
+		// The user local/NODE stands for each local/NODE/ID.
+		isByLocalUser := user.NodeId != 0 && strings.HasPrefix(token.Creator, user.Name+"/")
+		return isByUser || invitesUser || isByLocalUser
 	})
 }
 

@@ -36,44 +36,64 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		vm.PortConflicts = conflicts
 	}
 
-	n := s.Node(vm.GetPlacement().GetNodeId())
-	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Lapsed {
-		return showDiskHang(vm, n)
+	host := s.Node(vm.GetPlacement().GetNodeId())
+	if host.GetHost() == nil {
+		return vm
 	}
 
-	st := vm.GetStatus()
-	refused := s.Refused(n)
-	if n.Host.Shutdown.GetComplete() && refused == "" {
-		if st.GetPhase() == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(st) != vocab.HostShutdown { // a start was ordered after the last report
-			vm = clone(vm)
-			vm.Status.Reason = string(vocab.HostShutdown)
-			vm.Status.Message = text.NodeShutDown.With()
-		}
-		return vm
+	// A host whose lease has lapsed is suspect, but its reports still arrive.
+	sendsReports := !isUnresponsive(host) || host.Host.Lapsed
+	if sendsReports {
+		return showDiskHang(vm, host)
 	}
-	switch st.GetPhase() {
-	case logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED:
+
+	whyRefused := s.Refused(host)
+	if host.Host.Shutdown.GetComplete() && whyRefused == "" {
+		return showHostShutdown(vm)
+	}
+	return s.showUnreachable(vm, host, whyRefused)
+}
+
+// showHostShutdown is Shown for a VM whose host has shut down. The last report is still true, unless a start was ordered after it.
+func showHostShutdown(vm *logv1.VM) *logv1.VM {
+	status := vm.GetStatus()
+	if status.GetPhase() != logv1.Phase_PHASE_PENDING || vocab.ReasonOf(status) == vocab.HostShutdown {
 		return vm
-	case logv1.Phase_PHASE_UNREACHABLE:
-		if refused == "" {
-			return vm
-		}
 	}
 
 	vm = clone(vm)
-	if vm.Deleting {
-		vm.Status.Message = s.describeDeletion(vm)
+	vm.Status.Reason = string(vocab.HostShutdown)
+	vm.Status.Message = text.NodeShutDown.With()
+	return vm
+}
+
+// showUnreachable is Shown for a VM whose host does not respond, or gets no lease for the reason whyRefused.
+func (s *State) showUnreachable(vm *logv1.VM, host *logv1.Node, whyRefused string) *logv1.VM {
+	if record.HasEnded(vm) {
 		return vm
 	}
-	vm.Status.Phase = logv1.Phase_PHASE_UNREACHABLE
-	vm.Status.Reason = string(vocab.HostSilent)
-	if refused != "" {
-		vm.Status.Reason = string(vocab.HostRefused)
-		vm.Status.Message = fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, refused)
+
+	// A stored status that is unreachable already lacks only a refusal of the host.
+	lastPhase := vm.GetStatus().GetPhase()
+	if lastPhase == logv1.Phase_PHASE_UNREACHABLE && whyRefused == "" {
 		return vm
 	}
-	vm.Status.Message = fmt.Sprintf("the host %s has not responded%s; the last known state was %s",
-		n.Name, record.DescribeSilence(n), record.DescribePhase(st.GetPhase()))
+
+	vm = clone(vm)
+	status := vm.Status
+	switch {
+	case vm.Deleting:
+		status.Message = s.describeDeletion(vm)
+	case whyRefused != "":
+		status.Phase = logv1.Phase_PHASE_UNREACHABLE
+		status.Reason = string(vocab.HostRefused)
+		status.Message = fmt.Sprintf("the host %s responds, but gets no lease: %s", host.Name, whyRefused)
+	default:
+		status.Phase = logv1.Phase_PHASE_UNREACHABLE
+		status.Reason = string(vocab.HostSilent)
+		status.Message = fmt.Sprintf("the host %s has not responded%s; the last known state was %s",
+			host.Name, record.DescribeSilence(host), record.DescribePhase(lastPhase))
+	}
 	return vm
 }
 
@@ -121,7 +141,8 @@ func (s *State) VMs(after string, f func(*logv1.VM) bool) {
 // The name of an image is its digest. At least one term is required.
 func Find[M proto.Message](s *State, after string, terms ...index.Term) iter.Seq[M] {
 	return func(yield func(M) bool) {
-		index.Find[M](&s.catalog, after, terms...)(func(key string) bool { return yield(getRecord[M](s, key)) })
+		keys := index.Find[M](&s.catalog, after, terms...)
+		keys(func(key string) bool { return yield(getRecord[M](s, key)) })
 	}
 }
 
@@ -170,14 +191,16 @@ func (s *State) Artifacts(f func(*logv1.ArtifactRecord) bool) {
 
 // Events calls f for the kept events after an index, oldest first.
 func (s *State) Events(after uint64, f func(*logv1.Event) bool) {
-	ascendRecords(s, eventPrefix, sortKey(after)+"\xff\xff", f)
+	const lastEventNumber = "\xff\xff" // see eventKey
+	ascendRecords(s, eventPrefix, sortKey(after)+lastEventNumber, f)
 }
 
 // Placed calls f for every VM that a host may be running, by ascending uid.
 func (s *State) Placed(node uint64, f func(*logv1.VM) bool) {
 	prefix := sortKey(node)
-	s.idx.PlacedVMs.Ascend(prefix, func(k string, _ struct{}) bool {
-		return strings.HasPrefix(k, prefix) && f(s.VMByUID(k[8:]))
+	s.idx.PlacedVMs.Ascend(prefix, func(key string, _ struct{}) bool {
+		uid, isOnNode := strings.CutPrefix(key, prefix)
+		return isOnNode && f(s.VMByUID(uid))
 	})
 }
 

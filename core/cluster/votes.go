@@ -16,16 +16,16 @@ func (s *State) Voting() member.Group {
 
 // editVoting returns the servers for an entry that changes one of them.
 func (tx *tx) editVoting() member.Group {
-	g := tx.Voting()
-	g.Tokens = tx.Tokens()
-	return g
+	group := tx.Voting()
+	group.Tokens = tx.Tokens()
+	return group
 }
 
 // putServer stores a server with the event of its change.
-func (tx *tx) putServer(n *logv1.Node, e member.VoteEvent) {
-	tx.putRecord(nodeKey(n.Id), n)
-	if e.Type != "" {
-		tx.addEvent(e.Type, "", n.Name, e.Message)
+func (tx *tx) putServer(server *logv1.Node, event member.VoteEvent) {
+	tx.putRecord(nodeKey(server.Id), server)
+	if event.Type != "" {
+		tx.addEvent(event.Type, "", server.Name, event.Message)
 	}
 }
 
@@ -35,30 +35,39 @@ func (tx *tx) setVote(op *logv1.SetVoteOp) *logv1.Response {
 		return noNode(op.GetName())
 	}
 
-	n := copyNode(old)
-	e, err := tx.editVoting().SetVote(n, op.Vote, tx.index)
-	switch {
-	case err != nil:
+	server := copyNode(old)
+	event, err := tx.editVoting().SetVote(server, op.Vote, tx.index)
+	if err != nil {
 		return &logv1.Response{Error: err}
-	case e.Type == "":
+	}
+	isUnchanged := event.Type == ""
+	if isUnchanged {
 		return nodeResponse(old)
 	}
-	tx.putServer(n, e)
-	return nodeResponse(n)
+
+	tx.putServer(server, event)
+	return nodeResponse(server)
 }
 
+// setAbsence records that a server has stopped responding to the leader, or that it has returned.
 func (tx *tx) setAbsence(op *logv1.AbsenceOp) {
 	old := tx.Node(op.GetNodeId())
-	if !IsServer(old) || op.Absent == (old.Absence != nil) {
+	if !IsServer(old) {
+		return
+	}
+	wasAbsent := old.Absence != nil
+	if op.Absent == wasAbsent {
 		return
 	}
 
-	n := copyNode(old)
-	if op.Absent {
-		n.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: tx.timeBefore(member.VoterSilence(tx.meta.Settings))}
-		tx.putServer(n, member.VoteEvent{Type: vocab.EventServerAbsent, Message: text.ServerAbsent.With()})
-	} else {
-		n.Absence = nil
-		tx.putServer(n, member.VoteEvent{Type: vocab.EventServerReturned, Message: text.ServerReturned.With()})
+	server := copyNode(old)
+	if !op.Absent {
+		server.Absence = nil
+		tx.putServer(server, member.VoteEvent{Type: vocab.EventServerReturned, Message: text.ServerReturned.With()})
+		return
 	}
+
+	silentSince := tx.timeBefore(member.VoterSilence(tx.meta.Settings))
+	server.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: silentSince}
+	tx.putServer(server, member.VoteEvent{Type: vocab.EventServerAbsent, Message: text.ServerAbsent.With()})
 }

@@ -20,36 +20,42 @@ type News struct {
 // Since returns the changes after a revision, in O(log n) plus the size of the result. If after is
 // 0, it returns everything. ok is false if some of the changes are no longer retained. Events are
 // optional, because they are retained for the shortest time.
-func (s *State) Since(after uint64, events bool) (n News, ok bool) {
+func (s *State) Since(after uint64, events bool) (news News, ok bool) {
+	// A watcher that starts from nothing has seen no resource, so it can't miss a removal.
+	isResuming := after != 0
 	lacksRemovals := after < s.meta.GetRemovedFloor()
 	lacksEvents := events && after < s.meta.GetEventFloor()
-	if after != 0 && (lacksRemovals || lacksEvents) {
+	if isResuming && (lacksRemovals || lacksEvents) {
 		return News{}, false
 	}
 
 	from := sortKey(after + 1)
 	s.idx.ByRevision.Ascend(from, func(_ string, key string) bool {
-		r := getRecord[Resource](s, key)
-		n.Add(s, r)
-		if node, _ := r.(*logv1.Node); node.GetHost().GetHeardRevision() > after {
-			n.VMs = s.appendVMsOfHost(n.VMs, node, after)
+		resource := getRecord[Resource](s, key)
+		news.Add(s, resource)
+
+		// The state of a host changes how its VMs are shown, although their records are the same.
+		node, isNode := resource.(*logv1.Node)
+		if isNode && node.GetHost().GetHeardRevision() > after {
+			news.VMs = s.appendVMsOfHost(news.VMs, node, after)
 		}
 		return true
 	})
 
-	if after != 0 {
-		ascendRecords(s, removedPrefix, from, func(r *logv1.Removed) bool {
-			n.Removed = append(n.Removed, r)
+	if isResuming {
+		ascendRecords(s, removedPrefix, from, func(removed *logv1.Removed) bool {
+			news.Removed = append(news.Removed, removed)
 			return true
 		})
 	}
+
 	if events {
-		ascendRecords(s, eventPrefix, from, func(e *logv1.Event) bool {
-			n.Events = append(n.Events, e)
+		ascendRecords(s, eventPrefix, from, func(event *logv1.Event) bool {
+			news.Events = append(news.Events, event)
 			return true
 		})
 	}
-	return n, true
+	return news, true
 }
 
 // Add adds a resource of a state, unless it is nil.
@@ -74,9 +80,9 @@ func (n *News) Add(s *State, r Resource) {
 
 // appendVMsOfHost appends the otherwise unchanged VMs of a host that started or stopped responding,
 // because Shown depends on that. Standby placements are skipped.
-func (s *State) appendVMsOfHost(list []*logv1.VM, n *logv1.Node, after uint64) []*logv1.VM {
-	s.Placed(n.Id, func(vm *logv1.VM) bool {
-		if vm.Revision <= after && vm.Placement.GetNodeId() == n.Id {
+func (s *State) appendVMsOfHost(list []*logv1.VM, host *logv1.Node, after uint64) []*logv1.VM {
+	s.Placed(host.Id, func(vm *logv1.VM) bool {
+		if vm.Revision <= after && vm.Placement.GetNodeId() == host.Id {
 			list = append(list, s.Shown(vm))
 		}
 		return true
@@ -86,18 +92,27 @@ func (s *State) appendVMsOfHost(list []*logv1.VM, n *logv1.Node, after uint64) [
 
 // addTombstone records the removal of a resource for watchers. Beyond the retention limit, the
 // oldest tombstone is dropped.
-func (tx *tx) addTombstone(r *logv1.Removed) {
-	r.Revision = tx.index
-	tx.putRecord(removedPrefix+sortKey(tx.index)+r.Uid+"/"+r.Name, r)
-	if tx.tombstoneCount <= tx.retention.Removals {
-		return
-	}
+func (tx *tx) addTombstone(removed *logv1.Removed) {
+	removed.Revision = tx.index
+	key := removedPrefix + sortKey(tx.index) + removed.Uid + "/" + removed.Name
+	tx.putRecord(key, removed)
 
-	oldest := ""
-	tx.records.Ascend(removedPrefix, func(k string, r storedRecord) bool {
-		oldest = k
-		tx.meta.RemovedFloor = max(tx.meta.RemovedFloor, r.msg.(*logv1.Removed).Revision) // a restore raises the floor
+	if tx.tombstoneCount > tx.retention.Removals {
+		tx.dropOldestTombstone()
+	}
+}
+
+// dropOldestTombstone raises the floor too, so that no watcher resumes from before the removal and misses it.
+func (tx *tx) dropOldestTombstone() {
+	var oldestKey string
+	var oldest *logv1.Removed
+	tx.records.Ascend(removedPrefix, func(key string, stored storedRecord) bool {
+		oldestKey = key
+		oldest = stored.msg.(*logv1.Removed)
 		return false
 	})
-	tx.deleteRecord(oldest)
+
+	// After a restore, the floor is above the tombstones of the backup, and must stay there.
+	tx.meta.RemovedFloor = max(tx.meta.RemovedFloor, oldest.Revision)
+	tx.deleteRecord(oldestKey)
 }

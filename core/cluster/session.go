@@ -47,6 +47,7 @@ func (s *State) checkSession(id uint64) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SessionEnded)
 }
 
+// applySessionOp creates, ends or renews a session.
 func (tx *tx) applySessionOp(op *logv1.SessionOp) *logv1.Response {
 	if op.Id == 0 {
 		return tx.createSession(op.Lock)
@@ -63,13 +64,15 @@ func (tx *tx) applySessionOp(op *logv1.SessionOp) *logv1.Response {
 	if resp := tx.checkSession(op.Id); resp != nil {
 		return resp
 	}
-	p := clone(old)
-	p.Deadline = tx.meta.LoggedTime + sessionTTL
-	tx.putRecord(sessionKey(p.Id), p)
-	return sessionResponse(p)
+	renewed := clone(old)
+	renewed.Deadline = tx.meta.LoggedTime + sessionTTL
+	tx.putRecord(sessionKey(renewed.Id), renewed)
+	return sessionResponse(renewed)
 }
 
+// createSession creates a session. Unless lock is empty, no other session can get that lock until this one ends.
 func (tx *tx) createSession(lock string) *logv1.Response {
+	// The name of a lock follows the rules for the value of a label.
 	if err := vmspec.ValidateLabels("lock", map[string]string{"lock": lock}); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -77,7 +80,8 @@ func (tx *tx) createSession(lock string) *logv1.Response {
 	count := 0
 	for other := range tx.Sessions {
 		count++
-		if lock != "" && other.Lock == lock && !other.Ended {
+		holdsLock := other.Lock == lock && !other.Ended
+		if lock != "" && holdsLock {
 			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.LockHeld, lock, other.Owner)
 		}
 	}
@@ -85,92 +89,114 @@ func (tx *tx) createSession(lock string) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManySessions)
 	}
 
-	p := &logv1.Session{Id: tx.index, Owner: tx.cmd.Principal, Lock: lock, Deadline: tx.meta.LoggedTime + sessionTTL}
-	tx.putRecord(sessionKey(p.Id), p)
-	return sessionResponse(p)
+	session := &logv1.Session{
+		Id:       tx.index,
+		Owner:    tx.cmd.Principal,
+		Lock:     lock,
+		Deadline: tx.meta.LoggedTime + sessionTTL,
+	}
+	tx.putRecord(sessionKey(session.Id), session)
+	return sessionResponse(session)
 }
 
-func sessionResponse(p *logv1.Session) *logv1.Response {
-	return &logv1.Response{Result: &logv1.Response_Session{Session: p}}
+func sessionResponse(session *logv1.Session) *logv1.Response {
+	return &logv1.Response{Result: &logv1.Response_Session{Session: session}}
 }
 
 // addSessionItem adds item to the entry's session, if it has one.
 func (tx *tx) addSessionItem(item *logv1.SessionItem) {
-	if old := tx.Session(tx.cmd.GetSession()); old != nil {
-		p := clone(old)
-		p.Items = append(p.Items, item)
-		tx.putRecord(sessionKey(p.Id), p)
+	old := tx.Session(tx.cmd.GetSession())
+	if old == nil {
+		return
 	}
+
+	session := clone(old)
+	session.Items = append(session.Items, item)
+	tx.putRecord(sessionKey(session.Id), session)
 }
 
 // keepVolumes removes a VM's volumes from all sessions, which makes them permanent.
 func (tx *tx) keepVolumes(vm *logv1.VM) {
-	uses := func(i *logv1.SessionItem) bool {
-		return i.Volume != "" && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == i.Uid })
-	}
 	if len(vm.Spec.Volumes) == 0 {
 		return
 	}
-	var list []*logv1.Session
-	tx.Sessions(func(p *logv1.Session) bool {
-		if slices.ContainsFunc(p.Items, uses) {
-			list = append(list, p)
+
+	isVolumeOfVM := func(item *logv1.SessionItem) bool {
+		holdsItem := func(hold *logv1.VolumeHold) bool { return hold.Uid == item.Uid }
+		return item.Volume != "" && slices.ContainsFunc(vm.Volumes, holdsItem)
+	}
+
+	// Collect the sessions first, because the table must not change during an iteration.
+	var owners []*logv1.Session
+	for session := range tx.Sessions {
+		if slices.ContainsFunc(session.Items, isVolumeOfVM) {
+			owners = append(owners, session)
 		}
-		return true
-	})
-	for _, p := range list {
-		p = clone(p)
-		p.Items = slices.DeleteFunc(p.Items, uses)
-		tx.putRecord(sessionKey(p.Id), p)
+	}
+
+	for _, session := range owners {
+		session = clone(session)
+		session.Items = slices.DeleteFunc(session.Items, isVolumeOfVM)
+		tx.putRecord(sessionKey(session.Id), session)
 	}
 }
 
 // expiredSession returns the first session that has expired at loggedTime, or nil.
-func (s *State) expiredSession(loggedTime uint64) (due *logv1.Session) {
-	s.Sessions(func(p *logv1.Session) bool {
-		if p.Deadline < loggedTime {
-			due = p
+func (s *State) expiredSession(loggedTime uint64) *logv1.Session {
+	for session := range s.Sessions {
+		if session.Deadline < loggedTime {
+			return session
 		}
-		return due == nil
-	})
-	return due
+	}
+	return nil
 }
 
 // endSession removes the items of a session, the newest first.
-func (tx *tx) endSession(p *logv1.Session) {
-	p = clone(p)
-	items := p.Items
-	p.Items = nil
-	p.Ended = true
-	p.Deadline = tx.meta.LoggedTime + sessionRetry
-	for _, i := range slices.Backward(items) {
-		if !tx.removeItem(p.Id, i) {
-			p.Items = append(p.Items, i)
+func (tx *tx) endSession(old *logv1.Session) {
+	session := clone(old)
+
+	var remaining []*logv1.SessionItem
+	for _, item := range slices.Backward(session.Items) {
+		isDone := tx.removeItem(session.Id, item)
+		if !isDone {
+			remaining = append(remaining, item)
 		}
 	}
-
-	if len(p.Items) == 0 {
-		tx.deleteRecord(sessionKey(p.Id))
+	if len(remaining) == 0 {
+		tx.deleteRecord(sessionKey(session.Id))
 		return
 	}
-	slices.Reverse(p.Items)
-	tx.putRecord(sessionKey(p.Id), p)
+
+	// The session expires again soon, which is the next attempt to remove these items.
+	slices.Reverse(remaining)
+	session.Items = remaining
+	session.Ended = true
+	session.Deadline = tx.meta.LoggedTime + sessionRetry
+	tx.putRecord(sessionKey(session.Id), session)
 }
 
 // removeItem cleans up an item, and reports whether it is done.
-func (tx *tx) removeItem(session uint64, i *logv1.SessionItem) bool {
+func (tx *tx) removeItem(session uint64, item *logv1.SessionItem) bool {
 	switch {
-	case i.Vm != "":
-		if vm := tx.VMByUID(i.Uid); vm.GetPauseSession() == session {
+	case item.Vm != "":
+		// The present pause of the VM may belong to a user or to another session.
+		vm := tx.VMByUID(item.Uid)
+		if vm.GetPauseSession() == session {
 			tx.setPaused(copyVM(vm), false)
 		}
-	case i.Snapshot != "":
-		p := tx.Snapshot(i.Snapshot)
-		return p.GetUid() != i.Uid || tx.deleteSnapshot(&logv1.DeleteSnapshotOp{Name: i.Snapshot}).Error == nil
-	case i.Volume != "":
-		if v := tx.VolumeByUID(i.Uid); v != nil && !v.Deleting && tx.otherUser(v, "") == "" {
-			tx.startVolumeDeletion(v)
+
+	case item.Snapshot != "":
+		isGone := tx.Snapshot(item.Snapshot).GetUid() != item.Uid
+		if isGone {
+			return true
 		}
+
+		// The deletion is refused while a VM starts from the snapshot.
+		resp := tx.deleteSnapshot(&logv1.DeleteSnapshotOp{Name: item.Snapshot})
+		return resp.Error == nil
+
+	case item.Volume != "":
+		tx.deleteVolumeIfUnused(item.Uid)
 	}
 	return true
 }

@@ -17,9 +17,12 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	old := tx.meta.Settings
 	next, err := record.MergeSettings(old, op.Settings)
 	if err != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, string(err.(record.InvalidSettingError)))
+		why := string(err.(record.InvalidSettingError))
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, why)
 	}
-	if record.DescribeSettingChanges(old, next) == "" {
+
+	changes := record.DescribeSettingChanges(old, next)
+	if changes == "" {
 		return settingsResponse(old)
 	}
 	if resp := tx.checkSettings(next); resp != nil {
@@ -30,59 +33,87 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if next.GetBlockLan() != old.GetBlockLan() {
 		tx.meta.NetworkRevision = tx.index
 	}
-	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
-		for n := range tx.Nodes {
-			tx.hosts.Update(n, n, tx.vcpuOvercommit())
-		}
-	}
-	if next.VcpuOvercommitMilli > old.VcpuOvercommitMilli || next.DiskOvercommitMilli > old.DiskOvercommitMilli {
-		tx.retryPending() // each host has more room, although its record is the same
-	}
-	if next.CatchUpMib != old.CatchUpMib {
+	tx.applyOvercommitChange(old, next)
+	if next.CatchUpMib != old.CatchUpMib { // the orders of replicated volumes contain this setting
 		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
 	}
 
-	tx.addEvent(vocab.EventSettingsChanged, "", "", record.DescribeSettingChanges(old, next))
+	tx.addEvent(vocab.EventSettingsChanged, "", "", changes)
 	if next.LeaseMs != old.LeaseMs || next.LongLeaseMs != old.LongLeaseMs {
 		tx.updateLeases()
 	}
 	return settingsResponse(next)
 }
 
-// checkSettings refuses settings that conflict with the leases or vCPU reservations of existing VMs.
-func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
-	old := s.meta.Settings
-	isStricter := next.RenewMs > old.RenewMs || next.MaxVmLeaseMs < old.MaxVmLeaseMs
-	var short, long []string
-	s.VMs("", func(vm *logv1.VM) bool {
-		if leaseMs := vm.Spec.LeaseMs(); leaseMs != 0 && leaseMs < 3*next.RenewMs {
-			short = append(short, vm.Name)
-		} else if leaseMs > next.MaxVmLeaseMs {
-			long = append(long, vm.Name)
+// applyOvercommitChange does what storing a host would do after a change of its capacity. The overcommit changes the
+// room on each host, but no record of a host.
+func (tx *tx) applyOvercommitChange(old, next *logv1.Settings) {
+	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
+		for node := range tx.Nodes {
+			tx.hosts.Update(node, node, tx.vcpuOvercommit())
 		}
-		return isStricter // otherwise each lease stays valid
-	})
-	if len(short) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, record.DescribeNames(short), text.Millis(next.RenewMs))
-	}
-	if len(long) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, record.DescribeNames(long), text.Millis(next.MaxVmLeaseMs))
 	}
 
-	if next.VcpuOvercommitMilli >= old.VcpuOvercommitMilli {
-		return nil
+	hasMoreRoom := next.VcpuOvercommitMilli > old.VcpuOvercommitMilli || next.DiskOvercommitMilli > old.DiskOvercommitMilli
+	if hasMoreRoom {
+		tx.retryPending()
 	}
-	var full []string
-	for n := range s.Nodes {
-		if h := placement.LoadOf(n, uint64(next.VcpuOvercommitMilli)); h.Used.MilliCPU > h.Capacity.MilliCPU {
-			full = append(full, n.Name)
+}
+
+// checkSettings refuses settings that conflict with the leases or vCPU reservations of existing VMs.
+func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
+	if resp := s.checkOwnLeasesFit(next); resp != nil {
+		return resp
+	}
+	return s.checkReservedVcpusFit(next)
+}
+
+// checkOwnLeasesFit refuses settings under which the lease in the spec of a VM would be too short or too long.
+func (s *State) checkOwnLeasesFit(next *logv1.Settings) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	old := s.meta.Settings
+	isStricter := next.RenewMs > old.RenewMs || next.MaxVmLeaseMs < old.MaxVmLeaseMs
+
+	var tooShort, tooLong []string
+	s.VMs("", func(vm *logv1.VM) bool {
+		leaseMs := vm.Spec.LeaseMs()
+		switch {
+		case leaseMs != 0 && leaseMs < minRenewalsPerLease*next.RenewMs:
+			tooShort = append(tooShort, vm.Name)
+		case leaseMs > next.MaxVmLeaseMs:
+			tooLong = append(tooLong, vm.Name)
 		}
+		return isStricter // otherwise each lease stays valid, so the scan can end
+	})
+
+	if len(tooShort) > 0 {
+		return refuse(code, text.LeasesTooShort, record.DescribeNames(tooShort), text.Millis(next.RenewMs))
 	}
-	if len(full) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow,
-			record.DescribeNames(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
+	if len(tooLong) > 0 {
+		return refuse(code, text.LeasesTooLong, record.DescribeNames(tooLong), text.Millis(next.MaxVmLeaseMs))
 	}
 	return nil
+}
+
+// checkReservedVcpusFit refuses a lower overcommit if a host has reserved more vCPUs than it would allow.
+func (s *State) checkReservedVcpusFit(next *logv1.Settings) *logv1.Response {
+	if next.VcpuOvercommitMilli >= s.meta.Settings.VcpuOvercommitMilli {
+		return nil
+	}
+
+	var overfull []string
+	for node := range s.Nodes {
+		load := placement.LoadOf(node, uint64(next.VcpuOvercommitMilli))
+		if load.Used.MilliCPU > load.Capacity.MilliCPU {
+			overfull = append(overfull, node.Name)
+		}
+	}
+	if len(overfull) == 0 {
+		return nil
+	}
+
+	factor := fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000)
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow, record.DescribeNames(overfull), factor)
 }
 
 func settingsResponse(s *logv1.Settings) *logv1.Response {

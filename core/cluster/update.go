@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -42,32 +41,51 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return resp
 	}
 
-	spec, resp := tx.resolveContainer(op.Spec, op)
+	next, resp := tx.generationOfUpdate(vm, op)
 	if resp != nil {
 		return resp
 	}
-	if resp := tx.checkImages(spec); resp != nil {
+
+	// A container image may declare volumes, which this step adds to next.Spec.
+	draft := &logv1.VM{Name: vm.Name, Uid: vm.Uid, Spec: next.Spec, WrittenSpec: op.Spec}
+	volumes, resp := tx.addImageVolumes(draft)
+	if resp != nil {
 		return resp
 	}
 
-	next := &logv1.Generation{Spec: tx.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
+	return tx.replaceSpec(vm, next, change{
+		event:        vocab.EventVMUpdated,
+		validateOnly: op.ValidateOnly,
+		restart:      op.Restart || restartsOnUpdate(next.Spec),
+		volumes:      volumes,
+	})
+}
+
+// generationOfUpdate returns the generation that an update gives a VM, with its image and defaults, or a refusal.
+func (tx *tx) generationOfUpdate(vm *logv1.VM, op *logv1.UpdateVMOp) (*logv1.Generation, *logv1.Response) {
+	spec, resp := tx.resolveContainer(op.Spec, op)
+	if resp != nil {
+		return nil, resp
+	}
+	if resp := tx.checkImages(spec); resp != nil {
+		return nil, resp
+	}
+
+	// The VM keeps its build unless the inputs change. Otherwise each update would also apply the cluster's newer pins.
+	next := &logv1.Generation{Spec: tx.withDefaults(spec), WrittenSpec: op.Spec, Pins: vm.Pins, Runner: vm.Runner}
 	if !vmspec.SameBuild(vm.Spec, next.Spec) {
 		next.Pins = tx.pinsFor(next.Spec)
 		next.Runner = nil
 	}
-	if err := vmspec.CheckDisksKept(vm.Spec, next.Spec); err != nil {
-		return &logv1.Response{Error: err}
-	}
 
-	next.WrittenSpec = op.Spec
-	volumes, resp := tx.addImageVolumes(&logv1.VM{Name: vm.Name, Uid: vm.Uid, Spec: next.Spec, WrittenSpec: op.Spec})
-	if resp != nil {
-		return resp
+	if err := vmspec.CheckDisksKept(vm.Spec, next.Spec); err != nil {
+		return nil, &logv1.Response{Error: err}
 	}
-	return tx.replaceSpec(vm, next, change{
-		validateOnly: op.ValidateOnly, event: vocab.EventVMUpdated, volumes: volumes,
-		restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART,
-	})
+	return next, nil
+}
+
+func restartsOnUpdate(spec *blixardv1.VMSpec) bool {
+	return spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART
 }
 
 // checkUnchanged returns a refusal if the VM no longer has the uid or spec generation that the
@@ -82,25 +100,16 @@ func checkUnchanged(vm *logv1.VM, uid string, generation uint32) *logv1.Response
 	return nil
 }
 
+// rollbackVM makes an earlier spec of a VM the newest one again.
 func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 	vm, resp := tx.updatableVM(op.Name)
 	if resp != nil {
 		return resp
 	}
-
 	history := tx.History(op.Name)
-	if len(history) == 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoEarlierSpec, op.Name)
-	}
-	next := history[len(history)-1]
-	if op.SpecGeneration != 0 {
-		i := slices.IndexFunc(history, func(g *logv1.Generation) bool {
-			return g.SpecGeneration == op.SpecGeneration
-		})
-		if i < 0 {
-			return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GenerationNotFound, op.Name, op.SpecGeneration)
-		}
-		next = history[i]
+	next, resp := rollbackTarget(history, op)
+	if resp != nil {
+		return resp
 	}
 
 	if err := vmspec.CheckNoDiskShrinks(vm.Spec, next.Spec); err != nil {
@@ -109,12 +118,17 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 	if resp := tx.checkLeaseLength(next.Spec); resp != nil { // the settings may have changed since
 		return resp
 	}
-	if grown := vmspec.WithAddedDisks(next, vm); grown != next {
-		if err := vmspec.ValidateVM(op.Name, grown.Spec); err != nil { // the disks may not suit the earlier spec
+
+	// A rollback takes no disk from a VM, but the disks that were added since may not suit the earlier spec.
+	withAddedDisks := vmspec.WithAddedDisks(next, vm)
+	if withAddedDisks != next {
+		if err := vmspec.ValidateVM(op.Name, withAddedDisks.Spec); err != nil {
 			return &logv1.Response{Error: err}
 		}
-		next = grown
+		next = withAddedDisks
 	}
+
+	// The earlier spec must get its data back, and no empty disk or directory in its place.
 	for _, disk := range vmspec.OwnDisks(next.Spec) {
 		if tx.ownVolume(vm, disk.Name) == nil {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RollbackWithoutDisk, vm.Name, disk.Name)
@@ -124,10 +138,41 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return resp
 	}
 
-	next = record.ImageChange{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
-	return tx.replaceSpec(vm, next, change{event: vocab.EventVMRolledBack, restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
+	imageChange := record.ImageChange{Old: vm, History: history, Meta: tx.meta}
+	next = imageChange.Rollback(next)
+	return tx.replaceSpec(vm, next, change{
+		event:   vocab.EventVMRolledBack,
+		restart: op.Restart || restartsOnUpdate(next.Spec),
+	})
 }
 
+// rollbackTarget returns the generation that a rollback names, or a refusal. The default is the newest one of the history.
+func rollbackTarget(history []*logv1.Generation, op *logv1.RollbackVMOp) (*logv1.Generation, *logv1.Response) {
+	if len(history) == 0 {
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoEarlierSpec, op.Name)
+	}
+	if op.SpecGeneration == 0 {
+		return history[len(history)-1], nil
+	}
+
+	target := generationNumbered(history, op.SpecGeneration)
+	if target == nil {
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GenerationNotFound, op.Name, op.SpecGeneration)
+	}
+	return target, nil
+}
+
+// generationNumbered returns the generation of a history that has a number, or nil.
+func generationNumbered(history []*logv1.Generation, number uint32) *logv1.Generation {
+	for _, generation := range history {
+		if generation.SpecGeneration == number {
+			return generation
+		}
+	}
+	return nil
+}
+
+// buildVM changes on how many other hosts a VM is prebuilt. With op.Refresh, it builds the VM again from the latest inputs.
 func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 	vm, resp := tx.updatableVM(op.Name)
 	if resp != nil {
@@ -137,7 +182,8 @@ func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotBuiltByNix, op.Name)
 	}
 
-	if op.Prebuild != nil && vm.Spec.Prebuild != *op.Prebuild {
+	changesPrebuild := op.Prebuild != nil && vm.Spec.Prebuild != *op.Prebuild
+	if changesPrebuild {
 		if err := vmspec.CheckPrebuild(*op.Prebuild); err != nil {
 			return &logv1.Response{Error: err}
 		}
@@ -158,10 +204,17 @@ func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 	if vm.Spec.GetFlake().GetClosure() != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
 	}
+
+	// The next generation has the same spec, but the current pins and no runner.
 	next := &logv1.Generation{Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: tx.pinsFor(vm.Spec)}
-	return tx.replaceSpec(vm, next, change{event: vocab.EventVMRefreshed, fresh: true, restart: op.Restart || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
+	return tx.replaceSpec(vm, next, change{
+		event:   vocab.EventVMRefreshed,
+		fresh:   true,
+		restart: op.Restart || restartsOnUpdate(vm.Spec),
+	})
 }
 
+// updatableVM returns the VM with a name, and a refusal if its spec can't change now.
 func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 	vm := s.VM(name)
 	if vm == nil {
@@ -178,18 +231,23 @@ func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 
 // change holds the options of replaceSpec.
 type change struct {
-	event                        vocab.EventType
-	validateOnly, fresh, restart bool
-	volumes                      []*logv1.ClusterVolume // of the next spec, and not stored yet
-	restore                      *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
+	event        vocab.EventType
+	validateOnly bool                   // return the result, and store nothing
+	fresh        bool                   // build again, even if the same inputs were built before
+	restart      bool                   // restart the VM as soon as the next spec is built
+	volumes      []*logv1.ClusterVolume // of the next spec, and not stored yet
+	restore      *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
 }
 
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
-// identical spec creates no generation, unless the VM gets another runner with c.fresh or c.restore.
-func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
+// identical spec creates no generation, unless the VM gets another runner with options.fresh or options.restore.
+func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change) *logv1.Response {
+	// A spec without a number of copies inherits the VM's, but that number may not suit the new spec.
 	spec := logv1.Shallow(next.Spec)
-	spec.Copies = cmp.Or(spec.Copies, old.Spec.Copies)
-	if spec.Copies > 1 { // the inherited number may not suit the new spec
+	if spec.Copies == 0 {
+		spec.Copies = old.Spec.Copies
+	}
+	if spec.Copies > 1 {
 		if err := vmspec.ValidateVM(old.Name, spec); err != nil {
 			return &logv1.Response{Error: err}
 		}
@@ -199,28 +257,24 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	}
 
 	isIdentical := logv1.Equal(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins)
-	if isIdentical && !c.fresh && c.restore == nil {
-		return tx.keepSpec(old, next.WrittenSpec, c)
+	getsOtherRunner := options.fresh || options.restore != nil
+	if isIdentical && !getsOtherRunner {
+		return tx.keepSpec(old, next.WrittenSpec, options)
 	}
 
 	vm := withGeneration(old, spec, next)
 	vm.SpecRevision = tx.index
-	vm.Fresh = c.fresh
-	vm.RestartWhenBuilt = c.restart
-	if c.restore != nil {
-		tx.orderRestore(vm, c.restore)
-	}
-	if resp := tx.checkEarlierDisks(old, spec); resp != nil {
-		return resp
-	}
-	if resp := tx.checkNoImageIsHidden(old, spec); resp != nil {
-		return resp
-	}
-	if resp := tx.checkPlacedUpdate(old, spec); resp != nil {
-		return resp
+	vm.Fresh = options.fresh
+	vm.RestartWhenBuilt = options.restart
+	if options.restore != nil {
+		tx.orderRestore(vm, options.restore)
 	}
 
-	created := append(c.volumes, tx.newOwnVolumes(vm, old)...)
+	// These steps change only vm, and store nothing. So a refusal leaves the state as it is.
+	if resp := tx.checkSpecSuitsVM(old, spec); resp != nil {
+		return resp
+	}
+	created := append(options.volumes, tx.newOwnVolumes(vm, old)...)
 	if resp := tx.claimResources(vm, created); resp != nil {
 		return resp
 	}
@@ -231,37 +285,60 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if resp := tx.requireRestart(vm, old); resp != nil {
 		return resp
 	}
-	if c.validateOnly {
+	if options.validateOnly {
 		return vmResponse(vm)
 	}
 
 	tx.storeVolumeCopies(vm, edits, created)
-	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
-	tx.setHistory(vm.Name, record.NextHistory(tx.History(vm.Name), old, next.SpecGeneration, tx.retention.Generations, tx.wallTime()))
-	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
-	tx.addEvent(c.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
+	tx.moveSpecToHistory(old, vm, next.SpecGeneration)
+	tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
 	tx.storeUpdated(vm)
 	return vmResponse(vm)
 }
 
+// checkSpecSuitsVM refuses a spec that conflicts with the existing disks of a VM, or with its host.
+func (s *State) checkSpecSuitsVM(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
+	if resp := s.checkEarlierDisks(vm, spec); resp != nil {
+		return resp
+	}
+	if resp := s.checkNoImageIsHidden(vm, spec); resp != nil {
+		return resp
+	}
+	return s.checkPlacedUpdate(vm, spec)
+}
+
+// moveSpecToHistory stores the spec of old as an earlier one of vm. restored is the generation that a rollback takes from
+// the history, or 0.
+func (tx *tx) moveSpecToHistory(old, vm *logv1.VM, restored uint32) {
+	// Add references before removing any, so that an artifact that stays in use never counts as unused.
+	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
+	history := record.NextHistory(tx.History(vm.Name), old, restored, tx.retention.Generations, tx.wallTime())
+	tx.setHistory(vm.Name, history)
+	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
+}
+
 // keepSpec answers an update that leaves the spec as it is. The update may still order a pending restart.
-func (tx *tx) keepSpec(old *logv1.VM, written *blixardv1.VMSpec, c change) *logv1.Response {
-	if c.validateOnly {
+func (tx *tx) keepSpec(old *logv1.VM, written *blixardv1.VMSpec, options change) *logv1.Response {
+	if options.validateOnly {
 		return vmResponse(old)
 	}
 
 	vm := clone(old)
 	vm.WrittenSpec = written
-	isPending := old.Status.GetSpecGeneration() != old.SpecGeneration
-	switch {
-	case c.restart && isPending:
+
+	runsOlderSpec := old.Status.GetSpecGeneration() != old.SpecGeneration
+	if options.restart && runsOlderSpec {
 		vm.RestartWhenBuilt = true
-		tx.putAssignment(vm, clone(tx.Node(vm.Placement.GetNodeId())))
-	case !logv1.Equal(record.WrittenSpec(old), record.WrittenSpec(vm)): // as with an explicit default
-		tx.putRecord(vmKey(vm.Name), vm)
-	default:
+		host := clone(tx.Node(vm.Placement.GetNodeId()))
+		tx.putAssignment(vm, host)
+		return vmResponse(vm)
+	}
+
+	// The same spec may be written in another way, for example with an explicit default.
+	if logv1.Equal(record.WrittenSpec(old), record.WrittenSpec(vm)) {
 		return vmResponse(old)
 	}
+	tx.putRecord(vmKey(vm.Name), vm)
 	return vmResponse(vm)
 }
 
@@ -274,44 +351,66 @@ func withGeneration(old *logv1.VM, spec *blixardv1.VMSpec, next *logv1.Generatio
 	vm.Runner = next.Runner
 	vm.SpecGeneration++
 
-	policy := spec.RestartPolicy
-	isNewPolicy := policy != old.Spec.RestartPolicy || spec.MaxRestarts != old.Spec.MaxRestarts
-	restartsFailure := policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED
-	if isNewPolicy && (policy == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS || restartsFailure) {
+	// A run that has finished under the old restart policy continues, if the new policy would have restarted it.
+	isNewPolicy := spec.RestartPolicy != old.Spec.RestartPolicy || spec.MaxRestarts != old.Spec.MaxRestarts
+	if isNewPolicy && policyRestartsAfter(spec.RestartPolicy, vm.Status.GetPhase()) {
 		vm.FinishedRun = 0
 	}
 	return vm
+}
+
+// policyRestartsAfter reports whether a restart policy restarts a VM that has ended in a phase.
+func policyRestartsAfter(policy blixardv1.RestartPolicy, phase logv1.Phase) bool {
+	if policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+		return phase == logv1.Phase_PHASE_FAILED
+	}
+	return policy == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
 }
 
 // checkEarlierDisks refuses a spec that names the disk of an earlier spec again, unless that disk is where the VM is.
 func (s *State) checkEarlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 
-	host := vm.Placement.GetNodeId()
-	for _, v := range s.HeldVolumes(vm) {
-		host = cmp.Or(host, v.NodeId)
-	}
-	if record.IsTiedByShare(vm) {
-		host = vm.ShareNodeId
-	}
-
+	host := s.hostOfVMOrItsData(vm)
 	for _, disk := range vmspec.OwnDisks(spec) {
-		v := s.ownVolume(vm, disk.Name)
-		if v == nil || bootspec.HasOwnDisk(vm.Spec, disk.Name) {
+		volume := s.ownVolume(vm, disk.Name)
+		isOfEarlierSpec := volume != nil && !bootspec.HasOwnDisk(vm.Spec, disk.Name)
+		if !isOfEarlierSpec {
 			continue
 		}
 
-		host = cmp.Or(host, v.NodeId)
+		// If nothing else ties the VM to a host, the first such disk does.
+		if host == 0 {
+			host = volume.NodeId
+		}
+
 		switch {
-		case v.Deleting:
-			return refuse(code, text.VolumeDeleting, v.Name)
-		case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST, v.Search != nil:
-			return refuse(code, text.EarlierDiskLost, disk.Name, v.Status.Message, v.Name)
-		case v.NodeId != 0 && v.NodeId != host:
-			return refuse(code, text.EarlierDiskElsewhere, vm.Name, disk.Name, v.Node, v.Name)
+		case volume.Deleting:
+			return refuse(code, text.VolumeDeleting, volume.Name)
+		case isLost(volume), volume.Search != nil:
+			return refuse(code, text.EarlierDiskLost, disk.Name, volume.Status.Message, volume.Name)
+		case volume.NodeId != 0 && volume.NodeId != host:
+			return refuse(code, text.EarlierDiskElsewhere, vm.Name, disk.Name, volume.Node, volume.Name)
 		}
 	}
 	return nil
+}
+
+// hostOfVMOrItsData returns the host to which a VM is tied by a share, by its placement or by a volume, or 0.
+func (s *State) hostOfVMOrItsData(vm *logv1.VM) uint64 {
+	if record.IsTiedByShare(vm) {
+		return vm.ShareNodeId
+	}
+	if host := vm.Placement.GetNodeId(); host != 0 {
+		return host
+	}
+
+	for _, volume := range s.HeldVolumes(vm) {
+		if volume.NodeId != 0 {
+			return volume.NodeId
+		}
+	}
+	return 0
 }
 
 // checkPlacedUpdate refuses a spec that a VM can't get on its present host.
@@ -322,12 +421,16 @@ func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 		return nil
 	}
 
-	if vm.Migration.GetOther() != nil && (len(spec.Volumes) > 0 || spec.Copies > 1) {
+	isOnTwoHosts := vm.Migration.GetOther() != nil
+	hasVolumesOrCopies := len(spec.Volumes) > 0 || spec.Copies > 1
+	if isOnTwoHosts && hasVolumesOrCopies {
 		return refuse(code, text.VolumesWhileMoving, vm.Name)
 	}
 
-	getsTied := unsharedPath(vmspec.DataPaths(spec, nil), node) != ""
-	if vm.Placement.Leaving && (vmspec.WaitsForHost(spec) || getsTied) {
+	// The order to leave is given already, so the VM would lose the host that the new spec must keep.
+	hasLocalPath := unsharedPath(vmspec.DataPaths(spec, nil), node) != ""
+	mustKeepHost := vmspec.WaitsForHost(spec) || hasLocalPath
+	if vm.Placement.Leaving && mustKeepHost {
 		return refuse(code, text.WaitWhileLeaving, vm.Name, node.Name)
 	}
 	return s.checkUpdateFits(vm, node, spec)
@@ -351,22 +454,28 @@ func (tx *tx) claimResources(vm *logv1.VM, created []*logv1.ClusterVolume) *logv
 }
 
 // requireRestart refuses an update without a restart that takes a disk or a secret from a running VM. Otherwise the VM
-// would keep those of two specs for a long time. For that reason, vm keeps such a restart that old is still waiting for.
+// would keep those of two specs for a long time. The function may set vm.RestartWhenBuilt.
 func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
-	isStarted := old.Run && !record.HasFinished(old) && old.Placement != nil && !old.Placement.Held
-	if !isStarted || vm.RestartWhenBuilt {
+	shouldRun := old.Run && !record.HasFinished(old)
+	mayRunOnHost := old.Placement != nil && !old.Placement.Held
+	if !shouldRun || !mayRunOnHost {
+		return nil
+	}
+	if vm.RestartWhenBuilt {
 		return nil
 	}
 
+	// An earlier update may have ordered a restart that has not happened yet. This update must not cancel it.
 	taken := vmspec.TakenAway(s.runningSpec(old), vm.Spec)
-	if taken != "" && old.RestartWhenBuilt && old.Status.SpecGeneration != old.SpecGeneration {
+	awaitsRestart := old.RestartWhenBuilt && old.Status.GetSpecGeneration() != old.SpecGeneration
+	if taken != "" && awaitsRestart {
 		vm.RestartWhenBuilt = true
 		return nil
 	}
 
 	// The host may start the newest spec at any time, unless that is not built.
-	if !vmspec.NixBuilt(old.Spec) || old.Runner != nil {
-		taken = cmp.Or(taken, vmspec.TakenAway(old.Spec, vm.Spec))
+	if taken == "" && !awaitsNixBuild(old) {
+		taken = vmspec.TakenAway(old.Spec, vm.Spec)
 	}
 	if taken != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ChangeNeedsRestart, vm.Name, taken)
@@ -384,17 +493,13 @@ func (s *State) runningSpec(vm *logv1.VM) *blixardv1.VMSpec {
 	if running == vm.SpecGeneration {
 		return vm.Spec
 	}
-	for _, earlier := range s.History(vm.Name) {
-		if earlier.SpecGeneration == running {
-			return earlier.Spec
-		}
-	}
-	return nil
+	return generationNumbered(s.History(vm.Name), running).GetSpec()
 }
 
 // storeUpdated stores a VM with a new spec, and places it or adjusts its placement.
 func (tx *tx) storeUpdated(vm *logv1.VM) {
 	tx.recordShares(vm)
+
 	if vm.Placement == nil {
 		tx.choosePrebuildHosts(vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
 		if record.NeedsHost(vm) {
@@ -405,8 +510,11 @@ func (tx *tx) storeUpdated(vm *logv1.VM) {
 		return
 	}
 
-	tx.resizePlacement(vm, clone(vm.Placement))
+	// The guest may still run with the old spec, so the placement must cover both.
+	oldPlacement := clone(vm.Placement)
+	tx.resizePlacement(vm, oldPlacement)
 	node := tx.reaccount(vm)
+
 	tx.bindVolumes(vm, node)
 	tx.setTargetLease(vm, vm.Placement, node)
 	tx.choosePrebuildHosts(vm)
@@ -416,17 +524,18 @@ func (tx *tx) storeUpdated(vm *logv1.VM) {
 // resizePlacement sets the resources of the VM's placement to those of its spec. While an older spec
 // may be running, atLeast is the placement to cover too.
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
-	n := s.specNeed(vm.Spec)
-	p := vm.Placement
-	p.Vcpus = max(vm.Spec.Vcpus, atLeast.GetVcpus())
-	p.MemoryMib = max(n.MemoryMiB, atLeast.GetMemoryMib())
-	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
-	p.Devices = record.DevicesForSpec(vm)
-	if atLeast != nil {
-		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
-	}
+	need := s.specNeed(vm.Spec)
+	placed := vm.Placement
+	placed.Vcpus = max(vm.Spec.Vcpus, atLeast.GetVcpus())
+	placed.MemoryMib = max(need.MemoryMiB, atLeast.GetMemoryMib())
+	placed.DiskMib = max(need.DiskMiB, atLeast.GetDiskMib())
 
-	p.Ports = record.UnionPorts(record.HostPorts(vm.Spec), atLeast.GetPorts())
+	placed.Devices = record.DevicesForSpec(vm)
+	if atLeast != nil {
+		placed.Devices = s.allocateDevices(vm.Spec, s.Node(placed.NodeId), atLeast.Devices)
+	}
+	placed.Ports = record.UnionPorts(record.HostPorts(vm.Spec), atLeast.GetPorts())
+
 	if vm.Deallocated {
 		record.TrimReservation(vm)
 	}
@@ -434,36 +543,60 @@ func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 
 // checkUpdateFits returns a refusal if spec would not fit on the VM's host in place of the old one.
 func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *blixardv1.VMSpec) *logv1.Response {
-	h := placement.HostOf(node, s.vcpuOvercommit())
-	p := vm.Placement
-	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
-	h.Used.MemoryMiB -= p.MemoryMib
-	h.Used.DiskMiB -= p.DiskMib
-	ignoreAvailability(h)
+	need := s.needAfterUpdate(vm, spec)
+	host := s.hostAsSeenByUpdate(vm, node, need)
 
-	n := s.specNeed(spec)
-	if vm.Deallocated {
-		n.DiskMiB = record.KeptDiskMiB(spec, n.DiskMiB)
+	var reasons []string
+	for _, obstacle := range schedule.Obstacles(nil, host, need) {
+		reasons = append(reasons, obstacle.Text())
 	}
-	updated := logv1.Shallow(vm)
-	updated.Spec = spec
-	s.addVolumeNeeds(&n, updated, false)
-	s.fillPortsAndDevices(h, n, vm.Uid)
-	if vm.Deallocated { // admitStart decides about these
-		h.Used.MilliCPU = 0
-		h.Used.MemoryMiB = 0
-		h.Taken = nil
-	}
-	h.CutOff = slices.DeleteFunc(h.CutOff, func(name string) bool { return slices.Contains(s.specNeed(vm.Spec).Networks, name) })
-
-	var why []string
-	for _, o := range schedule.Obstacles(nil, h, n) {
-		why = append(why, o.Text())
-	}
-	if len(why) == 0 {
+	if len(reasons) == 0 {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UpdateDoesNotFit, node.Name, vm.Name, strings.Join(why, ", "))
+
+	why := strings.Join(reasons, ", ")
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UpdateDoesNotFit, node.Name, vm.Name, why)
+}
+
+// needAfterUpdate returns what a placed VM needs of its present host with another spec.
+func (s *State) needAfterUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) schedule.Need {
+	need := s.specNeed(spec)
+	if vm.Deallocated {
+		need.DiskMiB = record.KeptDiskMiB(spec, need.DiskMiB)
+	}
+
+	const mayMove = false
+	updated := logv1.Shallow(vm)
+	updated.Spec = spec
+	s.addVolumeNeeds(&need, updated, mayMove)
+	return need
+}
+
+// hostAsSeenByUpdate returns the host of a VM for the scheduler, without the obstacles that don't concern an update.
+func (s *State) hostAsSeenByUpdate(vm *logv1.VM, node *logv1.Node, need schedule.Need) *schedule.Host {
+	const milliPerVcpu = 1000
+	host := placement.HostOf(node, s.vcpuOvercommit())
+	ignoreAvailability(host)
+	s.fillPortsAndDevices(host, need, vm.Uid)
+
+	// The new spec takes the place of the old one, so the VM's own reservation counts as free.
+	host.Used.MilliCPU -= uint64(vm.Placement.Vcpus) * milliPerVcpu
+	host.Used.MemoryMiB -= vm.Placement.MemoryMib
+	host.Used.DiskMiB -= vm.Placement.DiskMib
+
+	// A deallocated VM has no vCPUs, memory or ports until admitStart checks them. So other VMs may use them now,
+	// and the spec only has to fit the empty host.
+	if vm.Deallocated {
+		host.Used.MilliCPU = 0
+		host.Used.MemoryMiB = 0
+		host.Taken = nil
+	}
+
+	// If the host is cut off from a network that the VM has already, the update makes nothing worse. So only
+	// the networks that the update adds can be obstacles.
+	isPresentNetwork := func(network string) bool { return slices.Contains(s.specNeed(vm.Spec).Networks, network) }
+	host.CutOff = slices.DeleteFunc(host.CutOff, isPresentNetwork)
+	return host
 }
 
 // History returns the specs that a VM had before, the newest last.
@@ -471,36 +604,44 @@ func (s *State) History(name string) []*logv1.Generation {
 	return getRecord[*logv1.History](s, historyKey(name)).GetGenerations()
 }
 
-func (tx *tx) setHistory(name string, list []*logv1.Generation) {
+// setHistory replaces the earlier specs of a VM, and their references to artifacts.
+func (tx *tx) setHistory(name string, history []*logv1.Generation) {
 	before := tx.History(name)
-	for _, g := range list {
-		tx.addReferences(record.InputArtifacts(g.Spec, g.Pins), +1)
+	for _, generation := range history {
+		tx.addReferences(record.InputArtifacts(generation.Spec, generation.Pins), +1)
 	}
-	if len(list) > 0 {
-		tx.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: list})
+
+	if len(history) > 0 {
+		tx.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: history})
 	} else {
 		tx.deleteRecord(historyKey(name))
 	}
-	for _, g := range before {
-		tx.addReferences(record.InputArtifacts(g.Spec, g.Pins), -1)
+
+	// This comes last, so that an artifact of both lists never counts as unused.
+	for _, generation := range before {
+		tx.addReferences(record.InputArtifacts(generation.Spec, generation.Pins), -1)
 	}
 }
 
-// fallbackGeneration returns the newest earlier generation with a runner while the current Nix spec
-// is not built, and otherwise nil. A spec that has run on the VM's host counts as built, even before
-// its runner is recorded.
+// fallbackGeneration returns the generation that starts in place of a Nix spec that is not built, or nil. That is the
+// newest earlier one that has a runner, and can start with the VM's volumes.
 func (s *State) fallbackGeneration(vm *logv1.VM) *logv1.Generation {
-	if vm.Runner != nil || !vmspec.NixBuilt(vm.Spec) {
+	if !awaitsNixBuild(vm) {
 		return nil
 	}
+
+	// A spec that has run on the VM's host is built, even before its runner is recorded.
 	hasRunOnHost := vm.Placement != nil && vm.GetStatus().GetSpecGeneration() == vm.SpecGeneration
 	if hasRunOnHost {
 		return nil
 	}
 
-	for _, g := range slices.Backward(s.History(vm.Name)) {
-		if g.Runner != nil && s.hasVolumesOf(vm, g.Spec) && s.checkNoImageIsHidden(vm, g.Spec) == nil {
-			return g
+	for _, earlier := range slices.Backward(s.History(vm.Name)) {
+		if earlier.Runner == nil || !s.hasVolumesOf(vm, earlier.Spec) {
+			continue
+		}
+		if s.checkNoImageIsHidden(vm, earlier.Spec) == nil {
+			return earlier
 		}
 	}
 	return nil

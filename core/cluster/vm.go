@@ -2,9 +2,9 @@ package cluster
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -23,20 +23,8 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		op = clone(op)
 		op.Name = tx.generateName(op.NamePrefix)
 	}
-	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
-		return &logv1.Response{Error: err}
-	}
-	if old := tx.VM(op.Name); old != nil {
-		if old.Deleting {
-			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VMStillDeleting, op.Name, tx.describeDeletion(old))
-		}
-		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VMExists, op.Name)
-	}
-	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
+	if resp := tx.checkCreateVM(op); resp != nil {
 		return resp
-	}
-	if err := tx.SecretSite().CheckSpec(op.Spec); err != nil {
-		return &logv1.Response{Error: err}
 	}
 
 	spec, resp := tx.resolveContainer(op.Spec, nil)
@@ -48,42 +36,14 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		return resp
 	}
 
-	vm := &logv1.VM{
-		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
-		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1, Deallocated: op.Stopped,
-		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: record.NewPowerOrder(nil, tx.index, nil, op.AwaitClient),
-	}
-	if tx.cmd.GetRequestId() != "" && tx.cmd.GetCreateVm() == op { // recordUserChange would store the VM again
-		vm.ChangeRevision = tx.index
-	}
+	// These steps change only vm, and store nothing. So a refusal leaves the state as it is.
+	vm := tx.newVMRecord(op, spec, from)
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
-
 	vm.WrittenSpec = op.Spec
 	vm.SpecRevision = tx.index
-	imageVolumes, resp := tx.addImageVolumes(vm)
-	if resp != nil {
-		return resp
-	}
-	if from == nil && op.TakeOver == nil {
-		vm.Spec.Copies = tx.defaultCopies(vm.Spec)
-	}
-
-	own := tx.newOwnVolumes(vm, nil)
-	cloned, resp := tx.planCloneVolumes(vm, own)
-	if resp != nil {
-		return resp
-	}
-	created := slices.Concat(imageVolumes, cloned, own)
-	if resp := tx.holdVolumes(vm, created...); resp != nil {
-		return resp
-	}
-	edits, resp := tx.planVolumeCopies(vm, nil, created)
-	if resp != nil {
-		return resp
-	}
-	takeOverHost, resp := tx.planTakeOver(vm, own, op.TakeOver)
+	volumes, resp := tx.planVolumesOfNewVM(vm, op.TakeOver)
 	if resp != nil {
 		return resp
 	}
@@ -91,35 +51,135 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		return vmResponse(vm)
 	}
 
-	tx.storeVolumeCopies(vm, edits, created)
-	if takeOverHost != nil {
-		tx.bindVolumesTo(vm, takeOverHost.Id)
+	tx.storeVolumeCopies(vm, volumes.edits, volumes.created)
+	if volumes.takeOverHost != nil {
+		tx.bindVolumesTo(vm, volumes.takeOverHost.Id)
 	}
+	tx.storeNewVM(vm)
+	return vmResponse(vm)
+}
+
+// checkCreateVM refuses a request whose name is taken, or whose spec is invalid as its user wrote it.
+func (s *State) checkCreateVM(op *logv1.CreateVMOp) *logv1.Response {
+	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
+		return &logv1.Response{Error: err}
+	}
+
+	if old := s.VM(op.Name); old != nil {
+		if old.Deleting {
+			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VMStillDeleting, op.Name, s.describeDeletion(old))
+		}
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VMExists, op.Name)
+	}
+
+	if resp := s.checkLeaseLength(op.Spec); resp != nil {
+		return resp
+	}
+	if err := s.SecretSite().CheckSpec(op.Spec); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	return nil
+}
+
+// newVMRecord returns the VM of a request, still without addresses and volumes. spec is op.Spec with its container image resolved.
+func (tx *tx) newVMRecord(op *logv1.CreateVMOp, spec *blixardv1.VMSpec, from *logv1.RestoreFrom) *logv1.VM {
+	vm := &logv1.VM{
+		Name:           op.Name,
+		Uid:            tx.uidOfEntry(),
+		Spec:           tx.withDefaults(spec),
+		SpecGeneration: 1,
+		Run:            !op.Stopped,
+		RunGeneration:  1,
+		Deallocated:    op.Stopped,
+		CreateTime:     tx.wallTime(),
+		Revision:       tx.index,
+		Restore:        from,
+		PowerOrder:     record.NewPowerOrder(nil, tx.index, nil, op.AwaitClient),
+	}
+
+	// Without this revision, recordUserChange would store the VM a second time only to set it.
+	isUsersOwnRequest := tx.cmd.GetRequestId() != "" && tx.cmd.GetCreateVm() == op
+	if isUsersOwnRequest {
+		vm.ChangeRevision = tx.index
+	}
+	return vm
+}
+
+// volumesOfNewVM is what the creation of a VM must store besides the VM.
+type volumesOfNewVM struct {
+	created      []*logv1.ClusterVolume
+	edits        []*copies.Edit
+	takeOverHost *logv1.Node // nil unless the VM takes over files of a host
+}
+
+// planVolumesOfNewVM lets vm hold its volumes, and returns the new ones and their copies, or a refusal. takeOver may be nil.
+func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, takeOver *logv1.TakeOver) (volumesOfNewVM, *logv1.Response) {
+	ofImage, resp := tx.addImageVolumes(vm)
+	if resp != nil {
+		return volumesOfNewVM{}, resp
+	}
+
+	startsFromExistingData := vm.Restore != nil || takeOver != nil
+	if !startsFromExistingData {
+		vm.Spec.Copies = tx.defaultCopies(vm.Spec)
+	}
+
+	own := tx.newOwnVolumes(vm, nil)
+	cloned, resp := tx.planCloneVolumes(vm, own)
+	if resp != nil {
+		return volumesOfNewVM{}, resp
+	}
+	created := slices.Concat(ofImage, cloned, own)
+	if resp := tx.holdVolumes(vm, created...); resp != nil {
+		return volumesOfNewVM{}, resp
+	}
+
+	edits, resp := tx.planVolumeCopies(vm, nil, created)
+	if resp != nil {
+		return volumesOfNewVM{}, resp
+	}
+	takeOverHost, resp := tx.planTakeOver(vm, own, takeOver)
+	if resp != nil {
+		return volumesOfNewVM{}, resp
+	}
+	return volumesOfNewVM{created: created, edits: edits, takeOverHost: takeOverHost}, nil
+}
+
+// storeNewVM stores a VM whose volumes are stored already, and places it if it is to run.
+func (tx *tx) storeNewVM(vm *logv1.VM) {
 	tx.subjectVM = vm
+
 	vm.Pins = tx.pinsFor(vm.Spec)
-	if from != nil {
-		inheritBuild(vm, tx.Snapshot(from.Name))
+	if vm.Restore != nil {
+		inheritBuild(vm, tx.Snapshot(vm.Restore.Name))
 	}
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.keepVolumes(vm)
 
 	if vm.Run {
 		tx.placeVM(vm)
-	} else {
-		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, vocab.Created, text.NotStartedYet.With())
-		tx.putRecord(vmKey(vm.Name), vm)
+		return
 	}
-	return vmResponse(vm)
+	tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, vocab.Created, text.NotStartedYet.With())
+	tx.putRecord(vmKey(vm.Name), vm)
 }
+
+// minRenewalsPerLease is how many intervals between renewals a lease must last at least.
+const minRenewalsPerLease = 3
 
 // checkLeaseLength refuses a spec whose own lease is outside the limits of the settings.
 func (s *State) checkLeaseLength(spec *blixardv1.VMSpec) *logv1.Response {
 	leaseMs := spec.LeaseMs()
+	if leaseMs == 0 { // the spec has no lease of its own
+		return nil
+	}
+
 	renewMs := s.meta.Settings.GetRenewMs()
+	minMs := minRenewalsPerLease * renewMs
 	maxMs := s.meta.Settings.GetMaxVmLeaseMs()
 	switch {
-	case leaseMs != 0 && leaseMs < 3*renewMs:
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, leaseMs, renewMs, 3*renewMs)
+	case leaseMs < minMs:
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, leaseMs, renewMs, minMs)
 	case leaseMs > maxMs:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooLong, text.Millis(leaseMs), text.Millis(maxMs))
 	}
@@ -138,15 +198,16 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(20_000))
 	vmspec.CompleteHealth(spec)
 
-	for _, d := range spec.GetBoot().GetDisks() {
-		if d.SizeMiB() == 0 && d.Source != nil {
-			d.SizeBytes = s.sourceDiskMiB(d) * blixardv1.MiB
+	for _, disk := range spec.GetBoot().GetDisks() {
+		if disk.SizeMiB() == 0 && disk.Source != nil {
+			disk.SizeBytes = s.sourceDiskMiB(disk) * blixardv1.MiB
 		}
 	}
 	vmspec.CompleteInterfaces(spec, s.mayHaveRoot)
-	for _, m := range spec.GetVolumes() {
-		m.Disk = vmspec.DiskOf(m)
+	for _, mount := range spec.GetVolumes() {
+		mount.Disk = vmspec.DiskOf(mount)
 	}
+
 	// on_host_loss stays unset, because its default depends on the VM's disks at the time of the loss
 	// (vmspec.WaitsForHost).
 	return spec
@@ -156,11 +217,17 @@ func noVM(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.VMNotFound, name)
 }
 
+// deleteVM orders the removal of a VM. The record stays as long as an instance may run.
 func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm := tx.VM(op.Name)
-	if vm == nil || (op.Uid != "" && op.Uid != vm.Uid) {
+	if vm == nil {
 		return noVM(op.Name)
 	}
+	if op.Uid != "" && op.Uid != vm.Uid { // the client means an earlier VM with this name
+		return noVM(op.Name)
+	}
+
+	// A repeated request can only add the volumes to the deletion.
 	if vm.Deleting {
 		if op.Volumes && !vm.DeleteVolumes {
 			vm = copyVM(vm)
@@ -171,26 +238,22 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	}
 
 	vm = copyVM(vm)
-	vm.Deleting = true
-	vm.Run = false
-	vm.DeleteVolumes = op.Volumes
-	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, false)
-	vm.DeletedBy = tx.cmd.GetPrincipal()
-	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, vocab.Deleting, text.DeletedByUser.With())
-	vm.KeepDisks = op.KeepDisks
+	tx.markVMDeleting(vm, op)
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
 
 	if vm.Placement == nil {
 		tx.putRecord(vmKey(vm.Name), vm)
+
+		// The other host of a migration must report its removal too, and then the record is dropped.
 		if vm.GetMigration().GetOther() == nil {
 			tx.dropVM(vm)
 		}
 		return vmResponse(vm)
 	}
 
-	// Without a fence the VM may still run, so it keeps its placement until the host reports the removal.
+	// A fence has ended the instance, so there is no report to wait for.
 	node := copyNode(tx.Node(vm.Placement.NodeId))
 	if tx.isFencedFor(node, vm) {
 		tx.putRecord(vmKey(vm.Name), vm)
@@ -198,8 +261,23 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 		tx.putRecord(nodeKey(node.Id), node)
 		return vmResponse(vm)
 	}
+
+	// Without a fence the VM may still run, so it keeps its placement until the host reports the removal.
 	tx.putAssignment(vm, node)
 	return vmResponse(vm)
+}
+
+// markVMDeleting records a request for deletion in vm. The VM keeps its volumes and addresses, because it may still run.
+func (tx *tx) markVMDeleting(vm *logv1.VM, op *logv1.DeleteVMOp) {
+	const awaitClient = false
+
+	vm.Deleting = true
+	vm.Run = false
+	vm.DeleteVolumes = op.Volumes
+	vm.KeepDisks = op.KeepDisks
+	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, awaitClient)
+	vm.DeletedBy = tx.cmd.GetPrincipal()
+	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, vocab.Deleting, text.DeletedByUser.With())
 }
 
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
@@ -207,10 +285,18 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), -1)
 	tx.setHistory(vm.Name, nil)
 	tx.notifyPrebuildHosts(vm.PreparedNodes)
+
+	// The record goes first, because a volume is deleted only if no VM holds it.
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)
 	tx.freeVolumes(vm)
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: record.FinalExitCode(vm)})
+
+	tx.addTombstone(&logv1.Removed{
+		Kind:     logv1.Kind_KIND_VM,
+		Uid:      vm.Uid,
+		Name:     vm.Name,
+		ExitCode: record.FinalExitCode(vm),
+	})
 
 	message := text.VMDeleted.With()
 	if vm.KeepDisks {
@@ -221,7 +307,12 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 
 // describeDeletion returns what the deletion of a VM is waiting for.
 func (s *State) describeDeletion(vm *logv1.VM) string {
-	node := s.Node(cmp.Or(vm.GetPlacement().GetNodeId(), vm.GetMigration().GetOther().GetNodeId()))
+	awaitedHost := vm.GetPlacement().GetNodeId()
+	if awaitedHost == 0 {
+		awaitedHost = vm.GetMigration().GetOther().GetNodeId()
+	}
+
+	node := s.Node(awaitedHost)
 	if node == nil {
 		return text.GoneInAMoment.With()
 	}
@@ -231,6 +322,7 @@ func (s *State) describeDeletion(vm *logv1.VM) string {
 	return text.HostIsStoppingIt.With(node.Name)
 }
 
+// powerVM starts, stops or restarts a VM.
 func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	vm := tx.VM(op.Name)
 	if vm == nil {
@@ -239,11 +331,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm.Deleting {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
 	}
-
-	startsAgain := op.Run && (record.HasEnded(vm) || len(op.NewDisks) > 0 || len(tx.MissingDisks(vm)) > 0)
-	changesGrace := !op.Run && op.StopGraceMs != nil
-	isChange := vm.Run != op.Run || op.Restart || startsAgain || changesGrace
-	if !isChange {
+	if !tx.isPowerChange(vm, op) {
 		return vmResponse(vm)
 	}
 
@@ -257,31 +345,10 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		}
 		tx.giveUpLostShare(vm)
 	}
+	tx.recordPowerOrder(vm, op)
 
-	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
-	vm.Run = op.Run
-	tx.addPowerEvent(vm, op)
-
-	if !op.Run || op.Restart {
-		clearPause(vm)
-		if !vm.Restore.GetClone() { // a clone has nothing else to start from
-			vm.Restore = nil
-		}
-	}
-	if op.Restart {
-		vm.RestartMark = &logv1.RestartMark{
-			Incarnation: vm.GetPlacement().GetIncarnation().GetIndex(), Attempt: vm.GetStatus().GetAttempt(), Revision: tx.index,
-		}
-	}
-	if op.Restart || op.Run {
-		vm.RunGeneration++
-		vm.HostLoss = nil
-		vm.StartFailures = nil
-		if record.HasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
-			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.StartAsked, text.StartRequested.With())
-		}
-	}
-	if record.IsMigrating(vm) { // a stop or restart ends the guest on both hosts
+	// A stop or restart ends the guest on both hosts of a migration.
+	if record.IsMigrating(vm) {
 		why := text.WasStopped
 		if op.Run {
 			why = text.WasRestarted
@@ -295,14 +362,74 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	case op.Run:
 		tx.placeVM(vm)
 	default:
-		if record.IsMigratingOffline(vm) {
-			tx.endOffline(vm, nil)
-		}
-		vm.Deallocated = true
-		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, vocab.Stopped, text.StoppedBeforePlaced.With())
-		tx.putRecord(vmKey(vm.Name), vm)
+		tx.stopUnplacedVM(vm)
 	}
 	return vmResponse(vm)
+}
+
+// isPowerChange reports whether a request orders anything that is not ordered already.
+func (s *State) isPowerChange(vm *logv1.VM, op *logv1.PowerOp) bool {
+	if vm.Run != op.Run || op.Restart {
+		return true
+	}
+
+	// A second stop may change the grace period of the first.
+	if !op.Run {
+		return op.StopGraceMs != nil
+	}
+
+	// Run stays set when a guest exits or can't start, so a second start may be a new attempt.
+	concernsDisks := len(op.NewDisks) > 0 || len(s.MissingDisks(vm)) > 0
+	return record.HasEnded(vm) || concernsDisks
+}
+
+// recordPowerOrder records a start, a stop or a restart in vm, and adds its event. The caller must store the modified vm.
+func (tx *tx) recordPowerOrder(vm *logv1.VM, op *logv1.PowerOp) {
+	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
+	vm.Run = op.Run
+	tx.addPowerEvent(vm, op)
+
+	// The pause and the pending revert belong to the run that ends. A clone has nothing but its snapshot to start from.
+	endsRun := !op.Run || op.Restart
+	if endsRun {
+		clearPause(vm)
+		if !vm.Restore.GetClone() {
+			vm.Restore = nil
+		}
+	}
+
+	// The mark tells the present start from the one that results from this restart.
+	if op.Restart {
+		vm.RestartMark = &logv1.RestartMark{
+			Incarnation: vm.GetPlacement().GetIncarnation().GetIndex(),
+			Attempt:     vm.GetStatus().GetAttempt(),
+			Revision:    tx.index,
+		}
+	}
+
+	beginsRun := op.Run || op.Restart
+	if !beginsRun {
+		return
+	}
+	vm.RunGeneration++
+	vm.HostLoss = nil
+	vm.StartFailures = nil
+
+	// A client that waits for this start must not see the old exit.
+	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
+		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.StartAsked, text.StartRequested.With())
+	}
+}
+
+// stopUnplacedVM stores a VM as stopped at once, because it has no host that could report the stop.
+func (tx *tx) stopUnplacedVM(vm *logv1.VM) {
+	if record.IsMigratingOffline(vm) {
+		tx.endOffline(vm, nil)
+	}
+
+	vm.Deallocated = true
+	tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, vocab.Stopped, text.StoppedBeforePlaced.With())
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 func (tx *tx) addPowerEvent(vm *logv1.VM, op *logv1.PowerOp) {
@@ -319,13 +446,15 @@ func (tx *tx) addPowerEvent(vm *logv1.VM, op *logv1.PowerOp) {
 
 // setPhase sets the phase, reason and message of vm, which the caller stores.
 func (tx *tx) setPhase(vm *logv1.VM, phase logv1.Phase, reason vocab.VMReason, message string) {
-	st := &logv1.VMStatus{}
+	// copyVM shares the status with the stored record.
+	status := &logv1.VMStatus{}
 	if vm.Status != nil {
-		st = clone(vm.Status)
+		status = clone(vm.Status)
 	}
-	st.Phase = phase
-	st.Reason = string(reason)
-	st.Message = message
-	st.ChangeTime = tx.wallTime()
-	vm.Status = st
+
+	status.Phase = phase
+	status.Reason = string(reason)
+	status.Message = message
+	status.ChangeTime = tx.wallTime()
+	vm.Status = status
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"crypto/sha256"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -10,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
@@ -44,8 +44,8 @@ func (s *State) Snapshots(f func(*logv1.VMSnapshot) bool) { ascendRecords(s, sna
 // snapshotsAt returns the snapshots that may have files on a node, sorted by uid.
 func (s *State) snapshotsAt(node uint64) (list []*logv1.VMSnapshot) {
 	prefix := sortKey(node)
-	s.idx.SnapshotsByNode.Ascend(prefix, func(k, name string) bool {
-		if k[:8] != prefix {
+	s.idx.SnapshotsByNode.Ascend(prefix, func(key, name string) bool {
+		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
 		list = append(list, s.Snapshot(name))
@@ -56,9 +56,10 @@ func (s *State) snapshotsAt(node uint64) (list []*logv1.VMSnapshot) {
 
 // KeptSnapshots returns the uids of the snapshots that a host must keep.
 func (s *State) KeptSnapshots(node uint64) (uids []string) {
-	for _, p := range s.snapshotsAt(node) {
-		if p.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING || p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
-			uids = append(uids, p.Uid)
+	for _, snapshot := range s.snapshotsAt(node) {
+		switch snapshot.State {
+		case logv1.SnapshotState_SNAPSHOT_STATE_CREATING, logv1.SnapshotState_SNAPSHOT_STATE_READY:
+			uids = append(uids, snapshot.Uid)
 		}
 	}
 	return uids
@@ -67,139 +68,180 @@ func (s *State) KeptSnapshots(node uint64) (uids []string) {
 // AwaitsKept reports whether the state would change if a host reported the keep list at revision
 // kept as applied.
 func (s *State) AwaitsKept(node uint64, kept uint64, missing []string) bool {
-	return kept != 0 && slices.ContainsFunc(s.snapshotsAt(node), func(p *logv1.VMSnapshot) bool {
-		return keepListCovers(p, s.Node(node), kept) && (awaitsCleanup(p) || hasLostFiles(p, missing))
-	})
+	if kept == 0 {
+		return false
+	}
+
+	for _, snapshot := range s.snapshotsAt(node) {
+		if !keepListCovers(snapshot, s.Node(node), kept) {
+			continue
+		}
+		if awaitsCleanup(snapshot) || hasLostFiles(snapshot, missing) {
+			return true
+		}
+	}
+	return false
 }
 
 // keepListCovers reports whether the host's list with this revision reflects the snapshot's state. The
 // current list reflects each deletion, even if a label or the host's name has changed the record since.
-func keepListCovers(p *logv1.VMSnapshot, host *logv1.Node, revision uint64) bool {
-	if p.Revision <= revision {
+func keepListCovers(snapshot *logv1.VMSnapshot, host *logv1.Node, revision uint64) bool {
+	if snapshot.Revision <= revision {
 		return true
 	}
 	isCurrentList := host.GetHost().GetSnapshotRevision() <= revision
-	return isCurrentList && awaitsCleanup(p)
+	return isCurrentList && awaitsCleanup(snapshot)
 }
 
 // hasLostFiles reports whether a READY snapshot is missing on its host. Either its files were
 // removed by hand, or the cluster was restored from a backup older than its deletion.
-func hasLostFiles(p *logv1.VMSnapshot, missing []string) bool {
-	return p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY && slices.Contains(missing, p.Uid)
+func hasLostFiles(snapshot *logv1.VMSnapshot, missing []string) bool {
+	return snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY && slices.Contains(missing, snapshot.Uid)
 }
 
 // awaitsCleanup reports whether a deleted or failed snapshot may still have files on its host.
-func awaitsCleanup(p *logv1.VMSnapshot) bool {
-	if p.State == logv1.SnapshotState_SNAPSHOT_STATE_FAILED {
-		return p.DiskMib > 0
+func awaitsCleanup(snapshot *logv1.VMSnapshot) bool {
+	if snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_FAILED {
+		return snapshot.DiskMib > 0
 	}
-	return p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING
+	return snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING
 }
 
 // snapshotOrders returns the snapshots still to be taken of a VM, oldest first.
 func (s *State) snapshotOrders(vm *logv1.VM) (list []*logv1.SnapshotOrder) {
 	prefix := vm.Uid + "/"
-	s.idx.SnapshotOrders.Ascend(prefix, func(k string, _ string) bool {
-		if !strings.HasPrefix(k, prefix) {
+	s.idx.SnapshotOrders.Ascend(prefix, func(key string, _ string) bool {
+		timeAndUID, isOfVM := strings.CutPrefix(key, prefix) // see orderKey
+		if !isOfVM {
 			return false
 		}
-		list = append(list, &logv1.SnapshotOrder{Uid: k[len(prefix)+8:]})
+		list = append(list, &logv1.SnapshotOrder{Uid: timeAndUID[sortKeyBytes:]})
 		return true
 	})
 	return list
 }
 
-func orderKey(p *logv1.VMSnapshot) string {
-	return p.VmUid + "/" + sortKey(uint64(p.CreateTime.GetSeconds())) + p.Uid
+// orderKey returns the key of a snapshot in idx.SnapshotOrders, which sorts the orders of each VM by age.
+func orderKey(snapshot *logv1.VMSnapshot) string {
+	created := uint64(snapshot.CreateTime.GetSeconds())
+	return snapshot.VmUid + "/" + sortKey(created) + snapshot.Uid
 }
 
-func (s *State) reindexSnapshot(o, n *logv1.VMSnapshot) {
-	if o != nil {
-		s.idx.SnapshotsByNode.Delete(sortKey(o.NodeId) + o.Uid)
-		s.idx.SnapshotOrders.Delete(orderKey(o))
+func (s *State) reindexSnapshot(old, next *logv1.VMSnapshot) {
+	if old != nil {
+		s.idx.SnapshotsByNode.Delete(sortKey(old.NodeId) + old.Uid)
+		s.idx.SnapshotOrders.Delete(orderKey(old))
 	}
-	if n != nil {
-		s.idx.SnapshotsByNode.Set(sortKey(n.NodeId)+n.Uid, n.Name)
-		if n.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
-			s.idx.SnapshotOrders.Set(orderKey(n), n.Name)
+	if next != nil {
+		s.idx.SnapshotsByNode.Set(sortKey(next.NodeId)+next.Uid, next.Name)
+		if next.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
+			s.idx.SnapshotOrders.Set(orderKey(next), next.Name)
 		}
 	}
 }
 
+// createSnapshot reserves space for a snapshot of a VM, and orders the VM's host to take it.
 func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
-	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if err := vmspec.ValidateName(op.Name); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	if tx.Snapshot(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.SnapshotExists, op.Name)
 	}
+
 	vm := tx.VM(op.Vm)
 	if vm == nil {
 		return noVM(op.Vm)
 	}
-
-	cannot := func(why, advice string) *logv1.Response {
-		return refuse(no, text.CannotSnapshot, op.Vm, why, advice)
+	if resp := tx.checkReadyForSnapshot(vm); resp != nil {
+		return resp
 	}
-	if why := tx.whyNoSnapshot(vm); why != "" {
-		return cannot(why, "")
-	}
-	phase := vm.GetStatus().GetPhase()
-	hasGuest := phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_PAUSED
-	switch {
-	case vm.Deleting:
-		return cannot(text.IsBeingDeleted.With(), "")
-	case vm.Placement == nil || !vm.Run || !hasGuest:
-		return cannot(text.DoesNotRun.With(), text.StartAndWait.With(op.Vm))
-	case vm.Restore != nil:
-		return cannot(text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
-	case record.HasOpenMigration(vm):
-		return cannot(text.IsMoving.With(), text.WaitForMove.With())
-	case vm.Placement.Leaving:
-		return cannot(text.IsLeaving.With(), text.WaitUntilElsewhere.With())
-	}
-
-	// The snapshot has the spec that the guest runs with, which may not be the newest.
-	spec := vm.Spec
-	generation := vm.Status.SpecGeneration
-	if generation != vm.SpecGeneration {
-		history := tx.History(vm.Name)
-		i := slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == generation })
-		if i < 0 {
-			return cannot(text.SpecForgotten.With(), text.RestartFirst.With(op.Vm))
-		}
-		spec = history[i].Spec
-		if why := vmspec.WhyNoSnapshot(spec); why != "" {
-			return cannot(text.RunningSpecCannot.With(why), text.RestartFirst.With(op.Vm))
-		}
+	spec, resp := tx.specForSnapshot(vm)
+	if resp != nil {
+		return resp
 	}
 
 	node := copyNode(tx.Node(vm.Placement.NodeId))
-	size := tx.snapshotReservation(spec)
-	capacity := node.Host.GetFacts().GetCapacity().GetDiskMib()
-	free := capacity - min(capacity, node.Host.GetAllocated().GetDiskMib())
-	if size > free {
-		return refuse(no, text.NoRoomForSnapshot, op.Vm, size, node.Name, free)
+	neededMiB := tx.snapshotReservation(spec)
+	capacityMiB := node.Host.GetFacts().GetCapacity().GetDiskMib()
+	freeMiB := unreservedDiskMiB(capacityMiB, node.Host.GetAllocated().GetDiskMib())
+	if neededMiB > freeMiB {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForSnapshot, op.Vm, neededMiB, node.Name, freeMiB)
 	}
 
-	hash := sha256.Sum256(logv1.Encode(spec))
-	p := &logv1.VMSnapshot{
-		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Vm: vm.Name, VmUid: vm.Uid,
-		Spec: spec, SpecGeneration: generation, SpecHash: hash[:], NodeId: node.Id, Node: node.Name,
-		State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: vm.Placement.Hypervisor,
-		DiskMib: size, CreateTime: tx.wallTime(), Incarnation: vm.Placement.Incarnation, Volumes: tx.volumesToSave(vm, spec),
+	specHash := sha256.Sum256(logv1.Encode(spec))
+	snapshot := &logv1.VMSnapshot{
+		Name:           op.Name,
+		Uid:            tx.uidOfEntry(),
+		Vm:             vm.Name,
+		VmUid:          vm.Uid,
+		Spec:           spec,
+		SpecGeneration: vm.Status.SpecGeneration,
+		SpecHash:       specHash[:],
+		NodeId:         node.Id,
+		Node:           node.Name,
+		State:          logv1.SnapshotState_SNAPSHOT_STATE_CREATING,
+		Hypervisor:     vm.Placement.Hypervisor,
+		DiskMib:        neededMiB,
+		CreateTime:     tx.wallTime(),
+		Incarnation:    vm.Placement.Incarnation,
+		Volumes:        tx.volumesToSave(vm, spec),
 	}
-	p.Pins, p.Runner = tx.buildOf(vm, generation)
+	snapshot.Pins, snapshot.Runner = tx.buildOf(vm, snapshot.SpecGeneration)
 
-	tx.addReferences(record.InputArtifacts(spec, p.Pins), +1)
-	tx.accountSnapshot(node, p, +1)
+	tx.addReferences(record.InputArtifacts(spec, snapshot.Pins), +1)
+	tx.accountSnapshot(node, snapshot, +1)
 	tx.markKeepListChanged(node)
-	tx.putRecord(snapshotKey(p.Name), p)
-	tx.putAssignment(copyVM(vm), node)
-	tx.addSessionItem(&logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
-	tx.addEvent(vocab.EventSnapshotOrdered, vm.Name, node.Name, text.SnapshotOrdered.With(p.Name))
-	return snapshotResponse(p)
+	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
+	tx.putAssignment(copyVM(vm), node) // the assignment carries the order
+
+	tx.addSessionItem(&logv1.SessionItem{Snapshot: snapshot.Name, Uid: snapshot.Uid})
+	tx.addEvent(vocab.EventSnapshotOrdered, vm.Name, node.Name, text.SnapshotOrdered.With(snapshot.Name))
+	return snapshotResponse(snapshot)
+}
+
+// checkReadyForSnapshot returns a refusal unless a VM supports snapshots, and has a guest that stays on its host.
+func (s *State) checkReadyForSnapshot(vm *logv1.VM) *logv1.Response {
+	if why := s.whyNoSnapshot(vm); why != "" {
+		return refuseSnapshotOf(vm, why, "")
+	}
+
+	phase := vm.GetStatus().GetPhase()
+	hasGuest := phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_PAUSED
+	isOrderedToRun := vm.Placement != nil && vm.Run
+	switch {
+	case vm.Deleting:
+		return refuseSnapshotOf(vm, text.IsBeingDeleted.With(), "")
+	case !isOrderedToRun || !hasGuest:
+		return refuseSnapshotOf(vm, text.DoesNotRun.With(), text.StartAndWait.With(vm.Name))
+	case vm.Restore != nil:
+		return refuseSnapshotOf(vm, text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
+	case record.HasOpenMigration(vm):
+		return refuseSnapshotOf(vm, text.IsMoving.With(), text.WaitForMove.With())
+	case vm.Placement.Leaving:
+		return refuseSnapshotOf(vm, text.IsLeaving.With(), text.WaitUntilElsewhere.With())
+	}
+	return nil
+}
+
+// specForSnapshot returns the spec that the guest of a VM runs with, which may not be the newest, or a refusal.
+func (s *State) specForSnapshot(vm *logv1.VM) (*blixardv1.VMSpec, *logv1.Response) {
+	if vm.Status.SpecGeneration == vm.SpecGeneration {
+		return vm.Spec, nil
+	}
+
+	running := generationNumbered(s.History(vm.Name), vm.Status.SpecGeneration)
+	if running == nil {
+		return nil, refuseSnapshotOf(vm, text.SpecForgotten.With(), text.RestartFirst.With(vm.Name))
+	}
+	if why := vmspec.WhyNoSnapshot(running.Spec); why != "" {
+		return nil, refuseSnapshotOf(vm, text.RunningSpecCannot.With(why), text.RestartFirst.With(vm.Name))
+	}
+	return running.Spec, nil
+}
+
+func refuseSnapshotOf(vm *logv1.VM, why, advice string) *logv1.Response {
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotSnapshot, vm.Name, why, advice)
 }
 
 func snapshotResponse(p *logv1.VMSnapshot) *logv1.Response {
@@ -211,7 +253,9 @@ func (s *State) whyNoSnapshot(vm *logv1.VM) string {
 	if why := vmspec.WhyNoSnapshot(vm.Spec); why != "" {
 		return why
 	}
-	if len(vm.Spec.GetDevices())+len(vm.Placement.GetDevices()) > 0 {
+
+	// The placement also has the devices of an older spec that still runs.
+	if len(vm.Spec.GetDevices()) > 0 || len(vm.Placement.GetDevices()) > 0 {
 		return text.DevicesKeepState.With()
 	}
 	if paths := vm.Runner.GetHostShares(); len(paths) > 0 {
@@ -221,9 +265,9 @@ func (s *State) whyNoSnapshot(vm *logv1.VM) string {
 }
 
 // accountSnapshot adds a snapshot's disk space times sign (+1 or -1) to the allocation of node.
-func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int64) {
+func (s *State) accountSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot, sign int64) {
 	if node.GetHost() != nil {
-		record.ReserveDisk(node, sign*int64(p.DiskMib))
+		record.ReserveDisk(node, sign*int64(snapshot.DiskMib))
 	}
 }
 
@@ -241,8 +285,8 @@ func noSnapshot(name string) *logv1.Response {
 // vmsStartingFrom returns the VMs with a pending restore from a snapshot, including clones.
 func (s *State) vmsStartingFrom(uid string) (list []*logv1.VM) {
 	prefix := uid + "/"
-	s.idx.Restores.Ascend(prefix, func(k, name string) bool {
-		if !strings.HasPrefix(k, prefix) {
+	s.idx.Restores.Ascend(prefix, func(key, name string) bool {
+		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
 		list = append(list, s.VM(name))
@@ -252,151 +296,195 @@ func (s *State) vmsStartingFrom(uid string) (list []*logv1.VM) {
 }
 
 // cancelRestore returns a copy of vm without its pending restore, and true. A VM whose snapshot is
-// lost then starts from its own disks. A clone has no such disks, and is returned unchanged like a
-// VM without a restore.
+// lost then starts from its own disks. If there is nothing to cancel, the result is vm and false.
 func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why *text.Template) (*logv1.VM, bool) {
-	r := vm.Restore
-	if r == nil || r.Clone {
+	// A clone has no disks of its own yet, so it would start from empty ones.
+	restore := vm.Restore
+	if restore == nil || restore.Clone {
 		return vm, false
 	}
+
 	vm = copyVM(vm)
 	vm.Restore = nil
-	tx.addEvent(vocab.EventRestoreLost, vm.Name, node.Name, why.With(r.Name))
+	tx.addEvent(vocab.EventRestoreLost, vm.Name, node.Name, why.With(restore.Name))
 	return vm, true
 }
 
+// deleteSnapshot orders the host of a snapshot to remove the files. With op.Uid, it only gives up an unfinished upload.
 func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	old := tx.Snapshot(op.Name)
 	if old == nil {
 		return noSnapshot(op.Name)
 	}
-	if op.Uid != "" && op.Uid != old.Uid {
+
+	// A client that gives up its upload must not delete another snapshot with that name, or one that is ready after all.
+	givesUpUpload := op.Uid != ""
+	if givesUpUpload && op.Uid != old.Uid {
 		return noSnapshot(op.Name)
 	}
+	if givesUpUpload && old.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
+		return snapshotResponse(old)
+	}
+
 	if old.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
 		return snapshotResponse(old)
 	}
-	if op.Uid != "" && old.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
-		return snapshotResponse(old)
-	}
-	if list := tx.vmsStartingFrom(old.Uid); len(list) > 0 {
-		var names []string
-		for _, vm := range list {
-			names = append(names, vm.Name)
-		}
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, record.DescribeNames(names))
+	if resp := tx.checkSnapshotUnused(old); resp != nil {
+		return resp
 	}
 
-	p := clone(old)
-	p.State = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
-	tx.putRecord(snapshotKey(p.Name), p)
-	node := tx.Node(p.NodeId)
+	snapshot := clone(old)
+	snapshot.State = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
+	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
+
+	// A removed host will never report that the files are gone.
+	node := tx.Node(snapshot.NodeId)
 	if node.GetHost() == nil {
-		tx.dropSnapshot(nil, p, text.HostRemoved.With())
-		return snapshotResponse(p)
+		tx.dropSnapshot(nil, snapshot, text.HostRemoved.With())
+		return snapshotResponse(snapshot)
 	}
 
 	node = copyNode(node)
 	tx.markKeepListChanged(node)
-	vm := tx.VMByUID(p.VmUid)
+
+	// The order to take the snapshot is a part of the VM's assignment, so only a new assignment withdraws it.
+	vm := tx.VMByUID(snapshot.VmUid)
 	isOrdered := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id
 	if isOrdered {
-		tx.putAssignment(copyVM(vm), node) // withdraws the order
+		tx.putAssignment(copyVM(vm), node)
 	} else {
 		tx.putRecord(nodeKey(node.Id), node)
 	}
-	return snapshotResponse(p)
+	return snapshotResponse(snapshot)
+}
+
+// checkSnapshotUnused returns a refusal if a VM is still to start from a snapshot.
+func (s *State) checkSnapshotUnused(snapshot *logv1.VMSnapshot) *logv1.Response {
+	var names []string
+	for _, vm := range s.vmsStartingFrom(snapshot.Uid) {
+		names = append(names, vm.Name)
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, snapshot.Name, record.DescribeNames(names))
 }
 
 // dropSnapshot deletes the record of a snapshot whose files are gone. If node is not nil, its
 // allocation is reduced and the caller stores it.
-func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
-	tx.accountSnapshot(node, p, -1)
-	tx.addReferences(record.InputArtifacts(p.Spec, p.Pins), -1)
-	tx.deleteRecord(snapshotKey(p.Name))
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
-	tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSnapshotDeleted, p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
+func (tx *tx) dropSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot, why string) {
+	tx.accountSnapshot(node, snapshot, -1)
+	tx.addReferences(record.InputArtifacts(snapshot.Spec, snapshot.Pins), -1)
+	tx.deleteRecord(snapshotKey(snapshot.Name))
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: snapshot.Uid, Name: snapshot.Name})
+
+	message := text.SnapshotNote.With(snapshot.Name, why)
+	tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSnapshotDeleted, snapshot.Vm, snapshot.VmUid, snapshot.Node, message)
 }
 
 // loseSnapshots deletes the snapshots of a removed node.
 func (tx *tx) loseSnapshots(node *logv1.Node) {
-	for _, p := range tx.snapshotsAt(node.Id) {
-		for _, vm := range tx.vmsStartingFrom(p.Uid) {
-			if vm, ok := tx.cancelRestore(vm, node, text.RestoreHostLost); ok {
+	for _, snapshot := range tx.snapshotsAt(node.Id) {
+		for _, old := range tx.vmsStartingFrom(snapshot.Uid) {
+			vm, isCancelled := tx.cancelRestore(old, node, text.RestoreHostLost)
+			if isCancelled {
 				tx.putRecord(vmKey(vm.Name), vm)
 			}
 		}
-		tx.dropSnapshot(nil, p, text.HostRemoved.With())
+		tx.dropSnapshot(nil, snapshot, text.HostRemoved.With())
 	}
 }
 
 // applyKeepReport handles a host's report that it has applied the keep list at revision. Removed
-// snapshots release their space, and missing ones fail. Snapshots that changed after revision are
-// skipped, because they may have become ready since. The caller must store the modified node.
+// snapshots release their space, and missing ones fail. The caller must store the modified node.
 func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []string) {
-	for _, p := range tx.snapshotsAt(node.Id) {
-		if !keepListCovers(p, node, revision) {
+	for _, snapshot := range tx.snapshotsAt(node.Id) {
+		// A snapshot that was missing at that revision may have become ready since.
+		if !keepListCovers(snapshot, node, revision) {
 			continue
 		}
 
 		switch {
-		case hasLostFiles(p, missing):
-			for _, vm := range tx.vmsStartingFrom(p.Uid) {
-				if vm, ok := tx.cancelRestore(vm, node, text.RestoreFilesLost); ok {
-					node.Host.Revision = tx.index
-					tx.putAssignmentOn(vm, copyNode(node)) // the caller continues to change node
-				}
-			}
-			tx.failSnapshot(node, p, text.FilesMissing.With(node.Name))
-		case !awaitsCleanup(p):
-			continue
-		case p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING:
-			tx.dropSnapshot(node, p, text.HostDeletedIt.With())
-		default: // a failed snapshot keeps its record, but no space
-			tx.accountSnapshot(node, p, -1)
-			p = clone(p)
-			p.DiskMib = 0
-			tx.putRecord(snapshotKey(p.Name), p)
+		case hasLostFiles(snapshot, missing):
+			tx.failMissingSnapshot(node, snapshot)
+		case awaitsCleanup(snapshot):
+			tx.releaseSnapshotSpace(node, snapshot)
 		}
 	}
+}
+
+// failMissingSnapshot fails a snapshot whose files are missing, and cancels the reverts to it. The caller must store
+// the modified node.
+func (tx *tx) failMissingSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot) {
+	for _, old := range tx.vmsStartingFrom(snapshot.Uid) {
+		vm, isCancelled := tx.cancelRestore(old, node, text.RestoreFilesLost)
+		if isCancelled {
+			node.Host.Revision = tx.index
+			tx.putAssignmentOn(vm, copyNode(node)) // the caller continues to change node
+		}
+	}
+	tx.failSnapshot(node, snapshot, text.FilesMissing.With(node.Name))
+}
+
+// releaseSnapshotSpace records that the files of a deleted or failed snapshot are gone. The caller must store the modified node.
+func (tx *tx) releaseSnapshotSpace(node *logv1.Node, snapshot *logv1.VMSnapshot) {
+	if snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
+		tx.dropSnapshot(node, snapshot, text.HostDeletedIt.With())
+		return
+	}
+
+	// A failed snapshot keeps its record, which shows the reason.
+	tx.accountSnapshot(node, snapshot, -1)
+	snapshot = clone(snapshot)
+	snapshot.DiskMib = 0
+	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
 }
 
 // observeSnapshots records the results of a VM's snapshot orders, and reports whether there were new
 // ones. The caller must store the modified node.
-func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, o *logv1.Observation) (news bool) {
-	for _, r := range o.Snapshots {
-		name, ok := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + r.Uid)
+func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) (hasNews bool) {
+	for _, result := range observed.Snapshots {
+		name, isOnNode := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + result.Uid)
+		if !isOnNode {
+			continue
+		}
+
+		// The result may be recorded already, or a user may have deleted the snapshot in the meantime.
 		old := tx.Snapshot(name)
-		if !ok || old.State != logv1.SnapshotState_SNAPSHOT_STATE_CREATING || old.VmUid != vm.Uid {
+		isOrdered := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && old.VmUid == vm.Uid
+		if !isOrdered {
 			continue
 		}
-		news = true
-		if r.Image == nil {
-			tx.failSnapshot(node, old, r.Message)
+
+		hasNews = true
+		if result.Image == nil {
+			tx.failSnapshot(node, old, result.Message)
 			continue
 		}
-		p := tx.markSnapshotReady(node, old, r.Image)
-		tx.addEvent(vocab.EventSnapshotTaken, vm.Name, node.Name, text.SnapshotTaken.With(p.Name, p.DiskMib))
+		ready := tx.markSnapshotReady(node, old, result.Image)
+		tx.addEvent(vocab.EventSnapshotTaken, vm.Name, node.Name, text.SnapshotTaken.With(ready.Name, ready.DiskMib))
 	}
-	return news
+	return hasNews
 }
 
 // failSnapshot marks a snapshot as FAILED, so its host removes the files. The caller must store the
 // modified node.
-func (tx *tx) failSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
-	p = clone(p)
-	p.State = logv1.SnapshotState_SNAPSHOT_STATE_FAILED
-	p.Message = why
-	tx.putRecord(snapshotKey(p.Name), p)
+func (tx *tx) failSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot, why string) {
+	snapshot = clone(snapshot)
+	snapshot.State = logv1.SnapshotState_SNAPSHOT_STATE_FAILED
+	snapshot.Message = why
+	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
 	tx.markKeepListChanged(node)
-	tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSnapshotFailed, p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
+
+	message := text.SnapshotNote.With(snapshot.Name, why)
+	tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSnapshotFailed, snapshot.Vm, snapshot.VmUid, node.Name, message)
 }
 
 // failPendingSnapshots fails the snapshots still to be taken of a VM on node. The caller must store
 // the modified node.
 func (tx *tx) failPendingSnapshots(node *logv1.Node, vm *logv1.VM) {
-	for _, o := range tx.snapshotOrders(vm) {
-		if name, ok := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + o.Uid); ok {
+	for _, order := range tx.snapshotOrders(vm) {
+		if name, isOnNode := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + order.Uid); isOnNode {
 			tx.failSnapshot(node, tx.Snapshot(name), text.LeftBeforeSnapshot.With())
 		}
 	}
@@ -404,28 +492,33 @@ func (tx *tx) failPendingSnapshots(node *logv1.Node, vm *logv1.VM) {
 
 // checkRestorable returns a refusal unless a snapshot is ready and its host exists. With memory, the
 // host must also have the same hypervisor version.
-func (s *State) checkRestorable(p *logv1.VMSnapshot, memory bool) *logv1.Response {
-	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	node := s.Node(p.NodeId)
-	switch {
-	case p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY:
-		return refuse(no, text.SnapshotNotReady, p.Name, snapshotStateText(p.State))
-	case node.GetHost() == nil:
-		return refuse(no, text.SnapshotGone, p.Name, p.Node)
-	case !memory, vmspec.NixBuilt(p.Spec): // a runner includes its hypervisor
+func (s *State) checkRestorable(snapshot *logv1.VMSnapshot, withMemory bool) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if snapshot.State != logv1.SnapshotState_SNAPSHOT_STATE_READY {
+		return refuse(code, text.SnapshotNotReady, snapshot.Name, snapshotStateText(snapshot.State))
+	}
+	node := s.Node(snapshot.NodeId)
+	if node.GetHost() == nil {
+		return refuse(code, text.SnapshotGone, snapshot.Name, snapshot.Node)
+	}
+
+	// Only the memory depends on the version of the hypervisor. A Nix runner includes its own hypervisor.
+	if !withMemory || vmspec.NixBuilt(snapshot.Spec) {
 		return nil
 	}
 
-	for _, f := range node.Host.GetFacts().GetHypervisors() {
-		if f.Hypervisor == p.Hypervisor && f.Version != p.Image.GetVersion() {
-			return refuse(no, text.SnapshotOtherVersion, p.Name, hypervisor.NameOf(p.Hypervisor), p.Image.GetVersion(), p.Node, f.Version)
+	savedVersion := snapshot.Image.GetVersion()
+	for _, installed := range node.Host.GetFacts().GetHypervisors() {
+		if installed.Hypervisor == snapshot.Hypervisor && installed.Version != savedVersion {
+			name := hypervisor.NameOf(snapshot.Hypervisor)
+			return refuse(code, text.SnapshotOtherVersion, snapshot.Name, name, savedVersion, snapshot.Node, installed.Version)
 		}
 	}
 	return nil
 }
 
-func snapshotStateText(st logv1.SnapshotState) string {
-	switch st {
+func snapshotStateText(state logv1.SnapshotState) string {
+	switch state {
 	case logv1.SnapshotState_SNAPSHOT_STATE_CREATING:
 		return text.SnapshotStateCreating.With()
 	case logv1.SnapshotState_SNAPSHOT_STATE_FAILED:
@@ -438,100 +531,142 @@ func snapshotStateText(st logv1.SnapshotState) string {
 
 // restoreSnapshot reverts a VM to one of its snapshots.
 func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
-	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	p := tx.Snapshot(op.Name)
-	if p == nil {
+	const withMemory = true
+	snapshot := tx.Snapshot(op.Name)
+	if snapshot == nil {
 		return noSnapshot(op.Name)
 	}
-	if resp := tx.checkRestorable(p, true); resp != nil {
+	if resp := tx.checkRestorable(snapshot, withMemory); resp != nil {
 		return resp
 	}
 
-	vm := tx.VMByUID(p.VmUid)
-	switch {
-	case vm == nil || vm.Deleting:
-		return refuse(no, text.SnapshotOfDeletedVM, p.Vm, p.Name)
-	case vm.Placement.GetNodeId() != p.NodeId:
-		if n := tx.Node(vm.Placement.GetNodeId()); n != nil {
-			return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, n.Name)
-		}
-		return refuse(no, text.SnapshotOfUnplacedVM, p.Name, p.Node, vm.Name)
-	case record.HasOpenMigration(vm):
-		return refuse(no, text.VMMoving, vm.Name)
-	case vm.Placement.Leaving:
-		return refuse(no, text.SnapshotOfLeavingVM, p.Name, p.Node, vm.Name)
+	vm := tx.VMByUID(snapshot.VmUid)
+	if resp := tx.checkVMIsBesideSnapshot(vm, snapshot); resp != nil {
+		return resp
 	}
-	next, resp := tx.generationOf(vm, p)
+	next, resp := tx.generationOf(vm, snapshot)
 	if resp != nil {
 		return resp
 	}
-	if resp := tx.checkRevertedVolumes(vm, p); resp != nil {
+	if resp := tx.checkRevertedVolumes(vm, snapshot); resp != nil {
 		return resp
 	}
 
-	hasMemory := p.Image.GetWhyNoMemory() == ""
-	from := &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: hasMemory, NodeId: p.NodeId}
+	hasMemory := snapshot.Image.GetWhyNoMemory() == ""
+	from := &logv1.RestoreFrom{
+		Uid:    snapshot.Uid,
+		Name:   snapshot.Name,
+		Index:  tx.index,
+		Memory: hasMemory,
+		NodeId: snapshot.NodeId,
+	}
 	if resp := tx.startFrom(vm, from, next); resp.Error != nil {
 		return resp
 	}
 
-	node := copyNode(tx.Node(p.NodeId))
+	// The revert ends the guest of which other snapshots were still to be taken.
+	node := copyNode(tx.Node(snapshot.NodeId))
 	tx.failPendingSnapshots(node, vm)
 	tx.putRecord(nodeKey(node.Id), node)
-	tx.addEvent(vocab.EventRestoreOrdered, vm.Name, p.Node, text.FromSnapshot.With(p.Name))
+
+	tx.addEvent(vocab.EventRestoreOrdered, vm.Name, snapshot.Node, text.FromSnapshot.With(snapshot.Name))
 	return vmResponse(tx.VM(vm.Name))
 }
 
-// cloneSnapshot creates a VM from a snapshot. Ports, aliases and the service are omitted, because the original VM
-// may use them.
-func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
-	p := tx.Snapshot(op.Name)
-	if p == nil {
-		return noSnapshot(op.Name)
-	}
-	if resp := tx.checkRestorable(p, op.Memory); resp != nil {
-		return resp
-	}
-	if op.Memory && vmspec.NixBuilt(p.Spec) {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NixCloneWithMemory, p.Name)
+// checkVMIsBesideSnapshot returns a refusal unless a VM, which may be nil, is and stays on the host with the files of a snapshot.
+func (s *State) checkVMIsBesideSnapshot(vm *logv1.VM, snapshot *logv1.VMSnapshot) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if vm == nil || vm.Deleting {
+		return refuse(code, text.SnapshotOfDeletedVM, snapshot.Vm, snapshot.Name)
 	}
 
-	spec := clone(p.Spec)
-	adaptNixClone(spec, p.Vm)
+	if vm.Placement.GetNodeId() != snapshot.NodeId {
+		host := s.Node(vm.Placement.GetNodeId())
+		if host == nil {
+			return refuse(code, text.SnapshotOfUnplacedVM, snapshot.Name, snapshot.Node, vm.Name)
+		}
+		return refuse(code, text.SnapshotElsewhere, snapshot.Name, snapshot.Node, vm.Name, host.Name)
+	}
+
+	if record.HasOpenMigration(vm) {
+		return refuse(code, text.VMMoving, vm.Name)
+	}
+	if vm.Placement.Leaving {
+		return refuse(code, text.SnapshotOfLeavingVM, snapshot.Name, snapshot.Node, vm.Name)
+	}
+	return nil
+}
+
+// cloneSnapshot creates a VM from a snapshot.
+func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	snapshot := tx.Snapshot(op.Name)
+	if snapshot == nil {
+		return noSnapshot(op.Name)
+	}
+	if resp := tx.checkRestorable(snapshot, op.Memory); resp != nil {
+		return resp
+	}
+	if op.Memory && vmspec.NixBuilt(snapshot.Spec) {
+		return refuse(code, text.NixCloneWithMemory, snapshot.Name)
+	}
+
+	spec := clone(snapshot.Spec)
+	adaptNixClone(spec, snapshot.Vm)
 	tx.renameCloneVolumes(spec, op.Vm)
+
+	// The original VM may still use its service, addresses, ports and aliases.
 	spec.Service = ""
-	for _, n := range spec.NetworkInterfaces() {
-		n.Address = ""
-		n.Mac = ""
-		n.Ports = nil
-		n.Aliases = nil
-		if op.Memory && tx.Network(n.GetNetwork()).GetSpec().GetBridge() != "" { // a routed network drops packets with the old addresses
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CloneSharesAddresses, p.Name, n.GetNetwork())
+	for _, nic := range spec.NetworkInterfaces() {
+		nic.Address = ""
+		nic.Mac = ""
+		nic.Ports = nil
+		nic.Aliases = nil
+
+		// With its memory, the guest keeps the old addresses. A routed network drops such packets, but a bridge doesn't.
+		isBridged := tx.Network(nic.GetNetwork()).GetSpec().GetBridge() != ""
+		if op.Memory && isBridged {
+			return refuse(code, text.CloneSharesAddresses, snapshot.Name, nic.GetNetwork())
 		}
 	}
-	return tx.createFrom(&logv1.CreateVMOp{Name: op.Vm, Spec: vmspec.AsRequest(spec)},
-		&logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: op.Memory, NodeId: p.NodeId, Clone: true})
+
+	from := &logv1.RestoreFrom{
+		Uid:    snapshot.Uid,
+		Name:   snapshot.Name,
+		Index:  tx.index,
+		Memory: op.Memory,
+		NodeId: snapshot.NodeId,
+		Clone:  true,
+	}
+	return tx.createFrom(&logv1.CreateVMOp{Name: op.Vm, Spec: vmspec.AsRequest(spec)}, from)
 }
 
 // observeRestore clears the pending restore of vm once its host has reported it as done.
-func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, index uint64) {
-	if r := vm.Restore; r != nil && index >= r.Index {
-		vm.Restore = nil
-		tx.addEvent(vocab.EventVMRestored, vm.Name, node.Name, text.FromSnapshot.With(r.Name))
+func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, reportedIndex uint64) {
+	// A lower index is the report of an earlier restore.
+	restore := vm.Restore
+	if restore == nil || reportedIndex < restore.Index {
+		return
 	}
+
+	vm.Restore = nil
+	tx.addEvent(vocab.EventVMRestored, vm.Name, node.Name, text.FromSnapshot.With(restore.Name))
 }
 
 // checkNoSnapshots refuses the removal of a host that still has snapshots.
-func (s *State) checkNoSnapshots(n *logv1.Node) *logv1.Response {
+func (s *State) checkNoSnapshots(node *logv1.Node) *logv1.Response {
 	var names []string
-	for _, p := range s.snapshotsAt(n.Id) {
-		isGivenUp := p.State == logv1.SnapshotState_SNAPSHOT_STATE_FAILED || p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING
-		if p.DiskMib > 0 || !isGivenUp {
-			names = append(names, p.Name)
+	for _, snapshot := range s.snapshotsAt(node.Id) {
+		state := snapshot.State
+		isGivenUp := state == logv1.SnapshotState_SNAPSHOT_STATE_FAILED || state == logv1.SnapshotState_SNAPSHOT_STATE_DELETING
+		mayHaveFiles := !isGivenUp || snapshot.DiskMib > 0
+		if mayHaveFiles {
+			names = append(names, snapshot.Name)
 		}
 	}
+
 	if len(names) == 0 {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, n.Name, record.DescribeNames(names))
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, node.Name, record.DescribeNames(names))
 }

@@ -15,35 +15,53 @@ import (
 // that guest, if the VM has another one now. The policies of the VM and the sizes of its disks stay as they are.
 
 // generationOf returns the generation that a VM needs for a revert, or nil if it has the guest of the snapshot.
-func (s *State) generationOf(vm *logv1.VM, p *logv1.VMSnapshot) (*logv1.Generation, *logv1.Response) {
+func (s *State) generationOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) (*logv1.Generation, *logv1.Response) {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	if disk := vmspec.AddedDisk(p.Spec, vm.Spec); disk != "" {
-		return nil, refuse(code, text.SnapshotLacksDisk, vm.Name, p.Name, disk)
+	if disk := vmspec.AddedDisk(snapshot.Spec, vm.Spec); disk != "" {
+		return nil, refuse(code, text.SnapshotLacksDisk, vm.Name, snapshot.Name, disk)
 	}
 	if len(vm.Spec.AttachedShares()) > 0 { // a share may belong to a user, who alone may change the spec
-		return nil, refuse(code, text.SnapshotLacksShare, vm.Name, p.Name)
+		return nil, refuse(code, text.SnapshotLacksShare, vm.Name, snapshot.Name)
 	}
 
-	hasGuest := func(g *logv1.Generation) bool {
-		hasSystem := g.Runner.GetStorePath() == p.Runner.GetStorePath()
-		return g.SpecGeneration == p.SpecGeneration || (hasSystem && vmspec.FitsSnapshot(g.Spec, p.Spec))
+	present := &logv1.Generation{
+		SpecGeneration: vm.SpecGeneration,
+		Spec:           vm.Spec,
+		WrittenSpec:    vm.WrittenSpec,
+		Pins:           vm.Pins,
+		Runner:         vm.Runner,
 	}
-	present := &logv1.Generation{SpecGeneration: vm.SpecGeneration, Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: vm.Pins, Runner: vm.Runner}
-	if hasGuest(present) && writableLayerOf(vm.Spec) == writableLayerOf(p.Spec) {
+	savedLayer := writableLayerOf(snapshot.Spec)
+	if hasGuestOfSnapshot(present, snapshot) && writableLayerOf(vm.Spec) == savedLayer {
 		return nil, nil
 	}
 
-	// Only the history has a spec as its user wrote it.
+	// The snapshot's own spec won't do, because only a generation has the spec as its user wrote it.
 	history := s.History(vm.Name)
-	for _, g := range slices.Backward(append(slices.Clip(history), present)) {
-		addsNoPorts := g == present || vmspec.SameEndpoints(g.Spec, p.Spec) // none that neither the VM nor the snapshot has
-		if hasGuest(g) && addsNoPorts {
-			next := vmspec.WithPoliciesAndSizes(g, vm)
-			record.ImageChange{Old: vm, History: history, Meta: s.meta}.Revert(next.Spec, writableLayerOf(p.Spec))
-			return next, nil
+	generations := append(slices.Clip(history), present)
+	for _, generation := range slices.Backward(generations) {
+		// A revert must not open ports that neither the VM nor the snapshot has.
+		addsNoPorts := generation == present || vmspec.SameEndpoints(generation.Spec, snapshot.Spec)
+		if !hasGuestOfSnapshot(generation, snapshot) || !addsNoPorts {
+			continue
 		}
+
+		next := vmspec.WithPoliciesAndSizes(generation, vm)
+		imageChange := record.ImageChange{Old: vm, History: history, Meta: s.meta}
+		imageChange.Revert(next.Spec, savedLayer)
+		return next, nil
 	}
-	return nil, refuse(code, text.SnapshotOfOtherSpec, vm.Name, p.Name)
+	return nil, refuse(code, text.SnapshotOfOtherSpec, vm.Name, snapshot.Name)
+}
+
+// hasGuestOfSnapshot reports whether the memory and the disks of a snapshot fit the guest of a generation.
+func hasGuestOfSnapshot(generation *logv1.Generation, snapshot *logv1.VMSnapshot) bool {
+	if generation.SpecGeneration == snapshot.SpecGeneration {
+		return true
+	}
+
+	hasSameSystem := generation.Runner.GetStorePath() == snapshot.Runner.GetStorePath()
+	return hasSameSystem && vmspec.FitsSnapshot(generation.Spec, snapshot.Spec)
 }
 
 func writableLayerOf(spec *blixardv1.VMSpec) uint64 {
@@ -60,6 +78,7 @@ func (tx *tx) startFrom(vm *logv1.VM, from *logv1.RestoreFrom, next *logv1.Gener
 	if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
+
 	tx.orderRestore(vm, from)
 	tx.putAssignment(vm, tx.reaccount(vm))
 	return vmResponse(vm)
@@ -71,6 +90,8 @@ func (tx *tx) orderRestore(vm *logv1.VM, from *logv1.RestoreFrom) {
 	clearPause(vm)
 	vm.RunGeneration++
 	vm.Restore = from
+
+	// A client that waits for this start must not see the old exit.
 	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
 		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.RestoreAsked, text.RestoreRequested.With(from.Name))
 	}

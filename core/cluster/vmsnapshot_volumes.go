@@ -33,8 +33,8 @@ func (s *State) volumesToSave(vm *logv1.VM, spec *blixardv1.VMSpec) (list []*log
 }
 
 // savedVolume returns the volume of a snapshot that its VM had as a disk, or nil.
-func savedVolume(p *logv1.VMSnapshot, disk string) *logv1.SnapshotVolume {
-	for _, saved := range p.GetVolumes() {
+func savedVolume(snapshot *logv1.VMSnapshot, disk string) *logv1.SnapshotVolume {
+	for _, saved := range snapshot.GetVolumes() {
 		if saved.Disk == disk {
 			return saved
 		}
@@ -54,42 +54,47 @@ func (s *State) snapshotReservation(spec *blixardv1.VMSpec) uint64 {
 
 // updateSavedVolumes records the present size and format of the volumes of a finished snapshot. The VM may have
 // restarted with a larger or converted file before its host got the order.
-func (s *State) updateSavedVolumes(p *logv1.VMSnapshot) {
-	for _, saved := range p.Volumes {
-		if v := s.VolumeByUID(saved.Uid); v != nil {
-			saved.Spec = v.Spec
+func (s *State) updateSavedVolumes(snapshot *logv1.VMSnapshot) {
+	for _, saved := range snapshot.Volumes {
+		if volume := s.VolumeByUID(saved.Uid); volume != nil {
+			saved.Spec = volume.Spec
 		}
 	}
 }
 
 // checkRevertedVolumes returns a refusal unless a snapshot may replace all volumes of its VM.
-func (s *State) checkRevertedVolumes(vm *logv1.VM, p *logv1.VMSnapshot) *logv1.Response {
-	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+func (s *State) checkRevertedVolumes(vm *logv1.VM, snapshot *logv1.VMSnapshot) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+
+	// The revert would replace the file under such a VM, even if both only read the volume.
 	isOtherUser := func(other *logv1.VM, _ bool) bool {
-		return other.Uid != vm.Uid && (!other.Deallocated || other.Restore != nil)
+		mayUseFile := !other.Deallocated || other.Restore != nil
+		return other.Uid != vm.Uid && mayUseFile
 	}
 
-	for _, saved := range p.Volumes {
-		v := s.Volume(saved.Name)
+	for _, saved := range snapshot.Volumes {
+		volume := s.Volume(saved.Name)
 
-		// A user who has given up a lost disk may still want it back from a snapshot.
-		isSuccessor := v.GetOwner() == vm.Uid && v.Status.GetMade()
-		if v.GetUid() != saved.Uid && !isSuccessor {
-			return refuse(no, text.SnapshotOfOtherVolume, saved.Disk, vm.Name, p.Name)
+		// The name may belong to another volume by now, whose data must stay. The exception is the successor of a
+		// lost disk: a user who has given that disk up may still want it back from a snapshot.
+		isSuccessor := volume.GetOwner() == vm.Uid && volume.Status.GetMade()
+		if volume.GetUid() != saved.Uid && !isSuccessor {
+			return refuse(code, text.SnapshotOfOtherVolume, saved.Disk, vm.Name, snapshot.Name)
 		}
 
-		user := s.describeUser(v.Uid, isOtherUser)
+		user := s.describeUser(volume.Uid, isOtherUser)
 		if user != "" {
-			return refuse(no, text.SnapshotVolumeInUse, user, v.Name, p.Name)
+			return refuse(code, text.SnapshotVolumeInUse, user, volume.Name, snapshot.Name)
 		}
 	}
 	return nil
 }
 
 // isBeingReverted reports whether a snapshot is about to replace the file of a volume.
-func (s *State) isBeingReverted(v *logv1.ClusterVolume) bool {
-	for vm := range s.VolumeUses(v.Uid) {
-		if copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName())) {
+func (s *State) isBeingReverted(volume *logv1.ClusterVolume) bool {
+	for vm := range s.VolumeUses(volume.Uid) {
+		snapshot := s.Snapshot(vm.GetRestore().GetName())
+		if copies.IsRestoring(vm, snapshot) {
 			return true
 		}
 	}
@@ -98,27 +103,32 @@ func (s *State) isBeingReverted(v *logv1.ClusterVolume) bool {
 
 // planCloneVolumes returns the named volumes of a new clone, and adapts its own ones to the snapshot. None is
 // stored yet, and the first start fills them.
-func (tx *tx) planCloneVolumes(vm *logv1.VM, own []*logv1.ClusterVolume) (created []*logv1.ClusterVolume, _ *logv1.Response) {
+func (tx *tx) planCloneVolumes(vm *logv1.VM, own []*logv1.ClusterVolume) ([]*logv1.ClusterVolume, *logv1.Response) {
 	if vm.Restore == nil {
 		return nil, nil
 	}
+	snapshot := tx.Snapshot(vm.Restore.Name)
 
-	p := tx.Snapshot(vm.Restore.Name)
-	for _, v := range own { // a disk is larger than its spec after a rollback
-		v.Spec.SizeMib = max(v.Spec.SizeMib, savedVolume(p, v.Disk).GetSpec().GetSizeMib())
+	// After a rollback, a disk can be larger than in the spec of its VM.
+	for _, volume := range own {
+		savedMiB := savedVolume(snapshot, volume.Disk).GetSpec().GetSizeMib()
+		volume.Spec.SizeMib = max(volume.Spec.SizeMib, savedMiB)
 	}
 
+	var created []*logv1.ClusterVolume
 	for i, mount := range vm.Spec.Volumes {
 		if tx.Volume(mount.Volume) != nil {
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, mount.Volume)
 		}
 
-		v := tx.newVolume(mount.Volume, fmt.Sprintf("%s.clone-%d", vm.Uid, i), clone(savedVolume(p, mount.Disk).Spec))
-		v.Written = true
+		uid := fmt.Sprintf("%s.clone-%d", vm.Uid, i)
+		saved := savedVolume(snapshot, mount.Disk)
+		volume := tx.newVolume(mount.Volume, uid, clone(saved.Spec))
+		volume.Written = true
 		if mount.ReadOnly { // the VM would otherwise get copies of its other disks
-			v.Spec.Copies = 0
+			volume.Spec.Copies = 0
 		}
-		created = append(created, v)
+		created = append(created, volume)
 	}
 	return created, nil
 }
@@ -128,30 +138,36 @@ func (tx *tx) planCloneVolumes(vm *logv1.VM, own []*logv1.ClusterVolume) (create
 func (tx *tx) renameCloneVolumes(spec *blixardv1.VMSpec, vm string) {
 	prefix := strings.ReplaceAll(vm, ".", "-") // dots could give the form that is reserved for own volumes
 	for i, mount := range spec.Volumes {
-		mount.Volume = prefix + "-" + mount.Disk
-		if tx.Volume(mount.Volume) != nil || vmspec.ValidateName(mount.Volume) != nil {
-			mount.Volume = fmt.Sprintf("%.36s-%d-%d-%d", prefix, tx.meta.Generation, tx.index, i)
+		name := prefix + "-" + mount.Disk
+		isUsable := tx.Volume(name) == nil && vmspec.ValidateName(name) == nil
+		if !isUsable {
+			// The prefix is cut to leave room for the numbers.
+			name = fmt.Sprintf("%.36s-%s-%d", prefix, tx.uidOfEntry(), i)
 		}
+		mount.Volume = name
 	}
 }
 
 // isUnfilled reports whether a named volume waits for the first start of a clone, without which it never gets content.
-func isUnfilled(v *logv1.ClusterVolume, vm *logv1.VM) bool {
-	return vm.Restore.GetClone() && v.GetOwner() == "" && v.GetWritten() && !v.Status.GetMade()
+func isUnfilled(volume *logv1.ClusterVolume, vm *logv1.VM) bool {
+	if !vm.Restore.GetClone() || volume.GetOwner() != "" {
+		return false
+	}
+	return volume.GetWritten() && !volume.Status.GetMade()
 }
 
 // dropUnfilled removes an unfilled volume whose clone is gone. A file on the writer's host becomes an orphaned disk.
 // The mirrors are deleted if they are certainly blank, because only a session writes to them.
-func (tx *tx) dropUnfilled(v *logv1.ClusterVolume) {
-	hasHadSession := v.Replication.GetEpoch() != nil
-	if len(v.Copies) == 0 || hasHadSession {
-		tx.orphanVolume(v)
+func (tx *tx) dropUnfilled(volume *logv1.ClusterVolume) {
+	hasHadSession := volume.Replication.GetEpoch() != nil
+	if len(volume.Copies) == 0 || hasHadSession {
+		tx.orphanVolume(volume)
 		return
 	}
 
-	tx.orphanFile(v.NodeId, record.VolumeMiB(v))
-	v = clone(v)
-	v.NodeId = 0
-	v.Node = ""
-	tx.startVolumeDeletion(v)
+	tx.orphanFile(volume.NodeId, record.VolumeMiB(volume))
+	volume = clone(volume)
+	volume.NodeId = 0
+	volume.Node = ""
+	tx.startVolumeDeletion(volume)
 }

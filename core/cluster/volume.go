@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"maps"
@@ -56,8 +55,8 @@ func (s *State) Volumes(f func(*logv1.ClusterVolume) bool) { ascendRecords(s, vo
 // change them.
 func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
 	prefix := sortKey(node)
-	s.idx.VolumeOrders.Ascend(prefix, func(k, name string) bool {
-		return strings.HasPrefix(k, prefix) && f(s.Volume(name))
+	s.idx.VolumeOrders.Ascend(prefix, func(key, name string) bool {
+		return strings.HasPrefix(key, prefix) && f(s.Volume(name))
 	})
 }
 
@@ -65,8 +64,9 @@ func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
 func (s *State) VolumeUses(uid string) iter.Seq2[*logv1.VM, bool] {
 	prefix := uid + "\x00"
 	return func(yield func(*logv1.VM, bool) bool) {
-		s.idx.VolumeUsers.Ascend(prefix, func(k string, readOnly bool) bool {
-			return strings.HasPrefix(k, prefix) && yield(s.VMByUID(k[len(prefix):]), readOnly)
+		s.idx.VolumeUsers.Ascend(prefix, func(key string, readOnly bool) bool {
+			vmUID, isOfVolume := strings.CutPrefix(key, prefix)
+			return isOfVolume && yield(s.VMByUID(vmUID), readOnly)
 		})
 	}
 }
@@ -82,111 +82,150 @@ func noVolume(name string) *logv1.Response {
 }
 
 func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
-	if err := vmspec.ValidateVolume(op.Name, op.Spec); err != nil {
-		return &logv1.Response{Error: err}
-	}
-	if op.Beside != nil {
-		if err := vmspec.ValidateVM("a", op.Beside); err != nil {
-			return &logv1.Response{Error: err}
-		}
-	}
-	if old := tx.Volume(op.Name); old != nil {
-		if old.Deleting {
-			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeStillDeleting, op.Name, old.Status.GetMessage())
-		}
-		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, op.Name)
+	if resp := tx.checkCreateVolume(op); resp != nil {
+		return resp
 	}
 
-	v := tx.newVolume(op.Name, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), clone(op.Spec))
-	v.Written = op.Written
-	if v.Spec.Copies > 1 {
-		if resp := tx.checkCopyCount(v.Spec.Copies); resp != nil {
+	volume := tx.newVolume(op.Name, tx.uidOfEntry(), clone(op.Spec))
+	volume.Written = op.Written
+	if volume.Spec.Copies > 1 {
+		if resp := tx.checkCopyCount(volume.Spec.Copies); resp != nil {
 			return resp
 		}
-		v.Replication = &logv1.Replication{}
-		v.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+		volume.Replication = &logv1.Replication{}
+		volume.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 	}
 
-	var node *logv1.Node
-	switch {
-	case op.Host != "":
-		node = tx.NodeByName(op.Host)
-		switch {
-		case node == nil:
-			return noNode(op.Host)
-		case node.Host.GetFacts() == nil:
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeHostUnready, op.Host)
-		}
-		if resp := tx.checkDiskSpace(node, record.VolumeMiB(v)); resp != nil {
-			return resp
-		}
-	case op.Written:
-		node = tx.hostForVolume(v, op.Beside)
-		if node == nil {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, record.VolumeMiB(v))
-		}
+	node, resp := tx.firstHostOfVolume(volume, op)
+	if resp != nil {
+		return resp
 	}
 
 	if node != nil {
 		node = copyNode(node)
-		tx.bindVolume(v, node)
+		tx.bindVolume(volume, node)
 		tx.putRecord(nodeKey(node.Id), node)
 	}
-	tx.putRecord(volumeKey(v.Name), v)
-	tx.addSessionItem(&logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
-	tx.addEvent(vocab.EventVolumeCreated, "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
-	return volumeResponse(v)
+	tx.putRecord(volumeKey(volume.Name), volume)
+	tx.addSessionItem(&logv1.SessionItem{Volume: volume.Name, Uid: volume.Uid})
+	tx.addEvent(vocab.EventVolumeCreated, "", volume.Node, text.VolumeCreated.With(volume.Name, volume.Spec.SizeMib))
+	return volumeResponse(volume)
+}
+
+// checkCreateVolume refuses a request that is invalid, or whose name is taken.
+func (s *State) checkCreateVolume(op *logv1.CreateVolumeOp) *logv1.Response {
+	if err := vmspec.ValidateVolume(op.Name, op.Spec); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	if op.Beside != nil {
+		const anyValidName = "a" // the request has only the spec of the VM
+		if err := vmspec.ValidateVM(anyValidName, op.Beside); err != nil {
+			return &logv1.Response{Error: err}
+		}
+	}
+
+	old := s.Volume(op.Name)
+	if old == nil {
+		return nil
+	}
+	if old.Deleting {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeStillDeleting, op.Name, old.Status.GetMessage())
+	}
+	return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, op.Name)
+}
+
+// firstHostOfVolume returns the host of a new volume, or a refusal. Both are nil if the volume waits for its first VM.
+func (s *State) firstHostOfVolume(volume *logv1.ClusterVolume, op *logv1.CreateVolumeOp) (*logv1.Node, *logv1.Response) {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+
+	if op.Host != "" {
+		node := s.NodeByName(op.Host)
+		if node == nil {
+			return nil, noNode(op.Host)
+		}
+		if node.Host.GetFacts() == nil {
+			return nil, refuse(code, text.VolumeHostUnready, op.Host)
+		}
+		if resp := s.checkDiskSpace(node, record.VolumeMiB(volume)); resp != nil {
+			return nil, resp
+		}
+		return node, nil
+	}
+
+	// A client will upload the content, so the volume needs a host at once.
+	if op.Written {
+		node := s.hostForVolume(volume, op.Beside)
+		if node == nil {
+			return nil, refuse(code, text.NoRoomForVolume, record.VolumeMiB(volume))
+		}
+		return node, nil
+	}
+	return nil, nil
 }
 
 // hostForVolume returns the emptiest host that fits a volume and, if beside is not nil, a VM with
 // that spec. The result is nil if none does.
-func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *blixardv1.VMSpec) *logv1.Node {
-	n := schedule.Need{}
+func (s *State) hostForVolume(volume *logv1.ClusterVolume, beside *blixardv1.VMSpec) *logv1.Node {
+	need := schedule.Need{}
 	if beside != nil {
-		if spec, resp := s.resolveContainer(beside, nil); resp == nil {
-			beside = spec
+		// If the image can't be resolved, the spec as it is written serves as an estimate.
+		if resolved, resp := s.resolveContainer(beside, nil); resp == nil {
+			beside = resolved
 		}
 		beside = s.withDefaults(beside)
-		n = s.specNeed(beside)
-		n.DiskMiB += s.ownDisksMiB(beside)
+		need = s.specNeed(beside)
+		need.DiskMiB += s.ownDisksMiB(beside)
 	}
-	n.DiskMiB += record.VolumeMiB(v)
+	need.DiskMiB += record.VolumeMiB(volume)
 
-	for h := range s.emptiestFirst(n) {
-		fits := h.Used.DiskMiB+n.DiskMiB <= h.Capacity.DiskMiB
-		if beside != nil {
-			fits = len(schedule.Obstacles(nil, h, n)) == 0
+	fits := func(host *schedule.Host) bool {
+		if beside == nil { // a volume alone needs only space
+			return host.Used.DiskMiB+need.DiskMiB <= host.Capacity.DiskMiB
 		}
-		if fits {
-			return s.Node(h.ID)
+		return len(schedule.Obstacles(nil, host, need)) == 0
+	}
+	for host := range s.emptiestFirst(need) {
+		if fits(host) {
+			return s.Node(host.ID)
 		}
 	}
 	return nil
 }
 
-// checkDiskSpace returns a refusal unless the host has more MiB of unreserved disk space.
-func (s *State) checkDiskSpace(n *logv1.Node, more uint64) *logv1.Response {
-	h := placement.LoadOf(n, s.vcpuOvercommit())
-	free := h.Capacity.DiskMiB - min(h.Used.DiskMiB, h.Capacity.DiskMiB)
-	if more <= free {
+// checkDiskSpace returns a refusal unless a host has neededMiB of unreserved disk space.
+func (s *State) checkDiskSpace(node *logv1.Node, neededMiB uint64) *logv1.Response {
+	load := placement.LoadOf(node, s.vcpuOvercommit())
+	freeMiB := unreservedDiskMiB(load.Capacity.DiskMiB, load.Used.DiskMiB)
+	if neededMiB <= freeMiB {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotEnoughDisk, n.Name, free, more)
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotEnoughDisk, node.Name, freeMiB, neededMiB)
 }
 
-// bindVolume binds a volume to a host and reserves its space. The caller must store the modified v
-// and node.
-func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
-	v.NodeId = node.Id
-	v.Node = node.Name
-	v.OvercommitMilli = tx.bindingOvercommit(v)
-	tx.raiseEpoch(v)
-
-	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_MAKING, Message: text.VolumeNotMade.With(node.Name)}
-	if v.Written && v.Owner == "" {
-		v.Status.Message = text.VolumeNotArrived.With(node.Name)
+// unreservedDiskMiB returns the free space of a host. Existing files may reserve more than its capacity.
+func unreservedDiskMiB(capacityMiB, reservedMiB uint64) uint64 {
+	if reservedMiB > capacityMiB {
+		return 0
 	}
-	record.ReserveDisk(node, int64(record.VolumeMiB(v)))
+	return capacityMiB - reservedMiB
+}
+
+// bindVolume binds a volume to a host and reserves its space. The caller must store the modified volume
+// and node.
+func (tx *tx) bindVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
+	volume.NodeId = node.Id
+	volume.Node = node.Name
+	volume.OvercommitMilli = tx.bindingOvercommit(volume)
+	tx.raiseEpoch(volume)
+
+	message := text.VolumeNotMade.With(node.Name)
+	awaitsContent := volume.Written && volume.Owner == ""
+	if awaitsContent {
+		message = text.VolumeNotArrived.With(node.Name)
+	}
+	volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_MAKING, Message: message}
+
+	record.ReserveDisk(node, int64(record.VolumeMiB(volume)))
 }
 
 // raiseEpoch orders the writer of v to store a newer label, so that a restored cluster can tell its file from all earlier ones.
@@ -196,93 +235,117 @@ func (tx *tx) raiseEpoch(v *logv1.ClusterVolume) {
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
-	v, resp := tx.changeableVolume(op.Name)
-	switch {
-	case resp != nil:
+	old, resp := tx.changeableVolume(op.Name)
+	if resp != nil {
 		return resp
-	case op.SizeMib == v.Spec.SizeMib:
-		return volumeResponse(v)
-	case op.SizeMib < v.Spec.SizeMib:
-		return &logv1.Response{Error: text.Invalid("size_bytes", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
-	case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, v.Name, v.Status.Message)
-	case record.IsVolumeMigrating(v):
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
-	if err := vmspec.ValidateVolume(v.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
+
+	switch {
+	case op.SizeMib == old.Spec.SizeMib:
+		return volumeResponse(old)
+	case op.SizeMib < old.Spec.SizeMib:
+		return &logv1.Response{Error: text.Invalid("size_bytes", text.VolumeShrinks, old.Name, old.Spec.SizeMib, op.SizeMib)}
+	case isLost(old):
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, old.Name, old.Status.Message)
+	case record.IsVolumeMigrating(old):
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, old.Name)
+	}
+	if err := vmspec.ValidateVolume(old.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
 		return &logv1.Response{Error: err}
 	}
 
-	e := tx.copySite().Edit(v)
-	if resp := tx.growCopies(e, op.SizeMib); resp != nil {
+	edit := tx.copySite().Edit(old)
+	if resp := tx.growCopies(edit, op.SizeMib); resp != nil {
 		return resp
 	}
-	next := e.Volume
-	tx.storeEdit(e)
-	tx.notifyVolumeUsers(next)
-	tx.addEvent(vocab.EventVolumeGrown, "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
-	return volumeResponse(next)
+
+	grown := edit.Volume
+	tx.storeEdit(edit)
+	tx.notifyVolumeUsers(grown)
+	tx.addEvent(vocab.EventVolumeGrown, "", grown.Node, text.VolumeGrown.With(old.Name, old.Spec.SizeMib, grown.Spec.SizeMib))
+	return volumeResponse(grown)
 }
 
 // notifyVolumeUsers resends the assignments of the placed VMs that hold a changed volume.
-func (tx *tx) notifyVolumeUsers(v *logv1.ClusterVolume) {
-	var list []*logv1.VM
-	for vm := range tx.VolumeUses(v.Uid) {
-		if vm.Placement != nil {
-			list = append(list, vm)
+func (tx *tx) notifyVolumeUsers(volume *logv1.ClusterVolume) {
+	for _, vm := range tx.holdersOf(volume) {
+		if vm.Placement == nil {
+			continue
 		}
-	}
-	for _, vm := range list {
-		tx.putAssignment(copyVM(vm), copyNode(tx.Node(vm.Placement.NodeId)))
+
+		host := copyNode(tx.Node(vm.Placement.NodeId))
+		tx.putAssignment(copyVM(vm), host)
 	}
 }
 
 func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
-	v := tx.Volume(op.Name)
-	if v == nil || (op.Uid != "" && op.Uid != v.Uid) {
+	volume := tx.Volume(op.Name)
+	if volume == nil {
 		return noVolume(op.Name)
 	}
-	if v.Deleting {
-		return volumeResponse(v)
+	if op.Uid != "" && op.Uid != volume.Uid { // the client means an earlier volume with this name
+		return noVolume(op.Name)
 	}
-	if by := tx.otherUser(v, ""); by != "" {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, by, v.Name)
+
+	if volume.Deleting {
+		return volumeResponse(volume)
 	}
-	return volumeResponse(tx.startVolumeDeletion(v))
+	if user := tx.otherUser(volume, ""); user != "" {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, user, volume.Name)
+	}
+
+	deleting := tx.startVolumeDeletion(volume)
+	return volumeResponse(deleting)
+}
+
+// deleteVolumeIfUnused orders the deletion of the volume with a uid, if it still exists and no VM holds it.
+func (tx *tx) deleteVolumeIfUnused(uid string) {
+	volume := tx.VolumeByUID(uid)
+	if volume == nil || volume.Deleting {
+		return
+	}
+	if tx.otherUser(volume, "") == "" {
+		tx.startVolumeDeletion(volume)
+	}
 }
 
 // startVolumeDeletion orders the deletion of an unused volume and its copies, and returns the
 // updated record.
-func (tx *tx) startVolumeDeletion(v *logv1.ClusterVolume) *logv1.ClusterVolume {
-	v = clone(v)
-	v.Deleting = true
-	v.OrderRevision = tx.index
-	v.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
-	v.Status.Message = text.HostIsDeletingIt.With(v.Node)
-	tx.removeCopies(v)
-	if n := tx.Node(v.NodeId); n.GetHost() == nil {
-		tx.dropVolume(v, nil)
-		return v
+func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume) *logv1.ClusterVolume {
+	volume := clone(old)
+	volume.Deleting = true
+	volume.OrderRevision = tx.index
+	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
+	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
+	tx.removeCopies(volume)
+
+	// If the volume is unbound or its host was removed, there is no report to wait for.
+	if tx.Node(volume.NodeId).GetHost() == nil {
+		tx.dropVolume(volume, nil)
+		return volume
 	}
-	tx.putRecord(volumeKey(v.Name), v)
-	return v
+
+	tx.putRecord(volumeKey(volume.Name), volume)
+	return volume
 }
 
 // dropVolume releases a deleted volume that is gone from its host. The record stays until all copies
 // are gone too. If node is not nil, its allocation is reduced and the caller stores it.
-func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
+func (tx *tx) dropVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 	if node != nil {
-		record.ReserveDisk(node, -int64(record.VolumeMiB(v)))
+		record.ReserveDisk(node, -int64(record.VolumeMiB(volume)))
 	}
-	if len(v.Copies) > 0 {
-		v = clone(v)
-		v.NodeId = 0
-		v.Node = ""
-		v.Status.Message = text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
-		tx.putRecord(volumeKey(v.Name), v)
+	if len(volume.Copies) == 0 {
+		tx.forgetVolume(volume)
 		return
 	}
-	tx.forgetVolume(v)
+
+	awaitedHost := tx.Node(volume.Copies[0].NodeId)
+	volume = clone(volume)
+	volume.NodeId = 0
+	volume.Node = ""
+	volume.Status.Message = text.CopiesToDelete.With(awaitedHost.GetName())
+	tx.putRecord(volumeKey(volume.Name), volume)
 }
 
 // forgetVolume drops the record of a volume whose files are deleted.
@@ -352,61 +415,101 @@ func (s *State) describeUser(volumeUID string, matches func(vm *logv1.VM, readOn
 	return ""
 }
 
-// holdVolumes sets vm.Volumes from the VM's spec, or returns a refusal. A placed VM also keeps the
-// holds of earlier specs, marked as Leaving, because it may still run with them.
+// holdVolumes sets vm.Volumes from the VM's spec, or returns a refusal. unstored are the volumes that the entry is
+// about to create.
 func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *logv1.Response {
-	find := func(name string) *logv1.ClusterVolume {
-		if i := slices.IndexFunc(unstored, func(v *logv1.ClusterVolume) bool { return v.Name == name }); i >= 0 {
-			return unstored[i]
-		}
-		return s.Volume(name)
+	holds, resp := s.holdsOfMounts(vm, unstored)
+	if resp != nil {
+		return resp
 	}
-
-	var list []*logv1.VolumeHold
-	var anchor *logv1.ClusterVolume // an earlier volume of the spec that determines the host
-	for i, m := range vm.Spec.GetVolumes() {
-		v := find(m.Volume)
-		field := fmt.Sprintf("spec.volumes[%d]", i)
-		if v == nil {
-			return refuseField(field, text.SpecVolumeNotFound, m.Volume)
-		}
-
-		getsCopy := v.Replication != nil && !m.ReadOnly // beside the other volumes
-		determinesHost := v.NodeId != 0 && !getsCopy
-		switch {
-		case v.Deleting:
-			return refuseField(field, text.VolumeDeleting, v.Name)
-		case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
-			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
-		case s.blockingUser(v.Uid, vm, m.ReadOnly) != "":
-			return refuseField(field, text.VolumeWritten, s.blockingUser(v.Uid, vm, m.ReadOnly), v.Name)
-		case anchor != nil && determinesHost && v.NodeId != anchor.NodeId:
-			return refuseField(field, text.VolumesApart, anchor.Name, anchor.Node, v.Name, v.Node)
-		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2):
-			return refuseField(field, text.Qcow2Unsupported, v.Name)
-		case getsCopy && !vmspec.Supports(vm.Spec, vmspec.Copies):
-			return refuseField(field, text.CopiesUnsupported, v.Name)
-		}
-
-		if determinesHost {
-			anchor = v
-		}
-		list = append(list, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid, ReadOnly: m.ReadOnly})
-	}
-
 	for _, disk := range vmspec.OwnDisks(vm.Spec) {
-		v := find(vmspec.OwnVolumeName(vm, disk.Name))
-		list = append(list, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid, OwnDisk: disk.Name})
+		volume := s.storedOrPlannedVolume(vmspec.OwnVolumeName(vm, disk.Name), unstored)
+		holds = append(holds, &logv1.VolumeHold{Volume: volume.Name, Uid: volume.Uid, OwnDisk: disk.Name})
 	}
 
-	for _, h := range vm.Volumes {
-		covered := slices.ContainsFunc(list, func(n *logv1.VolumeHold) bool { return n.Uid == h.Uid && (!n.ReadOnly || h.ReadOnly) })
-		if vm.Placement != nil && !vm.Deallocated && !covered {
-			list = append(list, &logv1.VolumeHold{Volume: h.Volume, Uid: h.Uid, ReadOnly: h.ReadOnly, OwnDisk: h.OwnDisk, Leaving: true})
+	// The guest may still run with an earlier spec. If its volumes were released now, one could get a second writer.
+	mayRunEarlierSpec := vm.Placement != nil && !vm.Deallocated
+	if mayRunEarlierSpec {
+		holds = appendLeavingHolds(holds, vm.Volumes)
+	}
+
+	vm.Volumes = holds
+	return nil
+}
+
+// holdsOfMounts returns the holds for the named volumes in the spec of a VM, or a refusal.
+func (s *State) holdsOfMounts(vm *logv1.VM, unstored []*logv1.ClusterVolume) ([]*logv1.VolumeHold, *logv1.Response) {
+	var holds []*logv1.VolumeHold
+	var anchor *logv1.ClusterVolume // an earlier volume of the spec that determines the host
+	for i, mount := range vm.Spec.GetVolumes() {
+		field := fmt.Sprintf("spec.volumes[%d]", i)
+		volume := s.storedOrPlannedVolume(mount.Volume, unstored)
+		switch {
+		case volume == nil:
+			return nil, refuseField(field, text.SpecVolumeNotFound, mount.Volume)
+		case volume.Deleting:
+			return nil, refuseField(field, text.VolumeDeleting, volume.Name)
+		case isLost(volume):
+			return nil, refuseField(field, text.VolumeLost, volume.Name, volume.Status.Message)
+		}
+		if user := s.blockingUser(volume.Uid, vm, mount.ReadOnly); user != "" {
+			return nil, refuseField(field, text.VolumeWritten, user, volume.Name)
+		}
+
+		// The VM needs all its volumes on one host. A replicated volume that it writes gets a copy beside the others.
+		getsCopy := volume.Replication != nil && !mount.ReadOnly
+		determinesHost := volume.NodeId != 0 && !getsCopy
+		if determinesHost {
+			if anchor != nil && volume.NodeId != anchor.NodeId {
+				return nil, refuseField(field, text.VolumesApart, anchor.Name, anchor.Node, volume.Name, volume.Node)
+			}
+			anchor = volume
+		}
+
+		isQcow2 := volume.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+		if isQcow2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2) {
+			return nil, refuseField(field, text.Qcow2Unsupported, volume.Name)
+		}
+		if getsCopy && !vmspec.Supports(vm.Spec, vmspec.Copies) {
+			return nil, refuseField(field, text.CopiesUnsupported, volume.Name)
+		}
+
+		holds = append(holds, &logv1.VolumeHold{Volume: volume.Name, Uid: volume.Uid, ReadOnly: mount.ReadOnly})
+	}
+	return holds, nil
+}
+
+// storedOrPlannedVolume returns the volume with a name from unstored or else from the state, or nil.
+func (s *State) storedOrPlannedVolume(name string, unstored []*logv1.ClusterVolume) *logv1.ClusterVolume {
+	for _, volume := range unstored {
+		if volume.Name == name {
+			return volume
 		}
 	}
-	vm.Volumes = list
-	return nil
+	return s.Volume(name)
+}
+
+// appendLeavingHolds appends those of the earlier holds that holds does not cover, marked as Leaving.
+func appendLeavingHolds(holds, earlier []*logv1.VolumeHold) []*logv1.VolumeHold {
+	for _, old := range earlier {
+		// A hold for reading does not cover one for writing.
+		coversOld := func(hold *logv1.VolumeHold) bool {
+			isWeaker := hold.ReadOnly && !old.ReadOnly
+			return hold.Uid == old.Uid && !isWeaker
+		}
+		if slices.ContainsFunc(holds, coversOld) {
+			continue
+		}
+
+		holds = append(holds, &logv1.VolumeHold{
+			Volume:   old.Volume,
+			Uid:      old.Uid,
+			ReadOnly: old.ReadOnly,
+			OwnDisk:  old.OwnDisk,
+			Leaving:  true,
+		})
+	}
+	return holds
 }
 
 // dropOldHolds releases the volumes that vm holds only for earlier specs, which no longer run.
@@ -416,12 +519,15 @@ func dropOldHolds(vm *logv1.VM) {
 
 // bindVolumes binds the VM's unbound volumes to its host. The caller must store the modified node.
 func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
-	for _, v := range tx.HeldVolumes(vm) {
-		if v.NodeId == 0 && v.Search == nil {
-			v = clone(v)
-			tx.bindVolume(v, node)
-			tx.putRecord(volumeKey(v.Name), v)
+	for _, volume := range tx.HeldVolumes(vm) {
+		// A searched volume has no host either, but binding it would create an empty file in place of its data.
+		if volume.NodeId != 0 || volume.Search != nil {
+			continue
 		}
+
+		volume = clone(volume)
+		tx.bindVolume(volume, node)
+		tx.putRecord(volumeKey(volume.Name), volume)
 	}
 }
 
@@ -432,99 +538,119 @@ func (tx *tx) bindVolumesTo(vm *logv1.VM, id uint64) {
 	tx.putRecord(nodeKey(id), node)
 }
 
-// addVolumeNeeds restricts n to the hosts of the volumes in a VM's spec. The space that they don't reserve yet is
-// added to n, and returned. With mayMove, the VM may also go to the in-sync copies that no other VM uses.
-func (s *State) addVolumeNeeds(n *schedule.Need, vm *logv1.VM, mayMove bool) (mib uint64) {
-	for _, m := range vm.Spec.GetVolumes() {
-		v := s.Volume(m.Volume)
-		if v == nil { // holdVolumes refuses all but the new volumes of an image
-			mib += record.SparseMiB(record.ImageVolumeMiB(vm.Spec, m), s.diskOvercommit())
+// addVolumeNeeds restricts need to the hosts of the volumes in a VM's spec. The space that they don't reserve yet is
+// added to need, and returned. With mayMove, the VM may also go to the in-sync copies that no other VM uses.
+func (s *State) addVolumeNeeds(need *schedule.Need, vm *logv1.VM, mayMove bool) (mib uint64) {
+	for _, mount := range vm.Spec.GetVolumes() {
+		volume := s.Volume(mount.Volume)
+		if volume == nil { // a new volume of the image, because holdVolumes refuses all other unknown names
+			mib += record.SparseMiB(record.ImageVolumeMiB(vm.Spec, mount), s.diskOvercommit())
 			continue
 		}
-		mib += s.addLocation(n, vm, v, mayMove)
-		addVolumeWants(n, v, m.ReadOnly)
+		mib += s.addLocation(need, vm, volume, mayMove)
+		addVolumeWants(need, volume, mount.ReadOnly)
 	}
 
 	for _, disk := range vmspec.OwnDisks(vm.Spec) {
-		v := s.ownVolume(vm, disk.Name)
-		if v == nil {
+		const readOnly = false
+		volume := s.ownVolume(vm, disk.Name)
+		if volume == nil { // not stored yet
 			mib += record.SparseMiB(disk.SizeMiB, s.ownOvercommit(vm.Spec, disk.Name))
 			continue
 		}
-		mib += s.addLocation(n, vm, v, mayMove)
-		addVolumeWants(n, v, false)
+		mib += s.addLocation(need, vm, volume, mayMove)
+		addVolumeWants(need, volume, readOnly)
 	}
 
-	n.DiskMiB += mib
+	need.DiskMiB += mib
 	return mib
 }
 
-// addLocation is addVolumeNeeds for one volume, but only returns the space.
-func (s *State) addLocation(n *schedule.Need, vm *logv1.VM, v *logv1.ClusterVolume, mayMove bool) (mib uint64) {
-	if v.NodeId == 0 {
-		return record.SparseMiB(v.Spec.SizeMib, s.bindingOvercommit(v))
+// addLocation restricts need to the hosts of one volume, as addVolumeNeeds does. It returns the space that the volume
+// does not reserve yet, and does not add that to need.
+func (s *State) addLocation(need *schedule.Need, vm *logv1.VM, volume *logv1.ClusterVolume, mayMove bool) (mib uint64) {
+	// An unbound volume is created on whichever host the VM gets.
+	if volume.NodeId == 0 {
+		return record.SparseMiB(volume.Spec.SizeMib, s.bindingOvercommit(volume))
 	}
 
 	// A placed VM that moves takes its plain disks along, or gets new ones.
-	needsNoCopy := isPlainDisk(v) || (v.Owner != "" && record.AllowsNewDisks(vm))
-	if mayMove && vm.Placement != nil && needsNoCopy {
-		return record.FullMiB(v)
+	leavesHost := mayMove && vm.Placement != nil
+	mayBeReplaced := volume.Owner != "" && record.AllowsNewDisks(vm)
+	if leavesHost && (isPlainDisk(volume) || mayBeReplaced) {
+		return record.FullMiB(volume)
 	}
 
-	what := text.VolumeNamed.With(v.Name)
-	if v.Owner != "" {
-		what = text.DiskNamed.With(v.Disk)
+	what := text.VolumeNamed.With(volume.Name)
+	if volume.Owner != "" {
+		what = text.DiskNamed.With(volume.Disk)
 	}
+
+	mayUseAnyCopy := volume.Replication != nil && mayMove && !s.isOpenByOther(volume, vm)
 	switch {
-	case v.Replication != nil && mayMove && !s.isOpenByOther(v, vm):
+	case mayUseAnyCopy:
 		local := schedule.Local{What: what}
-		copy(local.Copies[:], s.nextHosts(vm, v))
-		n.Local = append(n.Local, local)
+		copy(local.Copies[:], s.nextHosts(vm, volume))
+		need.Local = append(need.Local, local)
 	default:
-		n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: what, Where: v.Node})
+		need.Local = append(need.Local, schedule.Local{Host: volume.NodeId, What: what, Where: volume.Node})
 	}
 
-	if vm.Deallocated && !mayMove { // a writable layer stays idle
+	// An idle writable layer reserves less than its full size, and needs the rest only when its VM starts.
+	staysIdle := vm.Deallocated && !mayMove
+	if staysIdle {
 		return 0
 	}
-	return record.FullMiB(v) - record.VolumeMiB(v)
+	return record.FullMiB(volume) - record.VolumeMiB(volume)
 }
 
 // nextHosts returns the hosts on which the next instance of a VM can open a replicated volume.
-func (s *State) nextHosts(vm *logv1.VM, v *logv1.ClusterVolume) []uint64 {
-	hosts := s.copySite().Startable(v)
+func (s *State) nextHosts(vm *logv1.VM, volume *logv1.ClusterVolume) []uint64 {
+	hosts := s.copySite().Startable(volume)
 	if vm.Placement == nil {
 		return hosts
 	}
 
 	// A retiring mirror may be gone by the time that the VM has left its host.
-	return slices.DeleteFunc(hosts, func(id uint64) bool { return copies.On(v, id).GetMirror().GetRetiring() })
+	isRetiring := func(host uint64) bool { return copies.On(volume, host).GetMirror().GetRetiring() }
+	return slices.DeleteFunc(hosts, isRetiring)
 }
 
-// addVolumeWants adds the capabilities that a hypervisor needs for a volume to n.
-func addVolumeWants(n *schedule.Need, v *logv1.ClusterVolume, readOnly bool) {
-	if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.Contains(n.Wants, vmspec.WantQcow2) {
-		n.Wants = append(n.Wants, vmspec.WantQcow2)
+// addVolumeWants adds the capabilities that a hypervisor needs for a volume to need.
+func addVolumeWants(need *schedule.Need, volume *logv1.ClusterVolume, readOnly bool) {
+	isQcow2 := volume.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+	if isQcow2 && !slices.Contains(need.Wants, vmspec.WantQcow2) {
+		need.Wants = append(need.Wants, vmspec.WantQcow2)
 	}
-	if v.Replication != nil && !readOnly && !slices.Contains(n.Wants, vmspec.WantCopies) {
-		n.Wants = append(n.Wants, vmspec.WantCopies)
+
+	// A volume stays replicated with one copy too, until its replication has ended.
+	if volume.Replication == nil {
+		return
 	}
-	if v.Replication != nil && n.Nix { // also with one copy, until the replication has ended
-		n.DiskFiles = true
+	if !readOnly && !slices.Contains(need.Wants, vmspec.WantCopies) {
+		need.Wants = append(need.Wants, vmspec.WantCopies)
+	}
+	if need.Nix {
+		need.DiskFiles = true
 	}
 }
 
-// isOpenByOther reports whether a VM other than vm, which may be nil, holds a volume on a host.
-// A VM that has lost its host takes a replicated volume from idle ones. Any unplaced VM does so from those that the volume has left.
-func (s *State) isOpenByOther(v *logv1.ClusterVolume, vm *logv1.VM) bool {
-	for other := range s.VolumeUses(v.Uid) {
+// isOpenByOther reports whether a VM other than vm, which may be nil, keeps a volume on its present host.
+func (s *State) isOpenByOther(volume *logv1.ClusterVolume, vm *logv1.VM) bool {
+	isUnplaced := vm != nil && vm.Placement == nil
+	for other := range s.VolumeUses(volume.Uid) {
 		if other.Uid == vm.GetUid() || other.Placement == nil {
 			continue
 		}
+		if !other.Deallocated {
+			return true
+		}
 
-		isUnplaced := vm != nil && vm.Placement == nil
-		takesFromIdle := isUnplaced && (vm.HostLoss != nil || other.Placement.GetNodeId() != v.NodeId)
-		if !other.Deallocated || !takesFromIdle {
+		// The other VM is idle. It gives way only to an unplaced VM, and only if that VM has lost its host or
+		// if the volume has left the host of the idle VM already.
+		hasVolumeLeft := other.Placement.GetNodeId() != volume.NodeId
+		givesWay := isUnplaced && (vm.HostLoss != nil || hasVolumeLeft)
+		if !givesWay {
 			return true
 		}
 	}
@@ -534,18 +660,32 @@ func (s *State) isOpenByOther(v *logv1.ClusterVolume, vm *logv1.VM) bool {
 // volumeConfigs returns the volumes for a VM's assignment on node. fallback is the spec that starts if the newest one
 // is not built, or nil.
 func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMSpec) (list []*logv1.VolumeConfig) {
-	for _, m := range vm.Spec.GetVolumes() {
-		if v := s.Volume(m.Volume); v != nil {
-			list = append(list, &logv1.VolumeConfig{Volume: s.orderOn(v, node), Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit})
+	for _, mount := range vm.Spec.GetVolumes() {
+		volume := s.Volume(mount.Volume)
+		if volume == nil {
+			continue
 		}
+		list = append(list, &logv1.VolumeConfig{
+			Volume:   s.orderOn(volume, node),
+			Disk:     mount.Disk,
+			ReadOnly: mount.ReadOnly,
+			Limit:    mount.Limit,
+		})
 	}
 
+	// The own disks are those of the newest spec, and those that only the fallback still has.
 	for _, hold := range vm.Volumes {
 		isUsed := !hold.Leaving || bootspec.HasOwnDisk(fallback, hold.OwnDisk)
-		if hold.OwnDisk != "" && isUsed {
-			v := s.Volume(hold.Volume)
-			list = append(list, &logv1.VolumeConfig{Volume: s.orderOn(v, node), Disk: hold.OwnDisk, Directory: s.directoryBefore(vm, v)})
+		if hold.OwnDisk == "" || !isUsed {
+			continue
 		}
+
+		volume := s.Volume(hold.Volume)
+		list = append(list, &logv1.VolumeConfig{
+			Volume:    s.orderOn(volume, node),
+			Disk:      hold.OwnDisk,
+			Directory: s.directoryBefore(vm, volume),
+		})
 	}
 	return list
 }
@@ -559,22 +699,32 @@ func (s *State) orderOn(v *logv1.ClusterVolume, node uint64) *logv1.VolumeOrder 
 }
 
 // volumeOrder returns the order for the writer of a volume.
-func (s *State) volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
+func (s *State) volumeOrder(volume *logv1.ClusterVolume) *logv1.VolumeOrder {
 	order := &logv1.VolumeOrder{
-		Uid: v.Uid, Name: v.Name, Owner: v.Owner, Disk: v.Disk, Copy: v.Copy,
-		Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, OvercommitMilli: v.OvercommitMilli,
-		Remove: v.Deleting, Written: v.Written, Made: v.Status.GetMade(), TakeOver: v.TakeOver,
+		Uid:             volume.Uid,
+		Name:            volume.Name,
+		Owner:           volume.Owner,
+		Disk:            volume.Disk,
+		Copy:            volume.Copy,
+		Format:          volume.Spec.Format,
+		SizeMib:         volume.Spec.SizeMib,
+		OvercommitMilli: volume.OvercommitMilli,
+		Remove:          volume.Deleting,
+		Written:         volume.Written,
+		Made:            volume.Status.GetMade(), // so that the host never creates an empty file in place of a lost one
+		TakeOver:        volume.TakeOver,
 	}
-	if v.Replication != nil {
-		order.Replication = s.replicationOrder(v, v.NodeId)
+	if volume.Replication != nil {
+		order.Replication = s.replicationOrder(volume, volume.NodeId)
 		return order
 	}
 
-	order.Epoch = v.Epoch
-	order.Members = []*logv1.CopyID{{NodeId: v.NodeId, Copy: v.Copy}}
-	for _, c := range v.Copies {
-		if c.Arriving && !c.Removing {
-			order.Members = append(order.Members, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy})
+	// The label of the file names the target of a move too, so that a restored cluster knows where a newer file may be.
+	order.Epoch = volume.Epoch
+	order.Members = []*logv1.CopyID{{NodeId: volume.NodeId, Copy: volume.Copy}}
+	for _, other := range volume.Copies {
+		if other.Arriving && !other.Removing {
+			order.Members = append(order.Members, &logv1.CopyID{NodeId: other.NodeId, Copy: other.Copy})
 		}
 	}
 	return order
@@ -582,13 +732,13 @@ func (s *State) volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
 
 // VolumeOrders returns the orders for all volumes of a host, and the revision of the newest one.
 func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.VolumeOrder) {
-	s.VolumesOn(node, func(v *logv1.ClusterVolume) bool {
-		list = append(list, s.volumeOrder(v))
+	s.VolumesOn(node, func(volume *logv1.ClusterVolume) bool {
+		list = append(list, s.volumeOrder(volume))
 		return true
 	})
-	s.CopiesOn(node, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
-		if !isOldCopy(c) { // the old copy of a migration needs no order until it is removed
-			list = append(list, s.copyOrder(v, c))
+	s.CopiesOn(node, func(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
+		if !isOldCopy(hostCopy) { // the old copy of a migration needs no order until it is removed
+			list = append(list, s.copyOrder(volume, hostCopy))
 		}
 		return true
 	})
@@ -597,16 +747,20 @@ func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.Volume
 
 // VolumeRevision returns the revision of the newest order for a host's volumes.
 func (s *State) VolumeRevision(node uint64) (revision uint64) {
-	s.idx.VolumeOrders.Descend(sortKey(node+1), func(k, name string) bool {
-		if strings.HasPrefix(k, sortKey(node)) {
+	// The index is sorted by host and then by revision, so the newest order is the last key before the next host.
+	s.idx.VolumeOrders.Descend(sortKey(node+1), func(key, name string) bool {
+		if strings.HasPrefix(key, sortKey(node)) {
 			revision = s.Volume(name).OrderRevision
 		}
 		return false
 	})
-	s.CopiesOn(node, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
-		revision = max(revision, c.OrderRevision)
+
+	s.CopiesOn(node, func(_ *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
+		revision = max(revision, hostCopy.OrderRevision)
 		return true
 	})
+
+	// Withdrawing an order changes the list too, but leaves no record of a volume.
 	return max(revision, s.Node(node).GetHost().GetWithdrawnRevision())
 }
 
@@ -618,266 +772,362 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 
 // UnrecordedVolumesAt is UnrecordedVolumes at a later logged time, at which the checkpoint of a session may be due.
 func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now uint64) *logv1.VolumeNews {
-	h := s.Node(node).GetHost()
-	if inv == nil || h == nil || inv.Sequence <= h.VolumeSequence {
+	host := s.Node(node).GetHost()
+	if inv == nil || host == nil {
+		return nil
+	}
+	if inv.Sequence <= host.VolumeSequence { // a late inventory must not undo a newer one
 		return nil
 	}
 
 	site := s.copySite()
 	site.Now = now
 	news := &logv1.VolumeNews{Revision: inv.Revision, Sequence: inv.Sequence}
-	seen := make(map[string]bool, len(inv.Volumes))
+	isListed := make(map[string]bool, len(inv.Volumes)) // by uid: the inventory has a report about the recorded file
 	namesakes := map[string]int{}
-	for _, r := range inv.Volumes {
-		v := s.VolumeByUID(r.Uid)
-		_, isRepeated := seen[r.Uid]
+	for _, report := range inv.Volumes {
+		volume := s.VolumeByUID(report.Uid)
 
-		// Decisions depend on the files of known and searched volumes, so unknown files can't displace them.
-		isKnown := v != nil && !isRepeated
-		if v == nil && s.SearchedFor(r) != nil {
-			namesakes[r.Name]++
-			isKnown = namesakes[r.Name] <= maxNamesakes
+		// The number of recorded orphans is limited. But decisions depend on the files of known and searched
+		// volumes, so unknown files must not displace them.
+		_, isRepeated := isListed[report.Uid]
+		isKnown := volume != nil && !isRepeated
+		if volume == nil && s.SearchedFor(report) != nil {
+			namesakes[report.Name]++
+			isKnown = namesakes[report.Name] <= maxNamesakes
 		}
-		isRecordable := !r.Absent && (isKnown || len(news.Orphans) < s.retention.Orphans)
+		hasRoom := isKnown || len(news.Orphans) < s.retention.Orphans
 
-		// After a restore, a host may have another copy than the one that it is to delete. The file is orphaned.
-		isToDelete := v.GetDeleting() && v.NodeId == node
-		seen[r.Uid] = !isToDelete || r.Absent || r.Copy == v.Copy
-
-		hostCopy := copies.On(v, node)
-		isMirror := hostCopy != nil && v.Replication != nil
-		if isMirror && copies.IsOtherFile(hostCopy, r) && isRecordable {
-			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
+		verdict := judgeVolumeReport(site, node, volume, report, inv.Revision)
+		if verdict.isOrphan && !report.Absent && hasRoom {
+			news.Orphans = append(news.Orphans, report)
 		}
-
-		switch {
-		case observeCopy(site, node, r, inv.Revision) != nil:
-			news.Changed = append(news.Changed, r)
-		case hostCopy != nil:
-			if inv.Revision >= hostCopy.OrderRevision && copyGone(hostCopy, r) {
-				news.Gone = append(news.Gone, r.Uid)
-			}
-		case v == nil || v.NodeId != node:
-			if isRecordable {
-				news.Orphans = append(news.Orphans, r)
-			}
-		case copies.IsStaleReport(v, r, inv.Revision):
-			continue
-		case !logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r):
-			news.Changed = append(news.Changed, r)
+		if verdict.isChanged {
+			news.Changed = append(news.Changed, report)
 		}
+		if verdict.isGone {
+			news.Gone = append(news.Gone, report.Uid)
+		}
+		isListed[report.Uid] = !isOtherThanDeletedFile(volume, node, report)
 	}
+	news.Gone = append(news.Gone, s.goneByOmission(node, isListed, inv.Revision)...)
 
-	s.CopiesOn(node, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
-		if !seen[v.Uid] && c.Removing && inv.Revision >= c.OrderRevision {
-			news.Gone = append(news.Gone, v.Uid)
-		}
-		return true
-	})
-	s.VolumesOn(node, func(v *logv1.ClusterVolume) bool {
-		if !seen[v.Uid] && absenceMatters(v, inv.Revision) {
-			news.Gone = append(news.Gone, v.Uid)
-		}
-		return true
-	})
-
-	same := slices.EqualFunc(news.Orphans, h.OrphanVolumes, func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) })
-	hasNews := !same || len(news.Changed) > 0 || len(news.Gone) > 0
-	if !hasNews && !h.Unsearched {
+	// The searches of a restored cluster wait for the host's inventory, even if that changes nothing.
+	isSameReport := func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) }
+	hasSameOrphans := slices.EqualFunc(news.Orphans, host.OrphanVolumes, isSameReport)
+	hasNews := !hasSameOrphans || len(news.Changed) > 0 || len(news.Gone) > 0
+	if !hasNews && !host.Unsearched {
 		return nil
 	}
 	return news
 }
 
+// volumeReportVerdict is what the report of one file means for the state.
+type volumeReportVerdict struct {
+	isChanged bool // the record of the volume must change
+	isGone    bool // the host has removed its copy, as ordered
+	isOrphan  bool // the file, if it exists, is not the one that the state expects on the host
+}
+
+// judgeVolumeReport compares the report of a file on a node with the volume that has its uid, which may be nil. revision is
+// that of the orders which the host had.
+func judgeVolumeReport(site copies.Site, node uint64, volume *logv1.ClusterVolume, report *logv1.VolumeReport, revision uint64) volumeReportVerdict {
+	var verdict volumeReportVerdict
+
+	// Another file in the place of a mirror is an orphan, so that no mirror is planned there again.
+	hostCopy := copies.On(volume, node)
+	isMirror := hostCopy != nil && volume.Replication != nil
+	verdict.isOrphan = isMirror && copies.IsOtherFile(hostCopy, report)
+
+	changesReplication := observeCopy(site, node, report, revision) != nil
+	switch {
+	case changesReplication:
+		verdict.isChanged = true
+	case hostCopy != nil:
+		hasGotOrder := revision >= hostCopy.OrderRevision
+		verdict.isGone = hasGotOrder && copyGone(hostCopy, report)
+	case volume == nil || volume.NodeId != node:
+		verdict.isOrphan = true
+	case !copies.IsStaleReport(volume, report, revision):
+		hasOtherStatus := !logv1.Equal(reportedStatus(volume, report), volume.Status)
+		verdict.isChanged = hasOtherStatus || confirmsArrival(volume, report)
+	}
+	return verdict
+}
+
+// isOtherThanDeletedFile reports whether a node has another copy of a volume than the one that it is to delete, as it
+// may after a restore. The deletion then counts as complete, and the file is orphaned.
+func isOtherThanDeletedFile(volume *logv1.ClusterVolume, node uint64, report *logv1.VolumeReport) bool {
+	isToDelete := volume.GetDeleting() && volume.NodeId == node
+	return isToDelete && !report.Absent && report.Copy != volume.Copy
+}
+
+// goneByOmission returns the uids of the copies and volumes of a node that are gone, because its inventory at a revision
+// does not list them.
+func (s *State) goneByOmission(node uint64, isListed map[string]bool, revision uint64) (uids []string) {
+	s.CopiesOn(node, func(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
+		if !isListed[volume.Uid] && hasGotRemovalOrder(hostCopy, revision) {
+			uids = append(uids, volume.Uid)
+		}
+		return true
+	})
+
+	s.VolumesOn(node, func(volume *logv1.ClusterVolume) bool {
+		if !isListed[volume.Uid] && absenceMatters(volume, revision) {
+			uids = append(uids, volume.Uid)
+		}
+		return true
+	})
+	return uids
+}
+
+// hasGotRemovalOrder reports whether the orders at a revision tell a host to remove its copy. With older orders, the
+// host may still create the file.
+func hasGotRemovalOrder(hostCopy *logv1.VolumeCopy, revision uint64) bool {
+	return hostCopy.Removing && revision >= hostCopy.OrderRevision
+}
+
 // absenceMatters reports whether the state must change because a volume is absent from an inventory
 // at the given order revision. Either its deletion is complete, or it existed and is now lost.
-func absenceMatters(v *logv1.ClusterVolume, revision uint64) bool {
-	if v.Deleting {
-		return revision >= v.OrderRevision
+func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
+	// Until the host has got the order to delete the volume, it may still create the file.
+	if volume.Deleting {
+		return revision >= volume.OrderRevision
 	}
-	return !copies.IsStaleInventory(v, revision) && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
+
+	// The volume may have come to the host after the inventory.
+	if copies.IsStaleInventory(volume, revision) {
+		return false
+	}
+	return volume.Status.GetMade() && !isLost(volume)
 }
 
 // reportedStatus returns the status that a volume has according to its host's report.
-func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.VolumeStatus {
-	st := &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: v.Status.GetMade() || !r.Absent, SizeMib: r.SizeMib, Message: r.Error, Fault: r.Fault}
-	if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY { // its size is only a reservation
-		st.SizeMib = v.Spec.SizeMib
+func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *logv1.VolumeStatus {
+	status := &logv1.VolumeStatus{
+		Phase:   logv1.VolumePhase_VOLUME_PHASE_READY,
+		Made:    volume.Status.GetMade() || !report.Absent,
+		SizeMib: report.SizeMib,
+		Message: report.Error,
+		Fault:   report.Fault,
+	}
+	if volume.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY { // its size is only a reservation
+		status.SizeMib = volume.Spec.SizeMib
 	}
 
-	if isPlainDisk(v) && v.Written { // a host reports such a disk as absent only if a start has created it
-		st.Made = true
+	// A host reports such a disk as absent only if a start has created it.
+	if isPlainDisk(volume) && volume.Written {
+		status.Made = true
 	}
 
-	lacksData := r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK || r.Fault == logv1.FileFault_FILE_FAULT_OUTDATED
+	lacksFile := report.Absent || report.Copy != volume.Copy
+	lacksData := report.Fault == logv1.FileFault_FILE_FAULT_SHRUNK || report.Fault == logv1.FileFault_FILE_FAULT_OUTDATED
 	switch {
-	case v.Deleting:
-		st.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
-		if st.Message == "" {
-			st.Message = text.HostIsDeletingIt.With(v.Node)
+	case volume.Deleting:
+		status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
+		if status.Message == "" {
+			status.Message = text.HostIsDeletingIt.With(volume.Node)
 		}
-	case (r.Absent || r.Copy != v.Copy) && st.Made:
-		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
-		st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a fault is that of another copy
-		st.Message = cmp.Or(st.Message, text.HostLacksIt.With(v.Node))
+
+	case lacksFile && status.Made:
+		status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+		status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a reported fault is that of another copy
+		if status.Message == "" {
+			status.Message = text.HostLacksIt.With(volume.Node)
+		}
+
 	case lacksData:
-		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
-		if r.Label.GetPartial() { // the file is from the time of a catch-up, so no recovery may accept it
-			st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
+		status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+		if report.Label.GetPartial() { // the file is from the time of a catch-up, so no recovery may accept it
+			status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
 		}
-	case r.Error != "":
-		st.Phase = logv1.VolumePhase_VOLUME_PHASE_FAILED
-	case st.SizeMib < v.Spec.SizeMib:
-		st.Message = text.VolumeGrowsLater.With(r.SizeMib)
+
+	case report.Error != "":
+		status.Phase = logv1.VolumePhase_VOLUME_PHASE_FAILED
+
+	case status.SizeMib < volume.Spec.SizeMib:
+		status.Message = text.VolumeGrowsLater.With(report.SizeMib)
 	}
-	return st
+	return status
 }
 
-// applyVolumeNews updates the state from a host's volume inventory:
-//   - Changed volumes get the reported status.
-//   - Gone volumes and copies are dropped if their removal was ordered. Other gone volumes are
-//     marked as lost.
-//   - Orphans replace the host's list of orphans.
-//   - VMs with a newly created volume get a new assignment, which marks the volume as made. A plain disk needs
-//     none, because the VM's own start has created it.
-//
-// Each item is checked again, because the state may have changed since UnrecordedVolumes. The caller
-// must store the modified n.
-func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
-	if news == nil || news.Sequence <= n.Host.VolumeSequence {
+// applyVolumeNews updates the state from a host's volume inventory. Each item is checked again, because the state may
+// have changed since UnrecordedVolumes. The caller must store the modified node.
+func (tx *tx) applyVolumeNews(node *logv1.Node, news *logv1.VolumeNews) {
+	// A late inventory must not undo a newer one.
+	if news == nil || news.Sequence <= node.Host.VolumeSequence {
 		return
 	}
-	n.Host.VolumeSequence = news.Sequence
+	node.Host.VolumeSequence = news.Sequence
 
-	site := tx.copySite()
-	site.WallTime = tx.wallTime()
-	var made []*logv1.ClusterVolume
-	for _, r := range news.Changed {
-		old := tx.VolumeByUID(r.Uid)
-		isStale := old == nil || copies.IsStaleReport(old, r, news.Revision)
-		if e := observeCopy(site, n.Id, r, news.Revision); e != nil {
-			tx.storeEdit(e)
-			old = e.Volume
-		}
-		if isStale || old.NodeId != n.Id {
-			continue
-		}
-
-		v := tx.observeVolume(n, old, r)
-		if v.Status.GetMade() && !old.Status.GetMade() && !isPlainDisk(v) {
-			made = append(made, v)
-		}
-	}
-
+	made := tx.applyChangedVolumes(node, news)
 	for _, uid := range news.Gone {
-		v := tx.VolumeByUID(uid)
-		if c := copies.On(v, n.Id); c != nil {
-			if c.Removing && news.Revision >= c.OrderRevision {
-				tx.dropCopy(v, n, n.Id)
-			}
-			continue
-		}
-		if v == nil || v.NodeId != n.Id || !absenceMatters(v, news.Revision) {
-			continue
-		}
-		if v.Deleting {
-			tx.dropVolume(v, n)
-			continue
-		}
-		tx.loseVolume(v, n, text.HostLacksIt.With(n.Name))
+		tx.applyGoneVolume(node, uid, news.Revision)
 	}
+	node.Host.OrphanVolumes = tx.withoutRecorded(node.Id, news.Orphans)
+	node.Host.Unsearched = false
 
-	n.Host.OrphanVolumes = tx.withoutRecorded(n.Id, news.Orphans)
-	n.Host.Unsearched = false
 	if len(made) == 0 {
 		return
 	}
-	tx.putRecord(nodeKey(n.Id), copyNode(n)) // notifyVolumeUsers updates the stored node; n takes its revision back below
-	for _, v := range made {
-		tx.notifyVolumeUsers(v)
+
+	// The users of a new file get an assignment that marks it as made. notifyVolumeUsers changes the stored node, so
+	// store ours first, and then take its new revision back.
+	tx.putRecord(nodeKey(node.Id), copyNode(node))
+	for _, volume := range made {
+		tx.notifyVolumeUsers(volume)
 	}
-	n.Host.Revision = tx.Node(n.Id).Host.Revision
+	node.Host.Revision = tx.Node(node.Id).Host.Revision
 }
 
-// observeVolume applies the report of a volume's host, and returns the resulting record. The caller must store the modified n.
-func (tx *tx) observeVolume(n *logv1.Node, old *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.ClusterVolume {
-	status := reportedStatus(old, r)
-	if logv1.Equal(status, old.Status) && !confirmsArrival(old, r) {
+// applyChangedVolumes applies the reports of news.Changed, and returns the newly created volumes whose VMs need a new
+// assignment. The caller must store the modified node.
+func (tx *tx) applyChangedVolumes(node *logv1.Node, news *logv1.VolumeNews) (made []*logv1.ClusterVolume) {
+	site := tx.copySite()
+	site.WallTime = tx.wallTime()
+
+	for _, report := range news.Changed {
+		// Decide this first: the edit below may give a new order, and the report would then look stale.
+		old := tx.VolumeByUID(report.Uid)
+		isStale := old == nil || copies.IsStaleReport(old, report, news.Revision)
+
+		if edit := observeCopy(site, node.Id, report, news.Revision); edit != nil {
+			tx.storeEdit(edit)
+			old = edit.Volume
+		}
+
+		// Only a current report of the writer's host sets the status of a volume.
+		if isStale || old.NodeId != node.Id {
+			continue
+		}
+		volume := tx.observeVolume(node, old, report)
+
+		// A plain disk needs no new assignment, because the VM's own start has created it.
+		isNewlyMade := volume.Status.GetMade() && !old.Status.GetMade()
+		if isNewlyMade && !isPlainDisk(volume) {
+			made = append(made, volume)
+		}
+	}
+	return made
+}
+
+// applyGoneVolume handles a file that a host no longer has, according to its inventory at a revision. If the removal was
+// not ordered, the volume is lost. The caller must store the modified node.
+func (tx *tx) applyGoneVolume(node *logv1.Node, uid string, revision uint64) {
+	volume := tx.VolumeByUID(uid)
+	if hostCopy := copies.On(volume, node.Id); hostCopy != nil {
+		if hasGotRemovalOrder(hostCopy, revision) {
+			tx.dropCopy(volume, node, node.Id)
+		}
+		return
+	}
+
+	isOnNode := volume != nil && volume.NodeId == node.Id
+	if !isOnNode || !absenceMatters(volume, revision) {
+		return
+	}
+
+	if volume.Deleting {
+		tx.dropVolume(volume, node)
+	} else {
+		tx.loseVolume(volume, node, text.HostLacksIt.With(node.Name))
+	}
+}
+
+// observeVolume applies the report of a volume's host, and returns the resulting record. The caller must store the modified node.
+func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *logv1.VolumeReport) *logv1.ClusterVolume {
+	status := reportedStatus(old, report)
+	if logv1.Equal(status, old.Status) && !confirmsArrival(old, report) {
 		return old
 	}
 
-	v := clone(old)
-	v.Status = status
+	volume := clone(old)
+	volume.Status = status
 	if status.Made {
-		v.TakeOver = ""
+		volume.TakeOver = ""
 	}
-	tx.recordArrival(v, r)
+	tx.recordArrival(volume, report)
 
 	// A file that was taken over may be larger than its spec. Reserve the space even if it exceeds the host's capacity.
-	if status.SizeMib > v.Spec.SizeMib && !v.Deleting && v.Replication == nil {
-		v.Spec.SizeMib = status.SizeMib
-		v.OrderRevision = tx.index
-		record.ReserveDisk(n, int64(record.VolumeMiB(v)-record.VolumeMiB(old)))
-		tx.addEvent(vocab.EventVolumeGrown, "", n.Name, text.VolumeFoundLarger.With(v.Name, v.Spec.SizeMib, old.Spec.SizeMib))
-	}
-	tx.putRecord(volumeKey(v.Name), v)
+	followsFileSize := !volume.Deleting && volume.Replication == nil
+	if followsFileSize && status.SizeMib > volume.Spec.SizeMib {
+		volume.Spec.SizeMib = status.SizeMib
+		volume.OrderRevision = tx.index
+		addedMiB := record.VolumeMiB(volume) - record.VolumeMiB(old)
+		record.ReserveDisk(node, int64(addedMiB))
 
-	if isPlainDisk(v) && isLost(v) && !isLost(old) {
-		tx.loseDisk(v, n)
-	} else {
-		tx.announceStatus(old, v)
+		message := text.VolumeFoundLarger.With(volume.Name, volume.Spec.SizeMib, old.Spec.SizeMib)
+		tx.addEvent(vocab.EventVolumeGrown, "", node.Name, message)
 	}
-	return v
+	tx.putRecord(volumeKey(volume.Name), volume)
+
+	isNewlyLost := isLost(volume) && !isLost(old)
+	if isPlainDisk(volume) && isNewlyLost {
+		tx.loseDisk(volume, node)
+	} else {
+		tx.announceStatus(old, volume)
+	}
+	return volume
 }
 
 // announceStatus adds the events for a reported change of a volume.
-func (tx *tx) announceStatus(old, v *logv1.ClusterVolume) {
-	hasGoneBack := v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && old.Status.GetFault() != v.Status.Fault
-	if hasGoneBack && v.Replication != nil {
-		writer, _ := tx.usersOf(v)
-		tx.addEvent(vocab.EventCopyOutdated, writer.GetName(), v.Node, text.CopyOutdated.With(v.Name, v.Node))
+func (tx *tx) announceStatus(old, volume *logv1.ClusterVolume) {
+	const outdated = logv1.FileFault_FILE_FAULT_OUTDATED
+	status := volume.Status
+
+	isNewlyOutdated := status.Fault == outdated && old.Status.GetFault() != outdated
+	if isNewlyOutdated && volume.Replication != nil {
+		writer, _ := tx.usersOf(volume)
+		tx.addEvent(vocab.EventCopyOutdated, writer.GetName(), volume.Node, text.CopyOutdated.With(volume.Name, volume.Node))
 	}
 
+	isFoundAgain := isLost(old) && !isLost(volume)
+	isNewlyMade := status.Made && !old.Status.GetMade()
+	hasOtherPhase := status.Phase != old.Status.GetPhase()
 	switch {
-	case isPlainDisk(v) && isLost(old) && !isLost(v):
-		tx.addEvent(vocab.EventDiskFound, tx.VMByUID(v.Owner).GetName(), v.Node, text.DiskFound.With(v.Disk))
-	case v.Owner == "" && v.Status.Made && !old.Status.GetMade():
-		tx.addEvent(vocab.EventVolumeMade, "", v.Node, text.VolumeNamed.With(v.Name))
-	case v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY && v.Status.Phase != old.Status.Phase:
-		tx.addEvent(vocab.EventVolumeFailed, "", v.Node, text.VolumeNote.With(v.Name, v.Status.Message))
+	case isFoundAgain && isPlainDisk(volume):
+		owner := tx.VMByUID(volume.Owner)
+		tx.addEvent(vocab.EventDiskFound, owner.GetName(), volume.Node, text.DiskFound.With(volume.Disk))
+	case isNewlyMade && volume.Owner == "":
+		tx.addEvent(vocab.EventVolumeMade, "", volume.Node, text.VolumeNamed.With(volume.Name))
+	case hasOtherPhase && status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY:
+		tx.addEvent(vocab.EventVolumeFailed, "", volume.Node, text.VolumeNote.With(volume.Name, status.Message))
 	}
 }
 
 // loseVolume marks a volume on host as lost. The caller must store the modified host.
 func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string) {
-	v := clone(old)
-	v.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
-	v.Status.Message = why
-	v.Status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
-	tx.putRecord(volumeKey(v.Name), v)
+	volume := clone(old)
+	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+	volume.Status.Message = why
+	volume.Status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
+	tx.putRecord(volumeKey(volume.Name), volume)
 
-	if !isPlainDisk(v) {
-		tx.addEvent(vocab.EventVolumeLost, "", v.Node, text.VolumeNote.With(v.Name, why))
+	if !isPlainDisk(volume) {
+		tx.addEvent(vocab.EventVolumeLost, "", volume.Node, text.VolumeNote.With(volume.Name, why))
 	} else if !isLost(old) {
-		tx.loseDisk(v, host)
+		tx.loseDisk(volume, host)
 	}
 }
 
 // loseVolumes marks the volumes of a permanently lost host as lost, and drops the copies there. A
 // lost volume keeps its record until a user deletes it.
-func (tx *tx) loseVolumes(n *logv1.Node) {
-	for _, v := range tx.volumesOf(n.Id) {
-		if tx.Volume(v.Name) == nil { // orphaned by the loss of its successor
+func (tx *tx) loseVolumes(node *logv1.Node) {
+	for _, volume := range tx.volumesOf(node.Id) {
+		// An earlier round of this loop may have orphaned the volume, by the loss of its successor.
+		if tx.Volume(volume.Name) == nil {
 			continue
 		}
-		if v.Deleting {
-			tx.dropVolume(v, nil)
-			continue
+
+		if volume.Deleting {
+			tx.dropVolume(volume, nil)
+		} else {
+			tx.loseVolume(volume, node, text.HostLostPermanently.With(node.Name))
 		}
-		tx.loseVolume(v, n, text.HostLostPermanently.With(n.Name))
 	}
-	for _, v := range tx.copiesOf(n.Id) {
-		tx.dropCopy(v, nil, n.Id)
+
+	for _, volume := range tx.copiesOf(node.Id) {
+		tx.dropCopy(volume, nil, node.Id)
 	}
 }
 
@@ -899,95 +1149,116 @@ func countExceptPlainDisks(volumes []*logv1.ClusterVolume) (count int) {
 	return count
 }
 
-// freeVolumes deletes or orphans the own volumes of a dropped VM, and deletes its others if its user asked for that. With
-// delete_after_end, the volumes of its image are deleted. Read-only volumes, and others that an
-// update has detached, are always kept.
+// freeVolumes deletes or orphans the own volumes of a dropped VM, and deletes those named volumes that end with it.
 func (tx *tx) freeVolumes(vm *logv1.VM) {
-	for _, v := range tx.OwnVolumes(vm) {
+	for _, volume := range tx.OwnVolumes(vm) {
 		switch {
-		case v.Deleting:
+		case volume.Deleting:
+			continue
 		case vm.KeepDisks:
-			tx.orphanVolume(v)
+			tx.orphanVolume(volume)
 		default:
-			tx.startVolumeDeletion(v)
+			tx.startVolumeDeletion(volume)
 		}
 	}
 
 	for _, hold := range vm.Volumes {
-		// The host may have a file that it has not reported yet, so that is deleted only on request.
-		isRequested := vm.DeleteVolumes && !hold.ReadOnly
-		if v := tx.VolumeByUID(hold.Uid); isUnfilled(v, vm) && !isRequested {
-			tx.dropUnfilled(v)
+		// No other VM can fill the volume of a clone. But the host may have a file that it has not reported yet,
+		// so that file is deleted only on request.
+		volume := tx.VolumeByUID(hold.Uid)
+		isDeletionRequested := vm.DeleteVolumes && !hold.ReadOnly
+		if isUnfilled(volume, vm) && !isDeletionRequested {
+			tx.dropUnfilled(volume)
 			continue
 		}
-		if hold.OwnDisk != "" || hold.ReadOnly || hold.Leaving {
-			continue
-		}
-		isTemporary := vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, hold.Volume)
-		if !vm.DeleteVolumes && !isTemporary {
-			continue
-		}
-		if v := tx.VolumeByUID(hold.Uid); v != nil && !v.Deleting && tx.otherUser(v, "") == "" {
-			tx.startVolumeDeletion(v)
+
+		if namedVolumeEndsWithVM(hold, vm) {
+			tx.deleteVolumeIfUnused(hold.Uid)
 		}
 	}
 }
 
-// reindexVolume updates the volume indexes when a volume changes from o to n. Most changes leave most entries as they are.
-func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
-	for _, c := range o.GetCopies() {
-		s.idx.VolumeCopies.Delete(sortKey(c.NodeId) + o.Uid)
-	}
-	for _, c := range n.GetCopies() {
-		s.idx.VolumeCopies.Set(sortKey(c.NodeId)+n.Uid, n.Name)
+// namedVolumeEndsWithVM reports whether a hold is that of a named volume which is to be deleted with its VM.
+func namedVolumeEndsWithVM(hold *logv1.VolumeHold, vm *logv1.VM) bool {
+	if hold.OwnDisk != "" {
+		return false
 	}
 
-	if o.GetOwner() != "" && n == nil {
-		s.idx.OwnVolumes.Delete(o.Owner + "\x00" + o.Name)
-	}
-	if n.GetOwner() != "" && o == nil {
-		s.idx.OwnVolumes.Set(n.Owner+"\x00"+n.Name, struct{}{})
+	// A volume that the VM only reads, or that an update has detached, is always kept.
+	if hold.ReadOnly || hold.Leaving {
+		return false
 	}
 
-	if n.GetReplication() != nil {
-		s.idx.Replicated.Set(n.Name, struct{}{})
-	} else if o.GetReplication() != nil {
-		s.idx.Replicated.Delete(o.Name)
+	isTemporary := vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, hold.Volume)
+	return vm.DeleteVolumes || isTemporary
+}
+
+// reindexVolume updates the volume indexes when a volume changes from old to next. Either may be nil. Most changes
+// leave most entries as they are.
+func (s *State) reindexVolume(old, next *logv1.ClusterVolume) {
+	for _, hostCopy := range old.GetCopies() {
+		s.idx.VolumeCopies.Delete(sortKey(hostCopy.NodeId) + old.Uid)
+	}
+	for _, hostCopy := range next.GetCopies() {
+		s.idx.VolumeCopies.Set(sortKey(hostCopy.NodeId)+next.Uid, next.Name)
 	}
 
-	hasSameUID := o.GetUid() == n.GetUid()
-	if o != nil && !hasSameUID {
-		s.idx.VolumeByUID.Delete(o.Uid)
+	// The owner of a volume never changes, so only its deletion and its creation matter.
+	if old.GetOwner() != "" && next == nil {
+		s.idx.OwnVolumes.Delete(old.Owner + "\x00" + old.Name)
 	}
-	if n != nil && !hasSameUID {
-		s.idx.VolumeByUID.Set(n.Uid, n.Name)
+	if next.GetOwner() != "" && old == nil {
+		s.idx.OwnVolumes.Set(next.Owner+"\x00"+next.Name, struct{}{})
 	}
 
-	hasSameOrder := hasSameUID && o.GetNodeId() == n.GetNodeId() && o.GetOrderRevision() == n.GetOrderRevision()
-	if hasSameOrder {
+	if next.GetReplication() != nil {
+		s.idx.Replicated.Set(next.Name, struct{}{})
+	} else if old.GetReplication() != nil {
+		s.idx.Replicated.Delete(old.Name)
+	}
+
+	// The end of a search can give a volume another uid.
+	hasSameUID := old.GetUid() == next.GetUid()
+	if old != nil && !hasSameUID {
+		s.idx.VolumeByUID.Delete(old.Uid)
+	}
+	if next != nil && !hasSameUID {
+		s.idx.VolumeByUID.Set(next.Uid, next.Name)
+	}
+
+	hasSameOrder := old.GetNodeId() == next.GetNodeId() && old.GetOrderRevision() == next.GetOrderRevision()
+	if hasSameUID && hasSameOrder {
 		return
 	}
-	orderKey := func(v *logv1.ClusterVolume) string { return sortKey(v.NodeId) + sortKey(v.OrderRevision) + v.Uid }
-	if o.GetNodeId() != 0 {
-		s.idx.VolumeOrders.Delete(orderKey(o))
+	if old.GetNodeId() != 0 {
+		s.idx.VolumeOrders.Delete(volumeOrderKey(old))
 	}
-	if n.GetNodeId() != 0 {
-		s.idx.VolumeOrders.Set(orderKey(n), n.Name)
+	if next.GetNodeId() != 0 {
+		s.idx.VolumeOrders.Set(volumeOrderKey(next), next.Name)
 	}
 }
 
-// reindexHolds updates idx.VolumeUsers when a VM changes from o to n. A VM that holds a volume both
-// read-only and writable counts as a writer.
-func (s *State) reindexHolds(o, n *logv1.VM) {
-	if slices.Equal(o.GetVolumes(), n.GetVolumes()) { // nearly every entry changes a VM, and leaves these pointers as they are
+// volumeOrderKey returns the key of a bound volume in idx.VolumeOrders, which sorts the orders of each host by revision.
+func volumeOrderKey(volume *logv1.ClusterVolume) string {
+	return sortKey(volume.NodeId) + sortKey(volume.OrderRevision) + volume.Uid
+}
+
+// reindexHolds updates idx.VolumeUsers when a VM changes from old to next. Either may be nil.
+func (s *State) reindexHolds(old, next *logv1.VM) {
+	// Nearly every entry changes a VM, and leaves these pointers as they are.
+	if slices.Equal(old.GetVolumes(), next.GetVolumes()) {
 		return
 	}
-	for _, h := range o.GetVolumes() {
-		s.idx.VolumeUsers.Delete(h.Uid + "\x00" + o.Uid)
+
+	for _, hold := range old.GetVolumes() {
+		s.idx.VolumeUsers.Delete(hold.Uid + "\x00" + old.Uid)
 	}
-	for _, h := range n.GetVolumes() {
-		key := h.Uid + "\x00" + n.Uid
+
+	// A VM that holds a volume both read-only and writable counts as a writer.
+	for _, hold := range next.GetVolumes() {
+		key := hold.Uid + "\x00" + next.Uid
 		onlyReads, isListed := s.idx.VolumeUsers.Get(key)
-		s.idx.VolumeUsers.Set(key, h.ReadOnly && (!isListed || onlyReads))
+		isListedAsWriter := isListed && !onlyReads
+		s.idx.VolumeUsers.Set(key, hold.ReadOnly && !isListedAsWriter)
 	}
 }

@@ -139,12 +139,20 @@ func TestInvitationsDecideWhoIsAServer(t *testing.T) {
 		server = logv1.NodeRole_NODE_ROLE_SERVER
 		host   = logv1.NodeRole_NODE_ROLE_HOST
 	)
-	var servers []bool
-	for i, role := range []logv1.NodeRole{host, auto, auto, auto, server} {
-		servers = append(servers, IsServer(s.invitedNode(fmt.Sprint("m", i), role)))
-	}
-	if !slices.Equal(servers, []bool{false, true, true, false, true}) {
-		t.Errorf("servers: %v", servers)
+	// The cases build on each other: each adds a node to the cluster.
+	for i, c := range []struct {
+		name     string
+		role     logv1.NodeRole
+		isServer bool
+	}{
+		{name: "an invited host becomes the second server", role: host, isServer: false},
+		{name: "a node without a role becomes the second server", role: auto, isServer: true},
+		{name: "a node without a role becomes the third server", role: auto, isServer: true},
+		{name: "a node without a role becomes a fourth server", role: auto, isServer: false},
+		{name: "an invited server becomes a fourth server", role: server, isServer: true},
+	} {
+		node := s.invitedNode(fmt.Sprint("m", i), c.role)
+		wantRule(t, c.name, IsServer(node), c.isServer)
 	}
 	h := s.NodeByName("m0")
 	for _, id := range []uint64{h.Id, s.NodeByName("m1").Id} {

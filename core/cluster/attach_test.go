@@ -40,32 +40,38 @@ func TestUpdateReusesMatchingAttachment(t *testing.T) {
 		mac     = "02:00:00:00:00:ab"
 	)
 	for _, c := range []struct {
+		name     string
 		from, to *blixardv1.Interface
 		reused   bool
 	}{
-		{fixedInterface("", ""), fixedInterface("", ""), true},
-		{fixedInterface("", ""), fixedInterface(address, ""), true},
-		{fixedInterface("", ""), fixedInterface("", "same"), true},
-		{fixedInterface(address, ""), fixedInterface(address, "same"), true},
-		{fixedInterface("", mac), fixedInterface(address, "same"), true},
-		{fixedInterface("", ""), fixedInterface("10.1.2.9", ""), false},
-		{fixedInterface("", ""), fixedInterface("", mac), false},
-		{fixedInterface(address, ""), fixedInterface("", ""), false},
-		{fixedInterface("", mac), fixedInterface("", ""), false},
-		{defaultInterface(), fixedInterface("", ""), false},
+		{"nothing changes", fixedInterface("", ""), fixedInterface("", ""), true},
+		{"the assigned address becomes fixed", fixedInterface("", ""), fixedInterface(address, ""), true},
+		{"the assigned MAC becomes fixed", fixedInterface("", ""), fixedInterface("", "same"), true},
+		{"the assigned MAC joins a fixed address", fixedInterface(address, ""), fixedInterface(address, "same"), true},
+		{"the assigned address joins a fixed MAC", fixedInterface("", mac), fixedInterface(address, "same"), true},
+		{"another address", fixedInterface("", ""), fixedInterface("10.1.2.9", ""), false},
+		{"another MAC", fixedInterface("", ""), fixedInterface("", mac), false},
+		{"the fixed address is removed", fixedInterface(address, ""), fixedInterface("", ""), false},
+		{"the fixed MAC is removed", fixedInterface("", mac), fixedInterface("", ""), false},
+		{"another network", defaultInterface(), fixedInterface("", ""), false},
 	} {
-		s := equippedScene(t)
-		s.addNetwork("lan", "10.1.2.0/24")
-		old := s.request(createCmd("web", imageSpec(c.from))).GetVm().Attachments[0]
-		if c.to.Mac == "same" {
-			c.to.Mac = strings.ToUpper(old.Mac)
-		}
-		list := s.accept(updateCmd("web", onHost("ant", imageSpec(c.to)))).GetVm().Attachments
-		wantFields(t, list[0], fields{"Network": "lan", "FixedAddress": c.to.Address != "", "FixedMac": c.to.Mac != ""})
-		wantValues(t, []bool{list[0].Address == old.Address, list[0].Mac == old.Mac, len(list) == 1}, c.reused, c.reused, c.reused)
-		if !c.reused {
-			wantList(t, list[1:], old)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			s := equippedScene(t)
+			s.addNetwork("lan", "10.1.2.0/24")
+			old := s.request(createCmd("web", imageSpec(c.from))).GetVm().Attachments[0]
+			if c.to.Mac == "same" {
+				c.to.Mac = strings.ToUpper(old.Mac)
+			}
+
+			list := s.accept(updateCmd("web", onHost("ant", imageSpec(c.to)))).GetVm().Attachments
+			wantFields(t, list[0], fields{"Network": "lan", "FixedAddress": c.to.Address != "", "FixedMac": c.to.Mac != ""})
+			wantRule(t, "the address stays", list[0].Address == old.Address, c.reused)
+			wantRule(t, "the MAC stays", list[0].Mac == old.Mac, c.reused)
+			wantRule(t, "the VM has only one attachment", len(list) == 1, c.reused)
+			if !c.reused {
+				wantList(t, list[1:], old)
+			}
+		})
 	}
 }
 

@@ -83,10 +83,17 @@ func TestMissingDiskAllowsReplacement(t *testing.T) {
 // an update has added. The owner's choice takes precedence.
 func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 	for _, c := range []struct {
+		name  string
 		how   blixardv1.OnHostLoss
 		later bool // an update adds the disk
 		stays bool
-	}{{open, false, true}, {open, true, true}, {wait, true, true}, {replace, false, false}, {replace, true, false}} {
+	}{
+		{name: "by default a VM with a disk stays", how: open, stays: true},
+		{name: "by default a VM with an added disk stays", how: open, later: true, stays: true},
+		{name: "with wait, a VM with an added disk stays", how: wait, later: true, stays: true},
+		{name: "with replace, a VM with a disk leaves", how: replace},
+		{name: "with replace, a VM with an added disk leaves", how: replace, later: true},
+	} {
 		s := storageScene(t)
 		if c.later {
 			s.accept(createCmd("web", withDisks(c.how)))
@@ -101,7 +108,7 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 		s.fence(s.nameOf(from), epochFenced, epochFencedLong)
 		vm := s.VM("web")
 		if stays := vm.Placement == nil || vm.Placement.NodeId == from; stays != c.stays || vm.Volumes[0].Uid == uid != c.stays {
-			t.Errorf("%v, with a disk by an update: %t; it is at %v with %v", c.how, c.later, vm.Placement, vm.Volumes)
+			t.Errorf("%s: the VM is at %v with %v", c.name, vm.Placement, vm.Volumes)
 		}
 		if c.stays {
 			continue

@@ -29,12 +29,16 @@ func TestHostKeyIsValidatedAndReplacedOnlyByName(t *testing.T) {
 
 func TestVMRunsOnTargetOnlyDuringItsMove(t *testing.T) {
 	s := equippedScene(t)
-	wantHosts := func(vm *logv1.VM, ant, bee bool) {
+	type hosts struct{ source, target bool }
+	wantHosts := func(when string, vm *logv1.VM, want hosts) {
 		t.Helper()
-		wantValues(t, []bool{RunsOn(vm, s.id("ant")), RunsOn(vm, s.id("bee")), RunsOn(vm, FirstID)}, ant, bee, false)
+		wantRule(t, when+", the VM runs on the source", RunsOn(vm, s.id("ant")), want.source)
+		wantRule(t, when+", the VM runs on the target", RunsOn(vm, s.id("bee")), want.target)
+		wantRule(t, when+", the VM runs on a third node", RunsOn(vm, FirstID), false)
 	}
-	wantHosts(s.runVM("web", imageSpec()), true, false)
-	wantHosts(s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm(), true, true)
+
+	wantHosts("before the move", s.runVM("web", imageSpec()), hosts{source: true})
+	wantHosts("during the move", s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm(), hosts{source: true, target: true})
 	s.advanceToSwitch()
-	wantHosts(s.VM("web"), false, true)
+	wantHosts("after the switch", s.VM("web"), hosts{target: true})
 }

@@ -64,26 +64,35 @@ func TestDefaultSizeIsNoResize(t *testing.T) {
 
 func TestOnlyResizedImageMigratesWithOlderSpec(t *testing.T) {
 	for _, c := range []struct {
+		name           string
 		spec           *blixardv1.VMSpec
 		change         fields
 		restart, moves bool
 	}{
-		{statelessSpec(), fields{"Vcpus": 0, "MemoryBytes": 0}, false, true},
-		{statelessSpec(), fields{"Vcpus": 2}, true, false},
-		{statelessSpec(), fields{"Priority": 2}, false, false},
-		{systemSpec(), fields{"Vcpus": 2}, false, false},
-		{statelessSpec(fields{"Interfaces": []*blixardv1.Interface{{}}}), fields{"Interfaces": []*blixardv1.Interface{{Aliases: []string{"www"}}}}, false, true},
+		{name: "a resized image moves", spec: statelessSpec(), change: fields{"Vcpus": 0, "MemoryBytes": 0}, moves: true},
+		{name: "a resized image that awaits its restart stays", spec: statelessSpec(), change: fields{"Vcpus": 2}, restart: true},
+		{name: "an image with another priority stays", spec: statelessSpec(), change: fields{"Priority": 2}},
+		{name: "a resized Nix system stays", spec: systemSpec(), change: fields{"Vcpus": 2}},
+		{
+			name:   "an image with other aliases moves",
+			spec:   statelessSpec(fields{"Interfaces": []*blixardv1.Interface{{}}}),
+			change: fields{"Interfaces": []*blixardv1.Interface{{Aliases: []string{"www"}}}},
+			moves:  true,
+		},
 	} {
-		s := webScene(t, edited(c.spec, fields{"Vcpus": 5}))
-		running := s.accept(updateCmd("web", c.spec)).GetVm().Spec
-		s.accept(&logv1.UpdateVMOp{Name: "web", Spec: edited(c.spec, c.change), Restart: c.restart})
-		s.observe("web", fields{"SpecGeneration": 2})
-		if !c.moves {
-			s.refuse(&logv1.MigrateVMOp{Name: "web"}, codePrecondition, text.CannotMove, "web", " live", text.RunsOlderSpec.With(), text.RestartFirst.With("web"))
-			continue
-		}
-		s.accept(&logv1.MigrateVMOp{Name: "web"})
-		wantFields(t, s.assigned("bee", "web"), fields{"Spec": running, "SpecGeneration": 2})
-		wantFields(t, s.assigned("ant", "web"), fields{"SpecGeneration": 3})
+		t.Run(c.name, func(t *testing.T) {
+			s := webScene(t, edited(c.spec, fields{"Vcpus": 5}))
+			running := s.accept(updateCmd("web", c.spec)).GetVm().Spec
+			s.accept(&logv1.UpdateVMOp{Name: "web", Spec: edited(c.spec, c.change), Restart: c.restart})
+			s.observe("web", fields{"SpecGeneration": 2})
+			if !c.moves {
+				s.refuse(&logv1.MigrateVMOp{Name: "web"}, codePrecondition, text.CannotMove, "web", " live", text.RunsOlderSpec.With(), text.RestartFirst.With("web"))
+				return
+			}
+
+			s.accept(&logv1.MigrateVMOp{Name: "web"})
+			wantFields(t, s.assigned("bee", "web"), fields{"Spec": running, "SpecGeneration": 2})
+			wantFields(t, s.assigned("ant", "web"), fields{"SpecGeneration": 3})
+		})
 	}
 }

@@ -138,7 +138,8 @@ func (s *scene) collectAfter(deadline uint64) {
 	s.t.Helper()
 	s.setNextTime(deadline)
 	s.ignore(&logv1.CollectOp{})
-	wantValues(s.t, []bool{s.CollectDue(deadline), s.CollectDue(deadline + 1)}, false, true)
+	wantRule(s.t, "a collection is due at the deadline", s.CollectDue(deadline), false)
+	wantRule(s.t, "a collection is due just after the deadline", s.CollectDue(deadline+1), true)
 	s.setNextTime(deadline + 1)
 	s.apply(&logv1.CollectOp{})
 }

@@ -68,7 +68,8 @@ func TestTokenIsValidUntilItsDeadline(t *testing.T) {
 	s.runVM("web", imageSpec()) // keeps the kernel from being collected
 	token := s.addToken("bob", apiToken, "ci")
 	later := s.addToken("bob", nodeToken, "")
-	wantValues(t, []bool{s.CollectDue(s.now + tokenClockStep), s.CollectDue(s.now + tokenClockStep + 1)}, false, true)
+	wantRule(t, "an entry is due after the longest pause of the log", s.CollectDue(s.now+tokenClockStep), false)
+	wantRule(t, "an entry is due after a longer pause", s.CollectDue(s.now+tokenClockStep+1), true)
 	s.collectAfter(token.Deadline)
 	wantList(t, s.Tokens(), later)
 	for late := range uint64(2) {

@@ -133,6 +133,14 @@ func wantValues[V comparable](t testingT, got []V, want ...V) {
 	}
 }
 
+// wantRule checks whether a statement is true or false, as wanted. A failure prints the statement.
+func wantRule(t testingT, statement string, got, want bool) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%q is %t, want %t", statement, got, want)
+	}
+}
+
 func wantAccepted(t testingT, r *logv1.Response) {
 	t.Helper()
 	if r.GetError() != nil {

@@ -250,6 +250,10 @@ func TestSinceResumesFromItsFloors(t *testing.T) {
 		s.request(&logv1.DeleteVolumeOp{Name: "data"})
 		removed = append(removed, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Name: "data", Uid: uid, Revision: s.index})
 	}
+	const (
+		withEvents    = true
+		withoutEvents = false
+	)
 	resumes := func(after uint64, events bool) bool {
 		_, ok := s.Since(after, events)
 		return ok
@@ -259,9 +263,14 @@ func TestSinceResumesFromItsFloors(t *testing.T) {
 	wantList(t, n.Removed, removed[1:]...)
 	n, _ = s.Since(0, false)
 	wantList(t, n.Removed)
-	wantValues(t, []bool{resumes(0, true), resumes(1, false), resumes(floor-1, false)}, true, false, false)
+	wantRule(t, "a watch can begin from nothing", resumes(0, withEvents), true)
+	wantRule(t, "a watch resumes long before the dropped removal", resumes(1, withoutEvents), false)
+	wantRule(t, "a watch resumes just before the dropped removal", resumes(floor-1, withoutEvents), false)
+
 	s.meta.EventFloor = floor + 1
-	wantValues(t, []bool{resumes(floor, false), resumes(floor, true), resumes(floor+1, true)}, true, false, true)
+	wantRule(t, "a watch without events resumes before a dropped event", resumes(floor, withoutEvents), true)
+	wantRule(t, "a watch with events resumes before a dropped event", resumes(floor, withEvents), false)
+	wantRule(t, "a watch with events resumes at the last dropped event", resumes(floor+1, withEvents), true)
 }
 
 func TestWatchResumesAfterTheDocumentedNumberOfDeletions(t *testing.T) {

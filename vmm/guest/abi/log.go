@@ -21,21 +21,26 @@ type LogWriter struct {
 func (w LogWriter) Write(p []byte) (int, error) {
 	out := ReplaceMarks(p, "\uFFFD") // as Docker does with all invalid UTF-8
 	if w.Stderr {
-		var marked []byte
-		for line := range bytes.Lines(out) {
-			marked = append(marked, StderrBegin)
-			marked = append(marked, line...)
-			if line[len(line)-1] != '\n' {
-				marked = append(marked, StderrEnd)
-			}
-		}
-		out = marked
+		out = markStderr(out)
 	}
 
 	if _, err := w.To.Write(out); err != nil { // a single write, because the other stream writes at the same time
 		return 0, err
 	}
 	return len(p), nil
+}
+
+// markStderr returns text with the marks of standard error around each line.
+func markStderr(text []byte) []byte {
+	var marked []byte
+	for line := range bytes.Lines(text) {
+		marked = append(marked, StderrBegin)
+		marked = append(marked, line...)
+		if line[len(line)-1] != '\n' {
+			marked = append(marked, StderrEnd)
+		}
+	}
+	return marked
 }
 
 // ReplaceMarks returns a copy of p with a text in place of each StderrBegin and StderrEnd.

@@ -1,7 +1,6 @@
 package abi
 
 import (
-	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,29 +15,43 @@ var signalNames = []string{
 	"SYS",
 }
 
+// The range of the real-time signals, as in glibc.
+const (
+	rtMin = 34
+	rtMax = 64
+)
+
 // ParseSignal returns Linux's signal for a name such as SIGTERM, TERM, 15 or SIGRTMIN+3, or else 0.
 func ParseSignal(name string) syscall.Signal {
-	// The range of the real-time signals, as in glibc.
-	const (
-		rtMin = 34
-		rtMax = 64
-	)
 	name = strings.TrimPrefix(strings.ToUpper(name), "SIG")
-
-	// A plain number is an offset from 0.
-	base := 0
-	offset := name
-	if rest, ok := strings.CutPrefix(name, "RTMIN"); ok {
-		base = rtMin
-		offset = cmp.Or(rest, "0")
-	} else if rest, ok := strings.CutPrefix(name, "RTMAX"); ok {
-		base = rtMax
-		offset = cmp.Or(rest, "0")
-	}
-	if n, err := strconv.Atoi(offset); err == nil && base+n > 0 && base+n <= rtMax {
-		return syscall.Signal(base + n)
+	if index := slices.Index(signalNames, name); index >= 0 {
+		return syscall.Signal(index + 1)
 	}
 
-	// An unknown name has the index -1, and so becomes 0.
-	return syscall.Signal(slices.Index(signalNames, name) + 1)
+	switch name {
+	case "RTMIN":
+		return rtMin
+	case "RTMAX":
+		return rtMax
+	}
+	if offset, ok := strings.CutPrefix(name, "RTMIN"); ok {
+		return signalAt(rtMin, offset)
+	}
+	if offset, ok := strings.CutPrefix(name, "RTMAX"); ok {
+		return signalAt(rtMax, offset)
+	}
+	return signalAt(0, name) // a plain number
+}
+
+// signalAt returns the signal base+offset, or 0 if that is not a signal.
+func signalAt(base int, offset string) syscall.Signal {
+	n, err := strconv.Atoi(offset)
+	if err != nil {
+		return 0
+	}
+	number := base + n
+	if number < 1 || number > rtMax {
+		return 0
+	}
+	return syscall.Signal(number)
 }

@@ -222,7 +222,7 @@ func (c *Client) upload(ctx context.Context, req request, content io.Reader) err
 // sendAll sends content as the data of a stream, followed by kindEOF.
 func sendAll(st *stream, content io.Reader) error {
 	buffer := make([]byte, maxPayload)
-	if _, err := io.CopyBuffer(streamWriter{st, kindData}, content, buffer); err != nil {
+	if _, err := io.CopyBuffer(streamWriter{stream: st, kind: kindData}, content, buffer); err != nil {
 		return err
 	}
 	return st.send(kindEOF, nil)

@@ -19,7 +19,8 @@ const (
 type escaper struct{ w io.Writer }
 
 func (e escaper) Write(p []byte) (int, error) {
-	if _, err := e.w.Write(bytes.ReplaceAll(p, []byte{escape}, []byte{escape, 0})); err != nil {
+	escaped := bytes.ReplaceAll(p, []byte{escape}, []byte{escape, 0})
+	if _, err := e.w.Write(escaped); err != nil {
 		return 0, err
 	}
 	return len(p), nil
@@ -64,7 +65,7 @@ func (u unescaper) skipEscapeSequence() error {
 
 		switch b {
 		case escape:
-		// A hello has two, and a daemon that was killed may have left another one before them.
+			continue // a hello has two, and a daemon that was killed may have left another one before them
 		case 0:
 			return nil
 		default:

@@ -37,7 +37,12 @@ func (a *attachment) isConnected() bool { return a != nil && a.stream.ctx.Err() 
 
 // NewMain returns a main program that has not started.
 func NewMain(log io.Writer) *Main {
-	return &Main{log: log, attached: make(chan struct{}), started: make(chan struct{}), ended: make(chan struct{})}
+	return &Main{
+		log:      log,
+		attached: make(chan struct{}),
+		started:  make(chan struct{}),
+		ended:    make(chan struct{}),
+	}
 }
 
 // Attached returns a channel that is closed when the first client attaches.
@@ -94,7 +99,8 @@ func (m *Main) currentClient() *attachment {
 // attach connects a client to the program, until the program ends, the client leaves or another one attaches.
 func (m *Main) attach(request *stream, size *Size) (Exit, error) {
 	// The next client cancels this copy, which also ends a blocked write. The original sends the result.
-	st := new(*request)
+	st := new(stream)
+	*st = *request
 	st.ctx, st.cancel = context.WithCancelCause(request.ctx)
 
 	client := &attachment{stream: st, size: size}

@@ -138,9 +138,8 @@ func readProcess(root fs.FS, pid string, uptime time.Duration) (Process, bool) {
 	if !ok {
 		return Process{}, false
 	}
-	var realUID, effectiveUID string
-	_, uids, _ := strings.Cut(read("status"), "\nUid:")
-	if _, err := fmt.Sscan(uids, &realUID, &effectiveUID); err != nil {
+	effectiveUID, ok := parseEffectiveUID(read("status"))
+	if !ok {
 		return Process{}, false
 	}
 
@@ -163,6 +162,14 @@ func readProcess(root fs.FS, pid string, uptime time.Duration) (Process, bool) {
 		CPUTime:   stat.duration(statUserTime) + stat.duration(statSystemTime),
 		Command:   command,
 	}, true
+}
+
+// parseEffectiveUID returns the effective user id in the content of /proc/PID/status.
+func parseEffectiveUID(status string) (uid string, ok bool) {
+	var realUID, effectiveUID string
+	_, uids, _ := strings.Cut(status, "\nUid:")
+	_, err := fmt.Sscan(uids, &realUID, &effectiveUID)
+	return effectiveUID, err == nil
 }
 
 // The fields of /proc/PID/stat, numbered as in proc_pid_stat(5).
@@ -193,7 +200,8 @@ func parseStat(text string) (procStat, bool) {
 	}
 
 	stat := procStat{name: text[open+1 : end], fields: strings.Fields(text[end+1:])}
-	return stat, len(stat.fields) > statStartTime-statState
+	lastField := statState + len(stat.fields) - 1
+	return stat, lastField >= statStartTime
 }
 
 func (s procStat) field(position int) string { return s.fields[position-statState] }

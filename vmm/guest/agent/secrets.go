@@ -31,7 +31,8 @@ func (c *Client) SetSecrets(ctx context.Context, list []Secret) error {
 
 func (s *Server) receiveSecrets(st *stream) error {
 	var list []Secret
-	if err := json.NewDecoder(&streamReader{stream: st}).Decode(&list); err != nil {
+	decoder := json.NewDecoder(&streamReader{stream: st})
+	if err := decoder.Decode(&list); err != nil {
 		return errors.New("the secrets have not arrived completely") // the cause may quote a value
 	}
 	s.secretsOnce.Do(func() { s.secretsErr = s.Secrets(list) })

@@ -161,7 +161,10 @@ func (c *conn) removeStream(id uint32) {
 
 	s.cancel(nil)
 	delete(c.streams, id)
-	c.late = min(c.late+lateFramesPerStream, maxStreams*lateFramesPerStream)
+
+	// The credit has a limit, so that many closed streams don't permit a flood of frames.
+	const maxLateFrames = maxStreams * lateFramesPerStream
+	c.late = min(c.late+lateFramesPerStream, maxLateFrames)
 }
 
 // deliverFrame passes a frame to its stream without blocking. An error means that the other side has broken the
@@ -178,7 +181,11 @@ func (c *conn) deliverFrame(f frame) error {
 		}
 		return nil
 	}
+	return s.deliver(f)
+}
 
+// deliver handles a frame of this stream without blocking. The caller holds the lock of the connection.
+func (s *stream) deliver(f frame) error {
 	switch f.kind {
 	case kindAck:
 		if len(s.unacked) < framesPerAck {
@@ -267,6 +274,7 @@ type streamReader struct {
 }
 
 func (r *streamReader) Read(p []byte) (int, error) {
+	// Frames of other kinds are skipped. After an error, f is empty.
 	for len(r.rest) == 0 && r.err == nil {
 		var f frame
 		f, r.err = r.stream.receive()

@@ -28,32 +28,18 @@ func TopName(path string) string {
 
 // Pack writes the archive of a path. With followLink, a path that is a symbolic link stands for its
 // target. Links below the path are never followed.
-func Pack(w io.Writer, path string, followLink bool) (err error) {
+func Pack(w io.Writer, path string, followLink bool) error {
 	top := TopName(path)
 	if followLink {
-		if path, err = filepath.EvalSymlinks(path); err != nil {
+		target, err := filepath.EvalSymlinks(path)
+		if err != nil {
 			return err
 		}
+		path = target
 	}
 
-	p := packer{tar.NewWriter(w), map[fileID]string{}}
-	err = filepath.Walk(path, func(file string, info fs.FileInfo, err error) error {
-		if err != nil {
-			return err
-		}
-		if file == path && info.Mode()&(fs.ModeSocket|fs.ModeDevice) != 0 {
-			return fmt.Errorf("%s is not a regular file or a directory", path)
-		}
-		if info.Mode()&fs.ModeSocket != 0 {
-			return nil
-		}
-		below, err := filepath.Rel(path, file)
-		if err != nil {
-			return err
-		}
-		return p.packFile(file, filepath.Join(top, below), info)
-	})
-	if err != nil {
+	p := packer{Writer: tar.NewWriter(w), linked: map[fileID]string{}}
+	if err := p.packTree(path, top); err != nil {
 		return err
 	}
 	return p.Close()
@@ -66,63 +52,108 @@ type packer struct {
 
 type fileID struct{ device, inode uint64 }
 
-func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
-	var target string
-	if info.Mode()&fs.ModeSymlink != 0 {
-		if target, err = os.Readlink(file); err != nil {
+// packTree packs path and everything below it, with top as the name of path.
+func (p packer) packTree(path, top string) error {
+	return filepath.Walk(path, func(file string, info fs.FileInfo, err error) error {
+		if err != nil {
 			return err
 		}
-	}
-	h, err := tar.FileInfoHeader(info, target)
+
+		isSocket := info.Mode()&fs.ModeSocket != 0
+		isDevice := info.Mode()&fs.ModeDevice != 0
+		if file == path && (isSocket || isDevice) {
+			return fmt.Errorf("%s is not a regular file or a directory", path)
+		}
+		if isSocket {
+			return nil
+		}
+
+		below, err := filepath.Rel(path, file)
+		if err != nil {
+			return err
+		}
+		return p.packFile(file, filepath.Join(top, below), info)
+	})
+}
+
+// packFile adds one entry with a name to the archive.
+func (p packer) packFile(file, name string, info fs.FileInfo) error {
+	header, err := newHeader(file, name, info)
 	if err != nil {
 		return err
 	}
-	h.Name = name
-	h.Format = tar.FormatPAX // only PAX has fractions of a second
-	h.AccessTime = time.Time{}
-	h.ChangeTime = time.Time{}
-	if info.IsDir() {
-		h.Name += "/"
-	}
 
-	if st := info.Sys().(*syscall.Stat_t); st.Nlink > 1 && !info.IsDir() {
-		id := fileID{uint64(st.Dev), st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
-		if first, seen := p.linked[id]; seen {
-			h.Typeflag = tar.TypeLink
-			h.Linkname = first
-			h.Size = 0
-			return p.WriteHeader(h)
+	// Of a file with hard links, only the first name gets the content.
+	st := info.Sys().(*syscall.Stat_t)
+	if st.Nlink > 1 && !info.IsDir() {
+		id := fileID{device: uint64(st.Dev), inode: st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
+		if firstName, seen := p.linked[id]; seen {
+			header.Typeflag = tar.TypeLink
+			header.Linkname = firstName
+			header.Size = 0
+			return p.WriteHeader(header)
 		}
 		p.linked[id] = name
 	}
 
-	h.PAXRecords, err = readAttributes(file)
+	header.PAXRecords, err = readAttributes(file)
 	if err != nil {
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return p.WriteHeader(h)
+		return p.WriteHeader(header)
+	}
+	return p.packContent(file, header)
+}
+
+func newHeader(file, name string, info fs.FileInfo) (*tar.Header, error) {
+	var linkTarget string
+	if info.Mode()&fs.ModeSymlink != 0 {
+		var err error
+		linkTarget, err = os.Readlink(file)
+		if err != nil {
+			return nil, err
+		}
 	}
 
+	header, err := tar.FileInfoHeader(info, linkTarget)
+	if err != nil {
+		return nil, err
+	}
+	header.Name = name
+	if info.IsDir() {
+		header.Name += "/"
+	}
+	header.Format = tar.FormatPAX // only PAX has fractions of a second
+	header.AccessTime = time.Time{}
+	header.ChangeTime = time.Time{}
+	return header, nil
+}
+
+// packContent writes the header and the content of a regular file.
+func (p packer) packContent(file string, header *tar.Header) error {
 	f, err := os.Open(file)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
+	// Files in /proc and /sys report 0 or a page as their size.
 	var content io.Reader = f
-	if h.Size <= int64(os.Getpagesize()) { // files in /proc and /sys report 0 or a page as their size
+	if header.Size <= int64(os.Getpagesize()) {
 		data, err := readUnsized(f)
 		if err != nil {
 			return err
 		}
 		content = bytes.NewReader(data)
-		h.Size = int64(len(data))
+		header.Size = int64(len(data))
 	}
 
-	if err := p.WriteHeader(h); err != nil {
+	if err := p.WriteHeader(header); err != nil {
 		return err
 	}
-	if _, err = io.CopyN(p, content, h.Size); errors.Is(err, io.EOF) {
+	_, err = io.CopyN(p, content, header.Size)
+	if errors.Is(err, io.EOF) {
 		return fmt.Errorf("%s became shorter while it was copied", file)
 	}
 	return err

@@ -12,13 +12,19 @@ func checkDestination(path string, top *tar.Header) error {
 	if info, err := os.Stat(path); err == nil && isSpecial(info) {
 		return specialFileError(path)
 	}
-	if _, err := os.Readlink(path); err == nil && top.Typeflag != tar.TypeSymlink {
+
+	_, err := os.Readlink(path)
+	isLink := err == nil
+	if isLink && top.Typeflag != tar.TypeSymlink {
 		return fmt.Errorf("%s is a symbolic link: name its target, or remove it", path)
 	}
 	return nil
 }
 
-func isSpecial(info fs.FileInfo) bool { return info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0 }
+// isSpecial reports whether a file is something else than a regular file, a directory or a symbolic link.
+func isSpecial(info fs.FileInfo) bool {
+	return info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0
+}
 
 func specialFileError(path string) error {
 	return fmt.Errorf("%.200q is a device, a pipe or a socket, and is not replaced", path)

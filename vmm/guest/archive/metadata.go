@@ -20,17 +20,20 @@ const attributeRecord = "SCHILY.xattr."
 
 // readAttributes returns the extended attributes of a file as PAX records, except those that describe its place.
 func readAttributes(file string) (map[string]string, error) {
-	if n, err := unix.Llistxattr(file, nil); n <= 0 || err != nil { // some file systems have no attributes
+	namesSize, err := unix.Llistxattr(file, nil)
+	if err != nil || namesSize <= 0 { // some file systems have no attributes
 		return nil, nil
 	}
+
 	buf := make([]byte, 64<<10) // the limit of Linux for names and values
 	n, err := unix.Llistxattr(file, buf)
 	if err != nil {
 		return nil, fmt.Errorf("list the attributes of %s: %w", file, err)
 	}
 
+	names := string(buf[:n])
 	records := map[string]string{}
-	for name := range strings.SplitSeq(string(buf[:n]), "\x00") {
+	for name := range strings.SplitSeq(names, "\x00") {
 		if name == "" || describesPlace(name) {
 			continue
 		}
@@ -45,26 +48,37 @@ func readAttributes(file string) (map[string]string, error) {
 
 // describesPlace reports whether an attribute has a meaning only on the file's own system.
 func describesPlace(attribute string) bool {
-	return attribute == "security.selinux" || strings.HasPrefix(attribute, "trusted.overlay.") || strings.HasPrefix(attribute, "com.apple.")
+	return attribute == "security.selinux" ||
+		strings.HasPrefix(attribute, "trusted.overlay.") ||
+		strings.HasPrefix(attribute, "com.apple.")
 }
 
-func (u *unpacker) setAttributes(f *os.File, h *tar.Header) error {
-	for record, value := range h.PAXRecords {
+func (u *unpacker) setAttributes(f *os.File, header *tar.Header) error {
+	for record, value := range header.PAXRecords {
 		name, ok := strings.CutPrefix(record, attributeRecord)
 		if !ok {
 			continue
 		}
-		err := errors.ErrUnsupported
-		if u.Privileged || strings.HasPrefix(name, "user.") {
-			err = unix.Fsetxattr(int(f.Fd()), name, []byte(value), 0)
-		}
+
+		err := u.setAttribute(f, name, value)
 		if errors.Is(err, errors.ErrUnsupported) {
-			u.leaveOut(fmt.Sprintf("the attribute %.80q of", name), h)
-		} else if err != nil {
+			u.leaveOut(fmt.Sprintf("the attribute %.80q of", name), header)
+			continue
+		}
+		if err != nil {
 			return fmt.Errorf("set the attribute %.80q: %w", name, err)
 		}
 	}
 	return nil
+}
+
+// setAttribute returns errors.ErrUnsupported if the options or the file system don't permit the attribute.
+func (u *unpacker) setAttribute(f *os.File, name, value string) error {
+	isPermitted := u.Privileged || strings.HasPrefix(name, "user.")
+	if !isPermitted {
+		return errors.ErrUnsupported
+	}
+	return unix.Fsetxattr(int(f.Fd()), name, []byte(value), 0)
 }
 
 func (u *unpacker) leaveOut(what string, h *tar.Header) {
@@ -77,7 +91,9 @@ func (u *unpacker) leaveOut(what string, h *tar.Header) {
 func setTime(root *os.Root, name string, modified time.Time) error {
 	accessed := unix.NsecToTimespec(time.Now().UnixNano())
 	times := []unix.Timespec{accessed, {Sec: modified.Unix(), Nsec: int64(modified.Nanosecond())}}
-	return inParent(root, name, func(dir int, base string) error { return unix.UtimesNanoAt(dir, base, times, unix.AT_SYMLINK_NOFOLLOW) })
+	return inParent(root, name, func(dir int, base string) error {
+		return unix.UtimesNanoAt(dir, base, times, unix.AT_SYMLINK_NOFOLLOW)
+	})
 }
 
 // inParent calls do with the directory of a file, for system calls that os.Root lacks.
@@ -92,44 +108,74 @@ func inParent(root *os.Root, name string, do func(dir int, base string) error) e
 
 const holeSize = 4096
 
+type copyBuffer [32 * holeSize]byte
+
 var (
 	hole    [holeSize]byte
-	buffers = sync.Pool{New: func() any { return new([32 * holeSize]byte) }}
+	buffers = sync.Pool{New: func() any { return new(copyBuffer) }}
 )
 
-// copySparse writes an empty file, with holes for blocks of zeros.
+// copySparse copies r to an empty file, with holes for blocks of zeros.
 func copySparse(f *os.File, r io.Reader) error {
-	buf := buffers.Get().(*[32 * holeSize]byte)
+	buf := buffers.Get().(*copyBuffer)
 	defer buffers.Put(buf)
 
-	var size int64    // of all that was read
-	var written int64 // the end of the last write, which is below size after a hole
+	w := sparseWriter{f: f}
 	for {
-		n, err := fillBuffer(r, buf[:])
-		for start := 0; start < n; {
-			end := start
-			for end < n && !bytes.HasPrefix(buf[end:n], hole[:]) {
-				end = min(end+holeSize, n)
-			}
-			if end > start {
-				if _, err := f.WriteAt(buf[start:end], size+int64(start)); err != nil {
-					return err
-				}
-				written = size + int64(end)
-			}
-			start = end + holeSize
-		}
-		size += int64(n)
-
-		switch {
-		case err == io.EOF && written < size:
-			return f.Truncate(size)
-		case err == io.EOF:
-			return nil
-		case err != nil:
+		n, readErr := fillBuffer(r, buf[:])
+		if err := w.write(buf[:n]); err != nil {
 			return err
 		}
+		if readErr == io.EOF {
+			return w.finish()
+		}
+		if readErr != nil {
+			return readErr
+		}
 	}
+}
+
+// sparseWriter appends to a file, and skips blocks of zeros.
+type sparseWriter struct {
+	f       *os.File
+	size    int64 // of all data so far
+	written int64 // the end of the last write, which is below size after a hole
+}
+
+// write writes each run of blocks between two holes with one call.
+func (w *sparseWriter) write(data []byte) error {
+	start := 0
+	for start < len(data) {
+		end := nextHole(data, start)
+		if end > start {
+			if _, err := w.f.WriteAt(data[start:end], w.size+int64(start)); err != nil {
+				return err
+			}
+			w.written = w.size + int64(end)
+		}
+		start = end + holeSize
+	}
+
+	w.size += int64(len(data))
+	return nil
+}
+
+// finish gives a file that ends with a hole its size.
+func (w *sparseWriter) finish() error {
+	if w.written < w.size {
+		return w.f.Truncate(w.size)
+	}
+	return nil
+}
+
+// nextHole returns the offset of the first whole block of zeros from start on, or len(data).
+func nextHole(data []byte, start int) int {
+	for at := start; at < len(data); at += holeSize {
+		if bytes.HasPrefix(data[at:], hole[:]) {
+			return at
+		}
+	}
+	return len(data)
 }
 
 // fillBuffer reads until buf is full or r returns an error. io.ReadFull would hide an archive that ends early.

@@ -32,7 +32,10 @@ type Options struct {
 	LeftOut func(what, name string)
 }
 
-var errNoSpecialFiles = errors.New("FIFOs and devices are created only on Linux")
+var (
+	errNoSpecialFiles = errors.New("FIFOs and devices are created only on Linux")
+	errUnknownType    = errors.New("the entry has an unknown type")
+)
 
 // maxDirectoryBytes limits the memory for the directories of an archive: about a million.
 const maxDirectoryBytes = 512 << 20
@@ -43,27 +46,30 @@ const maxDirectoryBytes = 512 << 20
 // or the destination contain. Each file appears completely or not at all. Existing directories keep
 // their modes and owners.
 func Unpack(r io.Reader, dest string, o Options) error {
-	tr := tar.NewReader(r)
-	first, err := tr.Next()
+	archive := tar.NewReader(r)
+	first, err := archive.Next()
 	if err == io.EOF {
 		return errors.New("the archive is empty")
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+	u := &unpacker{Options: o, archive: archive}
 
-	u := &unpacker{Options: o, archive: tr}
-	info, err := os.Stat(dest)
-	intoDir := err == nil && info.IsDir()
-	needsDir := o.Directory || (strings.HasSuffix(dest, "/") && first.Typeflag != tar.TypeDir)
-	switch {
-	case intoDir && cmp.Or(u.Top, ".") == ".":
-		u.Top = "."
-		return u.unpackInto(dest, first)
-	case intoDir:
+	if info, err := os.Stat(dest); err == nil && info.IsDir() {
+		if u.Top == "" || u.Top == "." {
+			u.Top = "."
+			return u.unpackInto(dest, first)
+		}
 		return u.unpackAs(filepath.Join(dest, u.Top), first)
-	case needsDir:
+	}
+
+	// With a final slash, dest names a directory, which only a directory of the archive can become.
+	namesDir := strings.HasSuffix(dest, "/")
+	if o.Directory || (namesDir && first.Typeflag != tar.TypeDir) {
 		return fmt.Errorf("%s is not a directory", dest)
-	case u.Top == "":
+	}
+	if u.Top == "" {
 		u.Top, _, _ = strings.Cut(filepath.Clean(first.Name), "/")
 	}
 	return u.unpackAs(filepath.Clean(dest), first)
@@ -81,7 +87,7 @@ type directory struct {
 	name     string
 	mode     fs.FileMode
 	modified time.Time
-	identity fs.FileInfo
+	identity fs.FileInfo // shows later whether name is still this directory
 }
 
 // unpackAs unpacks the archive so that its top entry is at path.
@@ -89,8 +95,11 @@ func (u *unpacker) unpackAs(path string, first *tar.Header) error {
 	if name := filepath.Clean(first.Name); name != u.Top {
 		return fmt.Errorf("the archive begins with %.200q instead of %q", name, u.Top)
 	}
-	if target, err := filepath.EvalSymlinks(path); err == nil && u.Privileged && first.Typeflag != tar.TypeSymlink {
-		path = target
+
+	if u.Privileged && first.Typeflag != tar.TypeSymlink {
+		if target, err := filepath.EvalSymlinks(path); err == nil {
+			path = target
+		}
 	}
 	parent, err := os.OpenRoot(filepath.Dir(path))
 	if err != nil {
@@ -98,114 +107,164 @@ func (u *unpacker) unpackAs(path string, first *tar.Header) error {
 	}
 	defer parent.Close()
 
-	if first.Typeflag == tar.TypeLink {
-		return errors.New("the archive begins with a hard link")
-	}
-	if info, err := os.Lstat(path); err == nil && first.Typeflag == tar.TypeDir && !info.IsDir() {
-		return fmt.Errorf("%s exists and is not a directory", path) // also a link, which an earlier copy may have left
-	}
-	if err := checkDestination(path, first); err != nil {
+	if err := checkTopEntry(path, first); err != nil {
 		return err
 	}
 	if err := u.writeEntry(parent, filepath.Base(path), first); err != nil {
 		return err
 	}
-
-	next, err := u.archive.Next()
-	switch {
-	case err == io.EOF: // the first entry was the only one
-	case err != nil:
+	if err := u.unpackBelowTop(path, first); err != nil {
 		return err
-	case first.Typeflag != tar.TypeDir:
-		return fmt.Errorf("the archive has more entries than the file %q", u.Top)
-	default:
-		below := &unpacker{Options: u.Options, archive: u.archive}
-		if err := below.unpackInto(path, next); err != nil {
-			return err
-		}
 	}
 	return u.finishDirectories(parent)
 }
 
-// unpackInto unpacks h and the remaining entries, with dir in place of the top entry.
-func (u *unpacker) unpackInto(dir string, h *tar.Header) error {
+// checkTopEntry returns why the top entry can't be written at path.
+func checkTopEntry(path string, top *tar.Header) error {
+	if top.Typeflag == tar.TypeLink {
+		return errors.New("the archive begins with a hard link")
+	}
+	if top.Typeflag == tar.TypeDir {
+		if info, err := os.Lstat(path); err == nil && !info.IsDir() {
+			return fmt.Errorf("%s exists and is not a directory", path) // also a link, which an earlier copy may have left
+		}
+	}
+	return checkDestination(path, top)
+}
+
+// unpackBelowTop unpacks the entries after the top entry, which has been written at path.
+func (u *unpacker) unpackBelowTop(path string, top *tar.Header) error {
+	next, err := u.archive.Next()
+	if err == io.EOF {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if top.Typeflag != tar.TypeDir {
+		return fmt.Errorf("the archive has more entries than the file %q", u.Top)
+	}
+
+	// The names of these directories are relative to another root, so they need their own list.
+	below := &unpacker{Options: u.Options, archive: u.archive}
+	return below.unpackInto(path, next)
+}
+
+// unpackInto unpacks header and the remaining entries, with dir in place of the top entry.
+func (u *unpacker) unpackInto(dir string, header *tar.Header) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	for ; err == nil; h, err = u.archive.Next() {
-		name, err := u.nameBelowTop(h.Name)
+
+	for {
+		name, err := u.nameBelowTop(header.Name)
 		if err != nil {
 			return err
 		}
-		if info, err := root.Lstat(name); err == nil && isSpecial(info) && info.Mode().Type() != h.FileInfo().Mode().Type() {
+		if replacesSpecialFile(root, name, header) {
 			return specialFileError(filepath.Join(dir, name))
 		}
-		if err := u.writeEntry(root, name, h); err != nil {
+		if err := u.writeEntry(root, name, header); err != nil {
+			return err
+		}
+
+		header, err = u.archive.Next()
+		if err == io.EOF {
+			return u.finishDirectories(root)
+		}
+		if err != nil {
 			return err
 		}
 	}
-	if err != io.EOF {
-		return err
-	}
-	return u.finishDirectories(root)
 }
 
+// replacesSpecialFile reports whether an entry would replace a special file with a file of another type.
+func replacesSpecialFile(root *os.Root, name string, header *tar.Header) bool {
+	existing, err := root.Lstat(name)
+	if err != nil || !isSpecial(existing) {
+		return false
+	}
+	return existing.Mode().Type() != header.FileInfo().Mode().Type()
+}
+
+// nameBelowTop returns the name of an entry, relative to the top entry.
 func (u *unpacker) nameBelowTop(name string) (string, error) {
+	const maxPath = 4096
+
 	top := "."
 	below := filepath.Clean(name)
 	if u.Top != "." {
 		top, below, _ = strings.Cut(below, "/")
 	}
-	if top != u.Top || !filepath.IsLocal(below) || len(below) > 4096 {
+
+	isInside := top == u.Top && filepath.IsLocal(below)
+	if !isInside || len(below) > maxPath {
 		return "", fmt.Errorf("the archive has the entry %.200q, which is outside of %q", name, u.Top)
 	}
 	return below, nil
 }
 
-func (u *unpacker) writeEntry(root *os.Root, name string, h *tar.Header) error {
+// writeEntry writes one entry of the archive at name.
+func (u *unpacker) writeEntry(root *os.Root, name string, header *tar.Header) error {
 	if err := root.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 		return err
 	}
-	temp := filepath.Join(filepath.Dir(name), ".blixard-"+rand.Text())
-	var err error
-	switch h.Typeflag {
-	case tar.TypeDir:
-		return u.createDirectory(root, name, h)
-	case tar.TypeReg, tar.TypeGNUSparse:
-		err = u.writeFile(root, temp, h)
-	case tar.TypeSymlink:
-		if err = root.Symlink(h.Linkname, temp); err == nil {
-			err = cmp.Or(u.setOwner(root, temp, h), setTime(root, temp, h.ModTime))
-		}
-	case tar.TypeLink:
-		var target string
-		if target, err = u.nameBelowTop(h.Linkname); err == nil {
-			err = root.Link(target, temp)
-		}
-	case tar.TypeChar, tar.TypeBlock, tar.TypeFifo:
-		if h.Typeflag != tar.TypeFifo && !u.Privileged {
-			u.leaveOut("the device", h)
-			return nil
-		}
-		err = u.createNode(root, temp, h)
-		if errors.Is(err, errNoSpecialFiles) {
-			u.leaveOut("the special file", h)
-			return nil
-		}
-	default:
+	if header.Typeflag == tar.TypeDir {
+		return u.createDirectory(root, name, header)
+	}
+	isDevice := header.Typeflag == tar.TypeChar || header.Typeflag == tar.TypeBlock
+	if isDevice && !u.Privileged {
+		u.leaveOut("the device", header)
 		return nil
 	}
 
-	defer func() { _ = root.Remove(temp) }() // normally gone after the rename
-	if err == nil {
-		err = root.Rename(temp, name)
+	// The file gets its name only when it is complete.
+	temp := filepath.Join(filepath.Dir(name), ".blixard-"+rand.Text())
+	err := u.createFile(root, temp, header)
+	if errors.Is(err, errUnknownType) {
+		return nil
 	}
+	if errors.Is(err, errNoSpecialFiles) {
+		u.leaveOut("the special file", header)
+		return nil
+	}
+	defer func() { _ = root.Remove(temp) }() // normally gone after the rename
 	if err != nil {
 		return fmt.Errorf("write %.200q: %w", name, err)
 	}
+
+	if err := root.Rename(temp, name); err != nil {
+		return fmt.Errorf("write %.200q: %w", name, err)
+	}
 	return nil
+}
+
+// createFile creates an entry other than a directory. A part of it may exist after an error.
+func (u *unpacker) createFile(root *os.Root, name string, header *tar.Header) error {
+	switch header.Typeflag {
+	case tar.TypeReg, tar.TypeGNUSparse:
+		return u.writeFile(root, name, header)
+	case tar.TypeSymlink:
+		return u.createSymlink(root, name, header)
+	case tar.TypeLink:
+		target, err := u.nameBelowTop(header.Linkname)
+		if err != nil {
+			return err
+		}
+		return root.Link(target, name)
+	case tar.TypeChar, tar.TypeBlock, tar.TypeFifo:
+		return u.createNode(root, name, header)
+	}
+	return errUnknownType
+}
+
+func (u *unpacker) createSymlink(root *os.Root, name string, header *tar.Header) error {
+	if err := root.Symlink(header.Linkname, name); err != nil {
+		return err
+	}
+	return cmp.Or(u.setOwner(root, name, header), setTime(root, name, header.ModTime))
 }
 
 func (u *unpacker) writeFile(root *os.Root, name string, h *tar.Header) error {
@@ -224,13 +283,13 @@ func (u *unpacker) writeFile(root *os.Root, name string, h *tar.Header) error {
 	)
 }
 
-func (u *unpacker) createDirectory(root *os.Root, name string, h *tar.Header) error {
+func (u *unpacker) createDirectory(root *os.Root, name string, header *tar.Header) error {
 	if info, err := root.Stat(name); err == nil && info.IsDir() {
 		return nil
 	}
 
 	const bytesPerDirectory = 400 // an estimate, without the name
-	u.createdBytes += bytesPerDirectory + len(h.Name)
+	u.createdBytes += bytesPerDirectory + len(header.Name)
 	if u.createdBytes > maxDirectoryBytes {
 		return errors.New("the archive has too many directories")
 	}
@@ -243,34 +302,56 @@ func (u *unpacker) createDirectory(root *os.Root, name string, h *tar.Header) er
 	if err != nil {
 		return err
 	}
-	u.created = append(u.created, directory{name, u.modeOf(h), h.ModTime, identity})
+	u.created = append(u.created, directory{name: name, mode: u.modeOf(header), modified: header.ModTime, identity: identity})
 
-	if len(h.PAXRecords) > 0 {
-		f, err := root.Open(name)
-		if err != nil {
-			return err
-		}
-		if err := cmp.Or(u.setAttributes(f, h), f.Close()); err != nil {
-			return err
-		}
+	if err := u.setDirectoryAttributes(root, name, header); err != nil {
+		return err
 	}
-	return u.setOwner(root, name, h)
+	return u.setOwner(root, name, header)
 }
 
+func (u *unpacker) setDirectoryAttributes(root *os.Root, name string, header *tar.Header) error {
+	if len(header.PAXRecords) == 0 {
+		return nil
+	}
+
+	f, err := root.Open(name)
+	if err != nil {
+		return err
+	}
+	if err := u.setAttributes(f, header); err != nil {
+		_ = f.Close()
+		return err
+	}
+	return f.Close()
+}
+
+// finishDirectories gives the new directories their times and modes, each before its parent.
 func (u *unpacker) finishDirectories(root *os.Root) error {
-	for _, d := range slices.Backward(u.created) {
-		if now, err := root.Stat(d.name); err != nil || !os.SameFile(now, d.identity) {
-			return fmt.Errorf("the archive has redirected the directory %.200q with a link", d.name)
-		}
-		f, err := root.Open(d.name) // Root.Chmod needs /proc/self, which the agent lacks beside a container image
-		if err != nil {
-			return err
-		}
-		if err := cmp.Or(root.Chtimes(d.name, time.Time{}, d.modified), f.Chmod(d.mode), f.Close()); err != nil {
+	for _, dir := range slices.Backward(u.created) {
+		if err := dir.finish(root); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (d directory) finish(root *os.Root) error {
+	current, err := root.Stat(d.name)
+	if err != nil || !os.SameFile(current, d.identity) {
+		return fmt.Errorf("the archive has redirected the directory %.200q with a link", d.name)
+	}
+
+	f, err := root.Open(d.name) // Root.Chmod needs /proc/self, which the agent lacks beside a container image
+	if err != nil {
+		return err
+	}
+
+	// The directory stays, so it gets its mode also if its time can't be set.
+	timeErr := root.Chtimes(d.name, time.Time{}, d.modified)
+	modeErr := f.Chmod(d.mode)
+	closeErr := f.Close()
+	return cmp.Or(timeErr, modeErr, closeErr)
 }
 
 func (u *unpacker) setOwner(root *os.Root, name string, h *tar.Header) error {

@@ -54,11 +54,11 @@ func Parse(cmdline string) (Params, error) {
 // Walk calls set with each parameter of a kernel command line, and returns all errors.
 func Walk(cmdline string, set func(key, value string) error) error {
 	var errs []error
-	for _, w := range splitCmdline(cmdline) {
-		if w == "--" {
+	for _, word := range splitCmdline(cmdline) {
+		if word == "--" {
 			break // what follows is for init's argv, as in the kernel
 		}
-		key, value, _ := strings.Cut(w, "=")
+		key, value, _ := strings.Cut(word, "=")
 		if err := set(key, value); err != nil {
 			errs = append(errs, fmt.Errorf("%s=%s: %w", key, value, err))
 		}
@@ -67,63 +67,67 @@ func Walk(cmdline string, set func(key, value string) error) error {
 }
 
 // Set sets one parameter. A key that is not for Blixard is ignored.
-func (p *Params) Set(key, value string) (err error) {
+func (p *Params) Set(key, value string) error {
 	switch key {
 	case "blixard.name":
 		p.Name = value
 	case "blixard.uid":
 		p.UID = value
 	case "blixard.attempt":
-		var n uint64
-		if n, err = strconv.ParseUint(value, 10, 64); err == nil {
-			p.Attempt = n
+		attempt, err := strconv.ParseUint(value, 10, 64)
+		if err != nil {
+			return err
 		}
+		p.Attempt = attempt
 	case "blixard.agent":
 		p.Vsock = value == "vsock"
 		if !p.Vsock {
-			err = errors.New("want vsock")
+			return errors.New("want vsock")
 		}
 	case TemplateParam:
 		p.Template = true
 	case "blixard.disks":
 		p.Disks = value
 	case "ip":
-		err = p.Nets.parseIP(value)
+		return p.Nets.parseIP(value)
 	case "ifname":
-		err = p.Nets.parseIfname(value)
+		return p.Nets.parseIfname(value)
 	case "blixard.routed":
-		err = p.Nets.parseRouted(value)
+		return p.Nets.parseRouted(value)
 	default:
 		if strings.HasPrefix(key, "blixard.") {
 			return errors.New("no such parameter")
 		}
 	}
-	return err
+	return nil
 }
 
 // splitCmdline splits like the kernel's next_arg, and removes the quotes.
 func splitCmdline(cmdline string) []string {
-	var out []string
-	var w strings.Builder
-	var inWord, quoted bool
-	for i := range len(cmdline) {
-		switch c := cmdline[i]; {
+	var words []string
+	var word strings.Builder
+	inWord := false // also for a word that has only quotes so far
+	quoted := false
+	for _, c := range []byte(cmdline) {
+		isSpace := strings.IndexByte(" \t\n\r\v\f", c) >= 0
+		switch {
 		case c == '"':
 			inWord = true
 			quoted = !quoted
-		case !quoted && strings.IndexByte(" \t\n\r\v\f", c) >= 0:
+		case isSpace && !quoted:
 			if inWord {
-				out = append(out, w.String())
-				w.Reset()
+				words = append(words, word.String())
+				word.Reset()
 			}
 			inWord = false
 		default:
 			inWord = true
-			w.WriteByte(c)
+			word.WriteByte(c)
 		}
 	}
+
 	if inWord {
-		out = append(out, w.String())
+		words = append(words, word.String())
 	}
-	return out
+	return words
 }

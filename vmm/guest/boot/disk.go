@@ -27,8 +27,10 @@ func (p Params) diskName(block fs.FS, device string) string {
 	for _, letter := range strings.TrimPrefix(device, "vd") {
 		position = 26*position + int(letter-'a') + 1
 	}
-	if names := strings.Split(p.Disks, ","); position >= 1 && position <= len(names) {
-		return names[position-1]
+
+	names := strings.Split(p.Disks, ",")
+	if position < 1 || position > len(names) {
+		return ""
 	}
-	return ""
+	return names[position-1]
 }

@@ -19,6 +19,7 @@ func ResolvConf(nets []Net) string {
 			search = append(search, SearchDomain(n.Network))
 		}
 	}
+
 	if len(search) > 0 {
 		fmt.Fprintf(&text, "search %s\n", strings.Join(search, " "))
 	}

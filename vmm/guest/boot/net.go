@@ -59,6 +59,7 @@ func (n *Nets) List() (list []Net) {
 	return list
 }
 
+// findOrAdd returns the entry of a device, or else gives it the first free one.
 func (n *Nets) findOrAdd(name string) (*Net, error) {
 	for i := range n {
 		if n[i].Device == name || n[i].Device == "" {
@@ -69,53 +70,29 @@ func (n *Nets) findOrAdd(name string) (*Net, error) {
 	return nil, fmt.Errorf("the command line has more than %d interfaces", MaxNets)
 }
 
+// The positions of the fields of ip=.
+const (
+	ipClient   = 0
+	ipGateway  = 2
+	ipNetmask  = 3
+	ipDevice   = 5
+	ipMode     = 6
+	ipFirstDNS = 7
+)
+
 func (n *Nets) parseIP(value string) error {
-	// The positions of the fields of ip=.
-	const (
-		client   = 0
-		gateway  = 2
-		netmask  = 3
-		device   = 5
-		mode     = 6
-		firstDNS = 7
-	)
 	fields := strings.Split(value, ":")
-	if len(fields) <= mode || fields[device] == "" {
+	if len(fields) <= ipMode || fields[ipDevice] == "" {
 		return nil
 	}
-	isStatic := fields[mode] == "off" || fields[mode] == "none"
+	isStatic := fields[ipMode] == "off" || fields[ipMode] == "none"
 	if !isStatic {
 		return nil
 	}
 
-	addr, addrErr := netip.ParseAddr(fields[client])
-	mask, maskErr := netip.ParseAddr(fields[netmask])
-	if addrErr != nil || maskErr != nil || !addr.Is4() || !mask.Is4() {
-		return errors.New("want CLIENT::GATEWAY:NETMASK:HOSTNAME:DEVICE:off in IPv4")
-	}
-	bits, size := net.IPMask(mask.AsSlice()).Size()
-	if size == 0 {
-		return errors.New("the netmask is not valid")
-	}
-	parsed := Net{Device: fields[device], Addr: netip.PrefixFrom(addr, bits)}
-
-	var err error
-	if fields[gateway] != "" {
-		parsed.Gateway, err = netip.ParseAddr(fields[gateway])
-		if err != nil || !parsed.Gateway.Is4() {
-			return errors.New("want an IPv4 gateway")
-		}
-	}
-
-	servers := fields[firstDNS:min(len(fields), firstDNS+len(parsed.DNS))]
-	for i, text := range servers {
-		if text == "" {
-			continue
-		}
-		parsed.DNS[i], err = netip.ParseAddr(text)
-		if err != nil || !parsed.DNS[i].Is4() {
-			return errors.New("want the IPv4 address of a name server")
-		}
+	parsed, err := parseStaticIP(fields)
+	if err != nil {
+		return err
 	}
 
 	// ifname= and blixard.routed= may come first, so their values are kept.
@@ -130,10 +107,53 @@ func (n *Nets) parseIP(value string) error {
 	return nil
 }
 
+// parseStaticIP parses the fields of ip=, of which all up to ipMode must exist.
+func parseStaticIP(fields []string) (Net, error) {
+	addr, addrOK := parseIPv4(fields[ipClient])
+	mask, maskOK := parseIPv4(fields[ipNetmask])
+	if !addrOK || !maskOK {
+		return Net{}, errors.New("want CLIENT::GATEWAY:NETMASK:HOSTNAME:DEVICE:off in IPv4")
+	}
+	prefixBits, totalBits := net.IPMask(mask.AsSlice()).Size()
+	if totalBits == 0 {
+		return Net{}, errors.New("the netmask is not valid")
+	}
+	parsed := Net{Device: fields[ipDevice], Addr: netip.PrefixFrom(addr, prefixBits)}
+
+	if fields[ipGateway] != "" {
+		gateway, ok := parseIPv4(fields[ipGateway])
+		if !ok {
+			return Net{}, errors.New("want an IPv4 gateway")
+		}
+		parsed.Gateway = gateway
+	}
+
+	for i, text := range fields[ipFirstDNS:] {
+		if i == len(parsed.DNS) {
+			break
+		}
+		if text == "" {
+			continue
+		}
+		server, ok := parseIPv4(text)
+		if !ok {
+			return Net{}, errors.New("want the IPv4 address of a name server")
+		}
+		parsed.DNS[i] = server
+	}
+	return parsed, nil
+}
+
+func parseIPv4(text string) (addr netip.Addr, ok bool) {
+	addr, err := netip.ParseAddr(text)
+	return addr, err == nil && addr.Is4()
+}
+
 func (n *Nets) parseIfname(value string) error {
 	device, mac, _ := strings.Cut(value, ":")
 	hw, err := net.ParseMAC(mac)
-	if err != nil || device == "" || len(hw) != 6 {
+	isEthernet := err == nil && len(hw) == 6
+	if device == "" || !isEthernet {
 		return errors.New("want DEVICE:MAC")
 	}
 
@@ -146,40 +166,34 @@ func (n *Nets) parseIfname(value string) error {
 }
 
 func (n *Nets) parseRouted(value string) error {
-	f := strings.Split(value, ",")
-	if len(f) != 3 || f[0] == "" || f[2] == "" {
-		return errors.New("want DEVICE,IPV6/BITS,NETWORK")
+	errFormat := errors.New("want DEVICE,IPV6/BITS,NETWORK")
+	fields := strings.Split(value, ",")
+	if len(fields) != 3 {
+		return errFormat
 	}
-	addr, err := netip.ParsePrefix(f[1])
+	device := fields[0]
+	network := fields[2]
+	if device == "" || network == "" {
+		return errFormat
+	}
+	addr, err := netip.ParsePrefix(fields[1])
 	if err != nil || !addr.Addr().Is6() {
 		return errors.New("want an IPv6 address with a prefix length")
 	}
 
-	entry, err := n.findOrAdd(f[0])
+	entry, err := n.findOrAdd(device)
 	if err != nil {
 		return err
 	}
 	entry.Addr6 = addr
-	entry.Network = f[2]
+	entry.Network = network
 	return nil
 }
 
 // KernelArgs returns the parameters of n, for a guest with the given hostname.
 func (n Net) KernelArgs(hostname string) (list []string) {
-	text := func(a netip.Addr) string {
-		if !a.IsValid() {
-			return ""
-		}
-		return a.String()
-	}
-
 	if n.Addr.IsValid() {
-		netmask := net.IP(net.CIDRMask(n.Addr.Bits(), 32))
-		ip := fmt.Sprintf("ip=%s::%s:%s:%s:%s:off", n.Addr.Addr(), text(n.Gateway), netmask, hostname, n.Device)
-		if n.DNS[0].IsValid() || n.DNS[1].IsValid() {
-			ip += ":" + text(n.DNS[0]) + ":" + text(n.DNS[1])
-		}
-		list = append(list, strings.TrimRight(ip, ":"))
+		list = append(list, n.ipParam(hostname))
 	}
 	if n.MAC != "" {
 		list = append(list, "ifname="+n.Device+":"+n.MAC)
@@ -188,4 +202,21 @@ func (n Net) KernelArgs(hostname string) (list []string) {
 		list = append(list, fmt.Sprintf("blixard.routed=%s,%s,%s", n.Device, n.Addr6, n.Network))
 	}
 	return list
+}
+
+// ipParam returns the parameter ip=, without empty fields at its end.
+func (n Net) ipParam(hostname string) string {
+	netmask := net.IP(net.CIDRMask(n.Addr.Bits(), 32))
+	param := fmt.Sprintf("ip=%s::%s:%s:%s:%s:off", n.Addr.Addr(), formatOptional(n.Gateway), netmask, hostname, n.Device)
+	for _, server := range n.DNS {
+		param += ":" + formatOptional(server)
+	}
+	return strings.TrimRight(param, ":")
+}
+
+func formatOptional(addr netip.Addr) string {
+	if !addr.IsValid() {
+		return ""
+	}
+	return addr.String()
 }

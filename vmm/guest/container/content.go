@@ -14,41 +14,55 @@ import (
 )
 
 // mountContent mounts the file or directory abi.ContentName, and creates a mount point of the same kind if necessary.
-func (m Mount) mountContent(p boot.Params) (err error) {
-	source := m.Share
-	kind := "virtiofs"
-	if m.Share == "" {
-		kind = "erofs"
-		if source, err = findDisk(p, m.Disk); err != nil {
-			return err
-		}
-	}
-	var flags uintptr
-	if m.ReadOnly {
-		flags = unix.MS_RDONLY
+func (m Mount) mountContent(p boot.Params) error {
+	source, kind, err := m.contentSource(p)
+	if err != nil {
+		return err
 	}
 
 	defer func() { _ = os.Remove(stagingDir) }() // at worst, an empty directory remains
-	if err := mountAt(source, stagingDir, kind, flags, ""); err != nil {
+	if err := mountAt(source, stagingDir, kind, m.flags(), ""); err != nil {
 		return err
 	}
 	defer func() { _ = unix.Unmount(stagingDir, unix.MNT_DETACH) }() // a lazy unmount works on a busy mount too
 
-	source = filepath.Join(stagingDir, abi.ContentName)
-	content, err := os.Stat(source)
+	contentPath := filepath.Join(stagingDir, abi.ContentName)
+	content, err := os.Stat(contentPath)
 	if err != nil {
 		return err
 	}
-	switch target, missing := os.Stat(m.Path); {
-	case errors.Is(missing, fs.ErrNotExist) && content.IsDir():
-		err = os.MkdirAll(m.Path, 0o755)
-	case errors.Is(missing, fs.ErrNotExist):
-		err = cmp.Or(os.MkdirAll(filepath.Dir(m.Path), 0o755), os.WriteFile(m.Path, nil, 0o644))
-	case missing == nil && target.IsDir() != content.IsDir():
-		err = errors.New("only one of the local path and the path in the image is a directory")
-	}
-	if err != nil {
+	if err := ensureMountPoint(m.Path, content); err != nil {
 		return err
 	}
-	return unix.Mount(source, m.Path, "", unix.MS_BIND, "")
+	return unix.Mount(contentPath, m.Path, "", unix.MS_BIND, "")
+}
+
+// contentSource returns the share or the device that has the content, and the type of its file system.
+func (m Mount) contentSource(p boot.Params) (source, kind string, err error) {
+	if m.Share != "" {
+		return m.Share, "virtiofs", nil
+	}
+	device, err := findDisk(p, m.Disk)
+	return device, "erofs", err
+}
+
+// ensureMountPoint creates a file or a directory like content, unless path exists.
+func ensureMountPoint(path string, content fs.FileInfo) error {
+	existing, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		if content.IsDir() {
+			return os.MkdirAll(path, 0o755)
+		}
+		return createEmptyFile(path)
+	}
+
+	// The mount reports any other error.
+	if err == nil && existing.IsDir() != content.IsDir() {
+		return errors.New("only one of the local path and the path in the image is a directory")
+	}
+	return nil
+}
+
+func createEmptyFile(path string) error {
+	return cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, nil, 0o644))
 }

@@ -94,7 +94,10 @@ type Limits struct {
 
 // IsZero reports whether there are no limits.
 func (l Limits) IsZero() bool {
-	return len(l.Resources) == 0 && l.DroppedCapabilities == 0 && !l.NoNewPrivileges && l.Pids == 0
+	return len(l.Resources) == 0 &&
+		l.DroppedCapabilities == 0 &&
+		!l.NoNewPrivileges &&
+		l.Pids == 0
 }
 
 // Tmpfs has the arguments of mount(2) for a file system in memory.

@@ -33,16 +33,47 @@ var emptyLayer []byte
 
 const (
 	blockSize       = 4096
-	each            = 4 + blockSize // bytes of a block with its number
+	emptyBytes      = 16 << 20
 	emptyLayerBytes = 20 << 30
 )
 
-func gunzip(packed []byte) ([]byte, error) {
-	z, err := gzip.NewReader(bytes.NewReader(packed))
+// The superblock is at superblockAt of a disk. The other offsets are relative to it.
+const (
+	superblockAt   = 1024
+	superblockSize = 1024
+
+	blockCountAt   = 0x4
+	logBlockSizeAt = 0x18
+	magicAt        = 0x38
+	featuresAt     = 0x60
+	lastOrphanAt   = 0xe8
+)
+
+// imageBlock is a block of empty or emptyLayer.
+type imageBlock struct {
+	offset int64 // on the disk, in bytes
+	data   []byte
+}
+
+// unpackImage returns the blocks of empty or emptyLayer. The first one has the superblock.
+func unpackImage(packed []byte) ([]imageBlock, error) {
+	const numberSize = 4 // each block follows its number
+
+	reader, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {
 		return nil, err
 	}
-	return io.ReadAll(z)
+	records, err := io.ReadAll(reader)
+	if err != nil {
+		return nil, err
+	}
+
+	var blocks []imageBlock
+	for record := range slices.Chunk(records, numberSize+blockSize) {
+		number := binary.LittleEndian.Uint32(record)
+		blocks = append(blocks, imageBlock{offset: int64(number) * blockSize, data: record[numberSize:]})
+	}
+	return blocks, nil
 }
 
 // FormatWritableLayer writes a file system to the new file of a writable layer, on the host. A guest formats a small layer itself.
@@ -50,39 +81,42 @@ func FormatWritableLayer(disk io.WriterAt, size int64) error {
 	if size < emptyLayerBytes {
 		return nil
 	}
-	blocks, err := gunzip(emptyLayer)
+
+	blocks, err := unpackImage(emptyLayer)
 	if err != nil {
 		return fmt.Errorf("unpack the empty writable layer: %w", err)
 	}
-	for block := range slices.Chunk(blocks, each) {
-		at := int64(binary.LittleEndian.Uint32(block)) * blockSize
-		if _, err := disk.WriteAt(block[4:], at); err != nil {
+	for _, block := range blocks {
+		if _, err := disk.WriteAt(block.data, block.offset); err != nil {
 			return fmt.Errorf("format the writable layer: %w", err)
 		}
 	}
 	return nil
 }
 
+// readSuperblock returns the first size bytes of the superblock, and reports whether the disk has ext4.
+func readSuperblock(disk *os.File, size int) (super []byte, ok bool) {
+	super = make([]byte, size)
+	if _, err := disk.ReadAt(super, superblockAt); err != nil {
+		return nil, false
+	}
+	return super, binary.LittleEndian.Uint16(super[magicAt:]) == unix.EXT4_SUPER_MAGIC
+}
+
 // fillsDisk reports whether a disk has an ext4 file system of its own size.
 func fillsDisk(disk *os.File) bool {
-	const (
-		start        = 1024 // of the superblock, to which the other offsets are relative
-		blocks       = 0x4
-		logBlockSize = 0x18
-		magic        = 0x38
-	)
-	super := make([]byte, 64)
-	le := binary.LittleEndian
+	const usedBytes = 64 // of the superblock
+
 	_ = unix.Fadvise(int(disk.Fd()), 0, 0, unix.FADV_RANDOM) // no read-ahead
-	_, err := disk.ReadAt(super, start)
-	size, _ := disk.Seek(0, io.SeekEnd)
-	if err != nil || le.Uint16(super[magic:]) != unix.EXT4_SUPER_MAGIC {
+	super, isExt4 := readSuperblock(disk, usedBytes)
+	diskSize, _ := disk.Seek(0, io.SeekEnd) // 0 after an error, which is not the size of a file system
+	if !isExt4 {
 		return false
 	}
 
-	blockCount := int64(le.Uint32(super[blocks:]))
-	blockShift := 10 + le.Uint32(super[logBlockSize:])
-	return blockCount<<blockShift == size
+	blockCount := int64(binary.LittleEndian.Uint32(super[blockCountAt:]))
+	blockBytes := int64(1024) << binary.LittleEndian.Uint32(super[logBlockSizeAt:])
+	return blockCount*blockBytes == diskSize
 }
 
 var errTooSmall = errors.New("the disk has less than 16 MiB")
@@ -93,39 +127,51 @@ func formatIfBlank(disk *os.File) error {
 	if err != nil {
 		return err
 	}
-	if size < 16<<20 {
+	if size < emptyBytes {
 		return errTooSmall
 	}
 
-	begin := make([]byte, 128<<10)
-	if _, err := disk.ReadAt(begin, 0); err != nil {
+	head := make([]byte, 128<<10)
+	if _, err := disk.ReadAt(head, 0); err != nil {
 		return err
 	}
-	blocks, err := gunzip(empty)
+	blocks, err := unpackImage(empty)
 	if err != nil {
 		return err
 	}
-	for block := range slices.Chunk(blocks[each:], each) {
-		if at := int(binary.LittleEndian.Uint32(block)) * blockSize; at < len(begin) && bytes.HasPrefix(begin[at:], block[4:]) {
-			clear(begin[at : at+blockSize]) // left by an interrupted format
-		}
-	}
-	if len(bytes.Trim(begin, "\x00")) > 0 {
+	superblock := blocks[0]
+	others := blocks[1:]
+	if !isBlank(head, others) {
 		return nil
 	}
 
-	// The first block has the superblock, and is written last.
-	for at := len(blocks) - each; at >= 0; at -= each {
-		if at == 0 {
-			if err := disk.Sync(); err != nil {
-				return err
-			}
-		}
-		if _, err := disk.WriteAt(blocks[at+4:at+each], int64(binary.LittleEndian.Uint32(blocks[at:]))*blockSize); err != nil {
+	// The superblock is written last, so that an interrupted format leaves a disk that counts as blank.
+	for _, block := range slices.Backward(others) {
+		if _, err := disk.WriteAt(block.data, block.offset); err != nil {
 			return err
 		}
 	}
+	if err := disk.Sync(); err != nil {
+		return err
+	}
+	if _, err := disk.WriteAt(superblock.data, superblock.offset); err != nil {
+		return err
+	}
 	return disk.Sync()
+}
+
+// isBlank reports whether the beginning of a disk has only zeros, and blocks that an interrupted format may have
+// left. It overwrites head.
+func isBlank(head []byte, leftovers []imageBlock) bool {
+	for _, block := range leftovers {
+		if block.offset >= int64(len(head)) {
+			continue
+		}
+		if rest := head[block.offset:]; bytes.HasPrefix(rest, block.data) {
+			clear(rest[:blockSize])
+		}
+	}
+	return len(bytes.Trim(head, "\x00")) == 0
 }
 
 // mountExt4 mounts a disk, with a new file system if it has none, and grows the file system to the
@@ -135,7 +181,8 @@ func mountExt4(device, dir string) error {
 	if err != nil {
 		return err
 	}
-	defer disk.Close()
+	defer disk.Close() // formatIfBlank syncs its writes
+
 	if fillsDisk(disk) {
 		return mountAt(device, dir, "ext4", 0, "noinit_itable,discard")
 	}
@@ -167,11 +214,13 @@ func growExt4(dir string, blocks uint64) error {
 	if st.Bsize != blockSize { // the user created this file system
 		return nil
 	}
+
 	f, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	const resize = 0x40086610 // EXT4_IOC_RESIZE_FS
 	if err := ioctl(f, resize, &blocks); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("grow the file system of %s to %d blocks: %w", dir, blocks, err)
@@ -181,60 +230,62 @@ func growExt4(dir string, blocks uint64) error {
 
 // isClean reports whether a disk has an ext4 file system that can be mounted without a write.
 func isClean(device string) bool {
-	const (
-		start      = 1024 // of the superblock, to which the other offsets are relative
-		magic      = 0x38
-		features   = 0x60
-		lastOrphan = 0xe8
+	const needsRecovery = 4 // a bit of the features
 
-		needsRecovery = 4 // a bit of the features
-	)
 	disk, err := os.Open(device)
 	if err != nil {
 		return false
 	}
 	defer disk.Close()
-	super := make([]byte, 1024)
-	le := binary.LittleEndian
-	_, err = disk.ReadAt(super, start)
-	if err != nil || le.Uint16(super[magic:]) != unix.EXT4_SUPER_MAGIC {
+	super, isExt4 := readSuperblock(disk, superblockSize)
+	if !isExt4 {
 		return false
 	}
 
-	needsReplay := le.Uint32(super[features:])&needsRecovery != 0
-	hasOrphans := le.Uint32(super[lastOrphan:]) != 0
+	needsReplay := binary.LittleEndian.Uint32(super[featuresAt:])&needsRecovery != 0
+	hasOrphans := binary.LittleEndian.Uint32(super[lastOrphanAt:]) != 0
 	return !needsReplay && !hasOrphans
 }
 
 // An overlay creates some files when it is mounted. On a full writable layer it would become read-only, and nothing could be deleted
 // again. So the start of a guest may use blocks and inodes that its program can't get.
 const (
-	spareDir    = "spare"
-	spareInodes = 16
+	spareDir       = "spare"
+	spareInodes    = 16
+	reservedBlocks = 256
 )
 
+// releaseReserve makes the reserve of the file system at dir available. The spare inodes are deleted only if needed.
 func releaseReserve(device, dir string) {
 	setReservedBlocks(device, 0)
-	if st := new(unix.Statfs_t); unix.Statfs(dir, st) == nil && st.Ffree < spareInodes {
+
+	var st unix.Statfs_t
+	if unix.Statfs(dir, &st) == nil && st.Ffree < spareInodes {
 		_ = os.RemoveAll(filepath.Join(dir, spareDir)) // the mount reports what matters
 	}
 }
 
+// restoreReserve undoes releaseReserve, as far as the file system has space.
 func restoreReserve(device string, layer *os.File) {
 	fd := int(layer.Fd())
-	if unix.Fstatat(fd, fmt.Sprint(spareDir, "/", spareInodes-1), new(unix.Stat_t), 0) != nil {
+	var st unix.Stat_t
+	hasAllSpares := unix.Fstatat(fd, sparePath(spareInodes-1), &st, 0) == nil
+	if !hasAllSpares {
 		_ = unix.Mkdirat(fd, spareDir, 0o700) // may exist
 		for i := range spareInodes {
-			_ = unix.Mknodat(fd, fmt.Sprint(spareDir, "/", i), unix.S_IFREG, 0)
+			_ = unix.Mknodat(fd, sparePath(i), unix.S_IFREG, 0)
 		}
 	}
 
 	// The kernel's own number depends on the size at the time of the mount. The number would grow at the second start, and hide the
 	// space that a user has freed.
-	setReservedBlocks(device, 256)
+	setReservedBlocks(device, reservedBlocks)
 }
+
+func sparePath(i int) string { return fmt.Sprintf("%s/%d", spareDir, i) }
 
 // setReservedBlocks sets how many blocks of a mounted ext4 file system even root can't fill.
 func setReservedBlocks(device string, blocks int) {
-	_ = os.WriteFile("/sys/fs/ext4/"+filepath.Base(device)+"/reserved_clusters", fmt.Append(nil, blocks), 0) // or the old number stays
+	file := "/sys/fs/ext4/" + filepath.Base(device) + "/reserved_clusters"
+	_ = os.WriteFile(file, fmt.Append(nil, blocks), 0) // or the old number stays
 }

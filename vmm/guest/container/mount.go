@@ -45,7 +45,8 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 	if err != nil {
 		return false, err
 	}
-	if used, err = c.mountRoot(p, layer, warn); err != nil {
+	used, err = c.mountRoot(p, layer, warn)
+	if err != nil {
 		return used, err
 	}
 	c.layer, err = os.Open(layerDir)
@@ -57,17 +58,22 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 	if err := c.switchRoot(system); err != nil {
 		return used, err
 	}
-	for _, err := range []error{offerModules(p), c.writeNames(c.Hostname, p.Nets.List()), c.drawMachineID(used)} {
-		if err != nil {
-			warn(err)
-		}
+	if err := offerModules(p); err != nil {
+		warn(err)
+	}
+	if err := c.writeNames(c.Hostname, p.Nets.List()); err != nil {
+		warn(err)
+	}
+	if err := c.drawMachineID(used); err != nil {
+		warn(err)
 	}
 
 	c.scanPartitions()
 	if err := c.configureKernel(); err != nil {
 		return used, err
 	}
-	if err := c.mountAll(p, !used); err != nil {
+	firstStart := !used
+	if err := c.mountAll(p, firstStart); err != nil {
 		return used, err
 	}
 	if err := os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755); err != nil {
@@ -82,18 +88,16 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 
 // mountAll mounts parents first. As in Docker, a new volume below another mount gets the files of the image,
 // and not those of that mount. Projects rely on this for node_modules.
-func (c *Config) mountAll(p boot.Params, firstStart bool) (err error) {
-	hidden := map[int]int{} // directories of the image, by the index of their volume
+func (c *Config) mountAll(p boot.Params, firstStart bool) error {
+	// The directories of the image are cloned before another mount hides them.
+	hidden := map[int]int{} // their descriptors, by the index of their volume
 	for i, m := range c.Mounts {
-		isNested := slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return strings.HasPrefix(m.Path, o.Path+"/") })
-		if m.Disk == "" || m.Content || !isNested {
-			continue
-		}
-		if slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return o.Path == m.Path }) {
+		if !m.isNestedVolume(c.Mounts[:i]) {
 			continue
 		}
 		_ = os.MkdirAll(m.Path, 0o755) // a VM with a full writable layer must start
-		if tree, err := unix.OpenTree(unix.AT_FDCWD, m.Path+"/", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC); err == nil {
+		tree, err := unix.OpenTree(unix.AT_FDCWD, m.Path+"/", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+		if err == nil {
 			defer unix.Close(tree)
 			hidden[i] = tree
 		}
@@ -101,20 +105,48 @@ func (c *Config) mountAll(p boot.Params, firstStart bool) (err error) {
 
 	for i, m := range c.Mounts {
 		if tree, ok := hidden[i]; ok {
-			err = cmp.Or(os.MkdirAll(m.Path, 0o755), unix.MoveMount(tree, "", unix.AT_FDCWD, m.Path+"/", unix.MOVE_MOUNT_F_EMPTY_PATH))
+			if err := attachTree(tree, m.Path); err != nil {
+				return m.mountError(err)
+			}
 		}
-		if err == nil {
-			err = m.mountInRoot(p, firstStart)
-		}
-		if err != nil {
-			return fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
+		if err := m.mountInRoot(p, firstStart); err != nil {
+			return m.mountError(err)
 		}
 	}
 	return nil
 }
 
+// isNestedVolume reports whether m is a volume below one of the earlier mounts, and the first mount at its path.
+func (m Mount) isNestedVolume(earlier []Mount) bool {
+	if m.Disk == "" || m.Content {
+		return false
+	}
+
+	isNested := false
+	for _, other := range earlier {
+		if other.Path == m.Path {
+			return false
+		}
+		if strings.HasPrefix(m.Path, other.Path+"/") {
+			isNested = true
+		}
+	}
+	return isNested
+}
+
+func (m Mount) mountError(err error) error {
+	return fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
+}
+
+// attachTree mounts the result of open_tree(2) at a directory, which it creates if necessary.
+func attachTree(tree int, dir string) error {
+	return cmp.Or(os.MkdirAll(dir, 0o755), unix.MoveMount(tree, "", unix.AT_FDCWD, dir+"/", unix.MOVE_MOUNT_F_EMPTY_PATH))
+}
+
+// remountRoot makes the root directory read-only (unix.MS_RDONLY) or writable (0).
 func remountRoot(flags uintptr) error {
-	return os.NewSyscallError("remount the root directory", unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_BIND|flags, ""))
+	err := unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_BIND|flags, "")
+	return os.NewSyscallError("remount the root directory", err)
 }
 
 // WritableLayer returns the root of the writable layer, to which no path leads after Enter; nil if Enter has failed earlier.
@@ -129,6 +161,7 @@ func (c *Config) Leave() {
 	}
 }
 
+// mountRoot mounts the overlay at rootDir, and reports whether its writable layer has existed before.
 func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used bool, err error) {
 	image, err := findDisk(p, imageDisk)
 	if err != nil {
@@ -143,12 +176,16 @@ func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used 
 	releaseReserve(layer, layerDir)
 
 	upper, work := chooseWritableLayer(layerDir, c.WritableLayers, warn)
-	_, err = os.Stat(upper)
-	used = err == nil
-	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755)); err != nil {
+	_, statErr := os.Stat(upper)
+	used = statErr == nil
+	upperErr := os.MkdirAll(upper, 0o755)
+	workErr := os.MkdirAll(work, 0o755)
+	if err := errors.Join(upperErr, workErr); err != nil {
 		return used, fmt.Errorf("prepare the writable layer: %w", err)
 	}
-	return used, mountAt("overlay", rootDir, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work)
+
+	options := "lowerdir=" + imageDir + ",upperdir=" + upper + ",workdir=" + work
+	return used, mountAt("overlay", rootDir, "overlay", 0, options)
 }
 
 // chooseWritableLayer returns the directories of the first of some writable layers on a disk, and deletes the older layers that are not
@@ -157,27 +194,42 @@ func chooseWritableLayer(disk string, layers []uint64, warn func(error)) (upper,
 	if len(layers) == 0 {
 		layers = []uint64{0}
 	}
+
 	entries, _ := os.ReadDir(disk) // the mount reports what matters
-	for _, e := range entries {
-		kind, number, _ := strings.Cut(e.Name(), "-")
-		n, err := strconv.ParseUint(cmp.Or(number, "0"), 10, 64)
-		isLayer := err == nil && (kind == "upper" || kind == "work")
-		if !isLayer || slices.Contains(layers, n) {
+	for _, entry := range entries {
+		kind, number, isLayer := parseLayerDir(entry.Name())
+		if !isLayer || slices.Contains(layers, number) {
 			continue
 		}
 
 		switch {
-		case n < slices.Max(layers):
-			if err := os.RemoveAll(filepath.Join(disk, e.Name())); err != nil {
+		case number < slices.Max(layers):
+			if err := os.RemoveAll(filepath.Join(disk, entry.Name())); err != nil {
 				warn(fmt.Errorf("delete an old writable layer: %w", err))
 			}
-		case kind == "upper":
-			warn(fmt.Errorf("the writable layer %d is newer than the spec of the VM, so its files are not visible", n))
+		case kind == "upper": // one warning for the two directories
+			warn(fmt.Errorf("the writable layer %d is newer than the spec of the VM, so its files are not visible", number))
 		}
 	}
 
-	suffix := strings.TrimSuffix(fmt.Sprint("-", layers[0]), "-0")
+	suffix := ""
+	if layers[0] != 0 {
+		suffix = fmt.Sprintf("-%d", layers[0])
+	}
 	return filepath.Join(disk, "upper"+suffix), filepath.Join(disk, "work"+suffix)
+}
+
+// parseLayerDir parses a name such as upper-3 or work-3. The directories of layer 0 have no number.
+func parseLayerDir(name string) (kind string, number uint64, ok bool) {
+	kind, digits, _ := strings.Cut(name, "-")
+	if kind != "upper" && kind != "work" {
+		return "", 0, false
+	}
+	if digits == "" {
+		return kind, 0, true
+	}
+	number, err := strconv.ParseUint(digits, 10, 64)
+	return kind, number, err == nil
 }
 
 // switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,
@@ -198,17 +250,22 @@ func (m Mount) mountInRoot(p boot.Params, firstStart bool) error {
 		return m.mountContent(p)
 	}
 	if m.Share != "" {
-		var flags uintptr
-		if m.ReadOnly {
-			flags = unix.MS_RDONLY
-		}
-		return mountAt(m.Share, m.Path, "virtiofs", flags, "")
+		return mountAt(m.Share, m.Path, "virtiofs", m.flags(), "")
 	}
+
 	device, err := findDisk(p, m.Disk)
 	if err != nil {
 		return err
 	}
 	return m.mountVolume(device, firstStart)
+}
+
+// flags returns the flags of mount(2) for a share or for content.
+func (m Mount) flags() uintptr {
+	if m.ReadOnly {
+		return unix.MS_RDONLY
+	}
+	return 0
 }
 
 // mount mounts a tmpfs. As in Docker, it has the mode of an existing directory, unless its options have one.
@@ -241,6 +298,7 @@ func findDisk(p boot.Params, name string) (string, error) {
 	}
 }
 
+// mountAt mounts a file system at a directory, which it creates if necessary.
 func mountAt(source, dir, kind string, flags uintptr, options string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil && !errors.Is(err, unix.EROFS) {
 		return err
@@ -252,8 +310,9 @@ func mountAt(source, dir, kind string, flags uintptr, options string) error {
 }
 
 func ioctl[T any](f *os.File, request uintptr, value *T) error {
-	if _, _, no := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(value))); no != 0 {
-		return no
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(value)))
+	if errno != 0 {
+		return errno
 	}
 	return nil
 }

@@ -25,29 +25,43 @@ func (c *Config) UpdateNames(vm string, nets []boot.Net) error {
 
 // WithWritableRoot calls change while the root directory is writable, also if it is read-only for the program.
 func (c *Config) WithWritableRoot(change func() error) error {
-	if c.ReadOnly {
-		return errors.Join(remountRoot(0), change(), remountRoot(unix.MS_RDONLY))
+	if !c.ReadOnly {
+		return change()
 	}
-	return change()
+
+	unlockErr := remountRoot(0)
+	changeErr := change()
+	lockErr := remountRoot(unix.MS_RDONLY) // also after a failure
+	return errors.Join(unlockErr, changeErr, lockErr)
 }
 
 // writeNames writes the files by which programs find the name of the guest and a name server. As in
 // Docker, each start writes them again: a clone has another name, and a network may have changed.
-func (c *Config) writeNames(hostname string, nets []boot.Net) (err error) {
-	for name, text := range map[string]string{"/etc/hostname": hostname + "\n", "/etc/hosts": c.hosts(hostname, nets), "/etc/resolv.conf": c.resolvConf(nets)} {
-		if old, err := os.ReadFile(name); err == nil && (text == "" || string(old) == text) {
-			continue
-		}
-		removeErr := os.Remove(name) // it may be a link
-		if errors.Is(removeErr, fs.ErrNotExist) {
-			removeErr = nil
-		}
-		err = cmp.Or(err, removeErr, os.WriteFile(name, []byte(text), 0o644))
-	}
-	if err != nil {
+func (c *Config) writeNames(hostname string, nets []boot.Net) error {
+	// A failure does not keep the other files from being written.
+	hostnameErr := updateFile("/etc/hostname", hostname+"\n")
+	hostsErr := updateFile("/etc/hosts", c.hosts(hostname, nets))
+	resolvErr := updateFile("/etc/resolv.conf", c.resolvConf(nets))
+	if err := cmp.Or(hostnameErr, hostsErr, resolvErr); err != nil {
 		return fmt.Errorf("write the host name and the name servers: %w", err)
 	}
 	return nil
+}
+
+// updateFile replaces a file whose content is not text. An empty text leaves an existing file as it is.
+func updateFile(name, text string) error {
+	if old, err := os.ReadFile(name); err == nil {
+		if text == "" || string(old) == text {
+			return nil
+		}
+	}
+
+	removeErr := os.Remove(name) // it may be a link
+	writeErr := os.WriteFile(name, []byte(text), 0o644)
+	if removeErr != nil && !errors.Is(removeErr, fs.ErrNotExist) {
+		return removeErr
+	}
+	return writeErr
 }
 
 // RunsSystemd reports whether the program is probably systemd.
@@ -59,10 +73,14 @@ func (c *Config) RunsSystemd() bool {
 // drawMachineID gives a new writable layer its own machine-id(5). At its first boot, systemd draws the id itself.
 func (c *Config) drawMachineID(used bool) error {
 	const name = "/etc/machine-id"
-	old, err := os.ReadFile(name)
-	firstBoot := c.RunsSystemd() && (err != nil || strings.HasPrefix(string(old), "uninitialized"))
-	isEmpty := err == nil && len(old) == 0 // a power cut may leave it empty
-	if firstBoot || (used && !isEmpty) {
+
+	old, readErr := os.ReadFile(name)
+	isUninitialized := readErr != nil || strings.HasPrefix(string(old), "uninitialized")
+	if c.RunsSystemd() && isUninitialized {
+		return nil
+	}
+	isEmpty := readErr == nil && len(old) == 0 // a power cut may leave it empty
+	if used && !isEmpty {
 		return nil
 	}
 
@@ -81,35 +99,59 @@ func (c *Config) drawMachineID(used bool) error {
 // Some servers listen at the address of their host name, and scripts pass them the output of 'hostname -i'.
 func (c *Config) hosts(hostname string, nets []boot.Net) string {
 	var text strings.Builder
-	text.WriteString("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n" +
-		"fe00::0\tip6-localnet\nff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n")
+	text.WriteString(standardHosts)
 
-	own := "127.0.1.1"
-	if len(nets) > 0 {
-		own = nets[0].Addr.Addr().String()
-	}
-
-	gateway := ""
-	if i := slices.IndexFunc(nets, func(n boot.Net) bool { return n.Gateway.IsValid() }); i >= 0 {
-		gateway = nets[i].Gateway.String()
-	}
-	for _, h := range c.ExtraHosts {
-		if address := cmp.Or(h[0], gateway); address != "" {
-			fmt.Fprintf(&text, "%s\t%s\n", address, h[1])
+	for _, extra := range c.ExtraHosts {
+		address := extra[0]
+		names := extra[1]
+		if address == "" {
+			address = firstGateway(nets)
+		}
+		if address != "" {
+			fmt.Fprintf(&text, "%s\t%s\n", address, names)
 		}
 	}
 
-	names := hostname
-	if c.DomainName != "" {
-		names += "." + c.DomainName
-	} else if !c.FixedHostname && len(nets) > 0 && nets[0].Network != "" {
-		names += "." + boot.SearchDomain(nets[0].Network)
+	ownAddress := "127.0.1.1"
+	if len(nets) > 0 {
+		ownAddress = nets[0].Addr.Addr().String()
 	}
-	if short, _, dotted := strings.Cut(names, "."); dotted {
-		names += " " + short
-	}
-	fmt.Fprintf(&text, "%s\t%s\n", own, names)
+	fmt.Fprintf(&text, "%s\t%s\n", ownAddress, c.ownNames(hostname, nets))
 	return text.String()
+}
+
+const standardHosts = "127.0.0.1\tlocalhost\n" +
+	"::1\tlocalhost ip6-localhost ip6-loopback\n" +
+	"fe00::0\tip6-localnet\n" +
+	"ff00::0\tip6-mcastprefix\n" +
+	"ff02::1\tip6-allnodes\n" +
+	"ff02::2\tip6-allrouters\n"
+
+// firstGateway returns the gateway of the first interface that has one, or "".
+func firstGateway(nets []boot.Net) string {
+	for _, n := range nets {
+		if n.Gateway.IsValid() {
+			return n.Gateway.String()
+		}
+	}
+	return ""
+}
+
+// ownNames returns the full name of the guest, followed by its short name if that differs.
+func (c *Config) ownNames(hostname string, nets []boot.Net) string {
+	isRouted := len(nets) > 0 && nets[0].Network != ""
+	full := hostname
+	if c.DomainName != "" {
+		full += "." + c.DomainName
+	} else if isRouted && !c.FixedHostname {
+		full += "." + boot.SearchDomain(nets[0].Network)
+	}
+
+	short, _, hasDomain := strings.Cut(full, ".")
+	if !hasDomain {
+		return full
+	}
+	return full + " " + short
 }
 
 // resolvConf returns the content of /etc/resolv.conf, or "" if the guest has no name server.
@@ -125,7 +167,9 @@ func (c *Config) resolvConf(nets []boot.Net) string {
 			text.WriteString(line)
 		}
 	}
-	if len(c.DNSSearch) > 0 && !slices.Equal(c.DNSSearch, []string{"."}) {
+
+	disablesSearch := slices.Equal(c.DNSSearch, []string{"."})
+	if len(c.DNSSearch) > 0 && !disablesSearch {
 		fmt.Fprintf(&text, "search %s\n", strings.Join(c.DNSSearch, " "))
 	}
 	if len(c.DNSOptions) > 0 {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -23,7 +22,8 @@ var systemDirs = []string{"/proc", "/sys", "/dev"}
 const (
 	// systemDir has these file systems until Enter.
 	systemDir = "/blixard/system"
-	plain     = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	// restricted are the mount flags of most of these file systems.
+	restricted = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 )
 
 // Prepare does the part of the set-up that is the same for all VMs, so that a template includes it.
@@ -41,26 +41,49 @@ func Prepare() (s System, err error) {
 	return s, nil
 }
 
+var systemMounts = []struct {
+	kind, dir string
+	flags     uintptr
+	options   string
+}{
+	{"proc", "/proc", restricted, ""},
+	{"sysfs", "/sys", restricted, ""},
+	{"cgroup2", "/sys/fs/cgroup", restricted, ""},
+	{"devtmpfs", "/dev", unix.MS_NOSUID, ""},
+	{"devpts", "/dev/pts", unix.MS_NOSUID | unix.MS_NOEXEC, "ptmxmode=0666,mode=620,gid=5"},
+	{"mqueue", "/dev/mqueue", restricted, ""},
+	{"tmpfs", "/dev/shm", restricted, "mode=1777,size=64m"},
+}
+
+// deviceLinks has the targets of the symbolic links in /dev.
+var deviceLinks = map[string]string{
+	"/dev/fd":     "/proc/self/fd",
+	"/dev/stdin":  "/proc/self/fd/0",
+	"/dev/stdout": "/proc/self/fd/1",
+	"/dev/stderr": "/proc/self/fd/2",
+	"/dev/core":   "/proc/kcore",
+}
+
+// mountSystem mounts the kernel's file systems below systemDir.
 func mountSystem() error {
-	for _, m := range []struct {
-		kind, dir string
-		flags     uintptr
-		options   string
-	}{
-		{"proc", "/proc", plain, ""}, {"sysfs", "/sys", plain, ""}, {"cgroup2", "/sys/fs/cgroup", plain, ""}, {"devtmpfs", "/dev", unix.MS_NOSUID, ""},
-		{"devpts", "/dev/pts", plain &^ unix.MS_NODEV, "ptmxmode=0666,mode=620,gid=5"}, {"mqueue", "/dev/mqueue", plain, ""},
-		{"tmpfs", "/dev/shm", plain, "mode=1777,size=64m"},
-	} {
-		if err := mountAt(m.kind, systemDir+m.dir, m.kind, m.flags, m.options); err != nil && !errors.Is(err, unix.ENODEV) { // a kernel may lack mqueue
+	for _, m := range systemMounts {
+		err := mountAt(m.kind, systemDir+m.dir, m.kind, m.flags, m.options)
+		if err != nil && !errors.Is(err, unix.ENODEV) { // a kernel may lack mqueue
 			return err
 		}
 	}
 
-	for name, target := range map[string]string{"fd": "self/fd", "stdin": "self/fd/0", "stdout": "self/fd/1", "stderr": "self/fd/2", "core": "kcore"} {
-		if err := os.Symlink("/proc/"+target, "/dev/"+name); err != nil {
+	// All mounts of devtmpfs have the same files, so those in the agent's /dev are also in that of the program.
+	for link, target := range deviceLinks {
+		if err := os.Symlink(target, link); err != nil {
 			return err
 		}
 	}
+	return fillOwnDir()
+}
+
+// fillOwnDir creates ModulesDir, and mounts the agent at AgentPath.
+func fillOwnDir() error {
 	return cmp.Or(os.MkdirAll(ModulesDir, 0o755), os.WriteFile(AgentPath, nil, 0o755),
 		os.NewSyscallError("mount the agent", unix.Mount("/init", systemDir+AgentPath, "", unix.MS_BIND, "")))
 }
@@ -68,13 +91,13 @@ func mountSystem() error {
 // attachSystem moves the kernel's file systems to the new root, and creates the files that Docker gives each container.
 func (c *Config) attachSystem(s System) error {
 	for i, dir := range systemDirs {
-		const flags = unix.MOVE_MOUNT_F_EMPTY_PATH | unix.MOVE_MOUNT_T_SYMLINKS
-		if err := cmp.Or(os.MkdirAll(dir, 0o755), unix.MoveMount(s[i], "", unix.AT_FDCWD, dir, flags), unix.Close(s[i])); err != nil {
+		if err := moveSystemMount(s[i], dir); err != nil {
 			return fmt.Errorf("mount %s: %w", dir, err)
 		}
 	}
 	if c.ShmBytes != 0 {
-		if err := mountAt("tmpfs", "/dev/shm", "tmpfs", plain|unix.MS_REMOUNT, fmt.Sprint("size=", c.ShmBytes)); err != nil {
+		options := fmt.Sprint("size=", c.ShmBytes)
+		if err := mountAt("tmpfs", "/dev/shm", "tmpfs", restricted|unix.MS_REMOUNT, options); err != nil {
 			return err
 		}
 	}
@@ -84,6 +107,12 @@ func (c *Config) attachSystem(s System) error {
 	_ = os.Mkdir("/etc", 0o755)
 	_ = os.Symlink("/proc/mounts", "/etc/mtab")
 	return nil
+}
+
+// moveSystemMount moves a mount to a directory, and closes its descriptor.
+func moveSystemMount(fd int, dir string) error {
+	const flags = unix.MOVE_MOUNT_F_EMPTY_PATH | unix.MOVE_MOUNT_T_SYMLINKS
+	return cmp.Or(os.MkdirAll(dir, 0o755), unix.MoveMount(fd, "", unix.AT_FDCWD, dir, flags), unix.Close(fd))
 }
 
 // defaultSysctls give a program what it has under Docker. The kernel would derive its limits from the small memory of a guest.
@@ -130,12 +159,19 @@ func setDefaults() error {
 	}
 
 	// For huge pages, the kernel would keep up to 5% of a small guest free, which is more than the guest has besides the program's memory.
+	const (
+		leastFreeKiB = 2 << 10
+		mostFreeKiB  = 64 << 10
+	)
 	var info unix.Sysinfo_t
 	_ = unix.Sysinfo(&info) // fails only for a bad pointer
 	totalKiB := info.Totalram >> 10
-	keptFreeKiB := min(max(totalKiB/256, 2048), 64<<10)
-	keptFree := [2]string{"vm.min_free_kbytes", fmt.Sprint(keptFreeKiB)}
-	return setSysctls(slices.Concat(defaultSysctls, [][2]string{keptFree}))
+	keptFreeKiB := min(max(totalKiB/256, leastFreeKiB), mostFreeKiB)
+
+	if err := setSysctls(defaultSysctls); err != nil {
+		return err
+	}
+	return setSysctl("vm.min_free_kbytes", fmt.Sprint(keptFreeKiB))
 }
 
 func setSysctls(list [][2]string) error {
@@ -165,40 +201,68 @@ func limitPids(n uint32) error {
 }
 
 func setSysctl(name, value string) error {
-	f, err := os.OpenFile("/proc/sys/"+strings.ReplaceAll(name, ".", "/"), os.O_WRONLY, 0)
-	if err == nil {
-		_, err = f.WriteString(value + "\n")
-		_ = f.Close() // the write itself sets the parameter
-	}
-	if err != nil {
-		return fmt.Errorf("set the kernel parameter %s to %q: %w", name, value, errors.Unwrap(err))
+	path := "/proc/sys/" + strings.ReplaceAll(name, ".", "/")
+	if err := writeExisting(path, value+"\n"); err != nil {
+		cause := errors.Unwrap(err) // without the path
+		return fmt.Errorf("set the kernel parameter %s to %q: %w", name, value, cause)
 	}
 	return nil
 }
 
+// writeExisting writes to a file of the kernel. Unlike os.WriteFile, it does not try to create the file.
+func writeExisting(path, text string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(text)
+	_ = f.Close() // the write itself sets the parameter
+	return err
+}
+
 // offerModules lets the kernel load modules on demand, with the agent as its modprobe. The modprobe of an image finds them, too.
 func offerModules(p boot.Params) error {
-	device, known := knownDisks[modulesDisk]
-	if !known {
-		name, err := p.FindDisk(os.DirFS("/sys/block"), modulesDisk) // disks appear together
-		if err != nil {
-			return nil
-		}
-		device = "/dev/" + name
+	device, found := findModulesDisk(p)
+	if !found {
+		return nil
 	}
 
 	helper := filepath.Join(ownDir, modprobe.Name)
-	if err := cmp.Or(mountAt(device, ModulesDir, "erofs", unix.MS_RDONLY, ""), os.Symlink(AgentPath, helper)); err != nil {
-		return err
-	}
-	var name unix.Utsname
-	if err := cmp.Or(setSysctl("kernel.modprobe", helper), modprobe.CreateDevices(ModulesDir), unix.Uname(&name)); err != nil {
+	mountErr := mountAt(device, ModulesDir, "erofs", unix.MS_RDONLY, "")
+	linkErr := os.Symlink(AgentPath, helper)
+	if err := cmp.Or(mountErr, linkErr); err != nil {
 		return err
 	}
 
+	// The program starts also after an error here, so each step is tried.
+	helperErr := setSysctl("kernel.modprobe", helper)
+	devicesErr := modprobe.CreateDevices(ModulesDir)
+	if err := cmp.Or(helperErr, devicesErr); err != nil {
+		return err
+	}
+	return linkModulesInImage()
+}
+
+// findModulesDisk does not wait, because the disks appear together, and the others have been found.
+func findModulesDisk(p boot.Params) (device string, found bool) {
+	if device, ok := knownDisks[modulesDisk]; ok {
+		return device, true
+	}
+	name, err := p.FindDisk(os.DirFS("/sys/block"), modulesDisk)
+	return "/dev/" + name, err == nil
+}
+
+// linkModulesInImage links /lib/modules/RELEASE to ModulesDir.
+func linkModulesInImage() error {
+	var system unix.Utsname
+	if err := unix.Uname(&system); err != nil {
+		return err
+	}
+	release := unix.ByteSliceToString(system.Release[:])
+
 	if info, err := os.Stat("/lib"); err == nil && info.IsDir() { // an image without /lib has no modprobe
 		_ = os.Mkdir("/lib/modules", 0o755)
-		_ = os.Symlink(ModulesDir, "/lib/modules/"+unix.ByteSliceToString(name.Release[:])) // both may exist
+		_ = os.Symlink(ModulesDir, "/lib/modules/"+release) // both may exist
 	}
 	return nil
 }

@@ -34,7 +34,8 @@ type Placeholders []string
 // FindPlaceholders returns the disks whose serial numbers are 0, 1 and so on.
 func FindPlaceholders() (list Placeholders) {
 	for {
-		device, err := boot.Params{}.FindDisk(os.DirFS("/sys/block"), strconv.Itoa(len(list)))
+		serial := strconv.Itoa(len(list))
+		device, err := boot.Params{}.FindDisk(os.DirFS("/sys/block"), serial)
 		if err != nil {
 			return list
 		}
@@ -56,6 +57,7 @@ func (list Placeholders) Replace(disks []Disk) error {
 	return nil
 }
 
+// adopt waits until a placeholder has the size of the disk, and marks it if that is read-only.
 func (d Disk) adopt(device string) error {
 	fd, err := unix.Open(device, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -84,9 +86,11 @@ func (d Disk) adopt(device string) error {
 func (c *Config) scanPartitions() {
 	for name, device := range knownDisks {
 		isSystemDisk := name == imageDisk || name == writableLayerDisk || name == modulesDisk
-		if isSystemDisk || slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name }) {
+		isMounted := slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name })
+		if isSystemDisk || isMounted {
 			continue
 		}
+
 		if f, err := os.Open(device); err == nil {
 			_ = unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0) // a boot also ignores a bad table
 			_ = f.Close()

@@ -24,26 +24,25 @@ const (
 
 // mountVolume mounts the volume on a device. A read-only volume that needs a write gets it in memory: the replay of
 // its journal after a crash, or its first files.
-func (m Mount) mountVolume(device string, firstStart bool) (err error) {
-	_, missing := os.Stat(m.Path)
+func (m Mount) mountVolume(device string, firstStart bool) error {
+	_, statErr := os.Stat(m.Path)
+	imageHasPath := statErr == nil
 	if err := os.MkdirAll(m.Path, 0o755); err != nil {
 		return err
 	}
 	defer func() { _ = os.Remove(stagingDir) }() // at worst, an empty directory remains
 
 	if m.ReadOnly {
-		if isClean(device) {
-			if err := mountAt(device, stagingDir, "ext4", unix.MS_RDONLY, ""); err != nil {
-				return err
-			}
-			if !isNew(listNames(stagingDir)) {
-				return unix.Mount(stagingDir, m.Path, "", unix.MS_MOVE, "")
-			}
-			if err := unix.Unmount(stagingDir, 0); err != nil {
-				return err
-			}
+		isStaged, err := stageWithoutWrite(device)
+		if err != nil {
+			return err
 		}
-		if device, err = overlayInMemory(device); err != nil {
+		if isStaged {
+			return unix.Mount(stagingDir, m.Path, "", unix.MS_MOVE, "")
+		}
+
+		device, err = overlayInMemory(device)
+		if err != nil {
 			return fmt.Errorf("the volume is new or was not unmounted, and needs a temporary overlay: %w", err)
 		}
 	}
@@ -52,17 +51,9 @@ func (m Mount) mountVolume(device string, firstStart bool) (err error) {
 	}
 
 	// As in Docker, a new VM also fills an old volume that is empty.
-	names := listNames(stagingDir)
-	refills := len(names) == 0 && firstStart && missing == nil && !m.NoCopy
-	switch {
-	case m.NoCopy && isNew(names):
-		if err := cmp.Or(clearVolume(stagingDir), os.Remove(filepath.Join(stagingDir, unfinished))); err != nil {
-			return fmt.Errorf("prepare the new volume: %w", err)
-		}
-	case isNew(names) || refills:
-		if err := fillVolume(stagingDir, m.Path); err != nil {
-			return fmt.Errorf("copy the files of the image to the volume: %w", err)
-		}
+	fillsEmpty := firstStart && imageHasPath
+	if err := m.initStagedVolume(fillsEmpty); err != nil {
+		return err
 	}
 
 	if m.ReadOnly {
@@ -70,9 +61,50 @@ func (m Mount) mountVolume(device string, firstStart bool) (err error) {
 			return err
 		}
 	} else {
-		setReservedBlocks(device, 256)
+		setReservedBlocks(device, reservedBlocks)
 	}
 	return unix.Mount(stagingDir, m.Path, "", unix.MS_MOVE, "")
+}
+
+// stageWithoutWrite mounts a volume read-only at stagingDir, unless it needs a write, and reports whether it has.
+func stageWithoutWrite(device string) (bool, error) {
+	if !isClean(device) {
+		return false, nil
+	}
+	if err := mountAt(device, stagingDir, "ext4", unix.MS_RDONLY, ""); err != nil {
+		return false, err
+	}
+	if isNew(listNames(stagingDir)) {
+		return false, unix.Unmount(stagingDir, 0)
+	}
+	return true, nil
+}
+
+// initStagedVolume gives a new volume at stagingDir its first content. With fillsEmpty, an empty one gets it too.
+func (m Mount) initStagedVolume(fillsEmpty bool) error {
+	names := listNames(stagingDir)
+	if m.NoCopy {
+		if !isNew(names) {
+			return nil
+		}
+		if err := leaveEmpty(stagingDir); err != nil {
+			return fmt.Errorf("prepare the new volume: %w", err)
+		}
+		return nil
+	}
+
+	isEmpty := len(names) == 0
+	if isNew(names) || (isEmpty && fillsEmpty) {
+		if err := fillVolume(stagingDir, m.Path); err != nil {
+			return fmt.Errorf("copy the files of the image to the volume: %w", err)
+		}
+	}
+	return nil
+}
+
+// leaveEmpty removes everything from a new volume, and at last the mark of an unfinished copy.
+func leaveEmpty(volume string) error {
+	return cmp.Or(clearVolume(volume), os.Remove(filepath.Join(volume, unfinished)))
 }
 
 // listNames returns the first names in the root of a volume, and always the mark of an unfinished copy.
@@ -80,20 +112,22 @@ func listNames(volume string) []string {
 	if _, err := os.Lstat(filepath.Join(volume, unfinished)); err == nil {
 		return []string{unfinished}
 	}
-	dir, err := os.Open(volume)
-	if err != nil {
-		return []string{"."}
-	}
-	defer dir.Close()
 
 	// An unreadable volume must not pass for an empty one, which would be cleared.
-	names, err := dir.Readdirnames(2)
+	unreadable := []string{"."}
+	dir, err := os.Open(volume)
+	if err != nil {
+		return unreadable
+	}
+	defer dir.Close()
+	names, err := dir.Readdirnames(2) // enough for isNew
 	if err != nil && !errors.Is(err, io.EOF) {
-		return []string{"."}
+		return unreadable
 	}
 	return names
 }
 
+// isNew reports whether the result of listNames is that of a volume that has never got its first content completely.
 func isNew(names []string) bool {
 	return slices.Equal(names, []string{lostAndFound}) || slices.Equal(names, []string{unfinished})
 }
@@ -101,19 +135,24 @@ func isNew(names []string) bool {
 // clearVolume leaves only the mark of an unfinished copy in a new or empty volume.
 func clearVolume(volume string) error {
 	mark := filepath.Join(volume, unfinished)
-	if err := os.Rename(filepath.Join(volume, lostAndFound), mark); errors.Is(err, os.ErrNotExist) {
+	err := os.Rename(filepath.Join(volume, lostAndFound), mark)
+	if errors.Is(err, os.ErrNotExist) {
 		_ = os.Mkdir(mark, 0o700) // exists after an interrupted copy
 	} else if err != nil {
 		return err
 	}
 
-	left, err := os.ReadDir(volume)
-	for _, e := range left {
-		if e.Name() != unfinished { // the directories of an interrupted copy lack their modes
-			err = cmp.Or(err, os.RemoveAll(filepath.Join(volume, e.Name())))
+	// An interrupted copy can't be continued, because its directories lack their modes.
+	entries, firstErr := os.ReadDir(volume)
+	for _, entry := range entries {
+		if entry.Name() == unfinished {
+			continue
+		}
+		if err := os.RemoveAll(filepath.Join(volume, entry.Name())); firstErr == nil {
+			firstErr = err
 		}
 	}
-	return err
+	return firstErr
 }
 
 // fillVolume gives an empty volume the files, the owner, the mode and the time that the image has at its place.
@@ -143,6 +182,7 @@ func overlayInMemory(device string) (string, error) {
 	if err := modprobe.Load(ModulesDir, "loop", "dm-snapshot"); err != nil {
 		return "", err
 	}
+
 	disk, err := os.Open(device)
 	if err != nil {
 		return "", err
@@ -152,37 +192,50 @@ func overlayInMemory(device string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	changes, err := createMemoryDisk(size)
 	if err != nil {
 		return "", fmt.Errorf("create a loop device: %w", err)
 	}
+	return createSnapshotDevice(device, changes, size)
+}
+
+// mapperRequest is the argument of the device mapper's ioctls, with a table of one target.
+type mapperRequest struct {
+	unix.DmIoctl
+	target unix.DmTargetSpec
+	table  [64]byte
+}
+
+// createSnapshotDevice returns a device with the content of origin, which has size bytes. Writes go to the device changes.
+func createSnapshotDevice(origin, changes string, size int64) (string, error) {
+	const sectorSize = 512
 
 	control, err := os.Open("/dev/mapper/control")
 	if err != nil {
 		return "", err
 	}
 	defer control.Close()
-	var number uint64
-	for _, request := range []uintptr{unix.DM_DEV_CREATE, unix.DM_TABLE_LOAD, unix.DM_DEV_SUSPEND} { // the last one resumes
-		var arg struct {
-			unix.DmIoctl
-			target unix.DmTargetSpec
-			table  [64]byte
-		}
-		arg.Version[0] = unix.DM_VERSION_MAJOR
-		arg.Data_size = uint32(unsafe.Sizeof(arg))
-		arg.Data_start = unix.SizeofDmIoctl
-		arg.Target_count = 1
-		arg.target.Length = uint64(size) / 512
-		copy(arg.Name[:], "blixard-"+filepath.Base(device))
-		copy(arg.target.Target_type[:], "snapshot")
-		copy(arg.table[:], device+" "+changes+" N 8") // not persistent, in pieces of 8 sectors
-		if err := ioctl(control, request, &arg); err != nil {
+
+	var request mapperRequest
+	request.Version[0] = unix.DM_VERSION_MAJOR
+	request.Data_size = uint32(unsafe.Sizeof(request))
+	request.Data_start = unix.SizeofDmIoctl
+	request.Target_count = 1
+	request.target.Length = uint64(size) / sectorSize
+	copy(request.Name[:], "blixard-"+filepath.Base(origin))
+	copy(request.target.Target_type[:], "snapshot")
+	copy(request.table[:], origin+" "+changes+" N 8") // not persistent, in pieces of 8 sectors
+
+	// Without a flag, DM_DEV_SUSPEND resumes the device.
+	var reply mapperRequest
+	for _, command := range []uintptr{unix.DM_DEV_CREATE, unix.DM_TABLE_LOAD, unix.DM_DEV_SUSPEND} {
+		reply = request // the kernel overwrites its argument
+		if err := ioctl(control, command, &reply); err != nil {
 			return "", fmt.Errorf("create a snapshot device: %w", err)
 		}
-		number = arg.Dev
 	}
-	return fmt.Sprint("/dev/dm-", unix.Minor(number)), nil
+	return fmt.Sprint("/dev/dm-", unix.Minor(reply.Dev)), nil
 }
 
 // createMemoryDisk returns a device that uses memory only for what is written to it.
@@ -192,6 +245,7 @@ func createMemoryDisk(size int64) (string, error) {
 		return "", err
 	}
 	defer unix.Close(memory)
+
 	control, err := os.Open("/dev/loop-control")
 	if err != nil {
 		return "", err

@@ -34,19 +34,19 @@ type agentConn struct {
 
 // WithConn calls do with the connection to the agent of the VM in a run directory.
 func (a *Agents) WithConn(ctx context.Context, run string, do func(*agent.Client) error) error {
-	c, err := a.acquireConn(ctx, run)
+	conn, err := a.acquireConn(ctx, run)
 	if err != nil {
 		return err
 	}
-	err = do(c.Client)
+	err = do(conn.Client)
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	c.users--
-	if c.users == 0 && errors.Is(err, context.DeadlineExceeded) {
-		c.Close() // the guest may have lost the handshake
+	conn.users--
+	if conn.users == 0 && errors.Is(err, context.DeadlineExceeded) {
+		conn.Close() // the guest may have lost the handshake
 	}
-	c.idle.Reset(agentIdle)
+	conn.idle.Reset(agentIdle)
 	return err
 }
 
@@ -56,16 +56,17 @@ func (a *Agents) acquireConn(ctx context.Context, run string) (*agentConn, error
 	if a.closed {
 		return nil, agent.ErrClosed
 	}
-	c := a.conns[run]
-	if c == nil || c.Closed() {
+
+	conn := a.conns[run]
+	if conn == nil || conn.Closed() {
 		port, err := dialAgent(ctx, run) // a Unix socket connects or fails at once
 		if err != nil {
 			return nil, err
 		}
-		c = a.addConn(run, port)
+		conn = a.addConn(run, port)
 	}
-	c.users++
-	return c, nil
+	conn.users++
+	return conn, nil
 }
 
 func (a *Agents) addConn(run string, port io.ReadWriteCloser) *agentConn {
@@ -118,9 +119,13 @@ func (a *Agents) WaitUntilUp(ctx context.Context, run string, alive func() bool)
 		callCtx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 		err := a.Ping(callCtx, run)
 		cancel()
-		if err == nil || ctx.Err() != nil || !alive() {
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil || !alive() {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(agentRetry):

@@ -35,18 +35,22 @@ func parseBootLine(line []byte) *logv1.BootReport {
 	if len(line) > maxBootLine || !bytes.Contains(line, []byte("blixard-boot: ")) {
 		return nil
 	}
-	m := bootLine.FindSubmatch(line)
-	if m == nil {
+	match := bootLine.FindSubmatch(line)
+	if match == nil {
 		return nil
 	}
+	state := string(match[1])
+	units := strings.Fields(string(match[2]))
 
-	stateName := "BOOT_STATE_" + strings.ToUpper(string(m[1]))
-	r := &logv1.BootReport{State: logv1.BootState(logv1.BootState_value[stateName])}
-	units := strings.Fields(string(m[2]))
-	for _, unit := range units[:min(len(units), maxFailedUnits)] {
-		r.FailedUnits = append(r.FailedUnits, unit[:min(len(unit), maxUnitName)])
+	stateNumber := logv1.BootState_value["BOOT_STATE_"+strings.ToUpper(state)]
+	report := &logv1.BootReport{State: logv1.BootState(stateNumber)}
+
+	// The guest chooses these names, so their number and their length are limited.
+	units = units[:min(len(units), maxFailedUnits)]
+	for _, unit := range units {
+		report.FailedUnits = append(report.FailedUnits, unit[:min(len(unit), maxUnitName)])
 	}
-	return r
+	return report
 }
 
 // BootReader finds the boot reports in a console log. A BootReader is not safe for concurrent use.
@@ -64,14 +68,16 @@ func NewBootReader(log, position string) *BootReader {
 
 // Next reads the output since the last call, and returns the last report in it, or nil.
 func (b *BootReader) Next(ctx context.Context) (*logv1.BootReport, error) {
-	r, err := console.Open(ctx, b.log, false, 0)
+	const follow = false
+	r, err := console.Open(ctx, b.log, follow, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer r.Close()
 	r.Resume(b.position)
+
 	b.newest = nil
-	_, err = io.Copy((*bootLines)(b), io.LimitReader(r, maxBootRead))
+	_, err = io.Copy(bootLines{b}, io.LimitReader(r, maxBootRead))
 	b.position = r.Position()
 	if err != nil {
 		return b.newest, fmt.Errorf("read the progress of the boot: %w", err)
@@ -80,9 +86,9 @@ func (b *BootReader) Next(ctx context.Context) (*logv1.BootReport, error) {
 }
 
 // bootLines is the writer that divides the output into lines.
-type bootLines BootReader
+type bootLines struct{ *BootReader }
 
-func (b *bootLines) Write(p []byte) (int, error) {
+func (b bootLines) Write(p []byte) (int, error) {
 	for piece := range bytes.Lines(p) {
 		piece, complete := bytes.CutSuffix(piece, []byte("\n"))
 		room := maxBootLine + 1 - len(b.line) // one byte more, so that parseBootLine rejects a line that was cut
@@ -90,8 +96,9 @@ func (b *bootLines) Write(p []byte) (int, error) {
 		if !complete {
 			break
 		}
-		if r := parseBootLine(b.line); r != nil {
-			b.newest = r
+
+		if report := parseBootLine(b.line); report != nil {
+			b.newest = report
 		}
 		b.line = b.line[:0]
 	}

@@ -45,7 +45,7 @@ func (cs *Consoles) Write(ctx context.Context, run string, data []byte) error {
 	if err != nil {
 		return fmt.Errorf("the console does not accept input: %w", err)
 	}
-	defer pipe.Close()
+	defer pipe.Close() // closing a FIFO loses no data
 	stopWatching := context.AfterFunc(ctx, func() { _ = pipe.Close() })
 	defer stopWatching()
 
@@ -58,30 +58,38 @@ func (cs *Consoles) Write(ctx context.Context, run string, data []byte) error {
 
 // writeSocket sends data to the console at a socket, and reconnects once if nothing was written.
 func (cs *Consoles) writeSocket(ctx context.Context, socket string, data []byte) error {
-	for retried := false; ; retried = true {
+	mayRetry := true
+	for {
 		shared, err := cs.getConn(ctx, socket)
 		if err != nil {
 			return fmt.Errorf("connect to the console: %w", err)
 		}
 
-		shared.writeMu.Lock()
-		deadline, ok := ctx.Deadline()
-		if !ok {
-			deadline = time.Now().Add(driver.RequestTimeout)
-		}
-		_ = shared.conn.SetWriteDeadline(deadline)
-		n, err := shared.conn.Write(data)
-		shared.writeMu.Unlock()
-
+		written, err := shared.write(ctx, data)
 		if err == nil {
 			shared.idle.Reset(consoleIdle)
 			return nil
 		}
+
+		// After a partial write, a retry would type some bytes twice.
 		cs.closeConn(socket, shared)
-		if n > 0 || retried {
+		if written > 0 || !mayRetry {
 			return fmt.Errorf("the console does not accept input: %w", err)
 		}
+		mayRetry = false
 	}
+}
+
+func (c *consoleConn) write(ctx context.Context, data []byte) (int, error) {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		deadline = time.Now().Add(driver.RequestTimeout)
+	}
+	_ = c.conn.SetWriteDeadline(deadline)
+	return c.conn.Write(data)
 }
 
 func (cs *Consoles) getConn(ctx context.Context, socket string) (*consoleConn, error) {
@@ -94,11 +102,11 @@ func (cs *Consoles) getConn(ctx context.Context, socket string) (*consoleConn, e
 		return nil, net.ErrClosed
 	}
 
-	c, err := driver.DialHypervisor(ctx, socket)
+	conn, err := driver.DialHypervisor(ctx, socket)
 	if err != nil {
 		return nil, err
 	}
-	shared := &consoleConn{conn: c}
+	shared := &consoleConn{conn: conn}
 	shared.idle = time.AfterFunc(consoleIdle, func() { cs.closeConn(socket, shared) })
 	if cs.conns == nil {
 		cs.conns = map[string]*consoleConn{}
@@ -106,7 +114,7 @@ func (cs *Consoles) getConn(ctx context.Context, socket string) (*consoleConn, e
 	cs.conns[socket] = shared
 
 	go func() { // the output is also in the log, but would block the guest if not read
-		_, _ = io.Copy(io.Discard, c)
+		_, _ = io.Copy(io.Discard, conn)
 		cs.closeConn(socket, shared)
 	}()
 	return shared, nil
@@ -129,6 +137,7 @@ func (cs *Consoles) Close() {
 	conns := cs.conns
 	cs.conns = nil
 	cs.mu.Unlock()
+
 	for _, shared := range conns {
 		shared.idle.Stop()
 		shared.conn.Close()

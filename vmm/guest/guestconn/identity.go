@@ -21,7 +21,9 @@ func (a *Agents) SendIdentity(ctx context.Context, run string, commit func() err
 	if err != nil {
 		return fmt.Errorf("read the identity of the guest: %w", err)
 	}
+
 	return a.WithConn(ctx, run, func(c *agent.Client) error {
+		// Without an identity, the call only waits for the agent.
 		if err := c.SetIdentity(ctx, nil, agent.Restored{}); err != nil {
 			return fmt.Errorf("reach the agent of the template: %w", err)
 		}
@@ -29,9 +31,9 @@ func (a *Agents) SendIdentity(ctx context.Context, run string, commit func() err
 			return err
 		}
 
-		r := agent.Restored{Seed: make([]byte, seedSize), UnixNS: time.Now().UnixNano()}
-		rand.Read(r.Seed)
-		if err := c.SetIdentity(ctx, identity, r); err != nil {
+		restored := agent.Restored{Seed: make([]byte, seedSize), UnixNS: time.Now().UnixNano()}
+		rand.Read(restored.Seed)
+		if err := c.SetIdentity(ctx, identity, restored); err != nil {
 			return fmt.Errorf("send the guest its identity: %w", err)
 		}
 		if err := os.Remove(file); err != nil {
@@ -46,6 +48,7 @@ func (a *Agents) SendIdentity(ctx context.Context, run string, commit func() err
 func (a *Agents) ConnectEarly(ctx context.Context, run string, loaded <-chan struct{}) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if old := a.conns[run]; old != nil {
 		old.Close()
 	}
@@ -53,10 +56,11 @@ func (a *Agents) ConnectEarly(ctx context.Context, run string, loaded <-chan str
 	if err != nil {
 		return fmt.Errorf("connect to the agent: %w", err)
 	}
-	a.addConn(run, delayedPort{port, loaded})
+	a.addConn(run, delayedPort{ReadWriteCloser: port, begin: loaded})
 	return nil
 }
 
+// delayedPort delays all writes until begin is closed.
 type delayedPort struct {
 	io.ReadWriteCloser
 	begin <-chan struct{}

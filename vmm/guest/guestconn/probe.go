@@ -1,7 +1,6 @@
 package guestconn
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,69 +19,83 @@ import (
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
 // CheckHealth runs one check, and returns nil if the guest is healthy.
-func (a *Agents) CheckHealth(ctx context.Context, h *blixardv1.Health, run string, dial Dialer) error {
-	usesNetwork := h.GetTcp() != nil || h.GetHttp() != nil
-	hasHost := h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != ""
+func (a *Agents) CheckHealth(ctx context.Context, health *blixardv1.Health, run string, dial Dialer) error {
+	usesNetwork := health.GetTcp() != nil || health.GetHttp() != nil
+	hasHost := health.GetTcp().GetHost() != "" || health.GetHttp().GetHost() != ""
 	if usesNetwork && !hasHost { // an empty host would mean this host
 		return errors.New("the cluster has not chosen the VM's address: give the health check a host")
 	}
 
-	switch p := h.GetProbe().(type) {
+	switch probe := health.GetProbe().(type) {
 	case *blixardv1.Health_Agent:
 		return a.Ping(ctx, run)
 	case *blixardv1.Health_Command:
-		return a.WithConn(ctx, run, func(c *agent.Client) error { return probeCommand(ctx, c, p.Command.Argv) })
+		return a.WithConn(ctx, run, func(c *agent.Client) error {
+			return probeCommand(ctx, c, probe.Command.Argv)
+		})
 	case *blixardv1.Health_Tcp:
-		c, err := dial(ctx, "tcp", net.JoinHostPort(p.Tcp.Host, strconv.FormatUint(uint64(p.Tcp.Port), 10)))
-		if err == nil {
-			c.Close()
-		}
-		return err
+		return probeTCP(ctx, joinHostPort(probe.Tcp.Host, probe.Tcp.Port), dial)
 	case *blixardv1.Health_Http:
-		return probeHTTP(ctx, p.Http, dial)
+		return probeHTTP(ctx, probe.Http, dial)
 	}
-	return fmt.Errorf("this version does not support the probe %T: %w", h.GetProbe(), errHostSide)
+	return fmt.Errorf("this version does not support the probe %T: %w", health.GetProbe(), errHostSide)
 }
 
 // Inspect executes a Probe with Inspect, for the VM in a run directory.
 func (a *Agents) Inspect(ctx context.Context, action vmm.Action, run string) vmm.Done {
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
-	d := vmm.Done{Action: action.ID, UID: action.Instance.UID}
+
+	done := vmm.Done{Action: action.ID, UID: action.Instance.UID}
 	err := a.WithConn(ctx, run, func(c *agent.Client) error {
-		s, err := c.ListSockets(ctx)
-		d.Sockets = vmm.Sockets(s)
+		sockets, err := c.ListSockets(ctx)
+		done.Sockets = vmm.Sockets(sockets)
 		return err
 	})
 	if err != nil {
-		d.Err = err.Error()
+		done.Err = err.Error()
 	}
-	return d
+	return done
 }
 
 // ErrNoCommand marks a check whose command the agent has not started, perhaps because the guest still boots.
 var ErrNoCommand = errors.New("the guest did not start the command")
 
 func probeCommand(ctx context.Context, c *agent.Client, argv []string) error {
-	var exit agent.Exit
+	session, err := c.Exec(ctx, agent.Command{Argv: argv})
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrNoCommand, preferContextError(ctx, err))
+	}
+	_ = session.CloseInput() // Wait returns the error
+
 	var output tail
 	started := false
-	s, err := c.Exec(ctx, agent.Command{Argv: argv})
-	if err == nil {
-		_ = s.CloseInput() // Wait returns the error
-		exit, err = s.Wait(agent.Output{Started: func() error { started = true; return nil }, Stdout: &output, Stderr: &output})
+	onStart := func() error {
+		started = true
+		return nil
+	}
+	exit, err := session.Wait(agent.Output{Started: onStart, Stdout: &output, Stderr: &output})
+	if err != nil && !started {
+		return fmt.Errorf("%w: %w", ErrNoCommand, preferContextError(ctx, err))
+	}
+	if err != nil {
+		return preferContextError(ctx, err)
 	}
 
-	text := agent.Printable(cmp.Or(exit.Message, strings.TrimSpace(string(output))))
-	switch {
-	case err != nil && !started:
-		return fmt.Errorf("%w: %w", ErrNoCommand, preferContextError(ctx, err))
-	case err != nil:
-		return preferContextError(ctx, err)
-	case exit.Code != 0:
-		return errors.New(strings.TrimSuffix(fmt.Sprintf("the command ended with exit code %d: %s", exit.Code, text), ": "))
+	if exit.Code != 0 {
+		return exitError(exit, output)
 	}
 	return nil
+}
+
+// exitError describes a command that has failed, with the agent's message or else with the end of its output.
+func exitError(exit agent.Exit, output tail) error {
+	details := exit.Message
+	if details == "" {
+		details = strings.TrimSpace(string(output))
+	}
+	text := fmt.Sprintf("the command ended with exit code %d: %s", exit.Code, agent.Printable(details))
+	return errors.New(strings.TrimSuffix(text, ": ")) // there may be no details
 }
 
 // tail keeps the end of a command's output.
@@ -91,7 +104,9 @@ type tail []byte
 func (t *tail) Write(p []byte) (int, error) {
 	const kept = 300
 	*t = append(*t, p...)
-	*t = (*t)[max(0, len(*t)-kept):]
+	if excess := len(*t) - kept; excess > 0 {
+		*t = (*t)[excess:]
+	}
 	return len(p), nil
 }
 
@@ -103,8 +118,21 @@ func preferContextError(ctx context.Context, err error) error {
 	return err
 }
 
-func probeHTTP(ctx context.Context, p *blixardv1.HTTPProbe, dial Dialer) error {
-	url := "http://" + net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10)) + p.Path
+func joinHostPort(host string, port uint32) string {
+	return net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10))
+}
+
+func probeTCP(ctx context.Context, address string, dial Dialer) error {
+	conn, err := dial(ctx, "tcp", address)
+	if err != nil {
+		return err
+	}
+	conn.Close()
+	return nil
+}
+
+func probeHTTP(ctx context.Context, probe *blixardv1.HTTPProbe, dial Dialer) error {
+	url := "http://" + joinHostPort(probe.Host, probe.Port) + probe.Path
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return fmt.Errorf("%w: %w", err, errHostSide)
@@ -115,18 +143,18 @@ func probeHTTP(ctx context.Context, p *blixardv1.HTTPProbe, dial Dialer) error {
 		Transport:     &http.Transport{DialContext: dial, DisableKeepAlives: true}, // and no proxy
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	r, err := client.Do(req)
+	response, err := client.Do(req)
 	if err != nil {
 		return preferContextError(ctx, err)
 	}
-	r.Body.Close()
+	response.Body.Close()
 
-	healthy := r.StatusCode >= 200 && r.StatusCode < 400
-	if p.Status != 0 {
-		healthy = r.StatusCode == int(p.Status)
+	healthy := response.StatusCode >= 200 && response.StatusCode < 400
+	if probe.Status != 0 {
+		healthy = response.StatusCode == int(probe.Status)
 	}
 	if !healthy {
-		return fmt.Errorf("GET %s returned %s", url, r.Status)
+		return fmt.Errorf("GET %s returned %s", url, response.Status)
 	}
 	return nil
 }
@@ -134,13 +162,17 @@ func probeHTTP(ctx context.Context, p *blixardv1.HTTPProbe, dial Dialer) error {
 // errHostSide marks a failure of this host, not of the guest.
 var errHostSide = errors.New("the probe could not run")
 
+var hostErrors = []error{
+	errHostSide,
+	syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EAGAIN,
+	syscall.EADDRNOTAVAIL, syscall.ENETUNREACH,
+	syscall.EACCES, syscall.EPERM, syscall.ENOENT,
+}
+
 // CausedByHost reports whether a probe failed on this host, before it reached the guest.
 func CausedByHost(err error) bool {
-	for _, e := range []error{
-		errHostSide, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EADDRNOTAVAIL, syscall.ENETUNREACH,
-		syscall.EACCES, syscall.EPERM, syscall.ENOENT, syscall.EAGAIN,
-	} {
-		if errors.Is(err, e) {
+	for _, hostErr := range hostErrors {
+		if errors.Is(err, hostErr) {
 			return true
 		}
 	}

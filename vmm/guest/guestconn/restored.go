@@ -17,12 +17,14 @@ const seedSize = 64 // bytes
 func (a *Agents) NotifyRestored(ctx context.Context, run string, r agent.Restored) (time.Duration, error) {
 	for {
 		step, err := a.notifyRestoredOnce(ctx, run, r)
-		switch {
-		case err == nil:
+		if err == nil {
 			return step, nil
-		case errors.Is(err, unix.ENOENT), errors.As(err, new(agent.Error)):
+		}
+		hasNoSocket := errors.Is(err, unix.ENOENT)
+		if hasNoSocket || isFromAgent(err) {
 			return 0, err
 		}
+
 		select {
 		case <-ctx.Done():
 			return 0, err
@@ -31,9 +33,16 @@ func (a *Agents) NotifyRestored(ctx context.Context, run string, r agent.Restore
 	}
 }
 
+// isFromAgent reports whether the agent has received a request, and has reported its failure.
+func isFromAgent(err error) bool {
+	_, ok := errors.AsType[agent.Error](err)
+	return ok
+}
+
 func (a *Agents) notifyRestoredOnce(ctx context.Context, run string, r agent.Restored) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
+
 	// The handshake may be slow, so complete it before reading the clock.
 	if err := a.Ping(ctx, run); err != nil {
 		return 0, err

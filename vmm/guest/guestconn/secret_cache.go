@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -51,43 +50,65 @@ func NewSecretCache(uid string, fetch FetchSecret, log *slog.Logger) *SecretCach
 
 // Refresh gets the present values for a start, and drops all others. If no server returns a value, the previous one stays.
 func (c *SecretCache) Refresh(ctx context.Context, mounts []*blixardv1.SecretMount) error {
-	c.mu.Lock()
-	maps.DeleteFunc(c.values, func(name string, _ []byte) bool {
-		return !slices.ContainsFunc(mounts, func(m *blixardv1.SecretMount) bool { return m.Secret == name })
-	})
-	c.mu.Unlock()
+	c.dropUnused(mounts)
 
-	brief, cancelBrief := context.WithTimeout(ctx, refreshTimeout)
-	defer cancelBrief()
-	for _, m := range mounts {
-		if c.value(m.Secret) == nil {
-			continue
-		}
-		value, err := c.fetch(brief, c.uid, m.Secret)
-		if err != nil {
-			c.log.Warn("failed to get a secret; the VM gets the value of its last start", "uid", c.uid, "secret", m.Secret, "err", err)
-			continue
-		}
-		c.mu.Lock()
-		c.values[m.Secret] = value
-		c.mu.Unlock()
+	refreshCtx, cancelRefresh := context.WithTimeout(ctx, refreshTimeout)
+	defer cancelRefresh()
+	c.refreshCached(refreshCtx, mounts)
+
+	// Get fetches the values that the cache does not have.
+	fetchCtx, cancelFetch := context.WithTimeout(ctx, firstFetchTimeout)
+	defer cancelFetch()
+	_, err := c.Get(fetchCtx, mounts)
+	return err
+}
+
+func (c *SecretCache) dropUnused(mounts []*blixardv1.SecretMount) {
+	used := map[string]bool{}
+	for _, mount := range mounts {
+		used[mount.Secret] = true
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, firstFetchTimeout)
-	defer cancel()
-	_, err := c.Get(ctx, mounts)
-	return err
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.values, func(name string, _ []byte) bool { return !used[name] })
+}
+
+// refreshCached tries once to get each value that the cache already has.
+func (c *SecretCache) refreshCached(ctx context.Context, mounts []*blixardv1.SecretMount) {
+	for _, mount := range mounts {
+		name := mount.Secret
+		if c.value(name) == nil {
+			continue
+		}
+		value, err := c.fetch(ctx, c.uid, name)
+		if err != nil {
+			c.log.Warn("failed to get a secret; the VM gets the value of its last start", "uid", c.uid, "secret", name, "err", err)
+			continue
+		}
+
+		c.mu.Lock()
+		c.values[name] = value
+		c.mu.Unlock()
+	}
 }
 
 // Get returns the secrets for a guest's agent. Get fetches the missing values, with retries until ctx ends or the servers refuse.
 func (c *SecretCache) Get(ctx context.Context, mounts []*blixardv1.SecretMount) (list []agent.Secret, err error) {
-	for _, m := range mounts {
-		if err := c.ensure(ctx, m.Secret); err != nil {
-			return nil, fmt.Errorf("get the secret %s: %w", m.Secret, err)
+	for _, mount := range mounts {
+		if err := c.ensure(ctx, mount.Secret); err != nil {
+			return nil, fmt.Errorf("get the secret %s: %w", mount.Secret, err)
 		}
-		mode, _ := bootspec.SecretMode(m)
+
+		mode, _ := bootspec.SecretMode(mount)
 		list = append(list, agent.Secret{
-			Name: m.Secret, Value: c.value(m.Secret), Variable: m.Variable, Path: bootspec.SecretPath(m), UID: m.Uid, GID: m.Gid, Mode: mode,
+			Name:     mount.Secret,
+			Value:    c.value(mount.Secret),
+			Variable: mount.Variable,
+			Path:     bootspec.SecretPath(mount),
+			UID:      mount.Uid,
+			GID:      mount.Gid,
+			Mode:     mode,
 		})
 	}
 	return list, nil
@@ -99,15 +120,16 @@ func (c *SecretCache) value(name string) []byte {
 	return c.values[name]
 }
 
-func (c *SecretCache) ensure(ctx context.Context, name string) (failure error) {
-	for pause := 200 * time.Millisecond; c.value(name) == nil; pause = min(2*pause, 10*time.Second) {
+// ensure fetches a value, with retries, unless the cache has it.
+func (c *SecretCache) ensure(ctx context.Context, name string) error {
+	const maxPause = 10 * time.Second
+
+	var failure error
+	pause := 200 * time.Millisecond
+	for c.value(name) == nil {
 		value, err := c.fetch(ctx, c.uid, name)
 		if err == nil {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if c.values[name] == nil { // a start may have fetched a newer one
-				c.values[name] = value
-			}
+			c.storeIfMissing(name, value) // a start may have fetched a newer one
 			return nil
 		}
 		if errors.Is(err, ErrSecretDenied) {
@@ -123,6 +145,15 @@ func (c *SecretCache) ensure(ctx context.Context, name string) (failure error) {
 			return failure
 		case <-time.After(pause):
 		}
+		pause = min(2*pause, maxPause)
 	}
 	return nil
+}
+
+func (c *SecretCache) storeIfMissing(name string, value []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.values[name] == nil {
+		c.values[name] = value
+	}
 }

@@ -2,7 +2,6 @@ package guestconn
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -23,18 +22,25 @@ func (a *Agents) SetSecrets(ctx context.Context, run string, list []agent.Secret
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	for {
-		err := a.WaitUntilUp(ctx, run, func() bool { return true })
-		if err == nil {
-			err = a.WithConn(ctx, run, func(c *agent.Client) error { return c.SetSecrets(ctx, list) })
-		}
-		if err == nil || errors.As(err, new(agent.Error)) {
+		err := a.setSecretsOnce(ctx, run, list)
+		if err == nil || isFromAgent(err) {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("no agent has responded within %s; secrets require Blixard's agent in the guest", timeout)
 		case <-time.After(agentRetry):
 		}
 	}
+}
+
+func (a *Agents) setSecretsOnce(ctx context.Context, run string, list []agent.Secret) error {
+	alwaysAlive := func() bool { return true }
+	if err := a.WaitUntilUp(ctx, run, alwaysAlive); err != nil {
+		return err
+	}
+	return a.WithConn(ctx, run, func(c *agent.Client) error { return c.SetSecrets(ctx, list) })
 }

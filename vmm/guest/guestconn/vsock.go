@@ -26,16 +26,18 @@ func dialAgent(ctx context.Context, run string) (io.ReadWriteCloser, error) {
 		return nil, err
 	}
 
+	// The VM has no virtio-serial port, so it uses vsock.
 	socket := filepath.Join(run, driver.VsockSocket)
 	conn, err := driver.DialHypervisor(ctx, socket)
 	if err != nil {
 		return nil, err
 	}
 
+	// The relay outlives this call, and ends when the port is closed.
 	near, far := net.Pipe()
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	go relayVsock(ctx, socket, conn, far)
-	return &vsockPort{near, cancel}, nil
+	relayCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	go relayVsock(relayCtx, socket, conn, far)
+	return &vsockPort{Conn: near, cancel: cancel}, nil
 }
 
 // vsockPort behaves like a serial port: reads and writes wait until the agent of a booting guest listens.
@@ -55,15 +57,22 @@ const vsockRetry = 20 * time.Millisecond
 // relayVsock connects port to the agent, until either side closes or the hypervisor has exited.
 func relayVsock(ctx context.Context, socket string, conn *net.UnixConn, port net.Conn) {
 	defer port.Close()
-	for delay := vsockRetry; !requestPort(ctx, conn, agent.Port.Vsock); delay = min(delay+delay/8, agentRetry) {
+
+	// A refused request uses up its connection to the hypervisor.
+	delay := vsockRetry
+	for !requestPort(ctx, conn, agent.Port.Vsock) {
 		conn.Close()
 		time.Sleep(delay)
+		delay = min(delay+delay/8, agentRetry)
+
 		var err error
-		if conn, err = driver.DialHypervisor(ctx, socket); err != nil {
+		conn, err = driver.DialHypervisor(ctx, socket)
+		if err != nil {
 			return
 		}
 	}
 	defer conn.Close()
+
 	context.AfterFunc(ctx, func() { conn.Close() })
 	go func() { _, _ = io.Copy(conn, port) }() // after a failure, the other direction ends, too
 	_, _ = io.Copy(port, conn)
@@ -72,10 +81,13 @@ func relayVsock(ctx context.Context, socket string, conn *net.UnixConn, port net
 // requestPort asks a hypervisor to connect conn to a port of its guest, and reports whether the guest has
 // accepted. Firecracker's docs/vsock.md has the protocol, which cloud-hypervisor shares.
 func requestPort(ctx context.Context, conn *net.UnixConn, port uint32) bool {
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	stopWatching := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stopWatching()
+
 	if _, err := fmt.Fprintf(conn, "CONNECT %d\n", port); err != nil {
 		return false
 	}
+
 	// The agent sends nothing before the host does, so this reader takes only the answer.
 	answer, err := bufio.NewReaderSize(conn, 32).ReadSlice('\n')
 	return err == nil && bytes.HasPrefix(answer, []byte("OK "))

@@ -60,50 +60,90 @@ func (e *NotFoundError) Error() string {
 // error for. Find tries the kernel of the release, then the others from the newest to the oldest.
 // Caches are directories of scripts/setup.
 func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...string) (*Kernel, error) {
-	all := installedKernels(root, release, caches)
-	missing := &NotFoundError{Advice: distro.Detect(root).Kernel}
-	for _, k := range all {
-		why := k.checkUsable()
+	notFound := &NotFoundError{}
+	kernels := installedKernels(root, release, caches)
+	notFound.Advice = distro.Detect(root).Kernel
+	for _, kernel := range kernels {
+		why := kernel.checkAndTest(accept)
 		if why == nil {
-			err := accept(k)
-			if err == nil {
-				return k, nil
-			}
-			why = fmt.Errorf("failed its test: %w", err)
+			return kernel, nil
 		}
-		missing.Rejected = append(missing.Rejected, k.Version+" "+why.Error())
-		missing.Denied = missing.Denied || errors.Is(why, fs.ErrPermission)
+
+		notFound.Rejected = append(notFound.Rejected, kernel.Version+" "+why.Error())
+		if errors.Is(why, fs.ErrPermission) {
+			notFound.Denied = true
+		}
 	}
-	return nil, missing
+	return nil, notFound
+}
+
+// checkAndTest is like checkUsable, and also asks accept.
+func (k *Kernel) checkAndTest(accept func(*Kernel) error) error {
+	if err := k.checkUsable(); err != nil {
+		return err
+	}
+	if err := accept(k); err != nil {
+		return fmt.Errorf("failed its test: %w", err)
+	}
+	return nil
 }
 
 // installedKernels returns the kernels below root in the order in which Find tries them. Those in caches come last.
 func installedKernels(root fs.FS, release string, caches []string) []*Kernel {
-	var all []*Kernel
-	add := func(version, modules string, images ...string) {
-		isSame := func(k *Kernel) bool { return k.Version == version && k.modules == strings.TrimPrefix(modules, "usr/") }
-		if slices.ContainsFunc(all, isSame) {
-			return // /lib is a link to /usr/lib
-		}
-		for _, image := range images {
-			if info, err := fs.Stat(root, image); err == nil && info.Mode().IsRegular() {
-				all = append(all, &Kernel{Version: version, root: root, image: image, modules: modules})
-				return
-			}
-		}
-	}
+	found := kernelList{root: root}
 
 	const nixos = "run/booted-system"
-	for _, v := range listDir(root, nixos+"/kernel-modules/lib/modules") {
-		add(v, nixos+"/kernel-modules/lib/modules/"+v, nixos+"/kernel")
+	const nixosModules = nixos + "/kernel-modules/lib/modules"
+	for _, version := range listDir(root, nixosModules) {
+		found.add(version, nixosModules+"/"+version, nixos+"/kernel")
 	}
 	for _, dir := range []string{"lib/modules", "usr/lib/modules"} {
-		for _, v := range listDir(root, dir) {
-			add(v, dir+"/"+v, dir+"/"+v+"/vmlinuz", "boot/vmlinuz-"+v, "boot/vmlinux-"+v)
+		for _, version := range listDir(root, dir) {
+			modules := dir + "/" + version
+			found.add(version, modules, modules+"/vmlinuz", "boot/vmlinuz-"+version, "boot/vmlinux-"+version)
 		}
 	}
+	found.sort(release)
 
-	slices.SortStableFunc(all, func(a, b *Kernel) int {
+	for _, cache := range caches {
+		cache = strings.Trim(cache, "/")
+		content, err := fs.ReadFile(root, path.Join(cache, "kernel-version"))
+		if err != nil {
+			continue
+		}
+		version := strings.TrimSpace(string(content))
+		dir := path.Join(cache, "kernel-"+version)
+		found.add(version, dir+"/modules", dir+"/vmlinuz")
+	}
+	return found.kernels
+}
+
+// kernelList collects the kernels below root.
+type kernelList struct {
+	root    fs.FS
+	kernels []*Kernel
+}
+
+// add adds a kernel with the first of some images that exists. Without one, it adds nothing.
+func (l *kernelList) add(version, modules string, images ...string) {
+	// /lib may be a link to /usr/lib, so that a kernel is found twice.
+	modulesInLib := strings.TrimPrefix(modules, "usr/")
+	isSame := func(k *Kernel) bool { return k.Version == version && k.modules == modulesInLib }
+	if slices.ContainsFunc(l.kernels, isSame) {
+		return
+	}
+
+	for _, image := range images {
+		if info, err := fs.Stat(l.root, image); err == nil && info.Mode().IsRegular() {
+			l.kernels = append(l.kernels, &Kernel{Version: version, root: l.root, image: image, modules: modules})
+			return
+		}
+	}
+}
+
+// sort puts the kernel of a release first, and then the others from the newest to the oldest.
+func (l *kernelList) sort(release string) {
+	slices.SortStableFunc(l.kernels, func(a, b *Kernel) int {
 		if a.Version == release && b.Version != release {
 			return -1
 		}
@@ -112,22 +152,13 @@ func installedKernels(root fs.FS, release string, caches []string) []*Kernel {
 		}
 		return bootspec.CompareVersions(b.Version, a.Version)
 	})
-
-	for _, c := range caches {
-		c = strings.Trim(c, "/")
-		if v, err := fs.ReadFile(root, path.Join(c, "kernel-version")); err == nil {
-			version := strings.TrimSpace(string(v))
-			dir := path.Join(c, "kernel-"+version)
-			add(version, dir+"/modules", dir+"/vmlinuz")
-		}
-	}
-	return all
 }
 
+// listDir returns the names in a directory, which may be missing.
 func listDir(root fs.FS, dir string) (list []string) {
 	entries, _ := fs.ReadDir(root, dir)
-	for _, e := range entries {
-		list = append(list, e.Name())
+	for _, entry := range entries {
+		list = append(list, entry.Name())
 	}
 	return list
 }
@@ -140,21 +171,25 @@ func (k *Kernel) checkUsable() error {
 	}
 	_ = f.Close() // only opened
 
-	have := map[string]bool{}
-	builtin, _ := fs.ReadFile(k.root, k.modules+"/modules.builtin")
-	for line := range strings.Lines(string(builtin)) {
-		have[guest.ModuleName(strings.TrimSpace(line))] = true
+	isBuiltIn := map[string]bool{}
+	builtinList, _ := fs.ReadFile(k.root, k.modules+"/modules.builtin")
+	for line := range strings.Lines(string(builtinList)) {
+		isBuiltIn[guest.ModuleName(strings.TrimSpace(line))] = true
 	}
 	paths, err := guest.ModulePaths(k.root, k.modules)
 	if err != nil {
 		return fmt.Errorf("cannot be read: %w", err)
 	}
 
-	for _, n := range requiredModules {
-		// Without modules.builtin, as in an unpacked package, ext4 may be in the kernel.
-		mustBeListed := builtin != nil || n == "erofs" || n == "overlay"
-		if mustBeListed && !have[n] && paths[n] == "" {
-			return errors.New("has no module " + n)
+	for _, name := range requiredModules {
+		if isBuiltIn[name] || paths[name] != "" {
+			continue
+		}
+
+		// Without modules.builtin, as in an unpacked package, ext4 and virtio_blk may be in the kernel.
+		isAlwaysListed := name == "erofs" || name == "overlay"
+		if builtinList != nil || isAlwaysListed {
+			return errors.New("has no module " + name)
 		}
 	}
 	return nil
@@ -174,7 +209,10 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the kernel %s: %w", k.Version, err)
 	}
-	if elf, err := guest.Vmlinux(image); err == nil { // an ELF kernel boots faster
+
+	// An ELF kernel boots faster. An image that can't be unpacked is booted as it is.
+	elf, err := guest.Vmlinux(image)
+	if err == nil {
 		image = elf
 	} else if !errors.Is(err, guest.ErrKernel) {
 		return nil, fmt.Errorf("unpack the kernel %s: %w", k.Version, err)
@@ -197,22 +235,33 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kernel %s: %w", k.Version, err)
 	}
-	return &Packed{Version: k.Version, Kernel: image, Initrd: initrd.Bytes(), Modules: disk, Agent: AgentDigest(agent)}, nil
+	return &Packed{
+		Version: k.Version,
+		Kernel:  image,
+		Initrd:  initrd.Bytes(),
+		Modules: disk,
+		Agent:   AgentDigest(agent),
+	}, nil
 }
 
 // CheckConsole returns an error unless the console of a test boot shows that the agent has started,
 // and has loaded the needed modules.
 func CheckConsole(console string) error {
 	for line := range strings.Lines(console) {
-		mentions := func(module string) bool { return strings.Contains(line, module+".ko") }
-		switch {
-		case strings.Contains(line, "Kernel panic"), strings.Contains(line, "error: load") && slices.ContainsFunc(requiredModules, mentions):
+		if strings.Contains(line, "Kernel panic") || reportsRequiredModule(line) {
 			return errors.New(strings.TrimSpace(line))
-		case strings.Contains(line, "blixard-guest: up"):
+		}
+		if strings.Contains(line, "blixard-guest: up") {
 			return nil
 		}
 	}
 	return errors.New("the agent did not start")
+}
+
+// reportsRequiredModule reports whether a line of the console is the agent's failure to load a required module.
+func reportsRequiredModule(line string) bool {
+	isMentioned := func(module string) bool { return strings.Contains(line, module+".ko") }
+	return strings.Contains(line, "error: load") && slices.ContainsFunc(requiredModules, isMentioned)
 }
 
 // AgentDigest returns the SHA-256 of an agent binary, in hex.

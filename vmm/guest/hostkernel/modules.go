@@ -45,51 +45,81 @@ func packModules(dir fs.FS) ([]byte, error) {
 	}
 
 	var file memoryFile
-	d := &moduleDisk{dir: dir, paths: paths, writer: erofs.NewWriter(&file), root: newDirectory(), needs: map[string][]string{}}
+	disk := &moduleDisk{
+		dir:    dir,
+		paths:  paths,
+		writer: erofs.NewWriter(&file),
+		root:   newDirectory(),
+		needs:  map[string][]string{},
+	}
 	for _, name := range slices.Sorted(maps.Keys(paths)) {
-		if !hardwareDriver.MatchString(paths[name]) || softwareDriver.MatchString(paths[name]) {
-			if err := d.addModule(name); err != nil {
-				return nil, fmt.Errorf("module %s: %w", name, err)
-			}
+		if drivesHardware(paths[name]) {
+			continue
+		}
+		if err := disk.addModule(name); err != nil {
+			return nil, fmt.Errorf("module %s: %w", name, err)
 		}
 	}
 
-	if err := d.addIndexes(); err != nil {
+	if err := disk.addIndexes(); err != nil {
 		return nil, err
 	}
-	err = d.writer.Finish(d.root, [16]byte{})
+	err = disk.writer.Finish(disk.root, [16]byte{})
 	return file, err
 }
 
+func drivesHardware(modulePath string) bool {
+	return hardwareDriver.MatchString(modulePath) && !softwareDriver.MatchString(modulePath)
+}
+
+// addModule adds a module and those that it depends on, unless it has been added or does not exist.
 func (d *moduleDisk) addModule(name string) error {
-	if d.needs[name] != nil || d.paths[name] == "" {
-		return nil
-	}
-	data, err := guest.ReadModule(d.dir, d.paths[name])
-	info := readModinfo(data)
-	if err != nil || info == nil { // a stray file must not make the kernel unusable
+	source := d.paths[name]
+	isAdded := d.needs[name] != nil
+	if isAdded || source == "" {
 		return nil
 	}
 
-	file := d.paths[name][:strings.LastIndex(d.paths[name], ".ko")] + ".ko"
-	d.needs[name] = []string{file} // before the recursion, so that a cycle of dependencies ends
-	var loaded []string
-	for _, other := range strings.Split(strings.Join(info["depends"], ","), ",") {
-		other = guest.ModuleName(other)
-		if err := d.addModule(other); err != nil {
-			return err
-		}
-		for _, needed := range slices.Backward(d.needs[other]) {
-			if !slices.Contains(loaded, needed) {
-				loaded = append(loaded, needed)
-			}
-		}
+	// A stray file must not make the kernel unusable.
+	data, err := guest.ReadModule(d.dir, source)
+	if err != nil {
+		return nil
 	}
-	slices.Reverse(loaded)
-	d.needs[name] = append(d.needs[name], loaded...)
+	info := readModinfo(data)
+	if info == nil {
+		return nil
+	}
+
+	file := source[:strings.LastIndex(source, ".ko")] + ".ko" // without the suffix of a compression
+	d.needs[name] = []string{file}                            // before the recursion, so that a cycle of dependencies ends
+	depends := strings.Join(info["depends"], ",")
+	needed, err := d.addDependencies(strings.Split(depends, ","))
+	if err != nil {
+		return err
+	}
+	d.needs[name] = append(d.needs[name], needed...)
 
 	d.addAliases(name, info["alias"])
 	return d.addFile(file, data)
+}
+
+// addDependencies adds modules, and returns their files and those that they need. The last one is loaded first.
+func (d *moduleDisk) addDependencies(names []string) ([]string, error) {
+	var files []string // in load order until the end
+	for _, name := range names {
+		name = guest.ModuleName(name)
+		if err := d.addModule(name); err != nil {
+			return nil, err
+		}
+		for _, file := range slices.Backward(d.needs[name]) {
+			if !slices.Contains(files, file) {
+				files = append(files, file)
+			}
+		}
+	}
+
+	slices.Reverse(files)
+	return files, nil
 }
 
 // addAliases records the aliases of a module, and its device if they give both a name and numbers.
@@ -104,6 +134,7 @@ func (d *moduleDisk) addAliases(name string, aliases []string) {
 		}
 		d.aliases = append(d.aliases, moduleAlias{pattern: alias, module: name})
 	}
+
 	if device != "" && numbers != "" {
 		fmt.Fprintf(&d.devices, "%s %s %s\n", name, device, numbers)
 	}
@@ -112,10 +143,14 @@ func (d *moduleDisk) addAliases(name string, aliases []string) {
 // readModinfo returns the values that modinfo(8) shows for a module, or nil for another file.
 func readModinfo(module []byte) map[string][]string {
 	f, err := elf.NewFile(bytes.NewReader(module))
-	if err != nil || f.Section(".modinfo") == nil {
+	if err != nil {
 		return nil
 	}
-	text, err := f.Section(".modinfo").Data()
+	section := f.Section(".modinfo")
+	if section == nil {
+		return nil
+	}
+	text, err := section.Data()
 	if err != nil {
 		return nil
 	}
@@ -133,26 +168,37 @@ func (d *moduleDisk) addIndexes() error {
 	var dependencyText, aliasText bytes.Buffer
 	var dependencies, aliases, builtins trie
 	for _, name := range slices.Sorted(maps.Keys(d.needs)) {
-		line := strings.TrimSpace(d.needs[name][0] + ": " + strings.Join(d.needs[name][1:], " "))
+		file := d.needs[name][0]
+		needed := d.needs[name][1:]
+		line := strings.TrimSpace(file + ": " + strings.Join(needed, " "))
 		fmt.Fprintln(&dependencyText, line)
 		dependencies.add(name, line)
 	}
+
 	for _, alias := range d.aliases {
 		fmt.Fprintf(&aliasText, "alias %s %s\n", alias.pattern, alias.module)
 		aliases.add(strings.ReplaceAll(alias.pattern, "-", "_"), alias.module)
 	}
+
 	builtin, _ := fs.ReadFile(d.dir, "modules.builtin") // a kernel need not have it
 	for file := range strings.FieldsSeq(string(builtin)) {
 		builtins.add(guest.ModuleName(file), "")
 	}
 
+	var empty trie
 	files := map[string][]byte{
-		"dep": dependencyText.Bytes(), "alias": aliasText.Bytes(), "devices": []byte(d.devices.String()), "builtin": builtin,
-		"dep.bin": dependencies.encode(), "alias.bin": aliases.encode(), "builtin.bin": builtins.encode(),
-		"symbols.bin": new(trie).encode(), "builtin.alias.bin": new(trie).encode(),
+		"modules.dep":               dependencyText.Bytes(),
+		"modules.dep.bin":           dependencies.encode(),
+		"modules.alias":             aliasText.Bytes(),
+		"modules.alias.bin":         aliases.encode(),
+		"modules.builtin":           builtin,
+		"modules.builtin.bin":       builtins.encode(),
+		"modules.builtin.alias.bin": empty.encode(),
+		"modules.symbols.bin":       empty.encode(),
+		"modules.devices":           []byte(d.devices.String()),
 	}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		if err := d.addFile("modules."+name, files[name]); err != nil {
+		if err := d.addFile(name, files[name]); err != nil {
 			return err
 		}
 	}
@@ -188,7 +234,8 @@ func (f *memoryFile) ReadAt(p []byte, at int64) (int, error) {
 }
 
 func (f *memoryFile) WriteAt(p []byte, at int64) (int, error) {
-	err := f.Truncate(max(int64(len(*f)), at+int64(len(p))))
+	end := at + int64(len(p))
+	err := f.Truncate(max(int64(len(*f)), end))
 	return copy((*f)[at:], p), err
 }
 
@@ -196,8 +243,11 @@ func (f *memoryFile) Truncate(size int64) error {
 	if int(size) > cap(*f) {
 		*f = slices.Grow(*f, int(size)) // doubles
 	}
-	old := len(*f)
+
+	oldSize := len(*f)
 	*f = (*f)[:size]
-	clear((*f)[min(old, int(size)):])
+	if len(*f) > oldSize {
+		clear((*f)[oldSize:]) // may have data from before an earlier Truncate
+	}
 	return nil
 }

@@ -25,6 +25,7 @@ func (t *trie) encode() []byte {
 	const (
 		magic   = 0xb007f457
 		version = 0x00020001
+		rootAt  = 8
 	)
 	be := binary.BigEndian
 	header := be.AppendUint32(nil, magic)
@@ -32,7 +33,7 @@ func (t *trie) encode() []byte {
 	header = be.AppendUint32(header, 0) // the reference to the root, which is written last
 
 	file, root := t.appendNode(header)
-	be.PutUint32(file[8:], root)
+	be.PutUint32(file[rootAt:], root)
 	return file
 }
 
@@ -44,6 +45,7 @@ func (t *trie) appendNode(file []byte) (_ []byte, reference uint32) {
 	)
 	be := binary.BigEndian
 
+	// A node has a reference for each byte from its first child to its last. Without children, that range is empty.
 	first := 255
 	last := 0
 	for c := range t.children {

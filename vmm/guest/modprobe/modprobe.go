@@ -41,38 +41,58 @@ func Resolve(dir fs.FS, name string) (files []string, err error) {
 		return nil, fmt.Errorf("look up the module %s: %w", name, err)
 	}
 
-	add := func(module string) {
-		for line := range strings.Lines(string(dependencies)) {
-			if file, others, _ := strings.Cut(line, ":"); isFileOf(file, module) {
-				needed := strings.Fields(others)
-				slices.Reverse(needed)
-				files = append(files, needed...)
-				files = append(files, file)
-			}
-		}
-	}
-	add(name)
-	if files != nil {
+	if files := filesToLoad(string(dependencies), name); files != nil {
 		return files, nil
 	}
 
-	aliases, _ := fs.ReadFile(dir, "modules.alias")
-	for line := range strings.Lines(string(aliases)) {
+	for _, module := range modulesWithAlias(dir, name) {
+		files = append(files, filesToLoad(string(dependencies), module)...)
+	}
+	if files == nil && !isBuiltIn(dir, name) {
+		return nil, fmt.Errorf("the kernel has no module %s", name)
+	}
+	return files, nil
+}
+
+// filesToLoad returns the files for a module in load order, or nil. dependencies is the content of modules.dep.
+func filesToLoad(dependencies, module string) (files []string) {
+	for line := range strings.Lines(dependencies) {
+		file, others, _ := strings.Cut(line, ":")
+		if !isFileOf(file, module) {
+			continue
+		}
+
+		needed := strings.Fields(others) // the last one is loaded first
+		slices.Reverse(needed)
+		files = append(files, needed...)
+		files = append(files, file)
+	}
+	return files
+}
+
+func modulesWithAlias(dir fs.FS, alias string) (modules []string) {
+	table, _ := fs.ReadFile(dir, "modules.alias") // without it, no module has an alias
+	for line := range strings.Lines(string(table)) {
 		fields := strings.Fields(line) // alias PATTERN MODULE
 		if len(fields) != 3 {
 			continue
 		}
-		if matches, _ := path.Match(underscored(fields[1]), name); matches {
-			add(fields[2])
+		pattern := underscored(fields[1])
+		if matches, _ := path.Match(pattern, alias); matches {
+			modules = append(modules, fields[2])
 		}
 	}
+	return modules
+}
 
-	builtin, _ := fs.ReadFile(dir, "modules.builtin")
-	isWanted := func(file string) bool { return isFileOf(file, name) }
-	if files == nil && !slices.ContainsFunc(strings.Fields(string(builtin)), isWanted) {
-		return nil, fmt.Errorf("the kernel has no module %s", name)
+func isBuiltIn(dir fs.FS, module string) bool {
+	list, _ := fs.ReadFile(dir, "modules.builtin") // a kernel need not have it
+	for file := range strings.FieldsSeq(string(list)) {
+		if isFileOf(file, module) {
+			return true
+		}
 	}
-	return files, nil
+	return false
 }
 
 func underscored(name string) string { return strings.ReplaceAll(name, "-", "_") }
@@ -103,26 +123,41 @@ func loadFile(file string) error {
 // CreateDevices creates the devices whose first use loads their module, such as /dev/net/tun.
 // Their list is not named modules.devname, because systemd would then need kmod, which few images have.
 func CreateDevices(dir string) error {
-	table, err := os.ReadFile(path.Join(dir, "modules.devices"))
+	table, readErr := os.ReadFile(path.Join(dir, "modules.devices"))
 	for line := range strings.Lines(string(table)) {
-		f := strings.Fields(line) // MODULE NAME cMAJOR:MINOR; fmt.Sscanf is slow under emulation
-		if len(f) != 3 || f[2][0] != 'c' {
-			continue
-		}
-		first, second, _ := strings.Cut(f[2][1:], ":")
-		major, _ := strconv.Atoi(first) // package hostkernel has written the numbers
-		minor, _ := strconv.Atoi(second)
-		if parent, _, nested := strings.Cut(f[1], "/"); nested {
-			_ = unix.Mkdir("/dev/"+parent, 0o755) // may exist
-		}
-		_ = unix.Mknod("/dev/"+f[1], unix.S_IFCHR|0o600, int(unix.Mkdev(uint32(major), uint32(minor)))) // may exist
+		createDevice(line)
 	}
 
+	// These may also be built in, and then exist without the list.
 	for _, name := range []string{"/dev/net/tun", "/dev/fuse"} {
 		_ = unix.Chmod(name, 0o666) // as with udev; a kernel may lack them
 	}
-	if err != nil {
-		return fmt.Errorf("read the list of devices: %w", err)
+
+	if readErr != nil {
+		return fmt.Errorf("read the list of devices: %w", readErr)
 	}
 	return nil
+}
+
+// createDevice creates the device of a line "MODULE NAME cMAJOR:MINOR". fmt.Sscanf would be slow under emulation.
+func createDevice(line string) {
+	fields := strings.Fields(line)
+	if len(fields) != 3 {
+		return
+	}
+	name := fields[1]
+	numbers, isCharacterDevice := strings.CutPrefix(fields[2], "c")
+	if !isCharacterDevice {
+		return
+	}
+
+	majorText, minorText, _ := strings.Cut(numbers, ":")
+	major, _ := strconv.Atoi(majorText) // package hostkernel has written the numbers
+	minor, _ := strconv.Atoi(minorText)
+	device := unix.Mkdev(uint32(major), uint32(minor))
+
+	if parent, _, nested := strings.Cut(name, "/"); nested {
+		_ = unix.Mkdir("/dev/"+parent, 0o755) // may exist
+	}
+	_ = unix.Mknod("/dev/"+name, unix.S_IFCHR|0o600, int(device)) // may exist
 }

@@ -50,10 +50,13 @@ func (s FileSystems) Freeze(ctx context.Context) error {
 
 	frozen := false
 	for _, dir := range dirs {
-		switch err := freezeUntilDone(ctx, dir); {
-		case err == nil:
+		err := freezeUntilDone(ctx, dir)
+		switch err {
+		case nil:
 			frozen = true
-		case err != unix.EBUSY && err != unix.EOPNOTSUPP: // a second mount of a frozen file system, or one like vfat
+		case unix.EBUSY, unix.EOPNOTSUPP:
+			continue // a second mount of a frozen file system, or one like vfat
+		default:
 			return fmt.Errorf("freeze the file system at %s: %w", dir.Name(), err)
 		}
 	}
@@ -63,10 +66,13 @@ func (s FileSystems) Freeze(ctx context.Context) error {
 	return nil
 }
 
+// freezeUntilDone freezes the file system of a directory, and thaws it when ctx ends.
 func freezeUntilDone(ctx context.Context, dir *os.File) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
+	// The caller closes dir before the thaw, so that needs its own descriptor.
 	fd, err := unix.FcntlInt(dir.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -75,6 +81,7 @@ func freezeUntilDone(ctx context.Context, dir *os.File) error {
 		_ = unix.Close(fd)
 		return err
 	}
+
 	context.AfterFunc(ctx, func() {
 		_ = unix.IoctlSetInt(fd, ioctlThaw, 0) // fails if a user has thawed it
 		_ = unix.Close(fd)
@@ -91,14 +98,24 @@ func writableMounts(mountinfo string) (paths []string) {
 		if len(mount) < 5 || len(system) < 3 {
 			continue
 		}
-		isWritableDisk := strings.HasPrefix(system[1], "/dev/") && strings.HasPrefix(system[2], "rw")
+		escapedPath := mount[4]
+		source := system[1]
+		options := system[2]
+
+		isWritableDisk := strings.HasPrefix(source, "/dev/") && strings.HasPrefix(options, "rw")
 		if !isWritableDisk {
 			continue
 		}
-		path, err := strconv.Unquote(`"` + strings.ReplaceAll(mount[4], `"`, `\"`) + `"`) // a space is \040
+		path, err := unescapePath(escapedPath)
 		if err == nil {
 			paths = append(paths, path)
 		}
 	}
 	return paths
+}
+
+// unescapePath decodes a path in mountinfo, where a space is \040 as in a string of Go.
+func unescapePath(escaped string) (string, error) {
+	literal := `"` + strings.ReplaceAll(escaped, `"`, `\"`) + `"`
+	return strconv.Unquote(literal)
 }

@@ -40,9 +40,10 @@ type Interfaces struct {
 // FindPlaceholders notes the interfaces of a template.
 func (s *Interfaces) FindPlaceholders() {
 	all, _ := net.Interfaces() // ReplacePlaceholders reports missing ones
-	for n := range all {
-		isPlaceholder := func(i net.Interface) bool { return i.HardwareAddr.String() == boot.PlaceholderMAC(n) }
-		if i := slices.IndexFunc(all, isPlaceholder); i >= 0 {
+	for position := range len(all) {
+		mac := boot.PlaceholderMAC(position)
+		hasMAC := func(link net.Interface) bool { return link.HardwareAddr.String() == mac }
+		if i := slices.IndexFunc(all, hasMAC); i >= 0 {
 			s.placeholders = append(s.placeholders, Interface{Name: all[i].Name, index: all[i].Index})
 		}
 	}
@@ -72,49 +73,58 @@ func (s *Interfaces) Configure(nets []boot.Net) (changed []Interface, err error)
 		s.byDevice = map[string]Interface{}
 	}
 
-	for _, n := range nets {
-		i, known := s.byDevice[n.Device]
-		switch {
-		case known && i.Net == n:
+	for _, wanted := range nets {
+		if current, known := s.byDevice[wanted.Device]; known && current.Net == wanted {
 			continue
-		case known:
-			i.Net = n
-			err = i.reset()
-		default:
-			i, err = s.findInterface(n)
 		}
-		if err == nil {
-			err = i.configure()
-		}
+
+		configured, err := s.configureDevice(wanted)
 		if err != nil {
-			return changed, fmt.Errorf("configure the interface %s: %w", n.Device, err)
+			return changed, fmt.Errorf("configure the interface %s: %w", wanted.Device, err)
 		}
-		s.byDevice[n.Device] = i
-		changed = append(changed, i)
+		s.byDevice[wanted.Device] = configured
+		changed = append(changed, configured)
 	}
 	return changed, nil
 }
 
-// findInterface waits for the interface with n's MAC address, or else its device name.
-func (s *Interfaces) findInterface(n boot.Net) (Interface, error) {
-	for _, i := range s.placeholders {
-		if i.Net == n {
-			return i, nil
+// configureDevice configures a new interface, or replaces the configuration of a known one.
+func (s *Interfaces) configureDevice(wanted boot.Net) (Interface, error) {
+	if known, ok := s.byDevice[wanted.Device]; ok {
+		known.Net = wanted
+		if err := known.reset(); err != nil {
+			return Interface{}, err
+		}
+		return known, known.configure()
+	}
+
+	found, err := s.findInterface(wanted)
+	if err != nil {
+		return Interface{}, err
+	}
+	return found, found.configure()
+}
+
+// findInterface waits for the interface with the wanted MAC address, or else with the device name.
+func (s *Interfaces) findInterface(wanted boot.Net) (Interface, error) {
+	for _, placeholder := range s.placeholders {
+		if placeholder.Net == wanted {
+			return placeholder, nil
 		}
 	}
 
 	for wait := 5 * time.Millisecond; wait < 10*time.Second; wait *= 2 {
-		all, _ := net.Interfaces()
-		for _, i := range all {
-			matchesMAC := n.MAC != "" && i.HardwareAddr.String() == n.MAC
-			matchesName := n.MAC == "" && i.Name == n.Device
+		links, _ := net.Interfaces() // the next round tries again
+		for _, link := range links {
+			matchesMAC := wanted.MAC != "" && link.HardwareAddr.String() == wanted.MAC
+			matchesName := wanted.MAC == "" && link.Name == wanted.Device
 			if matchesMAC || matchesName {
-				return Interface{n, i.Name, i.Index}, nil
+				return Interface{Net: wanted, Name: link.Name, index: link.Index}, nil
 			}
 		}
 		time.Sleep(wait)
 	}
-	return Interface{}, fmt.Errorf("no interface has the address %s", n.MAC)
+	return Interface{}, fmt.Errorf("no interface has the address %s", wanted.MAC)
 }
 
 // reset removes all addresses and routes, and sets the MAC address.
@@ -123,7 +133,9 @@ func (i Interface) reset() error {
 	if err != nil {
 		return err
 	}
-	err = setLink(i.index, 0, attribute(unix.IFLA_ADDRESS, mac)) // an interface that is down has only IPv4 addresses
+
+	// An interface that is down has only IPv4 addresses. Each request deletes one, until none is available.
+	err = setLink(i.index, linkDown, attribute(unix.IFLA_ADDRESS, mac))
 	for err == nil {
 		err = rtnetlink(unix.RTM_DELADDR, 0, unix.IfAddrmsg{Family: unix.AF_INET, Index: uint32(i.index)})
 	}
@@ -133,32 +145,51 @@ func (i Interface) reset() error {
 	return err
 }
 
+// configure sets the interface up, with its addresses and routes.
 func (i Interface) configure() error {
-	var options [][]byte
-	ipv6 := i.Addr6.IsValid()
-	if ipv6 {
-		options = append(options, attribute(unix.IFLA_MTU, uint32(boot.RoutedMTU)))
-		// The routes are static, and no other machine is on the link. A kernel without IPv6 has neither file.
-		dir := "/proc/sys/net/ipv6/conf/" + i.Name
-		err := cmp.Or(os.WriteFile(dir+"/accept_ra", []byte("0"), 0), os.WriteFile(dir+"/accept_dad", []byte("0"), 0))
-		ipv6 = !errors.Is(err, fs.ErrNotExist)
+	var linkOptions [][]byte
+	usesIPv6 := false
+	if i.Addr6.IsValid() {
+		linkOptions = append(linkOptions, attribute(unix.IFLA_MTU, uint32(boot.RoutedMTU)))
+		err := i.disableIPv6Discovery()
+		usesIPv6 = !errors.Is(err, fs.ErrNotExist) // a kernel without IPv6 lacks the settings
 	}
 
-	if err := cmp.Or(addAddress(i.index, i.Addr), setLink(i.index, unix.IFF_UP, options...)); err != nil {
+	addressErr := addAddress(i.index, i.Addr)
+	linkErr := setLink(i.index, linkUp, linkOptions...)
+	if err := cmp.Or(addressErr, linkErr); err != nil {
 		return err
 	}
 	if i.Gateway.IsValid() {
-		if err := addRoute(i.index, netip.PrefixFrom(netip.IPv4Unspecified(), 0), i.Gateway); err != nil {
+		everything := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
+		if err := addRoute(i.index, everything, i.Gateway); err != nil {
 			return err
 		}
 	}
 
-	if !ipv6 {
+	if !usesIPv6 {
 		return nil
 	}
+	return i.configureIPv6()
+}
+
+// disableIPv6Discovery turns off router advertisements and the detection of duplicate addresses. The routes are
+// static, and no other machine is on the link.
+func (i Interface) disableIPv6Discovery() error {
+	dir := "/proc/sys/net/ipv6/conf/" + i.Name
+	routersErr := os.WriteFile(dir+"/accept_ra", []byte("0"), 0)
+	duplicatesErr := os.WriteFile(dir+"/accept_dad", []byte("0"), 0)
+	return cmp.Or(routersErr, duplicatesErr)
+}
+
+// configureIPv6 adds the address, and a route through the host. Without a gateway, that leads only to the own network.
+func (i Interface) configureIPv6() error {
 	reachable := i.Addr6.Masked()
 	if i.Gateway.IsValid() {
 		reachable = netip.PrefixFrom(netip.IPv6Unspecified(), 0)
 	}
-	return cmp.Or(addAddress(i.index, netip.PrefixFrom(i.Addr6.Addr(), 128)), addRoute(i.index, reachable, boot.Router))
+
+	addressErr := addAddress(i.index, netip.PrefixFrom(i.Addr6.Addr(), 128))
+	routeErr := addRoute(i.index, reachable, boot.Router)
+	return cmp.Or(addressErr, routeErr)
 }

@@ -3,7 +3,6 @@
 package pid1
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -33,15 +32,17 @@ func ServeAgent(out *Console, p boot.Params, server *agent.Server) {
 	if errors.Is(err, errNoPort) {
 		return
 	}
-	changed := make(chan os.Signal, 1)
-	if err == nil {
-		err = serial.notifyChanges(changed)
-	}
 	if err != nil {
 		out.Printf("error: agent port: %v", err)
 		return
 	}
+	changed := make(chan os.Signal, 1)
+	if err := serial.notifyChanges(changed); err != nil {
+		out.Printf("error: agent port: %v", err)
+		return
+	}
 
+	// Serve returns io.EOF while no host is connected, so each round waits for a change.
 	for {
 		if err := server.Serve(serial); err != io.EOF {
 			out.Printf("error: agent port: %v", err)
@@ -56,7 +57,8 @@ func ServeAgent(out *Console, p boot.Params, server *agent.Server) {
 // OpenOutput opens a channel that the VM's shim stores. A write returns when the host has the data.
 func OpenOutput(p boot.Params, c agent.Channel, token string) (io.Writer, error) {
 	if p.Vsock {
-		w := &confirmedWriter{dial: func() (io.ReadWriteCloser, error) { return dialHost(c.Vsock, token) }}
+		dial := func() (io.ReadWriteCloser, error) { return dialHost(c.Vsock, token) }
+		w := &confirmedWriter{dial: dial}
 		if err := w.connect(); err != nil {
 			return w, fmt.Errorf("connect to vsock port %d of the host: %w", c.Vsock, err)
 		}
@@ -72,10 +74,11 @@ func OpenOutput(p boot.Params, c agent.Channel, token string) (io.Writer, error)
 
 // findPort returns the device of the virtio-serial port with that name, or "".
 func findPort(class, name string) string {
-	names, _ := filepath.Glob(filepath.Join(class, "*", "name"))
-	for _, p := range names {
-		if got, err := os.ReadFile(p); err == nil && strings.TrimSpace(string(got)) == name {
-			return "/dev/" + filepath.Base(filepath.Dir(p))
+	nameFiles, _ := filepath.Glob(filepath.Join(class, "*", "name"))
+	for _, file := range nameFiles {
+		content, err := os.ReadFile(file)
+		if err == nil && strings.TrimSpace(string(content)) == name {
+			return "/dev/" + filepath.Base(filepath.Dir(file))
 		}
 	}
 	return ""
@@ -112,26 +115,31 @@ func (p port) notifyChanges(changed chan<- os.Signal) error {
 // Read returns io.EOF while no host is connected.
 func (p port) Read(b []byte) (int, error) {
 	for {
-		switch n, err := unix.Read(int(p), b); {
+		n, err := unix.Read(int(p), b)
+		switch {
 		case err == unix.EINTR || err == unix.EAGAIN:
 			continue
-		case n > 0:
-			return n, nil
-		default:
-			return 0, cmp.Or(err, io.EOF)
+		case err != nil:
+			return 0, err
+		case n == 0:
+			return 0, io.EOF
 		}
+		return n, nil
 	}
 }
 
 // Write blocks while no host is connected.
 func (p port) Write(b []byte) (written int, err error) {
 	for written < len(b) {
-		switch n, err := unix.Write(int(p), b[written:]); {
-		case err == unix.ENOMEM: // the driver needs contiguous memory
-			time.Sleep(10 * time.Millisecond)
-		case err == nil:
+		n, err := unix.Write(int(p), b[written:])
+		switch err {
+		case nil:
 			written += n
-		case err != unix.EINTR:
+		case unix.EINTR:
+			continue
+		case unix.ENOMEM: // the driver needs contiguous memory
+			time.Sleep(10 * time.Millisecond)
+		default:
 			return written, err
 		}
 	}

@@ -78,10 +78,13 @@ func (w inputWatcher) scanDevices() (found bool) {
 	devices, _ := filepath.Glob("/dev/input/event*")
 	for _, dev := range devices {
 		name, _ := os.ReadFile("/sys/class/input/" + filepath.Base(dev) + "/device/name")
-		found = found || strings.HasPrefix(string(name), "Power Button")
+		if strings.HasPrefix(string(name), "Power Button") {
+			found = true
+		}
 		if w.known[dev] {
 			continue
 		}
+
 		fd, err := unix.Open(dev, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			continue // not ready yet: tried again by the next scan
@@ -109,9 +112,13 @@ func (w inputWatcher) readEvents(fd int) {
 	}
 }
 
-// inputEventSize is sizeof(struct input_event) on 64-bit: a timeval of 16
-// bytes, then type and code of 2 and a value of 4.
-const inputEventSize = 24
+// The layout of struct input_event on 64-bit machines, which begins with a timeval.
+const (
+	eventTypeAt    = 16
+	eventCodeAt    = 18
+	eventValueAt   = 20
+	inputEventSize = 24
+)
 
 // powerPresses counts how often the power key goes down in a run of events.
 func powerPresses(events []byte) (n int) {
@@ -120,12 +127,13 @@ func powerPresses(events []byte) (n int) {
 		keyPower = 116
 		down     = 1
 	)
+
 	for ; len(events) >= inputEventSize; events = events[inputEventSize:] {
-		e := events[16:inputEventSize]
-		kind := binary.LittleEndian.Uint16(e)
-		code := binary.LittleEndian.Uint16(e[2:])
-		value := binary.LittleEndian.Uint32(e[4:])
-		if kind == evKey && code == keyPower && value == down {
+		kind := binary.LittleEndian.Uint16(events[eventTypeAt:])
+		code := binary.LittleEndian.Uint16(events[eventCodeAt:])
+		value := binary.LittleEndian.Uint32(events[eventValueAt:])
+		isPowerKey := kind == evKey && code == keyPower
+		if isPowerKey && value == down {
 			n++
 		}
 	}
@@ -147,13 +155,13 @@ func Reset() { syncAndReboot(unix.LINUX_REBOOT_CMD_RESTART) }
 // endsByReset reports whether the hypervisor exits on a reset by the keyboard controller. The host
 // signals that for Firecracker with reboot=k.
 func endsByReset(cmdline string) bool {
-	ends := false
-	for _, w := range strings.Fields(cmdline) {
-		if how, is := strings.CutPrefix(w, "reboot="); is {
-			ends = how == "k"
+	method := ""
+	for _, word := range strings.Fields(cmdline) {
+		if value, ok := strings.CutPrefix(word, "reboot="); ok {
+			method = value // the last one applies
 		}
 	}
-	return ends
+	return method == "k"
 }
 
 func syncAndReboot(cmd int) {

@@ -18,20 +18,23 @@ import (
 // RefreshAfterRestore sets the random seed, the clock and, if given, the host name of a restored
 // guest. RefreshAfterRestore returns how far the clock has moved, and continues after a failure.
 func RefreshAfterRestore(r agent.Restored) (step time.Duration, err error) {
-	err = reseedRandom(r.Seed)
-
-	now := unix.NsecToTimespec(r.UnixNS)
-	before := time.Now()
-	if clockErr := unix.ClockSettime(unix.CLOCK_REALTIME, &now); clockErr != nil {
-		err = errors.Join(err, fmt.Errorf("set the clock: %w", clockErr))
-	} else {
-		step = time.Unix(0, r.UnixNS).Sub(before.Round(0))
-	}
-
+	seedErr := reseedRandom(r.Seed)
+	step, clockErr := setClock(r.UnixNS)
+	var nameErr error
 	if r.Name != "" {
-		err = errors.Join(err, setHostname(r.Name))
+		nameErr = setHostname(r.Name)
 	}
-	return step, err
+	return step, errors.Join(seedErr, clockErr, nameErr)
+}
+
+// setClock sets the wall clock, and returns how far it has moved.
+func setClock(unixNano int64) (time.Duration, error) {
+	now := unix.NsecToTimespec(unixNano)
+	before := time.Now().Round(0) // without the monotonic clock
+	if err := unix.ClockSettime(unix.CLOCK_REALTIME, &now); err != nil {
+		return 0, fmt.Errorf("set the clock: %w", err)
+	}
+	return time.Unix(0, unixNano).Sub(before), nil
 }
 
 func setHostname(name string) error {
@@ -48,19 +51,24 @@ func reseedRandom(seed []byte) error {
 	if err != nil {
 		return fmt.Errorf("reseed: %w", err)
 	}
-	defer f.Close()
+	defer f.Close() // used only for ioctls
 
-	// struct rand_pool_info: entropy in bits, size in bytes, data.
-	paddedSize := (len(seed) + 3) &^ 3
-	info := make([]byte, 8+paddedSize)
-	binary.LittleEndian.PutUint32(info, uint32(len(seed)*8))
-	binary.LittleEndian.PutUint32(info[4:], uint32(len(seed)))
-	copy(info[8:], seed)
-	if _, _, no := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.RNDADDENTROPY, uintptr(unsafe.Pointer(&info[0]))); no != 0 {
-		return fmt.Errorf("reseed: RNDADDENTROPY: %w", no)
+	info := encodePoolInfo(seed)
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.RNDADDENTROPY, uintptr(unsafe.Pointer(&info[0])))
+	if errno != 0 {
+		return fmt.Errorf("reseed: RNDADDENTROPY: %w", errno)
 	}
-	if _, _, no := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.RNDRESEEDCRNG, 0); no != 0 {
-		return fmt.Errorf("reseed: RNDRESEEDCRNG: %w", no)
+	_, _, errno = unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.RNDRESEEDCRNG, 0)
+	if errno != 0 {
+		return fmt.Errorf("reseed: RNDRESEEDCRNG: %w", errno)
 	}
 	return nil
+}
+
+// encodePoolInfo returns a struct rand_pool_info with a seed.
+func encodePoolInfo(seed []byte) []byte {
+	entropyBits := 8 * len(seed)
+	info := binary.LittleEndian.AppendUint32(nil, uint32(entropyBits))
+	info = binary.LittleEndian.AppendUint32(info, uint32(len(seed)))
+	return padToWords(append(info, seed...))
 }

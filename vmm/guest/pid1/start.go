@@ -16,14 +16,16 @@ import (
 func Mount() (out *Console, cmdline string) {
 	mountErr := mountAll()
 	MarkTime("agent started")
+
 	out = openConsole()
-	b, err := os.ReadFile("/proc/cmdline")
-	for _, err := range []error{mountErr, err} {
-		if err != nil {
-			out.Printf("error: %v", err)
-		}
+	if mountErr != nil {
+		out.Printf("error: %v", mountErr)
 	}
-	return out, string(b)
+	content, err := os.ReadFile("/proc/cmdline")
+	if err != nil {
+		out.Printf("error: %v", err)
+	}
+	return out, string(content)
 }
 
 // Start loads the kernel modules and sets the host name. The channel receives each request to shut
@@ -33,6 +35,7 @@ func Start(out *Console, hostname string) <-chan Press {
 		out.Printf("error: %v", err)
 	}
 	MarkTime("modules loaded")
+
 	pressed := watchPowerButton()
 	if err := setHostname(hostname); err != nil {
 		out.Printf("error: %v", err)
@@ -43,10 +46,16 @@ func Start(out *Console, hostname string) <-chan Press {
 // mountAll mounts the virtual file systems, and continues after a failure, so that the guest can
 // still report it on the console.
 func mountAll() error {
+	mounts := []struct{ kind, dir string }{
+		{"proc", "/proc"},
+		{"sysfs", "/sys"},
+		{"devtmpfs", "/dev"},
+		{"devpts", "/dev/pts"},
+		{"tmpfs", "/run"},
+	}
+
 	var errs []error
-	for _, m := range []struct{ kind, dir string }{
-		{"proc", "/proc"}, {"sysfs", "/sys"}, {"devtmpfs", "/dev"}, {"devpts", "/dev/pts"}, {"tmpfs", "/run"},
-	} {
+	for _, m := range mounts {
 		_ = os.Mkdir(m.dir, 0o755) // most exist
 		if err := unix.Mount(m.kind, m.dir, m.kind, 0, ""); err != nil && !errors.Is(err, unix.EBUSY) {
 			errs = append(errs, fmt.Errorf("mount %s: %w", m.dir, err))
@@ -62,6 +71,7 @@ func loadModules(dir string) []error {
 	if err != nil {
 		return []error{err}
 	}
+
 	var errs []error
 	for _, p := range paths { // sorted
 		if err := loadModule(p); err != nil {
@@ -77,6 +87,7 @@ func loadModule(path string) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	err = unix.FinitModule(fd, "", 0)
 	if errors.Is(err, unix.EEXIST) || errors.Is(err, unix.ENODEV) {
 		return nil // built in, or no matching device

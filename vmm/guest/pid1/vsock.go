@@ -23,7 +23,7 @@ func serveVsock(server *agent.Server) error {
 		return fmt.Errorf("vsock: %w", err)
 	}
 	defer unix.Close(listener)
-	if err := cmp.Or(unix.Bind(listener, &unix.SockaddrVM{CID: unix.VMADDR_CID_ANY, Port: agent.Port.Vsock}), unix.Listen(listener, 16)); err != nil {
+	if err := listenForHost(listener); err != nil {
 		return fmt.Errorf("listen on vsock port %d: %w", agent.Port.Vsock, err)
 	}
 
@@ -33,14 +33,20 @@ func serveVsock(server *agent.Server) error {
 			time.Sleep(vsockRetry)
 			continue
 		}
-		conn := os.NewFile(uintptr(fd), "vsock")
-		go func() {
-			defer conn.Close()
-			// Each user of the guest can connect through vsock's loopback, and the agent runs programs as root.
-			if from, ok := peer.(*unix.SockaddrVM); ok && from.CID == unix.VMADDR_CID_HOST {
-				_ = server.Serve(conn) // the host connects again
-			}
-		}()
+		go serveIfFromHost(server, os.NewFile(uintptr(fd), "vsock"), peer)
+	}
+}
+
+func listenForHost(fd int) error {
+	return cmp.Or(unix.Bind(fd, &unix.SockaddrVM{CID: unix.VMADDR_CID_ANY, Port: agent.Port.Vsock}), unix.Listen(fd, 16))
+}
+
+// serveIfFromHost serves a connection of the host, and closes any other. Each user of the guest can connect through
+// vsock's loopback, and the agent runs programs as root.
+func serveIfFromHost(server *agent.Server, conn *os.File, peer unix.Sockaddr) {
+	defer conn.Close()
+	if from, ok := peer.(*unix.SockaddrVM); ok && from.CID == unix.VMADDR_CID_HOST {
+		_ = server.Serve(conn) // the host connects again
 	}
 }
 
@@ -56,6 +62,7 @@ func dialHost(port uint32, token string) (io.ReadWriteCloser, error) {
 		_ = unix.Close(fd)
 		return nil, err
 	}
+
 	conn := os.NewFile(uintptr(fd), "vsock")
 	if _, err := conn.WriteString(token); err != nil {
 		_ = conn.Close()
@@ -92,15 +99,18 @@ func (w *confirmedWriter) connect() (err error) {
 func (w *confirmedWriter) Write(p []byte) (written int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for written < len(p) {
 		if w.conn == nil {
 			if err := w.connect(); err != nil {
 				return written, err
 			}
 		}
-		n, err := w.send(p[written:min(len(p), written+maxUnconfirmed)])
-		written += n
-		if err != nil {
+
+		end := min(len(p), written+maxUnconfirmed)
+		confirmed, err := w.send(p[written:end])
+		written += confirmed
+		if err != nil { // the next round connects again
 			_ = w.conn.Close()
 			w.conn = nil
 		}
@@ -110,12 +120,16 @@ func (w *confirmedWriter) Write(p []byte) (written int, err error) {
 
 // send writes p, and returns how many bytes the shim has confirmed.
 func (w *confirmedWriter) send(p []byte) (confirmed int, err error) {
-	_, err = w.conn.Write(p)
-	for err == nil && confirmed < len(p) {
-		var n [4]byte
-		if _, err = io.ReadFull(w.conn, n[:]); err == nil {
-			confirmed += int(binary.BigEndian.Uint32(n[:]))
-		}
+	if _, err := w.conn.Write(p); err != nil {
+		return 0, err
 	}
-	return confirmed, err
+
+	for confirmed < len(p) {
+		var length [4]byte
+		if _, err := io.ReadFull(w.conn, length[:]); err != nil {
+			return confirmed, err
+		}
+		confirmed += int(binary.BigEndian.Uint32(length[:]))
+	}
+	return confirmed, nil
 }

@@ -26,30 +26,31 @@ type Disk interface {
 // Append adds a mark to those at an offset, and returns all of them. An empty mark is
 // not written. The oldest ones are dropped when there is no space left.
 func Append(disk Disk, at int64, mark string) ([]string, error) {
-	b := make([]byte, Bytes)
-	n, err := disk.ReadAt(b, at)
+	area := make([]byte, Bytes)
+	n, err := disk.ReadAt(area, at)
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("read the marks: %w", err)
 	}
 	if n < Bytes {
-		clear(b[n:])
+		clear(area[n:])
 	}
-	all := strings.Fields(string(bytes.TrimRight(b, "\x00")))
+
+	marks := strings.Fields(string(bytes.TrimRight(area, "\x00")))
 	if mark == "" {
-		return all, nil
+		return marks, nil
 	}
 
-	all = append(all, mark)
-	text := strings.Join(all, " ")
+	marks = append(marks, mark)
+	text := strings.Join(marks, " ")
 	for len(text) > Bytes {
-		all = all[1:]
-		text = strings.Join(all, " ")
+		marks = marks[1:]
+		text = strings.Join(marks, " ")
 	}
 
-	clear(b)
-	copy(b, text)
-	if _, err := disk.WriteAt(b, at); err != nil {
-		return all, fmt.Errorf("write the marks: %w", err)
+	clear(area)
+	copy(area, text)
+	if _, err := disk.WriteAt(area, at); err != nil {
+		return marks, fmt.Errorf("write the marks: %w", err)
 	}
-	return all, nil
+	return marks, nil
 }

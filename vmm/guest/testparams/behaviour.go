@@ -47,12 +47,14 @@ func parseBehaviour(s string) (Behaviour, error) {
 	if k, ok := kinds[s]; ok {
 		return Behaviour{Kind: k}, nil
 	}
+
 	kind, arg, _ := strings.Cut(s, "=")
 	switch kind {
 	case "exit":
 		code, err := strconv.Atoi(arg)
 		// QEMU's isa-debug-exit device turns a written v into (v<<1)|1.
-		isPossible := code == 0 || (code > 0 && code <= 255 && code%2 == 1)
+		isOddByte := code > 0 && code <= 255 && code%2 == 1
+		isPossible := code == 0 || isOddByte
 		if err != nil || !isPossible {
 			return Behaviour{}, fmt.Errorf("exit=%s: want 0 or an odd number up to 255, as a guest can make QEMU exit with no other", arg)
 		}

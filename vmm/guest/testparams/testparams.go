@@ -43,52 +43,77 @@ func Parse(cmdline string) (Params, error) {
 	return p, err
 }
 
-func (p *Params) set(key, value string) (err error) {
+// maxWork limits Params.Work.
+const maxWork = 65536
+
+// set sets one parameter. An invalid value changes nothing.
+func (p *Params) set(key, value string) error {
 	switch key {
 	case "blixard.tick":
-		var d time.Duration
-		if d, err = parsePositive(value); err == nil {
-			p.Tick = d
+		tick, err := parsePositive(value)
+		if err != nil {
+			return err
 		}
+		p.Tick = tick
 	case "blixard.behave":
-		var b Behaviour
-		if b, err = parseBehaviour(value); err == nil {
-			p.Behave = b
+		behaviour, err := parseBehaviour(value)
+		if err != nil {
+			return err
 		}
+		p.Behave = behaviour
 	case "blixard.dial":
-		if _, _, err = net.SplitHostPort(value); err == nil {
-			p.Dial = value
+		if _, _, err := net.SplitHostPort(value); err != nil {
+			return err
 		}
+		p.Dial = value
 	case "blixard.hold":
-		if _, _, err = net.SplitHostPort(value); err == nil {
-			p.Hold = value
+		if _, _, err := net.SplitHostPort(value); err != nil {
+			return err
 		}
+		p.Hold = value
 	case "blixard.note":
 		p.Note = value
 	case "blixard.share":
 		p.Share = value
 	case "blixard.work":
-		var n uint64
-		if n, err = strconv.ParseUint(value, 10, 17); err == nil {
-			p.Work = uint32(min(n, 65536))
+		const maxWorkBits = 17
+		pages, err := strconv.ParseUint(value, 10, maxWorkBits)
+		if err != nil {
+			return err
 		}
+		p.Work = uint32(min(pages, maxWork))
 	case "blixard.count":
 		p.Count = value
 	case "blixard.records":
 		p.Records = value
 	default:
-		err = p.Params.Set(key, value)
+		return p.Params.Set(key, value)
 	}
-	return err
+	return nil
 }
 
 // Cmdline formats p for a kernel command line: Parse(p.Cmdline()) == p.
 func (p Params) Cmdline() (string, error) {
+	var words []string
+	for _, param := range p.list() {
+		word, err := quoteParam(param.key, param.value)
+		if err != nil {
+			return "", err
+		}
+		words = append(words, word)
+	}
+	return strings.Join(words, " "), nil
+}
+
+type param struct{ key, value string }
+
+// list returns the parameters for Cmdline.
+func (p Params) list() []param {
 	tick := p.Tick
 	if tick == 0 {
 		tick = DefaultTick
 	}
-	pairs := [][2]string{
+	params := []param{
 		{"blixard.name", p.Name},
 		{"blixard.uid", p.UID},
 		{"blixard.attempt", strconv.FormatUint(p.Attempt, 10)},
@@ -96,50 +121,39 @@ func (p Params) Cmdline() (string, error) {
 		{"blixard.behave", p.Behave.String()},
 	}
 
-	if p.Hold != "" {
-		pairs = append(pairs, [2]string{"blixard.hold", p.Hold})
-	}
-	if p.Dial != "" {
-		pairs = append(pairs, [2]string{"blixard.dial", p.Dial})
-	}
-	if p.Note != "" {
-		pairs = append(pairs, [2]string{"blixard.note", p.Note})
-	}
-	if p.Share != "" {
-		pairs = append(pairs, [2]string{"blixard.share", p.Share})
-	}
+	work := ""
 	if p.Work != 0 {
-		pairs = append(pairs, [2]string{"blixard.work", strconv.FormatUint(uint64(p.Work), 10)})
+		work = strconv.FormatUint(uint64(p.Work), 10)
 	}
-	if p.Count != "" {
-		pairs = append(pairs, [2]string{"blixard.count", p.Count})
+	optional := []param{
+		{"blixard.hold", p.Hold},
+		{"blixard.dial", p.Dial},
+		{"blixard.note", p.Note},
+		{"blixard.share", p.Share},
+		{"blixard.work", work},
+		{"blixard.count", p.Count},
+		{"blixard.records", p.Records},
 	}
-	if p.Records != "" {
-		pairs = append(pairs, [2]string{"blixard.records", p.Records})
+	for _, option := range optional {
+		if option.value != "" {
+			params = append(params, option)
+		}
 	}
 
 	for _, n := range p.Nets {
 		for _, arg := range n.KernelArgs("") {
 			key, value, _ := strings.Cut(arg, "=")
-			pairs = append(pairs, [2]string{key, value})
+			params = append(params, param{key, value})
 		}
 	}
-
-	out := make([]string, 0, len(pairs))
-	for _, kv := range pairs {
-		w, err := quoteParam(kv[0], kv[1])
-		if err != nil {
-			return "", err
-		}
-		out = append(out, w)
-	}
-	return strings.Join(out, " "), nil
+	return params
 }
 
 // quoteParam returns key=value as one parameter, or an error if the value cannot be quoted.
 func quoteParam(key, value string) (string, error) {
 	for _, r := range value {
-		if r == '"' || r < ' ' || r == 0x7f {
+		isControl := r < ' ' || r == 0x7f
+		if isControl || r == '"' {
 			return "", fmt.Errorf("%s=%q: a kernel command line cannot carry %q", key, value, r)
 		}
 	}

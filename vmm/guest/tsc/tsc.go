@@ -10,6 +10,7 @@ package tsc
 
 import (
 	"errors"
+	"math"
 	"time"
 )
 
@@ -50,12 +51,14 @@ type sample struct {
 
 // sampleClocks reads both clocks as close together as it can.
 func sampleClocks() (best sample, ok bool) {
-	closest := time.Duration(1<<63 - 1)
+	closest := time.Duration(math.MaxInt64)
 	for range 50 {
 		before := time.Now()
 		ticks := read()
 		after := time.Now()
-		if gap := after.Sub(before); ticks != 0 && gap < closest {
+
+		gap := after.Sub(before)
+		if ticks != 0 && gap < closest {
 			closest = gap
 			best = sample{at: before.Add(gap / 2), ticks: ticks}
 			ok = true

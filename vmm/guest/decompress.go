@@ -21,27 +21,43 @@ var compressions = []struct {
 	name, magic string
 	unpack      func([]byte) ([]byte, error)
 }{
-	{"gzip", "\x1f\x8b", streamed(func(r io.Reader) (io.Reader, error) { return gzip.NewReader(r) })},
-	{"bzip2", "BZh", streamed(func(r io.Reader) (io.Reader, error) { return bzip2.NewReader(r), nil })},
+	{"gzip", gzipMagic, streamed(gzipReader)},
+	{"bzip2", "BZh", streamed(bzip2Reader)},
 	{"lzma", "\x5d\x00\x00", streamed(lzmaReader)},
-	{"xz", "\xfd7zXZ\x00", streamed(func(r io.Reader) (io.Reader, error) { return xz.NewReader(r, maxUnpacked) })},
+	{"xz", "\xfd7zXZ\x00", streamed(xzReader)},
 	{"lzo", lzopMagic, decodeLZO},
 	{"lz4", lz4Magic, decodeLZ4},
 	{"zstd", "\x28\xb5\x2f\xfd", decodeZstd},
 }
 
+const (
+	gzipMagic = "\x1f\x8b"
+	elfMagic  = "\x7fELF"
+)
+
 // unpackELF returns the ELF file in data, which may be compressed.
-func unpackELF(data []byte) (_ []byte, err error) {
-	for _, c := range compressions {
-		if bytes.HasPrefix(data, []byte(c.magic)) {
-			if data, err = c.unpack(data); err != nil {
-				return nil, fmt.Errorf("unpack %s: %w", c.name, err)
-			}
-			break
-		}
+func unpackELF(data []byte) ([]byte, error) {
+	data, err := decompress(data)
+	if err != nil {
+		return nil, err
 	}
-	if !bytes.HasPrefix(data, []byte("\x7fELF")) {
+	if !bytes.HasPrefix(data, []byte(elfMagic)) {
 		return nil, errors.New("not an ELF file, plain or compressed with gzip, bzip2, lzma, xz, lzo, lz4 or zstd")
+	}
+	return data, nil
+}
+
+// decompress unpacks data in one of the known formats, and returns other data unchanged.
+func decompress(data []byte) ([]byte, error) {
+	for _, format := range compressions {
+		if !bytes.HasPrefix(data, []byte(format.magic)) {
+			continue
+		}
+		unpacked, err := format.unpack(data)
+		if err != nil {
+			return nil, fmt.Errorf("unpack %s: %w", format.name, err)
+		}
+		return unpacked, nil
 	}
 	return data, nil
 }
@@ -65,6 +81,10 @@ func streamed(newReader func(io.Reader) (io.Reader, error)) func([]byte) ([]byte
 		return data, err
 	}
 }
+
+func gzipReader(r io.Reader) (io.Reader, error)  { return gzip.NewReader(r) }
+func bzip2Reader(r io.Reader) (io.Reader, error) { return bzip2.NewReader(r), nil }
+func xzReader(r io.Reader) (io.Reader, error)    { return xz.NewReader(r, maxUnpacked) }
 
 func lzmaReader(r io.Reader) (io.Reader, error) {
 	return lzma.ReaderConfig{DictCap: maxUnpacked}.NewReader(r)

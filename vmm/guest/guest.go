@@ -46,7 +46,11 @@ var (
 func Files(init []byte, modules []Module) []File {
 	files := []File{
 		{Path: "init", Exec: true, Data: init},
-		{Path: "dev/"}, {Path: "proc/"}, {Path: "sys/"}, {Path: "run/"}, {Path: "tmp/"},
+		{Path: "dev/"},
+		{Path: "proc/"},
+		{Path: "sys/"},
+		{Path: "run/"},
+		{Path: "tmp/"},
 	}
 	for i, m := range modules {
 		files = append(files, File{Path: fmt.Sprintf("modules/%02d-%s.ko", i, m.Name), Data: m.Data})
@@ -79,8 +83,11 @@ func Write(w io.Writer, files []File) error {
 
 func (f File) isDir() bool { return strings.HasSuffix(f.Path, "/") }
 
+// name returns the path without the final slash of a directory.
+func (f File) name() string { return strings.TrimSuffix(f.Path, "/") }
+
 func cpioHeader(f File, inode int) *cpio.Header {
-	h := &cpio.Header{Name: strings.TrimSuffix(f.Path, "/"), Inode: int64(inode), Links: 1, Size: int64(len(f.Data))}
+	h := &cpio.Header{Name: f.name(), Inode: int64(inode), Links: 1, Size: int64(len(f.Data))}
 	switch {
 	case f.isDir():
 		h.Mode = cpio.TypeDir | 0o755
@@ -101,16 +108,15 @@ func withParents(files []File) ([]File, error) {
 		if err := validateFile(f); err != nil {
 			return nil, fmt.Errorf("%q: %w", f.Path, err)
 		}
-		name := strings.TrimSuffix(f.Path, "/")
-		if _, ok := byName[name]; ok {
+		if _, ok := byName[f.name()]; ok {
 			return nil, fmt.Errorf("%q: %w", f.Path, ErrDuplicate)
 		}
-		byName[name] = f
+		byName[f.name()] = f
 	}
 
 	for _, f := range files {
-		for dir := path.Dir(strings.TrimSuffix(f.Path, "/")); dir != "."; dir = path.Dir(dir) {
-			if d, ok := byName[dir]; ok && !d.isDir() {
+		for dir := path.Dir(f.name()); dir != "."; dir = path.Dir(dir) {
+			if existing, ok := byName[dir]; ok && !existing.isDir() {
 				return nil, fmt.Errorf("%q: %w: %s is a file", f.Path, ErrPath, dir)
 			}
 			byName[dir] = File{Path: dir + "/"}
@@ -129,9 +135,11 @@ func withParents(files []File) ([]File, error) {
 // truncated by the kernel.
 func validateFile(f File) error {
 	const longest = 4095 // PATH_MAX less its NUL: the kernel skips longer ones
-	name := strings.TrimSuffix(f.Path, "/")
+
+	name := f.name()
+	isRelativeAndClean := path.Clean("/"+name) == "/"+name
 	switch {
-	case name == "" || name == "." || path.Clean("/" + name)[1:] != name:
+	case name == "" || !isRelativeAndClean:
 		return fmt.Errorf("%w: want it relative and clean", ErrPath)
 	case strings.ContainsRune(name, 0):
 		return fmt.Errorf("%w: the path has a NUL", ErrPath)

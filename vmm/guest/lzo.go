@@ -12,40 +12,57 @@ const lzopMagic = "\x89LZO\x00\r\n\x1a\n"
 // the header, each block has its size, its compressed size and a checksum. The size 0 ends the file.
 func decodeLZO(p []byte) (out []byte, err error) {
 	const (
-		nameLength  = 33 // the offset of the byte with the length of the file name
-		checksum    = 4  // bytes
-		blockHeader = 12 // bytes
+		nameLengthAt    = 33 // the offset of the byte with the length of the file name
+		checksumSize    = 4
+		blockHeaderSize = 12
+		endMark         = "\x00\x00\x00\x00"
 	)
-	if len(p) <= nameLength {
+
+	// The header of the file ends with the name and a checksum.
+	if len(p) <= nameLengthAt {
 		return nil, errDamaged
 	}
-	fileHeader := nameLength + 1 + int(p[nameLength]) + checksum
-	p = p[min(len(p), fileHeader):]
+	headerSize := nameLengthAt + 1 + int(p[nameLengthAt]) + checksumSize
+	if len(p) < headerSize {
+		return nil, errDamaged
+	}
+	p = p[headerSize:]
 
-	for len(p) >= blockHeader {
+	for len(p) >= blockHeaderSize {
 		size := int64(binary.BigEndian.Uint32(p))
-		packed := int64(binary.BigEndian.Uint32(p[4:]))
-		p = p[blockHeader:]
-		switch {
-		case int64(len(out))+size > maxUnpacked:
+		packedSize := int64(binary.BigEndian.Uint32(p[4:]))
+		p = p[blockHeaderSize:]
+		if int64(len(out))+size > maxUnpacked {
 			return nil, errTooLarge
-		case packed > int64(len(p)):
+		}
+		if packedSize > int64(len(p)) {
 			return nil, errDamaged
 		}
 
-		block := p[:packed]
-		if packed != size { // otherwise the block is not compressed
-			block = make([]byte, size)
-			if n, err := lzo.Decompress(p[:packed], block); err != nil || n != len(block) {
-				return nil, errDamaged
-			}
+		block, err := lzoBlock(p[:packedSize], int(size))
+		if err != nil {
+			return nil, err
 		}
 		out = append(out, block...)
-		p = p[packed:]
+		p = p[packedSize:]
 	}
 
-	if string(p) != "\x00\x00\x00\x00" {
+	if string(p) != endMark {
 		return nil, errDamaged
 	}
 	return out, nil
+}
+
+// lzoBlock unpacks a block that has size bytes afterwards.
+func lzoBlock(packed []byte, size int) ([]byte, error) {
+	if len(packed) == size { // the block is not compressed
+		return packed, nil
+	}
+
+	block := make([]byte, size)
+	n, err := lzo.Decompress(packed, block)
+	if err != nil || n != size {
+		return nil, errDamaged
+	}
+	return block, nil
 }

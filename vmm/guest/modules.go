@@ -49,13 +49,13 @@ func FindModules(dir fs.FS) ([]Module, error) {
 
 	var found []Module
 	for _, name := range withDependencies(dir, loadOrder) {
-		p, ok := paths[canonicalName(name)]
+		file, ok := paths[canonicalName(name)]
 		if !ok {
 			continue
 		}
-		data, err := ReadModule(dir, p)
+		data, err := ReadModule(dir, file)
 		if err != nil {
-			return nil, fmt.Errorf("read kernel module %s: %w", p, err)
+			return nil, fmt.Errorf("read kernel module %s: %w", file, err)
 		}
 		found = append(found, Module{Name: name, Data: data})
 	}
@@ -69,21 +69,32 @@ func FindModules(dir fs.FS) ([]Module, error) {
 // follows links, which NixOS has there, except those to the sources of the kernel.
 func ModulePaths(root fs.FS, dir string) (map[string]string, error) {
 	paths := map[string]string{}
-	for dirs := []string{dir}; len(dirs) > 0; dirs = dirs[1:] {
-		entries, err := fs.ReadDir(root, dirs[0])
+	queue := []string{dir}
+	for len(queue) > 0 {
+		current := queue[0]
+		queue = queue[1:]
+		entries, err := fs.ReadDir(root, current)
 		if err != nil {
 			return nil, err
 		}
-		for _, e := range entries {
-			p := path.Join(dirs[0], e.Name())
-			info, err := fs.Stat(root, p)
-			switch {
-			case err != nil, e.Name() == "build", e.Name() == "source":
+
+		for _, entry := range entries {
+			if entry.Name() == "build" || entry.Name() == "source" {
 				continue
-			case info.IsDir():
-				dirs = append(dirs, p)
-			case strings.Contains(e.Name(), ".ko") && paths[ModuleName(p)] == "":
-				paths[ModuleName(p)] = p
+			}
+			file := path.Join(current, entry.Name())
+			info, err := fs.Stat(root, file)
+			if err != nil {
+				continue // such as a broken link
+			}
+
+			if info.IsDir() {
+				queue = append(queue, file)
+				continue
+			}
+			isModule := strings.Contains(entry.Name(), ".ko")
+			if name := ModuleName(file); isModule && paths[name] == "" { // the first file with a name counts
+				paths[name] = file
 			}
 		}
 	}
@@ -92,21 +103,23 @@ func ModulePaths(root fs.FS, dir string) (map[string]string, error) {
 
 // withDependencies inserts before each module those that modules.dep lists for it.
 func withDependencies(dir fs.FS, names []string) (all []string) {
-	table, _ := fs.ReadFile(dir, "modules.dep")
+	table, _ := fs.ReadFile(dir, "modules.dep") // a package that was only unpacked has none
 	needs := map[string][]string{}
 	for line := range strings.Lines(string(table)) {
 		module, others, _ := strings.Cut(line, ":")
 		needs[ModuleName(module)] = strings.Fields(others)
 	}
 
+	added := map[string]bool{}
 	add := func(name string) {
-		if !slices.ContainsFunc(all, func(n string) bool { return canonicalName(n) == canonicalName(name) }) {
+		if !added[canonicalName(name)] {
+			added[canonicalName(name)] = true
 			all = append(all, name)
 		}
 	}
 	for _, name := range names {
-		for _, p := range slices.Backward(needs[canonicalName(name)]) { // a line has indirect dependencies, too
-			add(ModuleName(p))
+		for _, file := range slices.Backward(needs[canonicalName(name)]) { // a line has indirect dependencies, too
+			add(ModuleName(file))
 		}
 		add(name)
 	}

@@ -22,8 +22,11 @@ func Vmlinux(bzImage []byte) ([]byte, error) {
 	}
 
 	// The payload ends with its unpacked size, which only gzip has as a part of its format.
-	if !bytes.HasPrefix(payload, []byte("\x1f\x8b")) && !bytes.HasPrefix(payload, []byte("\x7fELF")) {
-		payload = payload[:len(payload)-4]
+	const sizeBytes = 4
+	isGzip := bytes.HasPrefix(payload, []byte(gzipMagic))
+	isPlain := bytes.HasPrefix(payload, []byte(elfMagic))
+	if !isGzip && !isPlain {
+		payload = payload[:len(payload)-sizeBytes]
 	}
 
 	elf, err := unpackELF(payload)
@@ -36,29 +39,35 @@ func Vmlinux(bzImage []byte) ([]byte, error) {
 func findPayload(image []byte) ([]byte, error) {
 	// The positions of the fields of the boot header.
 	const (
-		setupSects = 0x1f1
-		magic      = 0x202
-		version    = 0x206
-		offset     = 0x248
-		length     = 0x24c
-		headerEnd  = 0x250
+		setupSectorsAt = 0x1f1
+		magicAt        = 0x202
+		versionAt      = 0x206
+		offsetAt       = 0x248
+		lengthAt       = 0x24c
+		headerEnd      = 0x250
 	)
-	if len(image) < headerEnd || string(image[magic:magic+4]) != "HdrS" {
+	const (
+		sectorSize      = 512
+		shortestPayload = 8
+	)
+
+	if len(image) < headerEnd || !bytes.HasPrefix(image[magicAt:], []byte("HdrS")) {
 		return nil, fmt.Errorf("%w: no boot header", ErrKernel)
 	}
 	le := binary.LittleEndian
-	if v := le.Uint16(image[version:]); v < 0x208 {
-		return nil, fmt.Errorf("%w: boot protocol %#x has no position of the payload", ErrKernel, v)
+	if version := le.Uint16(image[versionAt:]); version < 0x208 {
+		return nil, fmt.Errorf("%w: boot protocol %#x has no position of the payload", ErrKernel, version)
 	}
 
-	sects := uint64(image[setupSects])
-	if sects == 0 {
-		sects = 4 // as the boot protocol specifies
+	// The offset counts from the end of the boot sector and the setup code.
+	setupSectors := uint64(image[setupSectorsAt])
+	if setupSectors == 0 {
+		setupSectors = 4 // as the boot protocol specifies
 	}
-	from := (sects+1)*512 + uint64(le.Uint32(image[offset:]))
-	to := from + uint64(le.Uint32(image[length:]))
-	if to > uint64(len(image)) || to-from < 8 {
+	start := (1+setupSectors)*sectorSize + uint64(le.Uint32(image[offsetAt:]))
+	length := uint64(le.Uint32(image[lengthAt:]))
+	if start+length > uint64(len(image)) || length < shortestPayload {
 		return nil, fmt.Errorf("%w: it is truncated", ErrKernel)
 	}
-	return image[from:to], nil
+	return image[start : start+length], nil
 }

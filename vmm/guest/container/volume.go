@@ -104,7 +104,10 @@ func (m Mount) initStagedVolume(fillsEmpty bool) error {
 
 // leaveEmpty removes everything from a new volume, and at last the mark of an unfinished copy.
 func leaveEmpty(volume string) error {
-	return cmp.Or(clearVolume(volume), os.Remove(filepath.Join(volume, unfinished)))
+	if err := clearVolume(volume); err != nil {
+		return err
+	}
+	return os.Remove(filepath.Join(volume, unfinished))
 }
 
 // listNames returns the first names in the root of a volume, and always the mark of an unfinished copy.

@@ -2,6 +2,7 @@ package container
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 )
 
@@ -13,5 +14,22 @@ func TestUnreadableVolumeIsNotEmpty(t *testing.T) {
 	// This path can be opened, but not listed.
 	if names := listNames(os.DevNull); len(names) == 0 || isNew(names) {
 		t.Errorf("an unreadable volume has %q, and would be cleared", names)
+	}
+}
+
+func TestVolumeThatCannotBeClearedStaysUnfinished(t *testing.T) {
+	// With both directories, the first step of clearVolume fails, also for root.
+	volume := t.TempDir()
+	for _, name := range []string{lostAndFound, unfinished} {
+		if err := os.Mkdir(filepath.Join(volume, name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if err := leaveEmpty(volume); err == nil {
+		t.Fatal("the volume was cleared")
+	}
+	if _, err := os.Lstat(filepath.Join(volume, unfinished)); err != nil {
+		t.Errorf("the mark of the unfinished copy is gone: %v", err)
 	}
 }

@@ -264,23 +264,41 @@ func (u *unpacker) createSymlink(root *os.Root, name string, header *tar.Header)
 	if err := root.Symlink(header.Linkname, name); err != nil {
 		return err
 	}
-	return cmp.Or(u.setOwner(root, name, header), setTime(root, name, header.ModTime))
+	if err := u.setOwner(root, name, header); err != nil {
+		return err
+	}
+	return setTime(root, name, header.ModTime)
 }
 
-func (u *unpacker) writeFile(root *os.Root, name string, h *tar.Header) error {
+func (u *unpacker) writeFile(root *os.Root, name string, header *tar.Header) error {
 	f, err := root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	// A change of the owner removes set-ID bits and capabilities.
-	return cmp.Or(
-		copySparse(f, u.archive),
-		u.setOwner(root, name, h),
-		u.setAttributes(f, h),
-		f.Chmod(u.modeOf(h)),
-		f.Close(),
-		setTime(root, name, h.ModTime),
-	)
+	if err := u.fillFile(f, root, name, header); err != nil {
+		_ = f.Close()
+		return err
+	}
+	if err := f.Close(); err != nil {
+		return err
+	}
+	return setTime(root, name, header.ModTime)
+}
+
+// fillFile gives the new file f, which is at name, its content, owner, attributes and mode.
+func (u *unpacker) fillFile(f *os.File, root *os.Root, name string, header *tar.Header) error {
+	if err := copySparse(f, u.archive); err != nil {
+		return err
+	}
+
+	// The owner comes first, because its change removes set-ID bits and capabilities.
+	if err := u.setOwner(root, name, header); err != nil {
+		return err
+	}
+	if err := u.setAttributes(f, header); err != nil {
+		return err
+	}
+	return f.Chmod(u.modeOf(header))
 }
 
 func (u *unpacker) createDirectory(root *os.Root, name string, header *tar.Header) error {

@@ -1,7 +1,6 @@
 package container
 
 import (
-	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -64,5 +63,8 @@ func ensureMountPoint(path string, content fs.FileInfo) error {
 }
 
 func createEmptyFile(path string) error {
-	return cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, nil, 0o644))
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(path, nil, 0o644)
 }

@@ -140,7 +140,10 @@ func (m Mount) mountError(err error) error {
 
 // attachTree mounts the result of open_tree(2) at a directory, which it creates if necessary.
 func attachTree(tree int, dir string) error {
-	return cmp.Or(os.MkdirAll(dir, 0o755), unix.MoveMount(tree, "", unix.AT_FDCWD, dir+"/", unix.MOVE_MOUNT_F_EMPTY_PATH))
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	return unix.MoveMount(tree, "", unix.AT_FDCWD, dir+"/", unix.MOVE_MOUNT_F_EMPTY_PATH)
 }
 
 // remountRoot makes the root directory read-only (unix.MS_RDONLY) or writable (0).
@@ -235,10 +238,24 @@ func parseLayerDir(name string) (kind string, number uint64, ok bool) {
 // switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,
 // absolute links of the image lead to places in the image.
 func (c *Config) switchRoot(system System) error {
-	if err := cmp.Or(os.Chdir(rootDir), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot("."), os.Chdir("/")); err != nil {
+	if err := moveToRoot(rootDir); err != nil {
 		return fmt.Errorf("change the root directory: %w", err)
 	}
 	return c.attachSystem(system)
+}
+
+// moveToRoot makes the mount at dir the root directory and the working directory.
+func moveToRoot(dir string) error {
+	if err := os.Chdir(dir); err != nil {
+		return err
+	}
+	if err := unix.Mount(".", "/", "", unix.MS_MOVE, ""); err != nil {
+		return err
+	}
+	if err := unix.Chroot("."); err != nil {
+		return err
+	}
+	return os.Chdir("/")
 }
 
 // mountInRoot mounts m at its path. firstStart is set at the first start of a VM.
@@ -272,11 +289,19 @@ func (m Mount) flags() uintptr {
 func (t Tmpfs) mount(dir string) error {
 	var st unix.Stat_t
 	if unix.Stat(dir, &st) != nil {
-		if err := cmp.Or(os.MkdirAll(dir, 0o755), unix.Chmod(dir, 0o1777), unix.Stat(dir, &st)); err != nil { // later starts find this mode
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return err
+		}
+		if err := unix.Chmod(dir, 0o1777); err != nil { // later starts find this mode
+			return err
+		}
+		if err := unix.Stat(dir, &st); err != nil {
 			return err
 		}
 	}
-	return mountAt("tmpfs", dir, "tmpfs", uintptr(t.Flags), fmt.Sprintf("mode=%o,%s", st.Mode&0o7777, t.Data))
+
+	options := fmt.Sprintf("mode=%o,%s", st.Mode&0o7777, t.Data)
+	return mountAt("tmpfs", dir, "tmpfs", uintptr(t.Flags), options)
 }
 
 // diskTimeout is how long a disk may take to appear.

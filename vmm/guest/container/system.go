@@ -28,9 +28,10 @@ const (
 
 // Prepare does the part of the set-up that is the same for all VMs, so that a template includes it.
 func Prepare() (s System, err error) {
-	if err := cmp.Or(mountSystem(), setDefaults(), os.Mkdir(rootDir, 0o755), os.Mkdir(imageDir, 0o755), os.Mkdir(layerDir, 0o755)); err != nil {
+	if err := prepareGuest(); err != nil {
 		return nil, fmt.Errorf("prepare the guest: %w", err)
 	}
+
 	for _, dir := range systemDirs {
 		fd, err := unix.Open(systemDir+dir, unix.O_PATH|unix.O_CLOEXEC, 0)
 		if err != nil {
@@ -39,6 +40,21 @@ func Prepare() (s System, err error) {
 		s = append(s, fd)
 	}
 	return s, nil
+}
+
+func prepareGuest() error {
+	if err := mountSystem(); err != nil {
+		return err
+	}
+	if err := setDefaults(); err != nil {
+		return err
+	}
+	for _, dir := range []string{rootDir, imageDir, layerDir} {
+		if err := os.Mkdir(dir, 0o755); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 var systemMounts = []struct {
@@ -84,8 +100,14 @@ func mountSystem() error {
 
 // fillOwnDir creates ModulesDir, and mounts the agent at AgentPath.
 func fillOwnDir() error {
-	return cmp.Or(os.MkdirAll(ModulesDir, 0o755), os.WriteFile(AgentPath, nil, 0o755),
-		os.NewSyscallError("mount the agent", unix.Mount("/init", systemDir+AgentPath, "", unix.MS_BIND, "")))
+	if err := os.MkdirAll(ModulesDir, 0o755); err != nil {
+		return err
+	}
+	if err := os.WriteFile(AgentPath, nil, 0o755); err != nil {
+		return err
+	}
+	err := unix.Mount("/init", systemDir+AgentPath, "", unix.MS_BIND, "")
+	return os.NewSyscallError("mount the agent", err)
 }
 
 // attachSystem moves the kernel's file systems to the new root, and creates the files that Docker gives each container.
@@ -111,8 +133,12 @@ func (c *Config) attachSystem(s System) error {
 
 // moveSystemMount moves a mount to a directory, and closes its descriptor.
 func moveSystemMount(fd int, dir string) error {
-	const flags = unix.MOVE_MOUNT_F_EMPTY_PATH | unix.MOVE_MOUNT_T_SYMLINKS
-	return cmp.Or(os.MkdirAll(dir, 0o755), unix.MoveMount(fd, "", unix.AT_FDCWD, dir, flags), unix.Close(fd))
+	defer unix.Close(fd) // only a path
+
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	return unix.MoveMount(fd, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
 }
 
 // defaultSysctls give a program what it has under Docker. The kernel would derive its limits from the small memory of a guest.
@@ -192,12 +218,24 @@ const (
 	CommandCgroup = limitedCgroup + "/commands"
 )
 
-func limitPids(n uint32) error {
-	if err := cmp.Or(os.WriteFile("/sys/fs/cgroup/cgroup.subtree_control", []byte("+pids"), 0), os.MkdirAll(MainCgroup, 0o755),
-		os.Mkdir(CommandCgroup, 0o755), os.WriteFile(limitedCgroup+"/pids.max", fmt.Append(nil, n), 0)); err != nil {
+func limitPids(limit uint32) error {
+	if err := createLimitedCgroups(limit); err != nil {
 		return fmt.Errorf("limit the number of processes: %w", err)
 	}
 	return nil
+}
+
+func createLimitedCgroups(maxPids uint32) error {
+	if err := os.WriteFile("/sys/fs/cgroup/cgroup.subtree_control", []byte("+pids"), 0); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(MainCgroup, 0o755); err != nil {
+		return err
+	}
+	if err := os.Mkdir(CommandCgroup, 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(limitedCgroup+"/pids.max", fmt.Append(nil, maxPids), 0)
 }
 
 func setSysctl(name, value string) error {

@@ -1,7 +1,6 @@
 package container
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -163,20 +162,39 @@ func fillVolume(volume, from string) error {
 	if err := clearVolume(volume); err != nil {
 		return err
 	}
+	if err := copyContent(from, volume); err != nil {
+		return err
+	}
 
+	var st unix.Stat_t
+	if err := unix.Stat(from, &st); err != nil {
+		return err
+	}
+	if err := os.Chown(volume, int(st.Uid), int(st.Gid)); err != nil {
+		return err
+	}
+	if err := unix.Chmod(volume, st.Mode&0o7777); err != nil {
+		return err
+	}
+
+	// The files must be on the disk before the mark goes. Its removal changes the time, so that is set last.
+	unix.Sync()
+	if err := os.Remove(filepath.Join(volume, unfinished)); err != nil {
+		return err
+	}
+	return unix.UtimesNano(volume, []unix.Timespec{st.Atim, st.Mtim})
+}
+
+// copyContent copies everything in one directory to another, with owners and privileges.
+func copyContent(from, to string) error {
 	r, w := io.Pipe()
 	defer r.Close()
-	go func() { w.CloseWithError(archive.Pack(w, from+"/.", false)) }()
-	var st unix.Stat_t
-	if err := cmp.Or(archive.Unpack(r, volume, archive.Options{KeepOwners: true, Privileged: true}), unix.Stat(from, &st)); err != nil {
-		return err
-	}
-	if err := cmp.Or(os.Chown(volume, int(st.Uid), int(st.Gid)), unix.Chmod(volume, st.Mode&0o7777)); err != nil {
-		return err
-	}
-
-	unix.Sync()
-	return cmp.Or(os.Remove(filepath.Join(volume, unfinished)), unix.UtimesNano(volume, []unix.Timespec{st.Atim, st.Mtim}))
+	go func() {
+		const followLink = false
+		err := archive.Pack(w, from+"/.", followLink)
+		w.CloseWithError(err)
+	}()
+	return archive.Unpack(r, to, archive.Options{KeepOwners: true, Privileged: true})
 }
 
 // overlayInMemory returns a device with the content of a read-only one, whose changes stay in memory.
@@ -258,11 +276,17 @@ func createMemoryDisk(size int64) (string, error) {
 	if err != nil {
 		return "", err
 	}
-
 	loop, err := os.OpenFile(fmt.Sprint("/dev/loop", number), os.O_RDWR, 0)
 	if err != nil {
 		return "", err
 	}
-	defer loop.Close()
-	return loop.Name(), cmp.Or(unix.Ftruncate(memory, size), unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_FD, memory))
+	defer loop.Close() // used only for an ioctl
+
+	if err := unix.Ftruncate(memory, size); err != nil {
+		return "", err
+	}
+	if err := unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_FD, memory); err != nil {
+		return "", err
+	}
+	return loop.Name(), nil
 }

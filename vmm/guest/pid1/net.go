@@ -54,14 +54,23 @@ func (s *Interfaces) ReplacePlaceholders(nets []boot.Net) error {
 	if len(nets) != len(s.placeholders) {
 		return fmt.Errorf("the template has %d interfaces, and the VM %d", len(s.placeholders), len(nets))
 	}
-	for i, n := range nets {
-		mac, err := net.ParseMAC(n.MAC)
-		if err := cmp.Or(err, setLink(s.placeholders[i].index, 0, attribute(unix.IFLA_ADDRESS, []byte(mac)))); err != nil {
-			return fmt.Errorf("set the MAC address of %s: %w", n.Device, err)
+
+	for i, wanted := range nets {
+		if err := setDownWithMAC(s.placeholders[i].index, wanted.MAC); err != nil {
+			return fmt.Errorf("set the MAC address of %s: %w", wanted.Device, err)
 		}
-		s.placeholders[i].Net = n
+		s.placeholders[i].Net = wanted
 	}
 	return nil
+}
+
+// setDownWithMAC sets an interface down, and gives it a MAC address.
+func setDownWithMAC(index int, address string) error {
+	mac, err := net.ParseMAC(address)
+	if err != nil {
+		return err
+	}
+	return setLink(index, linkDown, attribute(unix.IFLA_ADDRESS, []byte(mac)))
 }
 
 // Configure waits for interfaces, gives them their addresses and routes, and returns those that it has changed.
@@ -129,13 +138,8 @@ func (s *Interfaces) findInterface(wanted boot.Net) (Interface, error) {
 
 // reset removes all addresses and routes, and sets the MAC address.
 func (i Interface) reset() error {
-	mac, err := net.ParseMAC(i.MAC)
-	if err != nil {
-		return err
-	}
-
 	// An interface that is down has only IPv4 addresses. Each request deletes one, until none is available.
-	err = setLink(i.index, linkDown, attribute(unix.IFLA_ADDRESS, mac))
+	err := setDownWithMAC(i.index, i.MAC)
 	for err == nil {
 		err = rtnetlink(unix.RTM_DELADDR, 0, unix.IfAddrmsg{Family: unix.AF_INET, Index: uint32(i.index)})
 	}

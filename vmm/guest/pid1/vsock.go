@@ -3,7 +3,6 @@
 package pid1
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -38,7 +37,13 @@ func serveVsock(server *agent.Server) error {
 }
 
 func listenForHost(fd int) error {
-	return cmp.Or(unix.Bind(fd, &unix.SockaddrVM{CID: unix.VMADDR_CID_ANY, Port: agent.Port.Vsock}), unix.Listen(fd, 16))
+	const backlog = 16
+
+	address := &unix.SockaddrVM{CID: unix.VMADDR_CID_ANY, Port: agent.Port.Vsock}
+	if err := unix.Bind(fd, address); err != nil {
+		return err
+	}
+	return unix.Listen(fd, backlog)
 }
 
 // serveIfFromHost serves a connection of the host, and closes any other. Each user of the guest can connect through

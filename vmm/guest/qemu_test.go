@@ -24,7 +24,7 @@ import (
 // CPU each.
 
 // waitTimeout is long enough for a busy machine.
-const waitTimeout = 2 * time.Minute
+const waitTimeout = 4 * time.Minute
 
 func TestGuestBootsServesAgentAndPowersOff(t *testing.T) {
 	vm := startVM(t, testparams.Params{Params: boot.Params{Name: "web", UID: "u-1", Attempt: 3}, Tick: 200 * time.Millisecond})

@@ -74,7 +74,7 @@ var waitTimeout = func() time.Duration {
 	if d, err := time.ParseDuration(os.Getenv("LAB_PATIENCE")); err == nil {
 		return d
 	}
-	return 90 * time.Second
+	return 4 * time.Minute
 }()
 
 // These ids are unused on test machines. As root, the tests run hypervisors with them.

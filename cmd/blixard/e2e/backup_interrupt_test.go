@@ -43,7 +43,7 @@ func TestInterruptedBackupResumesVM(t *testing.T) {
 		{"killed", func(cmd *exec.Cmd) { cmd.Process.Kill() }, -1, nil},
 		{"out of time", func(cmd *exec.Cmd) { time.Sleep(15 * time.Second); cmd.Process.Signal(syscall.SIGCONT) }, failure.ExitTimeout, []string{"--timeout", "15s"}},
 		{"suspended", func(cmd *exec.Cmd) {
-			c.Await("web", 90*time.Second, "continues without its backup", func(v *logv1.VM, _ string) bool { return !v.GetPaused() })
+			c.Await("web", bootTimeout, "continues without its backup", func(v *logv1.VM, _ string) bool { return !v.GetPaused() })
 			cmd.Process.Signal(syscall.SIGCONT)
 		}, failure.ExitConflict, nil},
 	} {
@@ -53,11 +53,11 @@ func TestInterruptedBackupResumesVM(t *testing.T) {
 		if code := cmd.ProcessState.ExitCode(); code != how.code {
 			t.Errorf("%s: exit %d, want %d", how.name, code, how.code)
 		}
-		c.Await("web", 90*time.Second, how.name+": continues", func(v *logv1.VM, _ string) bool {
+		c.Await("web", bootTimeout, how.name+": continues", func(v *logv1.VM, _ string) bool {
 			return !v.GetPaused() && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 		})
 		tick := c.lastTick("web")
-		c.Await("web", 90*time.Second, how.name+": ticks", func(*logv1.VM, string) bool { return c.lastTick("web") > tick })
+		c.Await("web", bootTimeout, how.name+": ticks", func(*logv1.VM, string) bool { return c.lastTick("web") > tick })
 		if left, _ := os.ReadDir(dir); len(left) > 0 {
 			t.Errorf("%s: it has left %v", how.name, left)
 		}

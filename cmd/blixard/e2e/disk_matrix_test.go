@@ -100,7 +100,7 @@ var calmRows = []row{
 		for _, vm := range m.existingVMs() {
 			v, _ := m.VM(vm)
 			syscall.Kill(m.HostOf(vm).PIDOf(v), syscall.SIGKILL)
-			m.Await(vm, 90*time.Second, "runs again", func(is *logv1.VM, _ string) bool {
+			m.Await(vm, bootTimeout, "runs again", func(is *logv1.VM, _ string) bool {
 				return is.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && is.GetStatus().GetAttempt() > v.GetStatus().GetAttempt()
 			})
 		}
@@ -827,7 +827,7 @@ func (m *matrix) loseHost() {
 			return err
 		})
 		for _, vm := range m.existingVMs() {
-			m.Await(vm, 90*time.Second, "runs elsewhere, or has lost its host", func(v *logv1.VM, node string) bool {
+			m.Await(vm, bootTimeout, "runs elsewhere, or has lost its host", func(v *logv1.VM, node string) bool {
 				p := v.GetStatus().GetPhase()
 				return (node != n.Name && p == logv1.Phase_PHASE_RUNNING) || p == logv1.Phase_PHASE_UNREACHABLE
 			})
@@ -835,7 +835,7 @@ func (m *matrix) loseHost() {
 		n.Start().Await()
 		m.AwaitReady()
 		for _, vm := range m.existingVMs() {
-			m.Await(vm, 90*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
+			m.Await(vm, bootTimeout, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
 		}
 	}
 }

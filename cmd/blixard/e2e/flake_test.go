@@ -196,7 +196,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	c.Await("web", 10*time.Second, "runs", runsGeneration(1))
 	c.awaitBoots("web", "web-one", 1)
 	// A guest that booted without a timer is reset, and ignores the power button until then.
-	c.Eventually(90*time.Second, "its clock goes", func() error {
+	c.Eventually(bootTimeout, "its clock goes", func() error {
 		if said := c.Must("logs", "web"); !strings.Contains(said, "tick 1 name=web-one") {
 			return errors.New("no tick is on its console")
 		}
@@ -315,7 +315,7 @@ func TestKilledBuildLeavesNoProcess(t *testing.T) {
 	if err := os.WriteFile(gate, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.Await("web", 90*time.Second, "runs", runsGeneration(1))
+	c.Await("web", bootTimeout, "runs", runsGeneration(1))
 	// Stopping or deleting a VM also ends its build.
 	c.Must("vm", "create", "other", "--no-wait", "--memory", "64", "--flake", c.writeFlake("two", append(sleepingLines, "gate="+gate+".never")...))
 	c.Eventually(60*time.Second, "a build is under way", func() error {
@@ -522,7 +522,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	// there.
 	c.Must("node", "cordon", holder.Name)
 	host.Lose()
-	c.Await("web", 90*time.Second, "runs on the third", func(v *logv1.VM, node string) bool {
+	c.Await("web", bootTimeout, "runs on the third", func(v *logv1.VM, node string) bool {
 		return node == third.Name && runsGeneration(1)(v, node)
 	})
 	if calls := c.takeCalls(third); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") {

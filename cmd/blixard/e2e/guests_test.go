@@ -29,7 +29,7 @@ func pushGuest(c *Cluster) (create func(name string, more ...string) []string) {
 // awaitTick waits until the log of a guest has n ticks.
 func (c *Cluster) awaitTick(name string, n int) {
 	c.t.Helper()
-	c.Eventually(90*time.Second, fmt.Sprintf("tick %d of %s", n, name), func() error {
+	c.Eventually(bootTimeout, fmt.Sprintf("tick %d of %s", n, name), func() error {
 		r := c.Run("logs", name)
 		if got := strings.Count(r.out, "blixard-guest: tick"); got < n {
 			return fmt.Errorf("%d ticks: %s", got, tailOf(r.String(), 300))
@@ -103,7 +103,7 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 		return nil
 	})
 	t.Logf("QEMU ended %s after the kill of the daemon", sinceBoot()-killed)
-	c.Await("web", 90*time.Second, "runs elsewhere", runsElsewhereThan(host))
+	c.Await("web", bootTimeout, "runs elsewhere", runsElsewhereThan(host))
 	c.awaitTick("web", 1)
 	host.Start().Await()
 	c.AwaitReady()
@@ -127,7 +127,7 @@ func TestBadGuestsReportTheirFailure(t *testing.T) {
 	}
 	says := func(name string, phase logv1.Phase, words ...string) {
 		t.Helper()
-		c.Eventually(90*time.Second, fmt.Sprintf("%s is %s and says %q", name, phase, words), func() error {
+		c.Eventually(bootTimeout, fmt.Sprintf("%s is %s and says %q", name, phase, words), func() error {
 			v, _ := c.VM(name)
 			get := c.Run("vm", "get", name)
 			if v.GetStatus().GetPhase() != phase {

@@ -31,6 +31,9 @@ func eventually(t testing.TB, d time.Duration, what string, try func() error) {
 	}
 }
 
+// bootTimeout is for an emulated guest on a busy machine, where a boot has taken over 90 s.
+const bootTimeout = 5 * time.Minute
+
 // pollInterval grows with the time that a test has waited. Most polls run a command or read the whole state
 // of the cluster, so frequent ones would take the CPU from the guests that the test waits for.
 func pollInterval(waited time.Duration) time.Duration {

@@ -31,9 +31,9 @@ func TestMain(m *testing.M) {
 		return // every test runs the programs
 	}
 	// These tests mostly wait for leases and boots, so they need more parallelism than a small machine
-	// has cores.
+	// has cores. Each has several daemons, so with more of them, a guest gets too little of two cores to boot in time.
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		f.Value.Set("7")
+		f.Value.Set("5")
 	}
 	if os.Getenv("BLIXARD_KVM") == "" { // probing KVM would take seconds per daemon
 		os.Setenv("BLIXARD_KVM", "no")

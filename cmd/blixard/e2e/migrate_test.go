@@ -207,7 +207,7 @@ type talker struct {
 func talkTo(t testing.TB, address string) *talker {
 	t.Helper()
 	var conn net.Conn
-	eventually(t, 90*time.Second, "a connection to the guest", func() (err error) {
+	eventually(t, bootTimeout, "a connection to the guest", func() (err error) {
 		conn, err = net.DialTimeout("tcp4", address, 3*time.Second)
 		return err
 	})

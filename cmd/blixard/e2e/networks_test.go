@@ -53,7 +53,7 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	c.Must(create("a", "--network", "lan")...)
 	c.Must(create("b", "--network", "default", "--network", "lan", "-p", fmt.Sprintf("127.0.0.1:%d:7", port), "--cmdline", "blixard.tick=1s blixard.dial="+subnet+".2:7")...)
 	reached := func() int { return strings.Count(c.Run("logs", "b").out, "reached "+subnet+".2:7") }
-	c.Eventually(90*time.Second, "b reaches a", func() error {
+	c.Eventually(bootTimeout, "b reaches a", func() error {
 		if reached() == 0 {
 			return fmt.Errorf("it says %s", tailOf(c.Run("logs", "b").out, 500))
 		}
@@ -107,7 +107,7 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	})
 	// A restart keeps the address.
 	c.Must("--timeout", "120s", "vm", "restart", "a")
-	c.Eventually(90*time.Second, "a is back", func() error { return checkEcho(subnet + ".2:7") })
+	c.Eventually(bootTimeout, "a is back", func() error { return checkEcho(subnet + ".2:7") })
 	c.Must("vm", "delete", "-y", "a", "b")
 	c.Must("network", "delete", "lan")
 	if err := checkNoVMFiles(n); err != nil {

@@ -22,9 +22,6 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// bootTimeout is for an emulated guest on a busy machine.
-const bootTimeout = 5 * time.Minute
-
 // screen is a command on a terminal.
 type screen struct {
 	*Cluster

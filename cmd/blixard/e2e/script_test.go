@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
@@ -99,7 +98,7 @@ func (s script) expect(code int, args []string) result {
 
 func (s script) await(args []string) {
 	pattern := regexp.MustCompile("(?m)" + args[0])
-	s.c.Eventually(30*time.Second, fmt.Sprintf("%v prints %s", args[1:], args[0]), func() error {
+	s.c.Eventually(bootTimeout, fmt.Sprintf("%v prints %s", args[1:], args[0]), func() error {
 		if r := s.run(args[1:]); r.code != 0 || !pattern.MatchString(r.out) {
 			return errors.New(r.String())
 		}

@@ -32,7 +32,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	c := startCluster(t, 3)
 	create := pushGuest(c)
 	c.Must(create("web", "--label", "app=shop", "--cmdline", "blixard.tick=100ms", "--disk", "name=data,size=8")...)
-	c.Await("web", 90*time.Second, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })
+	c.Await("web", bootTimeout, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })
 	out := c.Must("snapshot", "create", "web", "first")
 	if !strings.Contains(out, "ready") || !strings.Contains(out, "first") {
 		t.Errorf("create says:\n%s", out)
@@ -41,7 +41,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	vm, _ := c.VM("web")
 	host := c.Named(vm.GetPlacement().GetNode())
 	c.Fails(failure.ExitConflict, []string{"first", "exists"}, "snapshot", "create", "web", "first")
-	c.Await("web", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+30 })
+	c.Await("web", bootTimeout, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+30 })
 
 	later := c.lastTick("web")
 	out = c.Must("--yes", "snapshot", "restore", "first")
@@ -67,13 +67,13 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	host.Kill()
 	host.Start()
 	at := c.lastTick("web")
-	c.Await("web", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > at })
+	c.Await("web", bootTimeout, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > at })
 
 	// A clone boots on the snapshot's host, with its own name and its own disk.
 	if out := c.Must("vm", "clone", "first", "clone"); !strings.Contains(out, "Running") {
 		t.Errorf("clone says:\n%s", out)
 	}
-	c.Await("clone", 90*time.Second, "boots", func(*logv1.VM, string) bool {
+	c.Await("clone", bootTimeout, "boots", func(*logv1.VM, string) bool {
 		return strings.Contains(c.Run("logs", "clone").out, "up name=clone")
 	})
 	clone, _ := c.VM("clone")
@@ -100,7 +100,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	}
 	// A clone with memory continues from the snapshot.
 	c.Must("vm", "clone", "--memory", "first", "twin")
-	c.Await("twin", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("twin") > taken-5 })
+	c.Await("twin", bootTimeout, "continues", func(*logv1.VM, string) bool { return c.lastTick("twin") > taken-5 })
 	if n := strings.Count(c.Must("logs", "twin"), "up name="); n != 0 {
 		t.Error("the twin has booted")
 	}

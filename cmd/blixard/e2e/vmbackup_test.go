@@ -61,7 +61,7 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 	}
 	for disk, bytes := range map[string]int{"data": 16 << 20, "images": 16 << 20, "own": 8 << 20} {
 		words := fmt.Sprintf("disk %s of %d holds %q", disk, bytes, "uid="+vm.GetUid()+" attempt=1")
-		other.Eventually(90*time.Second, words, func() error {
+		other.Eventually(bootTimeout, words, func() error {
 			if r := other.Run("logs", "copy"); !strings.Contains(r.out, words) {
 				return fmt.Errorf("%s", tailOf(r.String(), 400))
 			}
@@ -85,14 +85,14 @@ func TestVMBackupWithMemoryResumes(t *testing.T) {
 	c := startCluster(t, 1)
 	create := pushGuest(c)
 	c.Must(create("web", "--disk", "name=own,size=8", "--cmdline", "blixard.note=own blixard.tick=100ms")...)
-	c.Await("web", 90*time.Second, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })
+	c.Await("web", bootTimeout, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })
 	vm, _ := c.VM("web")
 	file := filepath.Join(t.TempDir(), "web.backup")
 	if out := c.Must("--timeout", "120s", "vm", "backup", "--memory", "web", file); !strings.Contains(out, "with its memory and 1 disk.") || !strings.Contains(out, "only be restored with its memory by QEMU ") {
 		t.Fatal(out)
 	}
 	taken := c.lastTick("web")
-	c.Await("web", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+5 })
+	c.Await("web", bootTimeout, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+5 })
 	unsaved := func(c *Cluster) {
 		t.Helper()
 		c.Eventually(30*time.Second, "nothing of a snapshot is left", func() error {
@@ -122,14 +122,14 @@ func TestVMBackupWithMemoryResumes(t *testing.T) {
 	// --no-memory boots from the disks, which become volumes.
 	other.Must("--timeout", "120s", "vm", "restore", "--no-memory", file, "--name", "booted")
 	other.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
-	other.Await("copy", 90*time.Second, "continues", func(*logv1.VM, string) bool {
+	other.Await("copy", bootTimeout, "continues", func(*logv1.VM, string) bool {
 		return other.lastTick("copy") > 3 && strings.Contains(other.Run("logs", "copy").out, "restored name=copy")
 	})
 	if out := other.Must("logs", "copy"); strings.Contains(out, "up name=") {
 		t.Errorf("it has booted:\n%s", tailOf(out, 600))
 	}
 	words := fmt.Sprintf("disk own of %d holds %q", 8<<20, "uid="+vm.GetUid()+" attempt=1")
-	other.Eventually(90*time.Second, words, func() error {
+	other.Eventually(bootTimeout, words, func() error {
 		if r := other.Run("logs", "booted"); !strings.Contains(r.out, words) {
 			return fmt.Errorf("%s", tailOf(r.String(), 400))
 		}

@@ -29,7 +29,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	}
 	note := func(vm, words string) {
 		t.Helper()
-		c.Eventually(90*time.Second, words, func() error {
+		c.Eventually(bootTimeout, words, func() error {
 			if r := c.Run("logs", vm); !strings.Contains(r.out, words) {
 				return fmt.Errorf("%s", tailOf(r.String(), 400))
 			}

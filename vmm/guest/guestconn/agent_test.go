@@ -20,7 +20,7 @@ import (
 )
 
 // waitTimeout is long enough for a busy machine.
-const waitTimeout = 90 * time.Second
+const waitTimeout = 4 * time.Minute
 
 // guestAgent serves a socket as QEMU does: one connection at a time.
 type guestAgent struct {

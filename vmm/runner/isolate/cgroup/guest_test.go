@@ -190,7 +190,7 @@ func boundsInAGuest(t *testing.T) string {
 		"-serial", "stdio", "-kernel", kernel, "-initrd", initrd.Name(),
 		"-append", fmt.Sprintf("console=ttyS0 quiet tsc_early_khz=%d tsc=reliable nokaslr mitigations=off cryptomgr.notests panic=-1 reboot=t", khz))
 	cmd.WaitDelay = time.Second
-	kill := time.AfterFunc(2*time.Minute, func() { _ = cmd.Process.Kill() })
+	kill := time.AfterFunc(5*time.Minute, func() { _ = cmd.Process.Kill() })
 	defer kill.Stop()
 	out, err := cmd.CombinedOutput()
 	output := strings.ReplaceAll(string(out), "\r\n", "\n")

@@ -25,44 +25,57 @@ func (s *State) checkArtifacts(list []*blixardv1.ImageRef) *logv1.Response {
 // checkImages refuses a spec that needs an artifact that the cluster doesn't have, or has
 // a disk that is smaller than its image.
 func (s *State) checkImages(spec *blixardv1.VMSpec) *logv1.Response {
-	if resp := s.checkArtifacts(record.SpecArtifacts(spec)); resp != nil {
-		return resp
+	if refusal := s.checkArtifacts(record.SpecArtifacts(spec)); refusal != nil {
+		return refusal
 	}
-	for i, d := range spec.GetBoot().GetDisks() {
-		if least := s.sourceDiskMiB(d); d.SizeMiB() != 0 && d.SizeMiB() < least {
-			return &logv1.Response{Error: text.Invalid(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskBelowImage, d.Name, d.SizeMiB(), least)}
+
+	for i, disk := range spec.GetBoot().GetDisks() {
+		imageMiB := s.sourceDiskMiB(disk)
+		hasSize := disk.SizeMiB() != 0
+		if hasSize && disk.SizeMiB() < imageMiB {
+			field := fmt.Sprintf("spec.boot.disks[%d].size_bytes", i)
+			return &logv1.Response{Error: text.Invalid(field, text.DiskBelowImage, disk.Name, disk.SizeMiB(), imageMiB)}
 		}
 	}
 	return nil
 }
 
-// sourceDiskMiB returns the virtual size of a disk's source image, or 0 without a source.
-func (s *State) sourceDiskMiB(d *blixardv1.Disk) uint64 {
-	sizeBytes := max(d.GetSource().GetSizeBytes(), s.Artifact(d.GetSource().GetDigest()).GetDiskBytes())
-	return (sizeBytes + 1<<20 - 1) >> 20
+// sourceDiskMiB returns the virtual size of a disk's source image, rounded up, or 0 without a source.
+func (s *State) sourceDiskMiB(disk *blixardv1.Disk) uint64 {
+	source := disk.GetSource()
+	artifact := s.Artifact(source.GetDigest())
+	sizeBytes := max(source.GetSizeBytes(), artifact.GetDiskBytes())
+	return (sizeBytes + blixardv1.MiB - 1) / blixardv1.MiB
 }
 
 // addReferences adds sign (+1 or -1) to the reference count of each artifact.
 func (tx *tx) addReferences(list []*blixardv1.ImageRef, sign int) {
-	for _, a := range list {
-		old := tx.Artifact(a.Digest)
+	for _, ref := range list {
+		old := tx.Artifact(ref.Digest)
 		if old == nil {
 			continue
 		}
-		r := clone(old)
-		r.References = uint32(int(r.References) + sign)
-		tx.putArtifact(r)
+		artifact := clone(old)
+		artifact.References = uint32(int(artifact.References) + sign)
+		tx.putArtifact(artifact)
 	}
 }
 
-func (tx *tx) putArtifact(r *logv1.ArtifactRecord) {
+// putArtifact stores an artifact, and notes since when it is unused.
+func (tx *tx) putArtifact(artifact *logv1.ArtifactRecord) {
 	switch {
-	case r.References > 0:
-		r.UnusedSince = 0
-	case r.UnusedSince == 0:
-		r.UnusedSince = max(tx.meta.LoggedTime, 1)
+	case artifact.References > 0:
+		artifact.UnusedSince = 0
+	case artifact.UnusedSince == 0:
+		artifact.UnusedSince = max(tx.meta.LoggedTime, 1) // 0 would mean that it is in use
 	}
-	tx.putRecord(artifactKey(r.Digest), r)
+	tx.putRecord(artifactKey(artifact.Digest), artifact)
+}
+
+// forgetArtifact removes the record of an artifact. Nodes then delete its file.
+func (tx *tx) forgetArtifact(artifact *logv1.ArtifactRecord) {
+	tx.deleteRecord(artifactKey(artifact.Digest))
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: artifact.Digest, Name: artifact.Name})
 }
 
 // announceArtifact records that a node has the file of an artifact, or with op.Gone that it no longer has it.
@@ -74,36 +87,58 @@ func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeIDUnknown)
 	}
 
+	if op.Gone {
+		return tx.removeArtifactNode(op)
+	}
+	return tx.addArtifactNode(op)
+}
+
+// addArtifactNode lists a node among those that have an artifact. The first node creates the record.
+func (tx *tx) addArtifactNode(op *logv1.AnnounceOp) *logv1.Response {
 	old := tx.Artifact(op.Digest)
 	if old == nil {
-		if op.Gone {
-			return nil
-		}
 		old = &logv1.ArtifactRecord{Digest: op.Digest, Size: op.Size, CreateTime: tx.wallTime(), DiskBytes: op.DiskBytes}
 	}
-	if old.Size != op.Size && !op.Gone {
+	if old.Size != op.Size {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.ArtifactSizeDiffers)
 	}
 
-	r := clone(old)
-	at, isListed := slices.BinarySearch(r.Nodes, op.NodeId)
-	restartsGrace := !op.Gone && isUnused(old) // a client that uploads a file again is about to use it
-	if restartsGrace {
-		r.UnusedSince = 0
-	}
-	switch {
-	case isListed && restartsGrace: // only UnusedSince changes
-	case isListed && !op.Gone, !isListed && op.Gone:
+	at, isListed := slices.BinarySearch(old.Nodes, op.NodeId)
+	if isListed && !isUnused(old) {
 		return artifactResponse(old)
-	case op.Gone:
-		r.Nodes = slices.Delete(r.Nodes, at, at+1)
-	default:
-		r.Nodes = slices.Insert(r.Nodes, at, op.NodeId)
 	}
-	tx.putArtifact(r)
-	return artifactResponse(r)
+
+	artifact := clone(old)
+	if !isListed {
+		artifact.Nodes = slices.Insert(artifact.Nodes, at, op.NodeId)
+	}
+
+	// A client that uploads a file again is about to use it, so the time until its collection starts again.
+	if isUnused(old) {
+		artifact.UnusedSince = 0
+	}
+	tx.putArtifact(artifact)
+	return artifactResponse(artifact)
 }
 
+// removeArtifactNode removes a node from those that have an artifact.
+func (tx *tx) removeArtifactNode(op *logv1.AnnounceOp) *logv1.Response {
+	old := tx.Artifact(op.Digest)
+	if old == nil {
+		return nil
+	}
+	at, isListed := slices.BinarySearch(old.Nodes, op.NodeId)
+	if !isListed {
+		return artifactResponse(old)
+	}
+
+	artifact := clone(old)
+	artifact.Nodes = slices.Delete(artifact.Nodes, at, at+1)
+	tx.putArtifact(artifact)
+	return artifactResponse(artifact)
+}
+
+// tagArtifact sets the name of an artifact. An empty name removes it.
 func (tx *tx) tagArtifact(op *logv1.TagOp) *logv1.Response {
 	old := tx.Artifact(op.Digest)
 	if old == nil {
@@ -115,17 +150,19 @@ func (tx *tx) tagArtifact(op *logv1.TagOp) *logv1.Response {
 		}
 	}
 
-	// Names are unique, so remove this one from its previous artifact.
-	if holder := tx.Image(op.Name); holder != nil && holder.Name == op.Name {
-		h := clone(holder)
-		h.Name = ""
-		tx.putArtifact(h)
+	// Names are unique, so the previous artifact loses this one. Image also finds an image by a
+	// reference, and such an image keeps its own name.
+	previous := tx.Image(op.Name)
+	if previous != nil && previous.Name == op.Name {
+		previous = clone(previous)
+		previous.Name = ""
+		tx.putArtifact(previous)
 	}
 
-	r := clone(old)
-	r.Name = op.Name
-	tx.putArtifact(r)
-	return artifactResponse(r)
+	artifact := clone(old)
+	artifact.Name = op.Name
+	tx.putArtifact(artifact)
+	return artifactResponse(artifact)
 }
 
 // CollectDue reports whether a session, a token or an unused artifact has expired at loggedTime, in nanoseconds.
@@ -133,6 +170,7 @@ func (s *State) CollectDue(loggedTime uint64) bool {
 	return s.expiredSession(loggedTime) != nil || s.artifactDue(loggedTime) || s.tokenDue(loggedTime)
 }
 
+// artifactDue reports whether the artifact that has been unused for the longest time has expired at loggedTime.
 func (s *State) artifactDue(loggedTime uint64) bool {
 	_, digest, ok := s.idx.UnusedArtifacts.Min()
 	if !ok {
@@ -141,17 +179,24 @@ func (s *State) artifactDue(loggedTime uint64) bool {
 	return s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime
 }
 
-// collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for
-// Limits.ArtifactAge. Nodes then delete their files.
+// collectGarbage deletes expired tokens, ends expired sessions, and deletes the records of artifacts that were
+// unused for Limits.ArtifactAge. Nodes then delete their files.
 func (tx *tx) collectGarbage() *logv1.Response {
-	tx.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < tx.meta.LoggedTime })
-	for p := tx.expiredSession(tx.meta.LoggedTime); p != nil; p = tx.expiredSession(tx.meta.LoggedTime) {
-		tx.endSession(p)
+	now := tx.meta.LoggedTime
+	tx.deleteTokens(func(token *logv1.Token) bool { return token.Deadline < now })
+
+	for {
+		session := tx.expiredSession(now)
+		if session == nil {
+			break
+		}
+		tx.endSession(session)
 	}
 
+	// If more artifacts have expired than one entry may delete, CollectDue stays true.
 	for range tx.retention.PerEntry {
-		if !tx.artifactDue(tx.meta.LoggedTime) {
-			return nil
+		if !tx.artifactDue(now) {
+			break
 		}
 		_, digest, _ := tx.idx.UnusedArtifacts.Min()
 		tx.forgetArtifact(tx.Artifact(digest))

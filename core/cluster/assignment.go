@@ -1,7 +1,7 @@
 package cluster
 
 import (
-	"encoding/binary"
+	"strings"
 
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
@@ -12,10 +12,13 @@ import (
 // Assignments returns a host's newest revision, and its assignments that changed in (from, to]. If
 // from is 0, the list is complete.
 func (s *State) Assignments(node, from uint64) (to uint64, list []*logv1.Assignment) {
-	prefix := sortKey(node)
 	to = s.Node(node).GetHost().GetRevision()
-	s.idx.Assignments.Ascend(prefix+sortKey(from+1), func(k, name string) bool {
-		if k[:8] != prefix || binary.BigEndian.Uint64([]byte(k[8:16])) > to {
+
+	// A key of the index begins with the sort keys of the node and of the assignment's revision.
+	prefix := sortKey(node)
+	s.idx.Assignments.Ascend(prefix+sortKey(from+1), func(key, name string) bool {
+		rest, isOfNode := strings.CutPrefix(key, prefix)
+		if !isOfNode || leadingSortKey(rest) > to {
 			return false
 		}
 		list = append(list, s.assignmentFor(s.VM(name), node))
@@ -26,94 +29,129 @@ func (s *State) Assignments(node, from uint64) (to uint64, list []*logv1.Assignm
 
 // assignmentFor builds the assignment of a VM for a host on which it has a placement.
 func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
-	p := record.PlacementOn(vm, node)
-	a := &logv1.Assignment{
-		Uid: vm.Uid, Name: vm.Name, Incarnation: p.Incarnation, Revision: vm.AssignmentRevision,
-		Spec: vm.Spec, Run: vm.Run && !record.HasFinished(vm) && !p.Held, RunGeneration: vm.RunGeneration + p.Starts,
-		Remove: isBeingRemoved(vm), Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
-		Hypervisor: p.Hypervisor, PowerOrder: vm.PowerOrder,
-	}
-	if record.IsStandbyOn(vm, node) {
-		a.Revision = vm.Migration.AssignmentRevision
-		a.Remove = !record.IsMigrating(vm)
-		a.Run = false
+	placed := record.PlacementOn(vm, node)
+	assignment := &logv1.Assignment{
+		Uid:           vm.Uid,
+		Name:          vm.Name,
+		Incarnation:   placed.Incarnation,
+		Revision:      vm.AssignmentRevision,
+		Spec:          vm.Spec,
+		Run:           vm.Run && !record.HasFinished(vm) && !placed.Held,
+		RunGeneration: vm.RunGeneration + placed.Starts,
+		Remove:        isBeingRemoved(vm),
+		Lease:         placed.TargetLease,
+		LeaseMs:       placed.TargetLeaseMs,
+		Hypervisor:    placed.Hypervisor,
+		PowerOrder:    vm.PowerOrder,
 	}
 
-	if a.Remove {
-		a.Deleted = vm.Deleting && !vm.KeepDisks
-		a.UnlessRun = !record.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
-		a.Abandon = p.Abandoned
-		if !a.UnlessRun { // with UnlessRun the VM may stay, so the host needs the rest
-			return a
+	// A standby placement is the other end of a migration. Running the VM there would create a second
+	// instance, and after the migration the host only has to remove what is left.
+	isStandby := record.IsStandbyOn(vm, node)
+	if isStandby {
+		assignment.Revision = vm.Migration.AssignmentRevision
+		assignment.Remove = !record.IsMigrating(vm)
+		assignment.Run = false
+	}
+
+	if assignment.Remove {
+		assignment.Deleted = vm.Deleting && !vm.KeepDisks
+		assignment.UnlessRun = placed.UnlessRun && !isStandby && !vm.Deleting
+		assignment.Abandon = placed.Abandoned
+		if !assignment.UnlessRun { // with UnlessRun the VM may stay, so the host needs the rest
+			return assignment
 		}
 	}
 
-	if record.IsMigrating(vm) {
-		a.Migration = s.migrationOrder(vm, node)
-		a.Run = a.Run && !StoppedForMigration(vm)
-	}
-	a.Paused = vm.Paused
-	a.ArrivingBoot = vm.Placement.GetArrivingBoot()
-	a.Restore = vm.Restore
-	a.Snapshots = s.snapshotOrders(vm)
-	a.Interfaces = network.InterfaceConfigs(vm, s.Network)
-	a.Devices = record.DevicesForSpec(vm)
-	a.Run = a.Run && !s.copySite().AwaitsWriter(vm)
+	s.assignInstanceOrders(assignment, vm, node)
+	s.assignSpecAndInputs(assignment, vm, node)
+	return assignment
+}
 
-	a.SpecGeneration = vm.SpecGeneration
-	a.RestartWhenBuilt = vm.RestartWhenBuilt
-	a.Pins = vm.Pins
-	a.Fresh = vm.Fresh
-	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
-		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest
-			a.Spec = g.Spec
-			a.SpecGeneration = g.SpecGeneration
+// assignInstanceOrders adds to an assignment what the host must do with the instance, and attach to it.
+func (s *State) assignInstanceOrders(assignment *logv1.Assignment, vm *logv1.VM, node uint64) {
+	if record.IsMigrating(vm) {
+		assignment.Migration = s.migrationOrder(vm, node)
+	}
+	assignment.Paused = vm.Paused
+	assignment.ArrivingBoot = vm.Placement.GetArrivingBoot()
+	assignment.Restore = vm.Restore
+	assignment.Snapshots = s.snapshotOrders(vm)
+	assignment.Interfaces = network.InterfaceConfigs(vm, s.Network)
+	assignment.Devices = record.DevicesForSpec(vm)
+
+	// The guest must not run while its disks are copied to another host, or while a volume has its writer there.
+	if assignment.Run {
+		lacksVolumes := StoppedForMigration(vm) || s.copySite().AwaitsWriter(vm)
+		assignment.Run = !lacksVolumes
+	}
+}
+
+// assignSpecAndInputs adds to an assignment the generation of the spec to start, and the volumes and files for it.
+// assignment.Migration must be set already.
+func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, node uint64) {
+	assignment.SpecGeneration = vm.SpecGeneration
+	assignment.RestartWhenBuilt = vm.RestartWhenBuilt
+	assignment.Pins = vm.Pins
+	assignment.Fresh = vm.Fresh
+
+	// The target of a migration must match the size of the running guest, which a pending resize has not changed yet.
+	if assignment.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
+		if running := s.generationBeforeResize(vm); running != nil {
+			assignment.Spec = running.Spec
+			assignment.SpecGeneration = running.SpecGeneration
 		}
 	}
 
 	// The host may have to start the fallback instead, so it gets the volumes and files for both specs.
-	a.Fallback = s.fallbackGeneration(vm)
-	a.Volumes = s.volumeConfigs(vm, node, a.Fallback.GetSpec())
-	a.Runner = vm.Runner
-	if a.Runner == nil {
-		a.RunnerAddresses = s.runnerAddresses(a.Fallback.GetRunner(), node)
-	} else {
-		a.RunnerAddresses = s.runnerAddresses(a.Runner, node)
+	fallback := s.fallbackGeneration(vm)
+	assignment.Fallback = fallback
+	assignment.Volumes = s.volumeConfigs(vm, node, fallback.GetSpec())
+
+	assignment.Runner = vm.Runner
+	runnerToFetch := vm.Runner
+	if runnerToFetch == nil {
+		runnerToFetch = fallback.GetRunner()
 	}
-	needs := record.InputArtifacts(vm.Spec, vm.Pins)
-	if a.Fallback != nil {
-		needs = append(needs, record.InputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
+	assignment.RunnerAddresses = s.runnerAddresses(runnerToFetch, node)
+
+	artifacts := record.InputArtifacts(vm.Spec, vm.Pins)
+	if fallback != nil {
+		artifacts = append(artifacts, record.InputArtifacts(fallback.Spec, fallback.Pins)...)
 	}
-	a.Sources = s.artifactSources(needs)
-	return a
+	assignment.Sources = s.artifactSources(artifacts)
 }
 
 // artifactSources returns the addresses from which each artifact can be fetched.
 func (s *State) artifactSources(artifacts []*blixardv1.ImageRef) (list []*logv1.ArtifactSource) {
-	for _, art := range artifacts {
-		src := &logv1.ArtifactSource{Artifact: art}
-		for _, id := range s.Artifact(art.Digest).GetNodes() {
-			if n := s.Node(id); n != nil {
-				src.Addresses = append(src.Addresses, n.Address)
+	for _, artifact := range artifacts {
+		source := &logv1.ArtifactSource{Artifact: artifact}
+		for _, id := range s.Artifact(artifact.Digest).GetNodes() {
+			if node := s.Node(id); node != nil {
+				source.Addresses = append(source.Addresses, node.Address)
 			}
 		}
-		list = append(list, src)
+		list = append(list, source)
 	}
 	return list
 }
 
-// migrationOrder returns the order for a host as source or target of the VM's live migration.
+// migrationOrder returns the order for a host as source or target of the VM's migration.
 func (s *State) migrationOrder(vm *logv1.VM, node uint64) *logv1.MigrationOrder {
-	m := vm.Migration
-	o := &logv1.MigrationOrder{
-		Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: m.Other.NodeId,
-		Attempt: m.Attempt, Send: m.State >= logv1.MigrationState_MIGRATION_STATE_SENDING,
-	}
+	migration := vm.Migration
+	order := &logv1.MigrationOrder{Id: migration.Id, Offline: migration.Offline}
+
 	if record.IsStandbyOn(vm, node) {
-		o = &logv1.MigrationOrder{Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: vm.Placement.NodeId}
-		o.Send = m.Offline && m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+		order.Role = logv1.MigrationRole_MIGRATION_ROLE_TARGET
+		order.PeerNodeId = vm.Placement.NodeId
+		order.Send = migration.Offline && migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+	} else {
+		order.Role = logv1.MigrationRole_MIGRATION_ROLE_SOURCE
+		order.PeerNodeId = migration.Other.NodeId
+		order.Attempt = migration.Attempt
+		order.Send = migration.State >= logv1.MigrationState_MIGRATION_STATE_SENDING
 	}
-	o.Offline = m.Offline
-	o.PeerAddress = s.Node(o.PeerNodeId).GetAddress()
-	return o
+
+	order.PeerAddress = s.Node(order.PeerNodeId).GetAddress()
+	return order
 }

@@ -11,64 +11,78 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Users name a container image, such as nginx:1.29, and the registry may give that name to
 // another image tomorrow. So the name is looked up only when a VM gets it, or on request: VM.spec has the
 // files that it stood for then, and VM.written_spec has the name.
 
+// placeholderName is a valid name for a VM or a volume. It is passed to a validation of which only the spec matters.
+const placeholderName = "a"
+
 // resolveContainer returns spec with its container reference replaced by the image's files and a
 // kernel. An existing VM keeps its kernel. op is nil for a new VM.
 func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (*blixardv1.VMSpec, *logv1.Response) {
+	old := s.VM(op.GetName()) // nil for a new VM
 	wanted := spec.GetImage()
-	old := s.VM(op.GetName())
-	previous := record.WrittenSpec(old).GetImage()
-	if wanted == nil && previous != nil { // a plain spec could name another kernel
-		return nil, &logv1.Response{Error: text.Invalid("spec", text.KindChanged)}
-	}
 	if wanted == nil {
+		// A container stays a container, because a plain spec could name another kernel.
+		if record.WrittenSpec(old).GetImage() != nil {
+			return nil, &logv1.Response{Error: text.Invalid("spec", text.KindChanged)}
+		}
 		return spec, nil
 	}
 
-	image := s.Image(wanted.Reference)
-	if image.GetContainer() == nil { // a file may have the same name
-		reference, _ := vmspec.ImageReference("", wanted.Reference)
-		image = s.Image(reference)
-	}
-	keepsImage := previous != nil && previous.Reference == wanted.Reference && !op.ResolveImage
-	if keepsImage {
-		image = s.Artifact(record.ImageOf(old.Spec))
-	}
+	image := s.imageForContainer(wanted.Reference, old, op)
 	if image.GetContainer() == nil {
 		return nil, refuseField("spec.image.reference", text.ContainerMissing, wanted.Reference)
 	}
-
-	kernels := s.Kernels()
-	if boot := old.GetSpec().GetBoot(); boot.GetProgram() != nil { // a restored backup has a plain spec
-		kernels = []*logv1.GuestKernel{bootspec.KernelOf(boot)}
-	}
-	if len(kernels) == 0 {
+	kernel := s.kernelForContainer(old)
+	if kernel == nil {
 		return nil, refuseField("spec.image", text.GuestKernelMissing)
 	}
 
-	next := vmspec.WithImage(spec, &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}, image.Container, kernels[0])
+	imageFile := &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}
+	resolved := vmspec.WithImage(spec, imageFile, image.Container, kernel)
+
+	// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
 	if old != nil {
 		change := record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
-		change.Update(next)
+		change.Update(resolved)
 		paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)
-		if unused := change.KeepVolumes(next, paths, op.DetachPaths, s.Volume); unused != nil {
+		unused := change.KeepVolumes(resolved, paths, op.DetachPaths, s.Volume)
+		if unused != nil {
 			return nil, refuseField("spec.image.volumes", text.UnnamedVolumeUnused, unused.Volume, unused.MountPoint)
 		}
 	}
 
-	if len(next.GetBoot().Program.Argv) == 0 {
+	// The user's spec was validated before, but the values from the image were not.
+	if len(resolved.GetBoot().Program.Argv) == 0 {
 		return nil, refuseField("spec.image.args", text.ContainerHasNoCommand, wanted.Reference)
 	}
-	if err := vmspec.ValidateVM("a", next); err != nil { // the values from the image are not validated yet
+	if err := vmspec.ValidateVM(placeholderName, resolved); err != nil {
 		return nil, &logv1.Response{Error: err}
 	}
-	return next, nil
+	return resolved, nil
+}
+
+// imageForContainer returns the image that a VM gets for the reference in its spec, or nil. old and op are nil for a new VM.
+func (s *State) imageForContainer(reference string, old *logv1.VM, op *logv1.UpdateVMOp) *logv1.ArtifactRecord {
+	// The reference may name another image by now. An update of something else, such as the memory, must
+	// not switch the VM to that image, so the reference is looked up again only on request.
+	previous := record.WrittenSpec(old).GetImage()
+	hasSameReference := previous != nil && previous.Reference == reference
+	if hasSameReference && !op.ResolveImage {
+		return s.Artifact(record.ImageOf(old.Spec))
+	}
+
+	if image := s.Image(reference); image.GetContainer() != nil {
+		return image
+	}
+
+	// A plain file with the name "nginx" hides the image with that short reference, but not its full reference.
+	fullReference, _ := vmspec.ImageReference("", reference)
+	return s.Image(fullReference)
 }
 
 // Image returns an image by its name, a reference such as nginx, or sha256:DIGEST, or nil. A name
@@ -81,38 +95,35 @@ func (s *State) Image(name string) *logv1.ArtifactRecord {
 		return s.Artifact(digest)
 	}
 
+	// An invalid or unknown reference gives an empty digest, which no artifact has.
 	reference, _ := vmspec.ImageReference("", name)
 	digest, _ := s.idx.ImageByReference.Get(reference)
 	return s.Artifact(digest)
 }
 
-// reindexImage updates the indexes when an artifact changes from o to n.
-func reindexImage(idx *indexes, o, n *logv1.ArtifactRecord) {
-	if isUnused(o) {
-		idx.UnusedArtifacts.Delete(sortKey(o.UnusedSince) + o.Digest)
+// reindexImage updates the indexes when an artifact changes from old to next. Either may be nil.
+func reindexImage(idx *indexes, old, next *logv1.ArtifactRecord) {
+	if isUnused(old) {
+		idx.UnusedArtifacts.Delete(sortKey(old.UnusedSince) + old.Digest)
 	}
-	if isUnused(n) {
-		idx.UnusedArtifacts.Set(sortKey(n.UnusedSince)+n.Digest, n.Digest)
-	}
-
-	idx.ImageByName.Delete(o.GetName())
-	if n.GetName() != "" {
-		idx.ImageByName.Set(n.Name, n.Digest)
+	if isUnused(next) {
+		idx.UnusedArtifacts.Set(sortKey(next.UnusedSince)+next.Digest, next.Digest)
 	}
 
-	for _, reference := range o.GetContainer().GetReferences() {
+	idx.ImageByName.Delete(old.GetName())
+	if next.GetName() != "" {
+		idx.ImageByName.Set(next.Name, next.Digest)
+	}
+
+	for _, reference := range old.GetContainer().GetReferences() {
 		idx.ImageByReference.Delete(reference)
 	}
-	for _, reference := range n.GetContainer().GetReferences() {
-		idx.ImageByReference.Set(reference, n.Digest)
+	for _, reference := range next.GetContainer().GetReferences() {
+		idx.ImageByReference.Set(reference, next.Digest)
 	}
 }
 
-// Kernels returns the kernels for VMs with container images. New VMs get the first one.
-func (s *State) Kernels() []*logv1.GuestKernel {
-	return getRecord[*logv1.GuestKernels](s, kernelsKey).GetKernels()
-}
-
+// addContainer records that an artifact is a container image, with its configuration and its references.
 func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	if op.Container == nil {
 		return &logv1.Response{Error: text.Invalid("container", text.ContainerEmpty)}
@@ -127,35 +138,40 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 
 	// A reference names one image, so its previous image loses it.
 	for _, reference := range op.Container.References {
-		if was := tx.Image(reference); was != nil && was.Digest != op.Digest {
-			tx.removeImageName(was, reference)
+		previous := tx.Image(reference)
+		if previous != nil && previous.Digest != op.Digest {
+			tx.removeImageName(previous, reference)
 		}
 	}
 
-	r := clone(old)
-	r.Container = clone(op.Container)
-	r.Container.References = slices.Concat(r.Container.References, old.GetContainer().GetReferences())
-	slices.Sort(r.Container.References)
-	r.Container.References = slices.Compact(r.Container.References)
-	if !logv1.Equal(r, old) {
-		tx.putArtifact(r)
+	// The image keeps the references that it has already.
+	references := slices.Concat(op.Container.References, old.GetContainer().GetReferences())
+	slices.Sort(references)
+	image := clone(old)
+	image.Container = clone(op.Container)
+	image.Container.References = slices.Compact(references)
+
+	if !logv1.Equal(image, old) {
+		tx.putArtifact(image)
 	}
-	return artifactResponse(r)
+	return artifactResponse(image)
 }
 
 // removeImageName removes a name or reference from an image, and stores the image.
 func (tx *tx) removeImageName(image *logv1.ArtifactRecord, name string) *logv1.ArtifactRecord {
-	r := clone(image)
-	if r.Name == name {
-		r.Name = ""
+	image = clone(image)
+	if image.Name == name {
+		image.Name = ""
 	}
-	if r.Container != nil {
-		r.Container.References = slices.DeleteFunc(r.Container.References, func(n string) bool { return n == name })
+	if container := image.Container; container != nil {
+		container.References = slices.DeleteFunc(container.References, func(reference string) bool { return reference == name })
 	}
-	tx.putArtifact(r)
-	return r
+
+	tx.putArtifact(image)
+	return image
 }
 
+// deleteImage removes one name of an image, or deletes the image if it is unused.
 func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 	image := tx.Image(op.Name)
 	if image == nil {
@@ -167,18 +183,22 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 	if image.Name != "" {
 		names = append(names, image.Name)
 	}
-	if len(names) > 1 && !strings.HasPrefix(op.Name, "sha256:") {
+	isByDigest := strings.HasPrefix(op.Name, "sha256:")
+	if len(names) > 1 && !isByDigest {
 		name := op.Name
-		if !slices.Contains(names, name) {
+		if !slices.Contains(names, name) { // the request has a short reference, and the image has the full one
 			name, _ = vmspec.ImageReference("", name)
 		}
 		return artifactResponse(tx.removeImageName(image, name))
 	}
 
 	if image.References > 0 {
-		if users := index.First(tx.usage.OfArtifact(image.Digest), 5); len(users) > 0 {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
+		const maxNamedVMs = 5
+		vms := index.First(tx.usage.OfArtifact(image.Digest), maxNamedVMs)
+		if len(vms) > 0 {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(vms, ", "))
 		}
+		// The reference is from something else, such as a snapshot or a guest kernel.
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageNeeded, op.Name)
 	}
 
@@ -187,72 +207,5 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 	return artifactResponse(image)
 }
 
-// forgetArtifact removes the record of an artifact. Nodes then delete its file.
-func (tx *tx) forgetArtifact(a *logv1.ArtifactRecord) {
-	tx.deleteRecord(artifactKey(a.Digest))
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})
-}
-
 // Usage returns the index of the VMs by what they use. The caller must not update it.
 func (s *State) Usage() *index.Usage { return &s.usage }
-
-// setKernel stores or pins a kernel. The pinned kernel is the first one, and the others follow from
-// the newest to the oldest.
-func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
-	k := op.Kernel
-	old := tx.Kernels()
-	next := clone(&logv1.GuestKernels{Kernels: old}).Kernels
-	same := slices.IndexFunc(old, func(o *logv1.GuestKernel) bool { return o.Version == k.GetVersion() })
-	hasFiles := k.GetKernel() != nil || k.GetInitrd() != nil
-
-	switch {
-	case hasFiles:
-		if err := vmspec.ValidateKernel(k); err != nil {
-			return &logv1.Response{Error: err}
-		}
-		if resp := tx.checkArtifacts(bootspec.KernelFiles(k)); resp != nil {
-			return resp
-		}
-		k = clone(k)
-		k.CreateTime = tx.wallTime()
-		k.Pinned = same >= 0 && old[same].Pinned
-		next = slices.DeleteFunc(next, func(o *logv1.GuestKernel) bool { return o.Version == k.Version })
-		next = append(next, k)
-	case len(old) == 0:
-		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelMissing)
-	case same < 0 && k.GetVersion() != "":
-		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelNotFound, k.Version)
-	default: // an op without a version removes the pin
-		for i, o := range next {
-			o.Pinned = i == same
-		}
-	}
-
-	slices.SortFunc(next, func(a, b *logv1.GuestKernel) int {
-		switch {
-		case a.Pinned:
-			return -1
-		case b.Pinned:
-			return 1
-		}
-		return bootspec.CompareVersions(b.Version, a.Version)
-	})
-	next = next[:min(len(next), tx.retention.Kernels)]
-
-	for _, o := range next {
-		tx.addReferences(bootspec.KernelFiles(o), +1)
-	}
-	tx.putRecord(kernelsKey, &logv1.GuestKernels{Kernels: next})
-	for _, o := range old {
-		tx.addReferences(bootspec.KernelFiles(o), -1)
-	}
-
-	if len(old) == 0 || old[0].Version != next[0].Version {
-		tx.addEvent(vocab.EventKernelSet, "", "", text.KernelSet.With(next[0].Version))
-	}
-	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: next[0]}}
-}
-
-func (s *State) diskOvercommit() uint32 {
-	return max(s.meta.GetSettings().GetDiskOvercommitMilli(), 1000)
-}

@@ -19,14 +19,27 @@ import (
 // VMs follow their copies. Each entry ends with that for the volumes that it has touched. The leader proposes a
 // RepairCopiesOp for steps that time or other hosts have made due.
 
+// copySite returns the view of the state that package copies decides on.
 func (s *State) copySite() copies.Site {
 	return copies.Site{
-		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
-		Node: s.Node, Volume: s.VolumeByUID, Labels: placement.HostLabels, CouldRun: s.couldRun,
-		BusyOn: func(node uint64) []*logv1.ClusterVolume {
-			return slices.DeleteFunc(s.copiesOf(node), func(v *logv1.ClusterVolume) bool { return !copies.IsBusy(copies.On(v, node).Mirror) })
-		},
+		Generation: s.meta.Generation,
+		Index:      s.meta.Applied,
+		Now:        s.meta.LoggedTime,
+		Settings:   s.meta.Settings,
+		Node:       s.Node,
+		Volume:     s.VolumeByUID,
+		Labels:     placement.HostLabels,
+		CouldRun:   s.couldRun,
+		BusyOn:     s.busyCopiesOn,
 	}
+}
+
+// busyCopiesOn returns the volumes whose mirror on a node is busy, as copies.IsBusy defines it.
+func (s *State) busyCopiesOn(node uint64) []*logv1.ClusterVolume {
+	return slices.DeleteFunc(s.copiesOf(node), func(volume *logv1.ClusterVolume) bool {
+		mirror := copies.On(volume, node).Mirror
+		return !copies.IsBusy(mirror)
+	})
 }
 
 // usersOf returns the result of copies.Writer for a volume, and reports whether an instance of any VM may have it open.
@@ -34,129 +47,173 @@ func (s *State) usersOf(v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool)
 	return copies.Writer(v, s.VolumeUses(v.GetUid())), s.isOpenByOther(v, nil)
 }
 
-// groupOf returns the volumes whose copies belong beside those of v, and the VM that writes them or nil.
-func (s *State) groupOf(v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
-	vm, _ := s.usersOf(v)
-	g := s.copySite().NewGroup(v, vm, s.VolumeUses)
-	g.IsRestoring = slices.ContainsFunc(g.Volumes, s.isBeingReverted)
-	g.IsPaused = vm.GetPaused()
-	for user, readOnly := range s.VolumeUses(v.Uid) {
+// groupOf returns the volumes whose copies belong beside those of a volume, and the VM that writes them or nil.
+func (s *State) groupOf(volume *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
+	site := s.copySite()
+	writer, _ := s.usersOf(volume)
+	group := site.NewGroup(volume, writer, s.VolumeUses)
+	group.IsPaused = writer.GetPaused()
+
+	// The mirrors stay out of sync while a snapshot is about to replace the volumes. But the VM can't start
+	// without a lost volume, and its other volumes must not wait for that without their mirrors.
+	if slices.ContainsFunc(group.Volumes, s.isBeingReverted) {
+		group.IsRestoring = !slices.ContainsFunc(group.Volumes, site.IsLost)
+	}
+
+	for user, readOnly := range s.VolumeUses(volume.Uid) {
 		if record.IsMigrating(user) {
-			g.Target = user.Migration.Other.NodeId
+			group.Target = user.Migration.Other.NodeId
 		}
-		if readOnly && user.Placement != nil && !user.Deallocated {
-			g.HasReader = true
+		mayRun := user.Placement != nil && !user.Deallocated
+		if readOnly && mayRun {
+			group.HasReader = true
 		}
 	}
 
-	// The VM can't start without a lost volume, and its other volumes must not wait for that without their mirrors.
-	if slices.ContainsFunc(g.Volumes, s.copySite().IsLost) {
-		g.IsRestoring = false
+	group.Candidates = func(mib uint64, avoidedZones []string) iter.Seq[*logv1.Node] {
+		return s.hostsForCopy(writer, mib, avoidedZones)
 	}
-	g.Candidates = func(mib uint64, avoided []string) iter.Seq[*logv1.Node] { return s.hostsForCopy(vm, mib, avoided) }
-	return g, vm
+	return group, writer
 }
 
 // hostsForCopy yields the hosts with mib of free disk space that could run a VM, which may be nil. Those that
-// could run it now come first.
+// could run it now come first, and may be yielded again later.
 func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) iter.Seq[*logv1.Node] {
 	return func(yield func(*logv1.Node) bool) {
+		// A VM that a share ties to its host never follows its volumes. They must still get copies, so
+		// the needs of such a VM are left out.
+		vmMayFollow := vm != nil && !record.IsTiedByShare(vm)
+
 		var need schedule.Need
-		if vm != nil && record.IsTiedByShare(vm) { // such a VM never follows its volumes, and they must still get copies
-			vm = nil
-		} else if vm != nil {
+		if vmMayFollow {
 			need = s.specNeed(vm.Spec)
 			s.addShareNeeds(&need, vm)
 		}
 		need.DiskMiB = mib
 		need.AvoidedZones = avoidedZones
 
-		// The second round ignores the vCPUs and memory that are in use.
-		for _, isNow := range []bool{true, false} {
-			search := need
-			if !isNow {
-				search.MilliCPU = 0
-				search.MemoryMiB = 0
+		// First come the hosts that have the resources free now.
+		for host := range s.emptiestFirst(need) {
+			if !suitsCopy(host, need, vmMayFollow) {
+				continue
 			}
-			for h := range s.emptiestFirst(search) {
-				if !isNow {
-					h.Used.MilliCPU = 0
-					h.Used.MemoryMiB = 0
-				}
+			if !yield(s.Node(host.ID)) {
+				return
+			}
+		}
 
-				// Without a VM, only the host's disk matters.
-				isUnfit := slices.ContainsFunc(schedule.Obstacles(nil, h, need), func(o schedule.Obstacle) bool {
-					return vm != nil || o.Kind == schedule.Disk || o.Kind == schedule.Full || o.Kind == schedule.Hung
-				})
-				if isUnfit || slices.Contains(avoidedZones, h.Labels[schedule.ZoneLabel]) {
-					continue
-				}
-				if !yield(s.Node(h.ID)) {
-					return
-				}
+		// Then come the hosts that could run the VM if other VMs released their vCPUs and memory.
+		search := need
+		search.MilliCPU = 0
+		search.MemoryMiB = 0
+		for host := range s.emptiestFirst(search) {
+			host.Used.MilliCPU = 0
+			host.Used.MemoryMiB = 0
+			if !suitsCopy(host, need, vmMayFollow) {
+				continue
+			}
+			if !yield(s.Node(host.ID)) {
+				return
 			}
 		}
 	}
 }
 
-// DueRepairs returns the op for the volumes whose next step is due at a logged time, or nil.
+// suitsCopy reports whether a host can take a copy. If a VM may follow the copy, the host must meet all of need.
+// Otherwise only its zone and its disk matter.
+func suitsCopy(host *schedule.Host, need schedule.Need, vmMayFollow bool) bool {
+	if slices.Contains(need.AvoidedZones, host.Labels[schedule.ZoneLabel]) {
+		return false
+	}
+
+	obstacles := schedule.Obstacles(nil, host, need)
+	if vmMayFollow {
+		return len(obstacles) == 0
+	}
+	for _, obstacle := range obstacles {
+		switch obstacle.Kind {
+		case schedule.Disk, schedule.Full, schedule.Hung:
+			return false
+		}
+	}
+	return true
+}
+
+// DueRepairs returns the op for the volumes whose next step is due at the logged time now, in nanoseconds, or nil.
+// The op has at most Limits.Repairs volumes.
 func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
+	// The plans are made as the next entry would make them.
 	site := s.copySite()
-	op := &logv1.RepairCopiesOp{}
 	site.Now = now
 	site.Index++
 
 	// Many volumes may wait for the same host, whose copies are listed only once.
 	busy := map[uint64][]*logv1.ClusterVolume{}
-	findBusy := site.BusyOn
 	site.BusyOn = func(node uint64) []*logv1.ClusterVolume {
 		if _, isKnown := busy[node]; !isKnown {
-			busy[node] = findBusy(node)
+			busy[node] = s.busyCopiesOn(node)
 		}
 		return busy[node]
 	}
 
+	var due []string
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
-		if v := s.Volume(name); !site.IsAtRest(v, s.VolumeUses(v.Uid)) {
-			g, vm := s.groupOf(v)
-			if s.mustAbandon(vm) || slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
-				op.Volumes = append(op.Volumes, name)
-			}
+		if s.hasDueRepair(site, s.Volume(name)) {
+			due = append(due, name)
 		}
-		return len(op.Volumes) < s.retention.Repairs
+		return len(due) < s.retention.Repairs
 	})
-	if len(op.Volumes) == 0 {
+	if len(due) == 0 {
 		return nil
 	}
-	return op
+	return &logv1.RepairCopiesOp{Volumes: due}
 }
 
-// touchCopies notes the replicated volumes and the VMs whose plan may depend on a stored record.
-func (tx *tx) touchCopies(record any) {
-	switch r := record.(type) {
+// hasDueRepair reports whether repairCopies would change the group of a replicated volume, or abandon its VM.
+func (s *State) hasDueRepair(site copies.Site, volume *logv1.ClusterVolume) bool {
+	if site.IsAtRest(volume, s.VolumeUses(volume.Uid)) { // much cheaper than a plan
+		return false
+	}
+
+	group, writer := s.groupOf(volume)
+	if s.mustAbandon(writer) {
+		return true
+	}
+	return slices.ContainsFunc(site.Plan(group), (*copies.Edit).IsChanged)
+}
+
+// touchCopies notes the replicated volumes and the VMs whose plan may depend on a changed record.
+func (tx *tx) touchCopies(changed any) {
+	switch changed := changed.(type) {
 	case *logv1.ClusterVolume:
-		if r.Replication != nil {
-			tx.touchedVolumes = append(tx.touchedVolumes, r.Name)
+		if changed.Replication != nil {
+			tx.touchedVolumes = append(tx.touchedVolumes, changed.Name)
 		}
+
 	case *logv1.Node:
-		tx.touchShares(tx.Node(r.Id), r)
+		tx.touchShares(tx.Node(changed.Id), changed)
+
 	case *logv1.VM:
-		for _, h := range r.Volumes {
-			if _, isReplicated := tx.idx.Replicated.Get(h.Volume); isReplicated {
-				tx.touchedVolumes = append(tx.touchedVolumes, h.Volume)
+		for _, hold := range changed.Volumes {
+			if _, isReplicated := tx.idx.Replicated.Get(hold.Volume); isReplicated {
+				tx.touchedVolumes = append(tx.touchedVolumes, hold.Volume)
 			}
 		}
-		hasCopies := len(r.CopyNodes) > 0 || r.Spec.GetCopies() > 1
-		hasShares := r.ShareNodeId != 0 || len(tx.dataPaths(r)) > 0
+
+		hasCopies := len(changed.CopyNodes) > 0 || changed.Spec.GetCopies() > 1
+		hasShares := changed.ShareNodeId != 0 || len(tx.dataPaths(changed)) > 0
 		if hasCopies || hasShares {
-			tx.touchedVMs = append(tx.touchedVMs, r.Name)
+			tx.touchedVMs = append(tx.touchedVMs, changed.Name)
 		}
 	}
 }
 
-// repairCopies takes the due steps of the touched volumes. A step touches its volume again, which may enable another.
+// repairCopies takes the due steps of the touched volumes, and then lets their VMs and the touched VMs follow.
 func (tx *tx) repairCopies() {
-	for range 8 {
+	// A step touches its record again, which may enable another step in the next round. The limit bounds the
+	// work of one entry.
+	const maxRounds = 8
+	for range maxRounds {
 		volumes := tx.touchedVolumes
 		vms := tx.touchedVMs
 		tx.touchedVolumes = nil
@@ -164,14 +221,17 @@ func (tx *tx) repairCopies() {
 
 		slices.Sort(volumes)
 		for _, name := range slices.Compact(volumes) {
-			if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
-				g, _ := tx.groupOf(v)
-				for _, e := range tx.copySite().Plan(g) {
-					tx.storePlanned(e)
-				}
-				for vm := range tx.VolumeUses(v.Uid) {
-					vms = append(vms, vm.Name)
-				}
+			volume := tx.Volume(name)
+			if volume.GetReplication() == nil || volume.Deleting {
+				continue
+			}
+
+			group, _ := tx.groupOf(volume)
+			for _, edit := range tx.copySite().Plan(group) {
+				tx.storePlanned(edit)
+			}
+			for user := range tx.VolumeUses(volume.Uid) {
+				vms = append(vms, user.Name)
 			}
 		}
 
@@ -185,82 +245,104 @@ func (tx *tx) repairCopies() {
 }
 
 // storePlanned stores a result of Plan, and passes it on to the VMs that use the volume.
-func (tx *tx) storePlanned(e *copies.Edit) {
-	v := e.Volume
-	old := tx.Volume(e.Volume.Name)
-	tx.storeEdit(e)
+func (tx *tx) storePlanned(edit *copies.Edit) {
+	volume := edit.Volume
+	old := tx.Volume(volume.Name)
+	tx.storeEdit(edit)
 
-	hasNewWriter := v.NodeId != old.NodeId || v.Status.GetFault() != old.Status.GetFault()
-	if hasNewWriter || v.Replication == nil {
-		tx.notifyVolumeUsers(v)
+	hasNewWriter := volume.NodeId != old.NodeId
+	hasOtherFault := volume.Status.GetFault() != old.Status.GetFault()
+	isNoLongerReplicated := volume.Replication == nil
+	if hasNewWriter || hasOtherFault || isNoLongerReplicated {
+		tx.notifyVolumeUsers(volume)
 	}
-	if e.MustRestartGuest {
-		tx.restartForRepair(v)
+
+	if edit.MustRestartGuest {
+		tx.restartForRepair(volume)
 	}
 }
 
-// restartForRepair restarts the VM that writes a volume. A stopped VM stays stopped, and its host repairs without a guest.
-func (tx *tx) restartForRepair(v *logv1.ClusterVolume) {
-	vm, _ := tx.usersOf(v)
-	if vm.GetPlacement().GetNodeId() != v.NodeId || isBeingRemoved(vm) {
+// restartForRepair restarts the VM that writes a volume.
+func (tx *tx) restartForRepair(volume *logv1.ClusterVolume) {
+	vm, _ := tx.usersOf(volume)
+	isOnVolumeHost := vm.GetPlacement().GetNodeId() == volume.NodeId
+	if !isOnVolumeHost || isBeingRemoved(vm) {
 		return
 	}
-	if !vm.Run || record.HasFinished(vm) || vm.Placement.Held {
+
+	// A stopped VM stays stopped, and its host repairs without a guest.
+	isStopped := !vm.Run || record.HasFinished(vm) || vm.Placement.Held
+	if isStopped {
 		return
 	}
 
 	vm = copyVM(vm)
 	vm.Placement.Starts++
-	tx.putAssignment(vm, copyNode(tx.Node(v.NodeId)))
-	tx.addEvent(vocab.EventVMRestartOrdered, vm.Name, v.Node, text.RestartsForRepair.With(v.Name))
+	tx.putAssignment(vm, copyNode(tx.Node(volume.NodeId)))
+	tx.addEvent(vocab.EventVMRestartOrdered, vm.Name, volume.Node, text.RestartsForRepair.With(volume.Name))
 }
 
 // storeEdit stores a changed volume. If its reservations have changed, the caller must not hold a copy of their nodes.
-func (tx *tx) storeEdit(e *copies.Edit) {
-	if !e.IsChanged() {
+func (tx *tx) storeEdit(edit *copies.Edit) {
+	if !edit.IsChanged() {
 		return
 	}
 
-	v := e.Volume
-	old := tx.Volume(e.Volume.Name)
-	was := copies.Reservations(old)
-	is := copies.Reservations(v)
-	all := maps.Clone(was)
-	maps.Copy(all, is)
-	ids := slices.Sorted(maps.Keys(all))
-	for _, id := range ids {
-		if n := tx.Node(id); n.GetHost() != nil && was[id] != is[id] {
-			n = copyNode(n)
-			record.ReserveDisk(n, is[id]-was[id])
-			if is[id] == 0 { // the host must get its orders without this one
-				n.Host.Revision = tx.index
-				n.Host.WithdrawnRevision = tx.index
-			}
-			tx.putRecord(nodeKey(id), n)
-		}
-	}
+	volume := edit.Volume
+	tx.updateCopyReservations(tx.Volume(volume.Name), volume)
+	tx.putRecord(volumeKey(volume.Name), volume)
 
-	tx.putRecord(volumeKey(v.Name), v)
-	vm, _ := tx.usersOf(v)
-	for _, event := range e.Events {
-		tx.addEvent(event.Type, vm.GetName(), event.Node, event.Message)
+	writer, _ := tx.usersOf(volume)
+	for _, event := range edit.Events {
+		tx.addEvent(event.Type, writer.GetName(), event.Node, event.Message)
+	}
+}
+
+// updateCopyReservations stores the hosts on which a volume reserves more or less space after a change from old to next.
+func (tx *tx) updateCopyReservations(old, next *logv1.ClusterVolume) {
+	oldMiB := copies.Reservations(old)
+	nextMiB := copies.Reservations(next)
+	hosts := maps.Clone(oldMiB)
+	maps.Copy(hosts, nextMiB)
+
+	for _, id := range slices.Sorted(maps.Keys(hosts)) {
+		node := tx.Node(id)
+		if node.GetHost() == nil || oldMiB[id] == nextMiB[id] {
+			continue
+		}
+
+		node = copyNode(node)
+		record.ReserveDisk(node, nextMiB[id]-oldMiB[id])
+
+		// The volume no longer has an order for this host, so only new revisions make the host get its orders again.
+		if nextMiB[id] == 0 {
+			node.Host.Revision = tx.index
+			node.Host.WithdrawnRevision = tx.index
+		}
+		tx.putRecord(nodeKey(id), node)
 	}
 }
 
 // promoteVolumes makes the in-sync copies on a host the writers of a VM's replicated volumes.
 func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
-	for _, v := range tx.HeldVolumes(vm) {
-		if copies.On(v, node).GetMirror().GetInSync() {
-			e := tx.copySite().Edit(v)
-			e.Promote(node)
-			tx.storeEdit(e)
+	for _, volume := range tx.HeldVolumes(vm) {
+		mirror := copies.On(volume, node).GetMirror()
+		if mirror.GetInSync() {
+			edit := tx.copySite().Edit(volume)
+			edit.Promote(node)
+			tx.storeEdit(edit)
 		}
 	}
 }
 
-// followCopies adapts a VM to the hosts that have its data. A step that stores a record touches the VM again.
+// followCopies adapts a VM to the hosts that have its data, by one step.
 func (tx *tx) followCopies(vm *logv1.VM) {
-	if tx.equalizeCopies(vm) || tx.recordDataHosts(vm) {
+	// After a step that has stored a record, the later ones would decide on outdated data. Storing touches the VM
+	// again, so they follow in the next round of repairCopies.
+	if tx.equalizeCopies(vm) {
+		return
+	}
+	if tx.recordDataHosts(vm) {
 		return
 	}
 
@@ -277,22 +359,28 @@ func (tx *tx) followCopies(vm *logv1.VM) {
 
 // recordDataHosts stores which hosts have the data of a VM, updates its lease, and reports whether anything has changed.
 func (tx *tx) recordDataHosts(old *logv1.VM) bool {
+	site := tx.copySite()
 	vm := copyVM(old)
-	hasOtherShares := tx.recordShares(vm)
-	vm.CopyNodes = tx.copySite().CommonHosts(vm)
-	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(tx.copySite().PrebuildHosts(vm), vm.PreparedNodes) {
+	haveSharesChanged := tx.recordShares(vm)
+	vm.CopyNodes = site.CommonHosts(vm)
+	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(site.PrebuildHosts(vm), vm.PreparedNodes) {
 		tx.choosePrebuildHosts(vm)
 	}
-	if vm.Placement == nil && vm.Restore != nil && !vm.Restore.Clone { // the snapshot would tie the VM to the host that it has left
+
+	// A pending restore would tie the VM to the host that it has left, because the snapshot is there.
+	isRestoringInPlace := vm.Restore != nil && !vm.Restore.Clone
+	if isRestoringInPlace && vm.Placement == nil {
 		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.RestoreHostLeft)
 	}
 
 	hasSameHosts := slices.Equal(vm.CopyNodes, old.CopyNodes) && slices.Equal(vm.PreparedNodes, old.PreparedNodes)
-	if hasSameHosts && !hasOtherShares && vm.Restore == old.Restore {
+	isUnchanged := hasSameHosts && !haveSharesChanged && vm.Restore == old.Restore
+	if isUnchanged {
 		return false
 	}
-
 	tx.putRecord(vmKey(vm.Name), vm)
+
+	// The lease depends on whether the VM can fail over. updateLease may store the VM, so it is read again each time.
 	for _, id := range []uint64{vm.Placement.GetNodeId(), vm.Migration.GetOther().GetNodeId()} {
 		tx.updateLease(tx.VM(vm.Name), id)
 	}
@@ -304,18 +392,28 @@ func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 	site := tx.copySite()
 	target := vm.Migration.Other
-	lacksMirror := slices.ContainsFunc(site.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
-	isInSync := site.HasCopiesOn(vm, target.NodeId)
-	isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-
-	switch {
-	case !tx.hasSharesOn(vm, target.NodeId):
+	if !tx.hasSharesOn(vm, target.NodeId) {
 		tx.abortMigration(vm, nil, text.TargetLacksShare.With(target.Node))
 		tx.putRecord(vmKey(vm.Name), vm)
-	case site.MustLeave(vm), tx.mustAbandon(vm), lacksMirror, !isInSync && !isPreparing:
+		return
+	}
+
+	// The mirrors on the target catch up in PREPARING. Later the guest may resume there, so they must stay in sync.
+	isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
+	isInSync := site.HasCopiesOn(vm, target.NodeId)
+	hasFallenBehind := !isInSync && !isPreparing
+	lacksMirror := slices.ContainsFunc(site.VolumesOf(vm), func(volume *logv1.ClusterVolume) bool {
+		return copies.On(volume, target.NodeId).GetMirror() == nil
+	})
+	hasSourceFailed := site.MustLeave(vm) || tx.mustAbandon(vm)
+	if hasSourceFailed || lacksMirror || hasFallenBehind {
 		tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
 		tx.putRecord(vmKey(vm.Name), vm)
-	case isInSync && isPreparing && vm.Migration.Listening:
+		return
+	}
+
+	isTargetReady := isInSync && vm.Migration.Listening
+	if isPreparing && isTargetReady {
 		vm.Migration = clone(vm.Migration)
 		vm.Migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
 		vm.Migration.Message = text.TargetWaits.With(target.Node)
@@ -327,20 +425,32 @@ func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 	isAbandonDue := tx.mustAbandon(vm)
 	mustLeave := tx.copySite().MustLeave(vm) || isAbandonDue
+
+	// With on_host_loss wait, a VM with copies fails over only once its host is known to be off.
 	isOff := host.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
 	mayFailOver := copies.Survives(vm) || (len(vm.CopyNodes) > 0 && isOff)
 
-	switch {
-	case tx.isFencedFor(host, vm) && (mayFailOver || mustLeave):
+	// Only a fence shows that the instance has ended without a report from its host. Releasing the VM
+	// any earlier could create a second instance.
+	belongsElsewhere := mayFailOver || mustLeave
+	if belongsElsewhere && tx.isFencedFor(host, vm) {
 		tx.releasePlacement(vm, host, text.HostLost.With(host.Name))
 		if host.Lost {
 			tx.releaseLost(host)
 		} else {
 			tx.putRecord(nodeKey(host.Id), host)
 		}
-	case isAbandonDue:
+		return
+	}
+
+	// Without a fence, the VM stays placed until its host acknowledges one of the following orders.
+	if isAbandonDue {
 		tx.abandon(vm, host)
-	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(host):
+		return
+	}
+
+	canBeOrdered := !isBeingRemoved(vm) && !isUnresponsive(host)
+	if mustLeave && canBeOrdered {
 		vm.Placement.Leaving = true
 		vm.Placement.Evacuated = true
 		vm.Placement.Held = false
@@ -349,53 +459,73 @@ func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 	}
 }
 
-// isCopyingFrom takes the due steps for the replicated volumes on a drained host, and reports whether a copy is under way.
-func (tx *tx) isCopyingFrom(node uint64) bool {
-	tx.touchCopiesOn(node)
-	tx.repairCopies()
-	return slices.ContainsFunc(slices.Concat(tx.volumesOf(node), tx.copiesOf(node)), func(v *logv1.ClusterVolume) bool {
-		writer, isInUse := tx.usersOf(v)
-		hasSession := !isInUse || (writer != nil && v.Replication.GetEpoch() != nil)
-		return v.Replication != nil && hasSession && tx.copySite().IsBeingCopied(v)
-	})
-}
+// hasCopyUnderWay reports whether a replicated volume with a file on a node is being copied.
+func (s *State) hasCopyUnderWay(node uint64) bool {
+	for _, volume := range slices.Concat(s.volumesOf(node), s.copiesOf(node)) {
+		if volume.Replication == nil {
+			continue
+		}
 
-func (tx *tx) touchCopiesOn(node uint64) {
-	for _, v := range slices.Concat(tx.volumesOf(node), tx.copiesOf(node)) {
-		tx.touchCopies(v)
-	}
-}
+		// A volume that is in use can be copied only through its writer's session.
+		writer, isInUse := s.usersOf(volume)
+		hasSession := writer != nil && volume.Replication.GetEpoch() != nil
+		if isInUse && !hasSession {
+			continue
+		}
 
-// editReplicated stores the replicated ones of the named volumes as change leaves them.
-func (tx *tx) editReplicated(names []string, change func(*copies.Edit)) {
-	for _, name := range names {
-		if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
-			e := tx.copySite().Edit(v)
-			change(e)
-			tx.storeEdit(e)
+		if s.copySite().IsBeingCopied(volume) {
+			return true
 		}
 	}
+	return false
 }
 
-// observeCopy returns a replicated volume as a host's report leaves it, or nil if the report changes nothing.
-func observeCopy(site copies.Site, node uint64, r *logv1.VolumeReport, revision uint64) *copies.Edit {
-	v := site.Volume(r.Uid)
-	if v.GetReplication() == nil {
+// touchCopiesOn notes for repairCopies the replicated volumes that have their writer or a mirror on a node.
+func (tx *tx) touchCopiesOn(node uint64) {
+	for _, volume := range slices.Concat(tx.volumesOf(node), tx.copiesOf(node)) {
+		tx.touchCopies(volume)
+	}
+}
+
+// editReplicated applies change to each named volume that is replicated and is not being deleted, and stores the result.
+func (tx *tx) editReplicated(names []string, change func(*copies.Edit)) {
+	for _, name := range names {
+		volume := tx.Volume(name)
+		if volume.GetReplication() == nil || volume.Deleting {
+			continue
+		}
+
+		edit := tx.copySite().Edit(volume)
+		change(edit)
+		tx.storeEdit(edit)
+	}
+}
+
+// observeCopy returns the edit of a replicated volume that follows from a host's report, or nil if the report changes nothing.
+// revision is that of the orders which the host had carried out.
+func observeCopy(site copies.Site, node uint64, report *logv1.VolumeReport, revision uint64) *copies.Edit {
+	volume := site.Volume(report.Uid)
+	if volume.GetReplication() == nil {
 		return nil
 	}
-	site.Index = max(site.Index, v.OrderRevision+1) // outside of Apply, the result must differ too
-	e := site.Edit(v)
-	e.Observe(node, r, revision)
-	if !e.IsChanged() {
+
+	// Outside of Apply, the site has the index of the last entry, which may have given the current order.
+	// A new order needs a higher revision, or it would not count as a change.
+	site.Index = max(site.Index, volume.OrderRevision+1)
+
+	edit := site.Edit(volume)
+	edit.Observe(node, report, revision)
+	if !edit.IsChanged() {
 		return nil
 	}
-	return e
+	return edit
 }
 
 // replicationOrder returns the order for the copy of a volume on a host, or nil.
-func (s *State) replicationOrder(v *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
-	return s.copySite().Order(v, node, func() []*logv1.ArtifactSource {
-		vm, _ := s.usersOf(v)
-		return s.artifactSources(record.InputArtifacts(vm.GetSpec(), vm.GetPins()))
-	})
+func (s *State) replicationOrder(volume *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
+	filesToPrefetch := func() []*logv1.ArtifactSource {
+		writer, _ := s.usersOf(volume)
+		return s.artifactSources(record.InputArtifacts(writer.GetSpec(), writer.GetPins()))
+	}
+	return s.copySite().Order(volume, node, filesToPrefetch)
 }

@@ -25,21 +25,24 @@ func (s *State) checkCopyCount(count uint32) *logv1.Response {
 	return nil
 }
 
-// defaultCopies returns the number of copies for a new VM. The setting skips a VM whose hosts can't give it copies.
+// defaultCopies returns spec.copies for a new VM: the spec's own number, or else the cluster's setting if it applies.
 func (s *State) defaultCopies(spec *blixardv1.VMSpec) uint32 {
-	count := vmspec.DefaultCopies(spec, min(s.meta.Settings.GetDefaultCopies(), uint32(s.hostCount)), s.Volume)
+	standard := min(s.meta.Settings.GetDefaultCopies(), uint32(s.hostCount))
+	count := vmspec.DefaultCopies(spec, standard, s.Volume)
 	if count == spec.Copies {
 		return count
 	}
 
+	// The user has not asked for copies, so they must not be the reason why no host could ever run the VM.
 	plain := s.specNeed(spec)
 	replicated := s.specNeed(spec)
 	replicated.Wants = append(replicated.Wants, vmspec.WantCopies)
 	replicated.DiskFiles = replicated.Nix
-	fits := func(n schedule.Need) bool {
-		return schedule.FitsWhenEmpty(s.candidates(s.hosts.FittingWhenEmpty(&n), n), n)
+	fitsEmptyHost := func(need schedule.Need) bool {
+		hosts := s.candidates(s.hosts.FittingWhenEmpty(&need), need)
+		return schedule.FitsWhenEmpty(hosts, need)
 	}
-	if !fits(replicated) && fits(plain) {
+	if !fitsEmptyHost(replicated) && fitsEmptyHost(plain) {
 		return 0
 	}
 	return count
@@ -48,8 +51,11 @@ func (s *State) defaultCopies(spec *blixardv1.VMSpec) uint32 {
 // writtenVolumes returns the stored volumes that the spec of a VM, which may be nil, lets it write.
 func (s *State) writtenVolumes(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 	for _, hold := range vm.GetVolumes() {
-		if v := s.VolumeByUID(hold.Uid); v != nil && !hold.ReadOnly && !hold.Leaving {
-			list = append(list, v)
+		if hold.ReadOnly || hold.Leaving {
+			continue
+		}
+		if volume := s.VolumeByUID(hold.Uid); volume != nil {
+			list = append(list, volume)
 		}
 	}
 	return list
@@ -57,44 +63,55 @@ func (s *State) writtenVolumes(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 
 // copyCount returns the number of copies for the volumes that a VM writes. old is the VM before a change of its spec, or nil.
 func (s *State) copyCount(vm, old *logv1.VM) uint32 {
+	// A spec that asks for fewer copies than before lowers the volumes that the VM has written so far.
+	// 0 means that a spec names no number, so a change from 0 to 1 also asks for fewer.
+	oldCount := old.GetSpec().GetCopies()
+	asksForFewer := vm.Spec.Copies < oldCount || (vm.Spec.Copies == 1 && oldCount == 0)
 	var lowered []*logv1.ClusterVolume
-	had := old.GetSpec().GetCopies()
-	asksForFewer := vm.Spec.Copies < had || (vm.Spec.Copies == 1 && had == 0)
 	if asksForFewer {
 		lowered = s.writtenVolumes(old)
 	}
 
+	// Any other volume raises the count to its own, so that it loses no copy just because this VM mounts it.
 	count := max(vm.Spec.Copies, 1)
-	for _, v := range s.writtenVolumes(vm) {
-		followsSpec := v.Owner != "" && vm.Spec.Copies != 0
-		if !followsSpec && !slices.Contains(lowered, v) {
-			count = max(count, v.Spec.Copies)
+	for _, volume := range s.writtenVolumes(vm) {
+		followsSpec := volume.Owner != "" && vm.Spec.Copies != 0
+		if followsSpec || slices.Contains(lowered, volume) {
+			continue
 		}
+		count = max(count, volume.Spec.Copies)
 	}
 	return count
 }
 
 // planCopyCount returns the edits that give volumes a number of copies, or a refusal. vm writes them, and may be nil.
+// Each volume gets an edit, even if it doesn't change, because the caller may add to it.
 func (s *State) planCopyCount(vm *logv1.VM, volumes []*logv1.ClusterVolume, count uint32) (edits []*copies.Edit, _ *logv1.Response) {
-	for _, v := range volumes {
-		e := s.copySite().Edit(v)
-		edits = append(edits, e)
-		if copies.Wanted(v) == int(count) {
+	for _, volume := range volumes {
+		edit := s.copySite().Edit(volume)
+		edits = append(edits, edit)
+		if copies.Wanted(volume) == int(count) {
 			continue
 		}
 
 		// A stopped VM leaves a volume as it is while a started one writes it.
-		writer := copies.Writer(v, s.VolumeUses(v.Uid))
-		if writer != nil && writer.Uid != vm.GetUid() && !writer.Deallocated {
+		writer := copies.Writer(volume, s.VolumeUses(volume.Uid))
+		hasOtherWriter := writer != nil && writer.Uid != vm.GetUid()
+		if hasOtherWriter && !writer.Deallocated {
 			continue
 		}
 
-		e.SetWanted(count)
-		if resp := checkReplicable(e.Volume, v); resp != nil {
-			return nil, resp
+		edit.SetWanted(count)
+		if refusal := checkReplicable(edit.Volume, volume); refusal != nil {
+			return nil, refusal
 		}
-		if vm != nil && count > 1 && !vmspec.Supports(vm.Spec, vmspec.Copies) && !vmspec.NixBuilt(vm.Spec) {
-			return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesUnsupported, v.Name)
+
+		if vm == nil || count <= 1 {
+			continue
+		}
+		maySupportCopies := vmspec.Supports(vm.Spec, vmspec.Copies) || vmspec.NixBuilt(vm.Spec)
+		if !maySupportCopies {
+			return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesUnsupported, volume.Name)
 		}
 	}
 	return edits, nil
@@ -103,60 +120,77 @@ func (s *State) planCopyCount(vm *logv1.VM, volumes []*logv1.ClusterVolume, coun
 // planVolumeCopies returns the changes of stored volumes that a VM's new spec requires, and sets the number of copies
 // in the volumes that are created with it. old is nil for a new VM.
 func (tx *tx) planVolumeCopies(vm, old *logv1.VM, created []*logv1.ClusterVolume) ([]*copies.Edit, *logv1.Response) {
-	isClone := old == nil && vm.Restore != nil // a clone gets as many copies as it can
-	if vm.Spec.Copies > old.GetSpec().GetCopies() && !isClone {
-		if resp := tx.checkCopyCount(vm.Spec.Copies); resp != nil {
-			return nil, resp
+	// A clone is not refused for a lack of hosts. It gets as many copies as it can.
+	isClone := old == nil && vm.Restore != nil
+	asksForMore := vm.Spec.Copies > old.GetSpec().GetCopies()
+	if asksForMore && !isClone {
+		if refusal := tx.checkCopyCount(vm.Spec.Copies); refusal != nil {
+			return nil, refusal
 		}
 	}
 
 	count := tx.copyCount(vm, old)
-	for _, v := range created {
-		count = max(count, v.Spec.Copies)
+	for _, volume := range created {
+		count = max(count, volume.Spec.Copies)
 	}
-	edits, resp := tx.planCopyCount(vm, tx.writtenVolumes(vm), count)
-	if resp != nil {
-		return nil, resp
+
+	edits, refusal := tx.planCopyCount(vm, tx.writtenVolumes(vm), count)
+	if refusal != nil {
+		return nil, refusal
 	}
-	for _, e := range edits {
-		if resp := tx.planOwnVolume(vm, e); resp != nil {
-			return nil, resp
+	for _, edit := range edits {
+		if refusal := tx.planOwnVolume(vm, edit); refusal != nil {
+			return nil, refusal
 		}
 	}
 
 	if count > 1 {
-		for _, v := range created {
-			isOnlyRead := slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool { return hold.Uid == v.Uid && hold.ReadOnly })
-			if isOnlyRead { // a volume of a clone
-				continue
-			}
-			if v.Spec.SizeMib > vmspec.MaxReplicatedMiB {
-				return nil, &logv1.Response{Error: text.Invalid("spec.copies", text.CopiesTooLarge)}
-			}
-			v.Spec.Copies = count
-			v.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW // a clone may get a qcow2 volume
-			v.Replication = &logv1.Replication{}
+		if refusal := replicateNewVolumes(vm, created, count); refusal != nil {
+			return nil, refusal
 		}
 	}
 	return edits, tx.checkAddedDiskSpace(vm, old, edits)
 }
 
+// replicateNewVolumes gives count copies to those unstored volumes that a VM writes, or returns a refusal.
+func replicateNewVolumes(vm *logv1.VM, created []*logv1.ClusterVolume, count uint32) *logv1.Response {
+	for _, volume := range created {
+		// A clone also gets new volumes for those that it only reads.
+		isOnlyRead := slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
+			return hold.Uid == volume.Uid && hold.ReadOnly
+		})
+		if isOnlyRead {
+			continue
+		}
+		if volume.Spec.SizeMib > vmspec.MaxReplicatedMiB {
+			return &logv1.Response{Error: text.Invalid("spec.copies", text.CopiesTooLarge)}
+		}
+
+		volume.Spec.Copies = count
+		volume.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW // a clone's volume may have been qcow2
+		volume.Replication = &logv1.Replication{}
+	}
+	return nil
+}
+
 // planOwnVolume adapts a volume to the new spec of a VM, if it is one of the VM's own disks.
-func (s *State) planOwnVolume(vm *logv1.VM, e *copies.Edit) *logv1.Response {
-	v := e.Volume
-	if v.Owner == "" {
+func (s *State) planOwnVolume(vm *logv1.VM, edit *copies.Edit) *logv1.Response {
+	volume := edit.Volume
+	if volume.Owner == "" {
 		return nil
 	}
 
-	beginsCopies := v.Replication != nil && s.Volume(v.Name).Replication == nil
-	awaitsContent := s.copySite().IsLost(v) || (v.TakeOver != "" && !v.Status.Made)
-	if beginsCopies && awaitsContent {
+	// A disk can't get its first mirror while there is no content to copy.
+	becomesReplicated := volume.Replication != nil && s.Volume(volume.Name).Replication == nil
+	awaitsTakeOver := volume.TakeOver != "" && !volume.Status.GetMade()
+	lacksContent := s.copySite().IsLost(volume) || awaitsTakeOver
+	if becomesReplicated && lacksContent {
 		return refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
 	}
 
 	for _, disk := range vmspec.OwnDisks(vm.Spec) {
-		if disk.Name == v.Disk {
-			return s.growCopies(e, disk.SizeMiB)
+		if disk.Name == volume.Disk {
+			return s.growCopies(edit, disk.SizeMiB)
 		}
 	}
 	return nil
@@ -172,38 +206,48 @@ func (tx *tx) equalizeCopies(vm *logv1.VM) bool {
 	if vm.Deallocated || vm.Deleting {
 		return false
 	}
-	edits, _ := tx.planStartCopies(vm) // the start has been admitted
+
+	// admitStart has checked this plan, and a refusal has no edits.
+	edits, _ := tx.planStartCopies(vm)
 	return tx.storeCopyCounts(edits)
 }
 
 // storeCopyCounts stores the results of planCopyCount, and reports whether a volume has changed.
 func (tx *tx) storeCopyCounts(edits []*copies.Edit) (isChanged bool) {
-	for _, e := range edits {
-		if e.IsChanged() {
+	for _, edit := range edits {
+		if edit.IsChanged() {
 			isChanged = true
-			tx.storeEdit(e)
-			tx.notifyVolumeUsers(e.Volume)
+			tx.storeEdit(edit)
+			tx.notifyVolumeUsers(edit.Volume)
 		}
 	}
 	return isChanged
 }
 
-// checkAddedDiskSpace refuses a new spec if a host lacks the space for all that it adds. The placement of old, which may
-// be nil, does not shrink before the new spec runs.
+// checkAddedDiskSpace refuses a change if a host lacks the space for all that the edits and the new spec of vm add.
+// old is the VM before the change of its spec, or nil.
 func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *logv1.Response {
-	added := copies.AddedReservations(edits, s.Volume)
-	if p := old.GetPlacement(); p != nil {
-		need := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib)
+	addedMiB := copies.AddedReservations(edits, s.Volume)
+
+	if placed := old.GetPlacement(); placed != nil {
+		// The placement does not shrink before the new spec runs.
+		placementMiB := max(s.specNeed(vm.Spec).DiskMiB, placed.DiskMib)
 		if vm.Deallocated {
-			need = record.KeptDiskMiB(vm.Spec, need)
+			placementMiB = record.KeptDiskMiB(vm.Spec, placementMiB)
 		}
-		added[p.NodeId] += int64(need - p.DiskMib + s.addVolumeNeeds(&schedule.Need{}, vm, false))
+
+		const mayMove = false
+		unreservedMiB := s.addVolumeNeeds(&schedule.Need{}, vm, mayMove) // only the result is used
+		addedMiB[placed.NodeId] += int64(placementMiB - placed.DiskMib + unreservedMiB)
 	}
-	for _, id := range slices.Sorted(maps.Keys(added)) {
-		if n := s.Node(id); n.GetHost() != nil && added[id] > 0 {
-			if resp := s.checkDiskSpace(n, uint64(added[id])); resp != nil {
-				return resp
-			}
+
+	for _, id := range slices.Sorted(maps.Keys(addedMiB)) {
+		node := s.Node(id)
+		if node.GetHost() == nil || addedMiB[id] <= 0 {
+			continue
+		}
+		if refusal := s.checkDiskSpace(node, uint64(addedMiB[id])); refusal != nil {
+			return refusal
 		}
 	}
 	return nil
@@ -211,46 +255,54 @@ func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *lo
 
 // storeVolumeCopies stores the results of planVolumeCopies, and the new volumes of a VM. The caller must not hold a copy of a node.
 func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
-	for _, e := range edits {
-		if e.Volume.Replication != nil {
-			e.Reorder() // the files to prefetch may have changed
+	for _, edit := range edits {
+		if edit.Volume.Replication != nil {
+			edit.Reorder() // the files to prefetch may have changed
 		}
-		tx.storeEdit(e)
+		tx.storeEdit(edit)
 	}
 
-	for _, v := range created {
-		tx.putRecord(volumeKey(v.Name), v)
-		if v.Owner != vm.Uid {
-			tx.addEvent(vocab.EventVolumeCreated, "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+	for _, volume := range created {
+		tx.putRecord(volumeKey(volume.Name), volume)
+		isOwnDisk := volume.Owner == vm.Uid
+		if !isOwnDisk {
+			tx.addEvent(vocab.EventVolumeCreated, "", "", text.VolumeCreated.With(volume.Name, volume.Spec.SizeMib))
 		}
 	}
 }
 
-// checkReplicable refuses a change that gives copies to a volume which can't have them now.
-func checkReplicable(v, old *logv1.ClusterVolume) *logv1.Response {
-	if v.Replication != nil && record.IsVolumeMigrating(old) {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
+// checkReplicable refuses the change of a volume from old to next if it gives copies to a volume which can't have them now.
+func checkReplicable(next, old *logv1.ClusterVolume) *logv1.Response {
+	if next.Replication != nil && record.IsVolumeMigrating(old) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, next.Name)
 	}
-	if err := vmspec.ValidateVolume("a", v.Spec); err != nil {
+	if err := vmspec.ValidateVolume(placeholderName, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil
 }
 
 // growCopies grows a volume and its mirrors to at least mib, or returns a refusal.
-func (s *State) growCopies(e *copies.Edit, mib uint64) *logv1.Response {
-	v := e.Volume
-	if mib <= v.Spec.SizeMib {
+func (s *State) growCopies(edit *copies.Edit, mib uint64) *logv1.Response {
+	volume := edit.Volume
+	if mib <= volume.Spec.SizeMib {
 		return nil
 	}
-	if copies.Wanted(v) > 1 && mib > vmspec.MaxReplicatedMiB {
+	if copies.Wanted(volume) > 1 && mib > vmspec.MaxReplicatedMiB {
 		return &logv1.Response{Error: text.Invalid("spec.size_bytes", text.CopiesTooLarge)}
 	}
-	for _, id := range e.Grow(mib) {
-		if n := s.Node(id); n.GetHost() != nil {
-			if resp := s.checkDiskSpace(n, record.VolumeMiB(v)-record.VolumeMiB(s.Volume(v.Name))); resp != nil {
-				return resp
-			}
+
+	hosts := edit.Grow(mib)
+	for _, id := range hosts {
+		node := s.Node(id)
+		if node.GetHost() == nil {
+			continue
+		}
+
+		stored := s.Volume(volume.Name) // with the size before Grow
+		addedMiB := record.VolumeMiB(volume) - record.VolumeMiB(stored)
+		if refusal := s.checkDiskSpace(node, addedMiB); refusal != nil {
+			return refusal
 		}
 	}
 	return nil
@@ -258,118 +310,134 @@ func (s *State) growCopies(e *copies.Edit, mib uint64) *logv1.Response {
 
 // changeableVolume returns a volume that a user may change by its name, or a refusal.
 func (s *State) changeableVolume(name string) (*logv1.ClusterVolume, *logv1.Response) {
-	switch v := s.Volume(name); {
-	case v == nil:
+	volume := s.Volume(name)
+	switch {
+	case volume == nil:
 		return nil, noVolume(name)
-	case v.Deleting:
+	case volume.Deleting:
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, name)
-	case v.Owner != "":
-		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, name, s.VMByUID(v.Owner).GetName())
-	default:
-		return v, nil
+	case volume.Owner != "": // an own disk follows the spec of its VM
+		owner := s.VMByUID(volume.Owner)
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, name, owner.GetName())
 	}
+	return volume, nil
 }
 
 // setCopies sets the number of copies of a volume, and of the other volumes of the VM that writes it.
 func (tx *tx) setCopies(op *logv1.SetCopiesOp) *logv1.Response {
-	v, resp := tx.changeableVolume(op.Name)
-	if resp != nil {
-		return resp
+	volume, refusal := tx.changeableVolume(op.Name)
+	if refusal != nil {
+		return refusal
 	}
 
 	count := max(op.Copies, 1)
-	writer, _ := tx.usersOf(v)
-	volumes := []*logv1.ClusterVolume{v}
-	if written := tx.writtenVolumes(writer); slices.Contains(written, v) {
-		if count < writer.Spec.Copies && int(count) < copies.Wanted(v) {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesBelowSpec, writer.Name, writer.Spec.Copies, count)
-		}
-		volumes = written
-
-		// The volumes of a stopped VM can differ. A request for more copies must take none from the others.
-		if int(count) >= copies.Wanted(v) {
-			volumes = slices.DeleteFunc(volumes, func(other *logv1.ClusterVolume) bool { return copies.Wanted(other) > int(count) })
-		}
+	writer, _ := tx.usersOf(volume)
+	affected, refusal := tx.volumesSharingCount(volume, writer, count)
+	if refusal != nil {
+		return refusal
+	}
+	edits, refusal := tx.planCopyCount(writer, affected, count)
+	if refusal != nil {
+		return refusal
 	}
 
-	edits, resp := tx.planCopyCount(writer, volumes, count)
-	if resp != nil {
-		return resp
-	}
-	if int(count) > copies.Wanted(v) {
-		if resp := tx.checkCopyCount(count); resp != nil {
-			return resp
+	// Only an increase needs enough hosts, so the number can still be lowered after hosts were removed.
+	if int(count) > copies.Wanted(volume) {
+		if refusal := tx.checkCopyCount(count); refusal != nil {
+			return refusal
 		}
 	}
-	if resp := tx.checkAddedDiskSpace(writer, nil, edits); resp != nil {
-		return resp
+	if refusal := tx.checkAddedDiskSpace(writer, nil, edits); refusal != nil {
+		return refusal
 	}
 
 	tx.storeCopyCounts(edits)
-	return volumeResponse(tx.Volume(v.Name))
+	return volumeResponse(tx.Volume(volume.Name))
+}
+
+// volumesSharingCount returns the volumes that get count copies if a user requests that for one of them, or a
+// refusal. writer may be nil.
+func (s *State) volumesSharingCount(volume *logv1.ClusterVolume, writer *logv1.VM, count uint32) ([]*logv1.ClusterVolume, *logv1.Response) {
+	written := s.writtenVolumes(writer)
+	if !slices.Contains(written, volume) {
+		return []*logv1.ClusterVolume{volume}, nil
+	}
+
+	if int(count) < copies.Wanted(volume) {
+		if count < writer.Spec.Copies { // the spec would raise the number again
+			return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesBelowSpec, writer.Name, writer.Spec.Copies, count)
+		}
+		return written, nil
+	}
+
+	// The volumes of a stopped VM can differ. A request for more copies must take none from the others.
+	hasMore := func(other *logv1.ClusterVolume) bool { return copies.Wanted(other) > int(count) }
+	return slices.DeleteFunc(written, hasMore), nil
 }
 
 // recoverVolume orders the recovery of a volume, and of the others of its VM that have no in-sync copy on that host.
 func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
-	v := tx.Volume(op.Name)
-	if v == nil {
+	volume := tx.Volume(op.Name)
+	if volume == nil {
 		return noVolume(op.Name)
 	}
 	from := tx.NodeByName(op.From)
 	if from == nil {
 		return noNode(op.From)
 	}
+
 	site := tx.copySite()
-	if err := site.WhyNotRecoverable(v, from); err != nil {
+	if err := site.WhyNotRecoverable(volume, from); err != nil {
 		return &logv1.Response{Error: err}
 	}
-
-	g, _ := tx.groupOf(v)
-	edits, err := site.Recover(g, from)
+	group, _ := tx.groupOf(volume)
+	edits, err := site.Recover(group, from)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
-	for _, e := range edits {
-		tx.storeEdit(e)
+
+	for _, edit := range edits {
+		tx.storeEdit(edit)
 	}
-	tx.repairCopies()
-	return volumeResponse(tx.Volume(v.Name))
+	tx.repairCopies() // now, so that the response shows the first steps
+	return volumeResponse(tx.Volume(volume.Name))
 }
 
 // verifyVolume orders the comparison of the in-sync copies of a volume.
 func (tx *tx) verifyVolume(op *logv1.VerifyVolumeOp) *logv1.Response {
-	v := tx.Volume(op.Name)
-	if v == nil {
+	volume := tx.Volume(op.Name)
+	if volume == nil {
 		return noVolume(op.Name)
 	}
 
-	e := tx.copySite().Edit(v)
-	if err := e.Verify(); err != nil {
+	edit := tx.copySite().Edit(volume)
+	if err := edit.Verify(); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	tx.storeEdit(e)
-	return volumeResponse(tx.Volume(v.Name))
+	tx.storeEdit(edit)
+	return volumeResponse(tx.Volume(volume.Name))
 }
 
 // repairVolume orders that the copies of a volume get the version of one host where they differ.
 func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
-	v := tx.Volume(op.Name)
-	from := tx.NodeByName(op.From)
-	if v == nil {
+	volume := tx.Volume(op.Name)
+	if volume == nil {
 		return noVolume(op.Name)
 	}
+	from := tx.NodeByName(op.From)
 	if from == nil {
 		return noNode(op.From)
 	}
 
-	g, _ := tx.groupOf(v)
-	e := tx.copySite().Edit(v)
-	if err := e.Repair(g, from); err != nil {
+	group, _ := tx.groupOf(volume)
+	edit := tx.copySite().Edit(volume)
+	if err := edit.Repair(group, from); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	tx.storeEdit(e)
-	tx.repairCopies()
-	return volumeResponse(tx.Volume(v.Name))
+
+	tx.storeEdit(edit)
+	tx.repairCopies() // now, so that the response shows the first steps
+	return volumeResponse(tx.Volume(volume.Name))
 }
 
 // HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".

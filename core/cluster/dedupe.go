@@ -5,9 +5,8 @@ import (
 	"encoding/binary"
 	"strings"
 
-	"github.com/blixard/blixard/core/text"
-
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -34,20 +33,24 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 	if cmd.GetRequestId() == "" {
 		return nil
 	}
-	d := getRecord[*logv1.DedupeRecord](s, dedupeKey(cmd))
-	switch {
-	case d == nil:
+	answer := getRecord[*logv1.DedupeRecord](s, dedupeKey(cmd))
+	if answer == nil {
 		return nil
-	case !bytes.Equal(d.PayloadHash, cmd.PayloadHash):
+	}
+
+	// Another request with the same id must not get this answer, because it was never executed.
+	if !bytes.Equal(answer.PayloadHash, cmd.PayloadHash) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, text.RequestIDReused)
 	}
 
-	if d.Response.GetError() == nil {
-		return record.AnswerOf(d, cmd)
+	if answer.Response.GetError() == nil {
+		return record.AnswerOf(answer, cmd)
 	}
-	resp := clone(d.Response)
-	text.Fill(resp.Error)
-	return resp
+
+	// rememberAnswer has stored the refusal without its sentences.
+	refusal := clone(answer.Response)
+	text.Fill(refusal.Error)
+	return refusal
 }
 
 // checkRequestID refuses a request without a stored answer if it may have been executed before. An
@@ -58,132 +61,166 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	if id == "" {
 		return nil
 	}
+	revision, isValid := record.RequestRevision(id)
+	if !isValid {
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.RequestIDInvalid)
+	}
 
-	revision, ok := record.RequestRevision(id)
+	// A restore also raises the floor, because the answers that were given after the backup are lost.
 	userFloor := getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal())
 	floor := max(tx.meta.Restored, userFloor.GetIndex())
-	switch {
-	case !ok:
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.RequestIDInvalid)
-	case revision < floor:
+	if revision < floor {
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED, text.RequestIDExpired)
-	case revision >= tx.index:
+	}
+
+	// The floor that later replaces this answer would not be above such a revision.
+	if revision >= tx.index {
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED, text.RequestIDFromFuture)
 	}
 	return nil
 }
 
+// rememberAnswer stores the response to a request that has an id, for recallAnswer.
 func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	if cmd.GetRequestId() == "" {
 		return
 	}
+
+	// The state holds codes and arguments, and no sentences, because those may differ between releases.
 	if resp.GetError() != nil {
 		resp = clone(resp)
 		text.Strip(resp.Error)
 	}
 
 	key := dedupeKey(cmd)
-	d := record.NewAnswer(cmd, resp)
-	d.Key = key[len(dedupePrefix):]
-	d.PayloadHash = cmd.PayloadHash
-	d.LoggedTime = tx.meta.LoggedTime
-	d.Index = tx.meta.Applied
-	tx.putRecord(key, d)
+	answer := record.NewAnswer(cmd, resp)
+	answer.Key = strings.TrimPrefix(key, dedupePrefix)
+	answer.PayloadHash = cmd.PayloadHash
+	answer.LoggedTime = tx.meta.LoggedTime
+	answer.Index = tx.meta.Applied
+	tx.putRecord(key, answer)
 }
 
 // expireAnswers drops a few answers that are older than the window, and all that exceed their limit.
 func (tx *tx) expireAnswers() {
 	const maxExpiredPerEntry = 16
 	windowNs := uint64(tx.meta.GetSettings().GetDedupeWindowMs()) * record.Millisecond
+
 	for i := 0; ; i++ {
-		age, key, ok := tx.idx.AnswersByAge.Min()
-		switch {
-		case !ok:
-			return
-		case i < maxExpiredPerEntry && loggedAt(age)+windowNs < tx.meta.LoggedTime:
-			tx.forgetAnswer(key, true)
-		case tx.answerCount > tx.retention.Answers:
-			key = tx.oldestOfBusiest()
-			if key == "" {
-				return
-			}
-			tx.forgetAnswer(key, false)
-		default:
+		oldestAgeKey, oldest, hasAnswers := tx.idx.AnswersByAge.Min()
+		if !hasAnswers {
 			return
 		}
+
+		loggedTime := leadingSortKey(oldestAgeKey)
+		isExpired := loggedTime+windowNs < tx.meta.LoggedTime
+		if isExpired && i < maxExpiredPerEntry {
+			tx.expireAnswer(oldest)
+			continue
+		}
+
+		if tx.answerCount <= tx.retention.Answers {
+			return
+		}
+
+		// The busiest user loses an answer, so that a flood of requests doesn't shorten the window of other users.
+		surplus := tx.oldestOfBusiest()
+		if surplus == "" {
+			return
+		}
+		tx.forgetAnswer(surplus)
 	}
 }
 
-// forgetAnswer drops one answer and raises the floor of its user above the revision
-// of the request. With renew, the refusal of a revision that the log hasn't reached
-// is kept: a late duplicate of that request would be executed once the log is there.
-func (tx *tx) forgetAnswer(key string, renew bool) {
-	d := getRecord[*logv1.DedupeRecord](tx.State, key)
-	user, id := splitDedupeKey(d.Key)
+// expireAnswer forgets an answer that is older than the window. But the refusal of a revision that the log
+// hasn't reached is kept for another window: a late duplicate of that request would be executed once the log is there.
+func (tx *tx) expireAnswer(key string) {
+	answer := getRecord[*logv1.DedupeRecord](tx.State, key)
+	_, id := splitDedupeKey(answer.Key)
 	revision, _ := record.RequestRevision(id)
-	if renew && revision >= tx.meta.Applied {
-		d = clone(d)
-		d.LoggedTime = tx.meta.LoggedTime
-		tx.putRecord(key, d)
+	if revision < tx.meta.Applied {
+		tx.forgetAnswer(key)
 		return
 	}
 
+	renewed := clone(answer)
+	renewed.LoggedTime = tx.meta.LoggedTime
+	tx.putRecord(key, renewed)
+}
+
+// forgetAnswer drops one answer, and raises the floor of its user above the revision of the request.
+func (tx *tx) forgetAnswer(key string) {
+	answer := getRecord[*logv1.DedupeRecord](tx.State, key)
+	user, id := splitDedupeKey(answer.Key)
+	revision, _ := record.RequestRevision(id)
 	tx.deleteRecord(key)
 
 	// The floor never passes the log, because a request with a future revision would then block all new ids of its user.
-	floor := max(d.Index, min(revision, tx.meta.Applied-1)+1)
-	if getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+user).GetIndex() < floor {
+	highestRefused := min(revision, tx.meta.Applied-1)
+	floor := max(answer.Index, highestRefused+1)
+
+	stored := getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+user)
+	if floor > stored.GetIndex() {
 		tx.putRecord(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
 	}
 }
 
 // oldestOfBusiest returns the key of the oldest answer of the user with the most answers, or "".
 // The first Limits.FutureRefusals refusals of future revisions are skipped, because no floor can replace them.
-func (s *State) oldestOfBusiest() (key string) {
-	busiest := ""
-	most := 0
-	s.idx.AnswerCounts.Scan(func(user string, n int) bool {
-		if n > most {
-			busiest = user
-			most = n
-		}
-		return true
-	})
+func (s *State) oldestOfBusiest() string {
+	busiest := s.userWithMostAnswers()
 
+	oldest := ""
 	skipped := 0
-	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
-		user, id := splitDedupeKey(k[len(dedupePrefix):])
+	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, key string) bool {
+		user, id := splitDedupeKey(key[len(dedupePrefix):])
 		if user != busiest {
 			return false
 		}
 
 		revision, _ := record.RequestRevision(id)
-		if revision < s.meta.Applied || skipped == s.retention.FutureRefusals {
-			key = k
-			return false
+		isFromFuture := revision >= s.meta.Applied
+		if isFromFuture && skipped != s.retention.FutureRefusals {
+			skipped++
+			return true
 		}
-		skipped++
+
+		oldest = key
+		return false
+	})
+	return oldest
+}
+
+// userWithMostAnswers returns the user whose answers count the most, and the first by name among equals.
+func (s *State) userWithMostAnswers() string {
+	busiest := ""
+	most := 0
+	s.idx.AnswerCounts.Scan(func(user string, count int) bool {
+		if count > most {
+			busiest = user
+			most = count
+		}
 		return true
 	})
-	return key
+	return busiest
 }
 
 // indexAnswer adds a remembered answer to the indexes, or with sign = -1 removes it.
-func (s *State) indexAnswer(key string, d *logv1.DedupeRecord, sign int) {
-	if d == nil {
+func (s *State) indexAnswer(key string, answer *logv1.DedupeRecord, sign int) {
+	if answer == nil {
 		return
 	}
 
-	user, _ := splitDedupeKey(d.Key)
+	user, _ := splitDedupeKey(answer.Key)
 	if sign < 0 {
-		s.idx.AnswersByAge.Delete(ageKey(d))
-		s.idx.AnswersByUser.Delete(user + "\x00" + sortKey(d.Index))
+		s.idx.AnswersByAge.Delete(ageKey(answer))
+		s.idx.AnswersByUser.Delete(user + "\x00" + sortKey(answer.Index))
 	} else {
-		s.idx.AnswersByAge.Set(ageKey(d), key)
-		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(d.Index), key)
+		s.idx.AnswersByAge.Set(ageKey(answer), key)
+		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(answer.Index), key)
 	}
 
-	weight := sign * (1 + logv1.Size(d)/answerBytes)
+	weight := sign * (1 + logv1.Size(answer)/answerBytes)
 	s.answerCount += weight
 	count, _ := s.idx.AnswerCounts.Get(user)
 	count += weight
@@ -197,9 +234,14 @@ func (s *State) indexAnswer(key string, d *logv1.DedupeRecord, sign int) {
 // ageKey orders remembered answers, the oldest first.
 func ageKey(d *logv1.DedupeRecord) string { return sortKey(d.LoggedTime) + sortKey(d.Index) }
 
-func loggedAt(age string) uint64 { return binary.BigEndian.Uint64([]byte(age[:8])) }
+// leadingSortKey returns the number whose sortKey begins an index key.
+func leadingSortKey(key string) uint64 { return binary.BigEndian.Uint64([]byte(key[:8])) }
 
+// splitDedupeKey returns the parts of a DedupeRecord.key.
 func splitDedupeKey(key string) (user, id string) {
-	i := max(strings.LastIndexByte(key, 0), 0) // damaged data may lack the separator
-	return key[:i], strings.TrimPrefix(key[i:], "\x00")
+	separator := strings.LastIndexByte(key, 0)
+	if separator < 0 { // damaged data
+		return "", key
+	}
+	return key[:separator], key[separator+1:]
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -78,11 +77,15 @@ func (s *State) hasVolumesOf(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
 		}
 	}
 
-	// A start opens the replicated volumes of the newest spec, and no others.
+	// A start opens the replicated volumes of the newest spec, and no others. So each of them must be an own
+	// disk of the earlier spec, which must have no further replicated disk.
 	for _, hold := range vm.Volumes {
-		isInBoth := !hold.Leaving && bootspec.HasOwnDisk(spec, hold.OwnDisk)
-		isInNeither := hold.Leaving && !bootspec.HasOwnDisk(spec, hold.OwnDisk)
-		if !isInBoth && !isInNeither && s.Volume(hold.Volume).GetReplication() != nil {
+		isInNewest := !hold.Leaving
+		isInEarlier := bootspec.HasOwnDisk(spec, hold.OwnDisk)
+		if isInNewest == isInEarlier {
+			continue
+		}
+		if s.Volume(hold.Volume).GetReplication() != nil {
 			return false
 		}
 	}
@@ -97,19 +100,28 @@ func (tx *tx) newOwnVolumes(vm, old *logv1.VM) (created []*logv1.ClusterVolume) 
 			continue
 		}
 
+		name := vmspec.OwnVolumeName(vm, disk.Name)
 		uid := fmt.Sprintf("%d-%d.disk-%s", tx.meta.Generation, tx.index, disk.Name)
-		v := tx.newVolume(vmspec.OwnVolumeName(vm, disk.Name), uid, &logv1.VolumeSpec{SizeMib: disk.SizeMiB, Format: disk.Format})
-		v.Owner = vm.Uid
-		v.Disk = disk.Name
-		v.TakeOver = tx.pendingTakeOver(old)
-		v.OvercommitMilli = tx.ownOvercommit(vm.Spec, disk.Name)
+		volume := tx.newVolume(name, uid, &logv1.VolumeSpec{SizeMib: disk.SizeMiB, Format: disk.Format})
+		volume.Owner = vm.Uid
+		volume.Disk = disk.Name
+		volume.TakeOver = tx.pendingTakeOver(old)
+		volume.OvercommitMilli = tx.ownOvercommit(vm.Spec, disk.Name)
 
-		// A running VM can't fail over until an added disk has its copies, so a blank one does not wait for a start.
-		isCreatedAtOnce := old != nil && vm.Spec.Copies > 1 && vmspec.IsBlankDisk(vm.Spec, disk.Name)
-		v.Written = !isCreatedAtOnce
-		created = append(created, v)
+		// Written means that the VM's next start provides the content. But a running VM can't fail over until
+		// an added disk has its copies, so the host creates a blank one at once.
+		isAddedWithCopies := old != nil && vm.Spec.Copies > 1
+		isCreatedAtOnce := isAddedWithCopies && vmspec.IsBlankDisk(vm.Spec, disk.Name)
+		volume.Written = !isCreatedAtOnce
+
+		created = append(created, volume)
 	}
 	return created
+}
+
+// diskOvercommit returns the cluster's setting in thousandths. 1000 means no overcommit, and is the minimum.
+func (s *State) diskOvercommit() uint32 {
+	return max(s.meta.GetSettings().GetDiskOvercommitMilli(), 1000)
 }
 
 // ownOvercommit returns the overcommit of a new own volume. Only a writable layer is overcommitted.
@@ -121,12 +133,15 @@ func (s *State) ownOvercommit(spec *blixardv1.VMSpec, disk string) uint32 {
 	return 0
 }
 
-// bindingOvercommit returns the overcommit with which a volume gets its first host. A higher setting helps a container that waits for space.
-func (s *State) bindingOvercommit(v *logv1.ClusterVolume) uint32 {
-	if v.Owner == "" || v.OvercommitMilli == 0 {
-		return v.OvercommitMilli
+// bindingOvercommit returns the overcommit with which a volume gets its first host.
+func (s *State) bindingOvercommit(volume *logv1.ClusterVolume) uint32 {
+	isWritableLayer := volume.Owner != "" && volume.OvercommitMilli != 0
+	if !isWritableLayer {
+		return volume.OvercommitMilli
 	}
-	return max(v.OvercommitMilli, s.diskOvercommit())
+
+	// The setting may have been raised since the volume was created, to help a container that waits for space.
+	return max(volume.OvercommitMilli, s.diskOvercommit())
 }
 
 // ownDisksMiB returns the space that the own volumes of a new VM with a spec reserve.
@@ -143,7 +158,11 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	if takeOver == nil {
 		return nil, nil
 	}
-	directory := cmp.Or(takeOver.Directory, bootspec.MicrovmStateDir+"/"+vm.Name)
+
+	directory := takeOver.Directory
+	if directory == "" {
+		directory = bootspec.MicrovmStateDir + "/" + vm.Name
+	}
 	if err := vmspec.ValidateTakeOver(vm.Spec, directory); err != nil {
 		return nil, &logv1.Response{Error: err}
 	}
@@ -155,12 +174,12 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	if node.Host == nil {
 		return nil, refuseField("take_over.node", text.TargetNotHost, takeOver.Node)
 	}
-	if resp := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)); resp != nil {
-		return nil, resp
+	if refusal := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)); refusal != nil {
+		return nil, refusal
 	}
 
-	for _, v := range own {
-		v.TakeOver = directory
+	for _, volume := range own {
+		volume.TakeOver = directory
 	}
 	return node, nil
 }
@@ -168,36 +187,50 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 // returnsToDisks reports whether an unplaced VM with on_host_loss replace goes back to the host that has its disks.
 // need has the VM's other requirements.
 func (s *State) returnsToDisks(vm *logv1.VM, need schedule.Need) bool {
-	disks := s.disksOf(vm)
-	i := slices.IndexFunc(disks, func(v *logv1.ClusterVolume) bool {
-		hasContent := v.Status.GetMade() || v.TakeOver != ""
-		return hasContent && !isLost(v)
-	})
-	if i < 0 {
+	disk := s.firstDiskWithContent(vm)
+	if disk == nil {
 		return false
 	}
-
-	node := s.Node(disks[i].NodeId)
+	node := s.Node(disk.NodeId)
 
 	// An operator has chosen the file after a restore, and only the removal of its host gives it up.
-	isAccepted := vm.AssignmentRevision < s.meta.Restored && disks[i].Status.GetMade()
-	if isAccepted && node.GetHost() != nil && !node.Lost {
+	isAccepted := vm.AssignmentRevision < s.meta.Restored && disk.Status.GetMade()
+	isHostInCluster := node.GetHost() != nil && !node.Lost
+	if isAccepted && isHostInCluster {
 		return true
 	}
 
-	// No host was lost since a take-over has named this one.
-	isUntried := disks[i].Epoch.GetIndex() > vm.AssignmentRevision
+	// A take-over has named this host after the VM's last assignment, so the VM has not lost it yet.
+	isUntried := disk.Epoch.GetIndex() > vm.AssignmentRevision
 	if isUntried && node.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return true
 	}
 
-	s.addVolumeNeeds(&need, vm, true)
+	// Otherwise the VM gives up its disks unless their host can run it now, or is just coming back.
+	const mayMove = true
+	s.addVolumeNeeds(&need, vm, mayMove)
 	return s.isAboutToGetLease(node) || s.fitsNode(need, node)
 }
 
+// firstDiskWithContent returns a disk of a VM's newest spec that has a file or takes one over, and is not lost. The
+// result is nil if there is none.
+func (s *State) firstDiskWithContent(vm *logv1.VM) *logv1.ClusterVolume {
+	for _, disk := range s.disksOf(vm) {
+		hasContent := disk.Status.GetMade() || disk.TakeOver != ""
+		if hasContent && !isLost(disk) {
+			return disk
+		}
+	}
+	return nil
+}
+
 // fitsNode reports whether a VM with a need can be placed on a node now.
-func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
-	return placement.IsSchedulable(node) && len(schedule.Obstacles(nil, s.hostFor(node.Id, n, ""), n)) == 0
+func (s *State) fitsNode(need schedule.Need, node *logv1.Node) bool {
+	if !placement.IsSchedulable(node) {
+		return false
+	}
+	host := s.hostFor(node.Id, need, "")
+	return len(schedule.Obstacles(nil, host, need)) == 0
 }
 
 // replaceDisks gives a VM with on_host_loss replace new volumes for those that its next host lacks. The caller must store the modified vm.
@@ -206,69 +239,82 @@ func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 		return
 	}
 
-	// The VM returns before it has run anywhere else, so no newer data justify a deletion.
-	for _, v := range tx.OwnVolumes(vm) {
-		if v.Replaced && !v.Deleting && v.NodeId == host.Id {
-			tx.orphanVolume(v)
+	// A replaced volume on this host means that the VM returns before it has run anywhere else. No newer data
+	// justify a deletion, so the volume is orphaned.
+	for _, volume := range tx.OwnVolumes(vm) {
+		if isKeptAside(volume) && volume.NodeId == host.Id {
+			tx.orphanVolume(volume)
 		}
 	}
 
 	var replaced []string
-	for _, v := range tx.disksOf(vm) {
-		isElsewhere := v.NodeId != 0 && v.NodeId != host.Id
-		if !isElsewhere && !isLost(v) {
+	for _, volume := range tx.disksOf(vm) {
+		isElsewhere := volume.NodeId != 0 && volume.NodeId != host.Id
+		isUnavailable := isElsewhere || isLost(volume)
+		if !isUnavailable {
 			continue
 		}
 
-		if isLost(v) || v.Replication != nil {
-			tx.orphanVolume(v)
+		if isLost(volume) || volume.Replication != nil {
+			tx.orphanVolume(volume)
 		} else {
-			tx.orphanOldCopies(tx.setAside(v), nil)
+			// The file is kept until the guest has run with the successor: see deleteReplaced.
+			aside := tx.setAside(volume)
+			tx.orphanOldCopies(aside, nil)
 		}
-		record.RenewHold(vm, tx.storeSuccessor(v))
-		replaced = append(replaced, v.Disk)
+		record.RenewHold(vm, tx.storeSuccessor(volume))
+		replaced = append(replaced, volume.Disk)
 	}
 	if len(replaced) == 0 {
 		return
 	}
 
-	if vm.Restore != nil { // the host may have restored the snapshot to the old disks
+	// The snapshot may have been restored to the old disks already. A new index orders the restore again.
+	if vm.Restore != nil {
 		vm.Restore = clone(vm.Restore)
 		vm.Restore.Index = tx.index
 	}
 	tx.addEvent(vocab.EventDisksReplaced, vm.Name, host.Name, text.DisksReplaced.With(strings.Join(replaced, ", ")))
 }
 
-// setAside frees the name of an own volume for its successor, and returns the renamed record.
-func (tx *tx) setAside(v *logv1.ClusterVolume) *logv1.ClusterVolume {
-	tx.deleteRecord(volumeKey(v.Name))
+// isKeptAside reports whether an own volume has a successor, and its deletion has not begun.
+func isKeptAside(volume *logv1.ClusterVolume) bool { return volume.Replaced && !volume.Deleting }
 
-	v = clone(v)
-	v.Name = fmt.Sprintf("%sreplaced-%d-%d.%s", strings.TrimSuffix(v.Name, v.Owner), tx.meta.Generation, tx.index, v.Owner)
-	v.Replaced = true
-	tx.putRecord(volumeKey(v.Name), v)
-	return v
+// setAside frees the name of an own volume for its successor, and returns the renamed record.
+func (tx *tx) setAside(volume *logv1.ClusterVolume) *logv1.ClusterVolume {
+	tx.deleteRecord(volumeKey(volume.Name))
+
+	// The name of an own volume ends with the uid of its owner, and so does the new name.
+	namePrefix := strings.TrimSuffix(volume.Name, volume.Owner)
+	aside := clone(volume)
+	aside.Name = fmt.Sprintf("%sreplaced-%d-%d.%s", namePrefix, tx.meta.Generation, tx.index, volume.Owner)
+	aside.Replaced = true
+	tx.putRecord(volumeKey(aside.Name), aside)
+	return aside
 }
 
 // storeSuccessor stores and returns a volume without data or host, under the name that old has released.
 func (tx *tx) storeSuccessor(old *logv1.ClusterVolume) *logv1.ClusterVolume {
-	// One entry can renew disks of the same name in several VMs.
+	// One entry can renew disks of the same name in several VMs, so the uid of an own disk contains its owner.
+	isOwnDisk := old.Owner != ""
 	suffix := "volume-" + old.Name
-	if old.Owner != "" {
+	if isOwnDisk {
 		suffix = old.Owner + ".disk-" + old.Disk
 	}
+	uid := fmt.Sprintf("%d-%d.%s", tx.meta.Generation, tx.index, suffix)
 
-	v := tx.newVolume(old.Name, fmt.Sprintf("%d-%d.%s", tx.meta.Generation, tx.index, suffix), clone(old.Spec))
-	v.Owner = old.Owner
-	v.Disk = old.Disk
-	v.Written = old.Owner != ""
-	v.OvercommitMilli = old.OvercommitMilli
-	v.Tags = old.Tags
+	successor := tx.newVolume(old.Name, uid, clone(old.Spec))
+	successor.Owner = old.Owner
+	successor.Disk = old.Disk
+	successor.Written = isOwnDisk // the VM's next start provides the content
+	successor.OvercommitMilli = old.OvercommitMilli
+	successor.Tags = old.Tags
 	if copies.Wanted(old) > 1 {
-		v.Replication = &logv1.Replication{}
+		successor.Replication = &logv1.Replication{}
 	}
-	tx.putRecord(volumeKey(v.Name), v)
-	return v
+
+	tx.putRecord(volumeKey(successor.Name), successor)
+	return successor
 }
 
 // giveUpVolume orphans the files of a volume, and returns its empty successor. The caller must renew the holds.
@@ -279,16 +325,22 @@ func (tx *tx) giveUpVolume(v *logv1.ClusterVolume) *logv1.ClusterVolume {
 
 // deleteReplaced deletes the volumes that a VM had on lost hosts, if an observation shows that the guest has run with their
 // successors. The new files alone prove nothing, because they also exist after a start that has failed.
-func (tx *tx) deleteReplaced(vm *logv1.VM, o *logv1.Observation) {
-	isUp := o.Phase == logv1.Phase_PHASE_RUNNING || o.Phase == logv1.Phase_PHASE_PAUSED
-	hasRun := isUp || (o.Finished && !o.NeverRun)
+func (tx *tx) deleteReplaced(vm *logv1.VM, observed *logv1.Observation) {
+	isUp := observed.Phase == logv1.Phase_PHASE_RUNNING || observed.Phase == logv1.Phase_PHASE_PAUSED
+	hasRun := isUp || (observed.Finished && !observed.NeverRun)
 	if !hasRun {
 		return
 	}
 
-	for _, v := range tx.OwnVolumes(vm) {
-		if v.Replaced && !v.Deleting && bootspec.HasOwnDisk(tx.specOfGeneration(vm, o.SpecGeneration), v.Disk) {
-			tx.startVolumeDeletion(v)
+	for _, volume := range tx.OwnVolumes(vm) {
+		if !isKeptAside(volume) {
+			continue
+		}
+
+		// The guest may have run with another spec that lacks this disk, and then has not used the successor.
+		startedSpec := tx.specOfGeneration(vm, observed.SpecGeneration)
+		if bootspec.HasOwnDisk(startedSpec, volume.Disk) {
+			tx.startVolumeDeletion(volume)
 		}
 	}
 }
@@ -306,25 +358,29 @@ func (s *State) specOfGeneration(vm *logv1.VM, generation uint32) *blixardv1.VMS
 // leaveDisks gives a VM that was ordered off node new disks for its next host, if it may have some. The caller
 // must store the modified vm.
 func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
-	p := vm.Placement
-	if p.UnlessRun {
-		// After a fence, nothing shows that no guest has written the disks.
+	placed := vm.Placement
+
+	// The VM leaves because it didn't start here. Its disks are deleted only if they can't have data: this placement
+	// has created them, and the host has confirmed that no guest has run. After a fence, nothing shows that.
+	if placed.UnlessRun {
 		isConfirmed := node.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
-		if isConfirmed && !p.HasDisks {
+		if isConfirmed && !placed.HasDisks {
 			tx.deleteUnwrittenDisks(vm)
 		}
 		return
 	}
-	if p.Evacuated || !record.AllowsNewDisks(vm) {
+
+	// An evacuated VM continues with the copies of its disks.
+	if placed.Evacuated || !record.AllowsNewDisks(vm) {
 		return
 	}
 
 	var orphaned []string
-	for _, v := range tx.disksOf(vm) {
-		if v.Status.GetMade() {
-			orphaned = append(orphaned, v.Disk)
+	for _, volume := range tx.disksOf(vm) {
+		if volume.Status.GetMade() {
+			orphaned = append(orphaned, volume.Disk)
 		}
-		record.RenewHold(vm, tx.giveUpVolume(v))
+		record.RenewHold(vm, tx.giveUpVolume(volume))
 	}
 	if len(orphaned) > 0 {
 		tx.addEvent(vocab.EventDisksOrphaned, vm.Name, node.Name, text.DisksOrphaned.With(node.Name, strings.Join(orphaned, ", ")))
@@ -333,10 +389,10 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 
 // deleteUnwrittenDisks renews the disks that would tie a VM to a host on which it has never run.
 func (tx *tx) deleteUnwrittenDisks(vm *logv1.VM) {
-	for _, v := range tx.disksOf(vm) {
-		if isPlainDisk(v) {
-			tx.startVolumeDeletion(tx.setAside(v))
-			record.RenewHold(vm, tx.storeSuccessor(v))
+	for _, volume := range tx.disksOf(vm) {
+		if isPlainDisk(volume) {
+			tx.startVolumeDeletion(tx.setAside(volume))
+			record.RenewHold(vm, tx.storeSuccessor(volume))
 		}
 	}
 }
@@ -349,38 +405,44 @@ func (s *State) hasEarlierDisks(vm *logv1.VM) bool {
 // checkNoDisks refuses the removal of a host without VMs while it has a disk that a VM may need again.
 func (s *State) checkNoDisks(node *logv1.Node) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	for _, v := range s.volumesOf(node.Id) {
-		vm := s.VMByUID(v.Owner)
-		isObsolete := v.Deleting || v.Replaced || isLost(v)
-		if vm == nil || isObsolete || record.AllowsNewDisks(vm) {
+	for _, volume := range s.volumesOf(node.Id) {
+		isObsolete := volume.Deleting || volume.Replaced || isLost(volume)
+		if isObsolete {
 			continue
 		}
-		if record.OwnHold(vm, v.Disk) == nil {
-			return refuse(code, text.NodeHasDroppedDisk, node.Name, v.Disk, vm.Name, v.Name)
+		owner := s.VMByUID(volume.Owner)
+		if owner == nil || record.AllowsNewDisks(owner) {
+			continue
 		}
-		return refuse(code, text.NodeHasDisks, node.Name, vm.Name)
+
+		isDropped := record.OwnHold(owner, volume.Disk) == nil
+		if isDropped {
+			return refuse(code, text.NodeHasDroppedDisk, node.Name, volume.Disk, owner.Name, volume.Name)
+		}
+		return refuse(code, text.NodeHasDisks, node.Name, owner.Name)
 	}
 	return nil
 }
 
 // loseDisk handles the loss of a plain disk, whose record is stored. For own, see notifyHost.
-func (tx *tx) loseDisk(v *logv1.ClusterVolume, own *logv1.Node) {
-	vm := tx.VMByUID(v.Owner)
-	if v.Replaced || vm == nil {
-		tx.orphanVolume(v)
+func (tx *tx) loseDisk(volume *logv1.ClusterVolume, own *logv1.Node) {
+	// No VM will miss a disk that has a successor or no owner.
+	vm := tx.VMByUID(volume.Owner)
+	if volume.Replaced || vm == nil {
+		tx.orphanVolume(volume)
 		return
 	}
 
 	// An earlier version of the disk may now be the last one, so a user decides about it.
-	for _, other := range tx.OwnVolumes(vm) {
-		if other.Replaced && !other.Deleting && other.Disk == v.Disk {
-			tx.orphanVolume(other)
+	for _, earlier := range tx.OwnVolumes(vm) {
+		if isKeptAside(earlier) && earlier.Disk == volume.Disk {
+			tx.orphanVolume(earlier)
 		}
 	}
-	tx.orphanOldCopies(v, own)
+	tx.orphanOldCopies(volume, own)
 
 	if !getsNewDisksAnyway(vm) {
-		tx.addEvent(vocab.EventDiskMissing, vm.Name, v.Node, text.DiskMissing.With(v.Disk, v.Status.Message))
+		tx.addEvent(vocab.EventDiskMissing, vm.Name, volume.Node, text.DiskMissing.With(volume.Disk, volume.Status.Message))
 	}
 }
 
@@ -401,48 +463,45 @@ func (s *State) MissingDisks(vm *logv1.VM) []*logv1.ClusterVolume {
 	if getsNewDisksAnyway(vm) {
 		return nil
 	}
-	return slices.DeleteFunc(s.disksOf(vm), func(v *logv1.ClusterVolume) bool { return !isLost(v) || len(copies.InSyncHosts(v)) > 0 })
+
+	hasData := func(disk *logv1.ClusterVolume) bool { return !isLost(disk) || len(copies.InSyncHosts(disk)) > 0 }
+	return slices.DeleteFunc(s.disksOf(vm), hasData)
 }
 
-// whyDisksBlock returns the status of a VM that can't start because its disks are missing, or empty strings.
+// whyDisksBlock returns the status of a VM that can't start because its disks or shares are missing, or empty strings.
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason vocab.VMReason, message string) {
-	missing := s.MissingDisks(vm)
-	if len(missing) == 0 && s.hasLostShare(vm) {
+	if missing := s.MissingDisks(vm); len(missing) > 0 {
+		first := missing[0]
+		advice := record.MissingDisksAdvice(vm, missing)
+		return vocab.DiskMissing, text.DiskMissingWhy.With(first.Disk, first.Status.Message, advice)
+	}
+	if s.hasLostShare(vm) {
 		return vocab.ShareMissing, text.ShareHostRemoved.With(vm.Name, s.tyingPath(vm))
 	}
-	if len(missing) == 0 {
-		return "", ""
-	}
-	return vocab.DiskMissing, text.DiskMissingWhy.With(missing[0].Disk, missing[0].Status.Message, record.MissingDisksAdvice(vm, missing))
+	return "", ""
 }
 
 // renewDisks replaces the named missing disks of vm with new ones. The start is refused if another
 // disk is missing too, or if a named disk is not missing. The caller must store the modified vm.
 func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	missing := tx.MissingDisks(vm)
-	for _, name := range names {
-		if !slices.ContainsFunc(missing, func(v *logv1.ClusterVolume) bool { return v.Disk == name }) {
-			return &logv1.Response{Error: text.Invalid("new_disks", text.DiskNotMissing, vm.Name, name)}
-		}
-	}
-	for _, v := range missing {
-		if !slices.Contains(names, v.Disk) {
-			advice := record.MissingDisksAdvice(vm, missing)
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StartWithoutDisk, vm.Name, v.Disk, v.Status.Message, advice)
-		}
+	if refusal := checkNamedDisksAreMissing(vm, names, missing); refusal != nil {
+		return refusal
 	}
 	if len(missing) == 0 {
 		return nil
 	}
-	if resp := tx.checkSpaceForNewDisks(vm, missing); resp != nil {
-		return resp
+	if refusal := tx.checkSpaceForNewDisks(vm, missing); refusal != nil {
+		return refusal
 	}
 
-	for _, v := range missing {
-		record.RenewHold(vm, tx.giveUpVolume(v))
+	for _, volume := range missing {
+		record.RenewHold(vm, tx.giveUpVolume(volume))
 	}
 	tx.releaseOrphanedSpace()
 	tx.renewRemoval(vm, nil)
+
+	// The successors have no host yet. An unplaced VM binds them when it is placed.
 	if vm.Placement != nil {
 		tx.bindVolumesTo(vm, vm.Placement.NodeId)
 	}
@@ -450,18 +509,45 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	return nil
 }
 
+// checkNamedDisksAreMissing refuses a start unless its request names exactly the missing disks.
+func checkNamedDisksAreMissing(vm *logv1.VM, names []string, missing []*logv1.ClusterVolume) *logv1.Response {
+	// The disk may have come back since the user decided to give it up.
+	for _, name := range names {
+		isMissing := slices.ContainsFunc(missing, func(volume *logv1.ClusterVolume) bool { return volume.Disk == name })
+		if !isMissing {
+			return &logv1.Response{Error: text.Invalid("new_disks", text.DiskNotMissing, vm.Name, name)}
+		}
+	}
+
+	// An empty disk never replaces a missing one unless the user asks for that by name.
+	for _, volume := range missing {
+		if !slices.Contains(names, volume.Disk) {
+			advice := record.MissingDisksAdvice(vm, missing)
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StartWithoutDisk, vm.Name, volume.Disk, volume.Status.Message, advice)
+		}
+	}
+	return nil
+}
+
 // checkSpaceForNewDisks refuses a start if the VM's host lacks the space for it and for the successors of missing volumes.
 func (s *State) checkSpaceForNewDisks(vm *logv1.VM, missing []*logv1.ClusterVolume) *logv1.Response {
-	p := vm.Placement
-	if p == nil {
+	placed := vm.Placement
+	if placed == nil {
 		return nil
 	}
 
-	added := int64(p.DiskMib - s.VM(vm.Name).Placement.DiskMib + s.idleMiB(vm))
-	for _, v := range missing {
-		added += int64(record.VolumeMiB(v)) - copies.Reservations(v)[p.NodeId]
+	// The start may have enlarged the placement in vm, and the host has reserved only the stored one so far.
+	stored := s.VM(vm.Name).Placement
+	addedMiB := int64(placed.DiskMib - stored.DiskMib + s.idleMiB(vm))
+
+	// Each successor takes over the space that the missing volume reserves on this host, if any.
+	for _, volume := range missing {
+		releasedMiB := copies.Reservations(volume)[placed.NodeId]
+		addedMiB += int64(record.VolumeMiB(volume)) - releasedMiB
 	}
-	return s.checkDiskSpace(s.Node(p.NodeId), uint64(max(added, 0)))
+
+	addedMiB = max(addedMiB, 0)
+	return s.checkDiskSpace(s.Node(placed.NodeId), uint64(addedMiB))
 }
 
 // idleMiB returns the space that the idle writable layer of a VM reserves again at the next start.
@@ -481,11 +567,13 @@ func (tx *tx) touchLayer(vm *logv1.VM) {
 
 // outdatedLayer returns the writable layer of a VM if ClusterVolume.idle must change. The VM may be nil.
 func (s *State) outdatedLayer(vm *logv1.VM) *logv1.ClusterVolume {
-	if vm.GetSpec().GetBoot().GetProgram() == nil {
+	isContainer := vm.GetSpec().GetBoot().GetProgram() != nil
+	if !isContainer {
 		return nil
 	}
 
-	layer := s.Volume(record.OwnHold(vm, bootspec.WritableLayerDisk).GetVolume())
+	hold := record.OwnHold(vm, bootspec.WritableLayerDisk)
+	layer := s.Volume(hold.GetVolume())
 	isIdle := vm.Deallocated || vm.Placement == nil
 	if layer == nil || layer.Idle == isIdle {
 		return nil
@@ -496,21 +584,27 @@ func (s *State) outdatedLayer(vm *logv1.VM) *logv1.ClusterVolume {
 // settleReservations makes the changes of reserved disk space that an operation can't make while it holds a copy of a node.
 func (tx *tx) settleReservations() {
 	for _, name := range tx.touchedLayers {
-		old := tx.outdatedLayer(tx.VM(name))
-		if old == nil {
-			continue
-		}
-
-		layer := clone(old)
-		layer.Idle = !old.Idle
-		tx.putRecord(volumeKey(layer.Name), layer)
-
-		if node := tx.Node(layer.NodeId); node.GetHost() != nil {
-			node = copyNode(node)
-			record.ReserveDisk(node, int64(record.VolumeMiB(layer))-int64(record.VolumeMiB(old)))
-			tx.putRecord(nodeKey(node.Id), node)
+		if layer := tx.outdatedLayer(tx.VM(name)); layer != nil {
+			tx.toggleLayerIdle(layer)
 		}
 	}
 	tx.touchedLayers = nil
+
 	tx.releaseOrphanedSpace()
+}
+
+// toggleLayerIdle inverts ClusterVolume.idle of a writable layer, and updates the space that it reserves on its host.
+func (tx *tx) toggleLayerIdle(old *logv1.ClusterVolume) {
+	layer := clone(old)
+	layer.Idle = !old.Idle
+	tx.putRecord(volumeKey(layer.Name), layer)
+
+	node := tx.Node(layer.NodeId)
+	if node.GetHost() == nil {
+		return
+	}
+	addedMiB := int64(record.VolumeMiB(layer)) - int64(record.VolumeMiB(old))
+	node = copyNode(node)
+	record.ReserveDisk(node, addedMiB)
+	tx.putRecord(nodeKey(node.Id), node)
 }

@@ -1,14 +1,11 @@
 package cluster
 
 import (
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
@@ -61,74 +58,83 @@ func mayNeedDrainStep(n *logv1.Node) bool {
 
 // MayDrain returns the error that op would be refused with, or nil.
 func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
-	switch n := s.NodeByName(op.Name); {
-	case op.Parallel > maxParallel:
+	if op.Parallel > maxParallel {
 		return text.Invalid("parallel", text.ParallelOutOfRange, op.Parallel, maxParallel)
-	case n == nil:
+	}
+
+	node := s.NodeByName(op.Name)
+	if node == nil {
 		return noNode(op.Name).Error
-	case n.Host == nil:
+	}
+	if node.Host == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.DrainNotHost, op.Name).Error
 	}
 	return nil
 }
 
+// startDrain cordons a node and begins its drain. A further request changes the options of the running drain.
 func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 	if err := tx.MayDrain(op); err != nil {
 		return &logv1.Response{Error: err}
 	}
-
-	// A further request changes the options of the running drain.
 	old := tx.NodeByName(op.Name)
-	n := copyNode(old)
-	d := &logv1.Drain{Parallel: defaultParallel, StartTime: tx.wallTime()}
-	if old.Drain != nil {
-		d = clone(old.Drain)
+	isNew := old.Drain == nil
+
+	var drain *logv1.Drain
+	if isNew {
+		drain = &logv1.Drain{Parallel: defaultParallel, StartTime: tx.wallTime(), Begun: tx.index}
+	} else {
+		drain = clone(old.Drain)
 	}
 	if op.Parallel != 0 {
-		d.Parallel = op.Parallel
+		drain.Parallel = op.Parallel
 	}
-	d.StopLocal = d.StopLocal || op.StopLocal
-	if old.Drain != nil && logv1.Equal(d, old.Drain) {
+	if op.StopLocal {
+		drain.StopLocal = true
+	}
+
+	if isNew {
+		tx.addEvent(vocab.EventNodeDraining, "", old.Name, text.NodeDraining.With(drain.Parallel))
+	} else if logv1.Equal(drain, old.Drain) {
 		return nodeResponse(old)
 	}
 
-	if old.Drain == nil {
-		d.Begun = tx.index
-		tx.addEvent(vocab.EventNodeDraining, "", n.Name, text.NodeDraining.With(d.Parallel))
-	}
-	n.Drain = d
-	n.Cordoned = true
-	tx.putRecord(nodeKey(n.Id), n)
-	return nodeResponse(n)
+	node := copyNode(old)
+	node.Drain = drain
+	node.Cordoned = true
+	tx.putRecord(nodeKey(node.Id), node)
+	return nodeResponse(node)
 }
 
 // endDrain uncordons a drained node. Leaving VMs still leave, because the host may have removed them already.
-// Held VMs start again regardless of their restart policy, because the drain stopped them.
 func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
-	n := copyNode(old)
-	n.Drain = nil
-	n.Cordoned = false
+	node := copyNode(old)
+	node.Drain = nil
+	node.Cordoned = false
 
-	if n.Host != nil && isUnresponsive(n) {
-		tx.addEvent(vocab.EventNodeUncordoned, "", n.Name, text.DrainEndedSilent.With())
+	if node.Host != nil && isUnresponsive(node) {
+		tx.addEvent(vocab.EventNodeUncordoned, "", node.Name, text.DrainEndedSilent.With())
 	} else {
-		tx.addEvent(vocab.EventNodeUncordoned, "", n.Name, text.DrainEnded.With())
+		tx.addEvent(vocab.EventNodeUncordoned, "", node.Name, text.DrainEnded.With())
 	}
 
-	for _, vm := range tx.placedByPriority(n.Id) {
-		if record.IsStandbyOn(vm, n.Id) || !vm.Placement.Held {
+	// Held VMs start again regardless of their restart policy, because the drain stopped them.
+	for _, vm := range tx.placedByPriority(node.Id) {
+		if record.IsStandbyOn(vm, node.Id) || !vm.Placement.Held {
 			continue
 		}
+
 		vm = copyVM(vm)
 		vm.Placement.Held = false
 		if vm.Run {
 			vm.Placement.Starts++
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.Uncordoned, text.StartedAfterDrain.With())
 		}
-		tx.putAssignment(vm, n)
+		tx.putAssignment(vm, node)
 	}
-	tx.putRecord(nodeKey(n.Id), n)
-	return nodeResponse(n)
+
+	tx.putRecord(nodeKey(node.Id), node)
+	return nodeResponse(node)
 }
 
 // retryDrains schedules advanceDrains, after a change that may unblock a drain.
@@ -136,224 +142,325 @@ func (tx *tx) retryDrains() {
 	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0
 }
 
-// touchDrains calls retryDrains if a version of a changed record, which may be nil, is a replica or belongs to a host that is being emptied.
-func (tx *tx) touchDrains(record proto.Message) {
+// touchDrains calls retryDrains if the change of a record may unblock a drain. changed is the old or the new
+// version of the record, and may be nil.
+func (tx *tx) touchDrains(changed proto.Message) {
 	if tx.idx.DrainedNodes.Len() == 0 {
 		return
 	}
 
-	var hosts []uint64
-	switch r := record.(type) {
-	case *logv1.Node:
-		hosts = append(hosts, r.Id)
-	case *logv1.VM:
-		hosts = append(hosts, r.Placement.GetNodeId(), r.Migration.GetOther().GetNodeId())
-	case *logv1.ClusterVolume:
-		hosts = append(hosts, r.NodeId)
-		for _, c := range r.Copies {
-			hosts = append(hosts, c.NodeId)
-		}
-	case *logv1.VMSnapshot:
-		hosts = append(hosts, r.NodeId)
-	}
-
-	vm, _ := record.(*logv1.VM)
+	// A drain may wait for a replica on any host.
+	vm, _ := changed.(*logv1.VM)
 	isReplica := vm.GetSpec().GetService() != ""
-	if isReplica || slices.ContainsFunc(hosts, func(id uint64) bool { return isBeingEmptied(tx.Node(id)) }) {
+	if isReplica {
 		tx.retryDrains()
-	}
-}
-
-// advanceDrains takes the next steps of every drain, if retryDrains has asked for that. One step may enable another.
-// Unplaced VMs get capacity first, because they are down while the drained VMs still run.
-func (tx *tx) advanceDrains() {
-	// With many drains, the steps wait for a PlaceOp, which the leader proposes once for many changes. But a new
-	// drain must follow its dry run, and a host that powers off can't wait.
-	reporter := tx.Node(tx.cmd.GetHostReport().GetNodeId())
-	isUrgent := tx.cmd.GetDrain() != nil || reporter.GetHost().GetShutdown() != nil
-	hasManyDrains := tx.idx.DrainedNodes.Len() > tx.retention.Drains
-	if hasManyDrains && tx.cmd.GetPlace() == nil && !isUrgent {
 		return
 	}
 
-	for i := 0; i < 8 && tx.meta.DrainMore && !tx.meta.PlaceMore; i++ {
+	var hosts []uint64
+	switch changed := changed.(type) {
+	case *logv1.Node:
+		hosts = append(hosts, changed.Id)
+	case *logv1.VM:
+		hosts = append(hosts, changed.Placement.GetNodeId(), changed.Migration.GetOther().GetNodeId())
+	case *logv1.ClusterVolume:
+		hosts = append(hosts, changed.NodeId)
+		for _, volumeCopy := range changed.Copies {
+			hosts = append(hosts, volumeCopy.NodeId)
+		}
+	case *logv1.VMSnapshot:
+		hosts = append(hosts, changed.NodeId)
+	}
+
+	for _, id := range hosts {
+		if isBeingEmptied(tx.Node(id)) {
+			tx.retryDrains()
+			return
+		}
+	}
+}
+
+// advanceDrains takes the next steps of every drain and shutdown, if retryDrains has asked for that.
+func (tx *tx) advanceDrains() {
+	if tx.defersDrains() {
+		return
+	}
+
+	// One step may enable another, and then sets DrainMore again. The limit bounds the work of one entry.
+	const maxRounds = 8
+	for range maxRounds {
+		if !tx.meta.DrainMore {
+			return
+		}
+		// Unplaced VMs get capacity first, because they are down while the drained VMs still run.
+		if tx.meta.PlaceMore {
+			return
+		}
+
 		tx.meta.DrainMore = false
-		r := tx.newRoom()
+		capacity := tx.newRoom()
 		for _, id := range tx.idx.DrainedNodes.Keys() {
-			n := tx.Node(id)
-			if n.Host == nil {
+			node := tx.Node(id)
+			if node.Host == nil {
 				continue
 			}
-			tx.evacuateHost(n, r)
-			if n.Drain != nil {
-				tx.drainNode(tx.Node(id), r) // evacuateHost may have stored a newer record
+			tx.evacuateHost(node, capacity)
+			if node.Drain != nil {
+				tx.drainNode(tx.Node(id), capacity) // evacuateHost may have stored a newer record
 			}
 		}
 	}
+}
+
+// defersDrains reports whether this entry leaves the steps of the drains to a PlaceOp. With many drains they are
+// too expensive for each entry, and the leader proposes one PlaceOp for many changes.
+func (tx *tx) defersDrains() bool {
+	hasManyDrains := tx.idx.DrainedNodes.Len() > tx.retention.Drains
+	if !hasManyDrains || tx.cmd.GetPlace() != nil {
+		return false
+	}
+
+	// A new drain must follow its dry run, and a host that powers off can't wait.
+	reporter := tx.Node(tx.cmd.GetHostReport().GetNodeId())
+	isUrgent := tx.cmd.GetDrain() != nil || reporter.GetHost().GetShutdown() != nil
+	return !isUrgent
 }
 
 // evacuateHost orders the VMs that a shutdown has stopped to leave, if they lose no data and another host fits.
-func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
-	if n.Host.Shutdown == nil || isUnresponsive(n) {
+func (tx *tx) evacuateHost(node *logv1.Node, capacity *room) {
+	if node.Host.Shutdown == nil || isUnresponsive(node) {
 		return
 	}
 
-	for _, vm := range tx.placedByPriority(n.Id) {
-		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(vm.Status) == vocab.HostShutdown
-		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
-		if !stopped || busy || !vm.Run {
+	for _, vm := range tx.placedByPriority(node.Id) {
+		if !mayBeEvacuated(vm) {
 			continue
 		}
-		wouldLoseData := record.HoldsData(vm) && len(vm.CopyNodes) == 0
-		if wouldLoseData {
-			continue
-		}
-		if record.WaitsForHost(vm) {
+		target := capacity.claimHost(vm)
+		if target == nil {
 			continue
 		}
 
-		if r.claimHost(vm) != nil {
-			vm = copyVM(vm)
-			vm.Placement.Leaving = true
-			vm.Placement.Evacuated = true
-			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
-			tx.addEvent(vocab.EventVMMoving, vm.Name, n.Name, text.VMEvacuated.With())
-		}
+		vm = copyVM(vm)
+		vm.Placement.Leaving = true
+		vm.Placement.Evacuated = true
+		tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
+		tx.addEvent(vocab.EventVMMoving, vm.Name, node.Name, text.VMEvacuated.With())
 	}
 }
 
-// drainNode starts as many moves off n as its drain allows, and updates Drain.Done. An unresponsive
+// mayBeEvacuated reports whether the shutdown of its host has stopped a VM that can continue on another host.
+func mayBeEvacuated(vm *logv1.VM) bool {
+	isStoppedByShutdown := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(vm.Status) == vocab.HostShutdown
+	if !isStoppedByShutdown || !vm.Run {
+		return false
+	}
+
+	isBusy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
+	if isBusy {
+		return false
+	}
+
+	// The host is expected to return, so even a VM with on_host_loss replace doesn't give up its data.
+	wouldLoseData := record.HoldsData(vm) && len(vm.CopyNodes) == 0
+	if wouldLoseData {
+		return false
+	}
+	return !record.WaitsForHost(vm)
+}
+
+// drainNode starts as many moves off a node as its drain allows, and updates Drain.Done. An unresponsive
 // host gets no new moves, and its drain completes when a fence releases its VMs.
-func (tx *tx) drainNode(n *logv1.Node, r *room) {
-	placed := tx.drainOrder(n.Id)
-	leaving := tx.countLeaving(n.Id)
+func (tx *tx) drainNode(node *logv1.Node, capacity *room) {
+	placed := tx.drainOrder(node.Id)
+
+	// A migration counts as a move until its standby placement is released.
+	moving := tx.countLeaving(node.Id)
 	for _, vm := range placed {
-		// A migration to this node is cancelled, but not after the hand-over, when that would restart the VM.
-		isArriving := record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id)
-		if isArriving && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
-			vm = copyVM(vm)
-			tx.abortMigration(vm, nil, text.IsDrained.With(n.Name))
-			tx.putRecord(vmKey(vm.Name), vm)
-		}
+		vm = tx.cancelArrival(node, vm)
 		if vm.GetMigration().GetOther() != nil {
-			leaving++
+			moving++
 		}
 	}
 
-	unfinished := 0
+	hasWaitingVMs := false
 	for _, vm := range placed {
-		switch tx.drainStep(n, tx.VM(vm.Name), n.Drain.StopLocal) {
+		current := tx.VM(vm.Name) // cancelArrival may have stored a newer record
+		switch tx.drainStep(node, current, node.Drain.StopLocal) {
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
 			if tx.awaitsReplica(vm) {
-				unfinished++
+				hasWaitingVMs = true
 				continue
 			}
-			tx.holdStopped(n, vm)
+			tx.holdStopped(node, vm)
+
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
-			unfinished++
-			if leaving >= int(n.Drain.Parallel) {
+			if moving >= int(node.Drain.Parallel) {
+				hasWaitingVMs = true
 				continue
 			}
-			if isUnresponsive(n) || len(tx.snapshotOrders(vm)) > 0 {
-				continue // try again later
+			switch tx.tryDeparture(node, vm, capacity) {
+			case departureStarted:
+				moving++
+			case departureDeferred:
+				hasWaitingVMs = true
+			case departureImpossible: // the VM doesn't delay the end of the drain
 			}
-			if tx.drainLive(n, vm, r) {
-				leaving++
-				continue
-			}
-
-			wouldStop := n.Drain.StopLocal || !record.WaitsForHost(vm)
-			if wouldStop && tx.awaitsReplica(vm) {
-				continue
-			}
-			if record.WaitsForHost(vm) { // such a VM can only migrate live
-				unfinished--
-				if n.Drain.StopLocal {
-					tx.holdStopped(n, vm)
-				}
-				continue
-			}
-			if !r.claimDeparture(vm) {
-				continue
-			}
-
-			leaving++
-			vm = copyVM(vm)
-			vm.Placement.Leaving = true
-			vm.Placement.Held = false
-			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
-			tx.addEvent(vocab.EventVMMoving, vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
 
-	isCopying := tx.isCopyingFrom(n.Id)
-	isDone := !isCopying && leaving == 0 && unfinished == 0
-	if isDone != n.Drain.Done {
-		tx.setDrainDone(n.Id, isDone)
+	// The copies of replicated volumes leave the node too.
+	tx.touchCopiesOn(node.Id)
+	tx.repairCopies()
+	isCopying := tx.hasCopyUnderWay(node.Id)
+
+	isDone := moving == 0 && !hasWaitingVMs && !isCopying
+	if isDone != node.Drain.Done {
+		tx.setDrainDone(node.Id, isDone)
 	}
 }
 
-func (tx *tx) setDrainDone(node uint64, isDone bool) {
-	n := copyNode(tx.Node(node))
-	n.Drain = clone(n.Drain)
-	n.Drain.Done = isDone
-	tx.putRecord(nodeKey(n.Id), n)
+// cancelArrival aborts the migration of a VM to a drained node, if there is one, and returns the VM's newest record.
+func (tx *tx) cancelArrival(node *logv1.Node, vm *logv1.VM) *logv1.VM {
+	isArriving := record.IsMigrating(vm) && record.IsStandbyOn(vm, node.Id)
+	if !isArriving {
+		return vm
+	}
+	// After the hand-over, aborting would restart the VM.
+	if vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
+		return vm
+	}
+
+	vm = copyVM(vm)
+	tx.abortMigration(vm, nil, text.IsDrained.With(node.Name))
+	tx.putRecord(vmKey(vm.Name), vm)
+	return vm
+}
+
+// A departure is the outcome of a drain's attempt to move one VM.
+type departure int
+
+const (
+	departureStarted    departure = iota // the VM migrates, or is ordered to leave
+	departureDeferred                    // the drain tries again later
+	departureImpossible                  // the VM stays on its host
+)
+
+// tryDeparture moves a VM off a drained node: live if possible, and otherwise by a restart on another host.
+func (tx *tx) tryDeparture(node *logv1.Node, vm *logv1.VM, capacity *room) departure {
+	isBeingSnapshotted := len(tx.snapshotOrders(vm)) > 0
+	if isUnresponsive(node) || isBeingSnapshotted {
+		return departureDeferred
+	}
+	if tx.drainLive(node, vm, capacity) {
+		return departureStarted
+	}
+
+	// The replicas of a service stop one at a time, so that the drain doesn't interrupt the service.
+	isBoundToHost := record.WaitsForHost(vm)
+	wouldStop := node.Drain.StopLocal || !isBoundToHost
+	if wouldStop && tx.awaitsReplica(vm) {
+		return departureDeferred
+	}
+
+	// A VM that is bound to its host can only leave by a live migration.
+	if isBoundToHost {
+		if node.Drain.StopLocal {
+			tx.holdStopped(node, vm)
+		}
+		return departureImpossible
+	}
+
+	// Without capacity on another host, the VM would stop here and start nowhere.
+	if !capacity.claimDeparture(vm) {
+		return departureDeferred
+	}
+
+	vm = copyVM(vm)
+	vm.Placement.Leaving = true
+	vm.Placement.Held = false
+	tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
+	tx.addEvent(vocab.EventVMMoving, vm.Name, node.Name, text.VMDrained.With())
+	return departureStarted
+}
+
+func (tx *tx) setDrainDone(id uint64, isDone bool) {
+	node := copyNode(tx.Node(id))
+	node.Drain = clone(node.Drain)
+	node.Drain.Done = isDone
+	tx.putRecord(nodeKey(node.Id), node)
+
 	if isDone {
-		tx.addEvent(vocab.EventNodeDrained, "", n.Name, text.NodeDrained.With(n.Drain.Moved))
+		tx.addEvent(vocab.EventNodeDrained, "", node.Name, text.NodeDrained.With(node.Drain.Moved))
 	}
 }
 
 // holdStopped stops a VM on its host until the node is uncordoned.
-func (tx *tx) holdStopped(n *logv1.Node, vm *logv1.VM) {
-	if vm.Placement.Held || isUnresponsive(n) {
+func (tx *tx) holdStopped(node *logv1.Node, vm *logv1.VM) {
+	if vm.Placement.Held || isUnresponsive(node) {
 		return
 	}
 	vm = copyVM(vm)
 	vm.Placement.Held = true
-	tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
-	tx.addEvent(vocab.EventVMHeld, vm.Name, n.Name, text.VMHeld.With())
+	tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
+	tx.addEvent(vocab.EventVMHeld, vm.Name, node.Name, text.VMHeld.With())
 }
 
-// drainLive starts a live migration if possible, and reports whether it did. A VM whose migration
-// failed during this drain is not tried again.
-func (tx *tx) drainLive(n *logv1.Node, vm *logv1.VM, r *room) bool {
-	if !tx.canDrainLive(n, vm) {
+// drainLive starts a live migration if possible, and reports whether it did.
+func (tx *tx) drainLive(node *logv1.Node, vm *logv1.VM, capacity *room) bool {
+	if !tx.canDrainLive(node, vm) {
 		return false
 	}
-	to := tx.liveTarget(r, vm, nil)
-	if to != nil {
-		tx.startLiveMigration(vm, to, &logv1.MigrateVMOp{})
+	target := tx.liveTarget(capacity, vm, nil)
+	if target == nil {
+		return false
 	}
-	return to != nil
+
+	tx.startLiveMigration(vm, target, &logv1.MigrateVMOp{})
+	return true
 }
 
-func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
-	m := vm.GetMigration()
-	hasFailedInThisDrain := m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED && n.GetDrain() != nil && m.Id >= n.Drain.Begun
-	if hasFailedInThisDrain {
+// canDrainLive reports whether the drain of a node may migrate a VM live, if it finds a target.
+func (s *State) canDrainLive(node *logv1.Node, vm *logv1.VM) bool {
+	// Each drain tries only once, so that a migration which always fails can't keep it from finishing.
+	last := vm.GetMigration()
+	isFromThisDrain := node.GetDrain() != nil && last.GetId() >= node.Drain.Begun
+	if isFromThisDrain && last.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED {
 		return false
 	}
-	if why, _ := s.whyNotMigratable(vm, false, ""); why != "" {
+
+	const isOffline = false
+	if why, _ := s.whyNotMigratable(vm, isOffline, ""); why != "" {
 		return false
 	}
 	why, _ := s.whyNotLive(vm, "")
 	return why == ""
 }
 
-// drainStep returns a drain's next step for a VM on n, ignoring the capacity of other hosts.
-func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.DrainStep {
-	p := vm.Placement
-	phase := vm.GetStatus().GetPhase()
-	switch {
-	case vm.Deleting, p.GetLeaving(), vm.GetMigration().GetOther() != nil:
+// drainStep returns a drain's next step for a VM on a node, ignoring the capacity of other hosts.
+func (s *State) drainStep(node *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.DrainStep {
+	isMoving := isBeingRemoved(vm) || vm.GetMigration().GetOther() != nil
+	if isMoving {
 		return logv1.DrainStep_DRAIN_STEP_MOVING
-	case p.Held && phase == logv1.Phase_PHASE_STOPPED && record.WaitsForHost(vm), record.HasFinished(vm):
+	}
+
+	isBoundToHost := record.WaitsForHost(vm)
+	isStopped := vm.GetStatus().GetPhase() == logv1.Phase_PHASE_STOPPED
+	isStoppedByDrain := vm.Placement.Held && isStopped && isBoundToHost
+	if isStoppedByDrain || record.HasFinished(vm) {
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
-	case !record.WaitsForHost(vm), s.canDrainLive(n, vm):
+	}
+
+	if !isBoundToHost || s.canDrainLive(node, vm) {
 		return logv1.DrainStep_DRAIN_STEP_NEXT
-	case vm.Run && (stopLocal || p.Held):
+	}
+
+	// The VM can't leave its host, so the only question is whether it runs there.
+	mustStop := stopLocal || vm.Placement.Held
+	switch {
+	case vm.Run && mustStop:
 		return logv1.DrainStep_DRAIN_STEP_STOPPING
-	case !vm.Run && phase == logv1.Phase_PHASE_STOPPED:
+	case !vm.Run && isStopped:
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
 	}
 	return logv1.DrainStep_DRAIN_STEP_STAYS
@@ -367,9 +474,10 @@ func (s *State) placedByPriority(node uint64) []*logv1.VM {
 		byKey[pendingKey(vm)] = vm
 		return true
 	})
+
 	var list []*logv1.VM
-	for _, k := range slices.Sorted(maps.Keys(byKey)) {
-		list = append(list, byKey[k])
+	for _, key := range slices.Sorted(maps.Keys(byKey)) {
+		list = append(list, byKey[key])
 	}
 	return list
 }
@@ -386,53 +494,67 @@ type room struct {
 	unmetNeeds []schedule.Need // needs that no host could satisfy
 }
 
-// newRoom returns the free capacity of the schedulable hosts except beside. Capacity for the VMs
-// that are already leaving is claimed. The state must not be frozen.
-func (s *State) newRoom(beside ...uint64) *room {
-	site := placement.Site{Hosts: s.hosts.Copy(), Node: s.Node, Describe: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
-	r := &room{Ledger: placement.NewLedger(site), s: s}
+// newRoom returns the free capacity of the schedulable hosts, except for the excluded ones. The state must not be frozen.
+func (s *State) newRoom(excluded ...uint64) *room {
+	site := placement.Site{
+		Hosts:        s.hosts.Copy(),
+		Node:         s.Node,
+		Describe:     s.hostFor,
+		SharingPorts: s.nodesSharingPorts,
+		Excluded:     excluded,
+	}
+	capacity := &room{Ledger: placement.NewLedger(site), s: s}
+
+	// The VMs that are already leaving have no reservation on their next host, but will need one.
 	for _, name := range s.idx.LeavingVMs.Scan {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
-			r.claimHost(vm)
+			capacity.claimHost(vm)
 		}
 	}
-	return r
+	return capacity
 }
 
 // claimHost claims capacity for a VM on the host that placeVM would choose. The result is nil if no host fits.
 func (r *room) claimHost(vm *logv1.VM) *logv1.Node {
+	// If a smaller need has found no host, the search is not repeated.
 	need := r.s.vmNeed(vm)
-	if slices.ContainsFunc(r.unmetNeeds, func(f schedule.Need) bool { return need.AtLeast(&f) }) {
+	isHopeless := slices.ContainsFunc(r.unmetNeeds, func(unmet schedule.Need) bool { return need.AtLeast(&unmet) })
+	if isHopeless {
 		return nil
 	}
 
 	// A host with the VM's runner saves a build, but spreading replicas is more important.
 	if len(need.Replicas) == 0 {
 		id := r.ClaimAmong(vm.GetRunner().GetNodes(), vm, need, nil)
-		if to := r.s.Node(id); to != nil {
-			return to
+		if host := r.s.Node(id); host != nil {
+			return host
 		}
 	}
 
-	to := r.claimTarget(vm, need, nil, nil)
-	if to == nil {
+	host := r.s.Node(r.Claim(vm, need, nil))
+	if host == nil {
 		r.unmetNeeds = append(r.unmetNeeds, need)
 	}
-	return to
+	return host
 }
 
 // claimDeparture reports whether a VM can leave its host without waiting for that host afterwards. A VM that is to run
-// claims capacity. A stopped one needs none, but its copies must be on another host.
+// claims capacity.
 func (r *room) claimDeparture(vm *logv1.VM) bool {
 	if vm.Run {
 		return r.claimHost(vm) != nil
 	}
 
-	hosts := slices.Clone(vm.CopyNodes)
-	for _, v := range r.s.HeldVolumes(vm) {
-		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return !slices.Contains(r.s.nextHosts(vm, v), id) })
+	// A stopped VM needs no capacity. But if it has copies, one other host must be able to open all its volumes.
+	if len(vm.CopyNodes) == 0 {
+		return true
 	}
-	return len(vm.CopyNodes) == 0 || len(hosts) > 0
+	hosts := slices.Clone(vm.CopyNodes)
+	for _, volume := range r.s.HeldVolumes(vm) {
+		cannotOpen := func(id uint64) bool { return !slices.Contains(r.s.nextHosts(vm, volume), id) }
+		hosts = slices.DeleteFunc(hosts, cannotOpen)
+	}
+	return len(hosts) > 0
 }
 
 // claimTarget claims need on the wanted host, or with nil on the best one. The result is nil if no such host fits.
@@ -441,168 +563,4 @@ func (r *room) claimTarget(vm *logv1.VM, need schedule.Need, wanted *logv1.Node,
 		return r.s.Node(r.ClaimAmong([]uint64{wanted.Id}, vm, need, accepts))
 	}
 	return r.s.Node(r.Claim(vm, need, accepts))
-}
-
-// DrainMoves predicts the outcome for each VM if nodes are drained together, without changing the
-// state. The VMs of each node are listed in the order in which they leave.
-//
-// Each VM is first tried for a live migration, then for a restart on another host. A VM that is
-// bound to its host stays instead, or stops with stopLocal. Every predicted move claims capacity, so
-// later VMs may have to wait.
-func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.DrainMove) {
-	var beside []uint64
-	for _, n := range nodes {
-		beside = append(beside, n.Id)
-	}
-
-	r := s.Fork().newRoom(beside...)
-	stopped := network.StoppedReplicas{}
-	for _, n := range nodes {
-		list = append(list, s.predictNodeDrain(r, stopped, n, stopLocal || n.GetDrain().GetStopLocal())...)
-	}
-	for _, m := range list {
-		m.Message = text.Sentence(m.Message)
-	}
-	return list
-}
-
-// predictNodeDrain returns the next step of each VM on a node, in the order of the drain. Each
-// predicted move uses up capacity in r, so that later VMs are not promised the same resources.
-func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
-	silence := ""
-	if n.GetHost() != nil && isUnresponsive(n) {
-		silence = "; the host has not responded" + record.DescribeSilence(n)
-	}
-
-	for _, vm := range s.drainOrder(n.Id) {
-		noRoom := ""
-		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal)}
-		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
-			if to := s.liveTarget(r, vm, nil); to != nil {
-				m.Node = to.Name
-				m.Message = fmt.Sprintf("the VM would move to %s while running", to.Name) + silence
-				list = append(list, m)
-				continue
-			}
-			if record.WaitsForHost(vm) {
-				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
-				m.Step = logv1.DrainStep_DRAIN_STEP_STAYS
-				noRoom = r.whyNoHost(vm, s.liveNeed(vm), whyUnfit)
-				if stopLocal {
-					m.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
-				}
-			}
-		}
-
-		others := stopped.Apply(s.otherReplicas(vm))
-		awaited := network.AwaitedReplica(vm, others)
-		isBlocked := awaited != nil && network.IsBroken(awaited) && silence == "" // a fence releases the VM anyway
-		if stopsVM(m.Step) && isBlocked {
-			m.Step = logv1.DrainStep_DRAIN_STEP_BLOCKED
-		}
-
-		stays := "the " + localDataOf(vm) + " keep the VM on its host"
-		switch m.Step {
-		case logv1.DrainStep_DRAIN_STEP_BLOCKED:
-			m.AwaitedReplica = awaited.Name
-			m.Message = text.DrainBlockedByReplica.With(awaited.Name)
-		case logv1.DrainStep_DRAIN_STEP_MOVING:
-			m.Node, m.Message = s.describeMoveUnderWay(vm, n, silence)
-		case logv1.DrainStep_DRAIN_STEP_NEXT:
-			if !vm.Run {
-				m.Message = "the VM is stopped, and gets a new host when it is started" + silence
-				break
-			}
-			if to := r.claimHost(vm); to != nil {
-				m.Node = to.Name
-				m.Message = "the VM would be stopped, and started on " + to.Name + silence
-			} else {
-				m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + silence
-				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
-			}
-		case logv1.DrainStep_DRAIN_STEP_STAYS:
-			m.Message = stays + " (on_host_loss: wait), so it continues to run there; --stop-local stops it"
-			if record.IsTiedByShare(vm) {
-				m.Message = stays + ", so it continues to run there; --stop-local stops it"
-			}
-			m.Message += s.notLiveClause(vm, noRoom)
-		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			m.Message = stays + fmt.Sprintf(", so it is stopped until 'blixard node uncordon %s'", n.Name)
-			m.Message += s.notLiveClause(vm, noRoom) + silence
-		case logv1.DrainStep_DRAIN_STEP_STOPPED:
-			m.Message = stays + ", and it is stopped"
-			if record.HasFinished(vm) {
-				m.Message = "the VM has ended, and its restart policy does not start it again"
-			}
-		}
-
-		if stopsVM(m.Step) {
-			predictReplicaStop(m, vm, others)
-			if awaited == nil {
-				stopped[vm.Name] = m.Step == logv1.DrainStep_DRAIN_STEP_NEXT
-			}
-		}
-		list = append(list, m)
-	}
-	return list
-}
-
-// describeMoveUnderWay returns the target, if known, and the message for a VM on n in DRAIN_STEP_MOVING. silence is
-// the clause for a step that waits for an unresponsive n, or "".
-func (s *State) describeMoveUnderWay(vm *logv1.VM, n *logv1.Node, silence string) (target, message string) {
-	m := vm.Migration
-	hasStandby := m.GetOther() != nil
-	switch {
-	case vm.Deleting:
-		return "", "the VM is being deleted" + silence
-	case hasStandby && record.IsStandbyOn(vm, n.Id):
-		return "", "what is left of it there is being deleted" + silence
-	case hasStandby && !record.IsMigrating(vm): // migrated to n; the source is still cleaning up
-		return "", text.SourceCleansUp.With(s.Node(m.Other.NodeId).GetName())
-	case record.IsMigrating(vm) && m.Offline:
-		return m.To, m.Message + silence
-	case hasStandby:
-		return m.To, fmt.Sprintf("the VM is moving to %s while running", m.To) + silence
-	}
-	return "", "the VM is being stopped there" + silence
-}
-
-// stopsVM reports whether a step ends the guest of a VM that can't migrate live.
-func stopsVM(step logv1.DrainStep) bool {
-	return step == logv1.DrainStep_DRAIN_STEP_NEXT || step == logv1.DrainStep_DRAIN_STEP_STOPPING
-}
-
-// notLiveClause returns a clause to append to a plan, with the reason why a VM can't migrate live,
-// or "". A non-empty why is used as that reason.
-func (s *State) notLiveClause(vm *logv1.VM, why string) string {
-	if why == "" && !vm.Placement.Held && vm.Run {
-		why, _ = s.whyNotLive(vm, "")
-	}
-	if why == "" {
-		return ""
-	}
-	return "; the VM can't move while running: " + why
-}
-
-// whyNoHost lists why the hosts of the room can't satisfy the need of a VM, naming at most three. unfit,
-// if not nil, returns a further reason for a host.
-func (r *room) whyNoHost(vm *logv1.VM, need schedule.Need, unfit func(*logv1.Node) string) string {
-	var why []string
-	r.s.Nodes(func(n *logv1.Node) bool {
-		if n.Host != nil && !n.Lost && !slices.Contains(r.Excluded, n.Id) {
-			obstacles := placement.ObstacleTexts(r.Host(n.Id, need, vm.Uid), need, n, unfit)
-			why = append(why, n.Name+" "+strings.Join(obstacles, ", "))
-		}
-		return len(why) < 3
-	})
-
-	others := r.s.hosts.CountExcept(r.Excluded)
-	if others == 0 {
-		return text.NoOtherHost.With()
-	}
-	all := strings.Join(why, "; ")
-	if more := others - len(why); more > 0 {
-		all += "; " + text.AndMoreHosts.With(more)
-	}
-	return all
 }

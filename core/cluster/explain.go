@@ -26,62 +26,95 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		return nil, noVM(name).Error
 	}
 
-	out := &logv1.Explanation{Vm: s.Shown(vm), Revision: s.Revision()}
+	explanation := &logv1.Explanation{Vm: s.Shown(vm), Revision: s.Revision()}
 	need := s.vmNeed(vm)
 	var fits, hosts int
 	s.Nodes(func(node *logv1.Node) bool {
 		if node.Host == nil || node.Lost {
 			return true
 		}
+
+		verdict := s.verdictOn(node, vm, need)
+		explanation.Verdicts = append(explanation.Verdicts, verdict)
 		hosts++
-		v := s.verdictOn(node, vm, need)
-		if v.Fits {
+		if verdict.Fits {
 			fits++
 		}
-		out.Verdicts = append(out.Verdicts, v)
-		return hosts != maxHosts
+		return maxHosts <= 0 || hosts < maxHosts
 	})
 
-	survival := s.copySite().Describe(vm, s.HostLossRisk(vm)) + s.copySite().DescribeFaults(vm) + s.explainShares(vm)
-	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + network.DescribeConflicts(out.Vm.PortConflicts))
-	if refusal := s.admitStart(copyVM(vm), nil); refusal != nil && !vm.Deleting {
-		out.Summary += "; a start would be refused now: " + refusal.Error.Message
+	site := s.copySite()
+	summary := s.explainPlacement(vm, fits, hosts)
+	summary += site.Describe(vm, s.HostLossRisk(vm))
+	summary += site.DescribeFaults(vm)
+	summary += s.explainShares(vm)
+	summary += network.DescribeConflicts(explanation.Vm.PortConflicts)
+	explanation.Summary = text.Sentence(summary)
+
+	// admitStart modifies only its argument, so with a copy it is a dry run.
+	refusal := s.admitStart(copyVM(vm), nil)
+	if refusal != nil && !vm.Deleting {
+		explanation.Summary += "; a start would be refused now: " + refusal.Error.Message
 	}
-	return out, nil
+	return explanation, nil
 }
 
 // verdictOn returns whether a host could run a VM, with all reasons against it.
 func (s *State) verdictOn(node *logv1.Node, vm *logv1.VM, need schedule.Need) *logv1.Verdict {
 	host := placement.HostOf(node, s.vcpuOvercommit())
-	v := &logv1.Verdict{NodeId: node.Id, Node: node.Name, Load: host.Load(), Chosen: vm.Placement.GetNodeId() == node.Id}
-	if p := record.PlacementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
-		host.Used.MilliCPU -= uint64(p.Vcpus) * 1000
-		host.Used.MemoryMiB -= p.MemoryMib
-		host.Used.DiskMiB -= p.DiskMib + s.plainDisksMiB(vm, node.Id)
+	verdict := &logv1.Verdict{
+		NodeId: node.Id,
+		Node:   node.Name,
+		Load:   host.Load(),
+		Chosen: vm.Placement.GetNodeId() == node.Id,
+	}
+
+	// The VM's own reservation is not an obstacle.
+	if own := record.PlacementOn(vm, node.Id); own != nil {
+		host.Used.MilliCPU -= uint64(own.Vcpus) * 1000
+		host.Used.MemoryMiB -= own.MemoryMib
+		host.Used.DiskMiB -= own.DiskMib + s.plainDisksMiB(vm, node.Id)
 	}
 	s.fillPortsAndDevices(host, need, vm.Uid)
 
-	for _, o := range schedule.Obstacles(nil, host, need) {
-		v.Reasons = append(v.Reasons, o.String())
+	var reasons []string
+	for _, obstacle := range schedule.Obstacles(nil, host, need) {
+		reasons = append(reasons, obstacle.String())
 	}
-	needsRoom := record.NeedsHost(vm) || (vm.Deallocated && v.Chosen)
-	if len(v.Reasons) > 0 && needsRoom {
+
+	// If the VM needs resources on this host, the verdict names the VMs that use the most.
+	needsResources := record.NeedsHost(vm) || (vm.Deallocated && verdict.Chosen)
+	if len(reasons) > 0 && needsResources {
 		if users := record.LargestUsers(host, need, s.placedOn(node.Id), s.Volume); users != "" {
-			v.Reasons = append(v.Reasons, text.Sentence(users))
+			reasons = append(reasons, text.Sentence(users))
 		}
 	}
+
 	if why := s.whyAvoided(vm, node.Id); why != "" {
-		v.Reasons = append(v.Reasons, why)
+		reasons = append(reasons, why)
+	}
+	if awaited := s.awaitedDiskHost(vm); awaited != nil && awaited.Id != node.Id {
+		reasons = append(reasons, text.Sentence(text.LocalElsewhere.With("disks", awaited.Name)))
 	}
 
-	home := s.Node(vm.Placement.GetNodeId())
-	isOnOtherUnresponsiveHost := home.GetHost() != nil && home.Id != node.Id && isUnresponsive(home)
-	if isOnOtherUnresponsiveHost && record.WaitsForHost(vm) && slices.ContainsFunc(s.disksOf(vm), isPlainDisk) {
-		v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
+	verdict.Reasons = reasons
+	verdict.Fits = len(reasons) == 0
+	return verdict
+}
+
+// awaitedDiskHost returns the host of a VM if it does not respond, and the VM waits for it because of
+// disks without copies. Otherwise the result is nil.
+func (s *State) awaitedDiskHost(vm *logv1.VM) *logv1.Node {
+	node := s.Node(vm.Placement.GetNodeId())
+	if node.GetHost() == nil || !isUnresponsive(node) {
+		return nil
 	}
 
-	v.Fits = len(v.Reasons) == 0
-	return v
+	waitsForDisks := record.WaitsForHost(vm) && slices.ContainsFunc(s.disksOf(vm), isPlainDisk)
+	if !waitsForDisks {
+		return nil
+	}
+	return node
 }
 
 // plainDisksMiB returns what the plain disks of a placed VM reserve on a node.
@@ -98,13 +131,13 @@ func (s *State) plainDisksMiB(vm *logv1.VM, node uint64) (mib uint64) {
 func (s *State) Obstacles(vm *logv1.VM) iter.Seq2[*logv1.Node, []schedule.Obstacle] {
 	return func(yield func(*logv1.Node, []schedule.Obstacle) bool) {
 		need := s.vmNeed(vm)
-		s.Nodes(func(n *logv1.Node) bool {
-			if n.Host == nil || need.Excludes(n.Id) {
+		s.Nodes(func(node *logv1.Node) bool {
+			if node.Host == nil || need.Excludes(node.Id) {
 				return true
 			}
-			h := placement.HostOf(n, s.vcpuOvercommit())
-			s.fillPortsAndDevices(h, need, vm.Uid)
-			return yield(n, schedule.Obstacles(nil, h, need))
+			host := placement.HostOf(node, s.vcpuOvercommit())
+			s.fillPortsAndDevices(host, need, vm.Uid)
+			return yield(node, schedule.Obstacles(nil, host, need))
 		})
 	}
 }
@@ -112,84 +145,142 @@ func (s *State) Obstacles(vm *logv1.VM) iter.Seq2[*logv1.Node, []schedule.Obstac
 // explainPlacement returns the first line of 'vm explain': where a VM is and why, or what it waits for.
 // The argument fits counts the hosts that could run the VM.
 func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
-	p := vm.Placement
-	if p == nil {
+	if vm.Placement == nil {
 		return s.explainUnplaced(vm, fits, hosts)
 	}
+	node := s.Node(vm.Placement.NodeId)
 
-	node := s.Node(p.NodeId)
-	lacksData := s.describeMissingData(vm)
-	runsWithMessage := vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != ""
-
-	// Only one condition is shown, so the cases are ordered by importance.
-	why := s.explainHostChoice(vm, node)
+	var why string
 	switch {
 	case vm.Deleting:
 		why = "the VM is being deleted: " + s.describeDeletion(vm)
 	case node.Host.Shutdown.GetComplete() && s.Refused(node) == "":
-		why += "; but " + text.NodeShutDown.With()
+		why = s.explainHostChoice(vm, node) + "; but " + text.NodeShutDown.With()
 	case isUnresponsive(node):
 		why = s.explainHostWait(vm, node)
-	case lacksData != "":
-		why += "; but " + lacksData
-	case record.IsMigrating(vm):
-		why += fmt.Sprintf("; the VM is being moved %s: %s", record.DescribeMigration(vm), vm.Migration.Message)
-	case record.IsMigratingOffline(vm) && p.Leaving, p.Evacuated:
-		why += "; the VM is leaving this host, and starts on another one"
-	case p.Leaving && p.UnlessRun:
-		why += "; the VM did not start there, and another host tries"
-	case p.Leaving:
-		why += "; the VM is leaving this host, which is being drained, and starts on another one"
-	case node.Host.Facts.GetDiskHangs():
-		why += "; but " + text.NodeDiskHangs.With()
-	case p.Held:
-		why += fmt.Sprintf("; this host is drained, and the VM stays stopped there until 'blixard node uncordon %s'", node.GetName())
-	case node.GetDrain() != nil && s.drainStep(node, vm, false) == logv1.DrainStep_DRAIN_STEP_NEXT:
-		why += "; this host is being drained; the VM leaves when it is next and another host has enough free resources"
-		if awaited := network.AwaitedReplica(vm, s.otherReplicas(vm)); awaited != nil {
-			why += "; " + text.DrainAwaitsReplica.With(awaited.Name)
+	default:
+		why = s.explainHostChoice(vm, node)
+		if condition := s.explainCondition(vm, node); condition != "" {
+			why += "; " + condition
 		}
-	case vocab.ReasonOf(vm.GetStatus()) == vocab.DiskFull:
-		why += "; the VM is paused: " + vm.Status.Message
-	case vocab.ReasonOf(vm.GetStatus()) == vocab.DiskMissing, runsWithMessage:
-		why += "; but " + vm.Status.Message
-	case record.DescribeCrashLoop(vm) != "":
-		why += "; " + record.DescribeCrashLoop(vm)
-	case record.DescribeHostLoss(vm) != "":
-		why += "; " + record.DescribeHostLoss(vm)
-	case record.DescribeRestart(vm) != "":
-		why += "; " + record.DescribeRestart(vm)
-	case vm.PauseSession != 0:
-		why += "; the VM is paused during a backup"
-	case vm.Paused:
-		why += fmt.Sprintf("; the VM is paused until 'blixard vm resume %s'", vm.Name)
 	}
 
-	if t := record.DescribeEarlierHost(vm); t != "" && !vm.Deleting {
-		why += "; " + t
+	if failedStart := record.DescribeEarlierHost(vm); failedStart != "" && !vm.Deleting {
+		why += "; " + failedStart
 	}
-	if r := s.describeResize(vm); r != "" && !isUnresponsive(node) {
-		why += "; " + r
+	if resize := s.describeResize(vm); resize != "" && !isUnresponsive(node) {
+		why += "; " + resize
 	}
 	return why
 }
 
+// explainCondition returns the most important condition of a VM on a responding node, or "".
+func (s *State) explainCondition(vm *logv1.VM, node *logv1.Node) string {
+	if missingData := s.describeMissingData(vm); missingData != "" {
+		return "but " + missingData
+	}
+	if move := explainDeparture(vm); move != "" {
+		return move
+	}
+	if node.Host.Facts.GetDiskHangs() {
+		return "but " + text.NodeDiskHangs.With()
+	}
+	if drain := s.explainDrainOf(vm, node); drain != "" {
+		return drain
+	}
+	return explainGuestCondition(vm)
+}
+
+// explainDeparture returns how a placed VM is leaving its host, or "".
+func explainDeparture(vm *logv1.VM) string {
+	placed := vm.Placement
+	leavesForMigration := record.IsMigratingOffline(vm) && placed.Leaving
+	switch {
+	case record.IsMigrating(vm):
+		return fmt.Sprintf("the VM is being moved %s: %s", record.DescribeMigration(vm), vm.Migration.Message)
+	case leavesForMigration || placed.Evacuated:
+		return "the VM is leaving this host, and starts on another one"
+	case placed.Leaving && placed.UnlessRun:
+		return "the VM did not start there, and another host tries"
+	case placed.Leaving:
+		return "the VM is leaving this host, which is being drained, and starts on another one"
+	}
+	return ""
+}
+
+// explainDrainOf returns what the drain of its node means for a VM that is not leaving yet, or "".
+func (s *State) explainDrainOf(vm *logv1.VM, node *logv1.Node) string {
+	if vm.Placement.Held {
+		return fmt.Sprintf("this host is drained, and the VM stays stopped there until 'blixard node uncordon %s'", node.GetName())
+	}
+
+	const stopLocal = false // it only matters for VMs that can't leave
+	willLeave := node.GetDrain() != nil && s.drainStep(node, vm, stopLocal) == logv1.DrainStep_DRAIN_STEP_NEXT
+	if !willLeave {
+		return ""
+	}
+
+	why := "this host is being drained; the VM leaves when it is next and another host has enough free resources"
+	if awaited := network.AwaitedReplica(vm, s.otherReplicas(vm)); awaited != nil {
+		why += "; " + text.DrainAwaitsReplica.With(awaited.Name)
+	}
+	return why
+}
+
+// explainGuestCondition returns the most important reason why a guest does not run normally, or "".
+func explainGuestCondition(vm *logv1.VM) string {
+	status := vm.Status
+	reason := vocab.ReasonOf(status)
+	if reason == vocab.DiskFull {
+		return "the VM is paused: " + status.Message
+	}
+	isRunning := status.GetBoot() != nil && status.Phase == logv1.Phase_PHASE_RUNNING
+	runsWithMessage := isRunning && status.Message != ""
+	if reason == vocab.DiskMissing || runsWithMessage {
+		return "but " + status.Message
+	}
+
+	if crashLoop := record.DescribeCrashLoop(vm); crashLoop != "" {
+		return crashLoop
+	}
+	if hostLoss := record.DescribeHostLoss(vm); hostLoss != "" {
+		return hostLoss
+	}
+	if restart := record.DescribeRestart(vm); restart != "" {
+		return restart
+	}
+
+	if vm.PauseSession != 0 {
+		return "the VM is paused during a backup"
+	}
+	if vm.Paused {
+		return fmt.Sprintf("the VM is paused until 'blixard vm resume %s'", vm.Name)
+	}
+	return ""
+}
+
 // explainUnplaced returns what a VM without a host waits for.
 func (s *State) explainUnplaced(vm *logv1.VM, fits, hosts int) string {
-	if vm.GetMigration().GetOther() != nil && vm.Deleting {
+	hasStandby := vm.GetMigration().GetOther() != nil
+	if vm.Deleting && hasStandby {
 		return "the VM is being deleted: " + s.describeDeletion(vm)
 	}
 	if !record.NeedsHost(vm) {
 		return "the VM is stopped and has no host"
 	}
+
+	// These reasons apply however many hosts are suitable.
 	if _, message := s.whyRestoreBlocks(vm); message != "" {
 		return message
 	}
-	if lacksData := s.describeMissingData(vm); lacksData != "" {
-		return lacksData
+	if missingData := s.describeMissingData(vm); missingData != "" {
+		return missingData
 	}
-	if local := s.vmNeed(vm).Local; len(local) > 0 && local[0].Where != "" {
-		return fmt.Sprintf("the VM waits for %s, which has its %s; %d of %d hosts are suitable now", local[0].Where, local[0].What, fits, hosts)
+
+	localData := s.vmNeed(vm).Local
+	if len(localData) > 0 && localData[0].Where != "" {
+		data := localData[0]
+		return fmt.Sprintf("the VM waits for %s, which has its %s; %d of %d hosts are suitable now", data.Where, data.What, fits, hosts)
 	}
 
 	why := fmt.Sprintf("the VM waits for a host; %d of %d are suitable now", fits, hosts)
@@ -202,11 +293,14 @@ func (s *State) explainUnplaced(vm *logv1.VM, fits, hosts int) string {
 // explainHostChoice returns why a placed VM is on its node.
 func (s *State) explainHostChoice(vm *logv1.VM, node *logv1.Node) string {
 	entry := vm.Placement.Incarnation.GetIndex()
-	m := vm.Migration
-	hasArrivedLive := !m.GetOffline() && m.GetId() != 0 && m.Id == entry
-	if hasArrivedLive {
-		return fmt.Sprintf("the VM was moved from %s to %s while running (log entry %d)", m.From, node.GetName(), m.Id)
+
+	// The id of a migration is the index of the entry that has created the placement on its target.
+	migration := vm.Migration
+	isPlacedByMigration := migration.GetId() != 0 && migration.Id == entry
+	if isPlacedByMigration && !migration.Offline {
+		return fmt.Sprintf("the VM was moved from %s to %s while running (log entry %d)", migration.From, node.GetName(), entry)
 	}
+
 	if local := s.vmNeed(vm).Local; len(local) > 0 {
 		return fmt.Sprintf("the VM was placed on %s, which has its %s (log entry %d)", node.GetName(), local[0].What, entry)
 	}
@@ -222,9 +316,9 @@ func (s *State) describeMissingData(vm *logv1.VM) string {
 	if _, message := s.whyDisksBlock(vm); message != "" {
 		return message
 	}
-	for _, v := range s.HeldVolumes(vm) {
-		if isLost(v) && !getsNewDisksAnyway(vm) {
-			return text.ItsVolumeNotReady.With(v.Name, v.Status.Message)
+	for _, volume := range s.HeldVolumes(vm) {
+		if isLost(volume) && !getsNewDisksAnyway(vm) {
+			return text.ItsVolumeNotReady.With(volume.Name, volume.Status.Message)
 		}
 	}
 	return s.describeDisksApart(vm)
@@ -233,10 +327,17 @@ func (s *State) describeMissingData(vm *logv1.VM) string {
 // describeDisksApart names two volumes of a VM whose only copies are on different hosts, or returns "". A restored
 // cluster finds them so if the VM has moved without one of them.
 func (s *State) describeDisksApart(vm *logv1.VM) string {
-	fixed := slices.DeleteFunc(s.HeldVolumes(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId == 0 || v.Replication != nil })
-	for _, v := range fixed {
-		if first := fixed[0]; v.NodeId != first.NodeId {
-			return text.DisksApart.With(first.Name, first.Node, v.Name, v.Node)
+	var first *logv1.ClusterVolume
+	for _, volume := range s.HeldVolumes(vm) {
+		isOnOneHost := volume.NodeId != 0 && volume.Replication == nil
+		if !isOnOneHost {
+			continue
+		}
+
+		if first == nil {
+			first = volume
+		} else if volume.NodeId != first.NodeId {
+			return text.DisksApart.With(first.Name, first.Node, volume.Name, volume.Node)
 		}
 	}
 	return ""

@@ -33,12 +33,12 @@ func NodePrincipal(n *logv1.Node) Principal {
 // RightsRevision returns a revision since which no user, token or role of a node has changed. Tokens may have expired.
 func (s *State) RightsRevision() uint64 { return s.rightsRevision }
 
-// ownerOf returns the node or the user that has a key.
+// ownerOf returns the node or the user that has a key. The result is nil if the key's owner is not of type M.
 func ownerOf[M any](s *State, key string) *M {
-	at, _ := s.idx.OwnerByPublicKey.Get(key)
-	r, _ := s.records.Get(at)
-	m, _ := any(r.msg).(*M)
-	return m
+	recordKey, _ := s.idx.OwnerByPublicKey.Get(key)
+	stored, _ := s.records.Get(recordKey)
+	owner, _ := any(stored.msg).(*M)
+	return owner
 }
 
 // Member returns the node that has a key, or nil. A node that was removed as lost is not a member, nor is one that
@@ -47,91 +47,122 @@ func (s *State) Member(key string) *logv1.Node {
 	if s.IsKeySuspended(key) {
 		return nil
 	}
-	if n := ownerOf[logv1.Node](s, key); !n.GetLost() {
-		return n
+
+	node := ownerOf[logv1.Node](s, key)
+	if node.GetLost() {
+		return nil
 	}
-	return nil
+	return node
 }
 
-// Principal returns the owner of a credential. A token takes precedence over a key.
-func (s *State) Principal(c *logv1.Credential) Principal {
-	if s.isSuspended(c) {
+// Principal returns the owner of a credential, or the zero value for a stranger. A token takes precedence over a key.
+func (s *State) Principal(credential *logv1.Credential) Principal {
+	if s.isSuspended(credential) {
 		return Principal{}
 	}
 
-	if c.GetToken() != "" {
-		if t := s.token(c.Token); t.GetKind() == logv1.TokenKind_TOKEN_KIND_API {
-			return Principal{Name: tokenPrincipal(t), Role: t.Role}
+	if credential.GetToken() != "" {
+		token := s.token(credential.Token)
+		if token.GetKind() != logv1.TokenKind_TOKEN_KIND_API { // an invitation only allows a join or a login
+			return Principal{}
 		}
-		return Principal{}
-	}
-	if u := ownerOf[logv1.User](s, c.GetKey()); u != nil {
-		return Principal{Name: u.Name, Role: u.Role}
+		return Principal{Name: tokenPrincipal(token), Role: token.Role}
 	}
 
-	n := s.Member(c.GetKey())
-	switch {
-	case n == nil:
+	if user := ownerOf[logv1.User](s, credential.GetKey()); user != nil {
+		return Principal{Name: user.Name, Role: user.Role}
+	}
+
+	node := s.Member(credential.GetKey())
+	if node == nil {
 		return Principal{}
-	case c.LocalUser == "":
-		return NodePrincipal(n)
-	case !isUserID(c.LocalUser):
+	}
+	if credential.LocalUser == "" {
+		return NodePrincipal(node)
+	}
+	return s.localUserPrincipal(node, credential.LocalUser)
+}
+
+// localUserPrincipal returns the principal of the user with a numeric id on the machine of a node.
+// Such a user is a viewer unless a role was set.
+func (s *State) localUserPrincipal(node *logv1.Node, userID string) Principal {
+	if !isUserID(userID) {
 		return Principal{}
 	}
 
-	// The role of a single local user overrides the role for all local users of the node.
-	p := Principal{Name: localPrefix + n.Name + "/" + c.LocalUser, Role: logv1.Role_ROLE_VIEWER}
-	for _, name := range []string{localPrefix + n.Name, p.Name} {
-		if u := s.User(name); u.GetNodeId() == n.Id {
-			p.Role = u.Role
+	allUsers := localPrefix + node.Name
+	principal := Principal{Name: allUsers + "/" + userID, Role: logv1.Role_ROLE_VIEWER}
+
+	// The role of the single user comes last, so it overrides the role for all users of the node. The node's id
+	// is compared, so that a later node with the same name doesn't inherit a role.
+	for _, name := range []string{allUsers, principal.Name} {
+		if user := s.User(name); user.GetNodeId() == node.Id {
+			principal.Role = user.Role
 		}
 	}
-	return p
+	return principal
 }
 
 // Allowed returns nil if the owner of a credential has a right, and otherwise the reason.
-func (s *State) Allowed(c *logv1.Credential, right access.Right) *logv1.Error {
-	if s.isSuspended(c) {
+func (s *State) Allowed(credential *logv1.Credential, right access.Right) *logv1.Error {
+	if s.isSuspended(credential) {
 		return errSuspended()
 	}
 
-	kind := s.token(c.GetToken()).GetKind()
+	// A caller that joins or logs in may not be a principal yet, so its invitation decides.
+	tokenKind := s.token(credential.GetToken()).GetKind()
 	if right == access.Join || right == access.Login {
-		if s.mayEnter(c, kind, right) {
+		if s.mayEnter(credential, tokenKind, right) {
 			return nil
 		}
 		return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.TokenInvalid)
 	}
 
-	if c.GetToken() != "" && kind != logv1.TokenKind_TOKEN_KIND_API {
+	if credential.GetToken() != "" && tokenKind != logv1.TokenKind_TOKEN_KIND_API {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.TokenInvalid)
 	}
-	return s.Principal(c).Allowed(right)
+	return s.Principal(credential).Allowed(right)
 }
 
 // mayEnter reports whether a key has the invitation for the right Join or Login, or has spent one.
-func (s *State) mayEnter(c *logv1.Credential, invitation logv1.TokenKind, right access.Right) bool {
-	if c.GetKey() == "" {
+func (s *State) mayEnter(credential *logv1.Credential, invitation logv1.TokenKind, right access.Right) bool {
+	if credential.GetKey() == "" {
 		return false
 	}
 	if right == access.Login {
-		return invitation == logv1.TokenKind_TOKEN_KIND_USER || ownerOf[logv1.User](s, c.Key) != nil
+		return invitation == logv1.TokenKind_TOKEN_KIND_USER || ownerOf[logv1.User](s, credential.Key) != nil
 	}
-	return c.LocalUser == "" && (invitation == logv1.TokenKind_TOKEN_KIND_NODE || s.Member(c.Key) != nil)
+
+	// A local user has the key of its node in the credential, but can't join as that node.
+	if credential.LocalUser != "" {
+		return false
+	}
+	return invitation == logv1.TokenKind_TOKEN_KIND_NODE || s.Member(credential.Key) != nil
 }
 
 // Allowed returns nil if the principal has a right, and otherwise the reason.
 func (p Principal) Allowed(right access.Right) *logv1.Error {
 	const denied = logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
-	switch {
-	case p.Name == "":
+	if p.Name == "" {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.CallerUnknown)
-	case right == access.Known, right == access.AsNode && p.Node != nil, right == access.AsServer && IsServer(p.Node):
+	}
+
+	// These rights depend on who the caller is, and not on its role.
+	switch {
+	case right == access.Known:
 		return nil
-	case right.Role() == logv1.Role_ROLE_UNSPECIFIED:
+	case right == access.AsNode && p.Node != nil:
+		return nil
+	case right == access.AsServer && IsServer(p.Node):
+		return nil
+	}
+
+	required := right.Role()
+	if required == logv1.Role_ROLE_UNSPECIFIED { // no role has this right
 		return text.Error(denied, "", text.NodesOnly, p.Name, string(right))
-	case p.Role < right.Role():
-		return text.Error(denied, "", text.RoleTooLow, p.Name, record.DescribeRole(p.Role), string(right), record.DescribeRole(right.Role()))
+	}
+	if p.Role < required {
+		return text.Error(denied, "", text.RoleTooLow, p.Name, record.DescribeRole(p.Role), string(right), record.DescribeRole(required))
 	}
 	return nil
 }
@@ -139,30 +170,34 @@ func (p Principal) Allowed(right access.Right) *logv1.Error {
 // AllowedCommand is Allowed for the right that a command requires. A command without a
 // credential is a server's own: the API sets one for each request.
 func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
-	c := cmd.GetCredential()
-	if c == nil {
+	credential := cmd.GetCredential()
+	if credential == nil {
 		return nil
 	}
-	if s.isSuspended(c) {
+	if s.isSuspended(credential) {
 		return errSuspended()
 	}
+
 	if op := cmd.GetReadmit(); op != nil {
-		if err := s.allowedReadmit(c, op); err != nil {
+		if err := s.allowedReadmit(credential, op); err != nil {
 			return err
 		}
 	}
 
 	// Only an admin may act in the session of another principal.
 	for _, id := range []uint64{cmd.Session, cmd.GetSessionOp().GetId()} {
-		if session := s.Session(id); session != nil && session.Owner != cmd.Principal {
-			if err := s.Allowed(c, access.Administer); err != nil {
-				return err
-			}
+		session := s.Session(id)
+		if session == nil || session.Owner == cmd.Principal {
+			continue
+		}
+		if err := s.Allowed(credential, access.Administer); err != nil {
+			return err
 		}
 	}
 
-	if s.Principal(c).Role == logv1.Role_ROLE_ADMIN {
-		return s.Allowed(c, access.RightForAdmin(s, cmd))
+	// The affected VMs can only add a right that each admin has, so they are not looked up for an admin.
+	if s.Principal(credential).Role == logv1.Role_ROLE_ADMIN {
+		return s.Allowed(credential, access.RightForAdmin(s, cmd))
 	}
-	return s.Allowed(c, access.RightFor(s, cmd))
+	return s.Allowed(credential, access.RightFor(s, cmd))
 }

@@ -12,49 +12,56 @@ import (
 // admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
 // operation that lets a VM run again must call it. The caller stores the modified vm, and adds its placement to the host.
 func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
-	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if !vm.Deallocated {
 		return nil
 	}
-
 	vm.Deallocated = false
-	if resp := s.attachInterfaces(vm, caller); resp != nil {
-		return resp
+
+	// While the VM was deallocated, other VMs may have taken its ports or volumes, or changed the number of copies.
+	if refusal := s.attachInterfaces(vm, caller); refusal != nil {
+		return refusal
 	}
-	for _, h := range vm.Volumes {
-		if by := s.blockingUser(h.Uid, vm, h.ReadOnly); by != "" {
-			return refuse(code, text.VolumeWritten, by, h.Volume)
+	for _, hold := range vm.Volumes {
+		if user := s.blockingUser(hold.Uid, vm, hold.ReadOnly); user != "" {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeWritten, user, hold.Volume)
 		}
 	}
-	if _, resp := s.planStartCopies(vm); resp != nil {
-		return resp
+	if _, refusal := s.planStartCopies(vm); refusal != nil {
+		return refusal
 	}
 
-	p := vm.Placement
-	if p == nil {
+	if vm.Placement == nil { // the scheduler checks the resources when it chooses a host
 		return nil
 	}
+	return s.reallocatePlacement(vm)
+}
 
-	// An update may fall back to the stored spec, so the host needs room for the larger of both.
-	host := placement.HostOf(s.Node(p.NodeId), s.vcpuOvercommit())
+// reallocatePlacement writes the resources that a starting VM needs into its placement, or refuses the start if
+// its host lacks them.
+func (s *State) reallocatePlacement(vm *logv1.VM) *logv1.Response {
+	placed := vm.Placement
+	host := placement.HostOf(s.Node(placed.NodeId), s.vcpuOvercommit())
+
+	// The caller may have given vm a new spec, while the state still has the previous one. An update may fall
+	// back to that spec, so the host needs enough for the larger of both.
 	need := s.vmNeed(vm)
-	stored := s.VM(vm.Name) // without the caller's changes
-	storedNeed := s.vmNeed(stored)
-	need.MilliCPU = max(need.MilliCPU, storedNeed.MilliCPU)
-	need.MemoryMiB = max(need.MemoryMiB, storedNeed.MemoryMiB)
+	previousNeed := s.vmNeed(s.VM(vm.Name))
+	need.MilliCPU = max(need.MilliCPU, previousNeed.MilliCPU)
+	need.MemoryMiB = max(need.MemoryMiB, previousNeed.MemoryMiB)
 
 	// The placement has kept its disk space, so only the additional space must be free.
-	diskMiB := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib)
-	need.DiskMiB = diskMiB - p.DiskMib + s.idleMiB(vm)
+	diskMiB := max(s.specNeed(vm.Spec).DiskMiB, placed.DiskMib)
+	need.DiskMiB = diskMiB - placed.DiskMib + s.idleMiB(vm)
+
 	s.fillTakenPorts(host, need, vm.Uid)
-	if why := record.Shortage(host, need, s.placedOn(p.NodeId), s.Volume); why != nil {
-		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
+	if shortages := record.Shortage(host, need, s.placedOn(placed.NodeId), s.Volume); shortages != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StartDoesNotFit, placed.Node, vm.Name, strings.Join(shortages, ", "))
 	}
 
-	p.Vcpus = uint32(need.MilliCPU / 1000)
-	p.MemoryMib = need.MemoryMiB
-	p.DiskMib = diskMiB
-	p.Ports = record.HostPorts(vm.Spec)
+	placed.Vcpus = uint32(need.MilliCPU / 1000)
+	placed.MemoryMib = need.MemoryMiB
+	placed.DiskMib = diskMiB
+	placed.Ports = record.HostPorts(vm.Spec)
 	return nil
 }
 
@@ -70,7 +77,8 @@ func (s *State) reaccount(vm *logv1.VM) *logv1.Node {
 
 // blockingUser describes a VM that keeps vm from having a volume, or returns "".
 func (s *State) blockingUser(volumeUID string, vm *logv1.VM, readOnly bool) string {
-	return s.describeUser(volumeUID, func(o *logv1.VM, reads bool) bool {
-		return record.BlocksVolume(o, vm, readOnly && reads, record.IsMigrating(o))
+	return s.describeUser(volumeUID, func(other *logv1.VM, otherReadOnly bool) bool {
+		bothRead := readOnly && otherReadOnly
+		return record.BlocksVolume(other, vm, bothRead, record.IsMigrating(other))
 	})
 }

@@ -19,11 +19,11 @@ func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
 	}
 
 	// Frozen states share the old record, so each entry modifies its own copy.
-	m := logv1.Shallow(s.meta)
-	m.Applied = index
-	m.AppliedTerm = term
-	m.LoggedTime = max(m.LoggedTime, cmd.GetLoggedTime())
-	s.meta = m
+	meta := logv1.Shallow(s.meta)
+	meta.Applied = index
+	meta.AppliedTerm = term
+	meta.LoggedTime = max(meta.LoggedTime, cmd.GetLoggedTime())
+	s.meta = meta
 
 	tx := &tx{State: s, index: index, term: term, cmd: cmd}
 	resp := tx.applyCommand()
@@ -31,11 +31,13 @@ func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
 	return resp
 }
 
+// applyCommand executes the entry's command at most once, and returns its response.
 func (tx *tx) applyCommand() *logv1.Response {
 	if tx.cmd == nil {
 		return nil
 	}
 
+	// A retried request can be in the log more than once. Only its first entry is executed.
 	tx.expireAnswers()
 	if resp := tx.recallAnswer(tx.cmd); resp != nil {
 		return resp
@@ -49,20 +51,28 @@ func (tx *tx) applyCommand() *logv1.Response {
 	tx.recordUserChange(resp)
 	resp.Revision = tx.index
 
-	// The work that the operation has enabled belongs to the same entry. A step of a drain may touch volumes again.
-	tx.placePending()
-	tx.repairCopies()
-	tx.advanceDrains()
-	tx.repairCopies()
-	tx.settleReservations()
-	if tx.holdersChanged {
-		tx.placeFloatingAddresses()
-	}
-
+	tx.applyConsequences()
 	tx.rememberAnswer(tx.cmd, resp)
 	return resp
 }
 
+// applyConsequences does the work that the operation has enabled, in the same entry.
+func (tx *tx) applyConsequences() {
+	// Unplaced VMs get capacity before the drains, because they are down while the drained VMs still run.
+	tx.placePending()
+	tx.repairCopies()
+
+	// A step of a drain may touch volumes again.
+	tx.advanceDrains()
+	tx.repairCopies()
+
+	tx.settleReservations()
+	if tx.holdersChanged {
+		tx.placeFloatingAddresses()
+	}
+}
+
+// initCluster gives a new cluster its identity, its settings, the default network and the first node.
 func (tx *tx) initCluster(op *logv1.InitOp) *logv1.Response {
 	if tx.meta.ClusterId != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.Initialised)
@@ -79,7 +89,9 @@ func (tx *tx) initCluster(op *logv1.InitOp) *logv1.Response {
 	if resp := tx.createNetwork(defaultNetwork); resp.Error != nil {
 		return resp
 	}
-	return tx.trustFounder(tx.addNode(op.Node))
+
+	added := tx.addNode(op.Node)
+	return tx.trustFounder(added)
 }
 
 func refuse(code logv1.ErrorCode, t *text.Template, args ...any) *logv1.Response {

@@ -2,7 +2,7 @@ package cluster
 
 import (
 	"bufio"
-	"cmp"
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -31,24 +31,35 @@ var ErrBackup = errors.New("this is not a complete backup")
 // writeBackupFile writes a backup. records calls its argument for each of header.Records records.
 func writeBackupFile(to io.Writer, header *logv1.BackupHeader, records func(func(key string, value []byte))) error {
 	sum := sha256.New()
-	w := bufio.NewWriter(io.MultiWriter(to, sum))
-	_, _ = w.WriteString(BackupMagic) // Flush returns the first error
-	err := writeDelimited(w, header)
-	records(func(key string, value []byte) {
-		if err == nil {
-			err = writeDelimited(w, &logv1.Record{Key: []byte(key), Value: value})
-		}
-	})
-	if err := cmp.Or(err, w.Flush()); err != nil {
+	summed := bufio.NewWriter(io.MultiWriter(to, sum))
+	if _, err := summed.WriteString(BackupMagic); err != nil {
+		return err
+	}
+	if err := writeDelimited(summed, header); err != nil {
 		return err
 	}
 
-	_, err = to.Write(sum.Sum(nil))
+	// The callback can't stop records, so it skips those after the first error.
+	var recordErr error
+	records(func(key string, value []byte) {
+		if recordErr == nil {
+			recordErr = writeDelimited(summed, &logv1.Record{Key: []byte(key), Value: value})
+		}
+	})
+	if recordErr != nil {
+		return recordErr
+	}
+
+	if err := summed.Flush(); err != nil {
+		return err
+	}
+	_, err := to.Write(sum.Sum(nil))
 	return err
 }
 
 func writeDelimited(w io.Writer, m proto.Message) error {
-	_, err := protodelim.MarshalOptions{MarshalOptions: proto.MarshalOptions{Deterministic: true}}.MarshalTo(w, m)
+	options := protodelim.MarshalOptions{MarshalOptions: proto.MarshalOptions{Deterministic: true}}
+	_, err := options.MarshalTo(w, m)
 	return err
 }
 
@@ -58,38 +69,43 @@ const maxRecordBytes = 64 << 20
 // readBackupFile reads a backup, and passes its records to load. Missing, modified or trailing data is an error that
 // wraps ErrBackup, and takes precedence over the error of load.
 func readBackupFile(from io.Reader, load func(records func(yield func(key, value []byte) bool)) error) (*logv1.BackupHeader, error) {
-	r := NewSummedReader(from)
-	if !r.Begins(BackupMagic) {
+	file := NewSummedReader(from)
+	if !file.Begins(BackupMagic) {
 		return nil, fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
 	}
-	h := &logv1.BackupHeader{}
-	if err := r.Message(h, maxRecordBytes); err != nil {
+	header := &logv1.BackupHeader{}
+	if err := file.Message(header, maxRecordBytes); err != nil {
 		return nil, fmt.Errorf("%w: decode the header: %w", ErrBackup, err)
 	}
 
 	var decodeErr error
-	read := uint64(0)
 	loadErr := load(func(yield func(key, value []byte) bool) {
-		// The checksum needs all records, even after one that load rejects.
-		for loading := true; read < h.Records; read++ {
-			rec := &logv1.Record{}
-			decodeErr = r.Message(rec, maxRecordBytes)
-			if decodeErr != nil {
-				return
-			}
-			if loading {
-				loading = yield(rec.Key, rec.Value)
-			}
-		}
+		decodeErr = readBackupRecords(file, header.Records, yield)
 	})
 	if decodeErr != nil {
-		return nil, fmt.Errorf("%w: decode record %d of %d: %w", ErrBackup, read+1, h.Records, decodeErr)
+		return nil, decodeErr
 	}
 
-	if !r.Ends() {
+	if !file.Ends() {
 		return nil, fmt.Errorf("%w: the checksum does not match the content", ErrBackup)
 	}
-	return h, loadErr
+	return header, loadErr
+}
+
+// readBackupRecords reads count records, and passes them to yield until that returns false. The remaining
+// records are still read, because the checksum covers them.
+func readBackupRecords(file *SummedReader, count uint64, yield func(key, value []byte) bool) error {
+	wantsMore := true
+	for i := range count {
+		next := &logv1.Record{}
+		if err := file.Message(next, maxRecordBytes); err != nil {
+			return fmt.Errorf("%w: decode record %d of %d: %w", ErrBackup, i+1, count, err)
+		}
+		if wantsMore {
+			wantsMore = yield(next.Key, next.Value)
+		}
+	}
+	return nil
 }
 
 // SummedReader reads a file of length-delimited messages that ends with the SHA-256 of all preceding
@@ -101,7 +117,7 @@ type SummedReader struct {
 
 // NewSummedReader returns a SummedReader for r, which must be at the start of the file.
 func NewSummedReader(r io.Reader) *SummedReader {
-	return &SummedReader{bufio.NewReader(r), sha256.New()}
+	return &SummedReader{r: bufio.NewReader(r), sum: sha256.New()}
 }
 
 func (s *SummedReader) Read(p []byte) (int, error) {
@@ -138,7 +154,9 @@ func (s *SummedReader) Message(m proto.Message, most int64) error {
 // Ends reports whether the rest of the file is exactly the correct checksum.
 func (s *SummedReader) Ends() bool {
 	want := s.sum.Sum(nil)
-	got := make([]byte, len(want)+1) // the extra byte detects trailing data
+
+	// The extra byte detects trailing data. So a good file ends the read with an error, and only the length counts.
+	got := make([]byte, len(want)+1)
 	n, _ := io.ReadFull(s.r, got)
-	return n == len(want) && string(got[:n]) == string(want)
+	return bytes.Equal(got[:n], want)
 }

@@ -15,19 +15,19 @@ import (
 //   - the state and allocated resources of a host
 
 func copyVM(vm *logv1.VM) *logv1.VM {
-	c := logv1.Shallow(vm)
-	c.Runner = clone(vm.Runner)
-	c.Placement = logv1.Shallow(vm.Placement)
-	return c
+	copied := logv1.Shallow(vm)
+	copied.Runner = clone(vm.Runner)
+	copied.Placement = logv1.Shallow(vm.Placement)
+	return copied
 }
 
 func copyNode(n *logv1.Node) *logv1.Node {
-	c := logv1.Shallow(n)
-	c.Host = logv1.Shallow(n.Host)
-	if c.Host != nil {
-		c.Host.Allocated = clone(c.Host.Allocated)
+	copied := logv1.Shallow(n)
+	copied.Host = logv1.Shallow(n.Host)
+	if copied.Host != nil {
+		copied.Host.Allocated = clone(copied.Host.Allocated)
 	}
-	return c
+	return copied
 }
 
 // clone returns a deep copy of m.

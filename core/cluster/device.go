@@ -17,60 +17,66 @@ import (
 func deviceKey(node uint64, address string) string { return sortKey(node) + address }
 
 // freeDevices returns a node's devices of the given kind that no VM holds.
-func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
-	all := n.GetHost().GetFacts().GetDevices()
-	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
-		isDuplicate := i > 0 && all[i-1].Address == d.Address
-		if !record.IsDeviceOfKind(d, kind) || isDuplicate {
+func (s *State) freeDevices(node *logv1.Node, kind string) (free []*logv1.Device) {
+	// The list is the host's own report, so it may be too long, or repeat an address.
+	offered := node.GetHost().GetFacts().GetDevices()
+	offered = offered[:min(len(offered), vmspec.MaxDevices)]
+
+	for i, device := range offered {
+		isDuplicate := i > 0 && offered[i-1].Address == device.Address
+		if isDuplicate || !record.IsDeviceOfKind(device, kind) {
 			continue
 		}
-		if _, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address)); taken {
+		if _, isTaken := s.idx.DeviceOwners.Get(deviceKey(node.Id, device.Address)); isTaken {
 			continue
 		}
-		list = append(list, d)
+		free = append(free, device)
 	}
-	return list
+	return free
 }
 
-// countDevices sets h.Devices to the number of available devices of each kind in n. Devices that the
-// VM uid holds on h count as available.
-func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
-	h.Devices = nil
-	if len(n.Devices) == 0 {
+// countDevices sets host.Devices to the number of available devices of each kind in need. Devices that the
+// VM with the uid holds on the host count as available.
+func (s *State) countDevices(host *schedule.Host, need schedule.Need, uid string) {
+	host.Devices = nil
+	if len(need.Devices) == 0 {
 		return
 	}
 
-	h.Devices = map[string]int{}
-	p := s.VMByUID(uid).GetPlacement()
-	for _, d := range n.Devices {
-		h.Devices[d.Kind] = len(s.freeDevices(s.Node(h.ID), d.Kind))
-		if p.GetNodeId() == h.ID {
-			h.Devices[d.Kind] += len(record.DevicesOfKind(p.GetDevices(), d.Kind))
+	host.Devices = map[string]int{}
+	placed := s.VMByUID(uid).GetPlacement()
+	for _, wanted := range need.Devices {
+		available := len(s.freeDevices(s.Node(host.ID), wanted.Kind))
+		if placed.GetNodeId() == host.ID {
+			available += len(record.DevicesOfKind(placed.GetDevices(), wanted.Kind))
 		}
+		host.Devices[wanted.Kind] = available
 	}
 }
 
-// allocateDevices returns the devices for a VM on node n, preferring those that it has already.
-// Surplus devices in has stay at the end of the list.
-func (s *State) allocateDevices(spec *blixardv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
-	for _, d := range record.NeededDevices(spec) {
-		usable := append(record.DevicesOfKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
-		list = append(list, usable[:min(d.Count, len(usable))]...)
+// allocateDevices returns the devices for a VM on a node, preferring those that it holds already.
+func (s *State) allocateDevices(spec *blixardv1.VMSpec, node *logv1.Node, held []*logv1.Device) (allocated []*logv1.Device) {
+	for _, wanted := range record.NeededDevices(spec) {
+		usable := append(record.DevicesOfKind(held, wanted.Kind), s.freeDevices(node, wanted.Kind)...)
+		count := min(wanted.Count, len(usable))
+		allocated = append(allocated, usable[:count]...)
 	}
-	for _, d := range has {
-		if !slices.Contains(list, d) {
-			list = append(list, d)
+
+	// Surplus devices stay reserved at the end of the list, because an instance with an older spec may still use them.
+	for _, device := range held {
+		if !slices.Contains(allocated, device) {
+			allocated = append(allocated, device)
 		}
 	}
-	return list
+	return allocated
 }
 
-// reindexDevices updates deviceOwners when a VM changes from o to n.
-func (s *State) reindexDevices(o, n *logv1.VM) {
-	for _, d := range o.GetPlacement().GetDevices() {
-		s.idx.DeviceOwners.Delete(deviceKey(o.Placement.NodeId, d.Address))
+// reindexDevices updates the index DeviceOwners when a VM changes from old to next. Either may be nil.
+func (s *State) reindexDevices(old, next *logv1.VM) {
+	for _, device := range old.GetPlacement().GetDevices() {
+		s.idx.DeviceOwners.Delete(deviceKey(old.Placement.NodeId, device.Address))
 	}
-	for _, d := range n.GetPlacement().GetDevices() {
-		s.idx.DeviceOwners.Set(deviceKey(n.Placement.NodeId, d.Address), n.Uid)
+	for _, device := range next.GetPlacement().GetDevices() {
+		s.idx.DeviceOwners.Set(deviceKey(next.Placement.NodeId, device.Address), next.Uid)
 	}
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -33,17 +32,22 @@ func (tx *tx) checkCommand() *logv1.Response {
 	if tx.meta.ClusterId == "" && tx.cmd.GetInit() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotInitialised)
 	}
-	if resp := tx.checkRequestID(); resp != nil {
-		return resp
+	if refusal := tx.checkRequestID(); refusal != nil {
+		return refusal
 	}
+
+	// The caller's rights and sessions are checked here, because it may have lost them since the command was proposed.
 	if err := tx.AllowedCommand(tx.cmd); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := cmp.Or(tx.checkSession(tx.cmd.GetSession()), tx.checkSession(tx.cmd.GetIfSession())); resp != nil {
-		return resp
+	for _, session := range []uint64{tx.cmd.GetSession(), tx.cmd.GetIfSession()} {
+		if refusal := tx.checkSession(session); refusal != nil {
+			return refusal
+		}
 	}
-	if resp := tx.checkPreconditions(tx.cmd); resp != nil {
-		return resp
+
+	if refusal := tx.checkPreconditions(tx.cmd); refusal != nil {
+		return refusal
 	}
 	if err := tx.CheckQuota(tx.cmd); err != nil {
 		return &logv1.Response{Error: err}
@@ -75,6 +79,7 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_Switch:
 		return tx.switchOver(op.Switch), true
 	case *logv1.Command_Place:
+		// Each entry ends by placing VMs and advancing drains, so a plain PlaceOp has nothing else to do.
 		if op.Place.GetReplan() {
 			tx.replan()
 		}
@@ -144,7 +149,8 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 		return tx.verifyVolume(op.VerifyVolume), true
 	case *logv1.Command_RepairVolume:
 		return tx.repairVolume(op.RepairVolume), true
-	case *logv1.Command_RepairCopies: // repairCopies does the work later, as for all touched volumes
+	case *logv1.Command_RepairCopies:
+		// Each entry ends with repairCopies for the touched volumes, so touching them is all that this op does.
 		tx.touchedVolumes = slices.Clone(op.RepairCopies.GetVolumes())
 		return nil, true
 	case *logv1.Command_GrowVolume:

@@ -14,6 +14,24 @@
 // State has the queries. The methods that change it belong to the type tx, which holds the state and
 // the entry that is being applied. A new operation is a method of tx, and a case in dispatch.go.
 //
+// # One entry
+//
+// Apply takes the same steps for each command:
+//
+//  1. A repeated request gets its stored response, and is not executed again (dedupe.go).
+//  2. The checks that all operations share may refuse it, such as rights and quotas (dispatch.go).
+//  3. The operation runs. There is no rollback, so it checks everything before its first write. A
+//     refusal is an ordinary response with an error.
+//  4. The consequences follow in the same entry: waiting VMs are placed, the copies of volumes are
+//     repaired, and drains advance. Writing a record notes which of these it may have enabled.
+//  5. The response is stored under the request's id.
+//
+// Step 4 does a bounded amount of work. The leader proposes further entries for the rest, and for
+// steps that only the passing of time makes due.
+//
+// Apply never contacts a host. The state describes what each host should run ([State.Assignments]),
+// the host reconciles, and its reports return as log entries (report.go).
+//
 // # Never two instances
 //
 // An instance is identified by (uid, incarnation, attempt). From the entry that places it, an
@@ -34,5 +52,5 @@
 // apply.go applies an entry, dispatch.go selects its operation, and tx.go writes records. state.go
 // holds the table, and index.go maintains the indexes. Most other files have the operations and the
 // queries of one subject, such as vm.go, placement.go or volume.go. explain.go explains placements.
-// Package vmspec validates specs.
+// copy.go describes how to change an immutable record. Package vmspec validates specs.
 package cluster

@@ -279,7 +279,7 @@ func (n *Node) handleMessage(in Receive) {
 	case *logv1.Envelope_Directory:
 		if n.server != nil {
 			n.server.handleDirectory(body.Directory)
-		} else {
+		} else { // every node is a server or a host
 			n.host.handleDirectory(body.Directory)
 		}
 	case *logv1.Envelope_Grant:

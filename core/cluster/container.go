@@ -45,10 +45,11 @@ func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (
 	imageFile := &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}
 	resolved := vmspec.WithImage(spec, imageFile, image.Container, kernel)
 
-	// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
 	if old != nil {
 		change := record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
-		change.Update(resolved)
+		change.Update(resolved) // sets the writable layers in resolved
+
+		// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
 		paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)
 		unused := change.KeepVolumes(resolved, paths, op.DetachPaths, s.Volume)
 		if unused != nil {

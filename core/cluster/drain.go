@@ -285,7 +285,8 @@ func (tx *tx) drainNode(node *logv1.Node, capacity *room) {
 
 	hasWaitingVMs := false
 	for _, vm := range placed {
-		current := tx.VM(vm.Name) // cancelArrival may have stored a newer record
+		// vm is out of date if cancelArrival changed it. But then its step is MOVING, and no case uses it.
+		current := tx.VM(vm.Name)
 		switch tx.drainStep(node, current, node.Drain.StopLocal) {
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
 			if tx.awaitsReplica(vm) {

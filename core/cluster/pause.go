@@ -30,8 +30,10 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 	// A session resumes the VM when it ends. A user's pause must outlast that, so it takes the pause over.
 	// Another session can't, because either could resume the VM while the other needs the pause.
 	session := tx.cmd.GetSession()
-	if op.Paused && vm.PauseSession != 0 {
-		if session == 0 {
+	isFromUser := session == 0
+	isPausedBySession := vm.PauseSession != 0
+	if op.Paused && isPausedBySession {
+		if isFromUser {
 			vm = copyVM(vm)
 			vm.PauseSession = 0
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -55,7 +57,7 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 	}
 
 	vm = copyVM(vm)
-	if op.Paused && session != 0 {
+	if op.Paused && !isFromUser {
 		vm.PauseSession = session
 		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid})
 	}

@@ -48,7 +48,7 @@ func (s *State) generationOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) (*logv1.G
 
 		next := vmspec.WithPoliciesAndSizes(generation, vm)
 		imageChange := record.ImageChange{Old: vm, History: history, Meta: s.meta}
-		imageChange.Revert(next.Spec, savedLayer)
+		imageChange.Revert(next.Spec, savedLayer) // sets the writable layers in next.Spec
 		return next, nil
 	}
 	return nil, refuse(code, text.SnapshotOfOtherSpec, vm.Name, snapshot.Name)

@@ -23,6 +23,8 @@ const (
 	maxReferences         = 64
 	maxKeptWritableLayers = 8
 	maxStopSignal         = 20
+	maxImageVolumes       = 64
+	maxConfigValue        = 1024 // bytes of an image's architecture, working directory, user or stop signal
 )
 
 // ImageReference returns the name under which the cluster stores an image: nginx, nginx:latest
@@ -77,12 +79,12 @@ func ValidateContainer(field string, config *logv1.ContainerConfig) *logv1.Error
 	}
 
 	for _, value := range []string{config.GetArchitecture(), config.GetWorkingDir(), config.GetUser(), config.GetStopSignal()} {
-		if len(value) > maxHostPath || !consistsOf(value, nonControlRune) {
+		if len(value) > maxConfigValue || !consistsOf(value, nonControlRune) {
 			return text.Invalid(field, text.WordInvalid, value)
 		}
 	}
-	if n := len(config.GetVolumes()); n > maxLabels {
-		return text.Invalid(field+".volumes", text.TooMany, n, maxLabels)
+	if n := len(config.GetVolumes()); n > maxImageVolumes {
+		return text.Invalid(field+".volumes", text.TooMany, n, maxImageVolumes)
 	}
 
 	if health := config.GetHealth(); health != nil {

@@ -13,6 +13,7 @@ import (
 
 const (
 	maxGuestOptions = 64      // entries of each list
+	maxGuestValue   = 1024    // bytes of an entry
 	maxHostname     = 64      // the limit of Linux
 	maxPids         = 1 << 22 // the limit of Linux
 	// minProgramMiB is the least memory of a container image's program, as in Docker.
@@ -77,7 +78,7 @@ func checkGuestOptions(field string, options *blixardv1.GuestOptions) *logv1.Err
 			return text.Invalid(field+"."+list.field, text.TooMany, n, maxGuestOptions)
 		}
 		for i, value := range list.values {
-			if len(value) > maxHostPath || !list.isValid(value) {
+			if len(value) > maxGuestValue || !list.isValid(value) {
 				return text.Invalid(fmt.Sprintf("%s.%s[%d]", field, list.field, i), list.refusal, value)
 			}
 		}

@@ -153,7 +153,8 @@ func configOf(m *blixardv1.MicrovmConfig) Config {
 	hypervisor := strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")
 	hypervisor = strings.ToLower(strings.ReplaceAll(hypervisor, "_", "-"))
 
-	nonNil := func(list []string) []string { return append([]string{}, list...) } // nil would be null in JSON
+	// A nil list would be null in JSON. Volumes may stay nil, because it is omitted when empty.
+	nonNil := func(list []string) []string { return append([]string{}, list...) }
 	config := Config{
 		Hypervisor:        hypervisor,
 		VCPUs:             m.Vcpus,

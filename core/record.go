@@ -31,32 +31,44 @@ type inputRecord struct {
 	Flag       bool               `json:",omitempty"` // ok, inventory, cancel
 }
 
+// The values of inputRecord.Kind. Recordings contain them, so they never change.
+const (
+	kindTick         = "Tick"
+	kindReceive      = "Receive"
+	kindPeerLost     = "PeerLost"
+	kindSnapshotSent = "SnapshotSent"
+	kindShutdown     = "Shutdown"
+	kindWrote        = "Wrote"
+	kindObserved     = "Observed"
+	kindRequest      = "Request"
+)
+
 // Encode returns an input and its time as one line of JSON.
 func Encode(at Time, in Input) ([]byte, error) {
 	r := inputRecord{Boot: at.Boot, Wall: at.Wall}
 	switch in := in.(type) {
 	case Tick:
-		r.Kind = "Tick"
+		r.Kind = kindTick
 	case Receive:
-		r.Kind = "Receive"
+		r.Kind = kindReceive
 		envelope := Message{Envelope: logv1.Clone(in.Envelope), Raft: in.Raft}.Pack()
 		r.Message = encodeMessage(envelope)
 		r.Sender = in.Sender
 	case PeerLost:
-		r.Kind = "PeerLost"
+		r.Kind = kindPeerLost
 		r.Number = in.Peer
 	case SnapshotSent:
-		r.Kind = "SnapshotSent"
+		r.Kind = kindSnapshotSent
 		r.Number = in.To
 		r.Flag = in.OK
 	case Shutdown:
-		r.Kind = "Shutdown"
+		r.Kind = kindShutdown
 		r.Flag = in.Cancel
 	case Wrote:
-		r.Kind = "Wrote"
+		r.Kind = kindWrote
 		r.Number = in.Seq
 	case Observed:
-		r.Kind = "Observed"
+		r.Kind = kindObserved
 		r.Flag = in.Inventory
 		r.Number = in.Lapsed
 		r.Reports = in.Reports
@@ -74,7 +86,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 			r.Message = encodeOptional(in.Facts)
 		}
 	case Request:
-		r.Kind = "Request"
+		r.Kind = kindRequest
 		if in.Command != nil {
 			r.Message = encodeOptional(in.Command)
 		}
@@ -110,21 +122,21 @@ func Decode(line []byte) (Time, Input, error) {
 
 func (r *inputRecord) toInput() (Input, error) {
 	switch r.Kind {
-	case "Tick":
+	case kindTick:
 		return Tick{}, nil
-	case "Receive":
+	case kindReceive:
 		return r.toReceive()
-	case "PeerLost":
+	case kindPeerLost:
 		return PeerLost{Peer: r.Number}, nil
-	case "SnapshotSent":
+	case kindSnapshotSent:
 		return SnapshotSent{To: r.Number, OK: r.Flag}, nil
-	case "Shutdown":
+	case kindShutdown:
 		return Shutdown{Cancel: r.Flag}, nil
-	case "Wrote":
+	case kindWrote:
 		return Wrote{Seq: r.Number}, nil
-	case "Observed":
+	case kindObserved:
 		return r.toObserved()
-	case "Request":
+	case kindRequest:
 		return r.toRequest()
 	}
 	return nil, fmt.Errorf("%q is not a kind of input", r.Kind)

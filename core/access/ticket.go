@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // This file decides which requests a host may make to another node, and whether a ticket for one is valid.
@@ -33,12 +34,11 @@ type LeaderTime struct {
 
 // CheckTicket returns nil if a ticket permits a use, and otherwise the reason. The caller verifies the signature.
 func CheckTicket(ticket *logv1.Ticket, use Use, now LeaderTime) *logv1.Error {
-
 	permitted := Use{Holder: ticket.Holder.GetKey(), Target: ticket.TargetKey, Purpose: ticket.Purpose, Object: ticket.Object}
 	if use != permitted {
 		return &logv1.Error{
 			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
-			Reason:  "TicketForOtherUse",
+			Reason:  string(vocab.ErrorTicketForOtherUse),
 			Message: "the ticket is for another holder, host, purpose or object",
 		}
 	}
@@ -56,7 +56,7 @@ func CheckTicket(ticket *logv1.Ticket, use Use, now LeaderTime) *logv1.Error {
 
 	return &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
-		Reason:  "TicketExpired",
+		Reason:  string(vocab.ErrorTicketExpired),
 		Message: "the ticket has expired, or the host has no contact with the leader that issued it",
 		Advice:  "try again",
 	}

@@ -228,7 +228,7 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 		}
 
 		if !vm.Deleting && !record.HasFinished(vm) {
-			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "HostReturned", text.NewEpochUnreported.With())
+			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.HostReturned, text.NewEpochUnreported.With())
 		}
 		tx.putAssignment(vm, nil)
 	}

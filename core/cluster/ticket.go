@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
@@ -16,7 +17,7 @@ func (s *State) AllowedUse(use access.Use) *logv1.Error {
 	if holder == nil || target == nil {
 		return &logv1.Error{
 			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
-			Reason:  "UseOutsideCluster",
+			Reason:  string(vocab.ErrorUseOutsideCluster),
 			Message: "one of the two nodes is not a member of the cluster",
 			Advice:  "'blixard node list' shows the members",
 		}
@@ -31,7 +32,7 @@ func (s *State) AllowedUse(use access.Use) *logv1.Error {
 	purpose := strings.ToLower(strings.TrimPrefix(use.Purpose.String(), "PURPOSE_"))
 	return &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
-		Reason:  "UseNotNeeded",
+		Reason:  string(vocab.ErrorUseNotNeeded),
 		Message: fmt.Sprintf("no VM of %s needs the %s %.200s at %s", holder.Name, purpose, object, target.Name),
 	}
 }

@@ -29,3 +29,11 @@ const (
 	ErrorNoQuorum           ErrorReason = "NoQuorum"           // the servers have no quorum; the request may have been executed
 	ErrorShuttingDown       ErrorReason = "ShuttingDown"       // the server stops
 )
+
+// The reasons why a node refuses a request of another node. Package core/access has the rules.
+const (
+	ErrorUseOutsideCluster ErrorReason = "UseOutsideCluster" // one of the two nodes is not a member
+	ErrorUseNotNeeded      ErrorReason = "UseNotNeeded"      // the orders of the host don't require the request
+	ErrorTicketForOtherUse ErrorReason = "TicketForOtherUse" // the ticket permits another request
+	ErrorTicketExpired     ErrorReason = "TicketExpired"     // the ticket has expired, or the node can't tell whether it has
+)

@@ -34,6 +34,7 @@ const (
 	HostSilent   VMReason = "HostSilent"   // the host does not respond
 	HostRefused  VMReason = "HostRefused"  // the host has restarted, and its boot gets no lease
 	HostLost     VMReason = "HostLost"     // all leases of the host have expired
+	HostReturned VMReason = "HostReturned" // the host has a new epoch, and has not reported on the VM in it yet
 	HostDrained  VMReason = "HostDrained"  // the VM is stopped, and stays on a host that is being drained
 	HostShutdown VMReason = "HostShutdown" // the VM is stopped for a shutdown of its host
 	NoLease      VMReason = "NoLease"      // the host can't start the VM without a lease

@@ -39,13 +39,20 @@ func (c *explainCmd) printSummary(s *session.Session, summary string) error {
 	fmt.Fprintln(s.Out, output.OneLine(summary))
 	prefix := vmview.Phase(vm) + ": "
 	for _, note := range vmview.StatusNotes(vm) {
-		// Don't recommend the running command, and don't name the phase twice.
-		note = strings.TrimSuffix(note, "; 'blixard vm explain "+c.Name+"' shows the reason")
-		note = strings.TrimPrefix(note, prefix)
+		note = withoutExplainAdvice(note, c.Name)
+		note = strings.TrimPrefix(note, prefix) // don't name the phase twice
 		fmt.Fprintln(s.Out, prefix+output.OneLine(note))
 	}
 	fmt.Fprintln(s.Out)
 	return nil
+}
+
+// withoutExplainAdvice removes the advice to run 'vm explain' from the end of a note, because that command is running.
+// The API has the advice only as part of the sentence.
+func withoutExplainAdvice(note, name string) string {
+	advice := "; 'blixard vm explain " + name + "' shows the reason"
+	note = strings.TrimSuffix(note, advice+"s")
+	return strings.TrimSuffix(note, advice)
 }
 
 func verdictTable(verdicts []*blixardv1.PlacementVerdict) output.Table {

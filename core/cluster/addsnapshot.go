@@ -196,7 +196,7 @@ func (tx *tx) markSnapshotReady(node *logv1.Node, old *logv1.VMSnapshot, image *
 	snapshot.Image = image
 	tx.updateSavedVolumes(snapshot)
 
-	actualMiB := (image.SizeBytes + blixardv1.MiB - 1) / blixardv1.MiB // rounded up
+	actualMiB := vmspec.Mebibytes(image.SizeBytes)
 	tx.accountSnapshot(node, snapshot, -1)
 	snapshot.DiskMib = min(snapshot.DiskMib, actualMiB)
 	tx.accountSnapshot(node, snapshot, +1)

@@ -45,7 +45,7 @@ func (s *State) sourceDiskMiB(disk *blixardv1.Disk) uint64 {
 	source := disk.GetSource()
 	artifact := s.Artifact(source.GetDigest())
 	sizeBytes := max(source.GetSizeBytes(), artifact.GetDiskBytes())
-	return (sizeBytes + blixardv1.MiB - 1) / blixardv1.MiB
+	return vmspec.Mebibytes(sizeBytes)
 }
 
 // addReferences adds sign (+1 or -1) to the reference count of each artifact.

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -180,4 +181,10 @@ func (s *scene) addFile(digit string) *blixardv1.ImageRef {
 	a := fileNamed(digit)
 	s.accept(&logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: s.id("ant")})
 	return a
+}
+
+func TestAbsurdSizeOfAnImageIsNotRoundedToZero(t *testing.T) {
+	s := singleNodeScene(t)
+	disk := &blixardv1.Disk{Source: &blixardv1.ImageRef{SizeBytes: math.MaxUint64}}
+	wantEqual(t, s.sourceDiskMiB(disk), math.MaxUint64/blixardv1.MiB)
 }

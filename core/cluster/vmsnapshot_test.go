@@ -3,6 +3,7 @@ package cluster
 import (
 	"crypto/sha256"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -704,4 +705,15 @@ func TestMissingSnapshotAndShutdownInOneReport(t *testing.T) {
 		Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: []byte(strings.Repeat("k", 32)), Port: 1, Addresses: []string{"192.0.2.1/24"},
 	}})
 	report(&logv1.HostReportOp{SnapshotsKept: s.Revision(), SnapshotsMissing: []string{p.Uid}, Shutdown: &logv1.Shutdown{}})
+}
+
+func TestAbsurdSizeOfASnapshotKeepsItsReservation(t *testing.T) {
+	s := equippedScene(t)
+	s.runVM("web", onHost("ant", snapshotSpec()))
+	ordered := s.orderSnapshot("first", "web")
+
+	result := takenResult(ordered)
+	result.Image.SizeBytes = math.MaxUint64
+	s.reportResults("web", result)
+	wantFields(t, s.Snapshot("first"), fields{"State": snapReady, "DiskMib": ordered.DiskMib})
 }

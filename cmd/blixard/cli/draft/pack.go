@@ -194,7 +194,8 @@ func fileExists(path string) bool {
 func ScratchFile() (*os.File, error) {
 	f, err := os.CreateTemp("", "blixard-")
 	if err != nil {
-		return nil, err
+		// The cause is not wrapped, because callers take fs.ErrNotExist for a missing input.
+		return nil, fmt.Errorf("create a temporary file: %v", err)
 	}
 	_ = os.Remove(f.Name()) // the file is usable even if it keeps its name
 	return f, nil

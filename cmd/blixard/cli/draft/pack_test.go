@@ -1,6 +1,7 @@
 package draft
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -165,5 +166,14 @@ func TestReferencesHaveTheirFields(t *testing.T) {
 	}
 	if want := []protoreflect.FullName{Kernel, Initrd, DiskSource, moduleFile, packedFlake}; !slices.Equal(fields, want) {
 		t.Errorf("got %v, want %v", fields, want)
+	}
+}
+
+// A missing local file means that the name is that of an image. A missing temporary directory does not.
+func TestMissingTemporaryDirectoryIsNoMissingFile(t *testing.T) {
+	t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "none"))
+	_, err := ScratchFile()
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("got %v, want an error that does not count as a missing file", err)
 	}
 }

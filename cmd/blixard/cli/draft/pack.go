@@ -193,9 +193,12 @@ func fileExists(path string) bool {
 // ScratchFile returns an unlinked temporary file.
 func ScratchFile() (*os.File, error) {
 	f, err := os.CreateTemp("", "blixard-")
+	if errors.Is(err, fs.ErrNotExist) {
+		// The cause is not wrapped, because callers would take it for a missing input.
+		return nil, fmt.Errorf("the directory %s does not exist: create it, or change TMPDIR", os.TempDir())
+	}
 	if err != nil {
-		// The cause is not wrapped, because callers take fs.ErrNotExist for a missing input.
-		return nil, fmt.Errorf("create a temporary file: %v", err)
+		return nil, err
 	}
 	_ = os.Remove(f.Name()) // the file is usable even if it keeps its name
 	return f, nil

@@ -24,7 +24,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"cmd/blixard-guest/* cmd/blixard-testguest/* vmm/guest/container/* vmm/guest/pid1/*", "run in guests"},
 	{"vmm/runner/isolate/cgroup/* vmm/nix/keeper.go vmm/shim/shimproc/fork.go vmm/shim/vmdir/cgroup.go", "write to the kernel's control files"},
 	{"vmm/network/kernel/forwarding.go vmm/network/router/routerproc/main.go", "also write to the kernel's control files"},
-	{"vmm/shim/shimproc/jail.go vmm/shim/shimproc/user.go", "create mount points"},
+	{"vmm/shim/shimproc/jail.go vmm/shim/shimproc/mount.go", "create mount points"},
 	{"vmm/guest/agent/secrets.go", "renames a file in a guest's memory"},
 	{"vmm/shim/shimproc/share.go", "renames a socket"},
 	{"vmm/storage/blockserver/process.go", "renames a socket, and names its process"},

@@ -1,9 +1,7 @@
 package network
 
 import (
-	"fmt"
 	"net/netip"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -118,18 +116,23 @@ func IsHeld(f *logv1.FloatingAddress, host *logv1.Node) bool {
 
 // WhyNotHeld returns why an address is neither held nor in use. The result may be a marker of package text.
 func WhyNotHeld(f *logv1.FloatingAddress, host *logv1.Node) string {
-	detail := host.GetHost().GetNetwork().GetDetail()
-	switch {
-	case host == nil:
+	if host == nil {
 		return text.FloatingUnassigned.With(f.Address)
-	case standing(host) <= unresponsive:
-		return host.Name + " has no lease, and no other host can take the address now"
-	case strings.Contains(detail, f.Address+":"):
-		return fmt.Sprintf("%s reports: %s", host.Name, detail)
-	case !f.Verified:
-		return host.Name + " checks whether another machine has the address"
 	}
-	return host.Name + " has not reported yet that it holds the address"
+	if standing(host) <= unresponsive {
+		return host.Name + " has no lease, and no other host can take the address now"
+	}
+
+	why := host.Name + " has not reported yet that it holds the address"
+	if !f.Verified {
+		why = host.Name + " checks whether another machine has the address"
+	}
+
+	// If the host has failed to probe or to take the address, the detail is that error.
+	if detail := host.GetHost().GetNetwork().GetDetail(); detail != "" {
+		why += "; its network reports: " + detail
+	}
+	return why
 }
 
 // recordProbe returns the change after the host of an unverified address has reported the result of its probe.

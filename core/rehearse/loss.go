@@ -383,9 +383,8 @@ func (l *Loss) whyNoData(vm *logv1.VM) Reason {
 	return NoInSyncCopy
 }
 
-// OnlyDirectoryMessage explains the reason OneCopy for a VM with [Loss.HasOnlyDirectory]. The API has no reason of its own for
-// such a VM, so the command line compares the message with this constant to choose its advice.
-const OnlyDirectoryMessage = "the directory of a process is only on its host; with --on-host-loss replace it gets an empty one elsewhere"
+// OnlyDirectory replaces OneCopy in the public API for a VM with [Loss.HasOnlyDirectory], because copies are no remedy for it.
+const OnlyDirectory Reason = "OnlyDirectory"
 
 // HasOnlyDirectory reports whether the only data of a VM is the directory of a process, which can't have copies.
 func (l *Loss) HasOnlyDirectory(name string) bool {

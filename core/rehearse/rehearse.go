@@ -4,10 +4,12 @@ package rehearse
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -25,12 +27,14 @@ func (r *Rehearsal) apply(cmd *logv1.Command) *logv1.Response {
 	return r.state.Apply(r.state.Revision()+1, r.state.Meta().GetAppliedTerm(), cmd)
 }
 
-// Outcome is the result of a command for its VM. At most one field is set.
+// Outcome is the result of a command for its VM. At most one of Node, NoHost and Refusal is set.
 type Outcome struct {
 	// Node is the name of the VM's host.
 	Node string
 	// NoHost is why the VM waits for a host.
 	NoHost string
+	// HostLacksDiskFiles is set with NoHost if a host can't keep the copies of the VM.
+	HostLacksDiskFiles bool
 	// Refusal is the error of a refused command.
 	Refusal *logv1.Error
 }
@@ -46,7 +50,17 @@ func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
 	if vm == nil || !record.NeedsHost(vm) {
 		return Outcome{Node: vm.GetPlacement().GetNode()}
 	}
-	return Outcome{NoHost: r.whyNoHost(vm)}
+	return Outcome{NoHost: r.whyNoHost(vm), HostLacksDiskFiles: r.hasObstacle(vm, schedule.DiskFiles)}
+}
+
+// hasObstacle reports whether an obstacle of a kind keeps an unplaced VM off any host.
+func (r *Rehearsal) hasObstacle(vm *logv1.VM, kind schedule.Kind) bool {
+	for _, obstacles := range r.state.Obstacles(vm) {
+		if slices.ContainsFunc(obstacles, func(o schedule.Obstacle) bool { return o.Kind == kind }) {
+			return true
+		}
+	}
+	return false
 }
 
 // maxHosts is the number of hosts whose obstacles an Outcome lists.

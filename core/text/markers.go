@@ -3,7 +3,7 @@ package text
 import "strings"
 
 // Formats returns the message and the advice of a template with the places for arguments; nil
-// if no template has that name. Programs show sentences; this is for tests and tools.
+// if no template has that name. Programs show sentences, not these formats.
 func Formats(name string) []string {
 	if t := templates[name]; t != nil {
 		return []string{t.message, t.advice}
@@ -32,6 +32,18 @@ func Markers(s string, f func(name string, args []string)) {
 		f(name, args)
 		s = rest
 	}
+}
+
+// NameOf returns the name of the template of a marker, or "".
+func NameOf(marker string) (outermost string) {
+	Markers(marker, func(name string, _ []string) { outermost = name })
+	return outermost
+}
+
+// IsIn reports whether a string of the state has a marker of the template, at any depth.
+func (t *Template) IsIn(s string) (found bool) {
+	Markers(s, func(name string, _ []string) { found = found || name == t.Name })
+	return found
 }
 
 // splitMarker returns the name and the arguments of a marker, and the text after it. s starts at the name.

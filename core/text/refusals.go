@@ -319,3 +319,7 @@ var (
 		"the VM %[1]s is leaving %[2]s, so on_host_loss can't be changed to wait",
 		"repeat the command when the VM runs elsewhere")
 )
+
+// WaitFailed ends the wait for a VM. The arguments are what has happened, its cause, and the advice. The state does not
+// store this error: the template lets a client show the first two apart.
+var WaitFailed = define("WaitFailed", "%[1]s: %[2]s", "%[3]s")

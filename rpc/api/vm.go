@@ -332,7 +332,32 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
-	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, nil
+
+	verdicts := resource.Verdicts(out.GetVerdicts())
+	if record.NeedsHost(vm) {
+		addObstacleKeys(verdicts, view, vm)
+	}
+	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: verdicts}, nil
+}
+
+// addObstacleKeys adds to each verdict what keeps an unplaced VM off that host.
+func addObstacleKeys(verdicts []*blixardv1.PlacementVerdict, view *cluster.State, vm *logv1.VM) {
+	pending := map[string]*blixardv1.PlacementVerdict{}
+	for _, verdict := range verdicts {
+		pending[verdict.Node] = verdict
+	}
+
+	for node, obstacles := range view.Obstacles(vm) {
+		if verdict := pending[node.Name]; verdict != nil {
+			for _, obstacle := range obstacles {
+				verdict.ObstacleKeys = append(verdict.ObstacleKeys, text.NameOf(obstacle.Text()))
+			}
+			delete(pending, node.Name)
+		}
+		if len(pending) == 0 { // the request may be for a few of many hosts
+			return
+		}
+	}
 }
 
 // validateSpec rejects a spec before it is proposed, with the checks of Apply and with checkVM.

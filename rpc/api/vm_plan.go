@@ -5,9 +5,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rehearse"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -40,7 +42,7 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		// A mistake in one change is its outcome. Any other error ends the whole plan.
 		if apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_INVALID || apierr.IsDenial(err) {
 			refusal, _ := apierr.Refused(err)
-			out.Outcomes = append(out.Outcomes, &blixardv1.VMOutcome{Refusal: apierr.PublicDetail(refusal)})
+			out.Outcomes = append(out.Outcomes, refusedOutcome(refusal))
 			continue
 		}
 		if err != nil {
@@ -59,14 +61,28 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 
 // convertOutcome converts the result of a rehearsed command. view is the state before the plan.
 func convertOutcome(view *cluster.State, cmd *logv1.Command, result rehearse.Outcome) *blixardv1.VMOutcome {
-	outcome := &blixardv1.VMOutcome{Node: result.Node, NoHostReason: result.NoHost}
 	if result.Refusal != nil {
-		outcome.Refusal = apierr.PublicDetail(result.Refusal)
-	} else if put := cmd.GetPutSecret(); put != nil {
+		return refusedOutcome(result.Refusal)
+	}
+
+	outcome := &blixardv1.VMOutcome{Node: result.Node, NoHostReason: result.NoHost, BlockedByCopies: result.HostLacksDiskFiles}
+	if put := cmd.GetPutSecret(); put != nil {
 		old := view.Secret(put.Name)
 		outcome.Unchanged = old != nil && bytes.Equal(old.Encrypted, put.Encrypted)
 	}
 	return outcome
+}
+
+func refusedOutcome(refusal *logv1.Error) *blixardv1.VMOutcome {
+	return &blixardv1.VMOutcome{Refusal: apierr.PublicDetail(refusal), BlockedByCopies: isAboutCopies(refusal)}
+}
+
+// isAboutCopies reports whether the copies of a VM are a reason for a refusal.
+func isAboutCopies(refusal *logv1.Error) bool {
+	if refusal.GetField() == "spec.copies" || refusal.GetReason() == text.CopiesUnsupported.Name {
+		return true
+	}
+	return slices.ContainsFunc(refusal.GetArgs(), text.HostHasNoDiskFiles.IsIn)
 }
 
 // admittedCommand is plannedCommand, and also checks that the caller may use the shares of the change.

@@ -1,9 +1,11 @@
 package api_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/rpctest"
 )
@@ -32,5 +34,26 @@ func TestPlanVMsPlacesChangesTogether(t *testing.T) {
 	}
 	if w.State.Hash() != before || w.State.VM("a") != nil {
 		t.Error("the plan has changed the state")
+	}
+}
+
+func TestExplainVMHasKeysOfObstacles(t *testing.T) {
+	n := &rpctest.Node{}
+	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
+	w.BootHost(n.ID)
+	for _, name := range []string{"placed", "pending"} {
+		spec := rpctest.PublicSpec()
+		spec.MemoryBytes = (w.State.Node(n.ID).Host.Facts.Capacity.MemoryMib/2 + 1) << 20
+		if _, err := vmClient(n).CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: name, Spec: spec}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	explanation, err := vmClient(n).ExplainVM(t.Context(), &blixardv1.ExplainVMRequest{Name: "pending"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := explanation.Verdicts[0].ObstacleKeys, []string{text.HostMemory.Name}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

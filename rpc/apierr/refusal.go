@@ -259,12 +259,21 @@ func Public(err error) error {
 }
 
 // PublicDetail converts the detail of an error to that of the public API. The public reason is
-// derived from the code, because the more exact internal reasons may change.
+// derived from the code, because the more exact internal reasons may change. Those become the key of the message.
 func PublicDetail(e *logv1.Error) *blixardv1.Error {
-	return &blixardv1.Error{
+	public := &blixardv1.Error{
 		Reason:  reasonOf(e.GetCode()),
 		Message: e.GetMessage(),
 		Advice:  e.GetAdvice(),
 		Field:   e.GetField(),
 	}
+
+	hasTemplate := text.Formats(e.GetReason()) != nil
+	if hasTemplate {
+		public.MessageKey = e.Reason
+		for _, arg := range e.Args {
+			public.MessageArgs = append(public.MessageArgs, text.Sentence(arg))
+		}
+	}
+	return public
 }

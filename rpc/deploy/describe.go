@@ -41,12 +41,15 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 				item.Effect = "refused: " + blocked.Outcome.Refusal.GetMessage()
 			}
 		}
+		item.Digest = digestOfService(p, g)
 		out.Items = append(out.Items, item)
 		out.Notes = append(out.Notes, serviceNotes(g)...)
 	}
 
 	for _, req := range slices.Concat(p.Setup, p.Cleanup) {
-		out.Items = append(out.Items, describeResource(req))
+		item := describeResource(req)
+		item.Digest = digestOf(item)
+		out.Items = append(out.Items, item)
 	}
 	return out
 }

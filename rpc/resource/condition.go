@@ -78,6 +78,15 @@ func (w waitedVM) failWait(problem, advice string) (bool, *logv1.Error) {
 	}
 }
 
+// failWaitBecause is failWait with a cause, which may have many lines. text.Error would shorten it.
+func (w waitedVM) failWaitBecause(problem, cause, advice string) (bool, *logv1.Error) {
+	_, refusal := w.failWait(problem, advice)
+	refusal.Reason = text.WaitFailed.Name
+	refusal.Args = []string{refusal.Message, text.Sentence(cause), refusal.Advice}
+	text.Fill(refusal)
+	return false, refusal
+}
+
 // isAcknowledged reports whether the host has reported since it received the change.
 func (w waitedVM) isAcknowledged() bool { return acknowledgedRevision(w.VM) >= w.change }
 
@@ -106,7 +115,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case !w.isAcknowledged():
 		return false, nil
 	case vocab.ReasonOf(status) == vocab.HostDrained && w.inPhase(logv1.Phase_PHASE_STOPPED):
-		return w.failWait("does not start: "+status.Message, "blixard node uncordon "+w.Placement.GetNode())
+		return w.failWaitBecause("does not start", status.Message, "blixard node uncordon "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
 		return w.failRestore()
 	}
@@ -124,7 +133,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case !w.isObserved() || w.Restore != nil:
 		return false, nil
 	case w.hasFailedPermanently():
-		return w.failWait("failed and will not be restarted: "+status.Message, "blixard logs NAME")
+		return w.failWaitBecause("failed and will not be restarted", status.Message, "blixard logs NAME")
 	case w.inPhase(logv1.Phase_PHASE_STOPPED): // a short program may have ended already
 		return status.Attempt > 0 && !w.restartsAlways(), nil
 	case w.inPhase(logv1.Phase_PHASE_PAUSED):
@@ -140,7 +149,7 @@ func (w waitedVM) failRestore() (bool, *logv1.Error) {
 	if mayHaveCopies { // such disks are not put back
 		disks += ", or with those of the snapshot if they have copies and were replaced already"
 	}
-	return w.failWait("does not start from the snapshot "+w.Restore.Name+": "+w.Status.Message,
+	return w.failWaitBecause("does not start from the snapshot "+w.Restore.Name, w.Status.Message,
 		"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with "+disks)
 }
 
@@ -163,10 +172,10 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 	if started {
 		switch status.Boot.GetState() {
 		case logv1.BootState_BOOT_STATE_FAILED:
-			return w.failWait("has not booted: "+status.Message, "blixard logs NAME")
+			return w.failWaitBecause("has not booted", status.Message, "blixard logs NAME")
 		case logv1.BootState_BOOT_STATE_BOOTING:
 			if w.inPhase(logv1.Phase_PHASE_STOPPED) {
-				return w.failWait("has ended before it has booted: "+status.Message, "blixard logs NAME")
+				return w.failWaitBecause("has ended before it has booted", status.Message, "blixard logs NAME")
 			}
 		default: // the guest has booted, or does not report its boot
 			return true, nil
@@ -174,7 +183,7 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 	}
 
 	if w.inPhase(logv1.Phase_PHASE_FAILED) && status.Failures >= record.CrashLoops {
-		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", status.Failures, status.Message), "blixard logs NAME")
+		return w.failWaitBecause(fmt.Sprintf("has failed %d times in a row", status.Failures), status.Message, "blixard logs NAME")
 	}
 	return false, nil
 }
@@ -204,7 +213,7 @@ func (w waitedVM) isRunning() (bool, *logv1.Error) {
 
 	started, err := w.hasStarted()
 	if started && !w.inPhase(logv1.Phase_PHASE_RUNNING) {
-		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard logs NAME")
+		return w.failWaitBecause("has ended and will not be restarted", w.Status.Message, "blixard logs NAME")
 	}
 	return started, err
 }
@@ -214,7 +223,7 @@ func (w waitedVM) isPaused() (bool, *logv1.Error) {
 		return w.failWait("is not paused, or was resumed, stopped or restarted", "blixard vm pause NAME")
 	}
 	if record.HasFinished(w.VM) {
-		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm restart NAME")
+		return w.failWaitBecause("has ended and will not be restarted", w.Status.Message, "blixard vm restart NAME")
 	}
 
 	// A guest that waits for disk space has the same phase, and continues by itself.
@@ -240,7 +249,7 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 	status := w.Status
 	if w.Run && vocab.ReasonOf(status) == vocab.NoHostCan {
-		return w.failWait("was accepted, but no host can run it now: "+status.Message,
+		return w.failWaitBecause("was accepted, but no host can run it now", status.Message,
 			"the VM starts when a host can run it; 'blixard vm explain NAME' shows what each host lacks, 'blixard vm delete NAME' deletes the VM")
 	}
 
@@ -256,12 +265,12 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 
 	const showLog = "'blixard logs --build NAME' shows the build log; the host retries; "
 	if status.GetBuildMessage() != "" {
-		problem := fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s",
-			status.SpecGeneration, w.SpecGeneration, status.BuildMessage)
-		return w.failWait(problem, showLog+"'blixard vm rollback NAME' restores the earlier spec")
+		problem := fmt.Sprintf("continues with spec generation %d, because generation %d could not be built",
+			status.SpecGeneration, w.SpecGeneration)
+		return w.failWaitBecause(problem, status.BuildMessage, showLog+"'blixard vm rollback NAME' restores the earlier spec")
 	}
 	if w.inPhase(logv1.Phase_PHASE_FAILED) && vocab.ReasonOf(status) == vocab.BuildFailed {
-		return w.failWait("could not be built: "+status.Message,
+		return w.failWaitBecause("could not be built", status.Message,
 			showLog+"'blixard vm update NAME' changes the spec, 'blixard vm delete NAME' deletes the VM")
 	}
 	return false, nil
@@ -295,7 +304,7 @@ func (w waitedVM) hasMigrated() (bool, *logv1.Error) {
 	case w.change != 0 && migration.Id > w.change: // the id of a migration is the revision of its start
 		return w.failWait("was moved again during the wait", "blixard vm get NAME")
 	case migration.State == logv1.MigrationState_MIGRATION_STATE_FAILED:
-		return w.failWait("was not moved: "+migration.Message, "blixard vm get NAME")
+		return w.failWaitBecause("was not moved", migration.Message, "blixard vm get NAME")
 	case migration.State != logv1.MigrationState_MIGRATION_STATE_DONE:
 		return false, nil
 	case !w.Run || record.HasFinished(w.VM): // only the disks have moved

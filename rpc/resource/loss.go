@@ -17,15 +17,16 @@ import (
 const maxExplained = 32
 
 var lossMessages = map[rehearse.Reason]string{
-	rehearse.OneCopy:      "the disks have one copy",
-	rehearse.NoInSyncCopy: "no remaining host has an in-sync copy of the disks",
-	rehearse.Share:        "the VM uses a directory of its host that is not declared with 'blixard serve --shared-path'",
-	rehearse.Policy:       "on_host_loss is wait",
-	rehearse.NoLease:      "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
-	rehearse.NoImage:      "no remaining node has the image yet",
-	rehearse.NoQuorum:     "the servers have no quorum",
-	rehearse.Restored:     "the restored cluster waits for 'blixard cluster confirm-off'",
-	rehearse.NoHostFits:   "no remaining host fits",
+	rehearse.OneCopy:       "the disks have one copy",
+	rehearse.OnlyDirectory: "the directory of a process is only on its host; with --on-host-loss replace it gets an empty one elsewhere",
+	rehearse.NoInSyncCopy:  "no remaining host has an in-sync copy of the disks",
+	rehearse.Share:         "the VM uses a directory of its host that is not declared with 'blixard serve --shared-path'",
+	rehearse.Policy:        "on_host_loss is wait",
+	rehearse.NoLease:       "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
+	rehearse.NoImage:       "no remaining node has the image yet",
+	rehearse.NoQuorum:      "the servers have no quorum",
+	rehearse.Restored:      "the restored cluster waits for 'blixard cluster confirm-off'",
+	rehearse.NoHostFits:    "no remaining host fits",
 }
 
 // Loss converts the forecast for a loss. absent has the names of the other nodes that do not respond.
@@ -43,16 +44,18 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 
 	explained := 0
 	for _, vm := range forecast.VMs {
+		reason := vm.Reason
+		if reason == rehearse.OneCopy && forecast.HasOnlyDirectory(vm.Name) {
+			reason = rehearse.OnlyDirectory
+		}
+
 		converted := &blixardv1.LossVM{
 			Vm:      vm.Name,
 			Outcome: blixardv1.LossOutcome(vm.Fate),
 			Node:    vm.From,
 			Target:  vm.To,
-			Reason:  string(vm.Reason),
-			Message: lossMessages[vm.Reason],
-		}
-		if vm.Reason == rehearse.OneCopy && forecast.HasOnlyDirectory(vm.Name) {
-			converted.Message = rehearse.OnlyDirectoryMessage
+			Reason:  string(reason),
+			Message: lossMessages[reason],
 		}
 		if vm.Delay != 0 {
 			converted.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))

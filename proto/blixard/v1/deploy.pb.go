@@ -128,8 +128,11 @@ type DeployItem struct {
 	// Such as new, changed, unchanged, removed or skipped.
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	// For people: what differs, and what the deploy does.
-	Differences   []string `protobuf:"bytes,4,rep,name=differences,proto3" json:"differences,omitempty"`
-	Effect        string   `protobuf:"bytes,5,opt,name=effect,proto3" json:"effect,omitempty"`
+	Differences []string `protobuf:"bytes,4,rep,name=differences,proto3" json:"differences,omitempty"`
+	Effect      string   `protobuf:"bytes,5,opt,name=effect,proto3" json:"effect,omitempty"`
+	// For a changed or removed item: a hash of differences and effect, without the hosts and the free ports that each
+	// plan chooses again. Two plans for the same change have the same digest.
+	Digest        string `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,6 +202,13 @@ func (x *DeployItem) GetEffect() string {
 	return ""
 }
 
+func (x *DeployItem) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
 var File_blixard_v1_deploy_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_deploy_proto_rawDesc = "" +
@@ -213,14 +223,15 @@ const file_blixard_v1_deploy_proto_rawDesc = "" +
 	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\x14\n" +
 	"\x05paths\x18\x05 \x03(\tR\x05paths\x12\x1a\n" +
 	"\bwarnings\x18\x06 \x03(\tR\bwarnings\x12 \n" +
-	"\x03vms\x18\a \x03(\v2\x0e.blixard.v1.VMR\x03vms\"\x84\x01\n" +
+	"\x03vms\x18\a \x03(\v2\x0e.blixard.v1.VMR\x03vms\"\x9c\x01\n" +
 	"\n" +
 	"DeployItem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12 \n" +
 	"\vdifferences\x18\x04 \x03(\tR\vdifferences\x12\x16\n" +
-	"\x06effect\x18\x05 \x01(\tR\x06effectB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x06effect\x18\x05 \x01(\tR\x06effect\x12\x16\n" +
+	"\x06digest\x18\x06 \x01(\tR\x06digestB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_deploy_proto_rawDescOnce sync.Once

@@ -32,7 +32,12 @@ type Error struct {
 	// What to do next.
 	Advice string `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`
 	// The field of the request that is not valid; empty: none.
-	Field         string `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`
+	Field string `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`
+	// The name of the message's template, such as PortIsPublished, for a client that has better advice for one case.
+	// Unlike reasons, keys may change with any version. Empty: the message has no template.
+	MessageKey string `protobuf:"bytes,5,opt,name=message_key,json=messageKey,proto3" json:"message_key,omitempty"`
+	// The values in the message and the advice, in the order of the template.
+	MessageArgs   []string `protobuf:"bytes,6,rep,name=message_args,json=messageArgs,proto3" json:"message_args,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -95,17 +100,34 @@ func (x *Error) GetField() string {
 	return ""
 }
 
+func (x *Error) GetMessageKey() string {
+	if x != nil {
+		return x.MessageKey
+	}
+	return ""
+}
+
+func (x *Error) GetMessageArgs() []string {
+	if x != nil {
+		return x.MessageArgs
+	}
+	return nil
+}
+
 var File_blixard_v1_error_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_error_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/error.proto\x12\n" +
-	"blixard.v1\"g\n" +
+	"blixard.v1\"\xab\x01\n" +
 	"\x05Error\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
 	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
-	"\x05field\x18\x04 \x01(\tR\x05fieldB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x05field\x18\x04 \x01(\tR\x05field\x12\x1f\n" +
+	"\vmessage_key\x18\x05 \x01(\tR\n" +
+	"messageKey\x12!\n" +
+	"\fmessage_args\x18\x06 \x03(\tR\vmessageArgsB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_error_proto_rawDescOnce sync.Once

@@ -2132,8 +2132,8 @@ type LossVM struct {
 	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
 	// The time from the loss until the VM is started or ends. The boot of the guest follows.
 	Delay *durationpb.Duration `protobuf:"bytes,5,opt,name=delay,proto3" json:"delay,omitempty"`
-	// One word for programs: OneCopy, NoInSyncCopy, Share, Policy, NoLease, NoImage, NoQuorum, Restored or
-	// NoHostFits. Empty: nothing keeps the VM from running.
+	// One word for programs: OneCopy, OnlyDirectory, NoInSyncCopy, Share, Policy, NoLease, NoImage, NoQuorum,
+	// Restored or NoHostFits. Empty: nothing keeps the VM from running.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The reason as a clause for people.
 	Message       string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`

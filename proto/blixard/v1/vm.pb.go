@@ -3630,7 +3630,9 @@ type PlacementVerdict struct {
 	// Why the host cannot run the VM, a sentence each.
 	Reasons []string `protobuf:"bytes,4,rep,name=reasons,proto3" json:"reasons,omitempty"`
 	// The most used of the host's resources, in percent. Less is preferred.
-	LoadPercent   float64 `protobuf:"fixed64,5,opt,name=load_percent,json=loadPercent,proto3" json:"load_percent,omitempty"`
+	LoadPercent float64 `protobuf:"fixed64,5,opt,name=load_percent,json=loadPercent,proto3" json:"load_percent,omitempty"`
+	// For a VM that waits for a host: what this host lacks, as keys like Error.message_key, such as HostMemory.
+	ObstacleKeys  []string `protobuf:"bytes,6,rep,name=obstacle_keys,json=obstacleKeys,proto3" json:"obstacle_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3698,6 +3700,13 @@ func (x *PlacementVerdict) GetLoadPercent() float64 {
 		return x.LoadPercent
 	}
 	return 0
+}
+
+func (x *PlacementVerdict) GetObstacleKeys() []string {
+	if x != nil {
+		return x.ObstacleKeys
+	}
+	return nil
 }
 
 type PlanVMsRequest struct {
@@ -3941,9 +3950,11 @@ type VMOutcome struct {
 	// Why the change would be refused.
 	Refusal *Error `protobuf:"bytes,3,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	// With create_secret: the secret exists, and has this value.
-	Unchanged     bool `protobuf:"varint,4,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unchanged bool `protobuf:"varint,4,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// The VM's copies are a reason for no_host_reason or refusal.
+	BlockedByCopies bool `protobuf:"varint,5,opt,name=blocked_by_copies,json=blockedByCopies,proto3" json:"blocked_by_copies,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VMOutcome) Reset() {
@@ -4000,6 +4011,13 @@ func (x *VMOutcome) GetRefusal() *Error {
 func (x *VMOutcome) GetUnchanged() bool {
 	if x != nil {
 		return x.Unchanged
+	}
+	return false
+}
+
+func (x *VMOutcome) GetBlockedByCopies() bool {
+	if x != nil {
+		return x.BlockedByCopies
 	}
 	return false
 }
@@ -4499,13 +4517,14 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tmax_hosts\x18\x03 \x01(\rR\bmaxHosts\"g\n" +
 	"\x11ExplainVMResponse\x12\x18\n" +
 	"\asummary\x18\x01 \x01(\tR\asummary\x128\n" +
-	"\bverdicts\x18\x02 \x03(\v2\x1c.blixard.v1.PlacementVerdictR\bverdicts\"\x8f\x01\n" +
+	"\bverdicts\x18\x02 \x03(\v2\x1c.blixard.v1.PlacementVerdictR\bverdicts\"\xb4\x01\n" +
 	"\x10PlacementVerdict\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04fits\x18\x02 \x01(\bR\x04fits\x12\x16\n" +
 	"\x06chosen\x18\x03 \x01(\bR\x06chosen\x12\x18\n" +
 	"\areasons\x18\x04 \x03(\tR\areasons\x12!\n" +
-	"\fload_percent\x18\x05 \x01(\x01R\vloadPercent\"e\n" +
+	"\fload_percent\x18\x05 \x01(\x01R\vloadPercent\x12#\n" +
+	"\robstacle_keys\x18\x06 \x03(\tR\fobstacleKeys\"e\n" +
 	"\x0ePlanVMsRequest\x12.\n" +
 	"\achanges\x18\x01 \x03(\v2\x14.blixard.v1.VMChangeR\achanges\x12#\n" +
 	"\rbefore_upload\x18\x02 \x01(\bR\fbeforeUpload\"\xde\x02\n" +
@@ -4517,12 +4536,13 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\rcreate_secret\x18\x05 \x01(\v2\x1f.blixard.v1.CreateSecretRequestH\x00R\fcreateSecretB\t\n" +
 	"\arequest\"D\n" +
 	"\x0fPlanVMsResponse\x121\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\"\x90\x01\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\"\xbc\x01\n" +
 	"\tVMOutcome\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12$\n" +
 	"\x0eno_host_reason\x18\x02 \x01(\tR\fnoHostReason\x12+\n" +
 	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\x12\x1c\n" +
-	"\tunchanged\x18\x04 \x01(\bR\tunchanged\"\xd3\x01\n" +
+	"\tunchanged\x18\x04 \x01(\bR\tunchanged\x12*\n" +
+	"\x11blocked_by_copies\x18\x05 \x01(\bR\x0fblockedByCopies\"\xd3\x01\n" +
 	"\x13StreamVMLogsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +

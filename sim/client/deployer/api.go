@@ -88,6 +88,9 @@ func observe(view *cluster.State, req *blixardv1.WaitVMRequest) rollout.Result {
 
 	shown := view.Shown(vm)
 	done, refusal := resource.Fulfils(shown, req.Condition, req.Revision)
+	if refusal != nil {
+		refusal.Reason = "" // the trace has only the message, which describes a failed wait completely
+	}
 	return rollout.Result{VM: resource.VMIn(view, shown), TimedOut: !done, Err: asError(refusal)}
 }
 

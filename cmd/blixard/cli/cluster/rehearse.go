@@ -144,10 +144,10 @@ func lossAdvice(fatal []*blixardv1.Loss) string {
 			hasVMWithQuorum = true
 		}
 		for _, vm := range loss.Vms {
-			switch {
-			case vm.Message == rehearse.OnlyDirectoryMessage:
+			switch rehearse.Reason(vm.Reason) {
+			case rehearse.OnlyDirectory:
 				hasProcess = true
-			case rehearse.Reason(vm.Reason) == rehearse.OneCopy:
+			case rehearse.OneCopy:
 				hasSingleCopy = true
 			}
 		}

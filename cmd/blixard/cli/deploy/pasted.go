@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -16,7 +15,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
-	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy"
 )
@@ -76,26 +74,9 @@ func checkAccepted(plan, accepted *blixardv1.DeployPlan) error {
 	}
 }
 
-// Each plan chooses hosts and free ports again.
-var (
-	chosenHosts = regexp.MustCompile(` on [^;]+`)
-	chosenPort  = regexp.MustCompile(`(\.host_port \S+ → )\d+$`)
-)
-
 // isSameChange reports whether two items for the same text change the cluster in the same way.
-func isSameChange(a, b *blixardv1.DeployItem) bool { return slices.Equal(changeOf(a), changeOf(b)) }
-
-// changeOf returns the parts of an item that must be equal in two plans for the same change.
-func changeOf(item *blixardv1.DeployItem) []string {
-	change := []string{item.Kind, item.Name, item.State}
-	if state := vocab.StateOf(item); state != vocab.ItemChanged && state != vocab.ItemRemoved {
-		return change // the details follow from the text, or only report a status
-	}
-
-	for _, difference := range item.Differences {
-		change = append(change, chosenPort.ReplaceAllString(difference, "$1"))
-	}
-	return append(change, chosenHosts.ReplaceAllString(item.Effect, ""))
+func isSameChange(a, b *blixardv1.DeployItem) bool {
+	return a.Kind == b.Kind && a.Name == b.Name && a.State == b.State && a.Digest == b.Digest
 }
 
 func openPasted(ctx context.Context, pasted *webv1.Source) (*source, error) {

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
 	"github.com/blixard/blixard/rpc/rpctest"
 )
@@ -50,22 +49,6 @@ func TestPastedTextReadsNothingLocal(t *testing.T) {
 		_, err := d.Plan(t.Context(), &webv1.Source{Text: text, Compose: strings.HasPrefix(text, service)})
 		if got := fmt.Sprint(err); !strings.Contains(got, test.want) || strings.Contains(got, "hunter2") {
 			t.Errorf("%s: %s, want %q", text, got, test.want)
-		}
-	}
-}
-
-func TestAcceptedPlanMayDifferOnlyInHostsAndFreePorts(t *testing.T) {
-	const accepted = "no restart; start 1 on n1|replicas 1 → 2|interfaces[0].ports[0].host_port none → 40001"
-	item := func(text string) *blixardv1.DeployItem {
-		parts := strings.Split(text, "|")
-		return &blixardv1.DeployItem{State: "changed", Effect: parts[0], Differences: parts[1:]}
-	}
-	for edit, want := range map[[2]string]bool{
-		{"n1", "n2"}: true, {"40001", "40002"}: true,
-		{"no restart", "restart"}: false, {"1 → 2", "3 → 2"}: false, {"none", "80"}: false, {"|", "|labels|"}: false,
-	} {
-		if now := strings.Replace(accepted, edit[0], edit[1], 1); isSameChange(item(accepted), item(now)) != want {
-			t.Errorf("%q: want same = %v", now, want)
 		}
 	}
 }

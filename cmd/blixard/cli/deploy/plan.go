@@ -105,10 +105,8 @@ func explainBlocked(group *rollout.Group) *failure.Failure {
 		}
 	}
 
-	// The API has only a sentence for why no host fits, and one reason for many refusals. A wrong match only adds advice.
-	mentionsCopies := strings.Contains(f.Why, "cop") // "copy" or "copies"
 	hasAddedCopies := change.Spec.Copies > max(group.Spec.GetCopies(), 1)
-	if hasAddedCopies && mentionsCopies {
+	if hasAddedCopies && change.Outcome.BlockedByCopies {
 		f.Next += "; --copies 1 deploys without copies"
 	}
 	return f

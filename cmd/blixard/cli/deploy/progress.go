@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
@@ -95,11 +96,14 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 		return f
 	}
 
-	// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
 	cause := failure.AsFailure(run.Failure.Cause)
-	what, why, _ := strings.Cut(cause.What, ": ")
+	what, why := session.SplitWaitFailure(client.ErrorDetail(run.Failure.Cause))
+	if why == "" {
+		what = cause.What
+		why = cause.Why
+	}
 	f.What = what
-	f.Why = output.ElideLines(cmp.Or(why, cause.Why), causeLines)
+	f.Why = output.ElideLines(why, causeLines)
 	f.Next = cmp.Or(f.Next, cause.Next)
 	if cause.Code == failure.ExitTimeout || cause.Code == failure.ExitDenied {
 		f.Code = cause.Code

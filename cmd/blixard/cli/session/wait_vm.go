@@ -3,7 +3,6 @@ package session
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -11,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/client"
@@ -242,10 +242,18 @@ func unreachableConditionError(detail *blixardv1.Error, now *blixardv1.VM, revis
 		code = failure.ExitError
 	}
 
-	// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
 	const maxLines = 12
-	what, why, _ := strings.Cut(detail.Message, ": ")
+	what, why := SplitWaitFailure(detail)
 	return &failure.Failure{Code: code, What: what, Why: output.ElideLines(why, maxLines), Next: detail.Advice}
+}
+
+// SplitWaitFailure returns what has ended a wait for a VM, and the cause. Any other error has only its message.
+func SplitWaitFailure(detail *blixardv1.Error) (what, why string) {
+	args := detail.GetMessageArgs()
+	if detail.GetMessageKey() != text.WaitFailed.Name || len(args) < 2 {
+		return detail.GetMessage(), ""
+	}
+	return args[0], args[1]
 }
 
 // hasFailedSince reports whether a VM or its build is failing, or a migration since a revision has failed.

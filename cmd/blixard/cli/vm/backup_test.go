@@ -8,6 +8,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -21,12 +22,15 @@ func TestPausedWriterOfVolumeIsLikePowerFailure(t *testing.T) {
 }
 
 func TestRestoreDoesNotAdviseAnotherPort(t *testing.T) {
-	for advice, want := range map[string]string{
-		"use another port, or stop that VM: 'blixard stop db'": "stop that VM: 'blixard stop db'; after the restore",
-		"use another port": "change the port of the original VM",
+	for cause, want := range map[*text.Template]string{
+		text.PortIsPublished: "stop that VM: 'blixard stop db'; after the restore",
+		text.PortIsAllowed:   "ask an admin for 'blixard network allow db 80 --remove'; after the restore",
+		text.PortOfNode:      "change the port of the original VM",
 	} {
 		refusal := connect.NewError(connect.CodeFailedPrecondition, errors.New("taken"))
-		detail, _ := connect.NewErrorDetail(&blixardv1.Error{Field: "spec.interfaces[0].ports[0]", Message: "taken", Advice: advice})
+		detail, _ := connect.NewErrorDetail(&blixardv1.Error{
+			Field: "spec.interfaces[0].ports[0]", Message: "taken", MessageKey: cause.Name, MessageArgs: []string{"80", "db"},
+		})
 		refusal.AddDetail(detail)
 		f := failure.AsFailure(explainRefusedRestore("db2", (&restoreCmd{}).adviseNoMemory(refusal)))
 		if f.What != "can't restore db2: taken" || !strings.HasPrefix(f.Next, want) {

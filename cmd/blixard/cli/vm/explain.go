@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 type explainCmd struct {
@@ -37,22 +38,19 @@ func (c *explainCmd) printSummary(s *session.Session, summary string) error {
 	}
 
 	fmt.Fprintln(s.Out, output.OneLine(summary))
-	prefix := vmview.Phase(vm) + ": "
-	for _, note := range vmview.StatusNotes(vm) {
-		note = withoutExplainAdvice(note, c.Name)
-		note = strings.TrimPrefix(note, prefix) // don't name the phase twice
-		fmt.Fprintln(s.Out, prefix+output.OneLine(note))
+	for _, note := range explainNotes(vm) {
+		fmt.Fprintln(s.Out, output.OneLine(note))
 	}
 	fmt.Fprintln(s.Out)
 	return nil
 }
 
-// withoutExplainAdvice removes the advice to run 'vm explain' from the end of a note, because that command is running.
-// The API has the advice only as part of the sentence.
-func withoutExplainAdvice(note, name string) string {
-	advice := "; 'blixard vm explain " + name + "' shows the reason"
-	note = strings.TrimSuffix(note, advice+"s")
-	return strings.TrimSuffix(note, advice)
+// explainNotes returns the notes on a VM's status, each after the phase. It may change the status.
+func explainNotes(vm *blixardv1.VM) []string {
+	if vocab.ReasonOf(vm.GetStatus()) == vocab.NoHostFits {
+		vm.Status.Message = "no host can run it now" // the cluster's message recommends this command
+	}
+	return vmview.StatusNotesWithPhase(vm)
 }
 
 func verdictTable(verdicts []*blixardv1.PlacementVerdict) output.Table {

@@ -2,7 +2,6 @@ package vm
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -86,9 +85,9 @@ func explainRefusedStart(what, name string, err error) error {
 		return err
 	}
 
-	// This is a question about the wording: a sentence that has the name already should not get it twice.
-	words := strings.Fields(strings.ReplaceAll(detail.Message, ":", ""))
-	needsName := connect.CodeOf(err) == connect.CodeFailedPrecondition && !slices.Contains(words, name)
+	// A message that has the name already should not get it twice.
+	lacksName := !slices.Contains(detail.MessageArgs, name)
+	needsName := connect.CodeOf(err) == connect.CodeFailedPrecondition && lacksName
 	isAboutSpec := strings.HasPrefix(detail.Field, "spec.")
 	if !isAboutSpec && !needsName {
 		return err
@@ -97,7 +96,7 @@ func explainRefusedStart(what, name string, err error) error {
 	explained := *failure.AsFailure(err)
 	explained.What = fmt.Sprintf("can't %s %s: %s", what, name, detail.Message)
 	if isPortRefusal(err) {
-		explained.Next = otherPortAdvice.ReplaceAllString(explained.Next, "$0 with 'blixard vm update "+name+" -p HOST:GUEST'")
+		explained.Next += "; 'blixard vm update " + name + " -p HOST:GUEST' changes the port"
 	}
 	return &explained
 }
@@ -107,17 +106,13 @@ func isPortRefusal(err error) bool {
 	return strings.Contains(client.ErrorDetail(err).GetField(), ".ports[")
 }
 
-// otherPortAdvice is the beginning of the cluster's advice for a refused port.
-var otherPortAdvice = regexp.MustCompile(`^use (another|a higher) port`)
-
 // stopUnlessPlaced stops a started VM again if it gets no host, so that it doesn't start later unattended.
 func stopUnlessPlaced(s *session.Session, vm *blixardv1.VM) error {
-	refusal := awaitHost(s, vm)
+	refusal := awaitHost(s, vm, func(obstacleKeys []string) string { return adviseUpdate(vm.Name, obstacleKeys) })
 	if refusal == nil {
 		return nil
 	}
 	refusal.What += " " + vm.Name
-	refusal.Next = adviseUpdate(vm.Name, refusal.Next)
 
 	if _, err := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid}); err != nil {
 		return err

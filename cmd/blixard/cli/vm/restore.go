@@ -9,7 +9,6 @@ import (
 	"math"
 	"os"
 	"slices"
-	"strings"
 
 	"connectrpc.com/connect"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -105,16 +105,35 @@ func explainRefusedRestore(name string, err error) error {
 		return err
 	}
 	explained := *failure.AsFailure(err)
-	explained.What = "can't restore " + name + ": " + client.ErrorDetail(err).Message
+	detail := client.ErrorDetail(err)
+	explained.What = "can't restore " + name + ": " + detail.Message
 
-	// The advice may have an alternative, as in "use another port, or stop that VM".
-	rest := otherPortAdvice.ReplaceAllString(explained.Next, "")
-	if alternative, ok := strings.CutPrefix(rest, ", or "); ok {
+	if alternative := adviseFreeingPort(detail); alternative != "" {
 		explained.Next = fmt.Sprintf("%s; after the restore, 'blixard vm update %s --now -p HOST:GUEST' changes the port", alternative, name)
 	} else {
 		explained.Next = "change the port of the original VM with 'blixard vm update NAME --now -p HOST:GUEST', and back it up again"
 	}
 	return &explained
+}
+
+// adviseFreeingPort returns how a refused port can become available, or "".
+func adviseFreeingPort(refusal *blixardv1.Error) string {
+	if len(refusal.MessageArgs) < 2 {
+		return ""
+	}
+
+	port := refusal.MessageArgs[0]
+	switch refusal.MessageKey {
+	case text.PortIsPublished.Name:
+		vm := refusal.MessageArgs[1]
+		return "stop that VM: 'blixard stop " + vm + "'"
+	case text.PortIsAllowed.Name:
+		network := refusal.MessageArgs[1]
+		return "ask an admin for 'blixard network allow " + network + " " + port + " --remove'"
+	case text.PortIsPrivileged.Name:
+		return "ask an admin for 'blixard cluster settings set --unprivileged-port-start " + port + "'"
+	}
+	return ""
 }
 
 func (c *restoreCmd) openBackup(s *session.Session) (io.Reader, error) {

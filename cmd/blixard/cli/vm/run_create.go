@@ -1,8 +1,10 @@
 package vm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -154,8 +157,8 @@ func deleteVolume(ctx context.Context, s *session.Session, volume *blixardv1.Vol
 const placementTimeout = 10 * time.Second
 
 // awaitHost returns a refusal if a VM that should run does not get a host soon, and otherwise nil.
-// Other errors are left to the next wait.
-func awaitHost(s *session.Session, vm *blixardv1.VM) *failure.Failure {
+// Other errors are left to the next wait. advise returns the advice for what the hosts lack.
+func awaitHost(s *session.Session, vm *blixardv1.VM, advise func(obstacleKeys []string) string) *failure.Failure {
 	now := vm
 	deadline := time.Now().Add(placementTimeout)
 	for now.GetStatus().GetNode() == "" && time.Now().Before(deadline) {
@@ -170,13 +173,13 @@ func awaitHost(s *session.Session, vm *blixardv1.VM) *failure.Failure {
 	if !lacksHost {
 		return nil
 	}
-	why := explainRejections(s, now)
-	return &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: adviseOnRejections(why)}
+	why, obstacleKeys := explainRejections(s, now)
+	return &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: advise(obstacleKeys)}
 }
 
 // awaitBoot waits until the guest of a new VM runs.
 func awaitBoot(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
-	if refusal := awaitHost(s, vm); refusal != nil {
+	if refusal := awaitHost(s, vm, adviseRun); refusal != nil {
 		return nil, refusal
 	}
 
@@ -190,11 +193,11 @@ func awaitBoot(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	return now, err
 }
 
-// explainRejections returns why the first hosts can't run a VM.
-func explainRejections(s *session.Session, vm *blixardv1.VM) string {
+// explainRejections returns why the first hosts can't run a VM, as a sentence and as the keys of their obstacles.
+func explainRejections(s *session.Session, vm *blixardv1.VM) (why string, obstacleKeys []string) {
 	explanation, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: vm.Name, MaxHosts: 3})
 	if err != nil {
-		return vm.Status.Message
+		return vm.Status.Message, nil
 	}
 
 	var sentences []string
@@ -202,48 +205,63 @@ func explainRejections(s *session.Session, vm *blixardv1.VM) string {
 		if len(verdict.Reasons) > 0 {
 			sentences = append(sentences, "the host "+verdict.Node+" "+strings.Join(verdict.Reasons, ", "))
 		}
+		obstacleKeys = append(obstacleKeys, verdict.ObstacleKeys...)
 	}
 	if len(sentences) == 0 {
-		return vm.Status.Message
+		return vm.Status.Message, nil
 	}
-	return strings.Join(sentences, "; ")
+	return strings.Join(sentences, "; "), obstacleKeys
 }
 
-// remedies has the advice for the reasons why a host can't run a VM, by a part of their sentences in core/text.
-// The API has only these sentences. A sentence that matches no entry gets general advice.
-var remedies = []struct{ reason, advice string }{
-	{"of free memory", "use a smaller --memory, or end a VM of 'blixard ps'"},
-	{"MiB of memory", "use a smaller --memory"},
-	{"free vCPUs", "use fewer --cpus, or end a VM of 'blixard ps'"},
-	{"vCPUs, and", "use fewer --cpus"},
-	{"of free disk space", "use a smaller --size, or free disk space with 'blixard rm' and 'blixard volume prune'"},
-	{"MiB of disk space", "use a smaller --size"},
-	{"nearly full disk", "free disk space on the host, for example with 'blixard image prune' and 'blixard volume prune'"},
-	{"forwards its port", "publish another port, or end that VM"},
-	{"the label", "change --require, or see the labels in 'blixard node list'"},
-	{"is cordoned", "'blixard node uncordon NODE' lets the host accept VMs"},
-	{"has no usable KVM", "use --hypervisor qemu"},
+// remedy is the advice for an obstacle that keeps a VM off a host.
+type remedy struct {
+	obstacle *text.Template
+	// forRun has the flags of 'blixard run'.
+	forRun string
+	// forExisting has the command that changes the VM NAME. It is empty if forRun also fits an existing VM.
+	forExisting string
 }
 
-// adviseOnRejections returns the remedy for the first known reason.
-func adviseOnRejections(why string) string {
+// remedies is in the order of preference.
+var remedies = []remedy{
+	{text.HostMemory, "use a smaller --memory, or end a VM of 'blixard ps'",
+		"use less memory with 'blixard vm update NAME --memory SIZE', or end a VM of 'blixard ps'"},
+	{text.HostMemoryOnly, "use a smaller --memory", "use less memory with 'blixard vm update NAME --memory SIZE'"},
+	{text.HostCPUs, "use fewer --cpus, or end a VM of 'blixard ps'",
+		"use fewer vCPUs with 'blixard vm update NAME --cpus N', or end a VM of 'blixard ps'"},
+	{text.HostCPUsOnly, "use fewer --cpus", "use fewer vCPUs with 'blixard vm update NAME --cpus N'"},
+	{text.HostDisk, "use a smaller --size, or free disk space with 'blixard rm' and 'blixard volume prune'",
+		"use a new VM with 'blixard create --size SIZE IMAGE', or free disk space with 'blixard rm' and 'blixard volume prune'"},
+	{text.HostDiskOnly, "use a smaller --size", "use a new VM with 'blixard create --size SIZE IMAGE'"},
+	{text.HostDiskNearlyFull, "free disk space on the host, for example with 'blixard image prune' and 'blixard volume prune'", ""},
+	{text.HostPortTaken, "publish another port, or end that VM",
+		"publish another port with 'blixard vm update NAME -p HOST:GUEST', or end that VM"},
+	{text.HostLacksLabel, changeRequire, updateRequire},
+	{text.HostHasOtherLabel, changeRequire, updateRequire},
+	{text.HostCordoned, "'blixard node uncordon NODE' lets the host accept VMs", ""},
+	{text.HostHasNoKVM, "use --hypervisor qemu", "use QEMU with 'blixard vm update NAME --hypervisor qemu'"},
+}
+
+const (
+	changeRequire = "change --require, or see the labels in 'blixard node list'"
+	updateRequire = "change the labels with 'blixard vm update NAME --require KEY=VALUE', or see the labels in 'blixard node list'"
+)
+
+// findRemedy returns the best remedy for some obstacles, or general advice.
+func findRemedy(obstacleKeys []string) remedy {
 	for _, r := range remedies {
-		if strings.Contains(why, r.reason) {
-			return r.advice
+		if slices.Contains(obstacleKeys, r.obstacle.Name) {
+			return r
 		}
 	}
-	return "'blixard node list' shows the state of the hosts"
+	return remedy{forRun: "'blixard node list' shows the state of the hosts"}
 }
 
-// adviseUpdate replaces the flags of 'blixard run' in a remedy with the command that changes an existing VM.
-func adviseUpdate(name, advice string) string {
-	with := func(flag string) string { return " with 'blixard vm update " + name + " " + flag + "'" }
-	return strings.NewReplacer(
-		"a smaller --memory", "less memory"+with("--memory SIZE"),
-		"fewer --cpus", "fewer vCPUs"+with("--cpus N"),
-		"a smaller --size", "a new VM with 'blixard create --size SIZE IMAGE'",
-		"another port", "another port"+with("-p HOST:GUEST"),
-		"change --require", "change the labels"+with("--require KEY=VALUE"),
-		"--hypervisor qemu", "QEMU"+with("--hypervisor qemu"),
-	).Replace(advice)
+// adviseRun returns the advice for a VM of 'blixard run' that has no host.
+func adviseRun(obstacleKeys []string) string { return findRemedy(obstacleKeys).forRun }
+
+// adviseUpdate returns the advice for an existing VM that has no host.
+func adviseUpdate(name string, obstacleKeys []string) string {
+	r := findRemedy(obstacleKeys)
+	return strings.ReplaceAll(cmp.Or(r.forExisting, r.forRun), "NAME", name)
 }

@@ -14,17 +14,17 @@ func TestAdviceFitsReasonOfHost(t *testing.T) {
 		text.HostDisk: "volume prune", text.HostDiskOnly: "--size", text.HostDiskNearlyFull: "image prune", text.HostPortTaken: "another port",
 		text.HostLacksLabel: "--require", text.HostCordoned: "uncordon", text.HostHasNoKVM: "qemu", text.HostNotHeard: "state of the hosts",
 	} {
-		if why := text.Sentence(reason.With("1", "2")); !strings.Contains(adviseOnRejections(why), want) {
-			t.Errorf("%s: got %q, want %s", why, adviseOnRejections(why), want)
+		if got := adviseRun([]string{reason.Name}); !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %s", reason.Name, got, want)
 		}
 	}
 }
 
 func TestAdviceForExistingVMNamesUpdateForEachFlag(t *testing.T) {
 	for _, r := range remedies {
-		got := adviseUpdate("db", r.advice)
+		got := adviseUpdate("db", []string{r.obstacle.Name})
 		if strings.Contains(regexp.MustCompile(`'blixard (vm update db|create) [^']+'`).ReplaceAllString(got, ""), "--") {
-			t.Errorf("%s: got %q", r.reason, got)
+			t.Errorf("%s: got %q", r.obstacle.Name, got)
 		}
 	}
 }

@@ -13,29 +13,61 @@ import (
 )
 
 // StatusNotes returns lines with the details of a VM's status, beyond its phase.
-func StatusNotes(vm *blixardv1.VM) []string {
+func StatusNotes(vm *blixardv1.VM) (lines []string) {
+	for _, note := range statusNotes(vm) {
+		lines = append(lines, note.String())
+	}
+	return lines
+}
+
+// StatusNotesWithPhase is StatusNotes with the phase at the beginning of each line.
+func StatusNotesWithPhase(vm *blixardv1.VM) (lines []string) {
+	phase := Phase(vm)
+	for _, note := range statusNotes(vm) {
+		if note.label == phase { // don't name the phase twice
+			lines = append(lines, note.String())
+		} else {
+			lines = append(lines, phase+": "+note.String())
+		}
+	}
+	return lines
+}
+
+// statusNote is a line about the status of a VM. The label is one word, such as a reason, or empty.
+type statusNote struct{ label, text string }
+
+func (n statusNote) String() string {
+	if n.label == "" {
+		return n.text
+	}
+	return n.label + ": " + n.text
+}
+
+func statusNotes(vm *blixardv1.VM) []statusNote {
 	status := vm.GetStatus()
 	if ShouldPause(vm) && status.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
-		return []string{"Paused by its user (blixard vm resume " + vm.GetName() + ")"}
+		return []statusNote{{text: "Paused by its user (blixard vm resume " + vm.GetName() + ")"}}
 	}
 
-	var notes []string
+	var notes []statusNote
 	move := status.GetMigration().GetState()
 	if move != blixardv1.MigrationState_MIGRATION_STATE_UNSPECIFIED && move != blixardv1.MigrationState_MIGRATION_STATE_DONE {
-		notes = append(notes, migrationText(status.GetMigration()))
+		notes = append(notes, statusNote{text: migrationText(status.GetMigration())})
 	}
 	if status.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
-		notes = append(notes, "Unhealthy: "+output.FirstLine(status.GetHealthMessage()))
+		notes = append(notes, statusNote{"Unhealthy", output.FirstLine(status.GetHealthMessage())})
 	}
 
 	if isCrashLooping(vm) {
-		notes = append(notes, fmt.Sprintf("CrashLoop: the VM has failed %d times in a row, the last time %s; "+
+		text := fmt.Sprintf("the VM has failed %d times in a row, the last time %s; "+
 			"the delay before each restart grows (blixard logs %s)",
-			status.GetFailureCount(), lastEnd(status), vm.GetName()))
+			status.GetFailureCount(), lastEnd(status), vm.GetName())
+		notes = append(notes, statusNote{"CrashLoop", text})
 	}
 	if last := status.GetLastFailure(); last != nil && status.GetStartCount() > last.GetStart() {
-		notes = append(notes, fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
-			output.Age(last.GetTime()), last.GetStart(), last.GetReason(), output.FirstLine(last.GetMessage())))
+		text := fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
+			output.Age(last.GetTime()), last.GetStart(), last.GetReason(), output.FirstLine(last.GetMessage()))
+		notes = append(notes, statusNote{text: text})
 	}
 
 	if status.GetMessage() != "" {
@@ -45,9 +77,9 @@ func StatusNotes(vm *blixardv1.VM) []string {
 }
 
 // reasonNote returns the reason and the message of a VM's status, with the command that helps if there is one.
-func reasonNote(vm *blixardv1.VM) string {
+func reasonNote(vm *blixardv1.VM) statusNote {
 	status := vm.GetStatus()
-	note := status.GetReason() + ": " + output.FirstLine(status.GetMessage())
+	note := output.FirstLine(status.GetMessage())
 
 	reason := vocab.ReasonOf(status)
 	if reason == vocab.BuildFailed && UsesNix(vm) {
@@ -56,7 +88,7 @@ func reasonNote(vm *blixardv1.VM) string {
 	if reason == vocab.OutOfMemory {
 		note += " (blixard vm resize " + vm.GetName() + " --memory SIZE)"
 	}
-	return note
+	return statusNote{status.GetReason(), note}
 }
 
 // lastEnd returns how a VM ended last. A VM that did not start has no exit code.

@@ -258,6 +258,9 @@ func (m *Machine) FindOrStart(ctx context.Context, demand session.Demand) (strin
 	}
 	wasNeverStarted := errors.Is(stateErr, os.ErrNotExist)
 	if wasNeverStarted && demand.Policy < session.StartAlways {
+		if exists(m.databaseFile()) {
+			return "", m.noDaemonError()
+		}
 		return "", noClusterError()
 	}
 
@@ -269,6 +272,17 @@ func (m *Machine) FindOrStart(ctx context.Context, demand session.Demand) (strin
 	m.configure() // another command may have started the node meanwhile
 	err = m.start(ctx, demand)
 	return m.Node.Socket(), err
+}
+
+// noDaemonError returns the error for a node that only 'blixard serve' has run. Other commands don't start
+// such a node, because its flags are not stored.
+func (m *Machine) noDaemonError() error {
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "the daemon of this machine is not running",
+		Why:  fmt.Sprintf("%s has the data of a node, but no daemon listens on %s", m.Node.DataDir, m.Node.socketPath()),
+		Next: "start its service, or 'blixard serve' with the same flags as before; then repeat the command",
+	}
 }
 
 // noClusterError returns the error for a user who has no node, and whose command starts none.

@@ -3,6 +3,7 @@ package local
 import (
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"testing"
 
@@ -41,6 +42,24 @@ func TestStartPolicies(t *testing.T) {
 					t.Errorf("%v, want %q", err, want)
 				}
 			})
+		}
+	}
+}
+
+func TestNodeOfServeIsReportedAsNotRunning(t *testing.T) {
+	t.Parallel()
+	if exists(SystemSocket) {
+		t.Skip("the test would use the daemon of this machine")
+	}
+	m := NewMachine(t.TempDir(), "/nonexistent", Output{Messages: io.Discard})
+	if err := os.WriteFile(m.databaseFile(), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	const want = "the daemon of this machine is not running"
+	for _, policy := range []session.StartPolicy{session.StartUnlessDown, session.StartIfExists} {
+		if _, err := m.FindOrStart(t.Context(), session.Demand{Policy: policy}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("policy %d: %v, want %q", policy, err, want)
 		}
 	}
 }

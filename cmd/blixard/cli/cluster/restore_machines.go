@@ -96,12 +96,13 @@ func printRejoin(s *session.Session, w io.Writer) error {
 	}
 	fmt.Fprintf(w, "Run this on each surviving host of the backup, which shuts down its guests and keeps their disks:\n"+
 		"  blixard cluster rejoin %s\n"+
+		"That needs a running daemon. If you have stopped it, start it first, on one old server at a time.\n"+
 		"Any other surviving machine does the same with an invitation:\n  blixard node invite\n", cmp.Or(output.OneLine(address), "ADDRESS"))
 	return nil
 }
 
 func printOldMachines(w io.Writer, r *blixardv1.Restore) {
-	fmt.Fprintln(w, "These machines must be off, and must not start their old daemon again:")
+	fmt.Fprintln(w, "Unless they rejoin, these machines must be off, and must not start their old daemon again:")
 	for _, machine := range r.OldMachines {
 		fmt.Fprintf(w, "  %s (%s)\n", machine.Name, cmp.Or(output.OneLine(machine.Address), "no address"))
 	}

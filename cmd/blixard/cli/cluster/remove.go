@@ -201,15 +201,29 @@ func (c *removeCmd) refuseWithoutConfirmation() error {
 	}
 }
 
-// printConsequences prints what a removal as lost does to a node, its VMs, and the keys and tokens that it has.
+// printConsequences prints what a removal as lost does to a node, its data, its VMs, and the keys and tokens that it has.
 func (c *removeCmd) printConsequences(s *session.Session, node *blixardv1.Node) error {
 	vms, err := vmsOn(s, node.GetName(), freshRead)
+	if err != nil {
+		return err
+	}
+	volumes, err := s.ListVolumes(freshRead)
+	if err != nil {
+		return err
+	}
+	snapshots, err := s.ListSnapshots("", freshRead)
 	if err != nil {
 		return err
 	}
 
 	fmt.Fprintf(s.Err, "Node %s (%s) loses its vote and its name, and can only return as a new node.\nData that only its disks have are lost.\n",
 		c.Name, output.OneLine(node.GetStatus().GetAddress()))
+	if names := volumesOnlyOn(node.GetName(), volumes.GetVolumes()); len(names) > 0 {
+		fmt.Fprintf(s.Err, "Volumes without an in-sync copy elsewhere: %s\n", strings.Join(names, " "))
+	}
+	if names := readySnapshotsOn(node.GetName(), snapshots.GetSnapshots()); len(names) > 0 {
+		fmt.Fprintf(s.Err, "Snapshots that are lost: %s\n", strings.Join(names, " "))
+	}
 	if len(vms) > 0 {
 		fmt.Fprintf(s.Err, "VMs placed there: %s\n", strings.Join(vms, " "))
 		if !c.Off {
@@ -224,6 +238,32 @@ func (c *removeCmd) printConsequences(s *session.Session, node *blixardv1.Node) 
 	fmt.Fprintf(s.Err, "%s is a server, or may have been one. The CA and secrets.key are replaced, all tokens are revoked,\n"+
 		"and each other user must trust the new CA.\n", c.Name)
 	return nil
+}
+
+// volumesOnlyOn returns the names of the volumes on a host that have no in-sync copy on another one.
+func volumesOnlyOn(host string, volumes []*blixardv1.Volume) (names []string) {
+	isInSyncElsewhere := func(c *blixardv1.VolumeCopy) bool { return c.InSync && c.Node != host }
+	for _, volume := range volumes {
+		status := volume.GetStatus()
+		if status.GetNode() != host || status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
+			continue
+		}
+		if !slices.ContainsFunc(status.GetReplication().GetCopies(), isInSyncElsewhere) {
+			names = append(names, volume.Name)
+		}
+	}
+	return names
+}
+
+// readySnapshotsOn returns the names of the usable snapshots whose files are on a host.
+func readySnapshotsOn(host string, snapshots []*blixardv1.Snapshot) (names []string) {
+	for _, snapshot := range snapshots {
+		status := snapshot.GetStatus()
+		if status.GetNode() == host && status.GetPhase() == blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
+			names = append(names, snapshot.Name)
+		}
+	}
+	return names
 }
 
 // warnOff prints the risk of confirming that a machine is off.

@@ -200,7 +200,8 @@ var (
 	SettingsInvalid   = define("SettingsInvalid", "%[1]s", "")
 	SnapshotElsewhere = define("SnapshotElsewhere",
 		"the snapshot %[1]s is on %[2]s, and the VM %[3]s is on %[4]s",
-		"'blixard vm clone %[1]s NAME' creates another VM from it")
+		"if %[2]s is ready, move the VM back with 'blixard vm migrate %[3]s --offline --to %[2]s', and repeat the command; "+
+			"'blixard vm clone %[1]s NAME' creates another VM from the snapshot")
 	SnapshotOfLeavingVM = define("SnapshotOfLeavingVM",
 		"the snapshot %[1]s is on %[2]s, and the VM %[3]s is leaving that host",
 		"'blixard vm clone %[1]s NAME' creates another VM from it")

@@ -232,6 +232,12 @@ func DescribeMemory(vm *logv1.VM) string {
 	specMiB := vm.GetSpec().MemoryMiB()
 	bootedMiB := status.GetBootedMemoryMib()
 	currentMiB := status.GetMemoryMib()
+
+	// The size of a guest that has resumed from a snapshot is 0 until its host has queried the balloon.
+	if currentMiB == 0 && status.GetMemoryMessage() == "" {
+		currentMiB = bootedMiB
+	}
+
 	matchesSpec := bootedMiB == specMiB && currentMiB == specMiB
 	if bootedMiB == 0 || matchesSpec {
 		return ""

@@ -107,7 +107,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	})
 
 	r = c.Must("--timeout", "120s", "vm", "delete", "-y", "--volumes", "second")
-	if !strings.Contains(r, "Deleted, unless another VM uses it") {
+	if !strings.Contains(r, "Deleted: volume images\n") {
 		t.Error(r)
 	}
 	if left := strings.TrimSpace(c.Must("volume", "list", "-o", "name")); left != "data" {

@@ -91,64 +91,85 @@ func (c *deleteCmd) delete(s *session.Session, requestID, name, uid string) (*se
 		return nil, err
 	}
 
+	var remaining map[string]*blixardv1.Volume // set by Finish, which runs before the result is shown
 	change := s.VMWait("delete", vm, session.VMDeleted).Change(func(complete bool) output.Result {
 		if complete && s.Format.IsTable() {
-			return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(vm, c.Volumes)}
+			return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(vm, c.Volumes, remaining)}
 		}
 		return vmview.Result(vm, len(c.Names) > 1)
 	})
 	if c.Volumes && s.Flags.Wait {
-		change.Finish = func() error { return awaitVolumeDeletions(s, vm) }
+		change.Finish = func() (err error) {
+			remaining, err = awaitVolumeDeletions(s, vm)
+			return err
+		}
 	}
 	return change, nil
 }
 
 // awaitVolumeDeletions waits until the names of the volumes that were deleted with a VM are free. A host that is down delays that.
-func awaitVolumeDeletions(s *session.Session, vm *blixardv1.VM) error {
+// It returns the volumes of the VM by name, with nil for those that are gone.
+func awaitVolumeDeletions(s *session.Session, vm *blixardv1.VM) (map[string]*blixardv1.Volume, error) {
 	deadline := time.Now().Add(rollout.VolumeDeletionMs * time.Millisecond)
+	remaining := map[string]*blixardv1.Volume{}
 	for _, held := range vm.GetStatus().GetVolumes() {
-		if err := awaitVolumeDeletion(s, held.Volume, deadline); err != nil {
-			return err
+		volume, err := awaitVolumeDeletion(s, held.Volume, deadline)
+		if err != nil {
+			return nil, err
 		}
+		remaining[held.Volume] = volume
 	}
-	return nil
+	return remaining, nil
 }
 
-// awaitVolumeDeletion waits while a volume is being deleted. At the deadline, it only tells the user.
-func awaitVolumeDeletion(s *session.Session, name string, deadline time.Time) error {
+// awaitVolumeDeletion waits while a volume is being deleted, and returns it, or nil if it is gone. At the deadline, it only tells the user.
+func awaitVolumeDeletion(s *session.Session, name string, deadline time.Time) (*blixardv1.Volume, error) {
 	for {
 		volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
-		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
-			return err
+		if connect.CodeOf(err) == connect.CodeNotFound {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, err
 		}
 		if volume.GetStatus().GetPhase() != blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
-			return nil
+			return volume, nil
 		}
 
 		if time.Now().After(deadline) {
 			fmt.Fprintf(s.Err, "The volume %s is still being deleted; 'blixard volume get %[1]s' shows why.\n", name)
-			return nil
+			return volume, nil
 		}
 		time.Sleep(volumePollInterval)
 	}
 }
 
-// deletedVMVolumesText lists which volumes of a deleted VM are kept, and which are deleted.
-func deletedVMVolumesText(vm *blixardv1.VM, withVolumes bool) (text string) {
-	var kept, removed []string
+// deletedVMVolumesText lists which volumes of a deleted VM are deleted, and which are kept. With --volumes,
+// remaining is the result of awaitVolumeDeletions.
+func deletedVMVolumesText(vm *blixardv1.VM, withVolumes bool, remaining map[string]*blixardv1.Volume) (text string) {
+	var removed, inUse, kept []string
 	for _, held := range vm.GetStatus().GetVolumes() {
-		isWritable := !held.GetReadOnly() && !held.GetDetaching()
+		name := held.GetVolume()
+		status := remaining[name].GetStatus()
 		list := &kept
-		if withVolumes && isWritable {
+		switch {
+		case withVolumes && status == nil:
 			list = &removed
+		case status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING: // awaitVolumeDeletion has reported it
+			continue
+		case len(status.GetUsers()) > 0:
+			list = &inUse
 		}
-		if !slices.Contains(*list, held.GetVolume()) {
-			*list = append(*list, held.GetVolume())
+		if !slices.Contains(*list, name) {
+			*list = append(*list, name)
 		}
 	}
 
 	if len(removed) > 0 {
-		text += fmt.Sprintf("Deleted, unless another VM uses it: volume %s\n", strings.Join(removed, ", volume "))
+		text += fmt.Sprintf("Deleted: volume %s\n", strings.Join(removed, ", volume "))
+	}
+	if len(inUse) > 0 {
+		text += fmt.Sprintf("Kept for other VMs: volume %s\n", strings.Join(inUse, ", volume "))
 	}
 	if len(kept) > 0 {
 		text += fmt.Sprintf("Kept: volume %s. 'blixard volume delete %s' deletes them\n",

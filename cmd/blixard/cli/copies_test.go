@@ -177,6 +177,13 @@ func TestUpdateOfCopiesAsksForOneRestart(t *testing.T) {
 	c.want("vm update db --on-host-loss wait", "after 'blixard node confirm-off n1'")
 }
 
+func TestFewerCopiesTakeEffectAtOnce(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want(c.createVM("--copies 2"))
+	c.want("vm update db --on-host-loss wait", "!extra copies")
+	c.want("vm update db --copies 1", "the extra copies of db are deleted without a restart", "!takes effect at the next start")
+}
+
 func TestCopiesOnTwoHostsWarnAboutFailover(t *testing.T) {
 	c := newCopyCluster(t, 2)
 	c.want(c.createVM("--copies 2"), "automatic failover needs three machines", "does not start by itself")

@@ -244,7 +244,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	if v, _ := c.VM("web"); v.GetSpecGeneration() != 1 {
 		t.Errorf("--validate-only made generation %d", v.GetSpecGeneration())
 	}
-	if out := c.Must("vm", "update", "web", "--flake", flake+"#web"); !strings.Contains(out, "Spec generation 2 is built, and takes effect at the next start (blixard vm restart web); the VM runs with generation 1") {
+	if out := c.Must("vm", "update", "web", "--flake", flake+"#web"); !strings.Contains(out, "Spec generation 2 is built, and the guest gets it at its next start (blixard vm restart web); the VM runs with generation 1") {
 		t.Errorf("update: %s", out)
 	}
 	says("one")

@@ -36,7 +36,7 @@ type updateCmd struct {
 func (*updateCmd) Help() string {
 	return "A missing flag leaves its field unchanged: the defaults below are those of a new VM. " +
 		"The guest gets a change at its next start, or with --now. " +
-		"Published ports, network aliases, labels, --rm and --on-host-loss change at once.\n\n" +
+		"Published ports, network aliases, labels, --rm, --on-host-loss and a lower --copies take effect at once.\n\n" +
 		"Variables, labels, volumes and disks are added to those of the VM. " +
 		"Other repeatable flags replace their list, and the value none empties it (except in --group-add). " +
 		"--pull always follows a tag that has moved."
@@ -224,6 +224,13 @@ func warnAboutNewRm(s *session.Session, old, vm *blixardv1.VM) {
 	}
 }
 
+// reportFewerCopies tells the user if a change has lowered the number of copies, which does not wait for the next start.
+func reportFewerCopies(s *session.Session, old, vm *blixardv1.VM) {
+	if vmview.LowersCopies(old, vm) {
+		fmt.Fprintf(s.Err, "The lower number of copies takes effect at once: the extra copies of %s are deleted without a restart.\n", vm.Name)
+	}
+}
+
 // update replaces the spec, the labels and the annotations of a VM with those of a draft.
 func update(s *session.Session, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
 	if err := d.Validate(); err != nil {
@@ -267,6 +274,7 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 func reportUpdate(s *session.Session, d *draft.VM, vm *blixardv1.VM, validateOnly bool) {
 	if !validateOnly {
 		warnAboutNewRm(s, d.Existing, vm)
+		reportFewerCopies(s, d.Existing, vm)
 	}
 	reportWritableLayer(s, d.Existing, vm, validateOnly)
 

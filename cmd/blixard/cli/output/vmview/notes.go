@@ -284,7 +284,7 @@ func generationNotes(vm *blixardv1.VM) []string {
 	case status.GetRestartPending():
 		return []string{fmt.Sprintf("Spec generation %d is built, and the VM is being restarted with it", newest)}
 	}
-	return []string{fmt.Sprintf("Spec generation %d is built, and takes effect at the next start (blixard vm restart %s); "+
+	return []string{fmt.Sprintf("Spec generation %d is built, and the guest gets it at its next start (blixard vm restart %s); "+
 		"the VM runs with generation %d", newest, vm.GetName(), running)}
 }
 

@@ -35,7 +35,7 @@ func TestBuildNotes(t *testing.T) {
 		"": {Name: "a", Spec: &blixardv1.VMSpec{}, SpecGeneration: 1},
 		"Runner: /nix/store/abc-web (3.0 GiB with its dependencies), on n1|Prepared on n2; pending on n2|The build should be prepared on 3 hosts, but only 1 others": nixVM(up, 3, 3, with),
 		"Spec generation 3 is being built; the VM runs with generation 2 until then":                                                                                 nixVM(up, 2, 2),
-		"Spec generation 3 is built, and takes effect at the next start (blixard vm restart web); the VM runs with generation 2":                                     nixVM(up, 2, 3),
+		"Spec generation 3 is built, and the guest gets it at its next start (blixard vm restart web); the VM runs with generation 2":                                nixVM(up, 2, 3),
 		"Spec generation 3 could not be built; the VM runs with generation 2: the build of x failed: error: attribute x missing ...|vm rollback web": nixVM(up, 2, 2, func(v *logv1.VM) {
 			v.Status.BuildMessage = "the build of x failed: error: attribute x missing\nerror: attribute x missing\n       at a.nix:1"
 		}),

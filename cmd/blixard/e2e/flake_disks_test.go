@@ -97,13 +97,17 @@ func testFlakeSnapshot(t *testing.T, hasMemory bool) {
 	}
 	c.awaitNumber("roamer", tick, latest+10)
 
-	// An update is undone by a rollback of the system and a revert of the data.
+	// The revert undoes an update of the system too.
+	c.Must("--timeout", "300s", "vm", "update", "roamer", "--flake", c.flakeWithImage(64, "", append(lines, "version=two")...))
+	if c.runnerPath("roamer") == runner {
+		t.Fatal("the update has not changed the runner")
+	}
 	c.Must("vm", "stop", "roamer")
 	ticks := len(c.numbersAfter("roamer", tick))
-	c.Must("--timeout", "300s", "vm", "update", "roamer", "--flake", c.flakeWithImage(64, "", append(lines, "version=two")...))
-	c.Fails(failure.ExitConflict, []string{"blixard vm rollback roamer --to 1"}, "snapshot", "revert", "-y", "before")
-	c.Must("vm", "rollback", "roamer", "--to", "1")
 	c.Must("--timeout", "300s", "snapshot", "revert", "-y", "before")
+	if reverted := c.runnerPath("roamer"); reverted != runner {
+		t.Errorf("the VM has the runner %s after the revert, want %s", reverted, runner)
+	}
 	checkIsOfSnapshot("the guest continues with", c.awaitNumber("roamer", tick, ticks))
 	if boots := len(c.numbersAfter("roamer", found)); (boots == 1) != hasMemory {
 		t.Errorf("the guest has booted %d times", boots)

@@ -53,7 +53,8 @@ func TestExplainVMHasKeysOfObstacles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := explanation.Verdicts[0].ObstacleKeys, []string{text.HostMemory.Name}; !slices.Equal(got, want) {
+	got := explanation.Verdicts[0].ObstacleKeys
+	if want := []string{text.HostMemory.Name}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

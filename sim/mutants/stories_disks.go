@@ -121,7 +121,7 @@ func orphansDisk(s *sim.Story) {
 	_, host := s.AwaitRunning("a")
 	s.Wait(5 * time.Second)
 	s.MustDo(client.Stop, "a", nil) // so it can't move live
-	s.MustDo(client.Drain, host.Name, nil)
+	s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
 	s.Wait(time.Minute)
 }
 

@@ -222,15 +222,15 @@ func loseAttachedVolume(s *sim.Story) {
 	_, host := s.AwaitRunning("a")
 	s.Do(client.NewOperation(&logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}))
 	s.MustDo(client.Update, "a", sim.VolumeVM())
-	c := copiedVM{Story: s}
-	s.Until("the mirror is in sync", time.Minute, func() bool { return len(copies.InSyncHosts(c.volume())) == 2 })
+	attached := func() *logv1.ClusterVolume { return s.Newest.Volumes[client.VolumeNames[0]] }
+	s.Until("the mirror is in sync", time.Minute, func() bool { return len(copies.InSyncHosts(attached())) == 2 })
 	s.Wait(10 * time.Second)
-	delete(host.Volumes, c.volume().Uid)
+	delete(host.Volumes, attached().Uid)
 	host.Daemon.ScheduleReconcile(1)
-	s.Until("the mirror is the writer", time.Minute, func() bool { return c.volume().NodeId != host.ID })
-	s.Until("the volume is back", time.Minute, func() bool { return c.volume().NodeId == host.ID })
+	s.Until("the mirror is the writer", time.Minute, func() bool { return attached().NodeId != host.ID })
+	s.Until("the volume is back", time.Minute, func() bool { return attached().NodeId == host.ID })
 	s.MustDo(client.Restart, "a", nil)
-	c.finish()
+	copiedVM{Story: s}.finish()
 }
 
 // The first holder has yielded, and can't reach its successor for a while. So it takes the address again without a

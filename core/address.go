@@ -406,7 +406,7 @@ func (l *leader) sendAdmission(node *logv1.Node) {
 
 // handleDirectory takes the answer to a Hello: whether this disk is outdated, who leads, and why this server waits.
 func (s *server) handleDirectory(directory *logv1.Directory) {
-	// An older state may have a number that this disk has dropped, so only a state as new as ours counts.
+	// An older state may have a number that this disk has dropped, so only a state at least as new as the local one counts.
 	isStateCurrent := directory.Revision >= s.state.Revision()
 	if isStateCurrent && !slices.Contains(s.starts.numbers, directory.Start) {
 		s.starts.outdated = true

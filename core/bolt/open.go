@@ -253,7 +253,7 @@ func formatDatabase(name string) (err error) {
 	return db.Close()
 }
 
-// createBuckets creates the empty tables, and our own bucket with the version and the summaries.
+// createBuckets creates the empty tables, and the bucket with the version and the summaries.
 func createBuckets(tx *bbolt.Tx) error {
 	for table := range core.Table(core.Tables) {
 		if _, err := tx.CreateBucket(bucketName(table)); err != nil {

@@ -972,7 +972,7 @@ func (tx *tx) applyVolumeNews(node *logv1.Node, news *logv1.VolumeNews) {
 	}
 
 	// The users of a new file get an assignment that marks it as made. notifyVolumeUsers changes the stored node, so
-	// store ours first, and then take its new revision back.
+	// store the modified node first, and then read its new revision.
 	tx.putRecord(nodeKey(node.Id), copyNode(node))
 	for _, volume := range made {
 		tx.notifyVolumeUsers(volume)

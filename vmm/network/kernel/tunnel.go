@@ -45,7 +45,7 @@ func (b *Backend) updateTunnelLink(t *netplan.Table) error {
 		return err
 	}
 
-	// The kernel's WireGuard turns this setting of the host off when its link comes up, so we put the value back.
+	// The kernel's WireGuard turns this setting of the host off when its link comes up, so the value is restored.
 	const redirects = sysctl("ipv4/conf/all/send_redirects")
 	before := redirects.get()
 	configureErr := configureLink(link, b.mtu, only(b.self.Address), only(b.self.Address6))

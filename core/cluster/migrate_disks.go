@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -149,6 +150,13 @@ func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVM
 	}
 	if target == nil {
 		return tx.refuseNoTarget(vm, to, room, need, whyUnfit, "")
+	}
+
+	// The move stores the placement that besideVolumes has given to a VM without a host.
+	hadNoHost := tx.VM(vm.Name).Placement == nil
+	if hadNoHost && !op.ValidateOnly {
+		source := vm.Placement.Node
+		tx.addEvent(vocab.EventVMPlaced, vm.Name, source, text.VMPlaced.With(source))
 	}
 	return vmResponse(tx.startLiveMigration(vm, target, op))
 }

@@ -177,6 +177,20 @@ func TestStoppedVMWithoutHostMovesItsDisks(t *testing.T) {
 	wantFields(t, s.diskOf("web", "data"), fields{"Uid": uid, "Node": "bee"})
 }
 
+func TestPlacementForAMoveHasAnEvent(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	s.stopVM("web")
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant", "dmi:ant"))
+	s.wantHost("web", "")
+
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.wantEvents(
+		event{"VMPlaced", "web", "ant", text.VMPlaced.With("ant")},
+		event{"VMMigrating", "web", "ant", text.VMMigratingStopped.With("bee")},
+	)
+}
+
 // A start would give this VM empty disks on another host, and then delete those that its user wanted to move.
 func TestRefusedMoveFromAnUnfitHostDoesNotAdviseAStart(t *testing.T) {
 	s := webScene(t, withDisks(replace, "data"))

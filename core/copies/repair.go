@@ -134,17 +134,21 @@ func (e *Edit) continueRepair(g Group) {
 // repairWriter orders the next session to take the version of a mirror.
 func (e *Edit) repairWriter(source *logv1.Mirror) {
 	// The other mirrors differ as soon as the writer changes, also if the repair is cancelled after that.
-	e.spreadDifferences(source)
+	for _, c := range e.Volume.Copies {
+		if c.Mirror != source {
+			inheritDifferences(c.Mirror, source)
+		}
+	}
+
 	e.startVerification(source, source.Differences, keepMirror)
 	e.MustRestartGuest = true
 }
 
-// spreadDifferences adds the differences of a mirror to those of all others, before its version becomes the writer's.
-func (e *Edit) spreadDifferences(source *logv1.Mirror) {
-	for _, c := range e.Volume.Copies {
-		if m := c.Mirror; m.GetMade() && m != source {
-			m.Differences = replica.UniteExtents(m.Differences, source.Differences)
-		}
+// inheritDifferences adds the differences of source to those of a mirror, which may be nil, before the version of
+// source becomes the writer's.
+func inheritDifferences(m, source *logv1.Mirror) {
+	if m.GetMade() {
+		m.Differences = replica.UniteExtents(m.Differences, source.Differences)
 	}
 }
 

@@ -146,6 +146,33 @@ func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
 	})
 }
 
+func TestNewMirrorInheritsNoDifferencesFromPromotion(t *testing.T) {
+	promoteBesideNewMirror := func(s *scene, isPartial bool, wanted uint32) {
+		s.mirror(bee).Differences = []*logv1.Extent{block(1)}
+		On(s.volume, cat).Mirror = &logv1.Mirror{Made: true, Key: key('m'), Partial: isPartial}
+		s.group.Host = bee
+		s.enter(func(e *Edit) {
+			e.Promote(bee)
+			e.SetWanted(wanted)
+		})
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"so it is deleted, and not orphaned, when it is not needed": func(s *scene) {
+			promoteBesideNewMirror(s, true, 2)
+			s.want("removing", On(s.volume, cat).GetRemoving(), true)
+		},
+		"so it does not differ when the new writer has filled it": func(s *scene) {
+			promoteBesideNewMirror(s, true, 3)
+			s.wantDifferences(cat)
+		},
+		"unless the old writer has filled it": func(s *scene) {
+			promoteBesideNewMirror(s, false, 3)
+			s.wantDifferences(cat, block(1))
+		},
+	})
+}
+
 func TestDifferencesAreKept(t *testing.T) {
 	runScenes(t, map[string]func(*scene){
 		"by a promotion, relative to the new writer": func(s *scene) {

@@ -150,10 +150,17 @@ func (e *Edit) Promote(node uint64) {
 
 	// Differences and progress are relative to the writer.
 	promoted := c.Mirror
-	e.spreadDifferences(promoted)
 	for _, other := range v.Copies {
-		if other.Mirror != nil {
-			clearProgress(other.Mirror)
+		m := other.Mirror
+		if m == nil {
+			continue
+		}
+		clearProgress(m)
+
+		// The new writer fills a mirror that has never been complete, so that file has no version to keep.
+		isUnfilled := m.Partial && m.JoinedRevision == 0
+		if m != promoted && !isUnfilled {
+			inheritDifferences(m, promoted)
 		}
 	}
 

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -30,6 +32,7 @@ func TestRegressionStories(t *testing.T) {
 	}{
 		{name: "failAtClose", story: failAtClose, config: twoHosts},
 		{name: "loseAttachedVolume", story: loseAttachedVolume, config: twoHosts},
+		{name: "loseAttachedVolumeOfTiedVM", story: loseAttachedVolumeOfTiedVM, config: twoHosts},
 		{name: "isolateSuccessor", story: isolateSuccessor},
 		{name: "handAddressOver", story: handAddressOver},
 		{name: "addPrinter", story: addPrinter},
@@ -213,24 +216,55 @@ func failAtClose(s *sim.Story) {
 	c.finish()
 }
 
-// An update adds a volume to a running VM that has a disk without copies. The writer's file disappears before the next start.
+// An update adds a volume with two copies to a running VM. The writer's file disappears before the next start, when
+// the VM's own disk has no second copy yet. The VM ends, and starts again with both disks on one host.
 func loseAttachedVolume(s *sim.Story) {
+	attachAndLoseVolume(s, sim.VolumeVM())
+	copiedVM{Story: s}.finish()
+}
+
+// The same happens to a VM that a share ties to its host, so the volume must be copied back.
+func loseAttachedVolumeOfTiedVM(s *sim.Story) {
 	spec := sim.VolumeVM()
-	spec.Volumes = nil
+	spec.Shares = []*blixardv1.Share{{Tag: "data", Source: "/srv/2"}}
+
+	before, after := attachAndLoseVolume(s, spec)
+	if after != before {
+		s.Fail(storyContinues, "a has left its share on %s, and runs on %s", before.Name, after.Name)
+	}
+	copiedVM{Story: s}.finish()
+}
+
+// attachAndLoseVolume returns the hosts of the VM before the loss, and after all its disks have two copies again.
+func attachAndLoseVolume(s *sim.Story, spec *blixardv1.VMSpec) (before, after *world.Machine) {
+	withoutVolume := proto.CloneOf(spec)
+	withoutVolume.Volumes = nil
 	s.UploadImage()
-	s.MustDo(client.Create, "a", spec)
-	_, host := s.AwaitRunning("a")
+	s.MustDo(client.Create, "a", withoutVolume)
+	_, before = s.AwaitRunning("a")
+
 	s.Do(client.NewOperation(&logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}))
-	s.MustDo(client.Update, "a", sim.VolumeVM())
+	s.MustDo(client.Update, "a", spec)
 	attached := func() *logv1.ClusterVolume { return s.Newest.Volumes[client.VolumeNames[0]] }
 	s.Until("the mirror is in sync", time.Minute, func() bool { return len(copies.InSyncHosts(attached())) == 2 })
 	s.Wait(10 * time.Second)
-	delete(host.Volumes, attached().Uid)
-	host.Daemon.ScheduleReconcile(1)
-	s.Until("the mirror is the writer", time.Minute, func() bool { return attached().NodeId != host.ID })
-	s.Until("the volume is back", time.Minute, func() bool { return attached().NodeId == host.ID })
-	s.MustDo(client.Restart, "a", nil)
-	copiedVM{Story: s}.finish()
+
+	delete(before.Volumes, attached().Uid)
+	before.Daemon.ScheduleReconcile(1)
+	s.Until("the mirror is the writer", time.Minute, func() bool { return attached().NodeId != before.ID })
+	s.Until("the VM runs with the volume", time.Minute, func() bool {
+		status := s.Newest.VMs["a"].Status
+		return status.Phase == logv1.Phase_PHASE_RUNNING && status.SpecGeneration == 2
+	})
+	_, after = s.AwaitRunning("a")
+
+	for _, hold := range s.Newest.VMs["a"].Volumes {
+		s.Until(hold.Volume+" has its writer beside the VM, and a mirror", time.Minute, func() bool {
+			volume := s.Newest.Volumes[hold.Volume]
+			return volume.NodeId == after.ID && len(copies.InSyncHosts(volume)) == 2
+		})
+	}
+	return before, after
 }
 
 // The first holder has yielded, and can't reach its successor for a while. So it takes the address again without a

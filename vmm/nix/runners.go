@@ -274,40 +274,38 @@ func (b *Builder) addRunner(found *runner) (*runner, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	old := b.runners[found.Path]
-	if b.ifValid(old) != nil {
+	r := b.runners[found.Path]
+	switch {
+	case r == nil:
+		r = found
+		r.Keys = map[string]string{}
+		b.runners[r.Path] = r
+	case b.ifValid(r) != nil:
 		discardRoot(found.dir)
-		old.busy++
-		return old, nil
-	}
-
-	found.Keys = map[string]string{}
-	if old != nil {
-		if err := b.replaceLostRoot(old, found); err != nil {
+	default:
+		if err := r.replaceLostRoot(found); err != nil {
 			return nil, err
 		}
 	}
 
-	found.busy++
-	b.runners[found.Path] = found
-	return found, nil
+	r.busy++
+	return r, nil
 }
 
-// replaceLostRoot moves the holders and keys of a runner whose root was lost to a new runner with the same path. The
-// new file is written before the old one is removed, so a crash loses no holder. The caller holds b.mu.
-func (b *Builder) replaceLostRoot(old, found *runner) error {
-	found.UIDs = old.UIDs
-	found.Keys = old.Keys
-	found.busy = old.busy
+// replaceLostRoot gives a runner whose root was lost the root of found, which has the same path. The runner changes in
+// place, because flights and exports may still use it. The new file is written before the old one is removed, so a
+// crash loses no holder. The caller holds the Builder's mu.
+func (r *runner) replaceLostRoot(found *runner) error {
+	found.UIDs = r.UIDs
+	found.Keys = r.Keys
 	if err := found.saveFile(); err != nil {
 		discardRoot(found.dir)
 		return err
 	}
 
-	discardRoot(old.dir)
-	for key := range found.Keys {
-		b.keys[key] = found
-	}
+	discardRoot(r.dir)
+	r.dir = found.dir
+	r.Registered = found.Registered
 	return nil
 }
 
@@ -358,8 +356,7 @@ func (r *runner) isUsed() bool { return len(r.UIDs) > 0 || r.busy > 0 }
 
 // releaseIfUnused removes a runner that has no holder and is not busy. The caller holds b.mu.
 func (b *Builder) releaseIfUnused(r *runner) error {
-	isReplaced := b.runners[r.Path] != r
-	if r.isUsed() || isReplaced {
+	if r.isUsed() {
 		return nil
 	}
 

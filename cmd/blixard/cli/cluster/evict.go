@@ -34,7 +34,7 @@ func (c *removeCmd) evict(s *session.Session) error {
 		return err
 	}
 
-	c.hasKeys = target.hasKeys // printConsequences needs it when remove asks for the confirmation
+	c.hasKeys = target.hasKeys // printConsequences needs it when confirmRemoval asks for the confirmation
 	switch {
 	case !target.hasKeys && c.CA != "":
 		return failure.Usagef("--ca: %s has never been a server, so the CA stays", c.Name)
@@ -43,14 +43,26 @@ func (c *removeCmd) evict(s *session.Session) error {
 	case caller.whyUnsafe != "":
 		return c.refuseCaller(caller.whyUnsafe)
 	}
+	return c.evictServer(s, caller, ca, target)
+}
 
-	if err := caller.begin(c.Name, ca); err != nil {
+// evictServer removes a node that has the keys of the cluster, and replaces those keys.
+func (c *removeCmd) evictServer(s *session.Session, caller evictor, ca string, target evictionTarget) error {
+	if err := checkCA(ca); err != nil {
 		return err
 	}
 	if target.isRepeated {
 		return c.repeatEviction(s, caller, ca, target.present)
 	}
-	if err := c.remove(s); err != nil {
+
+	request, err := c.confirmRemoval(s)
+	if err != nil {
+		return err
+	}
+	if err := caller.begin(c.Name); err != nil {
+		return err
+	}
+	if err := c.sendRemoval(s, request); err != nil {
 		return err
 	}
 	return c.completeEviction(s, caller, ca)
@@ -91,6 +103,9 @@ func (c *removeCmd) findTarget(s *session.Session) (evictionTarget, error) {
 
 // repeatEviction completes an eviction whose server is removed already. present is the node that has its name now, or nil.
 func (c *removeCmd) repeatEviction(s *session.Session, caller evictor, ca string, present *blixardv1.Node) error {
+	if err := caller.begin(c.Name); err != nil {
+		return err
+	}
 	evictErr := c.completeEviction(s, caller, ca)
 
 	// A script gets a node, as it does from the removal in a first attempt.
@@ -215,6 +230,7 @@ func pinServers(s *session.Session, key *mtls.TLS, servers []mtls.Contact) bool 
 
 	pinned := client.Dial(addresses, key.WithKeys(servers))
 	if _, err := pinned.API.Access.GetAuthority(s.Context(), &blixardv1.GetAuthorityRequest{}); err != nil {
+		pinned.Close()
 		return false
 	}
 	s.Client.Close()
@@ -223,11 +239,7 @@ func pinServers(s *session.Session, key *mtls.TLS, servers []mtls.Contact) bool 
 }
 
 // begin records in the context that its CA is about to end, so that the command can be repeated afterwards.
-// If ca is invalid, the eviction does not begin.
-func (e *evictor) begin(name, ca string) error {
-	if err := checkCA(ca); err != nil {
-		return err
-	}
+func (e *evictor) begin(name string) error {
 	if e.context == "" {
 		return nil
 	}

@@ -38,8 +38,17 @@ func (c *removeCmd) Run(s *session.Session) error {
 }
 
 func (c *removeCmd) remove(s *session.Session) error {
+	request, err := c.confirmRemoval(s)
+	if err != nil {
+		return err
+	}
+	return c.sendRemoval(s, request)
+}
+
+// confirmRemoval asks the user, and returns the request for the confirmed node.
+func (c *removeCmd) confirmRemoval(s *session.Session) (*blixardv1.RemoveNodeRequest, error) {
 	if c.Off && !c.Lost {
-		return &failure.Failure{
+		return nil, &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "--off needs --lost",
 			Why:  "a node whose machine is off is removed as lost",
@@ -51,13 +60,17 @@ func (c *removeCmd) remove(s *session.Session) error {
 	if c.Lost {
 		confirmed, err := c.confirmLost(s)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		request.Uid = confirmed.GetUid()
 	} else if err := c.confirmLeaving(s); err != nil {
-		return err
+		return nil, err
 	}
+	return request, nil
+}
 
+// sendRemoval removes the node, and prints the result.
+func (c *removeCmd) sendRemoval(s *session.Session, request *blixardv1.RemoveNodeRequest) error {
 	return s.RunChange(func(id string) error {
 		request.RequestId = id
 		node, err := s.API.Cluster.RemoveNode(s.Context(), request)

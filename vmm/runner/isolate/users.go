@@ -100,7 +100,12 @@ func parseUsers(text string) (*Users, error) {
 	if match := userRange.FindStringSubmatch(text); match != nil {
 		return usersOfRange(text, match[1], match[2])
 	}
-	return usersOfAccount(text)
+
+	account, err := user.Lookup(text)
+	if err != nil {
+		return nil, fmt.Errorf("users of VMs: %w: create the user, or use a range of ids (200000-200999)", err)
+	}
+	return usersOfAccount(text, account)
 }
 
 // usersOfRange returns the users from firstText to lastText. text is the whole range.
@@ -124,17 +129,17 @@ func usersOfRange(text, firstText, lastText string) (*Users, error) {
 	}, nil
 }
 
-// usersOfAccount returns a range that has only the user with a name.
-func usersOfAccount(name string) (*Users, error) {
-	account, err := user.Lookup(name)
+// usersOfAccount returns a range that has only the user of an account, which was looked up by name.
+func usersOfAccount(name string, account *user.User) (*Users, error) {
+	uid, err := strconv.ParseUint(account.Uid, 10, 32)
 	if err != nil {
-		return nil, fmt.Errorf("users of VMs: %w: create the user, or use a range of ids (200000-200999)", err)
+		return nil, fmt.Errorf("users of VMs: %s can't be used, because its user id %q is not valid", name, account.Uid)
 	}
-
-	uid, uidErr := strconv.ParseUint(account.Uid, 10, 32)
-	gid, gidErr := strconv.ParseUint(account.Gid, 10, 32)
-	mayBeRoot := uidErr != nil || gidErr != nil || uid == 0
-	if mayBeRoot {
+	gid, err := strconv.ParseUint(account.Gid, 10, 32)
+	if err != nil {
+		return nil, fmt.Errorf("users of VMs: %s can't be used, because its group id %q is not valid", name, account.Gid)
+	}
+	if uid == 0 {
 		return nil, fmt.Errorf("users of VMs: %s can't be used, because it is root", name)
 	}
 

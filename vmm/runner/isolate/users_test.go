@@ -1,6 +1,8 @@
 package isolate
 
 import (
+	"os/user"
+	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/vmm/shim"
@@ -51,5 +53,25 @@ func TestShortLivedVMsNeverGetLastUser(t *testing.T) {
 			t.Fatalf("got %+v: %v", user, err)
 		}
 		u.Release("a")
+	}
+}
+
+func TestRefusedAccountNamesTheCause(t *testing.T) {
+	tests := []struct {
+		name    string
+		account user.User
+		want    string
+	}{
+		{"root", user.User{Uid: "0", Gid: "0"}, "it is root"},
+		{"an invalid user id", user.User{Uid: "-2", Gid: "100"}, `its user id "-2"`},
+		{"an invalid group id", user.User{Uid: "100", Gid: "staff"}, `its group id "staff"`},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			_, err := usersOfAccount("vms", &test.account)
+			if err == nil || !strings.Contains(err.Error(), test.want) {
+				t.Errorf("got %v, want an error with %q", err, test.want)
+			}
+		})
 	}
 }

@@ -172,7 +172,7 @@ func (op *Operation) clusterMessage() proto.Message {
 		return &logv1.SetVoteOp{Name: op.Name, Vote: op.Verb == Promote}
 	case Drain:
 		if op.Drain == nil { // a transcript has no options
-			return &logv1.DrainOp{}
+			return &logv1.DrainOp{Name: op.Name}
 		}
 		return op.Drain
 	case RemoveNode, RemoveLostNode:

@@ -295,6 +295,60 @@ func (OnHostLoss) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
 }
 
+// OnLeaseEnd defines what happens to a VM whose host has lost its servers.
+type OnLeaseEnd int32
+
+const (
+	// Means ON_LEASE_END_SUSPEND.
+	OnLeaseEnd_ON_LEASE_END_UNSPECIFIED OnLeaseEnd = 0
+	// The VM is frozen. It continues with its memory and its connections if its host gets the lease back before a
+	// failover. A host that can't freeze kills the VM.
+	OnLeaseEnd_ON_LEASE_END_SUSPEND OnLeaseEnd = 1
+	// The VM is killed, and boots again. This is for programs that would act on an old lock.
+	OnLeaseEnd_ON_LEASE_END_KILL OnLeaseEnd = 2
+)
+
+// Enum value maps for OnLeaseEnd.
+var (
+	OnLeaseEnd_name = map[int32]string{
+		0: "ON_LEASE_END_UNSPECIFIED",
+		1: "ON_LEASE_END_SUSPEND",
+		2: "ON_LEASE_END_KILL",
+	}
+	OnLeaseEnd_value = map[string]int32{
+		"ON_LEASE_END_UNSPECIFIED": 0,
+		"ON_LEASE_END_SUSPEND":     1,
+		"ON_LEASE_END_KILL":        2,
+	}
+)
+
+func (x OnLeaseEnd) Enum() *OnLeaseEnd {
+	p := new(OnLeaseEnd)
+	*p = x
+	return p
+}
+
+func (x OnLeaseEnd) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (OnLeaseEnd) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_spec_proto_enumTypes[5].Descriptor()
+}
+
+func (OnLeaseEnd) Type() protoreflect.EnumType {
+	return &file_blixard_v1_spec_proto_enumTypes[5]
+}
+
+func (x OnLeaseEnd) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use OnLeaseEnd.Descriptor instead.
+func (OnLeaseEnd) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+}
+
 // OnUpdate defines when a changed spec takes effect.
 type OnUpdate int32
 
@@ -331,11 +385,11 @@ func (x OnUpdate) String() string {
 }
 
 func (OnUpdate) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[5].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[6].Descriptor()
 }
 
 func (OnUpdate) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[5]
+	return &file_blixard_v1_spec_proto_enumTypes[6]
 }
 
 func (x OnUpdate) Number() protoreflect.EnumNumber {
@@ -344,7 +398,7 @@ func (x OnUpdate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnUpdate.Descriptor instead.
 func (OnUpdate) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 // Protocol is the protocol of a port.
@@ -382,11 +436,11 @@ func (x Protocol) String() string {
 }
 
 func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[6].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[7].Descriptor()
 }
 
 func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[6]
+	return &file_blixard_v1_spec_proto_enumTypes[7]
 }
 
 func (x Protocol) Number() protoreflect.EnumNumber {
@@ -395,7 +449,7 @@ func (x Protocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Protocol.Descriptor instead.
 func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 // VMSpec describes a VM. A field that is not set has its default.
@@ -447,6 +501,8 @@ type VMSpec struct {
 	// How long the VM runs on a host that has lost its servers, 1 s to 1 h (default: the
 	// cluster's).
 	Lease *durationpb.Duration `protobuf:"bytes,20,opt,name=lease,proto3" json:"lease,omitempty"`
+	// What happens to the VM when that lease ends.
+	OnLeaseEnd OnLeaseEnd `protobuf:"varint,26,opt,name=on_lease_end,json=onLeaseEnd,proto3,enum=blixard.v1.OnLeaseEnd" json:"on_lease_end,omitempty"`
 	// How long the guest may take to shut down, at most 10 min (default 20 s, and 150 s for NixOS).
 	StopGrace *durationpb.Duration `protobuf:"bytes,21,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
 	// The number of other hosts that also keep the built system, at most 16. Only with NixOS
@@ -665,6 +721,13 @@ func (x *VMSpec) GetLease() *durationpb.Duration {
 		return x.Lease
 	}
 	return nil
+}
+
+func (x *VMSpec) GetOnLeaseEnd() OnLeaseEnd {
+	if x != nil {
+		return x.OnLeaseEnd
+	}
+	return OnLeaseEnd_ON_LEASE_END_UNSPECIFIED
 }
 
 func (x *VMSpec) GetStopGrace() *durationpb.Duration {
@@ -3447,8 +3510,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xdf\n" +
-	"\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x99\v\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -3477,6 +3539,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\arequire\x18\x12 \x03(\v2\x1f.blixard.v1.VMSpec.RequireEntryR\arequire\x12\x1a\n" +
 	"\bpriority\x18\x13 \x01(\x05R\bpriority\x12/\n" +
 	"\x05lease\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
+	"\fon_lease_end\x18\x1a \x01(\x0e2\x16.blixard.v1.OnLeaseEndR\n" +
+	"onLeaseEnd\x128\n" +
 	"\n" +
 	"stop_grace\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12\x1a\n" +
 	"\bprebuild\x18\x16 \x01(\rR\bprebuild\x12(\n" +
@@ -3749,7 +3813,12 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"OnHostLoss\x12\x1c\n" +
 	"\x18ON_HOST_LOSS_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ON_HOST_LOSS_REPLACE\x10\x01\x12\x15\n" +
-	"\x11ON_HOST_LOSS_WAIT\x10\x02*V\n" +
+	"\x11ON_HOST_LOSS_WAIT\x10\x02*[\n" +
+	"\n" +
+	"OnLeaseEnd\x12\x1c\n" +
+	"\x18ON_LEASE_END_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14ON_LEASE_END_SUSPEND\x10\x01\x12\x15\n" +
+	"\x11ON_LEASE_END_KILL\x10\x02*V\n" +
 	"\bOnUpdate\x12\x19\n" +
 	"\x15ON_UPDATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ON_UPDATE_NEXT_START\x10\x01\x12\x15\n" +
@@ -3771,7 +3840,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_spec_proto_rawDescData
 }
 
-var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
 var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
@@ -3779,111 +3848,113 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(TemplateUse)(0),            // 2: blixard.v1.TemplateUse
 	(RestartPolicy)(0),          // 3: blixard.v1.RestartPolicy
 	(OnHostLoss)(0),             // 4: blixard.v1.OnHostLoss
-	(OnUpdate)(0),               // 5: blixard.v1.OnUpdate
-	(Protocol)(0),               // 6: blixard.v1.Protocol
-	(*VMSpec)(nil),              // 7: blixard.v1.VMSpec
-	(*SecretMount)(nil),         // 8: blixard.v1.SecretMount
-	(*ImageRef)(nil),            // 9: blixard.v1.ImageRef
-	(*ContainerImage)(nil),      // 10: blixard.v1.ContainerImage
-	(*MountedFiles)(nil),        // 11: blixard.v1.MountedFiles
-	(*Program)(nil),             // 12: blixard.v1.Program
-	(*GuestOptions)(nil),        // 13: blixard.v1.GuestOptions
-	(*BootImage)(nil),           // 14: blixard.v1.BootImage
-	(*Disk)(nil),                // 15: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 16: blixard.v1.DiskLimit
-	(*Process)(nil),             // 17: blixard.v1.Process
-	(*Nixos)(nil),               // 18: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 19: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 20: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 21: blixard.v1.Kernel
-	(*Flake)(nil),               // 22: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 23: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 24: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 25: blixard.v1.Interface
-	(*UserInterface)(nil),       // 26: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 27: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 28: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 29: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 30: blixard.v1.VolumeMount
-	(*Share)(nil),               // 31: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 32: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 33: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 34: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 35: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 36: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 37: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 38: blixard.v1.HTTPProbe
-	nil,                         // 39: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 40: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 41: blixard.v1.Program.EnvEntry
-	nil,                         // 42: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 43: google.protobuf.Duration
+	(OnLeaseEnd)(0),             // 5: blixard.v1.OnLeaseEnd
+	(OnUpdate)(0),               // 6: blixard.v1.OnUpdate
+	(Protocol)(0),               // 7: blixard.v1.Protocol
+	(*VMSpec)(nil),              // 8: blixard.v1.VMSpec
+	(*SecretMount)(nil),         // 9: blixard.v1.SecretMount
+	(*ImageRef)(nil),            // 10: blixard.v1.ImageRef
+	(*ContainerImage)(nil),      // 11: blixard.v1.ContainerImage
+	(*MountedFiles)(nil),        // 12: blixard.v1.MountedFiles
+	(*Program)(nil),             // 13: blixard.v1.Program
+	(*GuestOptions)(nil),        // 14: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 15: blixard.v1.BootImage
+	(*Disk)(nil),                // 16: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 17: blixard.v1.DiskLimit
+	(*Process)(nil),             // 18: blixard.v1.Process
+	(*Nixos)(nil),               // 19: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 20: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 21: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 22: blixard.v1.Kernel
+	(*Flake)(nil),               // 23: blixard.v1.Flake
+	(*MicrovmConfig)(nil),       // 24: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 25: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 26: blixard.v1.Interface
+	(*UserInterface)(nil),       // 27: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 28: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 29: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 30: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 31: blixard.v1.VolumeMount
+	(*Share)(nil),               // 32: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 33: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 34: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 35: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 36: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 37: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 38: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 39: blixard.v1.HTTPProbe
+	nil,                         // 40: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 41: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 42: blixard.v1.Program.EnvEntry
+	nil,                         // 43: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 44: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
-	10, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	14, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	17, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	18, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	22, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	25, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	30, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	31, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	32, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	11, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
+	15, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	18, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	19, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	23, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	26, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	31, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	32, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	33, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	2,  // 11: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
 	3,  // 12: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	4,  // 13: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
-	5,  // 14: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	33, // 15: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	39, // 16: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	43, // 17: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	43, // 18: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	8,  // 19: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
-	40, // 20: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	13, // 21: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
-	11, // 22: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
-	9,  // 23: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	41, // 24: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	13, // 25: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
-	9,  // 26: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	9,  // 27: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	15, // 28: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	12, // 29: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	9,  // 30: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	16, // 31: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	42, // 32: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	19, // 33: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	20, // 34: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	21, // 35: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	9,  // 36: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	9,  // 37: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	9,  // 38: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	23, // 39: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	0,  // 40: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	29, // 41: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	24, // 42: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	26, // 43: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	27, // 44: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	29, // 45: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	28, // 46: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	28, // 47: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	6,  // 48: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	16, // 49: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	34, // 50: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	35, // 51: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	37, // 52: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	38, // 53: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	36, // 54: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	43, // 55: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	43, // 56: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	43, // 57: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	43, // 58: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	59, // [59:59] is the sub-list for method output_type
-	59, // [59:59] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	6,  // 14: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
+	34, // 15: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	40, // 16: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	44, // 17: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	5,  // 18: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
+	44, // 19: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	9,  // 20: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
+	41, // 21: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	14, // 22: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	12, // 23: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
+	10, // 24: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
+	42, // 25: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	14, // 26: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	10, // 27: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	10, // 28: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	16, // 29: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	13, // 30: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	10, // 31: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	17, // 32: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	43, // 33: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	20, // 34: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	21, // 35: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	22, // 36: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	10, // 37: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	10, // 38: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
+	10, // 39: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	24, // 40: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	0,  // 41: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	30, // 42: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	25, // 43: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	27, // 44: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	28, // 45: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	30, // 46: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	29, // 47: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	29, // 48: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	7,  // 49: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	17, // 50: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	35, // 51: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	36, // 52: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	38, // 53: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	39, // 54: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	37, // 55: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	44, // 56: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	44, // 57: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	44, // 58: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	44, // 59: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	60, // [60:60] is the sub-list for method output_type
+	60, // [60:60] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -3925,7 +3996,7 @@ func file_blixard_v1_spec_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
-			NumEnums:      7,
+			NumEnums:      8,
 			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,

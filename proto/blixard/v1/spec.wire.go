@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-7985) + uint(7985-len(file_blixard_v1_spec_proto_rawDesc))
+const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-8136) + uint(8136-len(file_blixard_v1_spec_proto_rawDesc))
 
 func (x *VMSpec) SizeWire() (n int) {
 	if x == nil {
@@ -74,6 +74,9 @@ func (x *VMSpec) SizeWire() (n int) {
 	}
 	if x.Copies != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Copies))
+	}
+	if x.OnLeaseEnd != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.OnLeaseEnd))
 	}
 	if x.MaxRestarts != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.MaxRestarts))
@@ -164,6 +167,10 @@ func (x *VMSpec) WriteWire(b []byte, i int) int {
 	if x.MaxRestarts != 0 {
 		i = wire.PutVarint(b, i, uint64(x.MaxRestarts))
 		i = wire.PutVarint(b, i, 328)
+	}
+	if x.OnLeaseEnd != 0 {
+		i = wire.PutVarint(b, i, uint64(x.OnLeaseEnd))
+		i = wire.PutVarint(b, i, 208)
 	}
 	if x.Copies != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Copies))
@@ -336,6 +343,8 @@ func (x *VMSpec) ReadWire(r wire.Reader) {
 		case 162:
 			r.Require(x.Lease == nil)
 			x.Lease = r.Duration()
+		case 208:
+			x.OnLeaseEnd = OnLeaseEnd(r.Varint())
 		case 170:
 			r.Require(x.StopGrace == nil)
 			x.StopGrace = r.Duration()
@@ -384,6 +393,7 @@ func (x *VMSpec) ShallowCopy() *VMSpec {
 		Prebuild:       x.Prebuild,
 		DeleteAfterEnd: x.DeleteAfterEnd,
 		Copies:         x.Copies,
+		OnLeaseEnd:     x.OnLeaseEnd,
 		MaxRestarts:    x.MaxRestarts,
 		CpuShares:      x.CpuShares,
 		Secrets:        wire.CloneList(x.Secrets),
@@ -517,6 +527,7 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 		x.Prebuild == y.Prebuild &&
 		x.DeleteAfterEnd == y.DeleteAfterEnd &&
 		x.Copies == y.Copies &&
+		x.OnLeaseEnd == y.OnLeaseEnd &&
 		x.MaxRestarts == y.MaxRestarts &&
 		x.CpuShares == y.CpuShares &&
 		x.Service == y.Service &&

@@ -4871,8 +4871,10 @@ type Observation struct {
 	// The VM has never run on the host, and has no process there.
 	NeverRun bool `protobuf:"varint,240,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
 	// The VM has ended by itself, and its restart policy does not restart it.
-	Finished      bool         `protobuf:"varint,245,opt,name=finished,proto3" json:"finished,omitempty"`
-	Replica       ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
+	Finished bool         `protobuf:"varint,245,opt,name=finished,proto3" json:"finished,omitempty"`
+	Replica  ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
+	// The suspensions of the instance that have ended; unset: none.
+	Suspensions   *Suspensions `protobuf:"bytes,18,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5124,6 +5126,13 @@ func (x *Observation) GetReplica() ReplicaState {
 	return ReplicaState_REPLICA_STATE_UNSPECIFIED
 }
 
+func (x *Observation) GetSuspensions() *Suspensions {
+	if x != nil {
+		return x.Suspensions
+	}
+	return nil
+}
+
 type MigrationReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Migration.id.
@@ -5199,13 +5208,15 @@ type SuspectOp struct {
 	NodeId  uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Epoch   uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Suspect bool                   `protobuf:"varint,3,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	// With suspect: the host responds, and reports that its lease has expired.
+	// With suspect: the host responds, and has reported for some time that it has no lease.
 	Lapsed bool `protobuf:"varint,4,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
 	// With suspect: the proposer has had no Sync of the host in its term, and before that no steady
 	// leader for so many nanoseconds.
 	OutageNs int64 `protobuf:"varint,5,opt,name=outage_ns,json=outageNs,proto3" json:"outage_ns,omitempty"`
 	// As outage_ns, but the proposer has started during the outage, and lacks its length.
 	UnknownOutage bool `protobuf:"varint,6,opt,name=unknown_outage,json=unknownOutage,proto3" json:"unknown_outage,omitempty"`
+	// With suspect: the proposer's election has ended a time without a quorum, and the host has not responded since.
+	AfterOutage   bool `protobuf:"varint,7,opt,name=after_outage,json=afterOutage,proto3" json:"after_outage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5278,6 +5289,13 @@ func (x *SuspectOp) GetOutageNs() int64 {
 func (x *SuspectOp) GetUnknownOutage() bool {
 	if x != nil {
 		return x.UnknownOutage
+	}
+	return false
+}
+
+func (x *SuspectOp) GetAfterOutage() bool {
+	if x != nil {
+		return x.AfterOutage
 	}
 	return false
 }
@@ -7548,7 +7566,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\xdf\t\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\x9e\n" +
+	"\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -7582,19 +7601,21 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tmigration\x18d \x01(\v2\x1f.blixard.log.v1.MigrationReportR\tmigration\x12\x1c\n" +
 	"\tnever_run\x18\xf0\x01 \x01(\bR\bneverRun\x12\x1b\n" +
 	"\bfinished\x18\xf5\x01 \x01(\bR\bfinished\x127\n" +
-	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\"\xad\x01\n" +
+	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12=\n" +
+	"\vsuspensions\x18\x12 \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\"\xad\x01\n" +
 	"\x0fMigrationReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationStepR\x04step\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12=\n" +
-	"\bprogress\x18\x04 \x01(\v2!.blixard.log.v1.MigrationProgressR\bprogress\"\xb0\x01\n" +
+	"\bprogress\x18\x04 \x01(\v2!.blixard.log.v1.MigrationProgressR\bprogress\"\xd3\x01\n" +
 	"\tSuspectOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\asuspect\x18\x03 \x01(\bR\asuspect\x12\x16\n" +
 	"\x06lapsed\x18\x04 \x01(\bR\x06lapsed\x12\x1b\n" +
 	"\toutage_ns\x18\x05 \x01(\x03R\boutageNs\x12%\n" +
-	"\x0eunknown_outage\x18\x06 \x01(\bR\runknownOutage\"Q\n" +
+	"\x0eunknown_outage\x18\x06 \x01(\bR\runknownOutage\x12!\n" +
+	"\fafter_outage\x18\a \x01(\bR\vafterOutage\"Q\n" +
 	"\aCloneOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -7919,22 +7940,23 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*SnapshotResult)(nil),          // 115: blixard.log.v1.SnapshotResult
 	(*Failure)(nil),                 // 116: blixard.log.v1.Failure
 	(ReplicaState)(0),               // 117: blixard.log.v1.ReplicaState
-	(*MigrationProgress)(nil),       // 118: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 119: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 120: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 121: blixard.log.v1.VM
-	(*Node)(nil),                    // 122: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 123: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 124: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 125: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 126: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 127: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 128: blixard.log.v1.Token
-	(*User)(nil),                    // 129: blixard.log.v1.User
-	(*Session)(nil),                 // 130: blixard.log.v1.Session
-	(*Secret)(nil),                  // 131: blixard.log.v1.Secret
-	(*Generation)(nil),              // 132: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 133: google.protobuf.Timestamp
+	(*Suspensions)(nil),             // 118: blixard.log.v1.Suspensions
+	(*MigrationProgress)(nil),       // 119: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 120: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 121: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 122: blixard.log.v1.VM
+	(*Node)(nil),                    // 123: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 124: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 125: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 126: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 127: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 128: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 129: blixard.log.v1.Token
+	(*User)(nil),                    // 130: blixard.log.v1.User
+	(*Session)(nil),                 // 131: blixard.log.v1.Session
+	(*Secret)(nil),                  // 132: blixard.log.v1.Secret
+	(*Generation)(nil),              // 133: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 134: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -8047,42 +8069,43 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	116, // 107: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
 	57,  // 108: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
 	117, // 109: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	1,   // 110: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	118, // 111: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	119, // 112: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	120, // 113: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 114: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	68,  // 115: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	121, // 116: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	122, // 117: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	123, // 118: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	96,  // 119: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	124, // 120: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	125, // 121: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	126, // 122: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	127, // 123: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	128, // 124: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	129, // 125: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	130, // 126: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	120, // 127: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	131, // 128: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	132, // 129: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	69,  // 130: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	96,  // 131: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	99,  // 132: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	76,  // 133: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	75,  // 134: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	122, // 135: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	85,  // 136: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	133, // 137: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	122, // 138: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	79,  // 139: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	82,  // 140: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	141, // [141:141] is the sub-list for method output_type
-	141, // [141:141] is the sub-list for method input_type
-	141, // [141:141] is the sub-list for extension type_name
-	141, // [141:141] is the sub-list for extension extendee
-	0,   // [0:141] is the sub-list for field type_name
+	118, // 110: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	1,   // 111: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	119, // 112: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	120, // 113: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	121, // 114: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 115: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	68,  // 116: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	122, // 117: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	123, // 118: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	124, // 119: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	96,  // 120: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	125, // 121: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	126, // 122: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	127, // 123: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	128, // 124: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	129, // 125: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	130, // 126: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	131, // 127: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	121, // 128: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	132, // 129: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	133, // 130: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	69,  // 131: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	96,  // 132: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	99,  // 133: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	76,  // 134: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	75,  // 135: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	123, // 136: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	85,  // 137: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	134, // 138: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	123, // 139: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	79,  // 140: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	82,  // 141: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	142, // [142:142] is the sub-list for method output_type
+	142, // [142:142] is the sub-list for method input_type
+	142, // [142:142] is the sub-list for extension type_name
+	142, // [142:142] is the sub-list for extension extendee
+	0,   // [0:142] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }

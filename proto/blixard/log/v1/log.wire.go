@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17663) + uint(17663-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17761) + uint(17761-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -6140,6 +6140,9 @@ func (x *Observation) SizeWire() (n int) {
 	if x.LeaseMs != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.LeaseMs))
 	}
+	if x.Suspensions != nil {
+		n += 2 + protowire.SizeBytes(x.Suspensions.SizeWire())
+	}
 	if x.Health != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Health))
 	}
@@ -6262,6 +6265,14 @@ func (x *Observation) WriteWire(b []byte, i int) int {
 	if x.Health != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Health))
 		i = wire.PutVarint(b, i, 480)
+	}
+	if x.Suspensions != nil {
+		{
+			end := i
+			i = x.Suspensions.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 146)
 	}
 	if x.LeaseMs != 0 {
 		i = wire.PutVarint(b, i, uint64(x.LeaseMs))
@@ -6412,6 +6423,9 @@ func (x *Observation) ReadWire(r wire.Reader) {
 			x.Finished = r.Varint() != 0
 		case 5680:
 			x.Replica = ReplicaState(r.Varint())
+		case 146:
+			r.Require(x.Suspensions == nil)
+			x.Suspensions = wire.ReadInto(new(Suspensions), r.Nested())
 		default:
 			r.Require(false)
 		}
@@ -6440,6 +6454,7 @@ func (x *Observation) ShallowCopy() *Observation {
 		BuildMessage:       x.BuildMessage,
 		Runner:             x.Runner,
 		LeaseMs:            x.LeaseMs,
+		Suspensions:        x.Suspensions,
 		Health:             x.Health,
 		HealthMessage:      x.HealthMessage,
 		Boot:               x.Boot,
@@ -6464,6 +6479,7 @@ func (x *Observation) DeepCopy() *Observation {
 	}
 	x.Incarnation = x.Incarnation.DeepCopy()
 	x.Runner = x.Runner.DeepCopy()
+	x.Suspensions = x.Suspensions.DeepCopy()
 	x.Boot = x.Boot.DeepCopy()
 	x.LastFailure = x.LastFailure.DeepCopy()
 	x.Migration = x.Migration.DeepCopy()
@@ -6502,6 +6518,7 @@ func (x *Observation) EqualTo(y *Observation) bool {
 		x.BuildMessage == y.BuildMessage &&
 		x.Runner.EqualTo(y.Runner) &&
 		x.LeaseMs == y.LeaseMs &&
+		x.Suspensions.EqualTo(y.Suspensions) &&
 		x.Health == y.Health &&
 		x.HealthMessage == y.HealthMessage &&
 		x.Boot.EqualTo(y.Boot) &&
@@ -6638,6 +6655,9 @@ func (x *SuspectOp) SizeWire() (n int) {
 	if x.UnknownOutage {
 		n += 1 + 1
 	}
+	if x.AfterOutage {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -6647,6 +6667,10 @@ func (x *SuspectOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.AfterOutage {
+		i = wire.PutBool(b, i, x.AfterOutage)
+		i = wire.PutVarint(b, i, 56)
+	}
 	if x.UnknownOutage {
 		i = wire.PutBool(b, i, x.UnknownOutage)
 		i = wire.PutVarint(b, i, 48)
@@ -6689,6 +6713,8 @@ func (x *SuspectOp) ReadWire(r wire.Reader) {
 			x.OutageNs = int64(r.Varint())
 		case 48:
 			x.UnknownOutage = r.Varint() != 0
+		case 56:
+			x.AfterOutage = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -6706,6 +6732,7 @@ func (x *SuspectOp) ShallowCopy() *SuspectOp {
 		Lapsed:        x.Lapsed,
 		OutageNs:      x.OutageNs,
 		UnknownOutage: x.UnknownOutage,
+		AfterOutage:   x.AfterOutage,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -6727,6 +6754,7 @@ func (x *SuspectOp) EqualTo(y *SuspectOp) bool {
 		x.Lapsed == y.Lapsed &&
 		x.OutageNs == y.OutageNs &&
 		x.UnknownOutage == y.UnknownOutage &&
+		x.AfterOutage == y.AfterOutage &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

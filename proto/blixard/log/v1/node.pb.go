@@ -322,7 +322,13 @@ type HostFacts struct {
 	// The daemon was started without the role server, so the host can't be promoted.
 	HostOnly bool `protobuf:"varint,440,opt,name=host_only,json=hostOnly,proto3" json:"host_only,omitempty"`
 	// The directories that are one file system on all hosts which list them, as their operator has declared; at most 64.
-	SharedPaths   []string `protobuf:"bytes,184,rep,name=shared_paths,json=sharedPaths,proto3" json:"shared_paths,omitempty"`
+	SharedPaths []string `protobuf:"bytes,184,rep,name=shared_paths,json=sharedPaths,proto3" json:"shared_paths,omitempty"`
+	// The host can freeze the cgroup of a VM, so the end of a lease suspends the VM instead of killing it.
+	Freezes bool `protobuf:"varint,11,opt,name=freezes,proto3" json:"freezes,omitempty"`
+	// Why it can't; empty: it can, or not probed.
+	FreezesWhy string `protobuf:"bytes,12,opt,name=freezes_why,json=freezesWhy,proto3" json:"freezes_why,omitempty"`
+	// The daemon is about to stop, or the machine shuts down. The host's VMs get a longer lease for that.
+	Restarting    bool `protobuf:"varint,13,opt,name=restarting,proto3" json:"restarting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -516,6 +522,27 @@ func (x *HostFacts) GetSharedPaths() []string {
 		return x.SharedPaths
 	}
 	return nil
+}
+
+func (x *HostFacts) GetFreezes() bool {
+	if x != nil {
+		return x.Freezes
+	}
+	return false
+}
+
+func (x *HostFacts) GetFreezesWhy() string {
+	if x != nil {
+		return x.FreezesWhy
+	}
+	return ""
+}
+
+func (x *HostFacts) GetRestarting() bool {
+	if x != nil {
+		return x.Restarting
+	}
+	return false
 }
 
 // UnusableHypervisor is a hypervisor that a host can't use now.
@@ -867,8 +894,12 @@ type HostState struct {
 	// Log index of the last change to suspect or epoch_state. Such a change affects how the host's
 	// VMs are shown.
 	HeardRevision uint64 `protobuf:"varint,14,opt,name=heard_revision,json=heardRevision,proto3" json:"heard_revision,omitempty"`
-	// With suspect: the host responds, but its lease has expired. It gets a new one after the fence.
+	// With suspect: the host's Syncs arrive, but it has no lease, because the Grants don't reach it.
 	Lapsed bool `protobuf:"varint,440,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
+	// The logged time at which the host has last returned from a silence, or begun a later epoch; 0: never.
+	ReturnedAt uint64 `protobuf:"varint,443,opt,name=returned_at,json=returnedAt,proto3" json:"returned_at,omitempty"`
+	// With suspect: the host was silent when the quorum returned. Until this logged time, only a user or a new boot fences it.
+	SparedUntil uint64 `protobuf:"varint,444,opt,name=spared_until,json=sparedUntil,proto3" json:"spared_until,omitempty"`
 	// The last contact was at silent_since, or at any time before.
 	SilentEarlier bool `protobuf:"varint,441,opt,name=silent_earlier,json=silentEarlier,proto3" json:"silent_earlier,omitempty"`
 	// When the leader began to wait for the leases, if that was later than silent_since.
@@ -1027,6 +1058,20 @@ func (x *HostState) GetLapsed() bool {
 		return x.Lapsed
 	}
 	return false
+}
+
+func (x *HostState) GetReturnedAt() uint64 {
+	if x != nil {
+		return x.ReturnedAt
+	}
+	return 0
+}
+
+func (x *HostState) GetSparedUntil() uint64 {
+	if x != nil {
+		return x.SparedUntil
+	}
+	return 0
 }
 
 func (x *HostState) GetSilentEarlier() bool {
@@ -1642,7 +1687,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xf1\a\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xcc\b\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1674,7 +1719,13 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x14unusable_hypervisors\x18\n" +
 	" \x03(\v2\".blixard.log.v1.UnusableHypervisorR\x13unusableHypervisors\x12\x1c\n" +
 	"\thost_only\x18\xb8\x03 \x01(\bR\bhostOnly\x12\"\n" +
-	"\fshared_paths\x18\xb8\x01 \x03(\tR\vsharedPaths\x1a9\n" +
+	"\fshared_paths\x18\xb8\x01 \x03(\tR\vsharedPaths\x12\x18\n" +
+	"\afreezes\x18\v \x01(\bR\afreezes\x12\x1f\n" +
+	"\vfreezes_why\x18\f \x01(\tR\n" +
+	"freezesWhy\x12\x1e\n" +
+	"\n" +
+	"restarting\x18\r \x01(\bR\n" +
+	"restarting\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"^\n" +
@@ -1705,7 +1756,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf8\b\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xbe\t\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1721,7 +1772,10 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\rrefused_boots\x18\f \x03(\tR\frefusedBoots\x12=\n" +
 	"\fsilent_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vsilentSince\x12%\n" +
 	"\x0eheard_revision\x18\x0e \x01(\x04R\rheardRevision\x12\x17\n" +
-	"\x06lapsed\x18\xb8\x03 \x01(\bR\x06lapsed\x12&\n" +
+	"\x06lapsed\x18\xb8\x03 \x01(\bR\x06lapsed\x12 \n" +
+	"\vreturned_at\x18\xbb\x03 \x01(\x04R\n" +
+	"returnedAt\x12\"\n" +
+	"\fspared_until\x18\xbc\x03 \x01(\x04R\vsparedUntil\x12&\n" +
 	"\x0esilent_earlier\x18\xb9\x03 \x01(\bR\rsilentEarlier\x12>\n" +
 	"\fwindow_start\x18\xba\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vwindowStart\x12'\n" +
 	"\x0fvolume_sequence\x18x \x01(\x04R\x0evolumeSequence\x12C\n" +

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4826) + uint(4826-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4987) + uint(4987-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) SizeWire() (n int) {
 	if x == nil {
@@ -123,6 +123,15 @@ func (x *HostFacts) SizeWire() (n int) {
 	}
 	for _, v := range x.UnusableHypervisors {
 		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.Freezes {
+		n += 1 + 1
+	}
+	if len(x.FreezesWhy) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.FreezesWhy))
+	}
+	if x.Restarting {
+		n += 1 + 1
 	}
 	if x.Bridges {
 		n += 2 + 1
@@ -243,6 +252,18 @@ func (x *HostFacts) WriteWire(b []byte, i int) int {
 		i = wire.PutBool(b, i, x.Bridges)
 		i = wire.PutVarint(b, i, 640)
 	}
+	if x.Restarting {
+		i = wire.PutBool(b, i, x.Restarting)
+		i = wire.PutVarint(b, i, 104)
+	}
+	if len(x.FreezesWhy) > 0 {
+		i = wire.PutString(b, i, x.FreezesWhy)
+		i = wire.PutVarint(b, i, 98)
+	}
+	if x.Freezes {
+		i = wire.PutBool(b, i, x.Freezes)
+		i = wire.PutVarint(b, i, 88)
+	}
 	for k := len(x.UnusableHypervisors) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -359,6 +380,12 @@ func (x *HostFacts) ReadWire(r wire.Reader) {
 			x.HostOnly = r.Varint() != 0
 		case 1474:
 			x.SharedPaths = append(x.SharedPaths, r.Text())
+		case 88:
+			x.Freezes = r.Varint() != 0
+		case 98:
+			x.FreezesWhy = r.Text()
+		case 104:
+			x.Restarting = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -379,6 +406,9 @@ func (x *HostFacts) ShallowCopy() *HostFacts {
 		Nix:                 x.Nix,
 		Kvm:                 x.Kvm,
 		UnusableHypervisors: wire.CloneList(x.UnusableHypervisors),
+		Freezes:             x.Freezes,
+		FreezesWhy:          x.FreezesWhy,
+		Restarting:          x.Restarting,
 		Bridges:             x.Bridges,
 		Links:               wire.CloneList(x.Links),
 		BridgeHelper:        x.BridgeHelper,
@@ -484,6 +514,9 @@ func (x *HostFacts) EqualTo(y *HostFacts) bool {
 		x.HoldsForks == y.HoldsForks &&
 		x.Nix == y.Nix &&
 		x.Kvm.EqualTo(y.Kvm) &&
+		x.Freezes == y.Freezes &&
+		x.FreezesWhy == y.FreezesWhy &&
+		x.Restarting == y.Restarting &&
 		x.Bridges == y.Bridges &&
 		x.BridgeHelper == y.BridgeHelper &&
 		x.DiskFiles == y.DiskFiles &&
@@ -1022,6 +1055,12 @@ func (x *HostState) SizeWire() (n int) {
 	if x.WindowStart != nil {
 		n += 2 + protowire.SizeBytes(wire.SizeTime(x.WindowStart))
 	}
+	if x.ReturnedAt != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ReturnedAt))
+	}
+	if x.SparedUntil != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.SparedUntil))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1031,6 +1070,14 @@ func (x *HostState) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.SparedUntil != 0 {
+		i = wire.PutVarint(b, i, uint64(x.SparedUntil))
+		i = wire.PutVarint(b, i, 3552)
+	}
+	if x.ReturnedAt != 0 {
+		i = wire.PutVarint(b, i, uint64(x.ReturnedAt))
+		i = wire.PutVarint(b, i, 3544)
+	}
 	if x.WindowStart != nil {
 		{
 			end := i
@@ -1204,6 +1251,10 @@ func (x *HostState) ReadWire(r wire.Reader) {
 			x.HeardRevision = uint64(r.Varint())
 		case 3520:
 			x.Lapsed = r.Varint() != 0
+		case 3544:
+			x.ReturnedAt = uint64(r.Varint())
+		case 3552:
+			x.SparedUntil = uint64(r.Varint())
 		case 3528:
 			x.SilentEarlier = r.Varint() != 0
 		case 3538:
@@ -1271,6 +1322,8 @@ func (x *HostState) ShallowCopy() *HostState {
 		Lapsed:            x.Lapsed,
 		SilentEarlier:     x.SilentEarlier,
 		WindowStart:       x.WindowStart,
+		ReturnedAt:        x.ReturnedAt,
+		SparedUntil:       x.SparedUntil,
 		unknownFields:     wire.CloneList(x.unknownFields),
 	}
 }
@@ -1343,6 +1396,8 @@ func (x *HostState) EqualTo(y *HostState) bool {
 		x.Lapsed == y.Lapsed &&
 		x.SilentEarlier == y.SilentEarlier &&
 		wire.EqualTime(x.WindowStart, y.WindowStart) &&
+		x.ReturnedAt == y.ReturnedAt &&
+		x.SparedUntil == y.SparedUntil &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -469,9 +469,10 @@ type Sync struct {
 	Observations []*Observation `protobuf:"bytes,6,rep,name=observations,proto3" json:"observations,omitempty"`
 	// On the first Sync of a process and whenever they change.
 	Facts *HostFacts `protobuf:"bytes,7,opt,name=facts,proto3" json:"facts,omitempty"`
-	// A short lease of this epoch has expired. An expired lease is never extended, so the host asks
-	// for the next epoch.
+	// The cluster's short lease has ended on the host, because no Grant has arrived in time.
 	Lapsed bool `protobuf:"varint,8,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
+	// The ids of the machines in Grant.knock that have answered since the last Sync.
+	Heard []uint64 `protobuf:"varint,13,rep,packed,name=heard,proto3" json:"heard,omitempty"`
 	// Revision of the list of runners to hold ready that the host has.
 	PrepareRevision uint64 `protobuf:"varint,9,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
 	// The runners that the host holds ready, sent once after each change.
@@ -589,6 +590,13 @@ func (x *Sync) GetLapsed() bool {
 		return x.Lapsed
 	}
 	return false
+}
+
+func (x *Sync) GetHeard() []uint64 {
+	if x != nil {
+		return x.Heard
+	}
+	return nil
 }
 
 func (x *Sync) GetPrepareRevision() uint64 {
@@ -742,7 +750,9 @@ type Grant struct {
 	// The state has this host as a server, and its daemon has not started as one yet.
 	Promoted bool `protobuf:"varint,440,opt,name=promoted,proto3" json:"promoted,omitempty"`
 	// The uids in Sync.withdrawing to which no responding host leads new connections.
-	Withdrawn     []string `protobuf:"bytes,81,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
+	Withdrawn []string `protobuf:"bytes,81,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
+	// With granted: silent hosts. The recipient finds out whether their machines still answer: see Sync.heard.
+	Knock         []*Knock `protobuf:"bytes,17,rep,name=knock,proto3" json:"knock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -980,6 +990,67 @@ func (x *Grant) GetWithdrawn() []string {
 	return nil
 }
 
+func (x *Grant) GetKnock() []*Knock {
+	if x != nil {
+		return x.Knock
+	}
+	return nil
+}
+
+// Knock asks whether the kernel of a machine answers, by accepting or refusing a TCP connection.
+type Knock struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// host:port of its daemon.
+	Address       string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Knock) Reset() {
+	*x = Knock{}
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Knock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Knock) ProtoMessage() {}
+
+func (x *Knock) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Knock.ProtoReflect.Descriptor instead.
+func (*Knock) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Knock) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *Knock) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 // Preparation is a runner that a host holds ready for a VM that it does not run.
 type Preparation struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -993,7 +1064,7 @@ type Preparation struct {
 
 func (x *Preparation) Reset() {
 	*x = Preparation{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1005,7 +1076,7 @@ func (x *Preparation) String() string {
 func (*Preparation) ProtoMessage() {}
 
 func (x *Preparation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1018,7 +1089,7 @@ func (x *Preparation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Preparation.ProtoReflect.Descriptor instead.
 func (*Preparation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Preparation) GetUid() string {
@@ -1106,7 +1177,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1189,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1202,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Assignment) GetUid() string {
@@ -1373,7 +1444,7 @@ type MigrationOrder struct {
 
 func (x *MigrationOrder) Reset() {
 	*x = MigrationOrder{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1456,7 @@ func (x *MigrationOrder) String() string {
 func (*MigrationOrder) ProtoMessage() {}
 
 func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1469,7 @@ func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationOrder.ProtoReflect.Descriptor instead.
 func (*MigrationOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MigrationOrder) GetId() uint64 {
@@ -1466,7 +1537,7 @@ type VolumeConfig struct {
 
 func (x *VolumeConfig) Reset() {
 	*x = VolumeConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1478,7 +1549,7 @@ func (x *VolumeConfig) String() string {
 func (*VolumeConfig) ProtoMessage() {}
 
 func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1491,7 +1562,7 @@ func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeConfig.ProtoReflect.Descriptor instead.
 func (*VolumeConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VolumeConfig) GetVolume() *VolumeOrder {
@@ -1553,7 +1624,7 @@ type InterfaceConfig struct {
 
 func (x *InterfaceConfig) Reset() {
 	*x = InterfaceConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1636,7 @@ func (x *InterfaceConfig) String() string {
 func (*InterfaceConfig) ProtoMessage() {}
 
 func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1649,7 @@ func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceConfig.ProtoReflect.Descriptor instead.
 func (*InterfaceConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *InterfaceConfig) GetMac() string {
@@ -1655,7 +1726,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +1738,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +1751,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Forward) GetCommands() []*Command {
@@ -1726,7 +1797,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\x80\a\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\x96\a\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1735,7 +1806,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x05 \x01(\x04R\brevision\x12?\n" +
 	"\fobservations\x18\x06 \x03(\v2\x1b.blixard.log.v1.ObservationR\fobservations\x12/\n" +
 	"\x05facts\x18\a \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\x12\x16\n" +
-	"\x06lapsed\x18\b \x01(\bR\x06lapsed\x12)\n" +
+	"\x06lapsed\x18\b \x01(\bR\x06lapsed\x12\x14\n" +
+	"\x05heard\x18\r \x03(\x04R\x05heard\x12)\n" +
 	"\x10prepare_revision\x18\t \x01(\x04R\x0fprepareRevision\x124\n" +
 	"\bprepared\x18\n" +
 	" \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x12\x18\n" +
@@ -1750,7 +1822,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
-	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"\xb7\b\n" +
+	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"\xe4\b\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1782,7 +1854,11 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\x12\x1b\n" +
 	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\x12\x1c\n" +
-	"\twithdrawn\x18Q \x03(\tR\twithdrawn\"m\n" +
+	"\twithdrawn\x18Q \x03(\tR\twithdrawn\x12+\n" +
+	"\x05knock\x18\x11 \x03(\v2\x15.blixard.log.v1.KnockR\x05knock\":\n" +
+	"\x05Knock\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"m\n" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
@@ -1873,7 +1949,7 @@ func file_blixard_log_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(MigrationRole)(0),      // 0: blixard.log.v1.MigrationRole
 	(*Envelope)(nil),        // 1: blixard.log.v1.Envelope
@@ -1881,89 +1957,91 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*Directory)(nil),       // 3: blixard.log.v1.Directory
 	(*Sync)(nil),            // 4: blixard.log.v1.Sync
 	(*Grant)(nil),           // 5: blixard.log.v1.Grant
-	(*Preparation)(nil),     // 6: blixard.log.v1.Preparation
-	(*Assignment)(nil),      // 7: blixard.log.v1.Assignment
-	(*MigrationOrder)(nil),  // 8: blixard.log.v1.MigrationOrder
-	(*VolumeConfig)(nil),    // 9: blixard.log.v1.VolumeConfig
-	(*InterfaceConfig)(nil), // 10: blixard.log.v1.InterfaceConfig
-	(*Forward)(nil),         // 11: blixard.log.v1.Forward
-	(*Node)(nil),            // 12: blixard.log.v1.Node
-	(*Observation)(nil),     // 13: blixard.log.v1.Observation
-	(*HostFacts)(nil),       // 14: blixard.log.v1.HostFacts
-	(*Prepared)(nil),        // 15: blixard.log.v1.Prepared
-	(*VolumeInventory)(nil), // 16: blixard.log.v1.VolumeInventory
-	(*Shutdown)(nil),        // 17: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),     // 18: blixard.log.v1.HostNetwork
-	(*NetworkCursor)(nil),   // 19: blixard.log.v1.NetworkCursor
-	(*Settings)(nil),        // 20: blixard.log.v1.Settings
-	(*VolumeOrder)(nil),     // 21: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 22: blixard.log.v1.KnownHistory
-	(*NetworkPage)(nil),     // 23: blixard.log.v1.NetworkPage
-	(*Runner)(nil),          // 24: blixard.log.v1.Runner
-	(*Incarnation)(nil),     // 25: blixard.log.v1.Incarnation
-	(*v1.VMSpec)(nil),       // 26: blixard.v1.VMSpec
-	(LeaseClass)(0),         // 27: blixard.log.v1.LeaseClass
-	(v1.Hypervisor)(0),      // 28: blixard.v1.Hypervisor
-	(*ArtifactSource)(nil),  // 29: blixard.log.v1.ArtifactSource
-	(*Pins)(nil),            // 30: blixard.log.v1.Pins
-	(*Generation)(nil),      // 31: blixard.log.v1.Generation
-	(*BootReport)(nil),      // 32: blixard.log.v1.BootReport
-	(*Device)(nil),          // 33: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 34: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 35: blixard.log.v1.RestoreFrom
-	(*PowerOrder)(nil),      // 36: blixard.log.v1.PowerOrder
-	(*v1.DiskLimit)(nil),    // 37: blixard.v1.DiskLimit
-	(*Command)(nil),         // 38: blixard.log.v1.Command
+	(*Knock)(nil),           // 6: blixard.log.v1.Knock
+	(*Preparation)(nil),     // 7: blixard.log.v1.Preparation
+	(*Assignment)(nil),      // 8: blixard.log.v1.Assignment
+	(*MigrationOrder)(nil),  // 9: blixard.log.v1.MigrationOrder
+	(*VolumeConfig)(nil),    // 10: blixard.log.v1.VolumeConfig
+	(*InterfaceConfig)(nil), // 11: blixard.log.v1.InterfaceConfig
+	(*Forward)(nil),         // 12: blixard.log.v1.Forward
+	(*Node)(nil),            // 13: blixard.log.v1.Node
+	(*Observation)(nil),     // 14: blixard.log.v1.Observation
+	(*HostFacts)(nil),       // 15: blixard.log.v1.HostFacts
+	(*Prepared)(nil),        // 16: blixard.log.v1.Prepared
+	(*VolumeInventory)(nil), // 17: blixard.log.v1.VolumeInventory
+	(*Shutdown)(nil),        // 18: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),     // 19: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),   // 20: blixard.log.v1.NetworkCursor
+	(*Settings)(nil),        // 21: blixard.log.v1.Settings
+	(*VolumeOrder)(nil),     // 22: blixard.log.v1.VolumeOrder
+	(*KnownHistory)(nil),    // 23: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),     // 24: blixard.log.v1.NetworkPage
+	(*Runner)(nil),          // 25: blixard.log.v1.Runner
+	(*Incarnation)(nil),     // 26: blixard.log.v1.Incarnation
+	(*v1.VMSpec)(nil),       // 27: blixard.v1.VMSpec
+	(LeaseClass)(0),         // 28: blixard.log.v1.LeaseClass
+	(v1.Hypervisor)(0),      // 29: blixard.v1.Hypervisor
+	(*ArtifactSource)(nil),  // 30: blixard.log.v1.ArtifactSource
+	(*Pins)(nil),            // 31: blixard.log.v1.Pins
+	(*Generation)(nil),      // 32: blixard.log.v1.Generation
+	(*BootReport)(nil),      // 33: blixard.log.v1.BootReport
+	(*Device)(nil),          // 34: blixard.log.v1.Device
+	(*SnapshotOrder)(nil),   // 35: blixard.log.v1.SnapshotOrder
+	(*RestoreFrom)(nil),     // 36: blixard.log.v1.RestoreFrom
+	(*PowerOrder)(nil),      // 37: blixard.log.v1.PowerOrder
+	(*v1.DiskLimit)(nil),    // 38: blixard.v1.DiskLimit
+	(*Command)(nil),         // 39: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
 	5,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
-	11, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
+	12, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
 	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
 	3,  // 4: blixard.log.v1.Envelope.directory:type_name -> blixard.log.v1.Directory
-	12, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
-	13, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
-	14, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
-	15, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
-	16, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
-	17, // 10: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
-	18, // 11: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
-	19, // 12: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
-	20, // 13: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	7,  // 14: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	12, // 15: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	6,  // 16: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	21, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	22, // 18: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	17, // 19: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	23, // 20: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	24, // 21: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	25, // 22: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	26, // 23: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
-	27, // 24: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	28, // 25: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
-	29, // 26: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	30, // 27: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	24, // 28: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	31, // 29: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	32, // 30: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
-	10, // 31: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	33, // 32: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	9,  // 33: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	34, // 34: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	35, // 35: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	8,  // 36: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	36, // 37: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
-	0,  // 38: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	21, // 39: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	37, // 40: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	21, // 41: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
-	38, // 42: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	43, // [43:43] is the sub-list for method output_type
-	43, // [43:43] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	13, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
+	14, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
+	15, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
+	16, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
+	17, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
+	18, // 10: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
+	19, // 11: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
+	20, // 12: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	21, // 13: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	8,  // 14: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	13, // 15: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	7,  // 16: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	22, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	23, // 18: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	18, // 19: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	24, // 20: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	6,  // 21: blixard.log.v1.Grant.knock:type_name -> blixard.log.v1.Knock
+	25, // 22: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	26, // 23: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	27, // 24: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
+	28, // 25: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	29, // 26: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
+	30, // 27: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	31, // 28: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	25, // 29: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	32, // 30: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	33, // 31: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	11, // 32: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	34, // 33: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	10, // 34: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	35, // 35: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	36, // 36: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	9,  // 37: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	37, // 38: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
+	0,  // 39: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	22, // 40: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	38, // 41: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
+	22, // 42: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
+	39, // 43: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }
@@ -1993,7 +2071,7 @@ func file_blixard_log_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_peer_proto_rawDesc), len(file_blixard_log_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5483) + uint(5483-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5610) + uint(5610-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
@@ -551,6 +551,13 @@ func (x *Sync) SizeWire() (n int) {
 	if x.News {
 		n += 1 + 1
 	}
+	if len(x.Heard) > 0 {
+		e := 0
+		for _, v := range x.Heard {
+			e += protowire.SizeVarint(uint64(v))
+		}
+		n += 1 + protowire.SizeBytes(e)
+	}
 	if x.Network != nil {
 		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
 	}
@@ -646,6 +653,14 @@ func (x *Sync) WriteWire(b []byte, i int) int {
 		}
 		i = wire.PutVarint(b, i, 642)
 	}
+	if len(x.Heard) > 0 {
+		end := i
+		for k := len(x.Heard) - 1; k >= 0; k-- {
+			i = wire.PutVarint(b, i, uint64(x.Heard[k]))
+		}
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 106)
+	}
 	if x.News {
 		i = wire.PutBool(b, i, x.News)
 		i = wire.PutVarint(b, i, 96)
@@ -729,6 +744,10 @@ func (x *Sync) ReadWire(r wire.Reader) {
 			x.Facts = wire.ReadInto(new(HostFacts), r.Nested())
 		case 64:
 			x.Lapsed = r.Varint() != 0
+		case 106:
+			for r := r.Nested(); r.More(); {
+				x.Heard = append(x.Heard, uint64(r.Varint()))
+			}
 		case 72:
 			x.PrepareRevision = uint64(r.Varint())
 		case 82:
@@ -784,6 +803,7 @@ func (x *Sync) ShallowCopy() *Sync {
 		Prepared:         wire.CloneList(x.Prepared),
 		Address:          x.Address,
 		News:             x.News,
+		Heard:            wire.CloneList(x.Heard),
 		Network:          x.Network,
 		NetworkCursor:    x.NetworkCursor,
 		RoutedRevision:   x.RoutedRevision,
@@ -833,6 +853,14 @@ func (x *Sync) EqualTo(y *Sync) bool {
 	}
 	for i, v := range x.Prepared {
 		if !(v.EqualTo(y.Prepared[i])) {
+			return false
+		}
+	}
+	if len(x.Heard) != len(y.Heard) {
+		return false
+	}
+	for i, v := range x.Heard {
+		if !(v == y.Heard[i]) {
 			return false
 		}
 	}
@@ -924,6 +952,9 @@ func (x *Grant) SizeWire() (n int) {
 	}
 	if x.Removed {
 		n += 2 + 1
+	}
+	for _, v := range x.Knock {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Network != nil {
 		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
@@ -1040,6 +1071,14 @@ func (x *Grant) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 642)
+	}
+	for k := len(x.Knock) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Knock[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 138)
 	}
 	if x.Removed {
 		i = wire.PutBool(b, i, x.Removed)
@@ -1188,6 +1227,8 @@ func (x *Grant) ReadWire(r wire.Reader) {
 			x.Promoted = r.Varint() != 0
 		case 650:
 			x.Withdrawn = append(x.Withdrawn, r.Text())
+		case 138:
+			x.Knock = append(x.Knock, wire.ReadInto(new(Knock), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -1215,6 +1256,7 @@ func (x *Grant) ShallowCopy() *Grant {
 		PrepareRevision:  x.PrepareRevision,
 		Preparations:     wire.CloneList(x.Preparations),
 		Removed:          x.Removed,
+		Knock:            wire.CloneList(x.Knock),
 		Network:          x.Network,
 		Withdrawn:        wire.CloneList(x.Withdrawn),
 		VolumeRevision:   x.VolumeRevision,
@@ -1245,6 +1287,9 @@ func (x *Grant) DeepCopy() *Grant {
 	}
 	for i, v := range x.Preparations {
 		x.Preparations[i] = v.DeepCopy()
+	}
+	for i, v := range x.Knock {
+		x.Knock[i] = v.DeepCopy()
 	}
 	x.Network = x.Network.DeepCopy()
 	for i, v := range x.Volumes {
@@ -1282,6 +1327,14 @@ func (x *Grant) EqualTo(y *Grant) bool {
 	}
 	for i, v := range x.Preparations {
 		if !(v.EqualTo(y.Preparations[i])) {
+			return false
+		}
+	}
+	if len(x.Knock) != len(y.Knock) {
+		return false
+	}
+	for i, v := range x.Knock {
+		if !(v.EqualTo(y.Knock[i])) {
 			return false
 		}
 	}
@@ -1339,6 +1392,76 @@ func (x *Grant) EqualTo(y *Grant) bool {
 		x.LoggedTime == y.LoggedTime &&
 		x.Shutdown.EqualTo(y.Shutdown) &&
 		x.Promoted == y.Promoted &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Knock) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Knock) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Address) > 0 {
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 18)
+	}
+	if x.NodeId != 0 {
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *Knock) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 8:
+			x.NodeId = uint64(r.Varint())
+		case 18:
+			x.Address = r.Text()
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *Knock) ShallowCopy() *Knock {
+	if x == nil {
+		return nil
+	}
+	return &Knock{
+		NodeId:        x.NodeId,
+		Address:       x.Address,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *Knock) DeepCopy() *Knock {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Knock) EqualTo(y *Knock) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Address == y.Address &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

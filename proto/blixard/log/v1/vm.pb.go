@@ -1688,8 +1688,10 @@ type VMStatus struct {
 	// The assignment revision that the host had carried out or begun.
 	AssignmentRevision uint64       `protobuf:"varint,230,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	Replica            ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The suspensions of the instance that have ended; unset: none.
+	Suspensions   *Suspensions `protobuf:"bytes,12,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMStatus) Reset() {
@@ -1869,6 +1871,76 @@ func (x *VMStatus) GetReplica() ReplicaState {
 	return ReplicaState_REPLICA_STATE_UNSPECIFIED
 }
 
+func (x *VMStatus) GetSuspensions() *Suspensions {
+	if x != nil {
+		return x.Suspensions
+	}
+	return nil
+}
+
+// Suspensions describes how often and how long an instance was frozen because its lease had ended.
+type Suspensions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Count uint32                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// The length of the last one, in milliseconds.
+	LastMs uint64 `protobuf:"varint,2,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	// The length of the longest one, in milliseconds.
+	LongestMs     uint64 `protobuf:"varint,3,opt,name=longest_ms,json=longestMs,proto3" json:"longest_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Suspensions) Reset() {
+	*x = Suspensions{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Suspensions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Suspensions) ProtoMessage() {}
+
+func (x *Suspensions) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Suspensions.ProtoReflect.Descriptor instead.
+func (*Suspensions) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Suspensions) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Suspensions) GetLastMs() uint64 {
+	if x != nil {
+		return x.LastMs
+	}
+	return 0
+}
+
+func (x *Suspensions) GetLongestMs() uint64 {
+	if x != nil {
+		return x.LongestMs
+	}
+	return 0
+}
+
 // Failure is an unrequested exit or a failed start.
 type Failure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1887,7 +1959,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +1971,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +1984,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -2041,7 +2113,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2125,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2138,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *VM) GetName() string {
@@ -2381,7 +2453,7 @@ type PowerOrder struct {
 
 func (x *PowerOrder) Reset() {
 	*x = PowerOrder{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2465,7 @@ func (x *PowerOrder) String() string {
 func (*PowerOrder) ProtoMessage() {}
 
 func (x *PowerOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2478,7 @@ func (x *PowerOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerOrder.ProtoReflect.Descriptor instead.
 func (*PowerOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PowerOrder) GetRevision() uint64 {
@@ -2449,7 +2521,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2533,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2546,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -2505,7 +2577,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2589,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2602,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -2574,7 +2646,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2586,7 +2658,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2599,7 +2671,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -2636,7 +2708,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2648,7 +2720,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2661,7 +2733,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -2729,7 +2801,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2741,7 +2813,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2754,7 +2826,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -2904,7 +2976,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +2988,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +3001,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -2970,7 +3042,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2982,7 +3054,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2995,7 +3067,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -3054,7 +3126,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +3138,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +3151,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -3219,7 +3291,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
 	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12\x1d\n" +
 	"\tabandoned\x18\xaf\x03 \x01(\bR\tabandoned\x12?\n" +
-	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xdc\x06\n" +
+	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\x9b\a\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3244,7 +3316,13 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12$\n" +
 	"\rfrom_template\x18\xb4\x01 \x01(\bR\ffromTemplate\x120\n" +
 	"\x13assignment_revision\x18\xe6\x01 \x01(\x04R\x12assignmentRevision\x127\n" +
-	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\"\xa2\x01\n" +
+	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12=\n" +
+	"\vsuspensions\x18\f \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\"[\n" +
+	"\vSuspensions\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\rR\x05count\x12\x17\n" +
+	"\alast_ms\x18\x02 \x01(\x04R\x06lastMs\x12\x1d\n" +
+	"\n" +
+	"longest_ms\x18\x03 \x01(\x04R\tlongestMs\"\xa2\x01\n" +
 	"\aFailure\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3457,7 +3535,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Capability)(0),               // 0: blixard.log.v1.Capability
 	(LeaseClass)(0),               // 1: blixard.log.v1.LeaseClass
@@ -3479,82 +3557,84 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Incarnation)(nil),           // 17: blixard.log.v1.Incarnation
 	(*Placement)(nil),             // 18: blixard.log.v1.Placement
 	(*VMStatus)(nil),              // 19: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 20: blixard.log.v1.Failure
-	(*VM)(nil),                    // 21: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 22: blixard.log.v1.PowerOrder
-	(*HostLoss)(nil),              // 23: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 24: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 25: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 26: blixard.log.v1.RestartMark
-	(*Migration)(nil),             // 27: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 28: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 29: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 30: blixard.log.v1.Explanation
-	nil,                           // 31: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 32: blixard.log.v1.Tags.AnnotationsEntry
-	(v1.Protocol)(0),              // 33: blixard.v1.Protocol
-	(*v1.ImageRef)(nil),           // 34: blixard.v1.ImageRef
-	(v1.Hypervisor)(0),            // 35: blixard.v1.Hypervisor
-	(*v1.VMSpec)(nil),             // 36: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
+	(*Suspensions)(nil),           // 20: blixard.log.v1.Suspensions
+	(*Failure)(nil),               // 21: blixard.log.v1.Failure
+	(*VM)(nil),                    // 22: blixard.log.v1.VM
+	(*PowerOrder)(nil),            // 23: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 24: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 25: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 26: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 27: blixard.log.v1.RestartMark
+	(*Migration)(nil),             // 28: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 29: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 30: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 31: blixard.log.v1.Explanation
+	nil,                           // 32: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 33: blixard.log.v1.Tags.AnnotationsEntry
+	(v1.Protocol)(0),              // 34: blixard.v1.Protocol
+	(*v1.ImageRef)(nil),           // 35: blixard.v1.ImageRef
+	(v1.Hypervisor)(0),            // 36: blixard.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 37: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	33, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	33, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
-	34, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	35, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
-	36, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
+	34, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	34, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
+	35, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	36, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
+	37, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
 	13, // 6: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
 	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	37, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	36, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
+	38, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	37, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
 	17, // 10: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
 	1,  // 11: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
 	1,  // 12: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	35, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	36, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
 	11, // 14: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
 	7,  // 15: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
 	9,  // 16: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
 	2,  // 17: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	37, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	38, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
 	3,  // 19: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
 	9,  // 20: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	20, // 21: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	21, // 21: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
 	4,  // 22: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	37, // 23: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	36, // 24: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	18, // 25: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	19, // 26: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	37, // 27: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	13, // 28: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	14, // 29: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	12, // 30: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	16, // 31: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	27, // 32: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	25, // 33: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	36, // 34: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
-	26, // 35: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	23, // 36: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	24, // 37: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	10, // 38: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	22, // 39: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	8,  // 40: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	37, // 41: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	31, // 42: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	32, // 43: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	6,  // 44: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	18, // 45: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	28, // 46: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	37, // 47: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	37, // 48: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	21, // 49: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	29, // 50: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	20, // 23: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
+	38, // 24: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	37, // 25: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	18, // 26: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	19, // 27: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	38, // 28: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	13, // 29: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	14, // 30: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	12, // 31: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	16, // 32: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	28, // 33: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	26, // 34: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	37, // 35: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	27, // 36: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	24, // 37: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	25, // 38: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	10, // 39: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	23, // 40: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	8,  // 41: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	38, // 42: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	32, // 43: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	33, // 44: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	6,  // 45: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	18, // 46: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	29, // 47: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	38, // 48: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	38, // 49: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	22, // 50: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	30, // 51: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -3562,14 +3642,14 @@ func file_blixard_log_v1_vm_proto_init() {
 	if File_blixard_log_v1_vm_proto != nil {
 		return
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[15].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

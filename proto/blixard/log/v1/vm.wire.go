@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9170) + uint(9170-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9326) + uint(9326-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Device) SizeWire() (n int) {
 	if x == nil {
@@ -1556,6 +1556,9 @@ func (x *VMStatus) SizeWire() (n int) {
 	if len(x.BuildMessage) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.BuildMessage))
 	}
+	if x.Suspensions != nil {
+		n += 1 + protowire.SizeBytes(x.Suspensions.SizeWire())
+	}
 	if x.Health != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Health))
 	}
@@ -1642,6 +1645,14 @@ func (x *VMStatus) WriteWire(b []byte, i int) int {
 	if x.Health != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Health))
 		i = wire.PutVarint(b, i, 480)
+	}
+	if x.Suspensions != nil {
+		{
+			end := i
+			i = x.Suspensions.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 98)
 	}
 	if len(x.BuildMessage) > 0 {
 		i = wire.PutString(b, i, x.BuildMessage)
@@ -1742,6 +1753,9 @@ func (x *VMStatus) ReadWire(r wire.Reader) {
 			x.AssignmentRevision = uint64(r.Varint())
 		case 5680:
 			x.Replica = ReplicaState(r.Varint())
+		case 98:
+			r.Require(x.Suspensions == nil)
+			x.Suspensions = wire.ReadInto(new(Suspensions), r.Nested())
 		default:
 			r.Require(false)
 		}
@@ -1764,6 +1778,7 @@ func (x *VMStatus) ShallowCopy() *VMStatus {
 		SpecGeneration:     x.SpecGeneration,
 		BuiltGeneration:    x.BuiltGeneration,
 		BuildMessage:       x.BuildMessage,
+		Suspensions:        x.Suspensions,
 		Health:             x.Health,
 		HealthMessage:      x.HealthMessage,
 		Boot:               x.Boot,
@@ -1783,6 +1798,7 @@ func (x *VMStatus) DeepCopy() *VMStatus {
 		return nil
 	}
 	x.ChangeTime = wire.CloneTimestamp(x.ChangeTime)
+	x.Suspensions = x.Suspensions.DeepCopy()
 	x.Boot = x.Boot.DeepCopy()
 	x.LastFailure = x.LastFailure.DeepCopy()
 	return x
@@ -1803,6 +1819,7 @@ func (x *VMStatus) EqualTo(y *VMStatus) bool {
 		x.SpecGeneration == y.SpecGeneration &&
 		x.BuiltGeneration == y.BuiltGeneration &&
 		x.BuildMessage == y.BuildMessage &&
+		x.Suspensions.EqualTo(y.Suspensions) &&
 		x.Health == y.Health &&
 		x.HealthMessage == y.HealthMessage &&
 		x.Boot.EqualTo(y.Boot) &&
@@ -1813,6 +1830,87 @@ func (x *VMStatus) EqualTo(y *VMStatus) bool {
 		x.FromTemplate == y.FromTemplate &&
 		x.AssignmentRevision == y.AssignmentRevision &&
 		x.Replica == y.Replica &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Suspensions) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Count != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Count))
+	}
+	if x.LastMs != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.LastMs))
+	}
+	if x.LongestMs != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.LongestMs))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Suspensions) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.LongestMs != 0 {
+		i = wire.PutVarint(b, i, uint64(x.LongestMs))
+		i = wire.PutVarint(b, i, 24)
+	}
+	if x.LastMs != 0 {
+		i = wire.PutVarint(b, i, uint64(x.LastMs))
+		i = wire.PutVarint(b, i, 16)
+	}
+	if x.Count != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Count))
+		i = wire.PutVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *Suspensions) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 8:
+			x.Count = uint32(r.Varint())
+		case 16:
+			x.LastMs = uint64(r.Varint())
+		case 24:
+			x.LongestMs = uint64(r.Varint())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *Suspensions) ShallowCopy() *Suspensions {
+	if x == nil {
+		return nil
+	}
+	return &Suspensions{
+		Count:         x.Count,
+		LastMs:        x.LastMs,
+		LongestMs:     x.LongestMs,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *Suspensions) DeepCopy() *Suspensions {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Suspensions) EqualTo(y *Suspensions) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Count == y.Count &&
+		x.LastMs == y.LastMs &&
+		x.LongestMs == y.LongestMs &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

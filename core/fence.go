@@ -1,18 +1,32 @@
 package core
 
 import (
+	"cmp"
+	"slices"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // This file ends the epoch of a host that gets no more Grants:
 //
-//	last Grant ──► suspect ──► fence after the short window ──► fence after the long window
+//	last Grant ──► suspect ──► the short window ends ──► fence, if something waits for it ──► fence after the long window
 //
 // Both windows start at the last Grant, or at the election if this leader has granted nothing. A fence
 // lets VMs start elsewhere, so the leader must not grant a lease after it has proposed one.
+//
+// The window alone makes a fence safe. All other conditions only postpone it, because a fence ends the host's suspended VMs.
 
 // silentAfterRenewals is the number of renewal intervals without a Sync after which a host is silent.
 const silentAfterRenewals = 3
+
+const (
+	// patience is how long the leader waits for a host whose machine is evidently running. It is the window of a lease of 15 s.
+	patience = 23_800 * milli
+	// restartSilence is how long a host that has announced a restart may be silent without becoming suspect.
+	restartSilence = 9 * second
+	// fenceTrialsPerTick limits the work of a tick while many hosts are silent.
+	fenceTrialsPerTick = 8
+)
 
 // The two fencing windows, for hasWindowPassed.
 const (
@@ -20,37 +34,35 @@ const (
 	longWindow  = true
 )
 
-// checkHost fences a host whose window has passed, and marks one that has stopped syncing as suspect.
-func (l *leader) checkHost(settings *logv1.Settings, node *logv1.Node) {
+// checkHost marks a host that has stopped syncing as suspect, and fences it when that is safe and certainly needed.
+// Other hosts that may be fenced are left to fenceAwaitedHosts.
+func (l *leader) checkHost(node *logv1.Node) {
 	view := l.viewOfHost(node.Id)
 	host := node.Host
 	if view.grantEpoch != host.Epoch {
 		l.noteNewEpoch(view, host.Epoch)
 	}
+	l.listenIfSilent(view, node)
 	if !l.mayProposeAgain(view.livenessProposedAt) {
 		return
 	}
 
-	// The host may still renew at the interval of its last Grant.
-	interval := int64(max(settings.RenewMs, view.renewMs)) * milli
-	maxSilence := silentAfterRenewals * interval
-
 	// An operator's confirmation that the machine is off replaces the window. The operator may have
 	// confirmed the wrong machine, so the Syncs must have stopped too.
-	isOwnerSilent := l.now.Boot-max(view.ownerSyncAt, view.grantedAt) >= maxSilence
+	isOwnerSilent := l.now.Boot-max(view.ownerSyncAt, view.grantedAt) >= l.maxSilence(view)
 	if host.Off && isOwnerSilent {
 		l.proposeFence(view, node, &logv1.FenceOp{Off: true})
 		return
 	}
 
-	// After the short window, all VMs with a short lease have ended.
+	// After the short window, no VM with a short lease executes.
 	isActive := hasActiveEpoch(node)
-	if isActive && l.hasWindowPassed(view, node, shortWindow) {
+	if isActive && view.needsFenceAnyway(node) && l.hasWindowPassed(view, node, shortWindow) {
 		l.proposeFence(view, node, &logv1.FenceOp{})
 		return
 	}
 
-	// VMs with a long lease may run beyond the first fence, so they have a second one.
+	// VMs with a long lease may run beyond the first fence, so they have a second one. It ends no epoch, and so costs nothing.
 	isFenced := host.EpochState == logv1.EpochState_EPOCH_STATE_FENCED
 	if isFenced && l.hasWindowPassed(view, node, longWindow) {
 		l.proposeFence(view, node, &logv1.FenceOp{Long: true})
@@ -58,10 +70,106 @@ func (l *leader) checkHost(settings *logv1.Settings, node *logv1.Node) {
 	}
 
 	// A suspicion releases nothing, so it needs no window.
-	isWatched := isActive || node.Lost || host.RefusedBoot != ""
-	isSilent := l.now.Boot-view.lastSyncAt >= maxSilence
-	if isWatched && isSilent && countsAsResponding(host) {
+	if l.isNewlySilent(view, node) {
 		l.proposeSuspect(view, node)
+		return
+	}
+
+	if isActive && l.mayBeFenced(view, node) {
+		l.fenceCandidates = append(l.fenceCandidates, view)
+	}
+}
+
+// maxSilence returns the time without a Sync after which a host is silent. The host may still renew at the interval of its last Grant.
+func (l *leader) maxSilence(view *hostView) int64 {
+	interval := int64(max(l.state.Settings().GetRenewMs(), view.renewMs)) * milli
+	return silentAfterRenewals * interval
+}
+
+// needsFenceAnyway reports whether a host's epoch must end, whatever becomes of its VMs.
+func (v *hostView) needsFenceAnyway(node *logv1.Node) bool {
+	hasNewBoot := v.anySyncAt > v.ownerSyncAt
+
+	// After its first proposal this leader grants nothing in the epoch, so only the fence gives the host a lease again.
+	isBeingFenced := v.fencingEpoch == node.Host.Epoch
+
+	return node.Lost || hasNewBoot || isBeingFenced
+}
+
+// isNewlySilent reports whether a host has stopped syncing, and the state lacks a record of that.
+func (l *leader) isNewlySilent(view *hostView, node *logv1.Node) bool {
+	host := node.Host
+	isWatched := hasActiveEpoch(node) || node.Lost || host.RefusedBoot != ""
+	if !isWatched {
+		return false
+	}
+
+	limit := l.maxSilence(view)
+	announcesRestart := host.Facts.GetRestarting() && host.Shutdown == nil
+	if announcesRestart {
+		limit = max(limit, restartSilence)
+	}
+	if l.now.Boot-view.lastSyncAt < limit {
+		return false
+	}
+
+	return countsAsResponding(host) || l.awaitsSparing(view, node)
+}
+
+// awaitsSparing reports whether a host must still get its time to return after an outage. That includes a host which was suspect before.
+func (l *leader) awaitsSparing(view *hostView, node *logv1.Node) bool {
+	return l.isMissingSinceOutage(view, node) && node.Host.HeardRevision <= l.electedIndex
+}
+
+// isMissingSinceOutage reports whether this leader's election was the return of the quorum, and a host with leases has not synced since.
+func (l *leader) isMissingSinceOutage(view *hostView, node *logv1.Node) bool {
+	return l.outage.lackedQuorum && holdsLeases(node) && view.lastSyncAt == l.electedAt
+}
+
+// mayBeFenced reports whether the time has come to ask if something waits for the fence of a host.
+func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
+	if !node.Host.Suspect || !l.mayProposeAgain(view.fenceTriedAt) {
+		return false
+	}
+	if l.isStarved(view, node) {
+		return true
+	}
+
+	// A Sync that has just arrived gets its Grant.
+	isSilent := l.now.Boot-view.lastSyncAt >= l.maxSilence(view)
+	if !isSilent || l.awaitsSparing(view, node) {
+		return false
+	}
+
+	// A failover is a power cut, and a daemon that has crashed is usually back soon.
+	isMachineHeard := view.heardAt != 0 && l.now.Boot-view.heardAt < l.maxSilence(view)
+	if isMachineHeard && l.now.Boot-view.grantedAt < patience {
+		return false
+	}
+	return l.hasWindowPassed(view, node, shortWindow)
+}
+
+// isStarved reports whether the Syncs of a host have long shown that no Grant reaches it. Each Grant restarts the
+// window, so the leader has to withhold them before it can fence this host.
+func (l *leader) isStarved(view *hostView, node *logv1.Node) bool {
+	isSyncing := l.now.Boot-view.ownerSyncAt < l.maxSilence(view)
+	hasLongLapsed := view.lapsedAt != 0 && l.now.Boot-view.lapsedAt >= patience
+	return node.Host.Lapsed && isSyncing && hasLongLapsed
+}
+
+// fenceAwaitedHosts fences the candidates of this tick for which something waits. Those that were tried longest ago come first.
+func (l *leader) fenceAwaitedHosts() {
+	candidates := l.fenceCandidates
+	l.fenceCandidates = candidates[:0]
+	slices.SortStableFunc(candidates, func(a, b *hostView) int { return cmp.Compare(a.fenceTriedAt, b.fenceTriedAt) })
+
+	for _, view := range candidates[:min(len(candidates), fenceTrialsPerTick)] {
+		node := l.state.Node(view.id)
+		view.fenceTriedAt = l.now.Boot
+		view.isFenceAwaited = l.state.IsFenceAwaited(node, l.loggedTime(), l.now.Boot-view.lastSyncAt)
+		if view.isFenceAwaited && l.hasWindowPassed(view, node, shortWindow) {
+			l.proposeFence(view, node, &logv1.FenceOp{})
+		}
 	}
 }
 
@@ -69,6 +177,7 @@ func (l *leader) checkHost(settings *logv1.Settings, node *logv1.Node) {
 func (l *leader) noteNewEpoch(view *hostView, epoch uint64) {
 	view.grantEpoch = epoch
 	view.grantedAt = l.now.Boot
+	view.lapsedAt = 0
 	view.lastSyncAt = max(view.lastSyncAt, view.anySyncAt) // the Syncs of a new boot did not count before its epoch
 }
 
@@ -94,7 +203,7 @@ func (l *leader) proposeFence(view *hostView, node *logv1.Node, op *logv1.FenceO
 }
 
 // countsAsResponding reports whether the state lacks a record that a host has stopped syncing. A host that
-// has reported an expired lease is suspect although it responds.
+// gets no Grants is suspect although it responds.
 func countsAsResponding(host *logv1.HostState) bool { return !host.Suspect || host.Lapsed }
 
 // proposeSuspect proposes that a host has stopped syncing.
@@ -107,6 +216,7 @@ func (l *leader) proposeSuspect(view *hostView, node *logv1.Node) {
 		op.OutageNs = l.outage.length
 		op.UnknownOutage = l.outage.isUnknown
 	}
+	op.AfterOutage = l.isMissingSinceOutage(view, node)
 	l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 }
 

@@ -45,9 +45,11 @@ func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
 	view := l.viewOfHost(node.Id)
 	view.anySyncAt = l.now.Boot
 	l.followHost(view, node, sync)
+	l.noteHeard(sync)
 
 	isOwner := node.Host.BootId == sync.BootId
 	if isOwner {
+		l.noteLapse(view, node.Host, sync)
 		view.ownerSyncAt = l.now.Boot
 		view.routedRevision = sync.RoutedRevision
 	}
@@ -72,6 +74,19 @@ func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
 		return
 	}
 	l.recordSync(view, node, sync)
+}
+
+// noteLapse updates view.lapsedAt with a Sync of the epoch's owner.
+func (l *leader) noteLapse(view *hostView, host *logv1.HostState, sync *logv1.Sync) {
+	lacksLease := sync.Lapsed || sync.Epoch != host.Epoch
+	followsSilence := l.now.Boot-view.ownerSyncAt >= l.maxSilence(view)
+
+	switch {
+	case !lacksLease:
+		view.lapsedAt = 0
+	case view.lapsedAt == 0 || followsSilence:
+		view.lapsedAt = l.now.Boot
+	}
 }
 
 // hasActiveEpoch reports whether a node is a host whose epoch has begun and is not fenced. node may be nil.
@@ -160,12 +175,13 @@ func (l *leader) recordSync(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 	}
 
 	// Reports of another boot or epoch are not about the instances that hold the leases.
-	if !isOwner || host.Epoch != sync.Epoch {
+	if !isOwner {
 		return
 	}
-
-	l.recordLiveness(view, node, sync)
-	l.proposeReport(view, host, sync)
+	l.recordLiveness(view, node)
+	if host.Epoch == sync.Epoch {
+		l.proposeReport(view, host, sync)
+	}
 }
 
 // mayBeginEpoch reports whether the sender of a Sync can get an epoch without waiting for a fence.
@@ -201,20 +217,24 @@ func (l *leader) proposeBoot(view *hostView, node *logv1.Node, sync *logv1.Sync)
 	l.propose(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: op}})
 }
 
-// recordLiveness proposes that the lease of a responding host has expired, or that the host is no longer suspect.
-func (l *leader) recordLiveness(view *hostView, node *logv1.Node, sync *logv1.Sync) {
+// recordLiveness proposes that the Grants don't reach a responding host, or that the host is no longer suspect.
+func (l *leader) recordLiveness(view *hostView, node *logv1.Node) {
 	if !l.mayProposeAgain(view.livenessProposedAt) {
 		return
 	}
 
+	// A host that returns has no lease until its first Grant arrives, which is no reason to avoid it.
 	host := node.Host
+	lacksLease := view.lapsedAt != 0
+	missesGrants := lacksLease && (host.Lapsed || l.now.Boot-view.lapsedAt >= l.maxSilence(view))
+
 	switch {
-	case sync.Lapsed && !host.Lapsed:
-		// The host starts nothing more in this epoch, so a VM placed there would wait for the fence.
+	case missesGrants && !host.Lapsed:
+		// The host starts nothing without a lease, so a VM placed there would wait.
 		view.livenessProposedAt = l.now.Boot
 		op := &logv1.SuspectOp{NodeId: node.Id, Epoch: host.Epoch, Suspect: true, Lapsed: true}
 		l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
-	case !sync.Lapsed && host.Suspect:
+	case !missesGrants && host.Suspect:
 		l.proposeResponding(view, node)
 	}
 }
@@ -291,7 +311,7 @@ func (l *leader) grantOrRefuse(sync *logv1.Sync) {
 		l.answerSync(sync, &logv1.Grant{Refusal: refusal})
 		return
 	}
-	l.grantLeases(view, host, sync)
+	l.grantLeases(view, node, sync)
 }
 
 // whyNoLeases returns why the sender of a Sync must not get leases, or "" if it may.
@@ -308,9 +328,9 @@ func (l *leader) whyNoLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 			"If both machines are running, one is a clone"
 	}
 
-	// The host can't use this epoch any more, and each grant would postpone the fence that ends it.
-	if sync.Lapsed && sync.Epoch == host.Epoch {
-		return "the lease has expired; this host gets a new one when all its old leases have certainly expired"
+	// No Grant has reached the host for long, and each one would postpone the fence that lets its VMs start elsewhere.
+	if view.isFenceAwaited && l.isStarved(view, node) {
+		return "no Grant has reached this host for a long time; it gets a new lease when its old ones have certainly expired"
 	}
 
 	// The proposed fence may still be committed, and a lease granted now would outlast it.
@@ -332,7 +352,9 @@ func (l *leader) whyNoEpoch(node *logv1.Node, sync *logv1.Sync) string {
 }
 
 // grantLeases restarts the host's fencing window, and answers a Sync with all orders that the host lacks.
-func (l *leader) grantLeases(view *hostView, host *logv1.HostState, sync *logv1.Sync) {
+func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync) {
+	host := node.Host
+
 	// The window starts before the Grant leaves, but after the host has sent the Sync from which it measures its leases.
 	view.grantedAt = l.now.Boot
 	view.renewMs = l.state.Settings().GetRenewMs()
@@ -370,6 +392,7 @@ func (l *leader) grantLeases(view *hostView, host *logv1.HostState, sync *logv1.
 	}
 	grant.Network = l.nextNetworkPage(view, sync.NetworkCursor)
 	grant.Withdrawn = l.confirmWithdrawals(sync, host)
+	grant.Knock = l.knocksFor(node)
 
 	l.answerSync(sync, grant)
 }

@@ -32,9 +32,9 @@ type host struct {
 	assignmentRevision uint64
 	settings           *logv1.Settings
 	leaseDeadlines     map[uint32]int64 // by lease length in ms
-	expiredLengths     []uint32         // of this epoch's pages that had expired before this daemon got a Grant
-	lapsed             bool             // a lease has expired, so this epoch can't be used any more
 	removed            bool             // removed from the cluster; no new epoch will follow
+
+	restartBegunAt int64 // when this process learned that it will stop, or 0
 
 	// The VMs, by uid.
 	units        map[string]*vmm.Unit
@@ -67,6 +67,7 @@ type host struct {
 	snapshotRevision        uint64                        // of the last list of snapshots to keep
 	appliedSnapshotRevision uint64                        // of the last such list that the runner has applied
 	missingSnapshots        []string                      // snapshots of that list that are not on this host
+	heard                   []uint64                      // the machines that have answered a Knock since the last Sync
 	hasUnsent               bool                          // an observation has not been sent yet
 	needsGrant              bool                          // ask for a Grant before the next renewal is due
 	lastAnswer
@@ -87,7 +88,10 @@ type lastAnswer struct {
 }
 
 const (
-	defaultRenew = 3 * second
+	// defaultRenew is the time between renewals until a Grant has brought the settings.
+	defaultRenew = 800 * milli
+	// retriesPerRenewal is how much more often a host asks while its renewal is overdue.
+	retriesPerRenewal = 4
 	// minSyncInterval limits the rate of Syncs between renewals.
 	minSyncInterval = 50 * milli
 	// refusedRetryInterval is the time between Syncs after a refusal.
@@ -132,9 +136,6 @@ func (h *host) handleObserved(observed Observed) {
 		h.hasInventory = true
 	}
 	h.inheritedPages = append(h.inheritedPages, observed.Pages...)
-	if observed.Lapsed != 0 && observed.Lapsed == h.epoch {
-		h.lapsed = true
-	}
 
 	h.updateUnits(observed)
 }
@@ -152,6 +153,11 @@ func (h *host) storeHostReports(observed Observed) {
 		h.needsGrant = true
 	}
 	h.takeRouted(observed.Routed)
+
+	if len(observed.Heard) > 0 {
+		h.heard = slices.Compact(slices.Sorted(slices.Values(append(h.heard, observed.Heard...))))
+		h.hasUnsent = true
+	}
 
 	if observed.Prepared != nil {
 		h.prepared = observed.Prepared
@@ -303,9 +309,8 @@ func (h *host) queueObservation(o *logv1.Observation) {
 	h.hasUnsent = true
 }
 
-// tick detects expired leases, plans the units whose timers are due, and renews the leases.
+// tick plans the units whose timers are due, and renews the leases.
 func (h *host) tick() {
-	h.noteExpiredLeases()
 	if h.nextPlanAt <= h.now.Boot {
 		h.planMatching(func(u *vmm.Unit) bool { return u.Due() <= h.now.Boot })
 	}

@@ -103,11 +103,18 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	h.takeWithdrawn(grant, sentAt)
 	h.takePreparations(grant)
 	h.takeSnapshotList(grant)
+	h.takeKnocks(grant)
 
 	// An overtaken Grant extends nothing, and its settings could bring back a lease length that is about to expire.
 	if !isOvertaken {
+		wasLapsed := h.isLapsed()
 		h.settings = grant.Settings
 		h.extendLeases(sentAt)
+
+		// The leader may have marked the host for its lack of a lease.
+		if wasLapsed && !h.isLapsed() {
+			h.hasUnsent = true
+		}
 	}
 
 	// A renewal matters only to the VMs that have waited for a lease.
@@ -153,8 +160,6 @@ func (h *host) enterEpoch(epoch uint64) {
 
 	// The leases of another epoch have ended with it.
 	clear(h.leaseDeadlines)
-	h.lapsed = false
-	h.expiredLengths = nil
 	h.adoptLeasePages()
 
 	// Only a Sync of the epoch records the report about the network, and VMs wait for that.
@@ -281,4 +286,11 @@ func (h *host) takeSnapshotList(grant *logv1.Grant) {
 			Known:      grant.Known,
 		},
 	})
+}
+
+// takeKnocks lets the runner find out whether the machines of silent hosts still answer.
+func (h *host) takeKnocks(grant *logv1.Grant) {
+	if len(grant.Knock) > 0 {
+		h.out.Actions = append(h.out.Actions, vmm.Action{ID: h.nextActionID(), Verb: vmm.Knock, Host: h.shimIdentity(), Knocks: grant.Knock})
+	}
 }

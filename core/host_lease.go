@@ -9,27 +9,14 @@ import (
 )
 
 // This file keeps the deadlines of a host's leases. All VMs with the same lease length share one lease, whose
-// deadline the runner writes to a lease page. A deadline only moves forward, and only before it has passed.
-// The first expired lease ends the epoch for this host.
+// deadline the runner writes to a lease page. A deadline only moves forward. A lease that has ended is extended
+// like any other, because the leader grants nothing in an epoch that has a fence.
 
-// leaseDeadline returns the deadline of the lease with the given length. Once any lease has expired
-// it returns 0, so nothing more starts in this epoch.
-func (h *host) leaseDeadline(lengthMs uint32) int64 {
-	if h.lapsed {
-		return 0
-	}
-	return h.leaseDeadlines[lengthMs]
-}
+// leaseDeadline returns the deadline of the lease with the given length, or 0.
+func (h *host) leaseDeadline(lengthMs uint32) int64 { return h.leaseDeadlines[lengthMs] }
 
-// noteExpiredLeases gives up the epoch if one of its leases has expired.
-func (h *host) noteExpiredLeases() {
-	// any order: one expired lease is enough
-	for _, deadline := range h.leaseDeadlines {
-		if deadline <= h.now.Boot {
-			h.lapsed = true
-		}
-	}
-}
+// isLapsed reports whether the cluster's short lease has ended on this host, or has not begun in this epoch.
+func (h *host) isLapsed() bool { return h.leaseDeadline(h.settings.GetLeaseMs()) <= h.now.Boot }
 
 // extendLeases extends each lease to its length after sentAt, the send time of the granted Sync, and orders the
 // runner to write the deadlines to the lease pages.
@@ -37,7 +24,7 @@ func (h *host) extendLeases(sentAt int64) {
 	lengths := h.neededLeaseLengths()
 	unused := h.dropUnusedLeases(lengths)
 
-	// Any expired lease ends the epoch, so a lease that is not needed is renewed until it can be dropped.
+	// An instance may still use a lease that is not needed, so that is renewed until it can be dropped.
 	// any order: collected in a set
 	for lengthMs := range h.leaseDeadlines {
 		lengths[lengthMs] = true
@@ -59,22 +46,12 @@ func (h *host) extendLeases(sentAt int64) {
 
 // extendLease moves the end of one lease to deadline, and reports whether it did.
 func (h *host) extendLease(lengthMs uint32, deadline int64) bool {
-	// An expired lease is never extended, because its VMs may have been killed. The lease page enforces the same rule.
-	current := h.leaseDeadlines[lengthMs]
-	hasExpired := current != 0 && current <= h.now.Boot
-	if hasExpired {
-		h.lapsed = true
-	}
-	if h.lapsed {
-		return false
-	}
-
 	// A deadline never moves back.
-	if deadline <= current {
+	if deadline <= h.leaseDeadlines[lengthMs] {
 		return false
 	}
 
-	// The Grant has taken longer than this lease lasts. Storing the deadline would end the epoch.
+	// The Grant has taken longer than this lease lasts.
 	if deadline <= h.now.Boot {
 		return false
 	}
@@ -96,12 +73,11 @@ func (h *host) neededLeaseLengths() map[uint32]bool {
 }
 
 // dropUnusedLeases forgets and returns the lengths of the pages that are not needed, once no instance
-// can be using them. An earlier, shorter lease would otherwise still end the epoch in a short outage.
+// can be using them. An earlier, shorter lease would otherwise keep the renewals frequent.
 func (h *host) dropUnusedLeases(needed map[uint32]bool) []uint32 {
 	lengths := slices.Sorted(maps.Keys(h.leaseDeadlines))
-	lengths = append(lengths, h.expiredLengths...)
 	unused := slices.DeleteFunc(lengths, func(lengthMs uint32) bool { return needed[lengthMs] })
-	if len(unused) == 0 || h.lapsed {
+	if len(unused) == 0 {
 		return nil
 	}
 
@@ -119,23 +95,15 @@ func (h *host) dropUnusedLeases(needed map[uint32]bool) []uint32 {
 	for _, lengthMs := range unused {
 		delete(h.leaseDeadlines, lengthMs)
 	}
-	h.expiredLengths = nil
 	return unused
 }
 
-// adoptLeasePages takes over the unexpired leases that the previous daemon had in this epoch. An expired
-// page ends the epoch if it is needed before dropUnusedLeases has deleted it.
+// adoptLeasePages takes over the leases that the previous daemon had in this epoch. Suspended instances wait for those
+// that have ended.
 func (h *host) adoptLeasePages() {
 	for _, page := range h.inheritedPages {
-		if page.Host != h.shimIdentity() {
-			continue
-		}
-
-		lengthMs := uint32(page.Lease / milli)
-		if deadline := int64(page.Deadline); deadline > h.now.Boot {
-			h.leaseDeadlines[lengthMs] = deadline
-		} else {
-			h.expiredLengths = append(h.expiredLengths, lengthMs)
+		if page.Host == h.shimIdentity() {
+			h.leaseDeadlines[uint32(page.Lease/milli)] = int64(page.Deadline)
 		}
 	}
 	h.inheritedPages = nil

@@ -17,6 +17,13 @@ func (h *host) maybeSync() {
 	}
 
 	interval := h.renewalInterval()
+
+	// Without the last Grant, the leader may be gone. An election takes half of a lease, so the host must find its winner soon.
+	isOverdue := h.now.Boot-h.grantedSyncAt > interval+interval/2
+	if isOverdue {
+		interval /= retriesPerRenewal
+	}
+
 	isRenewalDue := h.now.Boot-h.lastRenewalAt >= h.shortenWhileWaiting(interval) || h.hasNewLeader()
 	hasReasonToSend := h.needsGrant || h.hasUnsent
 	maySendEarly := h.now.Boot-h.lastSyncAt >= minSyncInterval
@@ -25,14 +32,13 @@ func (h *host) maybeSync() {
 		return
 	}
 
-	// After two intervals without a Grant, the presumed leader may be gone.
-	isLeaderSilent := isRenewalDue && h.now.Boot-h.grantedSyncAt > 2*interval
+	isLeaderSilent := isRenewalDue && isOverdue
 	to := h.syncTarget(isLeaderSilent)
 	if to == 0 {
 		return
 	}
 
-	hasUsableEpoch := h.epoch != 0 && !h.lapsed && !h.refused
+	hasUsableEpoch := h.epoch != 0 && !h.isLapsed() && !h.refused
 	needsAnswer := isRenewalDue || h.needsGrant
 	isOnlyNews := hasUsableEpoch && !needsAnswer
 	h.sendSync(to, isOnlyNews)
@@ -127,6 +133,7 @@ func (h *host) sendSync(to uint64, isOnlyNews bool) {
 	h.updateStalls()
 	envelope := &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: h.newSync(isOnlyNews)}}
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: envelope})
+	h.heard = nil
 }
 
 // newSync returns the Sync with the last nonce.
@@ -136,7 +143,8 @@ func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
 		BootId:  h.cfg.BootID,
 		Address: h.ownAddress(),
 		Epoch:   h.epoch,
-		Lapsed:  h.lapsed,
+		Lapsed:  h.isLapsed(),
+		Heard:   h.heard,
 		Nonce:   h.lastNonce,
 		News:    isOnlyNews,
 
@@ -163,7 +171,7 @@ func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
 
 	// Facts are repeated, because no answer confirms that the state has them.
 	if !isOnlyNews {
-		sync.Facts = h.facts
+		sync.Facts = h.reportedFacts()
 		sync.Network = h.network.report
 		sync.NetworkCursor = h.network.table.Cursor()
 	}

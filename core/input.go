@@ -46,6 +46,9 @@ type Observed vmm.Observed
 // during a shutdown must get this input before its inventory.
 type Shutdown struct{ Cancel bool }
 
+// Restart announces that the daemon will end, and leave its VMs running. The daemon should wait for Status.Restart.
+type Restart struct{}
+
 // Request is a client's read or mutation. The node sends exactly one Reply with the same ID within
 // Timeout.
 type Request struct {
@@ -73,4 +76,5 @@ func (SnapshotSent) isInput() {}
 func (Wrote) isInput()        {}
 func (Observed) isInput()     {}
 func (Shutdown) isInput()     {}
+func (Restart) isInput()      {}
 func (Request) isInput()      {}

@@ -12,15 +12,18 @@ import (
 // nanoseconds.
 type leader struct {
 	*server
-	term      uint64
-	electedAt int64
-	outage    outage // before the election
+	term         uint64
+	electedAt    int64
+	electedIndex uint64 // the last entry of the log at that time
+	outage       outage // before the election
 
 	loggedBase uint64 // the logged time at loggedAt
 	loggedAt   int64
 
-	hosts        map[uint64]*hostView
-	changedHosts map[uint64]struct{} // hosts whose record changed in this step
+	hosts           map[uint64]*hostView
+	changedHosts    map[uint64]struct{} // hosts whose record changed in this step
+	fenceCandidates []*hostView         // see checkHost; empty between ticks
+	listening
 
 	// Periodic duties.
 	confProposedAt  int64            // last proposal of a configuration change
@@ -53,14 +56,18 @@ type hostView struct {
 	lastSyncAt  int64 // last Sync, ignoring other boots while the epoch is active
 	ownerSyncAt int64 // last Sync of the boot that owns the epoch
 	anySyncAt   int64 // last Sync of any boot
+	heardAt     int64 // last report that the machine has answered a knock, or 0
+	lapsedAt    int64 // the first of the latest Syncs, if the host had no lease at any of them; otherwise 0
 	newestNonce uint64
 	calledAt    int64 // when callHost last sent it a Directory
 
 	// The leases.
-	grantedAt    int64  // the start of the fencing window
-	grantEpoch   uint64 // the epoch that grantedAt refers to
-	fencingEpoch uint64 // epoch for which a fence was proposed in this term
-	renewMs      uint32 // in the last Grant; the host learns of a shorter interval only with the next
+	grantedAt      int64  // the start of the fencing window
+	grantEpoch     uint64 // the epoch that grantedAt refers to
+	fencingEpoch   uint64 // epoch for which a fence was proposed in this term
+	renewMs        uint32 // in the last Grant; the host learns of a shorter interval only with the next
+	fenceTriedAt   int64  // when the state was last asked whether something waits for a fence
+	isFenceAwaited bool   // its answer
 
 	// Proposals that may not be applied yet.
 	livenessProposedAt int64 // last proposal of a FenceOp or SuspectOp
@@ -93,6 +100,7 @@ func newLeader(s *server, term uint64) *leader {
 		server:              s,
 		term:                term,
 		electedAt:           s.now.Boot,
+		electedIndex:        s.log.lastIndex(),
 		outage:              s.leadership.outageUntil(s.now.Boot),
 		loggedBase:          s.state.Meta().LoggedTime,
 		loggedAt:            s.now.Boot,
@@ -202,14 +210,14 @@ func (l *leader) advanceLoggedTime(cmd *logv1.Command) {
 // tick runs the leader's periodic duties: checking hosts, changing the Raft configuration, placing
 // waiting VMs and collecting garbage.
 func (l *leader) tick() {
-	settings := l.state.Settings()
-	if settings == nil {
+	if l.state.Settings() == nil {
 		return
 	}
 
 	l.revisitMigrations()
 
 	l.routedEverywhere = l.state.Revision() // noteRouted lowers it
+	l.silentHosts = nil
 	for node := range l.state.Nodes {
 		if node.Host == nil {
 			continue
@@ -217,9 +225,10 @@ func (l *leader) tick() {
 		l.callHost(node)
 		l.noteRouted(node)
 		if node.Host.Epoch != 0 {
-			l.checkHost(settings, node)
+			l.checkHost(node)
 		}
 	}
+	l.fenceAwaitedHosts()
 
 	servers := l.state.Voting()
 	l.recordAbsences(servers)

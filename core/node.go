@@ -230,6 +230,10 @@ func (n *Node) handleInput(in Input) error {
 		}
 	case Shutdown:
 		n.handleShutdown(in)
+	case Restart:
+		if n.host != nil {
+			n.host.handleRestart()
+		}
 	case Request:
 		if n.server == nil {
 			n.replyError(in.ID, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "this node is not a server", "ask a server")
@@ -438,12 +442,13 @@ type Status struct {
 	Refusal string // why the last Sync was refused, if that was recent
 
 	Shutdown ShutdownStatus
+	Restart  RestartStatus
 	Counts   Counts
 }
 
 // Status returns the node's status. Call it only between steps.
 func (n *Node) Status() Status {
-	status := Status{Identity: n.id, Servers: n.servers, Shutdown: n.shutdownStatus(), Counts: n.counts}
+	status := Status{Identity: n.id, Servers: n.servers, Shutdown: n.shutdownStatus(), Restart: n.restartStatus(), Counts: n.counts}
 	if n.server != nil {
 		n.server.fillStatus(&status)
 	}
@@ -489,7 +494,7 @@ func (h *host) fillStatus(status *Status) {
 		status.Refusal = h.refusal
 	}
 	if h.settings != nil {
-		status.Granted = h.leaseDeadlines[h.settings.LeaseMs] > h.now.Boot && !h.removed
+		status.Granted = !h.isLapsed() && !h.removed
 	}
 
 	// Without a server, the node's view of the cluster comes from its Grants.

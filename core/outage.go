@@ -8,7 +8,7 @@ const (
 )
 
 // leadership tracks when the cluster has had a leader, as one server has seen it. A new leader lacks the
-// times of earlier Syncs, and estimates them from this. The times are BOOTTIME, and only for display.
+// times of earlier Syncs, and estimates them from this. The times are BOOTTIME, and never shorten a wait.
 type leadership struct {
 	since, seenAt int64 // the begin and the end of the last period with a leader
 	steadyAt      int64 // the end of the last such period of steadyAfter; 0: none since the server's start
@@ -18,6 +18,8 @@ type leadership struct {
 type outage struct {
 	length    int64
 	isUnknown bool
+	// lackedQuorum is set if the election was no ordinary one: the server has had no leader for a while, or none since its start.
+	lackedQuorum bool
 }
 
 // observe notes that the cluster has a leader.
@@ -32,8 +34,9 @@ func (l *leadership) observe(now int64) {
 }
 
 func (l *leadership) outageUntil(now int64) outage {
+	lackedQuorum := l.seenAt == 0 || now-l.seenAt > maxLeaderGap
 	if l.steadyAt == 0 {
-		return outage{isUnknown: true}
+		return outage{isUnknown: true, lackedQuorum: lackedQuorum}
 	}
-	return outage{length: now - l.steadyAt}
+	return outage{length: now - l.steadyAt, lackedQuorum: lackedQuorum}
 }

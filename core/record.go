@@ -23,11 +23,12 @@ type inputRecord struct {
 	Volumes    []byte             `json:",omitempty"` // an inventory
 	Network    *logv1.HostNetwork `json:",omitempty"`
 	Routed     uint64             `json:",omitempty"`
+	Heard      []uint64           `json:",omitempty"`
 	Kept       uint64             `json:",omitempty"`
 	Missing    []string           `json:",omitempty"`
 	Sender     Sender             `json:",omitzero"`
 	Request    *Request           `json:",omitempty"`
-	Number     uint64             `json:",omitempty"` // peer, recipient, sequence, lapsed epoch
+	Number     uint64             `json:",omitempty"` // peer, recipient, sequence
 	Flag       bool               `json:",omitempty"` // ok, inventory, cancel
 }
 
@@ -38,6 +39,7 @@ const (
 	kindPeerLost     = "PeerLost"
 	kindSnapshotSent = "SnapshotSent"
 	kindShutdown     = "Shutdown"
+	kindRestart      = "Restart"
 	kindWrote        = "Wrote"
 	kindObserved     = "Observed"
 	kindRequest      = "Request"
@@ -64,13 +66,15 @@ func Encode(at Time, in Input) ([]byte, error) {
 	case Shutdown:
 		r.Kind = kindShutdown
 		r.Flag = in.Cancel
+	case Restart:
+		r.Kind = kindRestart
 	case Wrote:
 		r.Kind = kindWrote
 		r.Number = in.Seq
 	case Observed:
 		r.Kind = kindObserved
 		r.Flag = in.Inventory
-		r.Number = in.Lapsed
+		r.Heard = in.Heard
 		r.Reports = in.Reports
 		r.Done = in.Done
 		r.Prepared = in.Prepared
@@ -132,6 +136,8 @@ func (r *inputRecord) toInput() (Input, error) {
 		return SnapshotSent{To: r.Number, OK: r.Flag}, nil
 	case kindShutdown:
 		return Shutdown{Cancel: r.Flag}, nil
+	case kindRestart:
+		return Restart{}, nil
 	case kindWrote:
 		return Wrote{Seq: r.Number}, nil
 	case kindObserved:
@@ -159,7 +165,7 @@ func (r *inputRecord) toReceive() (Input, error) {
 func (r *inputRecord) toObserved() (Input, error) {
 	in := Observed{
 		Inventory: r.Flag,
-		Lapsed:    r.Number,
+		Heard:     r.Heard,
 		Reports:   r.Reports,
 		Done:      r.Done,
 		Prepared:  r.Prepared,

@@ -59,6 +59,7 @@ func (n *Node) handleShutdown(in Shutdown) {
 	if h := n.host; h != nil {
 		h.planContext.ShutdownAt = n.shutdown.begunAt
 		h.shutdown.endedAt = 0
+		h.needsGrant = true // see reportedFacts
 		h.planAll()
 	}
 }

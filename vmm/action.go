@@ -35,13 +35,13 @@ const (
 	// Remove removes the VM's directory, and fails while the instance has a process. Volumes stay. Stray files with
 	// content are orphaned, unless Assignment.Deleted is set.
 	Remove
-	// Extend raises the deadlines of the lease pages of an epoch, and deletes unused pages. The only
-	// answer is Observed.Lapsed, if a page to extend has expired.
+	// Extend raises the deadlines of the lease pages of an epoch, and deletes unused pages. A deadline that
+	// has passed is raised too, which lets suspended instances continue. Extend has no answer, and waits for no disk.
 	Extend
 	// Prepare lists all Nix runners to keep ready for VMs that run elsewhere. Other prepared runners are
 	// released. Observed.Prepared reports every change.
 	Prepare
-	// Pause suspends the guest: no guest code runs until Resume. Pausing an instance that is paused or
+	// Pause stops the guest: no guest code runs until Resume. Pausing an instance that is paused or
 	// has exited succeeds.
 	Pause
 	// Resume continues a paused guest.
@@ -90,11 +90,14 @@ const (
 	// actions, and no Start or Receive that was ordered earlier starts a guest after its success. Processes that are
 	// stuck in the kernel may remain, and the instance is reported as alive until they have ended.
 	Abandon
+	// Knock opens a TCP connection to each of Action.Knocks, and closes it. Observed.Heard reports the machines that
+	// accept or refuse it within a second. The others get no answer.
+	Knock
 )
 
 var verbNames = [...]string{
 	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume",
-	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon", "Abandon",
+	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon", "Abandon", "Knock",
 }
 
 func (v Verb) String() string {
@@ -123,6 +126,8 @@ type Action struct {
 	Unused []uint32
 	// Preparations are the runners that Prepare keeps ready.
 	Preparations []*logv1.Preparation
+	// Knocks are the machines for Knock.
+	Knocks []*logv1.Knock
 	// Health is the check that Probe runs.
 	Health *blixardv1.Health
 	// Inspect makes a Probe ask the agent for Done.Sockets, in place of a check. Done is sent within seconds.
@@ -186,6 +191,9 @@ type Report struct {
 	// PendingLeaseMs is the longest lease of the Rebinds that the shim may still execute, or 0. They may
 	// come from an earlier daemon. If Lease is that of such a Rebind, the previous lease also counts.
 	PendingLeaseMs uint32
+	// Suspension is that of the live instance, as its shim has last announced it. The fields that describe the guest,
+	// such as Ready and Paused, keep their values while it is suspended.
+	Suspension shim.Suspension
 	// RunGeneration comes from the assignment that started the instance.
 	RunGeneration uint32
 	// Restarts comes from the Start of the instance.

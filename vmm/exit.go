@@ -13,6 +13,7 @@ type ending struct {
 	stopping     bool  // Stop or Kill was ordered
 	killed       bool  // Kill was ordered
 	bootTimedOut bool  // the instance was killed because it never became ready
+	wasFenced    bool  // the instance was killed because it could never continue
 	unhealthy    bool  // the instance was stopped for its health, and the VM is still to run
 	stable       bool  // the instance has run well for long enough to reset the failure count
 	readyAt      int64 // when the instance became ready, or 0
@@ -38,7 +39,8 @@ func (u *Unit) recordExit(now int64) {
 	u.lastExit = exit
 	u.status.exitCode = exit.Code
 	u.exitedAttempt = u.Seen.Instance.Attempt
-	u.exitOrdered = end.stopping && !end.bootTimedOut && !end.unhealthy
+	isToRunAgain := end.bootTimedOut || end.unhealthy || end.wasFenced
+	u.exitOrdered = end.stopping && !isToRunAgain
 	u.exitForced = u.exitOrdered && end.killed
 	if end.stable {
 		u.failures = 0
@@ -66,6 +68,7 @@ func (u *Unit) currentEnding(now int64) ending {
 		stopping:     u.stopDeadline != 0,
 		killed:       u.killedAt != 0,
 		bootTimedOut: u.bootTimedOut,
+		wasFenced:    u.wasFenced,
 		unhealthy:    unhealthy,
 		stable:       ranLong && !neverHealthy,
 		readyAt:      u.readyAt,
@@ -78,6 +81,7 @@ func (u *Unit) resetInstanceState() {
 	u.aliveAt = 0
 	u.readyAt = 0
 	u.bootTimedOut = false
+	u.wasFenced = false
 
 	u.stopDeadline = 0
 	u.killedAt = 0
@@ -99,6 +103,8 @@ func (u *Unit) explainExit(end ending) *Exit {
 	}
 
 	switch {
+	case end.wasFenced:
+		exit = &Exit{Code: exit.Code, Reason: vocab.Lapsed, Message: fencedWhileSuspended}
 	case u.Seen.Shutdown && !exit.isBlameless():
 		exit = &Exit{
 			Code:    exit.Code,

@@ -59,6 +59,11 @@ func (u *Unit) MayUseOtherLease() bool {
 	return hasOtherLease || u.mayStillRebind()
 }
 
+// AwaitsLease reports whether a live instance has a short lease that ends sooner than one of leaseMs.
+func (u *Unit) AwaitsLease(leaseMs uint32) bool {
+	return u.Seen.Liveness == Alive && u.Seen.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT && u.Seen.LeaseMs < leaseMs
+}
+
 // mayStillRebind reports whether the shim may still execute an earlier Rebind.
 func (u *Unit) mayStillRebind() bool { return u.lease.rebindFailed || u.Seen.PendingLeaseMs != 0 }
 
@@ -79,7 +84,8 @@ func (u *Unit) hasLease(now int64, c Context) bool {
 // planRebind moves a live instance to the lease of its assignment and the current epoch, once the
 // host holds that lease.
 func (u *Unit) planRebind(now int64, c Context) *Action {
-	if !u.needsRebind(c) {
+	// A suspended instance continues under its old page first.
+	if !u.needsRebind(c) || u.isSuspended() {
 		return nil
 	}
 	if !u.hasLease(now, c) || u.waitsUntil(now, u.retryAt) {

@@ -92,6 +92,7 @@ func (u *Unit) addGuest(o *logv1.Observation) {
 		o.MemoryMessage = u.balloon.message
 		o.FromTemplate = u.Seen.FromTemplate
 		o.Boot = u.Seen.Boot
+		o.Suspensions = u.suspensionsReport()
 		return
 	}
 

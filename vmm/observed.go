@@ -20,8 +20,8 @@ type Observed struct {
 	Network *logv1.HostNetwork
 	// Routed, when not 0, is the revision of the network table that the router has carried out.
 	Routed uint64
-	// Lapsed, when not 0, is an epoch with a lease page that expired before it could be extended.
-	Lapsed uint64
+	// Heard has the node ids of the machines that have answered a Knock.
+	Heard []uint64
 	// Prepared, when not nil, lists all Nix runners requested by Prepare that are ready.
 	Prepared []*logv1.Prepared
 	// Kept, when not 0, is the revision of a KeepList that was applied. Missing lists its snapshots

@@ -98,7 +98,9 @@ func (u *Unit) End(now int64, c Context) *Action {
 
 // planAlive plans for a VM that has a process. The first reason to end the instance decides how it ends.
 func (u *Unit) planAlive(now int64, c Context) *Action {
-	if u.isBusy() && !u.interruptsSnapshot(c) {
+	// An action in progress may wait for a frozen guest, which only the kill ends.
+	isWaiting := u.isBusy() && !u.interruptsSnapshot(c)
+	if isWaiting && !u.isSuspendedForGood(c) {
 		return nil
 	}
 
@@ -106,6 +108,8 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	case u.Want == nil || !u.isCurrent():
 		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotAssigned, "the VM is not assigned to this host any more")
 		return u.planKill(now, c)
+	case u.isSuspendedForGood(c):
+		return u.planKillSuspended(now, c)
 	case u.abandonsMigration(now, c):
 		return u.planKill(now, c)
 	case u.Seen.HandedOver != 0:
@@ -143,6 +147,11 @@ func (u *Unit) planRunning(now int64, c Context) *Action {
 	u.replica.withdrawal = withdrawal{} // no stop is wanted any more
 	if action := u.planBuild(now, c); action != nil {
 		return action
+	}
+
+	// A frozen guest answers no order and no probe. The status stays, so that a short suspension changes no route.
+	if u.isSuspended() && !u.bootTimedOut {
+		return nil
 	}
 
 	if u.hasBootTimedOut(now) {

@@ -36,7 +36,12 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 	}
 
 	if u.waitsUntil(now, u.stopDeadline) {
-		return nil
+		if u.Want == nil || u.killedAt != 0 {
+			return nil
+		}
+
+		// A host that shuts down takes a longer lease, so that its guests can finish without a quorum.
+		return u.planRebind(now, c)
 	}
 	u.setStatus(phase, reason, "the VM did not power off within its grace time, and was killed")
 	return u.planKill(now, c)

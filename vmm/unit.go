@@ -58,6 +58,7 @@ type Unit struct {
 	readyAt         int64  // when the live attempt became ready, or 0
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
+	wasFenced       bool   // the attempt is being killed because it was suspended in an epoch that has ended
 	stopState
 	failures uint32
 	retryAt  int64
@@ -130,6 +131,8 @@ func (u *Unit) Observe(now int64, r Report) {
 
 // observeAlive updates the times of a live instance. u.Seen is still the previous report.
 func (u *Unit) observeAlive(now int64, r Report) {
+	u.discountSuspension(now, r.Suspension)
+
 	// The boot timeout begins with the first report, and again after a takeover. It also begins again while the
 	// instance is ready, because an instance that exits may not be ready for a moment.
 	isFirstReport := u.aliveAt == 0

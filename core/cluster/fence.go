@@ -79,6 +79,7 @@ func (tx *tx) markFenced(node *logv1.Node, state logv1.EpochState) {
 	host.EpochState = state
 	host.HeardRevision = tx.index
 	host.Lapsed = false
+	host.SparedUntil = 0
 	if host.SilentSince == nil { // the host was never marked as suspect
 		shortWindowNs := tx.WindowOf(node, false)
 		host.SilentSince = tx.timeBefore(shortWindowNs)
@@ -188,6 +189,11 @@ func (s *State) LeastWindow(long bool) int64 {
 // window grows as soon as a lease is loosened, and shrinks only when the host acknowledges a shorter
 // one.
 func (s *State) WindowOf(n *logv1.Node, long bool) int64 {
+	// After a complete shutdown no VM has a process, and none starts until the state has changed.
+	if n.Host.GetShutdown().GetComplete() {
+		return s.LeastWindow(long)
+	}
+
 	longestMs := s.baseLeaseMs(long)
 	s.Placed(n.Id, func(vm *logv1.VM) bool {
 		placed := record.PlacementOn(vm, n.Id)

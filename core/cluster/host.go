@@ -63,6 +63,9 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 
 // startHostEpoch gives a boot the next epoch of host, and clears the fields that describe the previous one.
 func (tx *tx) startHostEpoch(host *logv1.HostState, boot string) {
+	if host.Epoch != 0 {
+		host.ReturnedAt = tx.meta.LoggedTime
+	}
 	host.BootId = boot
 	host.Epoch++
 	host.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
@@ -78,6 +81,7 @@ func (tx *tx) startHostEpoch(host *logv1.HostState, boot string) {
 	host.SilentSince = nil
 	host.SilentEarlier = false
 	host.WindowStart = nil
+	host.SparedUntil = 0
 }
 
 // MayNotBoot returns why a boot gets no epoch although the previous epoch is fenced, or "". The
@@ -142,7 +146,7 @@ func (s *State) Unready(n *logv1.Node) string {
 	case host.Shutdown.GetComplete():
 		return text.NodeShutDown.With()
 	case host.Lapsed:
-		return "the node responds, but its lease has expired, which has ended its VMs with short leases; it gets a new lease within one lease"
+		return "the node responds, but the answers of the servers do not reach it, so its lease has ended; check that its port is open to them"
 	case isUnresponsive(n):
 		return fmt.Sprintf("the node has not responded%s; if its machine is off, 'blixard node confirm-off %s' lets its VMs start elsewhere at once",
 			record.DescribeSilence(n), n.Name)
@@ -252,6 +256,9 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		op = &logv1.SuspectOp{Epoch: op.Epoch}
 	}
 	if old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed {
+		if isActive && op.AfterOutage {
+			tx.spareAgain(old)
+		}
 		return nil
 	}
 
@@ -287,13 +294,29 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	return nil
 }
 
+// spareAgain gives a host that was suspect before an outage of the quorum its time to return.
+func (tx *tx) spareAgain(old *logv1.Node) {
+	node := clone(old)
+	node.Host.HeardRevision = tx.index
+	node.Host.SparedUntil = tx.meta.LoggedTime + ReturnGrace
+	tx.putRecord(nodeKey(node.Id), node)
+}
+
 // recordSilence records in host since when it has not responded, or that it responds again. The times are
-// estimates for messages, and no fence depends on them.
+// estimates, and the safety of a fence does not depend on them.
 func (tx *tx) recordSilence(host *logv1.HostState, op *logv1.SuspectOp) {
 	host.Lapsed = op.Lapsed
 	host.SilentSince = nil
 	host.SilentEarlier = op.UnknownOutage
 	host.WindowStart = nil
+	host.SparedUntil = 0
+
+	if op.AfterOutage {
+		host.SparedUntil = tx.meta.LoggedTime + ReturnGrace
+	}
+	if !op.Suspect {
+		host.ReturnedAt = tx.meta.LoggedTime
+	}
 
 	isSilent := op.Suspect && !op.Lapsed
 	if isSilent {

@@ -67,6 +67,9 @@ func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	if isSecondHost {
 		tx.updateLeases()
 	}
+	if op.Host {
+		tx.slowRenewalsIfLarge()
+	}
 	return nodeResponse(node)
 }
 

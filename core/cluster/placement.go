@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"encoding/binary"
 	"iter"
 	"slices"
@@ -440,11 +439,11 @@ func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
 }
 
-// leaseMs returns the length of a VM's lease in the given class, or 0 for NONE.
-func (s *State) leaseMs(vm *logv1.VM, class logv1.LeaseClass) uint32 {
+// leaseMs returns the length of a VM's lease on a host in the given class, or 0 for NONE.
+func (s *State) leaseMs(vm *logv1.VM, node *logv1.Node, class logv1.LeaseClass) uint32 {
 	switch class {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
-		return cmp.Or(vm.Spec.LeaseMs(), s.meta.GetSettings().GetLeaseMs())
+		return record.ShortLeaseMs(s.meta.GetSettings(), vm.Spec, node.GetHost().GetFacts())
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
 		return s.meta.GetSettings().GetLongLeaseMs()
 	}
@@ -481,7 +480,7 @@ func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 
 	node := tx.Node(id)
 	class := tx.leaseFor(vm, node)
-	if class == placed.TargetLease && tx.leaseMs(vm, class) == placed.TargetLeaseMs {
+	if class == placed.TargetLease && tx.leaseMs(vm, node, class) == placed.TargetLeaseMs {
 		return
 	}
 
@@ -495,7 +494,7 @@ func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 // effect in p immediately. A tighter one waits for the host's acknowledgement: see tightenLease.
 func (s *State) setTargetLease(vm *logv1.VM, p *logv1.Placement, node *logv1.Node) {
 	p.TargetLease = s.leaseFor(vm, node)
-	p.TargetLeaseMs = s.leaseMs(vm, p.TargetLease)
+	p.TargetLeaseMs = s.leaseMs(vm, node, p.TargetLease)
 
 	// The classes ascend from the loosest to the tightest.
 	isNew := p.Lease == logv1.LeaseClass_LEASE_CLASS_UNSPECIFIED

@@ -73,12 +73,17 @@ func (tx *tx) recordShutdownStep(node *logv1.Node, op *logv1.HostReportOp) {
 	}
 }
 
-// updateLeasesForFacts recomputes the leases on a host if its holds_forks has changed, because leaseFor
-// depends on it.
+// updateLeasesForFacts recomputes the leases on a host if a fact has changed that leaseFor or leaseMs depends on.
 func (tx *tx) updateLeasesForFacts(old *logv1.Node, facts *logv1.HostFacts) {
-	if facts == nil || facts.HoldsForks == old.GetHost().GetFacts().GetHoldsForks() {
+	if facts == nil {
 		return
 	}
+	was := old.GetHost().GetFacts()
+	hasChanged := facts.HoldsForks != was.GetHoldsForks() || facts.Freezes != was.GetFreezes() || facts.Restarting != was.GetRestarting()
+	if !hasChanged {
+		return
+	}
+
 	for _, vm := range tx.placedOn(old.Id) {
 		tx.updateLease(vm, old.Id)
 	}

@@ -45,6 +45,15 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	return settingsResponse(next)
 }
 
+// slowRenewalsIfLarge gives the cautious lease to a cluster that has just outgrown the default one. The lease stays
+// if an operator has chosen it, or if the new renewals would be too rare for the lease in the spec of a VM.
+func (tx *tx) slowRenewalsIfLarge() {
+	hasDefaultLease := tx.meta.Settings.GetLeaseMs() == record.DefaultLeaseMs
+	if hasDefaultLease && tx.hostCount == record.MaxHostsOfDefaultLease+1 {
+		tx.setSettings(&logv1.SetSettingsOp{Settings: &logv1.Settings{LeaseMs: record.CautiousLeaseMs}})
+	}
+}
+
 // applyOvercommitChange does what storing a host would do after a change of its capacity. The overcommit changes the
 // room on each host, but no record of a host.
 func (tx *tx) applyOvercommitChange(old, next *logv1.Settings) {

@@ -24,6 +24,8 @@ const (
 	MaxDriftPpm = 200_000
 )
 
+const minRenewMs = 100
+
 // Units of the settings that end in Ms.
 const (
 	minuteMs = 60_000
@@ -36,11 +38,11 @@ func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
 		Level: Level,
 
-		RenewMs:      3_000,
-		LeaseMs:      15_000,
+		RenewMs:      usualRenewMs(DefaultLeaseMs),
+		LeaseMs:      DefaultLeaseMs,
 		LongLeaseMs:  hourMs,
 		MaxVmLeaseMs: hourMs,
-		KillMs:       5_000,
+		KillMs:       usualKillMs(DefaultLeaseMs),
 		DriftPpm:     100_000,
 
 		VcpuOvercommitMilli:   16_000,
@@ -62,14 +64,20 @@ type InvalidSettingError string
 func (e InvalidSettingError) Error() string { return text.Sentence(string(e)) }
 
 // CompleteSettings returns a copy of given with defaults for zero values, or an error if a value is
-// out of range.
+// out of range. The defaults of the renewal interval and the kill time follow from the lease.
 func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
 	settings := &logv1.Settings{}
 	if given != nil {
 		settings = logv1.Clone(given)
 	}
 
-	defaults := settingsOf(DefaultSettings())
+	usual := DefaultSettings()
+	if settings.LeaseMs != 0 {
+		usual.RenewMs = max(usualRenewMs(settings.LeaseMs), minRenewMs) // a lease that is too short is refused itself
+		usual.KillMs = usualKillMs(settings.LeaseMs)
+	}
+
+	defaults := settingsOf(usual)
 	for i, field := range settingsOf(settings) {
 		if *field.value == 0 {
 			*field.value = *defaults[i].value
@@ -107,11 +115,11 @@ func (s setting) checkRange() error {
 func settingsOf(s *logv1.Settings) []setting {
 	return []setting{
 		// name, value, low, high, text
-		{"renew", &s.RenewMs, 100, minuteMs, msText},
+		{"renew", &s.RenewMs, minRenewMs, minuteMs, msText},
 		{"lease", &s.LeaseMs, 1_000, hourMs, msText},
 		{"long lease", &s.LongLeaseMs, 10_000, dayMs, msText},
 		{"max VM lease", &s.MaxVmLeaseMs, 1_000, hourMs, msText},
-		{"kill time", &s.KillMs, 5_000, MaxKillMs, msText},
+		{"kill time", &s.KillMs, 1_000, MaxKillMs, msText},
 		{"clock drift", &s.DriftPpm, 1_000, MaxDriftPpm, ppmText},
 		{"overcommit", &s.VcpuOvercommitMilli, 1_000, 100_000, milliText},
 		{"disk overcommit", &s.DiskOvercommitMilli, 1_000, 100_000, milliText},
@@ -132,7 +140,7 @@ func milliText(milli uint32) string { return fmt.Sprintf("%.4g", float64(milli)/
 func rateText(mib uint32) string    { return fmt.Sprintf("%.4g MiB/s", float64(mib)) }
 func numberText(n uint32) string    { return fmt.Sprint(n) }
 
-// FenceWindow returns the time after a grant by which all VMs under that lease have ended, in nanoseconds
+// FenceWindow returns the time after a grant after which no VM under that lease executes, in nanoseconds
 // of the leader's clock. With lease L, kill time K and clock drift r, it is
 //
 //	(L/(1-r) + K)(1+r)
@@ -143,13 +151,21 @@ func FenceWindow(s *logv1.Settings, leaseMs uint32) int64 {
 }
 
 // MergeSettings returns old with the non-zero fields of given applied, or an error if a value is out
-// of range.
+// of range. A renewal interval and a kill time that were usual for the old lease follow the new one.
 func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 	if level := given.GetLevel(); level != 0 && level != old.GetLevel() {
 		return nil, InvalidSettingError(text.LevelIsAutomatic.With(level))
 	}
 
 	next := logv1.Clone(old)
+	if given.GetLeaseMs() != 0 {
+		if old.GetRenewMs() == usualRenewMs(old.GetLeaseMs()) {
+			next.RenewMs = 0
+		}
+		if old.GetKillMs() == usualKillMs(old.GetLeaseMs()) {
+			next.KillMs = 0
+		}
+	}
 	proto.Merge(next, given)
 	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check
 

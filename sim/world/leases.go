@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -171,7 +170,6 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 		}
 		if now >= p.Deadline && !mutant.On("ReviveLease") {
 			m.w.CountEvent("LapsedExtend")
-			d.sendObservation(core.Observed{Lapsed: a.Host.Epoch})
 			continue
 		}
 		old := p.Deadline

@@ -1,11 +1,11 @@
 // Package shim is the state machine that owns the process of one VM. A shim starts the VM, reports
-// its exit, and ends it when its lease expires.
+// its exit, and suspends or ends it when its lease expires.
 //
 // # The model
 //
 // A host may run a VM only while it holds a lease. The daemon writes the deadline of the lease to a
-// page: a small file in memory. The deadline is a CLOCK_BOOTTIME value that only grows, and never
-// after it has passed. The shim itself may be stopped or starved at the deadline, so a kernel timer
+// page: a small file in memory. The deadline is a CLOCK_BOOTTIME value that only grows.
+// The shim itself may be stopped or starved at the deadline, so a kernel timer
 // enforces it:
 //
 //	lock the VM's directory      a second shim ends here, having touched nothing
@@ -19,13 +19,18 @@
 // daemon can be killed, restarted and upgraded. The VM runs as long as some daemon extends the page
 // in time.
 //
+// Without an extension, the shim freezes the VM shortly before D, and then turns the timer off. If
+// the page is extended later, the shim sets the timer, and then thaws the VM.
+//
 // # The rules
 //
 // With D the armed deadline (0: none), for every step at time now:
 //
 //	fork        =>  page = none, or armed at D and now < D
 //	arm(D')     =>  D = 0 or now < D; D' read from a good page with now < D'
-//	D # 0 and now >= D  =>  no fork, no arm, ever again
+//	arm(0)      =>  the VM is frozen, or a daemon has asked for no lease
+//	thaw        =>  armed at D and now < D; D read from a page of the VM's epoch
+//	D # 0 and now >= D  =>  no fork, no arm, no thaw, ever again
 //	one fork in a life
 //
 // [Machine] keeps these rules. The package uses no clock, files or processes, so the simulator runs the same
@@ -36,7 +41,8 @@
 //   - BOOTTIME runs at 0.9 to 1.1 of real time, and the host does not sleep past
 //     a deadline (a timer fires when it wakes; the guest ran no code meanwhile,
 //     but it may run some before the kill lands).
-//   - K (5 s) after a SIGKILL no guest code runs.
+//   - K (the cluster's kill time) after a SIGKILL or a freeze, no guest code runs.
+//   - Only the shim thaws the VM's cgroup, and no process leaves it.
 //   - The page and the directory are written by the daemon's user only.
 //   - The program given is the VM: it does not become setuid or gain file
 //     capabilities on exec, which would clear PDEATHSIG. A program that forks

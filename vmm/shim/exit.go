@@ -28,6 +28,7 @@ const (
 	ReasonSignaled   Reason = "signaled"   // by a signal we did not ask for
 	ReasonKilled     Reason = "killed"     // ended after the daemon asked for a signal
 	ReasonTerminated Reason = "terminated" // ended after another process sent SIGTERM to the shim
+	ReasonSuspended  Reason = "suspended"  // killed while it was suspended
 	ReasonStart      Reason = "bad-start"  // never ran: start.json
 	ReasonPage       Reason = "bad-page"   // never ran: page missing, corrupt, or another host's
 	ReasonLapsed     Reason = "lapsed"     // never ran: the deadline had passed

@@ -6,16 +6,18 @@ import "fmt"
 type Phase string
 
 const (
-	Fresh    Phase = ""
-	Locking  Phase = "locking"  // asked for the directory's lock
-	Loading  Phase = "loading"  // asked for start.json
-	Reading  Phase = "reading"  // asked for the page
-	Arming   Phase = "arming"   // asked for the timer
-	Checking Phase = "checking" // armed; asked for the page once more
-	Forking  Phase = "forking"  // asked for the VM
-	Running  Phase = "running"
-	Sweeping Phase = "sweeping" // the program ended; asked to kill what it left
-	Over     Phase = "over"
+	Fresh     Phase = ""
+	Locking   Phase = "locking"  // asked for the directory's lock
+	Loading   Phase = "loading"  // asked for start.json
+	Reading   Phase = "reading"  // asked for the page
+	Arming    Phase = "arming"   // asked for the timer
+	Checking  Phase = "checking" // armed; asked for the page once more
+	Forking   Phase = "forking"  // asked for the VM
+	Running   Phase = "running"
+	Freezing  Phase = "freezing"  // the lease is about to end; asked to freeze the VM
+	Suspended Phase = "suspended" // the VM is frozen
+	Sweeping  Phase = "sweeping"  // the program ended; asked to kill what it left
+	Over      Phase = "over"
 )
 
 // InputKind is the type of an Input.
@@ -28,6 +30,8 @@ const (
 	Paged   InputKind = "paged"   // Path was read: Page, or Err
 	Armed   InputKind = "armed"   // the timer is set to Deadline (0: off), or Err: unchanged
 	Forked  InputKind = "forked"  // the VM runs as PID, or Err: nothing runs
+	Frozen  InputKind = "frozen"  // the VM is frozen, or Err: it runs
+	Thawed  InputKind = "thawed"  // the VM runs again, or Err
 	Exited  InputKind = "exited"  // the program ended
 	Swept   InputKind = "swept"   // all processes of the VM have ended; Status is the program's
 	Asked   InputKind = "asked"   // a daemon on Conn made a Request
@@ -55,18 +59,21 @@ type Input struct {
 type OutputKind string
 
 const (
-	Lock    OutputKind = "lock"    // take the directory's lock -> Locked
-	Load    OutputKind = "load"    // remove the files of the previous shim, read start.json -> Loaded
-	Read    OutputKind = "read"    // read the page Path, not before At -> Paged
-	Arm     OutputKind = "arm"     // set the kernel's timer to Deadline (0: off) -> Armed
-	Fork    OutputKind = "fork"    // start the VM -> Forked, later Exited
-	Publish OutputKind = "publish" // write shim.json
-	Signal  OutputKind = "signal"  // send the VM Signal
-	Sweep   OutputKind = "sweep"   // kill all that is left of the VM -> Swept
-	Record  OutputKind = "record"  // write exit.json durably, tell the daemons
-	Reply   OutputKind = "reply"   // answer the Request ID on Conn
-	Die     OutputKind = "die"     // SIGKILL the shim: the kernel's timer is overdue
-	End     OutputKind = "end"     // exit with Code
+	Lock     OutputKind = "lock"     // take the directory's lock -> Locked
+	Load     OutputKind = "load"     // remove the files of the previous shim, read start.json -> Loaded
+	Read     OutputKind = "read"     // read the page Path, not before At -> Paged
+	Arm      OutputKind = "arm"      // set the kernel's timer to Deadline (0: off) -> Armed
+	Fork     OutputKind = "fork"     // start the VM -> Forked, later Exited
+	Freeze   OutputKind = "freeze"   // freeze the VM's cgroup -> Frozen
+	Thaw     OutputKind = "thaw"     // thaw it -> Thawed
+	Publish  OutputKind = "publish"  // write shim.json
+	Announce OutputKind = "announce" // tell the connected daemons the state, without a write to the disk
+	Signal   OutputKind = "signal"   // send the VM Signal
+	Sweep    OutputKind = "sweep"    // kill all that is left of the VM -> Swept
+	Record   OutputKind = "record"   // write exit.json durably, tell the daemons
+	Reply    OutputKind = "reply"    // answer the Request ID on Conn
+	Die      OutputKind = "die"      // SIGKILL the shim: the kernel's timer is overdue
+	End      OutputKind = "end"      // exit with Code
 )
 
 // Output is an effect. The caller performs all outputs in order, before the next Input. At most one
@@ -87,10 +94,13 @@ type Output struct {
 // Machine is the state of one shim. The zero value is a shim that has done
 // nothing yet. All of it can be written out and read back between two steps.
 type Machine struct {
-	Phase    Phase    `json:"phase"`
-	Instance Instance `json:"instance"`
-	Host     Host     `json:"host"` // of the page in effect, or of the order to start
-	Path     string   `json:"path,omitempty"`
+	Phase      Phase      `json:"phase"`
+	Instance   Instance   `json:"instance"`
+	Host       Host       `json:"host"` // of the page in effect, or of the order to start
+	Path       string     `json:"path,omitempty"`
+	Lease      uint64     `json:"leaseNs,omitempty"`  // the length of that page's lease
+	Suspends   bool       `json:"suspends,omitempty"` // as in Start
+	Suspension Suspension `json:"suspension,omitzero"`
 	// Deadline is the time of the kernel's timer; 0: off. During a change, it is the old time.
 	Deadline   uint64  `json:"deadlineNs,omitempty"`
 	Change     *Change `json:"change,omitempty"`
@@ -105,6 +115,7 @@ type Machine struct {
 type Change struct {
 	Path     string `json:"path,omitempty"`
 	Host     Host   `json:"host,omitzero"`
+	Lease    uint64 `json:"leaseNs,omitempty"`
 	Deadline uint64 `json:"deadlineNs,omitempty"` // the new time
 	Armed    bool   `json:"armed,omitempty"`      // Arm was output
 	Rebind   bool   `json:"rebind,omitempty"`     // requested by Conn with ID, which gets a reply
@@ -155,7 +166,7 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 		if in.Kind == Forked {
 			return m.handleForked(now, in)
 		}
-	case Running:
+	case Running, Freezing, Suspended:
 		return m.stepRunning(now, in)
 	case Sweeping:
 		if in.Kind == Swept {
@@ -210,14 +221,15 @@ func (m *Machine) replyTo(in Input, err string) Output {
 // State returns the state of the shim. The caller adds the details of the processes.
 func (m *Machine) State() State {
 	return State{
-		Phase:    m.Phase,
-		Instance: m.Instance,
-		Host:     m.Host,
-		Page:     m.Path,
-		Deadline: m.Deadline,
-		Started:  m.Started,
-		Asked:    m.Asked,
-		VM:       Process{PID: m.PID},
+		Phase:      m.Phase,
+		Instance:   m.Instance,
+		Host:       m.Host,
+		Page:       m.Path,
+		Deadline:   m.Deadline,
+		Started:    m.Started,
+		Asked:      m.Asked,
+		Suspension: m.Suspension,
+		VM:         Process{PID: m.PID},
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 //	daemon -> {"v":1,"id":8,"type":"rebind","page":"/run/.../x.lease"}   "" or absent: none
 //	daemon -> {"v":1,"id":9,"type":"status"}
 //	shim   -> {"type":"reply","id":8,"error":"lapsed","state":{...}}  no error: done
+//	shim   -> {"type":"state","state":{...}}                         after a freeze or a thaw
 //	shim   -> {"type":"exit","exit":{...}}                           last, if it can
 //
 // # Versions
@@ -35,6 +36,7 @@ const (
 const (
 	MsgHello  = "hello"
 	MsgReply  = "reply"
+	MsgState  = "state"
 	MsgExit   = "exit"
 	MsgKill   = "kill"
 	MsgRebind = "rebind"
@@ -47,7 +49,7 @@ const (
 	ErrorInvalid = "invalid" // the request makes no sense
 	ErrorPhase   = "phase"   // not now: starting, ending, or another rebind under way
 	ErrorPage    = "page"    // the page is missing, corrupt, or another host's
-	ErrorLapsed  = "lapsed"  // the page's deadline has passed
+	ErrorLapsed  = "lapsed"  // the page's deadline has passed, or the VM is suspended
 	ErrorTimer   = "timer"   // the kernel refused
 )
 
@@ -67,7 +69,7 @@ type Message struct {
 	Max   int    `json:"max,omitempty"` // hello
 	ID    uint64 `json:"id,omitempty"`  // reply
 	Error string `json:"error,omitempty"`
-	State *State `json:"state,omitempty"` // hello, reply
+	State *State `json:"state,omitempty"` // hello, reply, state
 	Exit  *Exit  `json:"exit,omitempty"`  // exit
 }
 
@@ -81,6 +83,8 @@ type State struct {
 	Deadline uint64 `json:"deadlineNs,omitempty"`
 	Started  uint64 `json:"startedNs,omitempty"` // CLOCK_BOOTTIME
 	Asked    int    `json:"asked,omitempty"`     // the last signal asked for
+	// Suspension is not kept up to date in shim.json.
+	Suspension Suspension `json:"suspension,omitzero"`
 
 	Shim Process `json:"shim"`
 	// VM is the program; with a PID namespace, the namespace's init.

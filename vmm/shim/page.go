@@ -25,21 +25,25 @@ import (
 //	   112    8  L, the length of the lease, in ns
 //	   120    4  zero
 //	   124    4  CRC-32C of bytes 0 to 123
-//	   128    8  deadline, CLOCK_BOOTTIME in ns; the only bytes that ever change,
-//	             by one atomic 8-byte store
-//	   136 3960  zero; a reader ignores them
+//	   128    8  deadline, CLOCK_BOOTTIME in ns
+//	   136    8  the last deadline that had passed before it was extended, or 0
+//	   144 3952  zero; a reader ignores them
 //
+// Only the two deadlines ever change, each by one atomic 8-byte store.
 // A deadline of 0 means that no lease was granted, and counts as passed.
 type Page struct {
 	Host     Host   `json:"host"`
 	Lease    uint64 `json:"leaseNs"`
 	Deadline uint64 `json:"deadlineNs"`
+	// LapsedAt explains why a shim has died without a record, although the lease is valid again.
+	LapsedAt uint64 `json:"lapsedAtNs,omitempty"`
 }
 
 const (
 	PageSize    = 4096
 	PageVersion = 1
 	DeadlineAt  = 128 // offset of the deadline
+	LapseAt     = 136 // offset of Page.LapsedAt
 	pageMagic   = "BLXLEASE"
 )
 
@@ -84,6 +88,7 @@ func EncodePage(p Page) ([]byte, error) {
 	le.PutUint64(b[leaseAt:], p.Lease)
 	le.PutUint32(b[checksumAt:], crc32.Checksum(b[:checksumAt], castagnoli))
 	le.PutUint64(b[DeadlineAt:], p.Deadline)
+	le.PutUint64(b[LapseAt:], p.LapsedAt)
 	return b, nil
 }
 
@@ -123,6 +128,7 @@ func DecodePage(b []byte) (Page, error) {
 		},
 		Lease:    le.Uint64(b[leaseAt:]),
 		Deadline: le.Uint64(b[DeadlineAt:]),
+		LapsedAt: le.Uint64(b[LapseAt:]),
 	}
 	if err := p.Host.validate(); err != nil {
 		return bad(err.Error())

@@ -1,7 +1,9 @@
 package shim
 
-// This file has the phase Running: extensions of the page, requests of daemons, and the end of the
-// program.
+// This file has the life of a started VM: extensions of the page, requests of daemons, and the end of the
+// program. suspend.go has the end of the lease.
+
+const sigkill = 9
 
 // The limits of the time between two reads of the page, in ns.
 const (
@@ -21,16 +23,36 @@ func (m *Machine) scheduleRead(now uint64) []Output {
 		remaining := m.Deadline - now
 		wait = max(pollLeast, min(pollMost, remaining/3))
 	}
-	return []Output{{Kind: Read, Path: m.Path, At: now + wait}}
+	at := now + wait
+
+	// The last read decides whether the VM is frozen, so it must be on time.
+	if freezeAt := m.freezeAt(m.Deadline); m.Suspends && now < freezeAt {
+		at = min(at, freezeAt)
+	}
+	return []Output{{Kind: Read, Path: m.Path, At: at}}
 }
 
-// stepRunning handles an input in the phase Running. Step has checked that now < D.
+// stepRunning handles an input in the phases Running, Freezing and Suspended. Step has checked that now < D.
 func (m *Machine) stepRunning(now uint64, in Input) []Output {
 	switch in.Kind {
 	case Paged:
-		return m.handlePage(now, in)
+		switch m.Phase {
+		case Running:
+			return m.handlePage(now, in)
+		case Suspended:
+			return m.handleSuspendedPage(now, in)
+		}
 	case Armed:
+		if m.Phase == Suspended {
+			return m.handleSuspendedArmed(now, in)
+		}
 		return m.handleRearmed(now, in)
+	case Frozen:
+		if m.Phase == Freezing {
+			return m.handleFrozen(now, in)
+		}
+	case Thawed:
+		return m.handleThawed(in)
 	case Exited:
 		m.Phase = Sweeping
 		m.Change = nil
@@ -76,6 +98,11 @@ func (m *Machine) handleRebind(in Input) []Output {
 		return []Output{m.replyTo(in, "")}
 	}
 
+	// Another page may belong to a later epoch, in which a suspended VM must not continue.
+	if m.Phase != Running {
+		return []Output{m.replyTo(in, ErrorLapsed+": the VM is suspended")}
+	}
+
 	// Without a page there is nothing to read, so the timer is turned off at once.
 	if request.Page == "" {
 		m.Change = &Change{Host: m.Host, Armed: true, Rebind: true, Conn: in.Conn, ID: request.ID}
@@ -106,14 +133,12 @@ func (m *Machine) handlePage(now uint64, in Input) []Output {
 		return m.scheduleRead(now)
 	}
 	// Only a valid page of the same epoch extends the lease. Otherwise the timer stays at D.
-	if m.badPage(in) != "" || in.Page.Host != m.Host {
-		return m.scheduleRead(now)
-	}
-	if in.Page.Deadline <= m.Deadline {
-		return m.scheduleRead(now)
+	isOfOwnEpoch := m.badPage(in) == "" && in.Page.Host == m.Host
+	if !isOfOwnEpoch || in.Page.Deadline <= m.Deadline {
+		return m.freezeIfDue(now)
 	}
 
-	m.Change = &Change{Path: m.Path, Host: m.Host, Deadline: in.Page.Deadline, Armed: true}
+	m.Change = &Change{Path: m.Path, Host: m.Host, Lease: m.Lease, Deadline: in.Page.Deadline, Armed: true}
 	return []Output{{Kind: Arm, Deadline: in.Page.Deadline}}
 }
 
@@ -123,13 +148,19 @@ func (m *Machine) handleRebindPage(now uint64, in Input) []Output {
 	if why := m.badPage(in); why != "" {
 		return m.finishChange(now, ErrorPage+": "+why)
 	}
-	// A past deadline would kill a VM whose lease is valid, and a deadline of 0 would turn the timer off.
-	if now >= in.Page.Deadline {
+	// A past deadline would kill a VM whose lease is valid, and a deadline of 0 would turn the timer off. One that
+	// is near could leave no time to freeze the VM.
+	earliest := now
+	if m.Suspends {
+		earliest += FreezeMargin(in.Page.Lease)
+	}
+	if in.Page.Deadline <= earliest {
 		return m.finishChange(now, ErrorLapsed+": the page's deadline has passed")
 	}
 
 	change := m.Change
 	change.Host = in.Page.Host
+	change.Lease = in.Page.Lease
 	change.Deadline = in.Page.Deadline
 	change.Armed = true
 	return []Output{{Kind: Arm, Deadline: change.Deadline}}
@@ -150,6 +181,7 @@ func (m *Machine) handleRearmed(now uint64, in Input) []Output {
 
 	m.Path = change.Path
 	m.Host = change.Host
+	m.Lease = change.Lease
 	m.Deadline = change.Deadline
 	// Step has checked only the old deadline.
 	if m.Passed(now) {
@@ -177,6 +209,8 @@ func (m *Machine) handleSwept(now uint64, in Input) []Output {
 	m.Status = in.Status
 	why := ReasonExited
 	switch {
+	case m.Suspension.Since != 0 && m.Status.Signal == sigkill:
+		why = ReasonSuspended
 	case m.Terminated:
 		why = ReasonTerminated
 	case m.Asked != 0:

@@ -45,6 +45,8 @@ type Start struct {
 	// Each start needs a new one, because the kernel kills new processes in a cgroup that was
 	// killed before.
 	Cgroup string `json:"cgroup,omitempty"`
+	// Suspends makes the shim freeze Cgroup shortly before the lease ends, instead of letting the kernel kill the VM.
+	Suspends bool `json:"suspends,omitempty"`
 	// Steps are other programs that run before, beside or after Argv.
 	Steps *Steps `json:"steps,omitempty"`
 }
@@ -206,6 +208,9 @@ func (s Start) validate() error {
 	}
 	if err := s.validateLogs(); err != nil {
 		return err
+	}
+	if s.Suspends && s.Cgroup == "" {
+		return errors.New("suspends needs a cgroup")
 	}
 
 	if slices.ContainsFunc(s.Argv, hasNUL) {

@@ -20,6 +20,7 @@ func (m *Machine) handleLocked(in Input) []Output {
 func (m *Machine) handleLoaded(now uint64, in Input) []Output {
 	m.Instance = in.Start.Instance
 	m.Host = in.Start.Host
+	m.Suspends = in.Start.Suspends
 	if in.Err != "" {
 		return m.refuseStart(now, ReasonStart, CodeStart, in.Err)
 	}
@@ -50,6 +51,7 @@ func (m *Machine) handleFirstPage(now uint64, in Input) []Output {
 	}
 
 	// The timer is set before the fork, so that a shim that stalls can't start a VM after the deadline.
+	m.Lease = in.Page.Lease
 	m.Change = &Change{Deadline: in.Page.Deadline}
 	m.Phase = Arming
 	return []Output{{Kind: Arm, Deadline: in.Page.Deadline}}

@@ -90,8 +90,8 @@ func describeObserved(o core.Observed) string {
 	for _, r := range o.Reports {
 		parts = append(parts, describeReport(r))
 	}
-	if o.Lapsed != 0 {
-		parts = append(parts, fmt.Sprintf("a page of epoch %d has lapsed", o.Lapsed))
+	if len(o.Heard) > 0 {
+		parts = append(parts, fmt.Sprintf("the machines %v have answered", o.Heard))
 	}
 	for _, d := range o.Done {
 		parts = append(parts, fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err))

@@ -130,9 +130,6 @@ func (c *Contract) Observed(observed vmm.Observed) (broken []string) {
 		c.checkReport(report)
 	}
 
-	if observed.Lapsed != 0 && !c.epochs[observed.Lapsed] {
-		c.addViolation("epoch %d has lapsed, and none of its pages was to be extended", observed.Lapsed)
-	}
 	if observed.Kept != 0 {
 		c.checkKept(observed.Kept, observed.Missing)
 	}

@@ -1,0 +1,46 @@
+package record
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// The lengths of short leases, in milliseconds.
+const (
+	// DefaultLeaseMs outlasts an election, and has a window of 6 s.
+	DefaultLeaseMs = 4_000
+	// CautiousLeaseMs is for VMs that the end of a lease kills, and for large clusters.
+	CautiousLeaseMs = 15_000
+	// RestartLeaseMs is for the VMs of a host whose daemon restarts, or whose machine shuts down.
+	RestartLeaseMs = 30_000
+)
+
+// MaxHostsOfDefaultLease is the number of hosts that send about as many Syncs with the default lease as 10,000 with the cautious one.
+const MaxHostsOfDefaultLease = 2_500
+
+// Suspends reports whether the end of its lease suspends a VM on a host. Otherwise the VM is killed.
+func Suspends(spec *blixardv1.VMSpec, host *logv1.HostFacts) bool {
+	return host.GetFreezes() && spec.GetOnLeaseEnd() != blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
+}
+
+// ShortLeaseMs returns the length of a VM's short lease on a host.
+func ShortLeaseMs(settings *logv1.Settings, spec *blixardv1.VMSpec, host *logv1.HostFacts) uint32 {
+	leaseMs := spec.LeaseMs()
+	if leaseMs == 0 {
+		leaseMs = settings.GetLeaseMs()
+		if !Suspends(spec, host) {
+			leaseMs = max(leaseMs, CautiousLeaseMs)
+		}
+	}
+
+	if host.GetRestarting() {
+		return max(leaseMs, RestartLeaseMs)
+	}
+	return leaseMs
+}
+
+// usualRenewMs returns the renewal interval that goes with a lease: a fifth of it, and at most 3 s.
+func usualRenewMs(leaseMs uint32) uint32 { return min(leaseMs/5, 3_000) }
+
+// usualKillMs returns the kill time that goes with a lease: a third of it in whole seconds, from 1 s to 5 s.
+func usualKillMs(leaseMs uint32) uint32 { return min(max(leaseMs/3_000, 1), 5) * 1_000 }

@@ -1,0 +1,58 @@
+package vmm
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// The shim suspends and continues an instance by itself, as its lease page says. That leaves two things to the manager:
+// it ends an instance that can never continue, and it doesn't hold the lost time against the guest.
+
+func (u *Unit) isSuspended() bool { return u.Seen.Liveness == Alive && u.Seen.Suspension.Since != 0 }
+
+// isSuspendedForGood reports whether the instance is suspended under the lease of an earlier epoch, which is never extended.
+func (u *Unit) isSuspendedForGood(c Context) bool {
+	return u.isSuspended() && u.Seen.Epoch != c.Host.Epoch
+}
+
+// planKillSuspended kills an instance that can never continue. The VM then starts again, whatever its restart policy.
+func (u *Unit) planKillSuspended(now int64, c Context) *Action {
+	u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Lapsed, fencedWhileSuspended)
+	u.wasFenced = u.shouldRun()
+	return u.planKill(now, c)
+}
+
+const fencedWhileSuspended = "its host was fenced while the VM was suspended, so the VM could not continue"
+
+// discountSuspension moves the guest's time limits by the suspensions that have ended between u.Seen and the next report.
+func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
+	previous := u.Seen.Suspension
+	if next == previous {
+		return
+	}
+
+	// The answer to a pending probe may have waited for the frozen guest.
+	u.health.probeID = 0
+
+	if next.Total <= previous.Total {
+		return
+	}
+	lost := int64(next.Total - previous.Total)
+
+	// A daemon that has started during the suspension has counted only a part of it.
+	for _, at := range []*int64{&u.aliveAt, &u.readyAt, &u.health.bootingAt} {
+		if *at != 0 {
+			*at = min(*at+lost, now)
+		}
+	}
+}
+
+// suspensionsReport returns Observation.Suspensions.
+func (u *Unit) suspensionsReport() *logv1.Suspensions {
+	s := u.Seen.Suspension
+	if s.Count == 0 {
+		return nil
+	}
+	return &logv1.Suspensions{Count: s.Count, LastMs: s.Last / milli, LongestMs: s.Longest / milli}
+}

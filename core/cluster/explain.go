@@ -157,11 +157,14 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	case node.Host.Shutdown.GetComplete() && s.Refused(node) == "":
 		why = s.explainHostChoice(vm, node) + "; but " + text.NodeShutDown.With()
 	case isUnresponsive(node):
-		why = s.explainHostWait(vm, node)
+		why = s.explainHostWait(vm, node, fits > 0)
 	default:
 		why = s.explainHostChoice(vm, node)
 		if condition := s.explainCondition(vm, node); condition != "" {
 			why += "; " + condition
+		}
+		if suspensions := describeSuspensions(vm); suspensions != "" {
+			why += "; " + suspensions
 		}
 	}
 

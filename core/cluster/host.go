@@ -147,6 +147,9 @@ func (s *State) Unready(n *logv1.Node) string {
 		return text.NodeShutDown.With()
 	case host.Lapsed:
 		return "the node responds, but the answers of the servers do not reach it, so its lease has ended; check that its port is open to them"
+	case isUnresponsive(n) && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE:
+		return fmt.Sprintf("the node has not responded%s; it keeps its VMs until one of them can start elsewhere; "+
+			"if its machine is off, 'blixard node confirm-off %s' releases them at once", record.DescribeSilence(n), n.Name)
 	case isUnresponsive(n):
 		return fmt.Sprintf("the node has not responded%s; if its machine is off, 'blixard node confirm-off %s' lets its VMs start elsewhere at once",
 			record.DescribeSilence(n), n.Name)
@@ -290,6 +293,9 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		tx.addEvent(vocab.EventHostSuspect, "", node.Name, text.HostSuspect.With())
 	default:
 		tx.addEvent(vocab.EventHostHeard, "", node.Name, text.HostHeard.With())
+	}
+	if isActive && !old.Host.Suspect {
+		tx.addEventsOfSuspectVMs(node)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 
 // A host that does not respond is in one of three situations:
 //
-//	silent   its VMs end with their leases, and restart elsewhere if they may
+//	silent   its VMs are suspended or end with their leases, and restart elsewhere if they may
 //	lost     an operator has removed it, and it never returns as this node
 //	off      an operator has confirmed that its machine was off since its last Sync
 //
@@ -215,19 +215,29 @@ func (s *State) freeName(name, suffix string) string {
 	}
 }
 
-// explainHostWait returns what a VM on an unresponsive host waits for, and until when.
-func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node) string {
+// explainHostWait returns what a VM on an unresponsive host waits for, and until when. fitsElsewhere is set if another host could run it.
+func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node, fitsElsewhere bool) string {
 	if why := s.Refused(node); why != "" {
 		return fmt.Sprintf("the host %s responds, but gets no lease: %s", node.Name, why)
 	}
 
-	why := text.HostSilent.With(node.Name, record.DescribeSilence(node))
+	why := describeSuspectHost(node)
 	if node.Lost {
 		why += ", and was removed as lost"
+	}
+	if node.Host.Facts.GetRestarting() && node.Host.Shutdown == nil {
+		why += ", after it had announced a restart of its daemon"
+	}
+	if s.maySuspend(vm, node) && !node.Host.Off {
+		why += "; " + describeLeaseEnd(vm, node)
 	}
 
 	lease := record.EnforcedLease(vm, node)
 	confirmAdvice := fmt.Sprintf("; if its machine is off, 'blixard node confirm-off %s' ends the wait", node.Name)
+	if node.Host.Lapsed { // the machine is on
+		confirmAdvice = ""
+	}
+
 	switch {
 	case node.Host.Off:
 		return why + "; an operator has confirmed that its machine is off, which takes effect in a few seconds"
@@ -241,15 +251,62 @@ func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node) string {
 		return why + "; the VM may still run there, and no lease ends it" + confirmAdvice
 	case !node.Lost && lease == logv1.LeaseClass_LEASE_CLASS_LONG:
 		return why + "; the VM may still run there until the long lease has expired" + confirmAdvice
+	case !node.Lost && !s.isFenceComing(node):
+		return why + "; " + s.explainStay(vm, node)
 	}
 
 	// The fence for the VM's lease class will release it.
 	isLong := lease == logv1.LeaseClass_LEASE_CLASS_LONG
 	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(node, isLong)
-	if record.WaitsForHost(vm) {
-		return why + ", and stays stopped then" + confirmAdvice
+	switch {
+	case record.WaitsForHost(vm) || !vm.Run:
+		why += ", and stays stopped then"
+	case fitsElsewhere:
+		why += ", and starts on another host then"
+	default:
+		why += ", and waits for a suitable host then"
 	}
-	return why + ", and starts on another host then" + confirmAdvice
+	return why + s.explainFenceDelay(node) + confirmAdvice
+}
+
+// isFenceComing reports whether the leader fences a host that stays suspect, once the time for the return of hosts is over.
+func (s *State) isFenceComing(node *logv1.Node) bool {
+	if node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		return true
+	}
+	return s.isFenceAwaitedIn(node, ReturnGrace)
+}
+
+// isFenceAwaitedIn is IsFenceAwaited at a time after the last entry, in nanoseconds. Any goroutine may call it on a frozen state.
+func (s *State) isFenceAwaitedIn(node *logv1.Node, delay uint64) bool {
+	return s.Fork().IsFenceAwaited(node, s.meta.LoggedTime+delay, 0)
+}
+
+// explainStay returns what becomes of a VM with a short lease on a suspect host that the leader has no reason to fence.
+func (s *State) explainStay(vm *logv1.VM, node *logv1.Node) string {
+	if !vm.Run || record.HasFinished(vm) {
+		return "the VM stays there, because it should not run"
+	}
+	if s.maySuspend(vm, node) {
+		return "no other host can run the VM now, so it stays there, and continues when its host has a lease again"
+	}
+	return "no other host can run the VM now, so it stays there; it ends with its lease, and starts again when its host has a new one"
+}
+
+// explainFenceDelay returns a clause about what postpones the coming fence of a host beyond its window, or "".
+func (s *State) explainFenceDelay(node *logv1.Node) string {
+	isActive := node.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+	switch {
+	case node.Lost || !isActive:
+		return ""
+	case node.Host.Lapsed:
+		return "; the leader first waits 24 s for its answers to arrive"
+	case !s.isFenceAwaitedIn(node, 0):
+		return "; the quorum or other hosts have only just returned, so the leader first waits up to 30 s for this host"
+	case s.WindowOf(node, false) < record.CautiousLeaseMs*record.Millisecond:
+		return "; while its machine answers other hosts, the leader waits up to 24 s"
+	}
+	return ""
 }
 
 // windowEndClause returns a clause with the estimated end of an unresponsive host's window, or "".

@@ -130,6 +130,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	tx.recordFailure(node, vm, observed, status)
 	tx.recordHealthChange(node, vm, observed)
 	tx.recordDiskFull(node, vm, observed)
+	tx.recordContinuation(node, vm, observed)
 	tx.observeRunner(vm, node.Id, observed)
 
 	// Resources are released only when the host shows that the VM no longer uses them.
@@ -217,6 +218,7 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 		Replica:       network.ObserveReplica(vm.Status, observed),
 		Boot:          observed.Boot,
 		FromTemplate:  observed.FromTemplate,
+		Suspensions:   observed.Suspensions,
 
 		BootedMemoryMib: observed.BootedMemoryMib,
 		MemoryMib:       observed.MemoryMib,

@@ -41,6 +41,10 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		return vm
 	}
 
+	if s.isShownSuspended(vm, host) {
+		return s.showSuspended(vm, host)
+	}
+
 	// A host whose lease has lapsed is suspect, but its reports still arrive.
 	sendsReports := !isUnresponsive(host) || host.Host.Lapsed
 	if sendsReports {
@@ -93,6 +97,9 @@ func (s *State) showUnreachable(vm *logv1.VM, host *logv1.Node, whyRefused strin
 		status.Reason = string(vocab.HostSilent)
 		status.Message = fmt.Sprintf("the host %s has not responded%s; the last known state was %s",
 			host.Name, record.DescribeSilence(host), record.DescribePhase(lastPhase))
+		if s.maySuspend(vm, host) {
+			status.Message += "; " + describeLeaseEnd(vm, host)
+		}
 	}
 	return vm
 }

@@ -113,7 +113,7 @@ var (
 	ItsVolumeNotReady      = define("ItsVolumeNotReady", "the volume %[1]s is not ready: %[2]s", "")
 	KVMDiffers             = define("KVMDiffers", "and %[1]s differ in whether KVM is usable", "")
 	LeaseBelowRenewals     = define("LeaseBelowRenewals",
-		"the lease (%[1]s) must be at least three times the renewal interval (%[2]s), so that one lost message ends no VM", "")
+		"the lease (%[1]s) must be at least three times the renewal interval (%[2]s), so that one lost message stops no VM", "")
 	Leaves               = define("Leaves", "the VM is leaving %[1]s, and starts on another host", "")
 	LeavesDrained        = define("LeavesDrained", "the VM is leaving %[1]s, which is being drained, and starts on another host", "")
 	LeftBeforeSnapshot   = define("LeftBeforeSnapshot", "the VM left the host before the snapshot was complete", "")

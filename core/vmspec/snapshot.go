@@ -64,6 +64,7 @@ func copyPolicies(to, from *blixardv1.VMSpec) {
 	to.DeleteAfterEnd = from.DeleteAfterEnd
 	to.Lease = from.Lease
 	to.MaxRestarts = from.MaxRestarts
+	to.OnLeaseEnd = from.OnLeaseEnd
 	to.OnUpdate = from.OnUpdate
 	to.Prebuild = from.Prebuild
 	to.Priority = from.Priority

@@ -88,6 +88,7 @@ func checkEnums(s *blixardv1.VMSpec) *logv1.Error {
 		{"spec.machine", int32(s.GetMachine()), blixardv1.Machine_name},
 		{"spec.template", int32(s.GetTemplate()), blixardv1.TemplateUse_name},
 		{"spec.on_host_loss", int32(s.GetOnHostLoss()), blixardv1.OnHostLoss_name},
+		{"spec.on_lease_end", int32(s.GetOnLeaseEnd()), blixardv1.OnLeaseEnd_name},
 	}
 	for _, enum := range enums {
 		if _, known := enum.names[enum.number]; !known {

@@ -21,18 +21,21 @@ const (
 
 // The events of a VM's placement and health.
 const (
-	EventVMPlaced     EventType = "VMPlaced"
-	EventVMReleased   EventType = "VMReleased"   // the VM has no host any more
-	EventVMNotStarted EventType = "VMNotStarted" // the start failed; another host tries it
-	EventVMHeld       EventType = "VMHeld"       // the VM is stopped and stays on a host that is being drained
-	EventVMHostLost   EventType = "VMHostLost"   // the VM stays on a host that was lost
-	EventVMExited     EventType = "VMExited"     // an attempt has ended by itself with exit code 0
-	EventVMFailed     EventType = "VMFailed"
-	EventVMCrashLoop  EventType = "VMCrashLoop"
-	EventVMUnhealthy  EventType = "VMUnhealthy"
-	EventVMHealthy    EventType = "VMHealthy"
-	EventVMPaused     EventType = "VMPaused"  // the host's disk is full
-	EventVMResumed    EventType = "VMResumed" // the host's disk has space again
+	EventVMPlaced      EventType = "VMPlaced"
+	EventVMReleased    EventType = "VMReleased"    // the VM has no host any more
+	EventVMNotStarted  EventType = "VMNotStarted"  // the start failed; another host tries it
+	EventVMHeld        EventType = "VMHeld"        // the VM is stopped and stays on a host that is being drained
+	EventVMUnreachable EventType = "VMUnreachable" // the VM stays on a host that does not respond
+	EventVMHostLost    EventType = "VMHostLost"    // the VM stays on a host that was fenced
+	EventVMSuspended   EventType = "VMSuspended"   // the host gets no lease, so it freezes the VM, unless its machine is off
+	EventVMContinued   EventType = "VMContinued"   // the host has reported the end of a suspension
+	EventVMExited      EventType = "VMExited"      // an attempt has ended by itself with exit code 0
+	EventVMFailed      EventType = "VMFailed"
+	EventVMCrashLoop   EventType = "VMCrashLoop"
+	EventVMUnhealthy   EventType = "VMUnhealthy"
+	EventVMHealthy     EventType = "VMHealthy"
+	EventVMPaused      EventType = "VMPaused"  // the host's disk is full
+	EventVMResumed     EventType = "VMResumed" // the host's disk has space again
 )
 
 // The events of a VM's move to another host.
@@ -105,7 +108,7 @@ const (
 	EventHostEpoch             EventType = "HostEpoch"   // a boot of the host has got an epoch
 	EventHostRefused           EventType = "HostRefused" // a boot gets no epoch because it may run on another machine
 	EventHostCloned            EventType = "HostCloned"  // a boot runs at the same time as the boot with the epoch
-	EventHostSuspect           EventType = "HostSuspect" // the host has missed renewals or its lease has expired
+	EventHostSuspect           EventType = "HostSuspect" // the host has missed renewals or the Grants don't reach it
 	EventHostHeard             EventType = "HostHeard"   // a suspect host responds again
 	EventHostFenced            EventType = "HostFenced"  // the epoch has ended: its VMs may start elsewhere
 	EventHostOff               EventType = "HostOff"     // an operator has confirmed that the machine is off

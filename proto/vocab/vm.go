@@ -32,8 +32,9 @@ const (
 // These reasons describe a problem of the VM's host.
 const (
 	HostSilent   VMReason = "HostSilent"   // the host does not respond
+	Suspended    VMReason = "Suspended"    // the host gets no lease, so it has frozen the VM, unless its machine is off
 	HostRefused  VMReason = "HostRefused"  // the host has restarted, and its boot gets no lease
-	HostLost     VMReason = "HostLost"     // all leases of the host have expired
+	HostLost     VMReason = "HostLost"     // the host is fenced, and the VM stays there
 	HostReturned VMReason = "HostReturned" // the host has a new epoch, and has not reported on the VM in it yet
 	HostDrained  VMReason = "HostDrained"  // the VM is stopped, and stays on a host that is being drained
 	HostShutdown VMReason = "HostShutdown" // the VM is stopped for a shutdown of its host
@@ -89,7 +90,7 @@ const (
 	Panicked      VMReason = "Panicked"      // the guest's kernel panicked
 	Killed        VMReason = "Killed"        // the runner killed the instance, or its shim was killed
 	Unhealthy     VMReason = "Unhealthy"     // the instance was stopped, because its health check failed
-	Lapsed        VMReason = "Lapsed"        // the host's lease expired
+	Lapsed        VMReason = "Lapsed"        // the host's lease ended, and the VM was not suspended or could not continue
 	BootFailed    VMReason = "BootFailed"    // the hypervisor could not start the guest, or a running guest can't reach its default target
 	BootTimedOut  VMReason = "BootTimedOut"  // the instance was killed, because it did not become ready in time
 	StartFailed   VMReason = "StartFailed"   // the runner could not start the hypervisor

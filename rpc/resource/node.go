@@ -54,6 +54,8 @@ func addHostStatus(status *blixardv1.NodeStatus, view *cluster.State, node *logv
 	status.VmCount = host.Instances
 	status.Devices = convertDevices(facts.GetDevices())
 	status.CgroupControllers = facts.GetIsolation().GetBounds()
+	status.Freezes = facts.GetFreezes()
+	status.FreezeMessage = facts.GetFreezesWhy()
 	for _, fact := range facts.GetHypervisors() {
 		converted := &blixardv1.NodeHypervisor{Hypervisor: fact.Hypervisor, Version: fact.Version, Kvm: fact.Kvm}
 		status.Hypervisors = append(status.Hypervisors, converted)

@@ -67,6 +67,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Health:           blixardv1.HealthState(status.GetHealth()),
 		HealthMessage:    status.GetHealthMessage(),
 		Boot:             convertBoot(status),
+		Suspensions:      convertSuspensions(status.GetSuspensions()),
 		Migration:        convertMigration(vm.Migration),
 		Build:            buildStatus(vm, nodeName),
 		ReadyGeneration:  max(status.GetBuiltGeneration(), status.GetSpecGeneration()),
@@ -172,6 +173,17 @@ func convertBoot(st *logv1.VMStatus) *blixardv1.BootReport {
 		return nil
 	}
 	return &blixardv1.BootReport{State: blixardv1.BootState(st.Boot.State), FailedUnits: st.Boot.FailedUnits}
+}
+
+func convertSuspensions(s *logv1.Suspensions) *blixardv1.VMSuspensions {
+	if s == nil {
+		return nil
+	}
+	return &blixardv1.VMSuspensions{
+		Count:   s.Count,
+		Last:    durationpb.New(time.Duration(s.LastMs) * time.Millisecond),
+		Longest: durationpb.New(time.Duration(s.LongestMs) * time.Millisecond),
+	}
 }
 
 // isResizing reports whether the host is changing the memory of a running guest to that of its spec, and

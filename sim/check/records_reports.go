@@ -103,6 +103,7 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 		MemoryMib:          observed.MemoryMib,
 		MemoryMessage:      observed.MemoryMessage,
 		FromTemplate:       observed.FromTemplate,
+		Suspensions:        observed.Suspensions,
 		AssignmentRevision: observed.AssignmentRevision,
 
 		// These two are not plain copies.

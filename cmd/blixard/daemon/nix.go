@@ -145,6 +145,7 @@ var deployOptions = map[string]string{
 	"interfaces":    "",
 	"restartPolicy": "RESTART_POLICY_",
 	"onHostLoss":    "ON_HOST_LOSS_",
+	"onLeaseEnd":    "ON_LEASE_END_",
 }
 
 // setOption sets the field of a VM that has the name of an option. The value is converted as the JSON of that field.
@@ -152,7 +153,7 @@ func setOption(vm *blixardv1.FlakeVM, name string, value any) error {
 	enumPrefix, known := deployOptions[name]
 	if !known {
 		return errors.New("unknown option; without Blixard's flake module, " +
-			"a VM has replicas, interfaces, require, priority, restartPolicy, onHostLoss, copies, prebuild, secrets and health")
+			"a VM has replicas, interfaces, require, priority, restartPolicy, onHostLoss, onLeaseEnd, copies, prebuild, secrets and health")
 	}
 
 	// A string is the value of an enum: "on-failure" becomes RESTART_POLICY_ON_FAILURE.

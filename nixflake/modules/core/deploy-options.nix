@@ -11,6 +11,7 @@ in
   priority = optional (types.ints.between (-1000) 1000) "VMs with a higher priority get a new host first.";
   restartPolicy = optional (types.enum [ "always" "on-failure" "never" ]) "After which ends the VM restarts (default always).";
   onHostLoss = optional (types.enum [ "wait" "replace" ]) "Whether the VM stays on a lost host, or starts elsewhere with new disks (default wait, without copies).";
+  onLeaseEnd = optional (types.enum [ "suspend" "kill" ]) "What happens to the VM when its host has lost the servers for a whole lease (default suspend).";
   copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged, or the cluster's default-copies).";
   prebuild = optional (types.ints.between 0 16) "The number of other hosts that also keep the built system.";
   interfaces = optional (types.listOf (types.attrsOf types.anything)) ''

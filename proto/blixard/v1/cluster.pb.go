@@ -244,13 +244,16 @@ func (x *ClusterStatus) GetRehearsal() string {
 // Settings are the constants that all nodes of a cluster agree on.
 type Settings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How often hosts renew their leases (default 3 s).
+	// How often hosts renew their leases (default: a fifth of the lease, and at most 3 s).
 	Renew *durationpb.Duration `protobuf:"bytes,1,opt,name=renew,proto3" json:"renew,omitempty"`
-	// How long a host runs VMs without contact to the cluster (default 15 s).
+	// How long a host runs VMs without contact to the cluster before it suspends them (default 4 s).
+	// A VM that is killed instead has at least 15 s. renew and kill_time follow a change, unless they
+	// were set to other values than their defaults.
 	Lease *durationpb.Duration `protobuf:"bytes,2,opt,name=lease,proto3" json:"lease,omitempty"`
 	// The lease of VMs that stay on their host when it is lost (default 1 h).
 	LongLease *durationpb.Duration `protobuf:"bytes,3,opt,name=long_lease,json=longLease,proto3" json:"long_lease,omitempty"`
-	// The longest time that a guest runs after a SIGKILL (default 5 s).
+	// The longest time that a guest runs after it was killed or frozen (default: a third of the lease
+	// in whole seconds, 1 s to 5 s).
 	KillTime *durationpb.Duration `protobuf:"bytes,4,opt,name=kill_time,json=killTime,proto3" json:"kill_time,omitempty"`
 	// The largest error of a host's clock, in percent (default 10).
 	ClockDriftPercent float64 `protobuf:"fixed64,5,opt,name=clock_drift_percent,json=clockDriftPercent,proto3" json:"clock_drift_percent,omitempty"`
@@ -260,9 +263,10 @@ type Settings struct {
 	RequestMemory *durationpb.Duration `protobuf:"bytes,7,opt,name=request_memory,json=requestMemory,proto3" json:"request_memory,omitempty"`
 	// The features that all members support. It cannot be set.
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
-	// How long after the loss of a host its VMs start elsewhere. It follows from the lease.
+	// How long after the loss of a host its VMs start elsewhere at the earliest. It follows from the
+	// lease. A host with a VM that has a longer lease takes longer.
 	ReplaceTime *durationpb.Duration `protobuf:"bytes,9,opt,name=replace_time,json=replaceTime,proto3" json:"replace_time,omitempty"`
-	// How long after the loss of a host even VMs that stay on it have certainly ended. It follows
+	// How long after the loss of a host even VMs that stay on it execute nothing. It follows
 	// from the long lease.
 	EndTime *durationpb.Duration `protobuf:"bytes,10,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// How much larger volumes and the writable layers of container images may be than the

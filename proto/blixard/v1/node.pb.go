@@ -31,9 +31,9 @@ const (
 	// The node has joined and has not reported yet.
 	NodePhase_NODE_PHASE_JOINING NodePhase = 1
 	NodePhase_NODE_PHASE_READY   NodePhase = 2
-	// The node does not respond.
+	// The node does not respond. A host stays in this phase as long as nothing waits for its fence.
 	NodePhase_NODE_PHASE_UNREACHABLE NodePhase = 3
-	// The node did not respond for so long that its VMs may start elsewhere.
+	// The host is fenced: its leases have ended permanently, and its VMs may start elsewhere.
 	NodePhase_NODE_PHASE_LOST    NodePhase = 4
 	NodePhase_NODE_PHASE_LEAVING NodePhase = 5
 	// The called server has no quorum, so it can't tell whether the node responds.
@@ -235,6 +235,8 @@ const (
 	LossOutcome_LOSS_OUTCOME_ENDS LossOutcome = 5
 	// The VM is stopped or has finished, and stays so.
 	LossOutcome_LOSS_OUTCOME_STOPPED LossOutcome = 6
+	// The VM is on a remaining host, and is suspended from the end of its lease until there is a quorum again.
+	LossOutcome_LOSS_OUTCOME_SUSPENDED LossOutcome = 7
 )
 
 // Enum value maps for LossOutcome.
@@ -247,6 +249,7 @@ var (
 		4: "LOSS_OUTCOME_NO_HOST",
 		5: "LOSS_OUTCOME_ENDS",
 		6: "LOSS_OUTCOME_STOPPED",
+		7: "LOSS_OUTCOME_SUSPENDED",
 	}
 	LossOutcome_value = map[string]int32{
 		"LOSS_OUTCOME_UNSPECIFIED":    0,
@@ -256,6 +259,7 @@ var (
 		"LOSS_OUTCOME_NO_HOST":        4,
 		"LOSS_OUTCOME_ENDS":           5,
 		"LOSS_OUTCOME_STOPPED":        6,
+		"LOSS_OUTCOME_SUSPENDED":      7,
 	}
 )
 
@@ -550,7 +554,11 @@ type NodeStatus struct {
 	// The resources of VMs that the host limits with cgroups, of cpu, memory and pids.
 	CgroupControllers []string `protobuf:"bytes,42,rep,name=cgroup_controllers,json=cgroupControllers,proto3" json:"cgroup_controllers,omitempty"`
 	// Why a server has no vote, or is about to lose it, for people.
-	VoteMessage   string `protobuf:"bytes,30,opt,name=vote_message,json=voteMessage,proto3" json:"vote_message,omitempty"`
+	VoteMessage string `protobuf:"bytes,30,opt,name=vote_message,json=voteMessage,proto3" json:"vote_message,omitempty"`
+	// The host can freeze its VMs, so the end of a lease suspends them. Otherwise it kills them.
+	Freezes bool `protobuf:"varint,20,opt,name=freezes,proto3" json:"freezes,omitempty"`
+	// Why the host can't freeze its VMs, for people.
+	FreezeMessage string `protobuf:"bytes,21,opt,name=freeze_message,json=freezeMessage,proto3" json:"freeze_message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -728,6 +736,20 @@ func (x *NodeStatus) GetCgroupControllers() []string {
 func (x *NodeStatus) GetVoteMessage() string {
 	if x != nil {
 		return x.VoteMessage
+	}
+	return ""
+}
+
+func (x *NodeStatus) GetFreezes() bool {
+	if x != nil {
+		return x.Freezes
+	}
+	return false
+}
+
+func (x *NodeStatus) GetFreezeMessage() string {
+	if x != nil {
+		return x.FreezeMessage
 	}
 	return ""
 }
@@ -2003,7 +2025,7 @@ type Loss struct {
 	// The quorum and all floating addresses remain. Each started VM runs again, unless its spec has
 	// ON_HOST_LOSS_WAIT.
 	Survives bool `protobuf:"varint,3,opt,name=survives,proto3" json:"survives,omitempty"`
-	// The VMs of the nodes. Without a quorum, also the VMs that end on other hosts.
+	// The VMs of the nodes. Without a quorum, also the VMs that end or are suspended on other hosts.
 	Vms []*LossVM `protobuf:"bytes,4,rep,name=vms,proto3" json:"vms,omitempty"`
 	// More than half of the voting servers remain.
 	Quorum bool `protobuf:"varint,5,opt,name=quorum,proto3" json:"quorum,omitempty"`
@@ -2016,9 +2038,12 @@ type Loss struct {
 	// The volumes and disks that continue with fewer copies.
 	DegradedVolumes []string `protobuf:"bytes,9,rep,name=degraded_volumes,json=degradedVolumes,proto3" json:"degraded_volumes,omitempty"`
 	// The other nodes that do not respond now. The forecast assumes that they stay away.
-	AbsentNodes   []string `protobuf:"bytes,10,rep,name=absent_nodes,json=absentNodes,proto3" json:"absent_nodes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AbsentNodes []string `protobuf:"bytes,10,rep,name=absent_nodes,json=absentNodes,proto3" json:"absent_nodes,omitempty"`
+	// The hosts of the listed VMs that can't freeze. They kill a VM at the end of its lease, which is
+	// therefore at least 15 s by default.
+	NonFreezingNodes []string `protobuf:"bytes,11,rep,name=non_freezing_nodes,json=nonFreezingNodes,proto3" json:"non_freezing_nodes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Loss) Reset() {
@@ -2121,6 +2146,13 @@ func (x *Loss) GetAbsentNodes() []string {
 	return nil
 }
 
+func (x *Loss) GetNonFreezingNodes() []string {
+	if x != nil {
+		return x.NonFreezingNodes
+	}
+	return nil
+}
+
 // LossVM is the forecast for one VM.
 type LossVM struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -2130,7 +2162,7 @@ type LossVM struct {
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// The name of the host on which the VM would start; empty: none.
 	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
-	// The time from the loss until the VM is started or ends. The boot of the guest follows.
+	// The time from the loss until the VM is started, is suspended or ends. The boot of the guest follows.
 	Delay *durationpb.Duration `protobuf:"bytes,5,opt,name=delay,proto3" json:"delay,omitempty"`
 	// One word for programs: OneCopy, OnlyDirectory, NoInSyncCopy, Share, Policy, NoLease, NoImage, NoQuorum,
 	// Restored or NoHostFits. Empty: nothing keeps the VM from running.
@@ -2488,7 +2520,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\tNodeDrain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xcc\x06\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\x8d\a\n" +
 	"\n" +
 	"NodeStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.v1.NodePhaseR\x05phase\x12\x18\n" +
@@ -2513,7 +2545,9 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\vtunnel_port\x18\x13 \x01(\rR\n" +
 	"tunnelPort\x12-\n" +
 	"\x12cgroup_controllers\x18* \x03(\tR\x11cgroupControllers\x12!\n" +
-	"\fvote_message\x18\x1e \x01(\tR\vvoteMessage\"\xd9\x01\n" +
+	"\fvote_message\x18\x1e \x01(\tR\vvoteMessage\x12\x18\n" +
+	"\afreezes\x18\x14 \x01(\bR\afreezes\x12%\n" +
+	"\x0efreeze_message\x18\x15 \x01(\tR\rfreezeMessage\"\xd9\x01\n" +
 	"\x0fNodeDrainStatus\x129\n" +
 	"\n" +
 	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1b\n" +
@@ -2628,7 +2662,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x14RehearseLossResponse\x12(\n" +
 	"\x06losses\x18\x01 \x03(\v2\x10.blixard.v1.LossR\x06losses\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xeb\x02\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x99\x03\n" +
 	"\x04Loss\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x1a\n" +
@@ -2640,7 +2674,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x13unavailable_volumes\x18\b \x03(\tR\x12unavailableVolumes\x12)\n" +
 	"\x10degraded_volumes\x18\t \x03(\tR\x0fdegradedVolumes\x12!\n" +
 	"\fabsent_nodes\x18\n" +
-	" \x03(\tR\vabsentNodes\"\xda\x01\n" +
+	" \x03(\tR\vabsentNodes\x12,\n" +
+	"\x12non_freezing_nodes\x18\v \x03(\tR\x10nonFreezingNodes\"\xda\x01\n" +
 	"\x06LossVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x121\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x17.blixard.v1.LossOutcomeR\aoutcome\x12\x12\n" +
@@ -2686,7 +2721,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x10DRAIN_STEP_STAYS\x10\x04\x12\x17\n" +
 	"\x13DRAIN_STEP_STOPPING\x10\x05\x12\x16\n" +
 	"\x12DRAIN_STEP_STOPPED\x10\x06\x12\x16\n" +
-	"\x12DRAIN_STEP_BLOCKED\x10\a*\xca\x01\n" +
+	"\x12DRAIN_STEP_BLOCKED\x10\a*\xe6\x01\n" +
 	"\vLossOutcome\x12\x1c\n" +
 	"\x18LOSS_OUTCOME_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15LOSS_OUTCOME_RESTARTS\x10\x01\x12\x1f\n" +
@@ -2694,7 +2729,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x12LOSS_OUTCOME_WAITS\x10\x03\x12\x18\n" +
 	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
 	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
-	"\x14LOSS_OUTCOME_STOPPED\x10\x062\xe4\x06\n" +
+	"\x14LOSS_OUTCOME_STOPPED\x10\x06\x12\x1a\n" +
+	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\xe4\x06\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +

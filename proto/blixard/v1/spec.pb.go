@@ -499,9 +499,9 @@ type VMSpec struct {
 	// -1000 to 1000 (default 0). VMs with a higher priority get a new host first.
 	Priority int32 `protobuf:"varint,19,opt,name=priority,proto3" json:"priority,omitempty"`
 	// How long the VM runs on a host that has lost its servers, 1 s to 1 h (default: the
-	// cluster's).
+	// cluster's, and at least 15 s for a VM that is killed then).
 	Lease *durationpb.Duration `protobuf:"bytes,20,opt,name=lease,proto3" json:"lease,omitempty"`
-	// What happens to the VM when that lease ends.
+	// What happens to the VM when that lease ends. A change takes effect at the next start.
 	OnLeaseEnd OnLeaseEnd `protobuf:"varint,26,opt,name=on_lease_end,json=onLeaseEnd,proto3,enum=blixard.v1.OnLeaseEnd" json:"on_lease_end,omitempty"`
 	// How long the guest may take to shut down, at most 10 min (default 20 s, and 150 s for NixOS).
 	StopGrace *durationpb.Duration `protobuf:"bytes,21,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`

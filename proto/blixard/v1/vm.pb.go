@@ -96,7 +96,8 @@ const (
 	// The VM ended or did not start. Blixard tries again, unless the restart policy is
 	// never.
 	VMPhase_VM_PHASE_FAILED VMPhase = 8
-	// The VM's host does not respond. The VM may still run there.
+	// The VM's host does not respond, or has no lease. The VM may still run there. With the reason
+	// Suspended, it is frozen if the machine is still on.
 	VMPhase_VM_PHASE_UNREACHABLE VMPhase = 9
 	VMPhase_VM_PHASE_DELETING    VMPhase = 10
 )
@@ -686,7 +687,9 @@ type VMStatus struct {
 	// The VM has ended by itself, and its restart policy does not start it again.
 	Finished bool `protobuf:"varint,41,opt,name=finished,proto3" json:"finished,omitempty"`
 	// The VM is a healthy replica of its service, and no stop or restart is ordered.
-	InService     bool `protobuf:"varint,70,opt,name=in_service,json=inService,proto3" json:"in_service,omitempty"`
+	InService bool `protobuf:"varint,70,opt,name=in_service,json=inService,proto3" json:"in_service,omitempty"`
+	// The suspensions after which the running instance has continued; unset: none. A present one has the reason Suspended.
+	Suspensions   *VMSuspensions `protobuf:"bytes,31,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -952,6 +955,76 @@ func (x *VMStatus) GetInService() bool {
 	return false
 }
 
+func (x *VMStatus) GetSuspensions() *VMSuspensions {
+	if x != nil {
+		return x.Suspensions
+	}
+	return nil
+}
+
+// VMSuspensions describes how often and how long an instance was frozen because its lease had ended.
+type VMSuspensions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Count uint32                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// The length of the last one.
+	Last *durationpb.Duration `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	// The length of the longest one.
+	Longest       *durationpb.Duration `protobuf:"bytes,3,opt,name=longest,proto3" json:"longest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMSuspensions) Reset() {
+	*x = VMSuspensions{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMSuspensions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMSuspensions) ProtoMessage() {}
+
+func (x *VMSuspensions) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMSuspensions.ProtoReflect.Descriptor instead.
+func (*VMSuspensions) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VMSuspensions) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *VMSuspensions) GetLast() *durationpb.Duration {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *VMSuspensions) GetLongest() *durationpb.Duration {
+	if x != nil {
+		return x.Longest
+	}
+	return nil
+}
+
 // VMFailure is an end that the user did not ask for, or a start that failed.
 type VMFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -967,7 +1040,7 @@ type VMFailure struct {
 
 func (x *VMFailure) Reset() {
 	*x = VMFailure{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -979,7 +1052,7 @@ func (x *VMFailure) String() string {
 func (*VMFailure) ProtoMessage() {}
 
 func (x *VMFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -992,7 +1065,7 @@ func (x *VMFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMFailure.ProtoReflect.Descriptor instead.
 func (*VMFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *VMFailure) GetStart() uint32 {
@@ -1048,7 +1121,7 @@ type VMInterface struct {
 
 func (x *VMInterface) Reset() {
 	*x = VMInterface{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +1133,7 @@ func (x *VMInterface) String() string {
 func (*VMInterface) ProtoMessage() {}
 
 func (x *VMInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +1146,7 @@ func (x *VMInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMInterface.ProtoReflect.Descriptor instead.
 func (*VMInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VMInterface) GetNetwork() string {
@@ -1133,7 +1206,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1218,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1231,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PortConflict) GetNode() string {
@@ -1207,7 +1280,7 @@ type VMVolume struct {
 
 func (x *VMVolume) Reset() {
 	*x = VMVolume{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1219,7 +1292,7 @@ func (x *VMVolume) String() string {
 func (*VMVolume) ProtoMessage() {}
 
 func (x *VMVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1232,7 +1305,7 @@ func (x *VMVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
 func (*VMVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VMVolume) GetVolume() string {
@@ -1301,7 +1374,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1386,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1399,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VMDisk) GetName() string {
@@ -1390,7 +1463,7 @@ type VMDevice struct {
 
 func (x *VMDevice) Reset() {
 	*x = VMDevice{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1402,7 +1475,7 @@ func (x *VMDevice) String() string {
 func (*VMDevice) ProtoMessage() {}
 
 func (x *VMDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1415,7 +1488,7 @@ func (x *VMDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDevice.ProtoReflect.Descriptor instead.
 func (*VMDevice) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VMDevice) GetKind() string {
@@ -1452,7 +1525,7 @@ type VMBuild struct {
 
 func (x *VMBuild) Reset() {
 	*x = VMBuild{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1537,7 @@ func (x *VMBuild) String() string {
 func (*VMBuild) ProtoMessage() {}
 
 func (x *VMBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1550,7 @@ func (x *VMBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMBuild.ProtoReflect.Descriptor instead.
 func (*VMBuild) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VMBuild) GetGeneration() uint32 {
@@ -1545,7 +1618,7 @@ type VMMigration struct {
 
 func (x *VMMigration) Reset() {
 	*x = VMMigration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1630,7 @@ func (x *VMMigration) String() string {
 func (*VMMigration) ProtoMessage() {}
 
 func (x *VMMigration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1643,7 @@ func (x *VMMigration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMMigration.ProtoReflect.Descriptor instead.
 func (*VMMigration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VMMigration) GetId() uint64 {
@@ -1676,7 +1749,7 @@ type CreateVMRequest struct {
 
 func (x *CreateVMRequest) Reset() {
 	*x = CreateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1688,7 +1761,7 @@ func (x *CreateVMRequest) String() string {
 func (*CreateVMRequest) ProtoMessage() {}
 
 func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1701,7 +1774,7 @@ func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMRequest.ProtoReflect.Descriptor instead.
 func (*CreateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateVMRequest) GetRequestId() string {
@@ -1793,7 +1866,7 @@ type BatchCreateVMsRequest struct {
 
 func (x *BatchCreateVMsRequest) Reset() {
 	*x = BatchCreateVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1878,7 @@ func (x *BatchCreateVMsRequest) String() string {
 func (*BatchCreateVMsRequest) ProtoMessage() {}
 
 func (x *BatchCreateVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +1891,7 @@ func (x *BatchCreateVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchCreateVMsRequest.ProtoReflect.Descriptor instead.
 func (*BatchCreateVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BatchCreateVMsRequest) GetRequestId() string {
@@ -1845,7 +1918,7 @@ type BatchCreateVMsResponse struct {
 
 func (x *BatchCreateVMsResponse) Reset() {
 	*x = BatchCreateVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1857,7 +1930,7 @@ func (x *BatchCreateVMsResponse) String() string {
 func (*BatchCreateVMsResponse) ProtoMessage() {}
 
 func (x *BatchCreateVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1870,7 +1943,7 @@ func (x *BatchCreateVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchCreateVMsResponse.ProtoReflect.Descriptor instead.
 func (*BatchCreateVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *BatchCreateVMsResponse) GetResults() []*CreateVMResult {
@@ -1895,7 +1968,7 @@ type CreateVMResult struct {
 
 func (x *CreateVMResult) Reset() {
 	*x = CreateVMResult{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +1980,7 @@ func (x *CreateVMResult) String() string {
 func (*CreateVMResult) ProtoMessage() {}
 
 func (x *CreateVMResult) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +1993,7 @@ func (x *CreateVMResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMResult.ProtoReflect.Descriptor instead.
 func (*CreateVMResult) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CreateVMResult) GetRequestId() string {
@@ -1965,7 +2038,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2050,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2063,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -2018,7 +2091,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2103,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2116,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -2084,7 +2157,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2169,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2182,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -2181,7 +2254,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2266,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2279,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -2257,7 +2330,7 @@ type UpdateVMRequest struct {
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2342,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2355,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -2387,7 +2460,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2399,7 +2472,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2412,7 +2485,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -2481,7 +2554,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2493,7 +2566,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2506,7 +2579,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -2566,7 +2639,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2651,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2664,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -2645,7 +2718,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2730,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2743,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -2729,7 +2802,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2741,7 +2814,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2754,7 +2827,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -2804,7 +2877,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2816,7 +2889,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2829,7 +2902,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -2878,7 +2951,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +2963,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +2976,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -2973,7 +3046,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3058,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3071,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -3071,7 +3144,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3083,7 +3156,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3096,7 +3169,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -3169,7 +3242,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3181,7 +3254,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3194,7 +3267,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -3248,7 +3321,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3260,7 +3333,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3273,7 +3346,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -3322,7 +3395,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3334,7 +3407,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3347,7 +3420,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -3374,7 +3447,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +3459,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +3472,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -3429,7 +3502,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3514,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3527,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -3519,7 +3592,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3531,7 +3604,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3544,7 +3617,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -3579,7 +3652,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3664,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3677,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -3639,7 +3712,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3651,7 +3724,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3664,7 +3737,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -3721,7 +3794,7 @@ type PlanVMsRequest struct {
 
 func (x *PlanVMsRequest) Reset() {
 	*x = PlanVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3806,7 @@ func (x *PlanVMsRequest) String() string {
 func (*PlanVMsRequest) ProtoMessage() {}
 
 func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3819,7 @@ func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsRequest.ProtoReflect.Descriptor instead.
 func (*PlanVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PlanVMsRequest) GetChanges() []*VMChange {
@@ -3780,7 +3853,7 @@ type VMChange struct {
 
 func (x *VMChange) Reset() {
 	*x = VMChange{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +3865,7 @@ func (x *VMChange) String() string {
 func (*VMChange) ProtoMessage() {}
 
 func (x *VMChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +3878,7 @@ func (x *VMChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMChange.ProtoReflect.Descriptor instead.
 func (*VMChange) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *VMChange) GetRequest() isVMChange_Request {
@@ -3905,7 +3978,7 @@ type PlanVMsResponse struct {
 
 func (x *PlanVMsResponse) Reset() {
 	*x = PlanVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3917,7 +3990,7 @@ func (x *PlanVMsResponse) String() string {
 func (*PlanVMsResponse) ProtoMessage() {}
 
 func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3930,7 +4003,7 @@ func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsResponse.ProtoReflect.Descriptor instead.
 func (*PlanVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
@@ -3959,7 +4032,7 @@ type VMOutcome struct {
 
 func (x *VMOutcome) Reset() {
 	*x = VMOutcome{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3971,7 +4044,7 @@ func (x *VMOutcome) String() string {
 func (*VMOutcome) ProtoMessage() {}
 
 func (x *VMOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3984,7 +4057,7 @@ func (x *VMOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
 func (*VMOutcome) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VMOutcome) GetNode() string {
@@ -4046,7 +4119,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4058,7 +4131,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4071,7 +4144,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -4136,7 +4209,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4148,7 +4221,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4161,7 +4234,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -4210,8 +4283,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xff\n" +
-	"\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xbc\v\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -4256,10 +4328,15 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLoss\x12\x1a\n" +
 	"\bfinished\x18) \x01(\bR\bfinished\x12\x1d\n" +
 	"\n" +
-	"in_service\x18F \x01(\bR\tinServiceB\f\n" +
+	"in_service\x18F \x01(\bR\tinService\x12;\n" +
+	"\vsuspensions\x18\x1f \x01(\v2\x19.blixard.v1.VMSuspensionsR\vsuspensionsB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
-	"\r_memory_bytes\"\xb3\x01\n" +
+	"\r_memory_bytes\"\x89\x01\n" +
+	"\rVMSuspensions\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\rR\x05count\x12-\n" +
+	"\x04last\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04last\x123\n" +
+	"\alongest\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\alongest\"\xb3\x01\n" +
 	"\tVMFailure\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\rR\x05start\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -4650,7 +4727,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -4661,174 +4738,178 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VM)(nil),                        // 6: blixard.v1.VM
 	(*BootReport)(nil),                // 7: blixard.v1.BootReport
 	(*VMStatus)(nil),                  // 8: blixard.v1.VMStatus
-	(*VMFailure)(nil),                 // 9: blixard.v1.VMFailure
-	(*VMInterface)(nil),               // 10: blixard.v1.VMInterface
-	(*PortConflict)(nil),              // 11: blixard.v1.PortConflict
-	(*VMVolume)(nil),                  // 12: blixard.v1.VMVolume
-	(*VMDisk)(nil),                    // 13: blixard.v1.VMDisk
-	(*VMDevice)(nil),                  // 14: blixard.v1.VMDevice
-	(*VMBuild)(nil),                   // 15: blixard.v1.VMBuild
-	(*VMMigration)(nil),               // 16: blixard.v1.VMMigration
-	(*CreateVMRequest)(nil),           // 17: blixard.v1.CreateVMRequest
-	(*BatchCreateVMsRequest)(nil),     // 18: blixard.v1.BatchCreateVMsRequest
-	(*BatchCreateVMsResponse)(nil),    // 19: blixard.v1.BatchCreateVMsResponse
-	(*CreateVMResult)(nil),            // 20: blixard.v1.CreateVMResult
-	(*TakeOver)(nil),                  // 21: blixard.v1.TakeOver
-	(*GetVMRequest)(nil),              // 22: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 23: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 24: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 25: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 26: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 27: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 28: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 29: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 30: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 31: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 32: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 33: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 34: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 35: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 36: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 37: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 38: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 39: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 40: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 41: blixard.v1.ExplainVMResponse
-	(*PlacementVerdict)(nil),          // 42: blixard.v1.PlacementVerdict
-	(*PlanVMsRequest)(nil),            // 43: blixard.v1.PlanVMsRequest
-	(*VMChange)(nil),                  // 44: blixard.v1.VMChange
-	(*PlanVMsResponse)(nil),           // 45: blixard.v1.PlanVMsResponse
-	(*VMOutcome)(nil),                 // 46: blixard.v1.VMOutcome
-	(*StreamVMLogsRequest)(nil),       // 47: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 48: blixard.v1.StreamVMLogsResponse
-	nil,                               // 49: blixard.v1.VM.LabelsEntry
-	nil,                               // 50: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 51: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 52: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 53: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 54: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 55: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 56: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 57: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 58: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 59: blixard.v1.Hypervisor
-	(Protocol)(0),                     // 60: blixard.v1.Protocol
-	(*Replication)(nil),               // 61: blixard.v1.Replication
-	(*durationpb.Duration)(nil),       // 62: google.protobuf.Duration
-	(*Error)(nil),                     // 63: blixard.v1.Error
-	(*CreateVolumeRequest)(nil),       // 64: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 65: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 66: blixard.v1.CreateSecretRequest
+	(*VMSuspensions)(nil),             // 9: blixard.v1.VMSuspensions
+	(*VMFailure)(nil),                 // 10: blixard.v1.VMFailure
+	(*VMInterface)(nil),               // 11: blixard.v1.VMInterface
+	(*PortConflict)(nil),              // 12: blixard.v1.PortConflict
+	(*VMVolume)(nil),                  // 13: blixard.v1.VMVolume
+	(*VMDisk)(nil),                    // 14: blixard.v1.VMDisk
+	(*VMDevice)(nil),                  // 15: blixard.v1.VMDevice
+	(*VMBuild)(nil),                   // 16: blixard.v1.VMBuild
+	(*VMMigration)(nil),               // 17: blixard.v1.VMMigration
+	(*CreateVMRequest)(nil),           // 18: blixard.v1.CreateVMRequest
+	(*BatchCreateVMsRequest)(nil),     // 19: blixard.v1.BatchCreateVMsRequest
+	(*BatchCreateVMsResponse)(nil),    // 20: blixard.v1.BatchCreateVMsResponse
+	(*CreateVMResult)(nil),            // 21: blixard.v1.CreateVMResult
+	(*TakeOver)(nil),                  // 22: blixard.v1.TakeOver
+	(*GetVMRequest)(nil),              // 23: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 24: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 25: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 26: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 27: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 28: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 29: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 30: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 31: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 32: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 33: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 34: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 35: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 36: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 37: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 38: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 39: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 40: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 41: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 42: blixard.v1.ExplainVMResponse
+	(*PlacementVerdict)(nil),          // 43: blixard.v1.PlacementVerdict
+	(*PlanVMsRequest)(nil),            // 44: blixard.v1.PlanVMsRequest
+	(*VMChange)(nil),                  // 45: blixard.v1.VMChange
+	(*PlanVMsResponse)(nil),           // 46: blixard.v1.PlanVMsResponse
+	(*VMOutcome)(nil),                 // 47: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 48: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 49: blixard.v1.StreamVMLogsResponse
+	nil,                               // 50: blixard.v1.VM.LabelsEntry
+	nil,                               // 51: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 52: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 53: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 54: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 55: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 56: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 57: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 58: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 59: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 60: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 61: google.protobuf.Duration
+	(Protocol)(0),                     // 62: blixard.v1.Protocol
+	(*Replication)(nil),               // 63: blixard.v1.Replication
+	(*Error)(nil),                     // 64: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 65: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 66: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 67: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	49, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	50, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	57, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	58, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	58, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	50, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	51, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	58, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	59, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	59, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	3,  // 7: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
 	1,  // 8: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	57, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	59, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
-	9,  // 11: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
+	58, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	60, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	10, // 11: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 12: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	7,  // 13: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
-	10, // 14: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
-	12, // 15: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
-	14, // 16: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
-	16, // 17: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
-	15, // 18: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
-	13, // 19: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
-	11, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
-	57, // 21: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	60, // 22: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	61, // 23: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	61, // 24: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
-	4,  // 25: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	57, // 26: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	57, // 27: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	62, // 28: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	51, // 29: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	52, // 30: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	58, // 31: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	21, // 32: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	17, // 33: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
-	20, // 34: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
-	6,  // 35: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
-	63, // 36: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
-	53, // 37: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	6,  // 38: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	58, // 39: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	54, // 40: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	55, // 41: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	62, // 42: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	62, // 43: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	62, // 44: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	56, // 45: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	62, // 46: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 47: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	62, // 48: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	39, // 49: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	58, // 50: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	57, // 51: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	15, // 52: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	58, // 53: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	42, // 54: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	44, // 55: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	17, // 56: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	25, // 57: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	64, // 58: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	65, // 59: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	66, // 60: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
-	46, // 61: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	63, // 62: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	17, // 63: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	18, // 64: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
-	22, // 65: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	23, // 66: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	25, // 67: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	26, // 68: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	27, // 69: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	28, // 70: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	29, // 71: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	30, // 72: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	31, // 73: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	32, // 74: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	33, // 75: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	34, // 76: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	35, // 77: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	36, // 78: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	37, // 79: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	40, // 80: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	43, // 81: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	47, // 82: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 83: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	19, // 84: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
-	6,  // 85: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	24, // 86: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 87: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 88: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 89: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 90: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 91: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 92: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 93: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 94: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 95: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 96: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 97: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 98: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	38, // 99: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	41, // 100: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	45, // 101: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	48, // 102: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	83, // [83:103] is the sub-list for method output_type
-	63, // [63:83] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	11, // 14: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
+	13, // 15: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
+	15, // 16: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
+	17, // 17: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
+	16, // 18: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
+	14, // 19: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
+	12, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
+	9,  // 21: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
+	61, // 22: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
+	61, // 23: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
+	58, // 24: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	62, // 25: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	63, // 26: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	63, // 27: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	4,  // 28: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
+	58, // 29: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	58, // 30: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	61, // 31: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	52, // 32: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	53, // 33: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	59, // 34: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	22, // 35: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	18, // 36: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
+	21, // 37: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
+	6,  // 38: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
+	64, // 39: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	54, // 40: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,  // 41: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	59, // 42: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	55, // 43: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	56, // 44: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	61, // 45: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	61, // 46: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	61, // 47: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	57, // 48: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	61, // 49: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 50: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	61, // 51: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	40, // 52: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	59, // 53: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	58, // 54: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	16, // 55: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	59, // 56: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	43, // 57: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	45, // 58: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	18, // 59: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	26, // 60: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	65, // 61: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	66, // 62: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	67, // 63: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	47, // 64: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	64, // 65: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	18, // 66: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	19, // 67: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	23, // 68: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	24, // 69: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	26, // 70: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	27, // 71: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	28, // 72: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	29, // 73: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	30, // 74: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	31, // 75: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	32, // 76: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	33, // 77: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	34, // 78: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	35, // 79: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	36, // 80: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	37, // 81: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	38, // 82: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	41, // 83: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	44, // 84: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	48, // 85: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 86: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	20, // 87: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,  // 88: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	25, // 89: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 90: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 91: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 92: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 93: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 94: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 95: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 96: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 97: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 98: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 99: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 100: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 101: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	39, // 102: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	42, // 103: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	46, // 104: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	49, // 105: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	86, // [86:106] is the sub-list for method output_type
+	66, // [66:86] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -4842,9 +4923,9 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[3].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[27].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[38].OneofWrappers = []any{
+	file_blixard_v1_vm_proto_msgTypes[4].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[28].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[39].OneofWrappers = []any{
 		(*VMChange_Create)(nil),
 		(*VMChange_Update)(nil),
 		(*VMChange_CreateVolume)(nil),
@@ -4857,7 +4938,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   51,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

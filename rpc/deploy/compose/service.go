@@ -62,6 +62,7 @@ var keysOfFields = map[string]string{
 	"copies":                  extension,
 	"hypervisor":              extension,
 	"on_host_loss":            extension,
+	"on_lease_end":            extension,
 }
 
 func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
@@ -113,7 +114,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 
 // convertExtension applies the x-blixard of a scope.
 func (c converter) convertExtension(from scope, extensions types.Extensions) {
-	from.readExtension(extensions, c.spec, "copies", "hypervisor", "on_host_loss")
+	from.readExtension(extensions, c.spec, "copies", "hypervisor", "on_host_loss", "on_lease_end")
 	from.readExtension(extensions, c.image, "size")
 }
 

@@ -36,6 +36,9 @@ func State(vm *blixardv1.VM) string {
 	case blixardv1.VMPhase_VM_PHASE_PAUSED:
 		return "paused"
 	case blixardv1.VMPhase_VM_PHASE_UNREACHABLE:
+		if vmview.IsSuspended(vm) {
+			return "paused"
+		}
 		return "dead"
 	case blixardv1.VMPhase_VM_PHASE_RUNNING, blixardv1.VMPhase_VM_PHASE_STOPPING:
 		return "running"

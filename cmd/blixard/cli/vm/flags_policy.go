@@ -18,7 +18,8 @@ type PolicyFlags struct {
 	StopTimeout *stopTimeout      `placeholder:"TIME" help:"Time to shut down before the VM is killed, in seconds or such as 2m."`
 	OnUpdate    string            `placeholder:"WHAT" help:"When an update takes effect: next-start or restart (default next-start)."`
 	OnHostLoss  string            `placeholder:"WHAT" help:"${spec_on_host_loss_help}"`
-	Lease       *time.Duration    `placeholder:"TIME" help:"Lease duration for this VM (default: the cluster's)."`
+	Lease       *time.Duration    `placeholder:"TIME" help:"How long the VM runs on a host that has lost its servers (default: the cluster's lease)."`
+	OnLeaseEnd  string            `placeholder:"WHAT" help:"${spec_on_lease_end_help}"`
 	Require     map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Priority    *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
 }
@@ -56,6 +57,9 @@ func (f *SpecFlags) applyPolicies(d *draft.VM) error {
 		return err
 	}
 	if err := f.applyOnHostLoss(d); err != nil {
+		return err
+	}
+	if err := draft.EnumFlag(&spec.OnLeaseEnd, "--on-lease-end", f.OnLeaseEnd); err != nil {
 		return err
 	}
 	return draft.EnumFlag(&spec.OnUpdate, "--on-update", f.OnUpdate)

@@ -111,7 +111,7 @@ type Settings struct {
 	LeaseMs uint32 `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	// The lease duration L of VMs with on_host_loss wait, in milliseconds.
 	LongLeaseMs uint32 `protobuf:"varint,3,opt,name=long_lease_ms,json=longLeaseMs,proto3" json:"long_lease_ms,omitempty"`
-	// K: no guest code runs this long after a SIGKILL, milliseconds.
+	// K: no guest code runs this long after a SIGKILL or a freeze, milliseconds.
 	KillMs uint32 `protobuf:"varint,4,opt,name=kill_ms,json=killMs,proto3" json:"kill_ms,omitempty"`
 	// r: bound on the rate error of any BOOTTIME clock, parts per million.
 	DriftPpm uint32 `protobuf:"varint,5,opt,name=drift_ppm,json=driftPpm,proto3" json:"drift_ppm,omitempty"`

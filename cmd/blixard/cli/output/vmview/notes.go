@@ -91,6 +91,20 @@ func reasonNote(vm *blixardv1.VM) statusNote {
 	return statusNote{status.GetReason(), note}
 }
 
+// suspensionNotes returns a line about the suspensions after which the instance of a VM has continued, if there were any.
+func suspensionNotes(vm *blixardv1.VM) []string {
+	suspensions := vm.GetStatus().GetSuspensions()
+	last := suspensions.GetLast().AsDuration()
+	switch suspensions.GetCount() {
+	case 0:
+		return nil
+	case 1:
+		return []string{fmt.Sprintf("Suspended once, for %s, while its host had no lease", last)}
+	}
+	return []string{fmt.Sprintf("Suspended %d times while its host had no lease: the last time for %s, and at most for %s",
+		suspensions.Count, last, suspensions.Longest.AsDuration())}
+}
+
 // lastEnd returns how a VM ended last. A VM that did not start has no exit code.
 func lastEnd(status *blixardv1.VMStatus) string {
 	reason := status.GetLastFailure().GetReason()

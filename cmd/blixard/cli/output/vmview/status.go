@@ -20,12 +20,20 @@ func ShouldPause(vm *blixardv1.VM) bool {
 }
 
 // Phase returns the phase of a VM as one word, such as "Running". A guest that reports its boot is
-// Booting, BootFailed or Degraded until it has booted without a failed unit.
+// Booting, BootFailed or Degraded until it has booted without a failed unit. An unreachable VM may be Suspended.
 func Phase(vm *blixardv1.VM) string {
 	if reason := BootReason(vm); reason != "" {
 		return string(reason)
 	}
+	if IsSuspended(vm) {
+		return string(vocab.Suspended)
+	}
 	return output.CamelCase(vm.GetStatus().GetPhase().String(), "VM_PHASE_")
+}
+
+// IsSuspended reports whether a VM is frozen because its host gets no lease, provided that the machine is still on.
+func IsSuspended(vm *blixardv1.VM) bool {
+	return vocab.ReasonOf(vm.GetStatus()) == vocab.Suspended
 }
 
 // BootReason returns Booting, BootFailed or Degraded for a running guest that has not booted without a failed unit, and else "".
@@ -57,6 +65,9 @@ func ProgramNote(vm *blixardv1.VM) string {
 	status := vm.GetStatus()
 	if vocab.ReasonOf(status) == vocab.OutOfMemory {
 		return " (out of memory)"
+	}
+	if IsSuspended(vm) { // the last health check is outdated
+		return " (no lease on " + status.GetNode() + ")"
 	}
 
 	note := healthNotes[status.GetHealth()]

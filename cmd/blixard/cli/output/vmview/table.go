@@ -42,6 +42,7 @@ func Details(vm *blixardv1.VM, more ...string) output.Table {
 	t.Notes = slices.Concat(
 		StatusNotes(vm),
 		more,
+		suspensionNotes(vm),
 		memoryNotes(vm),
 		buildNotes(vm),
 		networkNotes(vm),

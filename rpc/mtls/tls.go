@@ -118,7 +118,16 @@ func (t *TLS) Dial(ctx context.Context, address, protocol string) (net.Conn, err
 
 // DialKey opens an HTTP/1.1 connection to the node that has a key. An empty key accepts any node.
 func (t *TLS) DialKey(ctx context.Context, address, key string) (net.Conn, error) {
-	return t.dial(ctx, address, noServerName, "http/1.1", func(chain []*x509.Certificate) error {
+	raw, err := dialTCP(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	return t.HandshakeKey(ctx, raw, address, key)
+}
+
+// HandshakeKey is DialKey for a TCP connection that the caller has opened to address. After an error, raw is closed.
+func (t *TLS) HandshakeKey(ctx context.Context, raw net.Conn, address, key string) (net.Conn, error) {
+	return t.handshake(ctx, raw, address, noServerName, "http/1.1", func(chain []*x509.Certificate) error {
 		if key != "" && KeyOf(chain[0]) != key {
 			return fmt.Errorf("the node at %s has another key", address)
 		}
@@ -151,6 +160,11 @@ func (t *TLS) dial(ctx context.Context, address, serverName, protocol string, ve
 	if err != nil {
 		return nil, err
 	}
+	return t.handshake(ctx, raw, address, serverName, protocol, verify)
+}
+
+// handshake is the part of dial that follows the TCP connection.
+func (t *TLS) handshake(ctx context.Context, raw net.Conn, address, serverName, protocol string, verify func([]*x509.Certificate) error) (net.Conn, error) {
 	if t == nil {
 		return raw, nil
 	}

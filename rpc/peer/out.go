@@ -44,6 +44,8 @@ type peer struct {
 	queue   sendQueue
 	ctx     context.Context
 	cancel  context.CancelFunc
+	// resolved is the IP address and port of the last connection, unless a handshake has failed since. Only sendLoop uses it.
+	resolved string
 }
 
 func newPeer(peers *Peers, r route, address, key string) *peer {
@@ -64,17 +66,22 @@ func (o *peer) sendLoop() {
 
 	backoff := firstBackoff
 	for o.awaitMessages() {
-		conn, err := o.peers.dial(o.ctx, o.id, o.address, o.key, forMessages)
+		conn, err := o.open()
 		if err != nil {
 			o.peers.cfg.Log.Debug("can't connect to a peer", "peer", o.id, "address", o.address, "error", err)
+			o.queue.take() // the messages are stale by now, so drop them
 			o.sleep(backoff)
 			backoff = min(2*backoff, lastBackoff)
-			o.queue.take() // the messages are stale by now, so drop them
 			continue
 		}
 
 		backoff = firstBackoff
-		o.writeMessages(conn)
+		wasClosed := o.useConnection(conn)
+
+		// A process that exits closes its connections. After a timeout, a refusal may as well come from a firewall.
+		if !wasClosed {
+			continue
+		}
 
 		// A closed port at a guessed address does not show that the node's process has ended.
 		if o.ctx.Err() == nil && o.tentative == "" {
@@ -114,18 +121,33 @@ func (o *peer) sleep(d time.Duration) {
 	}
 }
 
-// writeMessages writes queued messages until the connection ends.
-func (o *peer) writeMessages(conn net.Conn) {
-	defer conn.Close()
+// useConnection sends messages until the connection ends, and reports whether it was closed and did not time out.
+func (o *peer) useConnection(conn net.Conn) (wasClosed bool) {
 	defer closeWhenDone(o.ctx, conn)()
 
-	// The peer sends nothing here. Reading only detects at once that the connection has closed.
+	// The peer sends nothing here. Reading only detects at once that the connection has ended.
+	var readErr error
 	ended := make(chan struct{})
 	o.peers.wg.Go(func() {
 		defer close(ended)
-		_, _ = io.Copy(io.Discard, conn)
+		_, readErr = io.Copy(io.Discard, conn)
 	})
 
+	writeErr := o.writeMessages(conn, ended)
+	_ = conn.Close() // ends the reader
+	<-ended
+
+	// The kernel reports a timeout only once, so the other direction sees an ordinary end.
+	return isOrdinaryEnd(readErr) && isOrdinaryEnd(writeErr)
+}
+
+// isOrdinaryEnd reports whether the result of a read or write fits a connection that one side has closed. err may be nil.
+func isOrdinaryEnd(err error) bool {
+	return err == nil || errors.Is(err, net.ErrClosed) || wasDropped(err)
+}
+
+// writeMessages writes queued messages until a write fails, ended is closed, or the peer has been idle too long.
+func (o *peer) writeMessages(conn net.Conn, ended <-chan struct{}) error {
 	idle := time.NewTimer(idlePeer)
 	defer idle.Stop()
 	var batch frameBuffer
@@ -138,7 +160,7 @@ func (o *peer) writeMessages(conn net.Conn) {
 		if len(batch.frames) > 0 {
 			conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 			if _, err := conn.Write(batch.frames); err != nil {
-				return
+				return err
 			}
 			idle.Reset(idlePeer)
 		}
@@ -146,12 +168,12 @@ func (o *peer) writeMessages(conn net.Conn) {
 
 		select {
 		case <-ended:
-			return
+			return nil
 		case <-o.queue.ready:
 		case <-idle.C:
 			if o.peers.removeIfIdle(o) {
 				o.cancel()
-				return
+				return nil
 			}
 		}
 	}
@@ -212,8 +234,9 @@ func (o *peer) probeProcess() {
 			_ = conn.Close() // nothing was sent
 			return
 		case errors.Is(err, syscall.ECONNREFUSED):
-			o.peers.cfg.Log.Info("the process of a peer has ended", "peer", o.id, "address", o.address)
 			o.peers.cfg.Deliver(core.PeerLost{Peer: o.id})
+			// The log may be on a disk that hangs.
+			go o.peers.cfg.Log.Info("the process of a peer has ended", "peer", o.id, "address", o.address, "lane", o.lane)
 			return
 		case wasDropped(err):
 			o.sleep(probePause)
@@ -230,17 +253,30 @@ func wasDropped(err error) bool {
 	return hasEnded || wasReset
 }
 
-// dial opens a connection to the node with an id and a key, and upgrades it.
+// dial opens a connection to the node with an id and a key in a single attempt, and upgrades it.
 func (p *Peers) dial(ctx context.Context, id uint64, address, key string, bulk bool) (net.Conn, error) {
-	self := p.ownIdentity()
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
+	l := logLane
+	if bulk {
+		l = snapshotLane
+	}
 
-	conn, err := p.cfg.TLS.DialKey(ctx, address, key)
+	raw, err := connect(ctx, address, l, connectTimeout)
 	if err != nil {
 		return nil, err
 	}
-	if err := upgrade(ctx, conn, address, p.upgradeHeader(self, id, bulk)); err != nil {
+	return p.handshake(ctx, raw, id, address, key, bulk)
+}
+
+// handshake verifies the key at the other end of a TCP connection, and upgrades it. After an error, raw is closed.
+func (p *Peers) handshake(ctx context.Context, raw net.Conn, id uint64, address, key string, bulk bool) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+
+	conn, err := p.cfg.TLS.HandshakeKey(ctx, raw, address, key)
+	if err != nil {
+		return nil, err
+	}
+	if err := upgrade(ctx, conn, address, p.upgradeHeader(p.ownIdentity(), id, bulk)); err != nil {
 		_ = conn.Close()
 		return nil, err
 	}

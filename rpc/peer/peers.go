@@ -13,8 +13,8 @@ import (
 
 // Peers carries messages between nodes, and implements core.Network.
 //
-// Each destination has one connection, which begins as an HTTP/1.1 Upgrade on the API port. Frames
-// go one way only: replies use the other node's connection.
+// Each destination has one connection for each lane in use, which begins as an HTTP/1.1 Upgrade on the API
+// port. Frames go one way only: replies use the other node's connection.
 //
 //	Send ─► queue (bounded, drops its oldest) ─► one goroutine ─► connection
 //
@@ -22,8 +22,8 @@ import (
 // and the hosts send newer ones. A snapshot is encoded and sent on a separate connection, so that it
 // doesn't delay heartbeats.
 //
-// When a connection ends, the goroutine dials again at once. If the port is closed, the process has
-// exited, and the node gets PeerLost. So the crash of a leader is detected within milliseconds.
+// When the other side ends a connection, the goroutine dials again at once. If the port is closed, the process
+// has exited, and the node gets PeerLost. So the crash of a leader is detected within milliseconds.
 type Peers struct {
 	cfg    Config
 	ctx    context.Context
@@ -38,7 +38,8 @@ type Peers struct {
 
 // route identifies an outgoing connection.
 type route struct {
-	id uint64
+	id   uint64
+	lane lane
 	// tentative is the address of a Hello or Directory. These go to guessed addresses and to clones
 	// of a node, so they must not replace the node's connection.
 	tentative string
@@ -67,10 +68,9 @@ const (
 
 	maxQueue     = 4096     // messages
 	maxQueued    = 64 << 20 // bytes
-	dialTimeout  = 2 * time.Second
 	writeTimeout = 5 * time.Second
 	firstBackoff = 20 * time.Millisecond
-	lastBackoff  = 500 * time.Millisecond
+	lastBackoff  = 250 * time.Millisecond
 	// idlePeer is how long an unused connection and its goroutine are kept.
 	idlePeer = 5 * time.Minute
 	// maxSnapshot bounds an encoded state.
@@ -123,7 +123,7 @@ func (p *Peers) Send(m core.Message) {
 
 // peerFor returns the peer that sends a message, and starts one if needed. The caller holds mu.
 func (p *Peers) peerFor(m core.Message) *peer {
-	r := route{id: m.To}
+	r := route{id: m.To, lane: laneOf(m)}
 	if m.Envelope.GetHello() != nil || m.Envelope.GetDirectory() != nil {
 		r.tentative = m.Address
 	}

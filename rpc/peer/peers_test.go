@@ -257,8 +257,11 @@ func TestSnapshotLetsHeartbeatsPass(t *testing.T) {
 	}
 }
 
-// TestMain also serves as the peer process that a test kills.
+// TestMain also serves as the peer process that a test kills, and as a sender in another network namespace.
 func TestMain(m *testing.M) {
+	if address := os.Getenv(sendToVariable); address != "" {
+		sendSyncs(address)
+	}
 	if os.Getenv("BLIXARD_TEST_PEER") == "" {
 		os.Exit(m.Run())
 	}

@@ -24,6 +24,7 @@
 // At most one batch is in flight. During the write, Raft still gets messages and ticks, but its next
 // Ready waits. All work that accumulates goes into the next batch, which makes commits cheap under
 // load. A leader also holds back the commands of clients until the previous ones are committed.
+// Only heartbeats and renewals of leases pass a write that is slow.
 //
 // A batch contains log entries, the hard state, and a bounded part of the applied state with its
 // index. A restart therefore loads the state and replays only the tail of the log. Votes,
@@ -55,7 +56,7 @@
 //	voters.go, level.go           changes of the Raft configuration, and upgrades
 //	sender.go, address.go         who may send a message; servers that move or are cloned
 //	request.go, watchers.go       client requests
-//	round.go                      confirmation of leadership (ReadIndex)
+//	round.go, slow_write.go       confirmation of leadership: by ReadIndex, or beside a slow disk
 //	leader.go, migration.go       the duties of a leader
 //	granter.go, fence.go          the leader's side of leases: Grants, and the end of an epoch
 //	host.go, host_disk.go         the VMs of a host, and the faults of its disk

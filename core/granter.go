@@ -15,7 +15,7 @@ import (
 // This file is the leader's side of the lease protocol. The leader grants a lease only if all of
 // these hold:
 //   - A round that started after the Sync arrived has confirmed the leadership.
-//   - The state is applied up to the index of that round.
+//   - The state is applied up to the index of that round. A renewal needs less: see slow_write.go.
 //   - The host's current epoch belongs to the boot that sent the Sync.
 //   - The epoch is not fenced, and no fence has been proposed for it.
 

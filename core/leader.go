@@ -25,6 +25,8 @@ type leader struct {
 	fenceCandidates []*hostView         // see checkHost; empty between ticks
 	listening
 
+	rollCall rollCall // replaces the rounds during a slow write
+
 	// Periodic duties.
 	confProposedAt  int64            // last proposal of a configuration change
 	replannedAt     int64            // last call of replan

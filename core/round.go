@@ -118,11 +118,45 @@ func (r *rounds) handleReadState(st raft.ReadState) {
 
 // dropGrants discards the queued Syncs when this server loses the leadership. The hosts will retry.
 func (r *rounds) dropGrants() {
-	r.waiting.grants = nil
-	r.inFlight.grants = nil
-	for i := range r.done {
-		r.done[i].grants = nil
+	for _, stage := range r.stages() {
+		stage.grants = nil
 	}
+}
+
+// stages returns the requests that have no answer yet, oldest first.
+func (r *rounds) stages() []*ask {
+	var stages []*ask
+	for i := range r.done {
+		stages = append(stages, &r.done[i].ask)
+	}
+	return append(stages, &r.inFlight, &r.waiting)
+}
+
+// queuedSyncs returns the set of the Syncs that wait for an answer.
+func (r *rounds) queuedSyncs() map[*logv1.Sync]bool {
+	syncs := map[*logv1.Sync]bool{}
+	for _, stage := range r.stages() {
+		for _, sync := range stage.grants {
+			syncs[sync] = true
+		}
+	}
+	return syncs
+}
+
+// takeSyncs removes and returns the queued Syncs that isWanted selects, oldest first.
+func (r *rounds) takeSyncs(isWanted func(*logv1.Sync) bool) (taken []*logv1.Sync) {
+	for _, stage := range r.stages() {
+		var kept []*logv1.Sync
+		for _, sync := range stage.grants {
+			if isWanted(sync) {
+				taken = append(taken, sync)
+			} else {
+				kept = append(kept, sync)
+			}
+		}
+		stage.grants = kept
+	}
+	return taken
 }
 
 // serveConfirmed answers the requests of the confirmed rounds whose index has been applied.

@@ -22,6 +22,8 @@ type server struct {
 	writer writer
 	ready  *raft.Ready // waits for the batch in flight
 
+	writeStartedAt int64 // of the batch in flight
+
 	// Raft snapshots.
 	pendingState *cluster.State    // replaces state when the batch in flight is durable
 	received     []*loadedSnapshot // since the last Ready
@@ -162,6 +164,7 @@ func (s *server) tick() {
 	s.rounds.expireAndRetry(s)
 	s.watches.answerExpired(s)
 	if s.leading != nil {
+		s.leading.leadDuringSlowWrite()
 		s.leading.tick()
 	}
 }
@@ -189,10 +192,15 @@ func (s *server) stepRaft(in Receive) {
 		s.needlessAck = m.GetIndex()
 	}
 
+	s.takeRollCallResponse(m)
+
 	// An error only means that Raft ignored the message.
 	_ = s.raft.Step(m)
 
 	s.noteContact(envelope, m)
+	if m.GetType() == raftpb.MsgHeartbeat {
+		s.answerDuringSlowWrite(m)
+	}
 }
 
 // onlyAnnouncesCommit reports whether m is an append without entries that newly commits the entry before it.
@@ -401,6 +409,7 @@ func (s *server) startWrite(ops []Op) {
 		ops = s.writer.compactLog(ops, s.log.MemoryStorage)
 	}
 	s.out.Write = s.writer.finishBatch(ops)
+	s.writeStartedAt = s.now.Boot
 }
 
 // handleWrote completes the batch in flight, and the Ready that waited for it.

@@ -1,0 +1,176 @@
+package core
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Raft's output waits while a batch is in flight, and so do its heartbeats and rounds. A saturated disk would then
+// cause elections, and suspend VMs. So during a slow write, a server sends and answers heartbeats itself, and a leader
+// confirms its leadership with a roll call in place of a round.
+//
+// A heartbeat and its response state only the current term of their sender, so they may leave once that term is durable.
+// If a quorum responds to a roll call that began after a Sync arrived, each later leader is elected after that
+// Sync was sent, and its window covers the lease. That is the argument of a round.
+//
+// A round also waits until the commit index is applied, which needs the disk. A renewal doesn't need that wait:
+//   - The leader has applied an entry of its own term, so its state has all fences of earlier terms.
+//   - hostView.fencingEpoch blocks it from the proposal of a fence in its own term, applied or not.
+//   - Hosts get orders only from the applied state of a leader, so no host has newer ones than this state.
+//
+// All answers that rely on the absence of something still wait for their round: an unknown host may have been admitted
+// by an entry that is not applied yet.
+
+const (
+	// slowWrite is the time after which heartbeats no longer wait for the batch in flight.
+	slowWrite = 100 * milli
+	// hungWrite is the time after which they wait again. The others then elect another leader, or record the absence
+	// of a follower. The time is long, because an election needs several writes, and the other disks may be as slow.
+	hungWrite = 10 * second
+	// overtakenWrite replaces hungWrite for a leader whose followers have stored the entries that it still writes.
+	overtakenWrite = 3 * second
+)
+
+// rollCall is a leader's request for a response from each voter. At most one is open at a time.
+type rollCall struct {
+	count      uint64               // of the roll calls in this term
+	syncs      map[*logv1.Sync]bool // that arrived before the open roll call began; empty if none is open
+	responders map[uint64]bool
+}
+
+// rollCallIDSize is the length of the context in the heartbeats of a roll call. Raft's own contexts have 8 bytes.
+const rollCallIDSize = 16
+
+// isWriteSlow reports whether the batch in flight has taken at least slowWrite, and less than limit.
+func (s *server) isWriteSlow(limit int64) bool {
+	elapsed := s.now.Boot - s.writeStartedAt
+	return s.writer.busy && elapsed >= slowWrite && elapsed < limit
+}
+
+// answerDuringSlowWrite responds to a heartbeat that Raft has processed. Raft's own response follows after the
+// write, as a harmless duplicate.
+func (s *server) answerDuringSlowWrite(heartbeat *raftpb.Message) {
+	if !s.isWriteSlow(hungWrite) {
+		return
+	}
+
+	// The log in memory gets a hard state only once that is durable.
+	durable, _, _ := s.log.InitialState() // it returns no error
+	term := s.raft.BasicStatus().GetTerm()
+	if heartbeat.GetTerm() != term || durable.GetTerm() != term {
+		return
+	}
+
+	s.sendRaft(&raftpb.Message{
+		Type:    raftpb.MsgHeartbeatResp.Enum(),
+		From:    new(s.id.ID),
+		To:      heartbeat.From,
+		Term:    &term,
+		Context: heartbeat.Context,
+	})
+}
+
+// leadDuringSlowWrite sends the heartbeats of one tick, with a roll call for the Syncs that wait.
+func (l *leader) leadDuringSlowWrite() {
+	if !l.isWriteSlow(l.slowWriteLimit()) || l.Leads() == 0 {
+		return
+	}
+
+	if len(l.rollCall.syncs) == 0 {
+		l.rollCall = rollCall{count: l.rollCall.count + 1, syncs: l.rounds.queuedSyncs(), responders: map[uint64]bool{}}
+	}
+
+	// The heartbeats have no commit index, because that depends on the progress of each follower.
+	meta := l.state.Meta()
+	for _, id := range slices.Concat(meta.Voters, meta.Learners) {
+		if id == l.id.ID {
+			continue
+		}
+		l.sendRaft(&raftpb.Message{
+			Type:    raftpb.MsgHeartbeat.Enum(),
+			From:    new(l.id.ID),
+			To:      &id,
+			Term:    new(l.term),
+			Context: l.rollCallID(),
+		})
+	}
+	l.countResponder(l.id.ID)
+}
+
+// slowWriteLimit returns how long a write may take before this leader lets another server take over.
+func (l *leader) slowWriteLimit() int64 {
+	switch {
+	case len(l.state.Meta().GetVoters()) == 1:
+		return math.MaxInt64
+	case l.raft.BasicStatus().GetCommit() > l.log.lastIndex():
+		return overtakenWrite
+	default:
+		return hungWrite
+	}
+}
+
+// rollCallID returns the id of the newest roll call. Ids are unique, because only one process leads in a term.
+func (l *leader) rollCallID() []byte {
+	b := binary.BigEndian.AppendUint64(nil, l.term)
+	return binary.BigEndian.AppendUint64(b, l.rollCall.count)
+}
+
+// takeRollCallResponse counts the response to a roll call, and removes its context, which Raft would take for
+// that of a round. Other messages are left as they are.
+func (s *server) takeRollCallResponse(m *raftpb.Message) {
+	if m.GetType() != raftpb.MsgHeartbeatResp || len(m.Context) != rollCallIDSize {
+		return
+	}
+	id := m.Context
+	m.Context = nil
+
+	if s.Leads() == 0 || m.GetTerm() != s.leading.term {
+		return
+	}
+	if bytes.Equal(id, s.leading.rollCallID()) {
+		s.leading.countResponder(m.GetFrom())
+	}
+}
+
+// countResponder notes that a server follows this leader. With a quorum, it closes the roll call and answers the renewals.
+func (l *leader) countResponder(id uint64) {
+	call := &l.rollCall
+	if len(call.syncs) == 0 {
+		return
+	}
+	call.responders[id] = true
+
+	voters := l.state.Meta().GetVoters()
+	votes := 0
+	for _, voter := range voters {
+		if call.responders[voter] {
+			votes++
+		}
+	}
+	if 2*votes <= len(voters) {
+		return
+	}
+
+	confirmed := call.syncs
+	call.syncs = nil
+
+	// Before that, the state may lack a fence or a change of the voters from an earlier term.
+	if l.state.Meta().GetAppliedTerm() != l.term {
+		return
+	}
+
+	isConfirmedRenewal := func(sync *logv1.Sync) bool {
+		node := l.state.Node(sync.NodeId)
+		return confirmed[sync] && holdsLeases(node) && node.Host.BootId == sync.BootId
+	}
+	for _, sync := range l.rounds.takeSyncs(isConfirmedRenewal) {
+		sync.Withdrawing = nil // an entry that is not applied yet may have put the replica back in service
+		l.grantOrRefuse(sync)
+	}
+}

@@ -1,0 +1,136 @@
+package core
+
+import (
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// stallLeader makes a leader begin a write that does not end, and waits until that write counts as slow.
+func (r *rig) stallLeader() *rig {
+	r.slowDisk = true
+	return r.propose(cordonCommand(1)).wait(slowWrite)
+}
+
+// stallFollower is stallLeader for a follower. The entry of the write comes from a leader of term.
+func (r *rig) stallFollower(term uint64) *rig {
+	r.slowDisk = true
+	return r.hear(peerID, raftpb.MsgApp, appendAfter(diskRevision, term, cordonCommand(1))).wait(slowWrite)
+}
+
+// grantedNonces returns the nonces of the Syncs that the last step has granted.
+func (r *rig) grantedNonces() (nonces []uint64) {
+	for _, m := range r.grantMessages() {
+		if grant := m.Envelope.GetGrant(); grant.Granted {
+			nonces = append(nonces, grant.Nonce)
+		}
+	}
+	return nonces
+}
+
+func withNonce(nonce uint64) func(*logv1.Sync) { return func(m *logv1.Sync) { m.Nonce = nonce } }
+
+func TestLeaderRenewsDuringSlowWrite(t *testing.T) {
+	r := newRig(t).lead().stallLeader()
+	r.expect(r.sync(hostSync()).tick().grantedNonces(), 55)
+	r.expect(r.recipients(raftpb.MsgHeartbeat), peerID, thirdID)
+
+	// The Sync gets no second answer after the write.
+	r.slowDisk = false
+	r.expectNone(r.step(r.finishWrite()).grantedNonces())
+}
+
+func TestRenewalDuringSlowWriteNeedsQuorumAfterItsSync(t *testing.T) {
+	r := newRig(t).lead().stallLeader()
+	r.cutOff = true
+	respond := func(from uint64, heartbeat Message) []uint64 {
+		return r.hear(from, raftpb.MsgHeartbeatResp, &raftpb.Message{Context: heartbeat.Raft.Context}).grantedNonces()
+	}
+
+	first := r.sync(hostSync(withNonce(55))).tick().sent(raftpb.MsgHeartbeat)[0]
+	r.expectNone(r.grantedNonces())
+	r.sync(hostSync(withNonce(56))).tick()
+	r.expect(respond(peerID, first), 55)
+
+	second := r.tick().sent(raftpb.MsgHeartbeat)[0]
+	r.expectNone(respond(thirdID, first))
+	r.expect(respond(thirdID, second), 56)
+}
+
+func TestRenewalDuringSlowWriteCountsOnlyVotersOfItsTerm(t *testing.T) {
+	type response struct{ from, term uint64 }
+	runCases(t, map[string]response{
+		"a learner":       {14, leaderTerm},
+		"an earlier term": {peerID, leaderTerm - 1},
+		"a later term":    {peerID, leaderTerm + 1},
+	}, func(r *rig, c response) {
+		r.meta.Learners = []uint64{r.addNode(14, learner).Id}
+		r.lead().stallLeader().cutOff = true
+		heartbeat := r.sync(hostSync()).tick().sent(raftpb.MsgHeartbeat)[0]
+		r.hear(c.from, raftpb.MsgHeartbeatResp, &raftpb.Message{Term: &c.term, Context: heartbeat.Raft.Context})
+		r.expectNone(r.grantMessages())
+	})
+}
+
+func TestNewLeaderRenewsNothingBeforeItHasAppliedItsEntry(t *testing.T) {
+	r := newRig(t).open().campaign().stallLeader()
+	r.expectNone(r.sync(hostSync()).tick().grantMessages())
+}
+
+// An entry that admits the host may be committed, and wait for the disk.
+func TestUnknownHostGetsNoAnswerDuringSlowWrite(t *testing.T) {
+	r := newRig(t).lead().stallLeader()
+	r.expectNone(r.sync(hostSync(func(m *logv1.Sync) { m.NodeId = strangerID })).tick().grantMessages())
+}
+
+func TestOnlyVoterRenewsWhileItsDiskHangs(t *testing.T) {
+	r := newRig(t)
+	r.meta.Voters = []uint64{selfID}
+	r.open().stallLeader().wait(hungWrite)
+	r.expect(r.sync(hostSync()).tick().grantedNonces(), 55)
+}
+
+func TestLeaderWithHungDiskStopsItsHeartbeats(t *testing.T) {
+	type hang struct {
+		followersHaveEntry bool
+		limit              int64
+	}
+	runCases(t, map[string]hang{
+		"the other disks may be as slow": {false, hungWrite},
+		"the other disks are faster":     {true, overtakenWrite},
+	}, func(r *rig, c hang) {
+		r.lead().stallLeader()
+		if c.followersHaveEntry {
+			r.acknowledge(peerID, r.lastIndex()+1).acknowledge(thirdID, r.lastIndex()+1)
+		}
+		r.expect(r.wait(c.limit-slowWrite-1).tick().recipients(raftpb.MsgHeartbeat), peerID, thirdID)
+		r.expectNone(r.wait(1).tick().sent(raftpb.MsgHeartbeat))
+	})
+}
+
+func TestFollowerAnswersHeartbeatsDuringSlowWrite(t *testing.T) {
+	r := newRig(t).follow().stallFollower(diskTerm)
+	heartbeat := func(term uint64) []Message {
+		m := &raftpb.Message{Term: proto.Uint64(term), Context: []byte("12345678")}
+		return r.hear(peerID, raftpb.MsgHeartbeat, m).out.Messages
+	}
+
+	responses := heartbeat(diskTerm)
+	r.expect(len(responses), 1)
+	r.expect([]any{responses[0].To, responses[0].Raft.GetTerm(), string(responses[0].Raft.Context)}, peerID, diskTerm, "12345678")
+	r.expectNone(heartbeat(diskTerm - 1))
+
+	// The leader must notice a server whose disk hangs.
+	r.wait(hungWrite)
+	r.expectNone(heartbeat(diskTerm))
+}
+
+func TestFollowerAnswersNoHeartbeatBeforeItsTermIsDurable(t *testing.T) {
+	r := newRig(t).follow().stallFollower(diskTerm + 1)
+	for _, term := range []uint64{diskTerm, diskTerm + 1} {
+		r.expectNone(r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: &term}).out.Messages)
+	}
+}

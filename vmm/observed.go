@@ -14,7 +14,7 @@ type Observed struct {
 	Inventory bool
 	Reports   []Report
 	Done      []Done
-	// Facts, when set, replaces the facts of this host.
+	// Facts, when set, replaces the facts of this host. If VMs are running, the first facts may follow the inventory.
 	Facts *logv1.HostFacts
 	// Network, when set, replaces the host's report about its networking.
 	Network *logv1.HostNetwork

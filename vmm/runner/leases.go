@@ -15,7 +15,7 @@ import (
 // which names no page that a shim uses. A shim that has a page mapped would never see its successor.
 type leases struct {
 	dir   string
-	pages map[string]*lease.Page // by path; used only in Host.hostQueue
+	pages map[string]*lease.Page // by path; used only in Host.leaseQueue
 	log   *slog.Logger
 }
 

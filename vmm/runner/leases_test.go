@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -18,13 +19,7 @@ func TestRestartedHostReportsLeasePages(t *testing.T) {
 	b := newBench(t)
 	b.extendLease(20_000, 30*time.Second)
 	b.extendLease(60_000, 40*time.Second)
-	for end := time.Now().Add(waitTimeout); ; time.Sleep(time.Millisecond) {
-		if files, _ := filepath.Glob(filepath.Join(b.h.paths.leasesDir(), "*.lease")); len(files) == 2 {
-			break
-		} else if time.Now().After(end) {
-			t.Fatalf("pages: %v", files)
-		}
-	}
+	b.awaitPages(2)
 	b.h.Close()
 	junk := filepath.Join(b.h.paths.leasesDir(), "junk.lease")
 	if err := os.WriteFile(junk, []byte("no page"), 0o600); err != nil {
@@ -111,4 +106,53 @@ func TestDeletedLeasePageCanBeCreatedAgain(t *testing.T) {
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	b.must(vmm.Kill, i, nil)
+}
+
+// awaitPages waits until the host has a number of lease pages.
+func (b *bench) awaitPages(count int) {
+	b.t.Helper()
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(time.Millisecond) {
+		files, _ := filepath.Glob(filepath.Join(b.h.paths.leasesDir(), "*.lease"))
+		if len(files) == count {
+			return
+		}
+		if time.Now().After(end) {
+			b.t.Fatalf("the pages are %v, want %d", files, count)
+		}
+	}
+}
+
+func TestExtendPassesWorkThatWaitsForTheDisk(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	b.h.hostQueue.push(func() { <-t.Context().Done() })
+	b.extendLease(20_000, 30*time.Second)
+	b.awaitPages(1)
+}
+
+func TestRestartedHostExtendsLeasesBeforeItTestsHypervisors(t *testing.T) {
+	t.Parallel()
+	const qemu = blixardv1.Hypervisor_HYPERVISOR_QEMU
+	program := writeScript(t, `while [ -e "$0.slow" ]; do sleep 0.1; done; echo QEMU 9.0`)
+	b := newBench(t, onlyHypervisor(qemu), func(c *Config) { c.Programs = map[blixardv1.Hypervisor]string{qemu: program} })
+	instance := newInstance("1-1", 1)
+	b.must(vmm.Start, instance, scriptVM("1-1", `exec sleep 600`))
+	b.awaitReady(instance)
+	b.h.Close()
+
+	if err := os.WriteFile(program+".slow", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	b.openHost()
+	inventory := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory })
+	if inventory.Facts != nil {
+		t.Fatalf("the inventory has waited for the facts, or has incomplete ones: %v", inventory.Facts)
+	}
+	b.extendLease(20_000, 30*time.Second)
+	b.awaitPages(len(inventory.Pages) + 1)
+
+	if err := os.Remove(program + ".slow"); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitObserved("both hypervisors", func(o vmm.Observed) bool { return len(o.Facts.GetHypervisors()) == 2 })
 }

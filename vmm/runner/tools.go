@@ -72,7 +72,7 @@ func (t *tools) isKVMTestDue() bool {
 	return !t.kvm.Usable && time.Now().After(t.kvmRetry)
 }
 
-// The limits of one test of a program. The first is short, because the daemon's start waits for it.
+// The limits of one test of a program. The first is short, because the host's facts wait for it.
 var (
 	firstTestTimeout = 10 * time.Second
 	laterTestTimeout = time.Minute
@@ -104,8 +104,16 @@ func (h *Host) untestedTools() (*tools, error) {
 
 var errNotTested = errors.New("not tested yet")
 
-// retestTools repeats failed tests until the host is closed.
+// testedTools returns the newest results. The first call runs the tests, and other calls wait for them.
+func (h *Host) testedTools() *tools {
+	h.firstTests.Do(func() { h.findTools(firstTestTimeout) })
+	return h.tools.Load()
+}
+
+// retestTools runs the first tests if New has left them out, and repeats failed tests until the host is closed.
 func (h *Host) retestTools() {
+	h.testedTools()
+
 	delay := minRetest
 	for sleep(h.ctx, delay) {
 		h.findTools(laterTestTimeout)
@@ -114,7 +122,7 @@ func (h *Host) retestTools() {
 }
 
 // findTools runs the tests that have not succeeded yet, and reports the facts that have changed.
-func (h *Host) findTools(timeout time.Duration) *tools {
+func (h *Host) findTools(timeout time.Duration) {
 	h.toolsMu.Lock()
 	defer h.toolsMu.Unlock()
 	old := h.tools.Load()
@@ -148,11 +156,13 @@ func (h *Host) findTools(timeout time.Duration) *tools {
 
 	// Closing the host cancels the tests, so their failures mean nothing.
 	if h.ctx.Err() != nil {
-		return old
+		return
 	}
 	h.tools.Store(&next)
-	h.updateFacts(func(facts *logv1.HostFacts) { h.describeTools(&next, facts) })
-	return &next
+	h.updateFacts(func(facts *logv1.HostFacts) {
+		h.describeTools(&next, facts)
+		h.areFactsComplete = true
+	})
 }
 
 // retestKVM probes an unusable KVM again, and stores the result in next.
@@ -271,5 +281,5 @@ func (h *Host) hasKVM() bool { return h.tools.Load().kvm.Usable }
 
 // installed returns the result of the last test of a hypervisor.
 func (h *Host) installed(k blixardv1.Hypervisor) installedHypervisor {
-	return h.tools.Load().hypervisors[k]
+	return h.testedTools().hypervisors[k]
 }

@@ -121,6 +121,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	case <-ctx.Done():
 		log.Info("stopping; the VMs continue to run")
 		systemd.sendState("STOPPING=1")
+		d.announceRestart()
 		return d.close(shutdownGrace)
 	case err = <-d.failed:
 	case err = <-listenerFailed:

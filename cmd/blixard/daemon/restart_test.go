@@ -1,0 +1,44 @@
+package daemon
+
+import (
+	"log/slog"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/core"
+)
+
+func TestStoppingDaemonWaitsForLongerLeases(t *testing.T) {
+	for name, endWait := range map[string]func(*loop){
+		"the node is ready": func(l *loop) { l.status.Store(&core.Status{Restart: core.RestartStatus{Ready: true}}) },
+		"the node ends":     func(l *loop) { close(l.done) },
+		"a second signal":   func(*loop) { _ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			// The test plays the node.
+			live := &liveNode{inbox: newInbox(), loop: &loop{done: make(chan struct{})}}
+			live.loop.status.Store(&core.Status{})
+			d := &daemon{log: slog.New(slog.DiscardHandler)}
+			d.live.Store(live)
+
+			announced := make(chan struct{})
+			go func() {
+				d.announceRestart()
+				close(announced)
+			}()
+
+			if input := live.inbox.takeAll(nil)[0]; input != (core.Restart{}) {
+				t.Fatalf("the node got %T", input)
+			}
+			select {
+			case <-announced:
+				t.Fatal("the daemon has not waited")
+			case <-time.After(10 * restartPoll):
+			}
+
+			endWait(live.loop)
+			<-announced
+		})
+	}
+}

@@ -137,7 +137,7 @@ func TestHostWithoutAnswersTriesConfiguredAddresses(t *testing.T) {
 	r.expectNone(r.startHost().tickHellos())
 	r.cfg.ServerAddresses = []string{"new"}
 	r.join(r.host, r.peer).step(Observed{Inventory: true}).wait(milli).grant(&logv1.Grant{})
-	r.expectAfter(2*defaultRenew+1, r.tickHellos, "key12 at address12", "key12 at new")
+	r.expectAfter(2*renewMs*milli+1, r.tickHellos, "key12 at address12", "key12 at new")
 	r.expect(r.out.Messages[0].Envelope.GetHello(), &logv1.Hello{Address: r.host.Address})
 
 	r.peer.Address = "new"

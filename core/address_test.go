@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -35,7 +36,8 @@ type siteNode struct {
 // newSite starts servers at a, b, c and so on. The first one leads.
 func newSite(t *testing.T, servers int) *site {
 	s := &site{t: t, now: 1000 * second, at: map[string]*siteNode{}}
-	s.install("a")(Found(Identity{ClusterID: "c", Generation: 1, Name: "a", Address: "a", Server: true, Key: "a"}, Founding{}, Time{}))
+	founding := Founding{Settings: &logv1.Settings{LeaseMs: record.CautiousLeaseMs}}
+	s.install("a")(Found(Identity{ClusterID: "c", Generation: 1, Name: "a", Address: "a", Server: true, Key: "a"}, founding, Time{}))
 	for _, name := range strings.Split("bcde"[:servers-1], "") {
 		s.join(name, true)
 	}

@@ -20,15 +20,15 @@ func TestCountsTrackLeadersProposalsAndRenewals(t *testing.T) {
 	before := count()
 	v.runFor(30 * second)
 	calm := count()
-	if n := calm.Renewals - before.Renewals; n < 8 || n > 14 || calm.Late != before.Late {
-		t.Errorf("%d renewals in 30 s, one every 3 s is due: %+v", n, calm)
+	if n := calm.Renewals - before.Renewals; n < 35 || n > 40 || calm.Late != before.Late {
+		t.Errorf("%d renewals in 30 s, one every 0.8 s is due: %+v", n, calm)
 	}
 	v.cut[host] = true
-	v.runFor(9 * second) // the lease is 15 s
+	v.runFor(2 * second) // the lease is 4 s
 	v.cut[host] = false
 	v.runFor(5 * second)
 	if late := count(); late.Late != calm.Late+1 {
-		t.Errorf("a renewal after 9 of 15 s: %+v, before %+v", late, calm)
+		t.Errorf("a renewal after 2 of 4 s: %+v, before %+v", late, calm)
 	}
 
 	before = count()

@@ -137,7 +137,6 @@ func TestLeaderRefusesLeases(t *testing.T) {
 		"same boot":       {edits{isFenced, unleased}, hostSync(onMachine("uuid:clone")), "has not joined"},
 		"other machine":   {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:clone")), "leased"},
 		"other boot":      {nil, hostSync(ofOtherBoot), "an earlier boot"},
-		"lapsed":          {nil, hostSync(withLapse), "the lease has expired"},
 	}, func(r *rig, c refusal) {
 		g := r.with(c.host...).lead().answerTo(c.sync)
 		r.expectText(g.Refusal, c.want)
@@ -146,7 +145,7 @@ func TestLeaderRefusesLeases(t *testing.T) {
 }
 
 func TestProposedFenceBlocksGrantsUntilTheNextEpoch(t *testing.T) {
-	r := newRig(t).lead().tick().wait(2 * shortMs * milli).tick()
+	r := newRig(t).with(isSuspect, awaitsFence).lead().tick().wait(2 * shortMs * milli).tick()
 	r.expect(r.answerTo(hostSync()), &logv1.Grant{Refusal: "the host is being fenced"})
 	r.commit().sync(hostSync()).commit()
 	r.expectNone(r.wait(hostProposalRetry).tickProposals()) // the new epoch has its own window
@@ -202,7 +201,8 @@ func TestSyncCausesProposalOncePerRetry(t *testing.T) {
 		"nothing new":               {nil, hostSync(onMachine("uuid:original"), at("address17")), nil},
 		"suspect":                   {edits{isSuspect}, hostSync(), responds},
 		"suspect, other boot":       {edits{isSuspect}, hostSync(ofOtherBoot), nil},
-		"suspect, no epoch":         {edits{isSuspect}, hostSync(withoutEpoch), nil},
+		"suspect, no epoch":         {edits{isSuspect}, hostSync(withoutEpoch), responds},
+		"suspect, lease has ended":  {edits{isSuspect}, hostSync(withLapse), responds},
 		"lost":                      {edits{isLost, isFenced}, hostSync(at("new")), nil},
 		"lost and suspect":          {edits{isLost, isFenced, isSuspect}, hostSync(), responds},
 		"lost, other boot":          {edits{isLost, isFenced, isSuspect}, copied, nil},

@@ -138,7 +138,7 @@ func TestFirstSyncFollowsTheInventory(t *testing.T) {
 	facts := &logv1.HostFacts{Version: "v"}
 	r.join(r.host, threeVoters()...).step(Observed{Facts: facts}).tick().expectNone(r.synced())
 	inventory := Observed{Inventory: true}
-	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts}
+	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts, Lapsed: true}
 	for i, a := range assign("a", "b", "c", "d", "e") {
 		liveness := vmm.Down
 		if i > 0 {
@@ -148,7 +148,7 @@ func TestFirstSyncFollowsTheInventory(t *testing.T) {
 	}
 	r.expect(r.step(inventory).synced(), want)
 	r.expectNone(r.out.Actions)
-	r.expectAfter(defaultRenew, r.tickSyncs, "renewal")
+	r.expectAfter(defaultRenew/retriesPerRenewal, r.tickSyncs, "renewal")
 	r.expectNone(r.out.Actions)
 
 	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: assign("e")}).vmActions(), "Remove a", "Kill b", "Kill c", "Kill d")
@@ -221,9 +221,10 @@ func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
 		"new leader refuses":   {edits{handsOver, func(r *rig) { r.renew() }, answered(&logv1.Grant{LeaderId: peerID})}, refusedRetryInterval},
 		"grant of old leader":  {edits{handsOver}, usual},
 		"news after a refusal": {edits{answered(&logv1.Grant{LeaderId: peerID}), vm}, early},
-		"news after a lapse":   {edits{observes(Observed{Lapsed: rigEpoch}), vm}, early},
 	}, func(r *rig, c reason) {
-		r.startHost().grant(&logv1.Grant{To: 160, SnapshotRevision: 120, VolumeRevision: 110}).renew().with(c.events...)
+		r.startHost().grant(&logv1.Grant{To: 160, SnapshotRevision: 120, VolumeRevision: 110}).renew()
+		r.node.host.grantedSyncAt = r.now // the renewal is not overdue
+		r.with(c.events...)
 		r.expectAfter(c.after, r.tickSyncs, "renewal")
 		r.expectNone(r.wait(early).tickSyncs())
 	})
@@ -259,12 +260,19 @@ func TestHostSearchesForTheLeader(t *testing.T) {
 		}
 		r.expect(slices.Sorted(slices.Values(addresses)), "address11", "address12", "address13")
 	}
-	r.expect(r.wait(2*renewMs*milli).tick().lastSync.To, peerID)
+	r.expect(r.wait(renewMs*milli*3/2).tick().lastSync.To, peerID)
 	r.expect(r.wait(minSyncInterval).step(Observed{Facts: &logv1.HostFacts{}}).lastSync.To, peerID)
 	visit(func() { r.renew() })
 	visit(func() { r.grant(&logv1.Grant{LeaderId: peerID}).wait(2*renewMs*milli + 1).tick() })
 	r.expect(r.grant(&logv1.Grant{LeaderId: selfID}).renew().lastSync.To, selfID)
 	visit(func() { r.answer(&logv1.Grant{}).wait(refusedRetryInterval).tick() })
+}
+
+func TestOverdueHostAsksMoreOften(t *testing.T) {
+	r := newRig(t).runHost().renew()
+	r.expectAfter(renewMs*milli/2+1, r.tickSyncs, "renewal")
+	r.expectAfter(renewMs*milli/retriesPerRenewal, r.tickSyncs, "renewal")
+	r.grant(&logv1.Grant{}).expectAfter(renewMs*milli, r.tickSyncs, "renewal")
 }
 
 func TestHostOfServerAsksTheLeaderOfRaft(t *testing.T) {
@@ -391,30 +399,22 @@ func TestLeaseLengthIsRenewedWhileItMayBeUsed(t *testing.T) {
 	r.expect(r.actions(vmm.Extend), extension(r.now, shortMs, longMs))
 }
 
-func TestExpiredLeaseEndsTheEpoch(t *testing.T) {
-	const left = (shortMs - renewMs) * milli
-	type expiry struct {
-		after  int64
-		in     Input
-		lapses bool
-	}
-	runCases(t, map[string]expiry{
-		"just in time":          {left - 1, Tick{}, false},
-		"noticed at a tick":     {left, Tick{}, true},
-		"noticed at the grant":  {left, nil, true},
-		"noticed by the runner": {0, Observed{Lapsed: rigEpoch}, true},
-		"page of an old epoch":  {0, Observed{Lapsed: rigEpoch - 1}, false},
-	}, func(r *rig, c expiry) {
-		list := assign("a")
-		list[0].LeaseMs = longMs
-		r.runHost().renew().wait(c.after).step(c.in).step(Observed{})
-		r.expect([]bool{r.node.Status().Granted, r.synced().Lapsed}, c.after < left, c.after == left && c.in != nil)
-		r.expect(r.grant(&logv1.Grant{}).out.Actions == nil, c.lapses)
-		r.expect(r.push(&logv1.Grant{Epoch: rigEpoch, To: 170, Assignments: list}).out.Actions == nil, c.lapses)
-		r.expect(r.renew().synced().Lapsed, c.lapses)
-		r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1}).actions(vmm.Extend), extension(r.now, shortMs, longMs))
-		r.expect(r.node.Status().Counts.Renewals, 1)
-	})
+func TestGrantExtendsLeaseThatHasEnded(t *testing.T) {
+	r := newRig(t).runHost().wait(shortMs * milli).tick()
+	r.expect(r.node.Status().Granted, false)
+	r.expect(r.synced().Lapsed, true)
+
+	r.expect(r.grant(&logv1.Grant{}).actions(vmm.Extend), extension(r.now, shortMs, longMs))
+	r.expect(r.node.Status().Granted, true)
+	r.expect(r.wait(minSyncInterval).tick().synced().Lapsed, false)
+}
+
+func TestDelayedGrantDoesNotExtendLeaseThatHasEnded(t *testing.T) {
+	r := newRig(t).runHost().renew()
+	sentAt := r.now
+	r.wait(shortMs * milli).grant(&logv1.Grant{})
+	r.expect(r.actions(vmm.Extend), extension(sentAt, longMs))
+	r.expect(r.node.Status().Granted, false)
 }
 
 func TestRestartedHostAdoptsOrDeletesPagesOfItsEpoch(t *testing.T) {
@@ -503,7 +503,6 @@ func TestHostTakesPushesAndSendsNewsInItsFirstEpoch(t *testing.T) {
 	r := newRig(t).startHost().grant(&logv1.Grant{Epoch: 1, To: 1})
 	r.expect(r.push(&logv1.Grant{Epoch: 1, From: 1, To: 5, Assignments: assign("a")}).vmActions(), "Build a")
 	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
-	r.expect(r.step(Observed{Lapsed: 1}).renew().synced().Lapsed, true)
 }
 
 func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {

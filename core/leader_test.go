@@ -50,10 +50,13 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 		"suspect despite other boot": {nil, otherBoot, missed, neverHeard},
 		"lost machine goes off":      {edits{isFenced, isLost}, news, synced + missed, suspect},
 		"refused boot goes off":      {edits{isFenced, refusesBoot}, otherBoot, synced + missed, suspect},
-		"fence":                      {edits{isSuspect, longVM}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence after a grant":        {edits{isSuspect}, renewal, synced + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence despite news":         {edits{isSuspect}, news, checked + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence with a VM's lease":    {edits{isSuspect, shortVM}, nil, checked + window(20_000), &logv1.FenceOp{WaitedNs: window(20_000)}},
+		"fence":                      {edits{isSuspect, awaitsFence, longVM}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence after a grant":        {edits{isSuspect, awaitsFence}, renewal, synced + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence despite news":         {edits{isSuspect, awaitsFence}, news, checked + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence with a VM's lease":    {edits{isSuspect, awaitsFence, shortVM}, nil, checked + window(20_000), &logv1.FenceOp{WaitedNs: window(20_000)}},
+		"fence for a new boot":       {edits{isSuspect}, otherBoot, checked + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence for a removal":        {edits{isSuspect, isLost}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
+		"nothing waits for a fence":  {edits{isSuspect, shortVM}, nil, 2 * long, nil},
 		"long fence":                 {edits{isFenced}, renewal, checked + long, &logv1.FenceOp{Long: true, WaitedNs: long}},
 		"long fence with a VM":       {edits{isFenced, longVM}, nil, checked + window(100_000), &logv1.FenceOp{Long: true, WaitedNs: window(100_000)}},
 		"off despite other boot":     {edits{isFenced, isOff}, otherBoot, checked + missed, &logv1.FenceOp{Off: true, WaitedNs: missed}},
@@ -263,14 +266,18 @@ func TestNewLeaderDatesSilenceBeforeTheOutage(t *testing.T) {
 	r.expect([]any{h.SilentSince.AsTime().UnixNano(), h.SilentEarlier, h.WindowStart.AsTime().UnixNano()}, lastContact, false, elected)
 }
 
-func TestLapsedHostIsNotReady(t *testing.T) {
-	lapsed := hostSync()
-	lapsed.Lapsed = true
-	r := newRig(t).lead().wait(second).sync(lapsed)
-	r.expect(r.proposals(), &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, Lapsed: true})
+func TestHostThatGetsNoGrantsIsNotReady(t *testing.T) {
+	r := newRig(t).lead()
+	poll := func() any { return r.sync(hostSync(withLapse)).proposals() }
+	for range silentAfterRenewals {
+		r.wait(renewMs * milli).expectNone(poll())
+	}
+	r.expectAfter(renewMs*milli, poll, &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, Lapsed: true})
+
 	state := r.commit().node.State()
-	r.expectText(text.Sentence(state.Unready(state.Node(hostID))), "responds, but its lease has expired")
-	r.expectNone(r.wait(second).sync(lapsed).proposals())
+	r.expectText(text.Sentence(state.Unready(state.Node(hostID))), "do not reach it")
+	r.wait(second).expectNone(poll())
+	r.expect(r.sync(hostSync()).proposals(), &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch})
 }
 
 func TestIdleLeaderContinuesToPlaceAtEachTick(t *testing.T) {

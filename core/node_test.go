@@ -21,12 +21,13 @@ import (
 // testCluster is a small test cluster with a perfect network, instant disks and hypervisors that never
 // fail. The simulator covers faults.
 type testCluster struct {
-	t       *testing.T
-	now     int64
-	nodes   map[uint64]*testNode
-	request uint64
-	replies map[uint64]Reply
-	cut     map[uint64]bool
+	t            *testing.T
+	now          int64
+	nodes        map[uint64]*testNode
+	request      uint64
+	replies      map[uint64]Reply
+	cut          map[uint64]bool
+	missesGrants map[uint64]bool // the hosts that no Grant reaches
 }
 
 type testNode struct {
@@ -79,7 +80,7 @@ func (w *testNode) writeBatch(b Batch) {
 }
 
 func newTestCluster(t *testing.T) *testCluster {
-	return &testCluster{t: t, now: 1000 * second, nodes: map[uint64]*testNode{}, replies: map[uint64]Reply{}, cut: map[uint64]bool{}}
+	return &testCluster{t: t, now: 1000 * second, nodes: map[uint64]*testNode{}, replies: map[uint64]Reply{}, cut: map[uint64]bool{}, missesGrants: map[uint64]bool{}}
 }
 
 func (v *testCluster) currentTime() Time { return Time{Boot: v.now, Wall: v.now} }
@@ -106,6 +107,7 @@ func (v *testCluster) openNode(id uint64) {
 		Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
 		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
 		HoldsForks:  true,
+		Freezes:     true,
 	}}
 	for _, r := range w.vms {
 		inv.Reports = append(inv.Reports, r)
@@ -139,7 +141,8 @@ func (v *testCluster) stepNode(id uint64, in Input) {
 		if m.State != nil {
 			e.Snapshot = encodeMessage(m.State.Encode())
 		}
-		if v.nodes[m.To] != nil && !v.cut[id] && !v.cut[m.To] {
+		isLost := v.cut[id] || v.cut[m.To] || (v.missesGrants[m.To] && e.GetGrant() != nil)
+		if v.nodes[m.To] != nil && !isLost {
 			r, err := Unpack(e)
 			if err != nil {
 				v.t.Fatal(err)
@@ -195,6 +198,13 @@ func (v *testCluster) executeAction(id uint64, a vmm.Action) {
 		r.Exit = &vmm.Exit{Reason: "Exited"}
 	case vmm.Remove:
 		r = vmm.Report{Instance: a.Instance}
+	case vmm.Knock:
+		for _, knock := range a.Knocks {
+			if !v.cut[id] && !v.cut[knock.NodeId] { // a machine answers without its daemon
+				v.stepNode(id, Observed{Heard: []uint64{knock.NodeId}})
+			}
+		}
+		return
 	case vmm.Extend:
 		for _, ms := range a.Unused {
 			delete(w.pages, shim.PageName(shim.Page{Host: a.Host, Lease: uint64(ms) * milli}))
@@ -202,10 +212,6 @@ func (v *testCluster) executeAction(id uint64, a vmm.Action) {
 		for _, l := range a.Leases {
 			p := shim.Page{Host: a.Host, Lease: uint64(l.Length) * milli, Deadline: uint64(l.Deadline)}
 			name := shim.PageName(p)
-			if old, ok := w.pages[name]; ok && uint64(v.now) >= old.Deadline {
-				v.stepNode(id, Observed{Lapsed: a.Host.Epoch})
-				continue
-			}
 			w.pages[name] = p
 		}
 		return
@@ -519,6 +525,7 @@ func TestHostUsesConfiguredServersUntilItHasStoredOnes(t *testing.T) {
 func TestStatusOfServer(t *testing.T) {
 	r := newRig(t).open()
 	want := Status{Identity: r.id, Term: diskTerm, Committed: diskRevision, Applied: diskRevision, Servers: threeVoters()}
+	want.Restart.Ready = true // it has no VMs
 	r.expect(r.node.Status(), want)
 	r.slowDisk = true
 	want.Leader = peerID

@@ -148,6 +148,13 @@ func isOff(r *rig)     { r.host.Host.Off = true }
 func isLost(r *rig)    { r.host.Lost = true }
 func isNew(r *rig)     { r.host.Host = &logv1.HostState{} }
 
+// awaitsFence gives the host a VM whose deletion only a fence can complete.
+func awaitsFence(r *rig) {
+	vm := r.addVM("deleted", 130)
+	vm.Deleting = true
+	vm.Placement.Lease = logv1.LeaseClass_LEASE_CLASS_SHORT
+}
+
 func hasLease(class logv1.LeaseClass, ms uint32) func(*rig) {
 	return func(r *rig) {
 		p := r.addVM("leased", 140).Placement
@@ -205,8 +212,11 @@ func (r *rig) restart() *rig {
 // follow starts a follower of peer.
 func (r *rig) follow() *rig { return r.open().hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}) }
 
-// lead starts a leader that has committed its first entry.
-func (r *rig) lead() *rig { return r.open().campaign().commit() }
+// lead starts a leader that has won an ordinary election, and has committed its first entry.
+func (r *rig) lead() *rig {
+	r.open().node.server.leadership.observe(r.now)
+	return r.campaign().commit()
+}
 
 func (r *rig) campaign() *rig {
 	r.must(r.node.server.raft.Campaign())

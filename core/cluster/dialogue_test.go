@@ -94,6 +94,7 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 		f := defaultFacts()
 		f.Capacity = &logv1.Resources{Vcpus: uint32(numberArg(td, "vcpus", 4)), MemoryMib: numberArg(td, "memory", 4096), DiskMib: 10000}
 		f.Labels = parseLabels(stringArg(td, "labels", ""))
+		f.Freezes = stringArg(td, "freezes", "") != ""
 		n := s.NodeByName(name)
 		s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: stringArg(td, "boot", "b"), Epoch: n.Host.Epoch, Facts: f})
 	case "create":

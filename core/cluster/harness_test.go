@@ -140,9 +140,18 @@ func emptyScene(t testingT) *scene {
 	return &scene{State: New(), t: t, term: 1, wall: 1_700_000_000e9 + 5, nodeIDs: map[string]uint64{}}
 }
 
+// cautiousSettings has the lease that a host gets whether or not it can freeze.
+func cautiousSettings() *logv1.Settings {
+	settings, err := record.CompleteSettings(&logv1.Settings{LeaseMs: record.CautiousLeaseMs})
+	if err != nil {
+		panic(err)
+	}
+	return settings
+}
+
 // sceneSettings lets each volume reserve its whole size, so that tests can use round numbers.
 func sceneSettings() *logv1.Settings {
-	return edited(record.DefaultSettings(), fields{"VcpuOvercommitMilli": 4000, "DiskOvercommitMilli": 1000})
+	return edited(cautiousSettings(), fields{"VcpuOvercommitMilli": 4000, "DiskOvercommitMilli": 1000})
 }
 
 // addHost adds and boots a host with 8 vCPUs, 8192 MiB of memory, 50000 MiB of disk, QEMU and Nix.

@@ -55,7 +55,7 @@ func TestOnlyRebootTightensLeaseWithoutReport(t *testing.T) {
 		facts := s.NodeByName("ant").Host.Facts
 		s.apply(edited(s.bootOf("ant", boot), fields{"Facts": nil}))
 		s.wantNode("ant", fields{"Host.Facts": facts, "Host.Epoch": 3})
-		s.wantVM("web", fields{"Placement.Lease": lease, "Placement.LeaseMs": s.leaseMsXX(s.VM("web"), lease)})
+		s.wantVM("web", fields{"Placement.Lease": lease, "Placement.LeaseMs": s.leaseMs(s.VM("web"), s.node("ant"), lease)})
 	}
 }
 

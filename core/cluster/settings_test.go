@@ -17,8 +17,8 @@ func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 		"long lease is 25h, and must be 10s to 24h":                {LongLeaseMs: 25 * 3_600_000},
 		"overcommit is 0.5, and must be 1 to 100":                  {VcpuOvercommitMilli: 500},
 		"clock drift is 60%, and must be 0.1% to 20%":              {DriftPpm: 600_000},
-		"the lease (7.5s) must be at least three times":            {LeaseMs: 7_500},
-		"the long lease (14s) must be longer than the lease (15s)": {LongLeaseMs: 14_000},
+		"the lease (7.5s) must be at least three times":            {LeaseMs: 7_500, RenewMs: 3_000},
+		"the long lease (14s) must be longer than the lease (15s)": {LongLeaseMs: 14_000, LeaseMs: 15_000},
 	} {
 		if _, err := record.CompleteSettings(given); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", want, err)
@@ -38,11 +38,11 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		low, usual, high uint32
 		words            string
 	}{
-		"RenewMs":             {100, 3000, 60_000, "100ms to 1m"},
-		"LeaseMs":             {1000, 15_000, 3_600_000, "1s to 1h"},
+		"RenewMs":             {100, 800, 60_000, "100ms to 1m"},
+		"LeaseMs":             {1000, 4000, 3_600_000, "1s to 1h"},
 		"LongLeaseMs":         {10_000, 3_600_000, 86_400_000, "10s to 24h"},
 		"MaxVmLeaseMs":        {1000, 3_600_000, 3_600_000, "1s to 1h"},
-		"KillMs":              {5000, 5000, 60_000, "5s to 1m"},
+		"KillMs":              {1000, 1000, 60_000, "1s to 1m"},
 		"DriftPpm":            {1000, 100_000, 200_000, "0.1% to 20%"},
 		"VcpuOvercommitMilli": {1000, 16_000, 100_000, "1 to 100"},
 		"DiskOvercommitMilli": {1000, 10_000, 100_000, "1 to 100"},

@@ -1,0 +1,124 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// wantFenceAwaited asks for a host that has been silent since the last entry, and checks that the state stays as it is.
+func (s *scene) wantFenceAwaited(host string, after int64, want bool) {
+	s.t.Helper()
+	before := s.Hash()
+	got := s.IsFenceAwaited(s.node(host), s.Meta().LoggedTime+uint64(after), after)
+	if got != want {
+		s.t.Fatalf("after %d ns, the fence of %s is awaited: %v, want %v", after, host, got, want)
+	}
+	if s.Hash() != before {
+		s.t.Fatal("the trial has changed the state")
+	}
+}
+
+func TestFenceIsAwaitedOnlyIfItGetsSomethingDone(t *testing.T) {
+	stop := func(s *scene) { s.accept(&logv1.PowerOp{Name: "web"}) }
+	cases := map[string]struct {
+		spec   *blixardv1.VMSpec
+		before func(*scene) // the silence of the host
+		want   bool
+	}{
+		"the VM can start elsewhere": {spec: statelessSpec(), want: true},
+		"no other host fits":         {spec: statelessSpec(onlyOn("ant"))},
+		"the other host is silent":   {spec: statelessSpec(), before: func(s *scene) { s.suspect("bee", true) }},
+		"the VM waits for its host":  {spec: statefulSpec()},
+		"a user waits for the stop":  {spec: statelessSpec(onlyOn("ant")), before: stop, want: true},
+		"the VM has stopped": {spec: statelessSpec(), before: func(s *scene) {
+			stop(s)
+			s.observe("web", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+		}},
+		"a user waits for the deletion": {spec: statefulSpec(), want: true, before: func(s *scene) {
+			s.accept(&logv1.DeleteVMOp{Name: "web"})
+		}},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			s := webScene(t, c.spec)
+			if c.before != nil {
+				c.before(s)
+			}
+			s.suspect("ant", true)
+			s.wantFenceAwaited("ant", 0, c.want)
+		})
+	}
+}
+
+func TestReturnedHostCountsAfterTheGrace(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.suspect("ant", true)
+	s.suspect("bee", true)
+	s.suspect("bee", false)
+	s.wantFenceAwaited("ant", ReturnGrace-1, false)
+	s.wantFenceAwaited("ant", ReturnGrace, true)
+}
+
+func TestHostIsSparedAfterEachOutage(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	for range 2 {
+		s.apply(&logv1.SuspectOp{NodeId: s.id("ant"), Epoch: s.node("ant").Host.Epoch, Suspect: true, AfterOutage: true})
+		s.wantFenceAwaited("ant", ReturnGrace-1, false)
+		s.wantFenceAwaited("ant", ReturnGrace, true)
+	}
+}
+
+func TestVMWithCopiesAwaitsFenceOnlyWithMirrorThatResponds(t *testing.T) {
+	s := copiesScene(t)
+	s.suspect("ant", true)
+	s.wantFenceAwaited("ant", 0, true)
+	s.suspect("bee", true)
+	s.wantFenceAwaited("ant", 0, false)
+}
+
+func TestAbsentMirrorAwaitsFenceWhenItIsToBeReplaced(t *testing.T) {
+	s := copiesScene(t)
+	absence := int64(s.Settings().CopyAbsenceMs) * record.Millisecond
+	s.suspect("bee", true)
+	s.runHosts()
+	s.wantFenceAwaited("bee", absence/2, false)
+	s.wantFenceAwaited("bee", absence, true)
+
+	s.suspect("cat", true)
+	s.suspect("dog", true)
+	s.wantFenceAwaited("bee", absence, false)
+}
+
+func TestAbsentWriterOfStoppedVMAwaitsFenceWhenItIsToBeReplaced(t *testing.T) {
+	s := copiesScene(t)
+	absence := int64(s.Settings().CopyAbsenceMs) * record.Millisecond
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+	s.suspect("ant", true)
+	s.wantFenceAwaited("ant", absence/2, false)
+	s.wantFenceAwaited("ant", absence, true)
+}
+
+func TestWindowOfCompleteShutdownIgnoresLeasesOfVMs(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.changeFacts("ant", fields{"Restarting": true})
+	wantEqual(t, s.WindowOf(s.node("ant"), false), record.FenceWindow(s.Settings(), record.RestartLeaseMs))
+
+	s.editNode("ant", fields{"Host.Shutdown": &logv1.Shutdown{Index: 1, Complete: true}})
+	wantEqual(t, s.WindowOf(s.node("ant"), false), s.LeastWindow(false))
+}
+
+func TestLargeClusterGetsTheCautiousLease(t *testing.T) {
+	s := newScene(t, "ant")
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LeaseMs: record.DefaultLeaseMs, RenewMs: 800}})
+	s.hostCount = record.MaxHostsOfDefaultLease
+	s.lastTx().slowRenewalsIfLarge()
+	wantEqual(t, s.Settings().LeaseMs, record.DefaultLeaseMs)
+
+	s.Apply(s.index+1, s.Meta().AppliedTerm, commandOf(&logv1.AddNodeOp{Name: "last", Address: "last:1", Host: true, Level: Level}))
+	wantEqual(t, s.Settings().LeaseMs, record.CautiousLeaseMs)
+	wantEqual(t, s.Settings().RenewMs, 3_000)
+}

@@ -1,0 +1,215 @@
+package core
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// failoverSite is a cluster with three servers that take no VMs, and three hosts. The VM web runs on one of those.
+type failoverSite struct {
+	*testCluster
+	servers []uint64
+	home    uint64   // the host of web
+	others  []uint64 // the other hosts
+}
+
+func newFailoverSite(t *testing.T) *failoverSite {
+	s := &failoverSite{testCluster: newThreeNodes(t)}
+	s.servers = s.nodeIDs()
+	for _, id := range s.servers {
+		s.doCommand(1, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: s.nodes[id].node.id.Name, Cordoned: true}}})
+	}
+
+	var hosts []uint64
+	for i := range 3 {
+		name := fmt.Sprint("h", i)
+		op := &logv1.AddNodeOp{Name: name, Address: name, Host: true, Level: 1}
+		id := s.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}}).GetNode().Id
+		batch, err := Join(Identity{ClusterID: "c", Generation: 1, ID: id, Name: name, Address: name, Host: true}, s.nodes[1].node.Status().Servers)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.addNode(id, batch)
+		hosts = append(hosts, id)
+	}
+	s.runFor(2 * second)
+
+	s.home = s.createVM(1, "web").Placement.NodeId
+	for _, id := range hosts {
+		if id != s.home {
+			s.others = append(s.others, id)
+		}
+	}
+	s.runFor(2 * second)
+	return s
+}
+
+func (s *failoverSite) setCut(isCut bool, ids ...uint64) {
+	for _, id := range ids {
+		s.cut[id] = isCut
+	}
+}
+
+// leaderID returns a leader that is not cut off.
+func (s *failoverSite) leaderID() uint64 {
+	s.t.Helper()
+	for _, id := range s.servers {
+		if !s.cut[id] && s.nodes[id].node.Leads() != 0 {
+			return id
+		}
+	}
+	s.t.Fatal("there is no leader")
+	return 0
+}
+
+func (s *failoverSite) state() *cluster.State { return s.nodes[s.leaderID()].node.State() }
+
+// wantHomeUnfencedFor lets time pass, after which web must still be placed on its host, in the first epoch.
+func (s *failoverSite) wantHomeUnfencedFor(d int64) {
+	s.t.Helper()
+	s.runFor(d)
+	if home := s.state().Node(s.home); !hasActiveEpoch(home) || home.Host.Epoch != 1 {
+		s.t.Fatalf("the host was fenced: %v", home)
+	}
+}
+
+func (s *failoverSite) wantFailoverWithin(d int64) {
+	s.t.Helper()
+	s.runFor(d)
+	if at := s.state().VM("web").GetPlacement().GetNodeId(); at == s.home || at == 0 {
+		s.state().Events(0, func(e *logv1.Event) bool {
+			s.t.Logf("%.1f s: %s %s", float64(e.LoggedTime)/second, e.Type, e.Node)
+			return true
+		})
+		s.t.Fatalf("the VM has no new host: %v", s.state().VM("web"))
+	}
+}
+
+func (s *failoverSite) wantLeaseAtHome() {
+	s.t.Helper()
+	if status := s.nodes[s.home].node.Status(); !status.Granted || status.Epoch != 1 {
+		s.t.Fatalf("the host has no lease of its first epoch: %+v", status)
+	}
+}
+
+func TestFailoverFollowsTheWindow(t *testing.T) {
+	s := newFailoverSite(t)
+	s.setCut(true, s.home)
+	s.wantHomeUnfencedFor(5 * second)
+	s.wantFailoverWithin(1200 * milli)
+}
+
+func TestOrdinaryElectionDelaysFailoverOnlyByItself(t *testing.T) {
+	s := newFailoverSite(t)
+	s.setCut(true, s.home, s.leaderID())
+	s.wantHomeUnfencedFor(6 * second)
+	s.wantFailoverWithin(5 * second)
+}
+
+func TestHostIsNotFencedWhileItsVMCanStartNowhereElse(t *testing.T) {
+	s := newFailoverSite(t)
+	s.setCut(true, s.home, s.others[0], s.others[1])
+	s.wantHomeUnfencedFor(120 * second)
+
+	s.setCut(false, s.home)
+	s.runFor(second)
+	s.wantLeaseAtHome()
+}
+
+func TestLeaderWaitsForTheOthersWhenOneHostReturns(t *testing.T) {
+	s := newFailoverSite(t)
+	s.setCut(true, s.home, s.others[0], s.others[1])
+	s.runFor(60 * second)
+
+	s.setCut(false, s.others...)
+	s.wantHomeUnfencedFor(29 * second)
+	s.wantFailoverWithin(4 * second)
+}
+
+func TestEarlierReturnOfAnotherHostDelaysNoFailover(t *testing.T) {
+	s := newFailoverSite(t)
+	s.setCut(true, s.others...)
+	s.runFor(10 * second)
+	s.setCut(false, s.others...)
+	s.runFor(2 * second)
+
+	s.setCut(true, s.home)
+	s.wantFailoverWithin(6200 * milli)
+}
+
+func TestLeaderWaitsForHostsWhenTheQuorumReturns(t *testing.T) {
+	s := newFailoverSite(t)
+	s.setCut(true, s.nodeIDs()...)
+	s.runFor(60 * second)
+
+	s.setCut(false, s.servers...)
+	s.setCut(false, s.others...)
+	s.wantHomeUnfencedFor(10 * second)
+
+	// The wait is in the state, so it outlasts its leader. The logged time loses the 8 s since the last entry.
+	s.setCut(true, s.leaderID())
+	s.wantHomeUnfencedFor(20 * second)
+	s.wantFailoverWithin(16 * second)
+}
+
+func TestLeaderWaitsLongerWhileTheMachineAnswers(t *testing.T) {
+	s := newFailoverSite(t)
+	s.nodes[s.home].node = nil
+	s.wantHomeUnfencedFor(22 * second)
+	s.wantFailoverWithin(2500 * milli)
+}
+
+func TestLongerWaitEndsWhenTheMachineFallsSilent(t *testing.T) {
+	s := newFailoverSite(t)
+	s.nodes[s.home].node = nil
+	s.wantHomeUnfencedFor(10 * second)
+	s.setCut(true, s.home)
+	s.wantFailoverWithin(3 * second)
+}
+
+func TestHostThatGetsNoGrantsIsFencedInTheEnd(t *testing.T) {
+	s := newFailoverSite(t)
+	s.missesGrants[s.home] = true
+	s.wantHomeUnfencedFor(25 * second)
+	s.wantFailoverWithin(12 * second)
+}
+
+func TestPlannedRestartTakesLongerLeaseAndReturnsIt(t *testing.T) {
+	s := newFailoverSite(t)
+	wantLease := func(ms uint32) {
+		t.Helper()
+		web := s.state().VM("web")
+		if instance := s.nodes[s.home].vms[web.Uid]; web.Placement.LeaseMs != ms || instance.LeaseMs != ms {
+			t.Fatalf("the state has %d ms, and the instance %d ms; want %d", web.Placement.LeaseMs, instance.LeaseMs, ms)
+		}
+	}
+
+	s.stepNode(s.home, Restart{})
+	for !s.nodes[s.home].node.Status().Restart.Ready {
+		s.runFor(100 * milli)
+	}
+	wantLease(record.RestartLeaseMs)
+
+	s.nodes[s.home].node = nil
+	s.wantHomeUnfencedFor(28 * second)
+	s.openNode(s.home)
+	s.runFor(3 * second)
+	wantLease(record.DefaultLeaseMs)
+}
+
+func TestRestartWithoutQuorumWaitsOnlyBriefly(t *testing.T) {
+	s := newFailoverSite(t)
+	s.setCut(true, s.home)
+	s.stepNode(s.home, Restart{})
+	if s.nodes[s.home].node.Status().Restart.Ready {
+		t.Fatal("the host has not waited for its longer lease")
+	}
+	s.runFor(record.DefaultLeaseMs * milli)
+	if !s.nodes[s.home].node.Status().Restart.Ready {
+		t.Fatal("the host still waits, although its lease has ended")
+	}
+}

@@ -1,0 +1,64 @@
+package vmm
+
+import (
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+func (r *rig) suspendGuest() { r.report.Suspension.Since = uint64(r.now) }
+
+func (r *rig) continueGuest() {
+	length := uint64(r.now) - r.report.Suspension.Since
+	r.report.Suspension = shim.Suspension{Count: 1, Last: length, Longest: length, Total: length}
+}
+
+func TestSuspendedGuestIsNotProbedAndItsLastProbeIsIgnored(t *testing.T) {
+	r := probedRig(t)
+	r.suspendGuest()
+	r.wantOrders()
+	r.finishOrder(Probe, "no answer")
+	r.wantNoOrdersFor(3 * probeLost)
+	r.wantHealth(undecided, "")
+
+	r.continueGuest()
+	r.wantOrders(Probe)
+	wantEqual(t, r.Observation().Suspensions.LastMs, 3*probeLost/milli)
+}
+
+func TestSuspensionDoesNotCountAsTimeToBoot(t *testing.T) {
+	r := adoptedRig(t)
+	r.report.Ready = false
+	r.wantNoOrdersFor(bootTimeout - second)
+	r.suspendGuest()
+	r.wantNoOrdersFor(2 * bootTimeout)
+
+	r.continueGuest()
+	r.wantOrdersAfter(second, Kill)
+}
+
+func TestInstanceSuspendedInEarlierEpochIsKilledAndStartedAgain(t *testing.T) {
+	r := runningRig(t)
+	r.Want.Spec.RestartPolicy = restartNever
+	r.suspendGuest()
+	r.wantOrders()
+
+	r.host.Epoch++
+	r.wantOrders(Kill)
+	r.wantStatus(logv1.Phase_PHASE_PENDING, vocab.Lapsed, "could not continue")
+
+	r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Killed})
+	r.wantOrders(Start)
+	r.wantFailures(0)
+}
+
+func TestStoppingInstanceGetsLongerLease(t *testing.T) {
+	r := runningRig(t)
+	r.stopVM()
+	r.wantOrders(Stop)
+
+	r.assignLease(longLease)
+	r.wantOrders(Rebind)
+}

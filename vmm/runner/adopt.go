@@ -168,6 +168,7 @@ func (v *vm) adoptShim() bool {
 		v.rec.Instance = state.Shim.Instance
 		if state.Fate == shimclient.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
 			v.rec.reconcileLease(*state.Shim)
+			v.suspension.update(state.Shim.Suspension)
 		}
 	}
 	return true

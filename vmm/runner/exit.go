@@ -64,7 +64,7 @@ func (v *vm) readExit() *vmm.Exit {
 		}
 	}
 	hadLease := state.Shim != nil && state.Shim.Page != ""
-	if hadLease && isPageExpired(state.Shim.Page) {
+	if hadLease && v.hasLapsed(*state.Shim) {
 		return &vmm.Exit{
 			Code:    killedExitCode,
 			Reason:  vocab.Lapsed,
@@ -127,6 +127,9 @@ func translateExit(exit shim.Exit, session driver.Session, wasReady bool) *vmm.E
 			Reason:  vocab.Crashed,
 			Message: fmt.Sprintf("the VM's process was ended by signal %d (%v), which Blixard did not send", signal, signal),
 		}
+
+	case shim.ReasonSuspended:
+		return &vmm.Exit{Code: killedExitCode, Reason: vocab.Lapsed, Message: "the lease of its host expired, and the VM was killed while it was suspended"}
 
 	case shim.ReasonLapsed:
 		return &vmm.Exit{Code: 1, Reason: vocab.Lapsed, Message: "the lease of its host had expired before it was started"}

@@ -502,6 +502,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	a := scriptVM("1-1", `while :; do sleep 0.05; done`)
 	a.Lease = logv1.LeaseClass_LEASE_CLASS_SHORT
 	a.LeaseMs = 1500
+	a.Spec.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
 	i := newInstance("1-1", 1)
 	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Fatal("started without a page")
@@ -546,8 +547,6 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	if left := time.Until(deadline); left > 0 {
 		t.Fatalf("the VM has ended %v before its extended lease", left)
 	}
-	b.extendLease(1501, time.Minute)
-	b.awaitObserved("word that the epoch is over", func(o vmm.Observed) bool { return o.Lapsed == 3 })
 	a.LeaseMs = 1501
 	i.Attempt = 3
 	if err := b.doVerb(vmm.Start, i, a); err == nil {

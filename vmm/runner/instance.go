@@ -34,6 +34,7 @@ func (v *vm) watchInstance() {
 	v.unwatch = cancel
 	v.bootWatcher = v.watchBoot(ctx)
 	v.watchExit(ctx)
+	v.watchSuspension(ctx)
 }
 
 // openSession connects to the hypervisor, whose states then arrive at onGuestState.

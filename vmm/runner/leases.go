@@ -57,21 +57,14 @@ func (l *leases) listPages() ([]shim.Page, error) {
 	return pages, nil
 }
 
-// extendAll raises the deadlines, and reports whether a page had already expired. The core may have
-// missed that, for example while the daemon was down.
-func (l *leases) extendAll(host shim.Host, grants []vmm.Lease) bool {
-	hasLapsed := false
+// extendAll raises the deadlines.
+func (l *leases) extendAll(host shim.Host, grants []vmm.Lease) {
 	for _, grant := range grants {
 		path := l.pagePath(host, grant.Length)
-		err := l.extendOne(path, host, grant)
-		if errors.Is(err, lease.ErrLapsed) {
-			hasLapsed = true
-			l.log.Debug("not extending an expired lease", "page", path)
-		} else if err != nil {
-			l.log.Error("failed to extend a lease: its VMs will end", "page", path, "err", err)
+		if err := l.extendOne(path, host, grant); err != nil {
+			l.log.Error("failed to extend a lease: its VMs will be suspended or killed", "page", path, "err", err)
 		}
 	}
-	return hasLapsed
 }
 
 // extendOne raises the deadline of one page, which is created if necessary.
@@ -88,7 +81,8 @@ func (l *leases) extendOne(path string, host shim.Host, grant vmm.Lease) error {
 		}
 		l.pages[path] = page
 	}
-	return l.pages[path].Extend(deadline)
+	l.pages[path].Extend(deadline)
+	return nil
 }
 
 // deletePages deletes the pages of an epoch with the given lengths.
@@ -112,13 +106,11 @@ func (l *leases) close() {
 }
 
 // isPageExpired reports whether the page's deadline has passed.
-func isPageExpired(path string) bool {
+func readPage(path string) (shim.Page, error) {
 	mapped, err := lease.Watch(path)
 	if err != nil {
-		return false
+		return shim.Page{}, err
 	}
 	defer mapped.Close()
-
-	page, err := mapped.Load()
-	return err == nil && lease.Now() >= page.Deadline
+	return mapped.Load()
 }

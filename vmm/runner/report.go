@@ -38,6 +38,7 @@ func (v *vm) buildReport() vmm.Report {
 	}
 
 	report.Liveness = vmm.Alive
+	report.Suspension = v.suspension.current()
 	v.describeGuest(&report)
 	v.rec.describeLease(&report)
 	return report

@@ -174,6 +174,7 @@ func (v *vm) beginInstance(rec *record) {
 	v.rec = rec
 	v.recordLost = false
 	v.killed = false
+	v.suspension.reset()
 	v.incoming = vmm.Opening
 	v.outgoing = vmm.Outgoing{}
 }
@@ -373,6 +374,7 @@ func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start,
 		Steps:        command.Steps,
 		Inherit:      command.Inherit,
 		Cgroup:       cgroup,
+		Suspends:     v.h.suspends(action.Assignment.GetSpec()),
 		Locks:        v.dirsToLock(),
 	}, nil
 }

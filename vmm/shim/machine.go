@@ -77,7 +77,8 @@ const (
 )
 
 // Output is an effect. The caller performs all outputs in order, before the next Input. At most one
-// delayed Read is pending: a later Read with At replaces it.
+// delayed Read is pending: a later Read with At replaces it. Fork and Sweep may take longer than a lease, so the
+// caller only begins them, and continues to read the page.
 type Output struct {
 	Kind     OutputKind `json:"kind"`
 	Path     string     `json:"path,omitempty"`
@@ -166,11 +167,17 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 		if in.Kind == Forked {
 			return m.handleForked(now, in)
 		}
+		if in.Kind == Paged || in.Kind == Armed {
+			return m.followPage(now, in)
+		}
 	case Running, Freezing, Suspended:
 		return m.stepRunning(now, in)
 	case Sweeping:
 		if in.Kind == Swept {
 			return m.handleSwept(now, in)
+		}
+		if in.Kind == Paged || in.Kind == Armed {
+			return m.followPage(now, in)
 		}
 	}
 

@@ -78,7 +78,7 @@ func FuzzPage(f *testing.F) {
 }
 
 func TestPageKeepsLongestHostID(t *testing.T) {
-	p := Page{Host{strings.Repeat("h", 63), 1<<63 + 1, testBoot, 1<<63 + 2}, 1<<63 + 3, 1<<63 + 4}
+	p := Page{Host{strings.Repeat("h", 63), 1<<63 + 1, testBoot, 1<<63 + 2}, 1<<63 + 3, 1<<63 + 4, 1<<63 + 5}
 	b, err := EncodePage(p)
 	wantEqual(t, err, nil)
 	got, err := DecodePage(b)

@@ -23,7 +23,7 @@ var goodStart = []struct {
 	{Loading, Input{Kind: Loaded, Start: testStart("/a"), Boot: testBoot}, []Output{{Kind: Read, Path: "/a"}}},
 	{Reading, pageInput("/a", testHost, deadline), []Output{{Kind: Arm, Deadline: deadline}}},
 	{Arming, Input{Kind: Armed, Deadline: deadline}, []Output{{Kind: Read, Path: "/a"}}},
-	{Checking, pageInput("/a", testHost, deadline+second), []Output{{Kind: Fork}}},
+	{Checking, pageInput("/a", testHost, deadline+second), []Output{{Kind: Fork}, pollOutput("/a")}},
 	{Forking, Input{Kind: Forked, PID: 42}, []Output{{Kind: Publish}, pollOutput("/a")}},
 }
 

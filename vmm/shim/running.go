@@ -9,6 +9,8 @@ const sigkill = 9
 const (
 	pollMost  = 1_000_000_000
 	pollLeast = 50_000_000
+	// pollOverdue applies if a VM should already be frozen.
+	pollOverdue = 10_000_000
 )
 
 // scheduleRead schedules the next read of the page. Reads become more frequent near the deadline, so that a
@@ -26,10 +28,25 @@ func (m *Machine) scheduleRead(now uint64) []Output {
 	at := now + wait
 
 	// The last read decides whether the VM is frozen, so it must be on time.
-	if freezeAt := m.freezeAt(m.Deadline); m.Suspends && now < freezeAt {
-		at = min(at, freezeAt)
+	if m.Suspends {
+		at = min(at, m.freezeAt(m.Deadline))
+	}
+	if at <= now {
+		at = now + pollOverdue
 	}
 	return []Output{{Kind: Read, Path: m.Path, At: at}}
+}
+
+// followPage moves the timer during a Fork or a Sweep. On a busy host, the timer would otherwise kill each start, or
+// a shim that has yet to record its exit.
+func (m *Machine) followPage(now uint64, in Input) []Output {
+	if m.Deadline == 0 {
+		return nil
+	}
+	if in.Kind == Armed {
+		return m.handleRearmed(now, in)
+	}
+	return m.handlePage(now, in)
 }
 
 // stepRunning handles an input in the phases Running, Freezing and Suspended. Step has checked that now < D.
@@ -54,17 +71,34 @@ func (m *Machine) stepRunning(now uint64, in Input) []Output {
 	case Thawed:
 		return m.handleThawed(in)
 	case Exited:
-		m.Phase = Sweeping
-		m.Change = nil
-		return []Output{{Kind: Sweep}}
+		return m.handleExited(now)
 	case Stopped:
-		m.Asked = in.Signal
-		m.Terminated = true
-		return []Output{{Kind: Signal, Signal: in.Signal}}
+		return m.handleStopped(in)
 	case Asked:
 		return m.handleRequest(now, in)
 	}
 	return nil
+}
+
+func (m *Machine) handleExited(now uint64) []Output {
+	m.Phase = Sweeping
+	m.Change = nil
+	if m.Deadline == 0 {
+		return []Output{{Kind: Sweep}}
+	}
+	return append([]Output{{Kind: Sweep}}, m.scheduleRead(now)...)
+}
+
+// handleStopped passes a signal for the shim on to the VM.
+func (m *Machine) handleStopped(in Input) []Output {
+	m.Asked = in.Signal
+	m.Terminated = true
+
+	// A frozen VM handles no signal, so a machine that shuts down would wait for it in vain.
+	if m.Phase == Suspended {
+		m.Asked = sigkill
+	}
+	return []Output{{Kind: Signal, Signal: m.Asked}}
 }
 
 func (m *Machine) handleRequest(now uint64, in Input) []Output {

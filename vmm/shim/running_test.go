@@ -130,10 +130,21 @@ func TestExitIsRecordedAfterSweep(t *testing.T) {
 		r := rigIn(t, Running)
 		r.wantOutputs(c.in, c.out...)
 		wantEqual(t, r.State().Asked, c.exit.Asked)
-		r.wantOutputs(Input{Kind: Exited}, Output{Kind: Sweep})
+		r.wantOutputs(Input{Kind: Exited}, Output{Kind: Sweep}, pollOutput("/a"))
 		r.wantOutputs(requestInput(MsgKill, 9, ""), replyOutput("phase: sweeping"))
 		r.now = startTime + second
 		c.exit.Start = startTime
 		r.wantExit(Input{Kind: Swept, Status: Status{Code: c.exit.Code, Signal: c.exit.Signal}}, c.exit, CodeEnded)
 	}
+}
+
+func TestSlowSweepFollowsPage(t *testing.T) {
+	const extended = deadline + 15*second
+	r := rigIn(t, Running)
+	r.wantOutputs(Input{Kind: Exited}, Output{Kind: Sweep}, pollOutput("/a"))
+	r.wantOutputs(pageInput("/a", testHost, extended), Output{Kind: Arm, Deadline: extended})
+	r.wantOutputs(Input{Kind: Armed, Deadline: extended}, pollOutput("/a"))
+
+	r.now = deadline
+	r.wantExit(Input{Kind: Swept}, Exit{Reason: ReasonExited, Start: startTime}, CodeEnded)
 }

@@ -89,7 +89,7 @@ func (m *Machine) handleSecondPage(now uint64, in Input) []Output {
 	}
 
 	m.Phase = Forking
-	return []Output{{Kind: Fork}}
+	return append([]Output{{Kind: Fork}}, m.scheduleRead(now)...)
 }
 
 func (m *Machine) handleForked(now uint64, in Input) []Output {

@@ -9,7 +9,8 @@ func TestStartIgnoresInputsOfOtherPhases(t *testing.T) {
 	for _, step := range goodStart {
 		r := rigIn(t, step.phase)
 		for _, other := range goodStart {
-			if other.in.Kind != step.in.Kind {
+			isPollOfFork := step.phase == Forking && other.in.Kind == Paged
+			if other.in.Kind != step.in.Kind && !isPollOfFork {
 				r.wantOutputs(other.in)
 			}
 		}
@@ -57,13 +58,23 @@ func TestStartNeedsExactlyItsBootAndEpoch(t *testing.T) {
 	}
 }
 
+func TestSlowForkFollowsPage(t *testing.T) {
+	const extended = deadline + 15*second
+	r := rigIn(t, Forking)
+	r.wantOutputs(pageInput("/a", testHost, extended), Output{Kind: Arm, Deadline: extended})
+	r.wantOutputs(Input{Kind: Armed, Deadline: extended}, pollOutput("/a"))
+
+	r.now = deadline
+	r.wantOutputs(Input{Kind: Forked, PID: 42}, Output{Kind: Publish}, Output{Kind: Read, Path: "/a", At: deadline + pollMost})
+}
+
 func TestStartEndsAtDeadline(t *testing.T) {
 	for _, step := range goodStart[3:6] { // from Reading to Checking
 		early := rigIn(t, step.phase)
 		late := rigIn(t, step.phase)
 		early.now = deadline - 1
 		late.now = deadline
-		early.wantOutputs(step.in, step.out...)
+		wantEqual(t, early.Step(early.now, step.in)[0], step.out[0])
 		late.wantExit(step.in, Exit{Reason: ReasonLapsed, Error: "the "}, CodeLapsed)
 	}
 }

@@ -36,7 +36,8 @@ func (m *Machine) freezeAt(deadline uint64) uint64 {
 
 // freezeIfDue follows a read of the page that has brought no extension.
 func (m *Machine) freezeIfDue(now uint64) []Output {
-	if !m.Suspends || now < m.freezeAt(m.Deadline) {
+	canFreeze := m.Suspends && m.Phase == Running
+	if !canFreeze || now < m.freezeAt(m.Deadline) {
 		return m.scheduleRead(now)
 	}
 

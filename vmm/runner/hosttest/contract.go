@@ -18,7 +18,6 @@ type Contract struct {
 	hasInventory bool                   // since the daemon started
 	orders       map[uint64]vmm.Action  // unanswered, by action id
 	lanes        map[string][]uint64    // ids of the actions that must be answered in order, by VM
-	epochs       map[uint64]bool        // epochs with an Extend action
 	keepLists    []*vmm.KeepList        // ordered since the daemon started
 	volumeLists  map[uint64]bool        // revisions of the Keep actions since the daemon started
 	volumes      *logv1.VolumeInventory // the newest of this daemon
@@ -50,7 +49,6 @@ func (c *Contract) Begins() {
 	c.hasInventory = false
 	c.orders = map[uint64]vmm.Action{}
 	c.lanes = map[string][]uint64{}
-	c.epochs = map[uint64]bool{}
 	c.keepLists = nil
 	c.volumeLists = map[uint64]bool{0: true} // the revision before the first Keep
 	c.volumes = nil
@@ -73,16 +71,13 @@ func (c *Contract) historyOf(uid string) *history {
 func (c *Contract) Ordered(a vmm.Action) {
 	// These actions concern the whole host, and have no Done.
 	switch a.Verb {
-	case vmm.Extend:
-		c.epochs[a.Host.Epoch] = true
-		return
 	case vmm.KeepSnapshots:
 		c.keepLists = append(c.keepLists, a.Keep)
 		return
 	case vmm.Keep:
 		c.volumeLists[a.Revision] = true
 		return
-	case vmm.Prepare:
+	case vmm.Extend, vmm.Prepare, vmm.Knock:
 		return
 	}
 

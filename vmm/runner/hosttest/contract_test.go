@@ -62,7 +62,6 @@ func TestContractReportsEachViolation(t *testing.T) {
 		"revision 0, which is outdated":                     {inventory, vmm.Action{Verb: vmm.Keep, Revision: 4}, volumes(4), volumes(0)},
 		"is absent without an error":                        {inventory, volumes(0, &logv1.VolumeReport{Uid: "v", Absent: true})},
 		"without its volume v":                              {inventory, mount, volumes(0, &logv1.VolumeReport{Uid: "v", Arriving: true}), done(1)},
-		"epoch 3 has lapsed":                                {inventory, vmm.Observed{Lapsed: 3}},
 		"revision 4 are kept":                               {inventory, vmm.Observed{Kept: 4}},
 		"the snapshot s is missing":                         {inventory, vmm.Action{Verb: vmm.KeepSnapshots, Keep: &vmm.KeepList{Revision: 4}}, vmm.Observed{Kept: 4, Missing: []string{"s"}}},
 		"is carried out, and 1-1@1.7#1 is alive":            {inventory, start, done(1), lives, vmm.Action{ID: 2, Verb: vmm.Pause, Instance: two}, done(2)},

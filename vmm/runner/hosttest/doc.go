@@ -26,7 +26,6 @@
 //   - A removed VM is absent until the next build, start or offline move.
 //   - A Start succeeds only after each of its volumes was reported as present and complete.
 //   - A list of volumes has the revision of a Keep, which never falls. An absent volume has an error.
-//   - An epoch lapses only after an Extend for it.
 //   - Kept names an ordered keep list, and Missing is a subset of that list.
 //
 // # Not guaranteed

@@ -14,10 +14,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// ErrLapsed means that the deadline of a page has passed. The page is never extended again, and the
-// host needs a new epoch.
-var ErrLapsed = errors.New("lease has lapsed")
-
 // Page is one mapped lease page.
 type Page struct {
 	path string
@@ -101,37 +97,34 @@ func (p *Page) Load() (shim.Page, error) {
 	var b [shim.PageSize]byte
 	copy(b[:], p.mem)
 	// The copy is not atomic, so a concurrent Extend could leave it with parts of two deadlines.
-	deadline := atomic.LoadUint64(p.deadlineWord())
-	binary.NativeEndian.PutUint64(b[shim.DeadlineAt:], deadline)
+	for _, at := range []int{shim.DeadlineAt, shim.LapseAt} {
+		binary.NativeEndian.PutUint64(b[at:], atomic.LoadUint64(p.wordAt(at)))
+	}
 	return shim.DecodePage(b[:])
 }
 
-// Extend raises the deadline, which is in nanoseconds of [Now], and never lowers it. Once the
-// deadline has passed, Extend always returns ErrLapsed. The page must not come from Watch.
-func (p *Page) Extend(deadline uint64) error {
-	newWord := swapIfBigEndian(deadline)
+// Extend raises the deadline, which is in nanoseconds of [Now], and never lowers it. A deadline that has passed
+// is raised too, and becomes LapsedAt. The page must not come from Watch.
+func (p *Page) Extend(deadline uint64) {
 	for {
-		oldWord := atomic.LoadUint64(p.deadlineWord())
+		oldWord := atomic.LoadUint64(p.wordAt(shim.DeadlineAt))
 		old := swapIfBigEndian(oldWord)
-		if Now() >= old {
-			return ErrLapsed
-		}
 		if deadline <= old {
-			return nil
+			return
 		}
 
-		if !atomic.CompareAndSwapUint64(p.deadlineWord(), oldWord, newWord) {
-			continue // another Extend came first
+		// A reader that finds the new deadline must find the lapse too.
+		p.noteIfLapsed(old)
+		if atomic.CompareAndSwapUint64(p.wordAt(shim.DeadlineAt), oldWord, swapIfBigEndian(deadline)) {
+			p.noteIfLapsed(old) // we may have stalled before the store
+			return
 		}
+	}
+}
 
-		// We may have been stopped between the check and the store. Then the timers have ended the
-		// VMs, and the page must not start others. A VM that started meanwhile is safe: it ends at
-		// deadline, which was granted.
-		if Now() >= old {
-			atomic.CompareAndSwapUint64(p.deadlineWord(), newWord, oldWord)
-			return ErrLapsed
-		}
-		return nil
+func (p *Page) noteIfLapsed(deadline uint64) {
+	if Now() >= deadline {
+		atomic.StoreUint64(p.wordAt(shim.LapseAt), swapIfBigEndian(deadline))
 	}
 }
 
@@ -148,7 +141,7 @@ func (p *Page) Close() error {
 	return nil
 }
 
-func (p *Page) deadlineWord() *uint64 { return (*uint64)(unsafe.Pointer(&p.mem[shim.DeadlineAt])) }
+func (p *Page) wordAt(offset int) *uint64 { return (*uint64)(unsafe.Pointer(&p.mem[offset])) }
 
 // swapIfBigEndian turns the page's little-endian word into the machine's, and back.
 func swapIfBigEndian(v uint64) uint64 {

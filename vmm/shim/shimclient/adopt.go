@@ -55,7 +55,7 @@ func Adopt(dir string) (*Shim, State, error) {
 		}
 
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
-		conn, err := dialShim(ctx, dir)
+		conn, err := dialShim(ctx, dir, nil)
 		cancel()
 		if err == nil {
 			hello := conn.Hello()

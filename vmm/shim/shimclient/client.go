@@ -41,8 +41,9 @@ type RefusedError struct{ Text string }
 
 func (e *RefusedError) Error() string { return "the shim refused: " + e.Text }
 
-// dialShim connects to the shim in dir, and reads its hello.
-func dialShim(ctx context.Context, dir string) (*Shim, error) {
+// dialShim connects to the shim in dir, and reads its hello. onState may be nil, and gets the state in the hello and in
+// each announcement, in order.
+func dialShim(ctx context.Context, dir string, onState func(shim.State)) (*Shim, error) {
 	path, err := vmdir.SocketPath(dir)
 	if err != nil {
 		return nil, err
@@ -82,7 +83,10 @@ func dialShim(ctx context.Context, dir string) (*Shim, error) {
 
 	s := newShim(dir, conn, version)
 	s.hello = *hello.State
-	go s.readLoop(in)
+	if onState != nil {
+		onState(s.hello)
+	}
+	go s.readLoop(in, onState)
 	return s, nil
 }
 
@@ -129,7 +133,7 @@ func readMessage(in *bufio.Reader) (shim.Message, error) {
 }
 
 // readLoop passes replies to the waiting calls, until the connection ends.
-func (s *Shim) readLoop(in *bufio.Reader) {
+func (s *Shim) readLoop(in *bufio.Reader, onState func(shim.State)) {
 	defer close(s.gone)
 	defer s.conn.Close()
 
@@ -143,6 +147,10 @@ func (s *Shim) readLoop(in *bufio.Reader) {
 			s.exit = message.Exit
 		case shim.MsgReply:
 			s.deliverReply(message)
+		case shim.MsgState:
+			if onState != nil && message.State != nil {
+				onState(*message.State)
+			}
 		}
 	}
 }
@@ -271,6 +279,26 @@ func (s *Shim) Wait(ctx context.Context) (shim.Exit, error) {
 		return shim.Exit{}, ErrVanished
 	}
 	return *state.Exit, nil
+}
+
+// Watch calls onState with the state of the shim in dir, and again after each freeze and thaw. It returns when ctx
+// ends, or the VM has. Watch has a connection of its own, which it restores if necessary.
+func Watch(ctx context.Context, dir string, onState func(shim.State)) {
+	const redialInterval = 200 * time.Millisecond
+
+	for !Dead(dir) {
+		if s, err := dialShim(ctx, dir, onState); err == nil {
+			stopClosing := context.AfterFunc(ctx, func() { _ = s.Close() }) // nothing was written
+			<-s.gone
+			stopClosing()
+		}
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(redialInterval):
+		}
+	}
 }
 
 // awaitDead polls until all processes of the VM in dir have ended.

@@ -65,9 +65,7 @@ func TestStoppedShimEndsVM(t *testing.T) {
 	st := h.status(s)
 	unix.Kill(st.Shim.PID, unix.SIGSTOP)
 	// The shim is stopped and can't read the extension, so the old deadline applies.
-	if err := p.Extend(lease.Now() + uint64(time.Hour)); err != nil {
-		t.Fatal(err)
-	}
+	p.Extend(lease.Now() + uint64(time.Hour))
 	time.Sleep(100 * time.Millisecond)
 	h.lives(st.VM)
 	h.dies(s.Dir(), 5*time.Second+slack)
@@ -85,49 +83,29 @@ func TestExtendedVMLivesOn(t *testing.T) {
 	s := h.spawn(start)
 	st := h.status(s)
 	old := until(p, 0)
-	if err := p.Extend(lease.Now() + uint64(12*time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	p.Extend(lease.Now() + uint64(12*time.Second))
 	time.Sleep(old + 500*time.Millisecond)
 	h.lives(st.VM)
 	if now := h.status(s); now.Deadline <= st.Deadline {
 		t.Errorf("armed at %d, was %d", now.Deadline, st.Deadline)
 	}
 	// A smaller deadline changes nothing.
-	if err := p.Extend(1); err != nil {
-		t.Error(err)
-	}
+	p.Extend(1)
 	h.dies(s.Dir(), until(p, slack))
 }
 
-func TestLapsedIsForEver(t *testing.T) {
+func TestExtendRecordsLapse(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	p := h.page(1, 700*time.Millisecond)
-	start := h.program("sleep", "300")
-	start.Page = p.Path()
-	s, err := Spawn(h.ctx(), h.nextDir(), start)
-	if err != nil && !errors.Is(err, ErrLapsed) { // a slow machine
-		t.Logf("spawn: %v", err)
-	}
-	time.Sleep(until(p, 0))
-	if err := p.Extend(lease.Now() + uint64(time.Hour)); !errors.Is(err, ErrLapsed) {
-		t.Fatalf("extend: %v", err)
-	}
-	h.dies(h.dir(0), slack)
-	// Overwriting the deadline does not bring the VM back.
-	f, err := os.OpenFile(p.Path(), os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.WriteAt([]byte{0, 0, 0, 0, 0, 0, 0, 1}, shim.DeadlineAt)
-	f.Close()
-	time.Sleep(500 * time.Millisecond)
-	if !Dead(h.dir(0)) {
-		t.Error("revived")
-	}
-	if s != nil {
-		s.Close()
+	p := h.page(1, time.Nanosecond)
+	lapsed, _ := p.Load()
+
+	for _, length := range []time.Duration{time.Hour, 2 * time.Hour} {
+		deadline := lease.Now() + uint64(length)
+		p.Extend(deadline)
+		if page, _ := p.Load(); page.Deadline != deadline || page.LapsedAt != lapsed.Deadline {
+			t.Errorf("the page is %+v, want the deadline %d and a lapse at %d", page, deadline, lapsed.Deadline)
+		}
 	}
 }
 
@@ -279,9 +257,7 @@ func TestPageOutlivesDaemons(t *testing.T) {
 		t.Errorf("%+v, was %+v", now, before)
 	}
 	more := before.Deadline + 1
-	if err := again.Extend(more); err != nil {
-		t.Fatal(err)
-	}
+	again.Extend(more)
 	if now, _ := p.Load(); now.Deadline != more {
 		t.Error("the first mapping does not see it")
 	}

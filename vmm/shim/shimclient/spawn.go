@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -24,7 +23,7 @@ import (
 var (
 	ErrLocked = vmdir.ErrLocked // a process of a VM still uses the directory
 	ErrPage   = shim.ErrPage    // missing, corrupt, or another host's
-	ErrLapsed = lease.ErrLapsed // before the VM was started
+	ErrLapsed = errors.New("the lease has ended before the VM was started")
 	ErrStart  = shim.ErrStart
 	ErrExec   = errors.New("the VM could not be executed")
 )
@@ -115,7 +114,7 @@ func (s Spawner) Command(ctx context.Context, argv []string) (*exec.Cmd, error) 
 // connection.
 func connectStarted(ctx context.Context, dir string) (*Shim, error) {
 	for {
-		s, err := dialShim(ctx, dir)
+		s, err := dialShim(ctx, dir, nil)
 		if err == nil || errors.Is(err, errProtocol) {
 			return s, err
 		}

@@ -22,8 +22,11 @@ type vm struct {
 	pidfd   int
 	ctl     int // to the namespace's init; -1: the child is the program
 	cgroup  string
+	freezer int // cgroup.freeze, if the VM can be suspended
 	logs    []*copier
 }
+
+var noVM = vm{pidfd: -1, ctl: -1, freezer: -1}
 
 const (
 	inheritedLock = 100 // the lowest descriptor for the lock; programs may reuse low numbers
@@ -31,10 +34,10 @@ const (
 )
 
 // startVM starts the VM from this thread, after the timer was set. The descriptors that the VM inherits must be
-// open until the fork, so they are all closed when this function returns.
-func (p *process) startVM() error {
+// open until the fork, so they are all closed when this function returns. state is for shim.json.
+func (p *process) startVM(state shim.State) error {
 	start := p.start
-	p.vm = vm{pidfd: -1, ctl: -1}
+	p.vm = noVM
 	attr := p.childAttributes()
 
 	stdin, err := p.openStdin()
@@ -91,13 +94,21 @@ func (p *process) startVM() error {
 		attr.Sys.CgroupFD = fd
 
 		// If the shim is killed, the daemon must be able to find the cgroup.
-		if err := p.writeState(); err != nil {
+		if err := p.writeState(state); err != nil {
 			p.vm.abortStart()
 			return fmt.Errorf("write shim.json: %w", err)
 		}
 	}
 
-	if err := p.forkChild(attr); err != nil {
+	if start.Suspends {
+		p.vm.freezer, err = unix.Open(start.Cgroup+"/cgroup.freeze", unix.O_WRONLY|unix.O_CLOEXEC, 0)
+		if err != nil {
+			p.vm.abortStart()
+			return fmt.Errorf("open the freezer of the cgroup %s: %w", start.Cgroup, err)
+		}
+	}
+
+	if err := p.forkChild(attr, state); err != nil {
 		p.vm.abortStart()
 		return fmt.Errorf("start %s: %w", start.Argv[0], err)
 	}
@@ -116,18 +127,18 @@ func (p *process) childAttributes() *syscall.ProcAttr {
 		Env: p.start.Env,
 		Sys: &syscall.SysProcAttr{
 			Pdeathsig: syscall.SIGKILL,
-			Setpgid:   true,
+			Setsid:    true, // the priority of the shim's session is not for the VM
 			PidFD:     &p.vm.pidfd,
 		},
 	}
 }
 
 // forkChild starts the program, or an init that starts it. A child may exist also after an error.
-func (p *process) forkChild(attr *syscall.ProcAttr) error {
+func (p *process) forkChild(attr *syscall.ProcAttr, state shim.State) error {
 	start := p.start
 	var err error
 	if start.PIDNamespace || start.Steps != nil {
-		err = p.forkInit(attr)
+		err = p.forkInit(attr, state)
 	} else {
 		p.vm.pid, err = forkProgram(start.User, start.Nice, start.Argv[0], start.Argv, attr)
 	}
@@ -199,7 +210,7 @@ func freshCgroup(dir string) (fd int, err error) {
 }
 
 // forkInit starts an init process, in a PID namespace if requested, which starts the program.
-func (p *process) forkInit(attr *syscall.ProcAttr) error {
+func (p *process) forkInit(attr *syscall.ProcAttr, state shim.State) error {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -220,7 +231,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	attr.Files = append(attr.Files, uintptr(initEnd)) // becomes initCtl
 
 	p.vm.ctl = shimEnd
-	p.vm.pid, err = syscall.ForkExec(shim.Self, args, attr)
+	p.vm.pid, err = forkExec(shim.Self, args, attr)
 	_ = unix.Close(initEnd)
 	if err != nil {
 		return err
@@ -228,7 +239,8 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 
 	// The daemon must be able to find init before the program runs.
 	p.vm.process = vmdir.Identify(p.vm.pid)
-	if err := p.writeState(); err != nil {
+	state.VM = p.vm.process
+	if err := p.writeState(state); err != nil {
 		return fmt.Errorf("write shim.json: %w", err)
 	}
 	return releaseInit(p.vm.ctl)
@@ -269,6 +281,17 @@ func releaseInit(ctl int) error {
 
 	// readEnd must not wait for a report that a killed init has never sent.
 	return unix.SetNonblock(ctl, true)
+}
+
+// setFrozen freezes or thaws all processes of the VM. It does not wait for "frozen 1" in cgroup.events: a thread that
+// is stuck in the kernel delays that, although it can't return to its program.
+func (v *vm) setFrozen(isFrozen bool) error {
+	value := []byte("0")
+	if isFrozen {
+		value = []byte("1")
+	}
+	_, err := unix.Write(v.freezer, value)
+	return os.NewSyscallError("write cgroup.freeze", err)
 }
 
 // sendSignal sends a signal to the program. SIGKILL also reaches its whole cgroup.
@@ -317,7 +340,7 @@ func (v *vm) abortStart() {
 		_ = vmdir.KillCgroup(v.cgroup, sweepTimeout) // the caller reports why the start has failed
 	}
 	v.flushLogs()
-	*v = vm{pidfd: -1, ctl: -1}
+	*v = noVM
 }
 
 func (v *vm) reap() shim.Status {

@@ -17,7 +17,7 @@ import (
 // written loses output, and never stops a VM.
 //
 // Each pipe has a goroutine, and so a thread while it writes: a slow disk must not keep
-// the shim's own thread from extending the lease.
+// the shim's loop from extending the lease.
 
 // copier copies one pipe to its log.
 type copier struct {

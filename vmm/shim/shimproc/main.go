@@ -1,9 +1,10 @@
 // Package shimproc is the shim as a process: it performs the outputs of [shim.Machine]. A daemon
 // imports it to act as its own shim if blixard-shim is not installed (see package shimclient).
 //
-// One thread waits in poll(2) for the daemon's socket, the end of the program, and the next read of
-// the page. The same thread forks, because PDEATHSIG applies to the forking thread. A program
-// with its own mounts is forked by a thread that never ends (user.go).
+// The loop waits in poll(2) for the daemon's socket, the end of the program, and the next read of
+// the page. It must freeze the VM in time, so it never waits for a disk (punctual.go). The first thread of the
+// process does the work that may: it forks, sweeps, and writes the files (worker.go). PDEATHSIG applies to the
+// forking thread, so a program with its own mounts is forked by another thread that never ends (user.go).
 //
 // A PID namespace has an init process, `blixard-shim -init`. Init starts the program only after a
 // message from the shim. So the program never runs before PDEATHSIG is set. Init forwards signals,
@@ -14,8 +15,8 @@
 // directory and socket of a virtiofsd (share.go). `blixard-shim -jail` prepares a root directory
 // (jail.go).
 //
-// A cgroup does not end its processes when the shim ends. The cgroup only lets the shim and the daemon find
-// and kill them.
+// A cgroup does not end its processes when the shim ends. The cgroup only lets the shim freeze them, and lets
+// the shim and the daemon find and kill them.
 package shimproc
 
 import (

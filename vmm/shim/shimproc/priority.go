@@ -15,11 +15,36 @@ import (
 )
 
 // With autogroups, the kernel divides the CPU among sessions first, and the nice value of a thread counts only
-// within its session. So the program gets a session of its own, which has that nice value too. The shim and the
-// helpers keep their priority.
+// within its session. So the program gets a session of its own, which has that nice value too. The helpers
+// keep the priority of the daemon.
 
-// maxNice is the lowest priority.
-const maxNice = 19
+// The nice values of the highest and the lowest priority.
+const (
+	minNice = -20
+	maxNice = 19
+)
+
+// inheritedNice is the nice value with which this process was started.
+var inheritedNice = threadNice()
+
+// threadNice returns the nice value of the calling thread.
+func threadNice() int {
+	priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0)
+	if err != nil {
+		return 0
+	}
+	return 20 - priority // the system call returns 20 - nice
+}
+
+// forkExec starts a child with inheritedNice. The calling thread must be locked.
+func forkExec(path string, argv []string, attr *syscall.ProcAttr) (pid int, err error) {
+	// Neither call can fail: each thread may lower its priority, and this one was allowed to raise it before.
+	if nice := threadNice(); nice < inheritedNice {
+		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, inheritedNice)
+		defer func() { _ = unix.Setpriority(unix.PRIO_PROCESS, 0, nice) }()
+	}
+	return syscall.ForkExec(path, argv, attr)
+}
 
 // forkProgram starts the program of a VM, and adds nice to its nice value.
 func forkProgram(u *shim.User, nice int, path string, argv []string, attr *syscall.ProcAttr) (int, error) {
@@ -42,10 +67,7 @@ func forkProgram(u *shim.User, nice int, path string, argv []string, attr *sysca
 	}
 
 	// A failure does not end the VM: the program may have ended, or the kernel has no autogroups.
-	if priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil {
-		ownNice := 20 - priority // the system call returns 20 - nice
-		_ = unix.Setpriority(unix.PRIO_PGRP, pid, min(ownNice+nice, maxNice))
-	}
+	_ = unix.Setpriority(unix.PRIO_PGRP, pid, min(inheritedNice+nice, maxNice))
 	if f, err := openAutogroup(*attr.Sys.PidFD); err == nil {
 		go setAutogroupNice(f, nice)
 	}

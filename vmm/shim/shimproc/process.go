@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -14,21 +15,25 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// process connects a shim.Machine with the operating system.
+// process connects a shim.Machine with the operating system. Its fields belong to the loop, unless documented otherwise.
 type process struct {
 	dir   string
-	ready int // a pipe to the parent, closed when the VM runs; -1: none
+	self  shim.Process
 	m     shim.Machine
 	inbox []shim.Input
 
-	lockFD      int
-	start       shim.Start
+	lockFD      int        // constant after Lock
+	start       shim.Start // constant after Load
 	pages       map[string]*lease.Page
 	pendingRead shim.Output // the Read that waits; Path empty: none
 	timer       *timer
-	vm          vm
 	control     controlSocket
 	wake        [2]int // a pipe that signals write to
+
+	worker      worker
+	vm          vm                         // belongs to the worker during a Fork and a Sweep
+	ready       int                        // the worker's pipe to the parent, closed when the VM runs; -1: none
+	unpublished atomic.Pointer[shim.State] // waits for the worker
 
 	ended bool
 	code  int
@@ -40,6 +45,7 @@ func newProcess(dir string, ready int) *process {
 	}
 	return &process{
 		dir:     dir,
+		self:    vmdir.Identify(unix.Getpid()),
 		ready:   ready,
 		lockFD:  -1,
 		pages:   map[string]*lease.Page{},
@@ -48,20 +54,27 @@ func newProcess(dir string, ready int) *process {
 	}
 }
 
-// run runs the machine to its end, and returns the exit code of the shim.
+// run runs the machine to its end, and returns the exit code of the shim. The calling thread becomes the worker.
 func (p *process) run() int {
 	if _, err := vmdir.SocketPath(p.dir); err != nil {
 		return printFailure(shim.CodeUsage, Name+": "+err.Error()+"\n")
 	}
-	if err := p.forwardSignals(); err != nil {
+	if err := errors.Join(p.forwardSignals(), p.worker.open()); err != nil {
 		return printFailure(shim.CodeTrouble, Name+": "+err.Error()+"\n")
 	}
 
+	go p.runLoop()
+	p.worker.runJobs()
+	p.control.close()
+	return p.code
+}
+
+func (p *process) runLoop() {
+	defer p.worker.finish()
 	for {
 		p.handleInbox()
 		if p.ended {
-			p.control.close()
-			return p.code
+			return
 		}
 		p.pollInputs()
 	}
@@ -110,20 +123,27 @@ func (p *process) performOutput(out shim.Output) {
 		err := p.armTimer(out.Deadline)
 		p.queueInput(shim.Input{Kind: shim.Armed, Deadline: out.Deadline, Err: errorText(err)})
 	case shim.Fork:
-		err := p.startVM()
-		p.queueInput(shim.Input{Kind: shim.Forked, PID: p.vm.pid, Err: errorText(err)})
+		state := p.state()
+		p.worker.begin(func() shim.Input { return p.fork(state) })
+	case shim.Freeze:
+		p.queueInput(shim.Input{Kind: shim.Frozen, Err: errorText(p.vm.setFrozen(true))})
+	case shim.Thaw:
+		p.queueInput(shim.Input{Kind: shim.Thawed, Err: errorText(p.vm.setFrozen(false))})
 	case shim.Publish:
-		p.logError("shim.json", p.writeState())
 		p.forgetPages()
-		p.notifyReady()
+		p.publishState()
+	case shim.Announce:
+		state := p.state()
+		p.control.sendToAll(shim.Message{Type: shim.MsgState, State: &state})
 	case shim.Signal:
-		p.logError("signal", p.vm.sendSignal(syscall.Signal(out.Signal)))
+		if err := p.vm.sendSignal(syscall.Signal(out.Signal)); err != nil {
+			go p.logError("signal", err) // the log may be on a disk
+		}
 	case shim.Sweep:
-		end, err := p.vm.killRemaining()
-		p.logError("sweep", err)
-		p.queueInput(shim.Input{Kind: shim.Swept, Status: end})
+		p.worker.begin(p.sweep)
 	case shim.Record:
-		p.recordExit(*out.Exit)
+		// End follows, so the loop does not use the connections any more.
+		p.worker.queue(func() { p.recordExit(*out.Exit) })
 	case shim.Reply:
 		p.forgetPages() // a rejected page may be replaced before the next request
 		state := p.state()
@@ -134,6 +154,24 @@ func (p *process) performOutput(out shim.Output) {
 		p.ended = true
 		p.code = out.Code
 	}
+}
+
+// fork performs a Fork in the worker.
+func (p *process) fork(state shim.State) shim.Input {
+	if state.Deadline != 0 {
+		restore := shieldLoopFromFork()
+		defer restore()
+	}
+
+	err := p.startVM(state)
+	return shim.Input{Kind: shim.Forked, PID: p.vm.pid, Err: errorText(err)}
+}
+
+// sweep performs a Sweep in the worker.
+func (p *process) sweep() shim.Input {
+	end, err := p.vm.killRemaining()
+	p.logError("sweep", err)
+	return shim.Input{Kind: shim.Swept, Status: end}
 }
 
 func (p *process) lockDir() shim.Input {
@@ -207,21 +245,35 @@ func (p *process) armTimer(deadline uint64) (err error) {
 		if err != nil {
 			return err
 		}
+		becomePunctual() // not earlier, because most VMs of a single host never have a lease
 	}
 	return p.timer.set(deadline)
 }
 
 func (p *process) state() shim.State {
 	s := p.m.State()
-	s.Shim = vmdir.Identify(unix.Getpid())
+	s.Shim = p.self
 	s.VM = p.vm.process
 	s.Cgroup = p.start.Cgroup
 	return s
 }
 
+// publishState has the worker write shim.json. Of several states that wait, only the newest is written.
+func (p *process) publishState() {
+	state := p.state()
+	if isQueued := p.unpublished.Swap(&state) != nil; isQueued {
+		return
+	}
+
+	p.worker.queue(func() {
+		p.logError("shim.json", p.writeState(*p.unpublished.Swap(nil)))
+		p.notifyReady()
+	})
+}
+
 // writeState writes shim.json.
-func (p *process) writeState() error {
-	return vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state())
+func (p *process) writeState(state shim.State) error {
+	return vmdir.WriteJSON(p.dir, vmdir.StateFile, state)
 }
 
 // notifyReady tells the parent that the VM runs, once.

@@ -53,7 +53,7 @@ func forkFromThisThread(u *shim.User, path string, argv []string, attr *syscall.
 	if err := PrepareUser(u, attr.Sys); err != nil {
 		return 0, err
 	}
-	return syscall.ForkExec(path, argv, attr)
+	return forkExec(path, argv, attr)
 }
 
 // NeedsMounts reports whether a program of the user requires a mount namespace. u may be nil.

@@ -15,22 +15,25 @@ import (
 // pollInputs blocks until there are inputs, and puts them into the inbox. Sleeping too long is safe,
 // because the kernel enforces the deadline.
 func (p *process) pollInputs() {
-	// The positions in fds. The connections follow.
+	// Signals and daemons wait during a Fork or a Sweep, because the machine would have to refuse them.
+	if p.m.Phase == shim.Forking || p.m.Phase == shim.Sweeping {
+		p.pollWorker()
+		return
+	}
+
+	// The positions in fds.
 	const (
 		wakeAt = iota
 		controlAt
 		vmAt
+		firstConnAt
 	)
 	fds := []unix.PollFd{
 		{Fd: int32(p.wake[0]), Events: unix.POLLIN},
-		{Fd: int32(p.control.fd), Events: unix.POLLIN}, // -1 is skipped
-	}
-	running := p.m.Phase == shim.Running
-	if running {
-		fds = append(fds, unix.PollFd{Fd: int32(p.vm.pidfd), Events: unix.POLLIN})
+		{Fd: int32(p.control.fd), Events: unix.POLLIN},
+		{Fd: int32(p.vm.pidfd), Events: unix.POLLIN},
 	}
 	conns := p.control.conns
-	firstConnAt := len(fds)
 	for _, c := range conns {
 		fds = append(fds, unix.PollFd{Fd: int32(c.fd), Events: unix.POLLIN})
 	}
@@ -40,11 +43,7 @@ func (p *process) pollInputs() {
 	}
 
 	// Read the page first, because an extension is urgent.
-	if p.pendingRead.Path != "" && lease.Now() >= p.pendingRead.At {
-		path := p.pendingRead.Path
-		p.pendingRead = shim.Output{}
-		p.queueInput(p.readPage(path))
-	}
+	p.readPageIfDue()
 	if fds[wakeAt].Revents != 0 {
 		var b [16]byte
 		_, _ = readRetrying(p.wake[0], b[:]) // only empties the pipe
@@ -55,13 +54,35 @@ func (p *process) pollInputs() {
 			c.readRequests(p.queueInput)
 		}
 	}
-	if running && fds[vmAt].Revents != 0 {
+	if fds[vmAt].Revents != 0 {
 		p.queueInput(shim.Input{Kind: shim.Exited})
 	}
 	if fds[controlAt].Revents != 0 {
 		p.control.accept(p.state())
 	}
 	p.control.closeEnded()
+}
+
+// pollWorker is pollInputs for only the page and the result of the worker.
+func (p *process) pollWorker() {
+	fds := []unix.PollFd{{Fd: int32(p.worker.hasResult), Events: unix.POLLIN}}
+	if _, err := unix.Poll(fds, p.pollTimeout()); err != nil {
+		return // EINTR
+	}
+
+	p.readPageIfDue()
+	if fds[0].Revents != 0 {
+		p.queueInput(p.worker.takeResult())
+	}
+}
+
+func (p *process) readPageIfDue() {
+	if p.pendingRead.Path == "" || lease.Now() < p.pendingRead.At {
+		return
+	}
+	path := p.pendingRead.Path
+	p.pendingRead = shim.Output{}
+	p.queueInput(p.readPage(path))
 }
 
 // pollTimeout returns the time until the pending read of the page, in ms and rounded up, or -1 for no limit.

@@ -14,13 +14,13 @@
 // processes in a cgroup that was killed before. So the limits are on the VM's cgroup, and each
 // start gets a new cgroup below it. cgroup.kill ends all processes there at once.
 //
-// BASE is never the cgroup in which a service manager starts the daemon. With controllers enabled
+// If BASE is the cgroup in which a service manager starts the daemon, it gets no controllers. With controllers enabled
 // there, the next start would fail.
 //
 // The daemon gets CPU time before its tree, and the shims before the VMs: see daemonWeight.
 //
 // A missing controller only turns its limit off: see Tree.Bounds and Tree.Missing. Without any
-// controller, the cgroups still contain all processes of a VM.
+// controller, the cgroups still contain all processes of a VM, and the shim can freeze them.
 package cgroup
 
 import (
@@ -31,10 +31,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -65,12 +67,18 @@ type Limits struct {
 var Controllers = []string{"cpu", "memory", "pids"}
 
 // system reads the mounts and the cgroup of this process from a proc file system.
-type system struct{ proc string }
+type system struct {
+	proc   string
+	isRoot bool // the user of this process
+}
 
 // Open creates the tree of the daemon with an identity, below the named directory. Without one, the
 // base is the parent of the daemon's cgroup, if systemd has delegated it (Delegate=yes with
-// DelegateSubgroup=). The slice of blixard.service is a base too. A daemon in the root cgroup creates one there.
-func Open(named, identity string) (*Tree, error) { return system{"/proc"}.openTree(named, identity) }
+// DelegateSubgroup=). The slice of blixard.service is a base too, and so is the daemon's own cgroup if that is
+// delegated. Otherwise root creates a base in the root cgroup.
+func Open(named, identity string) (*Tree, error) {
+	return system{proc: "/proc", isRoot: os.Geteuid() == 0}.openTree(named, identity)
+}
 
 func (s system) openTree(named, identity string) (*Tree, error) {
 	base := named
@@ -94,11 +102,20 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 	t := &Tree{
 		base:    base,
 		own:     filepath.Join(base, Name(identity)),
-		created: above != "" && named == "",
+		created: named == "" && filepath.Base(base) == ownBase,
 		lockFD:  -1,
 	}
 	if err := t.createLocked(); err != nil {
 		return nil, fmt.Errorf("create the cgroup of the shims: %w", err)
+	}
+	if err := checkEnterable(t.Shims()); err != nil {
+		t.Close()
+		return nil, fmt.Errorf("start a process in the cgroup %s: %w", t.Shims(), err)
+	}
+
+	if s.isOwnCgroup(base) {
+		t.Missing = fmt.Errorf("%s can't enable controllers, because it contains the daemon", base)
+		return t, nil
 	}
 
 	missingByCause := map[string][]string{}
@@ -112,6 +129,38 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 	}
 	t.Missing = explainMissing(missingByCause)
 	return t, nil
+}
+
+// checkEnterable returns an error unless this process can start a child in a cgroup. That needs Linux 5.7, and the
+// right to write to the common ancestor.
+func checkEnterable(dir string) error {
+	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+
+	cmd := exec.Command("/proc/self/nothing")
+	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: fd}
+	err = cmd.Run()
+
+	// ErrNotExist comes from the exec, so the clone before it has succeeded. A shortage says nothing about the cgroup.
+	isShortage := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.ENOMEM)
+	if errors.Is(err, os.ErrNotExist) || isShortage {
+		return nil
+	}
+	return errors.Unwrap(err)
+}
+
+// CheckFreezer returns an error unless the shims can freeze the cgroups of their VMs.
+func (t *Tree) CheckFreezer() error {
+	return unix.Access(filepath.Join(t.vms(), "cgroup.freeze"), unix.W_OK)
+}
+
+// isOwnCgroup reports whether this process is in the cgroup dir itself.
+func (s system) isOwnCgroup(dir string) bool {
+	mount, own, err := s.findOwnCgroup()
+	return err == nil && own != "/" && filepath.Join(mount, own) == dir
 }
 
 // enableInTree makes a controller available to the shims and the VMs. above is the result of rootAbove.
@@ -182,6 +231,7 @@ func (s system) ownCgroupBelow(base string) string {
 const (
 	namePrefix = "blixard." // begins the name of each daemon's cgroup
 	lockName   = "lock"
+	ownBase    = "blixard" // the base that root creates
 )
 
 // Name returns the name of a daemon's cgroup.
@@ -281,6 +331,9 @@ func (s system) findOwnCgroup() (mount, own string, err error) {
 		return "", "", err
 	}
 	mount = findCgroup2Mount(string(mounts))
+	if mount == "" && s.isRoot {
+		mount = s.findMountOfInit()
+	}
 	if mount == "" {
 		return "", "", errors.New("found no cgroup2 file system")
 	}
@@ -295,6 +348,17 @@ func (s system) findOwnCgroup() (mount, own string, err error) {
 		}
 	}
 	return "", "", errors.New("this process is not in a cgroup of version 2")
+}
+
+// findMountOfInit returns a path to the cgroup2 file system of process 1, or "". `ip netns exec` hides that mount.
+// A new mount is no remedy, because it would reset options such as nsdelegate for the whole machine.
+func (s system) findMountOfInit() string {
+	mounts, _ := os.ReadFile(filepath.Join(s.proc, "1/mountinfo")) // without the file, no mount is found
+	mount := findCgroup2Mount(string(mounts))
+	if mount == "" {
+		return ""
+	}
+	return filepath.Join(s.proc, "1/root", mount)
 }
 
 // findCgroup2Mount returns where the root of cgroup2 is mounted, or "". A line of mountinfo looks like this:
@@ -326,7 +390,7 @@ func (s system) findBase() (string, error) {
 		return "", err
 	}
 	if own == "/" {
-		return filepath.Join(mount, "blixard"), nil
+		return filepath.Join(mount, ownBase), nil
 	}
 
 	parent := filepath.Join(mount, filepath.Dir(own))
@@ -336,8 +400,14 @@ func (s system) findBase() (string, error) {
 	if filepath.Base(parent) == slice {
 		return parent, nil
 	}
+	if dir := filepath.Join(mount, own); isDelegated(dir) {
+		return dir, nil
+	}
+	if s.isRoot {
+		return filepath.Join(mount, ownBase), nil
+	}
 	return "", fmt.Errorf("the daemon can't create cgroups below its own (%s): "+
-		"run it as blixard.service, or name another cgroup (serve --cgroup)", own)
+		"run it as blixard.service or as root, or name another cgroup (serve --cgroup)", own)
 }
 
 // slice contains only blixard.service. Before version 254, systemd starts a service in the delegated

@@ -33,7 +33,7 @@ func TestWhereWeAre(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		base, err := system{dir}.findBase()
+		base, err := system{proc: dir}.findBase()
 		if base != c.base || (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) {
 			t.Errorf("%s: %q, %v", name, base, err)
 		}

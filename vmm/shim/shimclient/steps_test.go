@@ -281,3 +281,16 @@ func TestOnlyTheProgramGetsALowerPriority(t *testing.T) {
 		})
 	}
 }
+
+// The step suspends its init for longer than the time limit.
+func TestSuspensionDoesNotCountAgainstAStep(t *testing.T) {
+	t.Parallel()
+	h := newHost(t)
+	step := sh("sleep 0.2; kill -STOP $PPID; sleep 3; kill -CONT $PPID; sleep 0.2")
+	start, console := stepped(h, false, shim.Steps{Before: [][]string{step}, Seconds: 3}, "exit 5")
+
+	if e := h.wait(h.spawn(start)); e.Code != 5 {
+		output, _ := os.ReadFile(console)
+		h.Errorf("%+v, and on the console %q", e, output)
+	}
+}

@@ -105,10 +105,10 @@ func (s *stepRunner) finishHelpers() {
 		_ = unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
 	}
 
-	timeout := time.NewTimer(time.Duration(s.steps.FinishSeconds) * time.Second)
-	defer timeout.Stop()
+	timeout, cancel := afterRunning(time.Duration(s.steps.FinishSeconds) * time.Second)
+	defer cancel()
 	for len(s.beside) > 0 {
-		if child, _ := s.awaitChild(timeout.C); child == nil {
+		if child, _ := s.awaitChild(timeout); child == nil {
 			return // the timeout
 		}
 	}
@@ -117,16 +117,16 @@ func (s *stepRunner) finishHelpers() {
 // awaitAfterHelper waits briefly for the program after a helper has ended. A program that continues counts as
 // failed: without virtiofsd, a guest would hang permanently.
 func (s *stepRunner) awaitAfterHelper(argv []string, helperStatus shim.Status) shim.Status {
-	timeout := time.NewTimer(helperExitGrace)
-	defer timeout.Stop()
-
 	// A helper that needs time to finish serves a disk, and the guest must not continue with errors of its disk.
+	grace := helperExitGrace
 	if s.steps.FinishSeconds > 0 && !succeeded(helperStatus) {
-		timeout.Reset(0)
+		grace = 0
 	}
 
+	timeout, cancel := afterRunning(grace)
+	defer cancel()
 	for {
-		child, end := s.awaitChild(timeout.C)
+		child, end := s.awaitChild(timeout)
 		switch {
 		case end != nil:
 			return *end
@@ -143,10 +143,10 @@ func (s *stepRunner) runStep(argv []string) *shim.Status {
 		return s.failureStatus(argv, err.Error())
 	}
 
-	timeout := time.NewTimer(s.stepTimeout())
-	defer timeout.Stop()
+	timeout, cancel := afterRunning(s.stepTimeout())
+	defer cancel()
 	for {
-		child, end := s.awaitChild(timeout.C)
+		child, end := s.awaitChild(timeout)
 		switch {
 		case end != nil:
 			return end
@@ -190,7 +190,8 @@ func (s *stepRunner) awaitSockets() *shim.Status {
 	poll := time.NewTicker(socketPollInterval)
 	defer poll.Stop()
 
-	deadline := time.Now().Add(s.stepTimeout())
+	timeout, cancel := afterRunning(s.stepTimeout())
+	defer cancel()
 	for {
 		child, end := s.awaitChild(poll.C)
 		switch {
@@ -204,7 +205,7 @@ func (s *stepRunner) awaitSockets() *shim.Status {
 		if missing == "" {
 			return nil
 		}
-		if time.Now().After(deadline) {
+		if len(timeout) > 0 {
 			why := fmt.Sprintf("the socket %s does not exist after %v", missing, s.stepTimeout())
 			return s.failureStatus(s.steps.Beside[0], why)
 		}
@@ -376,6 +377,27 @@ func openExecutable(p shim.Process) (int, error) {
 		_ = unix.Close(fd)
 	}
 	return -1, fmt.Errorf("the process %d, which has the program, has ended", p.PID)
+}
+
+// afterRunning is like time.After, but omits the time in which init is suspended with its VM. It counts the ticks of
+// a ticker, which drops those that the process misses.
+func afterRunning(duration time.Duration) (timeout <-chan time.Time, cancel func()) {
+	const tick = 100 * time.Millisecond
+
+	expired := make(chan time.Time, 1)
+	cancelled := make(chan struct{})
+	go func() {
+		ticks := time.Tick(tick)
+		for left := duration; left > 0; left -= tick {
+			select {
+			case <-ticks:
+			case <-cancelled:
+				return
+			}
+		}
+		expired <- time.Now()
+	}()
+	return expired, func() { close(cancelled) }
 }
 
 func (s *stepRunner) stepTimeout() time.Duration {

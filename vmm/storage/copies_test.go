@@ -149,3 +149,42 @@ func TestOutdatedCopyIsNotRead(t *testing.T) {
 		t.Errorf("the result is %v", err)
 	}
 }
+
+// After a fence, the orders of a host can arrive before it has killed the suspended instance.
+func TestOrdersWaitForTheEndOfASuspendedWriter(t *testing.T) {
+	state := t.TempDir()
+	h := newCopyHost(t, state)
+	orphans := NewOrphans(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
+	h.check(orphans.Recover())
+	writer := copyOrder(7, true)
+	writer.Written = false
+	h.keep(writer)
+	_, err := h.Acquire("vm", volumeMount(writer, false))
+	h.check(err)
+
+	mirror := copyOrder(7, false)
+	mirror.Replication.Version++
+	mirror.SizeMib *= 2
+	if r := h.keep(mirror); r.SizeMib != writer.SizeMib || h.needsServer(mirror) {
+		t.Errorf("the copy has grown, or gets a receiver: %v", r)
+	}
+	if _, err := h.Acquire("other", volumeMount(writer, false)); err == nil {
+		t.Error("another VM has opened the copy")
+	}
+
+	h.keep()
+	if err := orphans.Delete(writer.Uid); err == nil {
+		t.Error("the copy was deleted as an orphaned disk")
+	}
+
+	h.keep(&logv1.VolumeOrder{Uid: writer.Uid, Copy: writer.Copy, Remove: true})
+	if !h.Has(writer.Uid) {
+		t.Fatal("the copy was removed")
+	}
+
+	h.Release("vm")
+	h.ApplyPending()
+	if h.Has(writer.Uid) {
+		t.Error("the copy still exists after the end of the instance")
+	}
+}

@@ -26,8 +26,8 @@ const (
 const (
 	repairsCopy   = "a rotten copy is found and repaired"
 	healsBlock    = "an unreadable block comes from another copy"
-	boundsStall   = "a slow mirror stalls a guest for 3 s at most"
-	mirrorTimeout = 3 * time.Second
+	boundsStall   = "a slow mirror stalls a guest for 4 s at most"
+	mirrorTimeout = 4 * time.Second
 	// scrubLimit is the time for a few verifications, and for the restart of a VM.
 	scrubLimit = 2 * time.Minute
 )
@@ -173,7 +173,7 @@ func drillBadBlock(w *env, r *rand.Rand) {
 	w.expectNoKill([]*world.Guest{disk.guest}, roundTrips, "a bad block")
 }
 
-// drillLaggard makes a mirror slow or hostile for a minute. No request of the guest may wait much longer than 3 s.
+// drillLaggard makes a mirror slow or hostile for a minute. No request of the guest may wait much longer than 4 s.
 // Afterwards the volume must have all its copies again.
 func drillLaggard(w *env, r *rand.Rand) {
 	disk, ok := w.chooseCopiedDisk(r)

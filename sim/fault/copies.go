@@ -141,7 +141,7 @@ func (f CopySlow) inject(w *target) bool {
 }
 
 // HostileDelay is the pace of a hostile mirror: each answer comes just before the writer would give up.
-const HostileDelay = 2500 * time.Millisecond
+const HostileDelay = 3500 * time.Millisecond
 
 // CopyHostile makes a mirror answer as slowly as it can, and resist its Drop with false reports.
 type CopyHostile struct {

@@ -20,7 +20,7 @@ const (
 	survivesBadBlock = "an unreadable block ends no guest"
 	findsDifferences = "a verification finds each difference, and no other"
 	keepsDiffering   = "a copy that differs is not deleted"
-	boundsStall      = "a slow mirror stalls a guest for 3 s at most"
+	boundsStall      = "a slow mirror stalls a guest for 4 s at most"
 )
 
 // damageBugs are the bugs that only a misbehaving disk reveals, and those of the activity log.
@@ -121,7 +121,7 @@ func resistDrop(s *sim.Story) {
 
 	report := logv1.Clone(c.fileOn(c.mirror).Report())
 	for lie := 0; c.volume().Copies[0].Mirror.InSync; lie++ {
-		if stall := session.Stall(); stall > 4*time.Second {
+		if stall := session.Stall(); stall > 5*time.Second {
 			s.Fail(boundsStall, "the guest has waited %v", stall)
 		}
 

@@ -145,7 +145,7 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 	if err := blockserver.Kill(sockets); err != nil {
 		t.Fatal(err)
 	}
-	r.awaitProposal(o, dropChange) // after 3 s, or 60 ticks
+	r.awaitProposal(o, dropChange) // after 4 s, or 80 ticks
 	confirmed := r.lastTick(i.UID)
 	data, _ := os.ReadFile(filepath.Join(dir, blockserver.DiskFile))
 	for n := max(confirmed-100, 1); n <= confirmed; n++ { // the guest has a ring of 128 blocks

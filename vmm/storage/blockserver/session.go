@@ -1,6 +1,7 @@
 package blockserver
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/tls"
 	"errors"
@@ -20,7 +21,7 @@ const (
 	tickInterval     = 100 * time.Millisecond
 	progressInterval = 2 * time.Second
 	// closeTimeout is how long a session waits for its mirrors at the end. The next session then compares the copies.
-	closeTimeout = 5 * time.Second
+	closeTimeout = time.Duration(replica.Timeout) + 2*time.Second
 )
 
 var (
@@ -40,6 +41,11 @@ type session struct {
 	size    uint64          // of the guest's disk, or without a guest of the file
 	writer  *replica.Writer // nil before begin
 	peers   map[copyKey]*peer
+
+	pauses   *pauseMeter   // nil before begin
+	now      time.Duration // the writer's clock
+	tickedAt time.Time     // when that clock has last advanced
+	closeBy  time.Duration // on that clock; 0 before close
 
 	// hasGuest keeps the process after a clean end, because its exit would end a VM that was handed over.
 	hasGuest   bool
@@ -78,6 +84,7 @@ func newSession(p *process, size uint64, hypervisor device) *session {
 func (s *session) with(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.noticePause()
 	f()
 	s.reportHealed()
 	s.changed.Broadcast()
@@ -124,6 +131,8 @@ func (s *session) begin(_ command, files []*os.File) error {
 	config := replica.DefaultConfig(s.size)
 	config.HasGuest = s.hasGuest
 	s.file = file
+	s.pauses = startPauseMeter()
+	s.tickedAt = time.Now()
 	s.writer = replica.NewWriter(config, file, label, public, s, 0)
 
 	go s.syncLoop()
@@ -146,13 +155,8 @@ func (s *session) close() {
 		}
 
 		s.writer.Close()
-		time.AfterFunc(closeTimeout, s.giveUpClose)
+		s.closeBy = cmp.Or(s.closeBy, s.now+closeTimeout)
 	})
-}
-
-// giveUpClose ends a session whose mirrors have not confirmed its close. It does nothing after the end.
-func (s *session) giveUpClose() {
-	s.with(func() { s.writer.Fail(errUnconfirmed) })
 }
 
 // releaseGuest lets the process exit when the session has ended.
@@ -195,22 +199,25 @@ func (s *session) syncLoop() {
 	}
 }
 
-// tickLoop gives the writer a clock that omits the stalls of this process, so that they don't count against a mirror.
+// tickLoop advances the writer's clock. The clock omits the waits for the lock, so that a slow local disk does not
+// count against a mirror.
 func (s *session) tickLoop() {
 	const maxStep = 2 * tickInterval
 
-	var now time.Duration
-	lastTick := time.Now()
 	progress := progressReporter{notBefore: progressInterval} // most catch-ups end earlier, and need no entry in the log
 	for {
 		time.Sleep(tickInterval)
 		s.with(func() {
-			now += min(time.Since(lastTick), maxStep)
-			lastTick = time.Now()
+			s.now += min(time.Since(s.tickedAt), maxStep)
+			s.tickedAt = time.Now()
 
-			s.writer.Tick(int64(now))
+			s.writer.Tick(int64(s.now))
+			if s.closeBy != 0 && s.now >= s.closeBy {
+				s.writer.Fail(errUnconfirmed) // does nothing after the end
+			}
+
 			s.connectPeers()
-			progress.report(s.process, now, s.writer.Progress())
+			progress.report(s.process, s.now, s.writer.Progress())
 		})
 	}
 }

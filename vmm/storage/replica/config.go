@@ -40,7 +40,10 @@ const (
 	second = int64(1e9)
 
 	// Timeout is how long a flush, or any message, waits for a counted mirror before the writer proposes its Drop.
-	Timeout = 3 * second
+	//
+	// A VM with the default lease is suspended at most 3.5 s after its host has lost the network. Timeout is longer,
+	// because a Drop can't be taken back: the host would report it as soon as the network returns.
+	Timeout = 4 * second
 	// reconcileTimeout is how long a start after a crash waits for a mirror that keeps answering.
 	reconcileTimeout = 10 * second
 	// silenceTimeout ends the stream to a mirror that is not counted. Nothing waits for such a mirror, and a new

@@ -11,7 +11,7 @@ const (
 	// messageCost is added to the size of each message, so that the limits in bytes also bound their number.
 	messageCost = 32
 	// meterInterval is the length of each of the two intervals of a meter.
-	meterInterval = Timeout / 8
+	meterInterval = 3 * second / 8
 	// maxFlushes bounds the syncs that a mirror may have to do before it answers the next flush.
 	maxFlushes = 3
 	// maxNewRegions does the same for the syncs of its activity log, which cost more than the bytes of a small write show.
@@ -122,7 +122,7 @@ func (w *Writer) dataRun(l *link) uint64 {
 
 // isLagging reports whether a mirror has left a message unanswered for longer than Timeout.
 func (w *Writer) isLagging(l *link) bool {
-	return l.awaitsAnswer() && w.now-l.unanswered[0].at > Timeout
+	return l.awaitsAnswer() && w.waitedSince(l.unanswered[0].at) > Timeout
 }
 
 // getsWrites reports whether the guest's writes go into the stream to a mirror, and so may have to wait for it.

@@ -12,7 +12,7 @@ const (
 	// maxStrikes is the number of drops after which a mirror is reported as too slow, even while it is in sync.
 	maxStrikes = 3
 	// maxJoinDelay bounds the time for which a mirror that was dropped again and again is not counted.
-	maxJoinDelay = 5 * Timeout
+	maxJoinDelay = 15 * second
 	// probation is how long a mirror must stay counted until its drops are forgotten.
 	probation = 60 * second
 )
@@ -191,6 +191,10 @@ func (l *link) dropAsUnreliable() {
 
 // checkDeadlines ends the streams, and drops the mirrors, that have kept the session waiting for too long.
 func (w *Writer) checkDeadlines(l *link) {
+	if w.hasStaleStream(l) {
+		w.hangUp(l)
+	}
+
 	if !l.counted {
 		if l.awaitsAnswer() && w.silence(l) > silenceTimeout {
 			w.hangUp(l)
@@ -218,13 +222,13 @@ func (w *Writer) checkDeadlines(l *link) {
 }
 
 // silence returns the time since a mirror's last answer, or since the start of the wait for one.
-func (w *Writer) silence(l *link) int64 { return w.now - l.silentSince }
+func (w *Writer) silence(l *link) int64 { return w.waitedSince(l.silentSince) }
 
 // delaysGuest reports whether the start, a flush or the end of the session has waited too long for a counted mirror.
 func (w *Writer) delaysGuest(l *link) bool {
 	// A mirror is not responsible for the time before it was counted.
 	isOverdue := func(number uint64, since, timeout int64) bool {
-		waited := w.now - max(since, l.countedSince)
+		waited := w.waitedSince(max(since, l.countedSince))
 		return l.whole < number && waited > timeout
 	}
 

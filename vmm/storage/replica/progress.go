@@ -69,7 +69,7 @@ func (w *Writer) percent(l *link) uint32 {
 
 // condition returns why a mirror is not in sync, or is unreliable. The first case that applies takes precedence.
 func (w *Writer) condition(l *link) logv1.CopyCondition {
-	isStalled := !l.counted && w.now-l.advancedAt > stallTime
+	isStalled := !l.counted && w.waitedSince(l.advancedAt) > stallTime
 	isOverdue := l.awaitsAnswer() && w.silence(l) > Timeout
 	isSilent := !l.up || isOverdue
 	waitsForWriter := l.up && !l.counted && !l.blocked.isEmpty()

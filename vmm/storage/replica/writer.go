@@ -60,6 +60,8 @@ type Writer struct {
 	key     []byte
 	order   *logv1.ReplicationOrder
 	now     int64
+	// resumedAt is the end of the last pause of this process, or 0.
+	resumedAt int64
 
 	phase      phase
 	phaseSince int64
@@ -321,7 +323,12 @@ func (w *Writer) Fail(err error) {
 }
 
 // Tick sets the time. The caller ticks about ten times a second, and after a stall first passes waiting answers.
+// A step of more than PauseTime means that the process has not run.
 func (w *Writer) Tick(now int64) {
+	if now-w.now > PauseTime {
+		w.resumedAt = now
+	}
+
 	w.refillAllowance(now - w.now)
 	w.now = now
 	w.own.meter.advance(now)

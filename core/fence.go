@@ -35,7 +35,7 @@ const (
 )
 
 // checkHost marks a host that has stopped syncing as suspect, and fences it when that is safe and certainly needed.
-// Other hosts that may be fenced are left to fenceAwaitedHosts.
+// Other hosts that may be fenced are left to fenceAwaitedHost.
 func (l *leader) checkHost(node *logv1.Node) {
 	view := l.viewOfHost(node.Id)
 	host := node.Host
@@ -157,18 +157,25 @@ func (l *leader) isStarved(view *hostView, node *logv1.Node) bool {
 	return node.Host.Lapsed && isSyncing && hasLongLapsed
 }
 
-// fenceAwaitedHosts fences the candidates of this tick for which something waits. Those that were tried longest ago come first.
-func (l *leader) fenceAwaitedHosts() {
+// fenceAwaitedHost fences a candidate of this tick for which something waits. Those that were tried longest ago come first.
+func (l *leader) fenceAwaitedHost() {
 	candidates := l.fenceCandidates
 	l.fenceCandidates = candidates[:0]
-	slices.SortStableFunc(candidates, func(a, b *hostView) int { return cmp.Compare(a.fenceTriedAt, b.fenceTriedAt) })
 
+	// The VMs of two hosts may have only one place to go, so each trial needs the result of the previous fence.
+	if l.state.Revision() < l.awaitedFenceIndex {
+		return
+	}
+
+	slices.SortStableFunc(candidates, func(a, b *hostView) int { return cmp.Compare(a.fenceTriedAt, b.fenceTriedAt) })
 	for _, view := range candidates[:min(len(candidates), fenceTrialsPerTick)] {
 		node := l.state.Node(view.id)
 		view.fenceTriedAt = l.now.Boot
 		view.isFenceAwaited = l.state.IsFenceAwaited(node, l.loggedTime(), l.now.Boot-view.lastSyncAt)
 		if view.isFenceAwaited && l.hasWindowPassed(view, node, shortWindow) {
+			l.awaitedFenceIndex = l.log.lastIndex() + 1
 			l.proposeFence(view, node, &logv1.FenceOp{})
+			return
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // failoverSite is a cluster with three servers that take no VMs, and three hosts. The VM web runs on one of those.
@@ -81,12 +82,16 @@ func (s *failoverSite) wantFailoverWithin(d int64) {
 	s.t.Helper()
 	s.runFor(d)
 	if at := s.state().VM("web").GetPlacement().GetNodeId(); at == s.home || at == 0 {
-		s.state().Events(0, func(e *logv1.Event) bool {
-			s.t.Logf("%.1f s: %s %s", float64(e.LoggedTime)/second, e.Type, e.Node)
-			return true
-		})
+		s.logEvents()
 		s.t.Fatalf("the VM has no new host: %v", s.state().VM("web"))
 	}
+}
+
+func (s *failoverSite) logEvents() {
+	s.state().Events(0, func(e *logv1.Event) bool {
+		s.t.Logf("%.1f s: %s %s %s", float64(e.LoggedTime)/second, e.Type, e.Node, e.Vm)
+		return true
+	})
 }
 
 func (s *failoverSite) wantLeaseAtHome() {
@@ -212,4 +217,33 @@ func TestRestartWithoutQuorumWaitsOnlyBriefly(t *testing.T) {
 	if !s.nodes[s.home].node.Status().Restart.Ready {
 		t.Fatal("the host still waits, although its lease has ended")
 	}
+}
+
+func TestOnePlaceToGoFencesOnlyOneHost(t *testing.T) {
+	s := newFailoverSite(t)
+	for _, name := range []string{"a", "b"} { // each fills one of the other hosts
+		spec := &blixardv1.VMSpec{MemoryBytes: 3600 << 20, Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}}}
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+		s.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
+	}
+	s.doCommand(1, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
+	s.runFor(2 * second)
+
+	// After an election, the windows of both hosts end in the same tick.
+	s.setCut(true, s.others[0], s.others[1], s.leaderID())
+	s.runFor(20 * second)
+	isFenced := func(id uint64) bool { return !hasActiveEpoch(s.state().Node(id)) }
+	if isFenced(s.others[0]) == isFenced(s.others[1]) {
+		s.logEvents()
+		t.Fatal("not exactly one host is fenced")
+	}
+}
+
+func TestTickBeforeTheFirstWriteOfALeaderDoesNotHideTheOutage(t *testing.T) {
+	r := newRig(t).follow().tick().wait(60 * second)
+	r.node.server.leadership.observe(r.now, true)
+	r.wait(100 * milli).campaign().commit().tick()
+
+	want := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, UnknownOutage: true, AfterOutage: true}
+	r.expectAfter(silentAfterRenewals*renewMs*milli, r.tickProposals, want)
 }

@@ -49,6 +49,7 @@ type host struct {
 	lastSyncAt    int64             // send time of the last Sync
 	lastRenewalAt int64             // send time of the last Sync that asked for a Grant
 	grantedSyncAt int64             // send time of the newest Sync that was granted
+	lastGrantAt   int64             // when the last Grant arrived
 	grantedTime   access.LeaderTime // in the answer to that Sync
 	leaderHint    uint64            // id of the presumed leader, or 0
 	lastRenewalTo uint64            // id of the server that got the last renewal

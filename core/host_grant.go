@@ -88,6 +88,7 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 		h.countRenewal()
 	}
 
+	h.lastGrantAt = h.now.Boot
 	if grant.Epoch > h.epoch {
 		h.enterEpoch(grant.Epoch)
 	}

@@ -19,8 +19,9 @@ func (h *host) maybeSync() {
 	interval := h.renewalInterval()
 
 	// Without the last Grant, the leader may be gone. An election takes half of a lease, so the host must find its winner soon.
-	isOverdue := h.now.Boot-h.grantedSyncAt > interval+interval/2
-	if isOverdue {
+	// Once the lease has ended, the haste would only load a cluster that is in trouble.
+	isOverdue := h.now.Boot-h.lastGrantAt > interval+interval/2
+	if isOverdue && !h.isLapsed() {
 		interval /= retriesPerRenewal
 	}
 

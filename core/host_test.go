@@ -148,7 +148,7 @@ func TestFirstSyncFollowsTheInventory(t *testing.T) {
 	}
 	r.expect(r.step(inventory).synced(), want)
 	r.expectNone(r.out.Actions)
-	r.expectAfter(defaultRenew/retriesPerRenewal, r.tickSyncs, "renewal")
+	r.expectAfter(defaultRenew, r.tickSyncs, "renewal")
 	r.expectNone(r.out.Actions)
 
 	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: assign("e")}).vmActions(), "Remove a", "Kill b", "Kill c", "Kill d")
@@ -223,7 +223,7 @@ func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
 		"news after a refusal": {edits{answered(&logv1.Grant{LeaderId: peerID}), vm}, early},
 	}, func(r *rig, c reason) {
 		r.startHost().grant(&logv1.Grant{To: 160, SnapshotRevision: 120, VolumeRevision: 110}).renew()
-		r.node.host.grantedSyncAt = r.now // the renewal is not overdue
+		r.node.host.lastGrantAt = r.now // the renewal is not overdue
 		r.with(c.events...)
 		r.expectAfter(c.after, r.tickSyncs, "renewal")
 		r.expectNone(r.wait(early).tickSyncs())

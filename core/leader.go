@@ -20,9 +20,10 @@ type leader struct {
 	loggedBase uint64 // the logged time at loggedAt
 	loggedAt   int64
 
-	hosts           map[uint64]*hostView
-	changedHosts    map[uint64]struct{} // hosts whose record changed in this step
-	fenceCandidates []*hostView         // see checkHost; empty between ticks
+	hosts             map[uint64]*hostView
+	changedHosts      map[uint64]struct{} // hosts whose record changed in this step
+	fenceCandidates   []*hostView         // see checkHost; empty between ticks
+	awaitedFenceIndex uint64              // the first entry that can be the last fence of fenceAwaitedHost
 	listening
 
 	rollCall rollCall // replaces the rounds during a slow write
@@ -230,7 +231,7 @@ func (l *leader) tick() {
 			l.checkHost(node)
 		}
 	}
-	l.fenceAwaitedHosts()
+	l.fenceAwaitedHost()
 
 	servers := l.state.Voting()
 	l.recordAbsences(servers)

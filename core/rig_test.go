@@ -214,7 +214,7 @@ func (r *rig) follow() *rig { return r.open().hear(peerID, raftpb.MsgHeartbeat, 
 
 // lead starts a leader that has won an ordinary election, and has committed its first entry.
 func (r *rig) lead() *rig {
-	r.open().node.server.leadership.observe(r.now)
+	r.open().node.server.leadership.observe(r.now, false)
 	return r.campaign().commit()
 }
 

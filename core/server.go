@@ -64,6 +64,7 @@ func newServer(n *Node, stored *disk) (*server, error) {
 	s := &server{
 		Node:          n,
 		state:         stored.state,
+		leadership:    leadership{startedAt: n.now.Boot},
 		peerAddresses: map[uint64]string{},
 		senderKeys:    map[uint64]string{},
 		batchBytes:    record.CurrentLimits().BatchBytes,
@@ -157,7 +158,7 @@ func (s *server) tick() {
 		s.callAbsentHosts()
 	}
 	if s.leaderID() != 0 {
-		s.leadership.observe(s.now.Boot)
+		s.leadership.observe(s.now.Boot, s.leaderID() == s.id.ID)
 	}
 
 	s.clients.expireAndRetry(s.Node)

@@ -225,7 +225,7 @@ func (u *Unit) planWaitingTarget(now int64, c Context) *Action {
 
 // planTakeOver resumes a loaded guest. It tries once a second, and kills the instance after takeOverTime.
 func (u *Unit) planTakeOver(now int64, c Context) *Action {
-	if u.waitsUntil(now, u.migration.retryAt) {
+	if u.isSuspended() || u.waitsUntil(now, u.migration.retryAt) {
 		return nil
 	}
 

@@ -35,6 +35,11 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		return action
 	}
 
+	// A frozen guest can't use its grace period. A shutdown can't wait for it.
+	if u.isSuspended() && u.killedAt == 0 && c.ShutdownAt == 0 {
+		return nil
+	}
+
 	if u.waitsUntil(now, u.stopDeadline) {
 		if u.Want == nil || u.killedAt != 0 {
 			return nil

@@ -41,10 +41,13 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 	lost := int64(next.Total - previous.Total)
 
 	// A daemon that has started during the suspension has counted only a part of it.
-	for _, at := range []*int64{&u.aliveAt, &u.readyAt, &u.health.bootingAt} {
+	for _, at := range []*int64{&u.aliveAt, &u.readyAt, &u.health.bootingAt, &u.migration.takeOverAt} {
 		if *at != 0 {
 			*at = min(*at+lost, now)
 		}
+	}
+	if u.stopDeadline != 0 {
+		u.stopDeadline = min(u.stopDeadline+lost, now+u.gracePeriod())
 	}
 }
 

@@ -62,3 +62,15 @@ func TestStoppingInstanceGetsLongerLease(t *testing.T) {
 	r.assignLease(longLease)
 	r.wantOrders(Rebind)
 }
+
+func TestSuspensionDoesNotUseUpTheGracePeriod(t *testing.T) {
+	r := runningRig(t)
+	r.stopVM()
+	r.wantOrders(Stop)
+	r.wantNoOrdersFor(r.gracePeriod() - second)
+	r.suspendGuest()
+	r.wantNoOrdersFor(10 * r.gracePeriod())
+
+	r.continueGuest()
+	r.wantOrdersAfter(second, Kill)
+}

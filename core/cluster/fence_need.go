@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"math"
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
@@ -26,18 +27,47 @@ func (s *State) IsFenceAwaited(node *logv1.Node, now uint64, silence int64) bool
 		return false
 	}
 
+	vms := s.placedOn(node.Id)
+	volumes := slices.Concat(s.volumesOf(node.Id), s.copiesOf(node.Id))
+	if len(vms) == 0 && len(volumes) == 0 {
+		return false
+	}
+
 	trial := s.newTrial()
 	trial.meta.LoggedTime = max(trial.meta.LoggedTime, now)
 	trial.hideHostsReturnedAfter(node)
 
-	vms := trial.placedOn(node.Id)
-	if slices.ContainsFunc(vms, func(vm *logv1.VM) bool { return trial.awaitsRelease(vm, node) }) {
+	// The long fence needs the short one, and follows it at once if its window has passed.
+	hasLongWindowPassed := silence >= s.WindowOf(node, true)
+	awaitsFence := func(vm *logv1.VM) bool {
+		lease := record.EnforcedLease(vm, node)
+		isReleasable := lease == logv1.LeaseClass_LEASE_CLASS_SHORT || (lease == logv1.LeaseClass_LEASE_CLASS_LONG && hasLongWindowPassed)
+		return trial.awaitsAbort(vm, node) || (isReleasable && trial.awaitsRelease(vm, node))
+	}
+	if slices.ContainsFunc(vms, awaitsFence) {
 		return true
 	}
 
-	volumes := slices.Concat(trial.volumesOf(node.Id), trial.copiesOf(node.Id))
-	trial.applyFence(&logv1.FenceOp{NodeId: node.Id, Epoch: node.Host.Epoch, Term: trial.term, WaitedNs: trial.WindowOf(node, false)})
-	return slices.ContainsFunc(vms, trial.placesReleased) || trial.replacesCopy(node, volumes, silence)
+	trial.tryFence(node, false)
+	if hasLongWindowPassed {
+		trial.tryFence(node, true)
+	}
+	trial.repairCopies()
+
+	// A VM may also wait for a volume that a stopped one holds there.
+	for _, volume := range volumes {
+		for user := range s.VolumeUses(volume.Uid) {
+			if user.Placement == nil {
+				vms = append(vms, user)
+			}
+		}
+	}
+	return slices.ContainsFunc(vms, trial.placesWaiting) || trial.replacesCopy(node, volumes, silence)
+}
+
+// tryFence applies the short or the long fence of a host in a trial.
+func (tx *tx) tryFence(node *logv1.Node, isLong bool) {
+	tx.applyFence(&logv1.FenceOp{NodeId: node.Id, Epoch: node.Host.Epoch, Term: tx.term, Long: isLong, WaitedNs: math.MaxInt64})
 }
 
 // hideHostsReturnedAfter makes the hosts suspect again that have returned lately, and after a host has become suspect.
@@ -59,24 +89,29 @@ func (tx *tx) hideHostsReturnedAfter(silent *logv1.Node) {
 	}
 }
 
-// awaitsRelease reports whether an order for a VM on a silent host can only be completed by a fence.
+// awaitsAbort reports whether a VM is migrating between a silent host and one that responds.
+func (s *State) awaitsAbort(vm *logv1.VM, node *logv1.Node) bool {
+	return record.IsMigrating(vm) && !s.isOtherEndSilent(vm, node)
+}
+
+// isOtherEndSilent reports whether a VM with a placement on a host has a second one, on a host that does not respond.
+func (s *State) isOtherEndSilent(vm *logv1.VM, node *logv1.Node) bool {
+	other := vm.GetMigration().GetOther()
+	if record.IsStandbyOn(vm, node.Id) {
+		other = vm.Placement
+	}
+	return other != nil && isUnresponsive(s.Node(other.NodeId))
+}
+
+// awaitsRelease reports whether an order for a VM can only be completed by the release of its placement on a silent host.
 func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 	if vm.Deleting {
 		return true
 	}
 
-	// The VM can't move again until both ends of a migration are settled. The other end may be settled already.
-	if other := vm.GetMigration().GetOther(); other != nil {
-		otherEnd := other.NodeId
-		if otherEnd == node.Id {
-			otherEnd = vm.Placement.GetNodeId()
-		}
-		if otherEnd == 0 || !isUnresponsive(s.Node(otherEnd)) {
-			return true
-		}
-	}
+	// The VM can't move again until both ends of its migration are settled.
 	if record.IsStandbyOn(vm, node.Id) {
-		return false
+		return !s.isOtherEndSilent(vm, node)
 	}
 
 	// A recovery, or a writer elsewhere.
@@ -84,23 +119,21 @@ func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 		return true
 	}
 
-	// Whether a VM that should run gains by a fence is shown by its placement afterwards. With a long lease, only the
-	// long fence releases it, and that follows the short one.
-	hasShortLease := vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT
-	isLeaving := vm.Placement.Leaving && !needsHostToLeave(vm)
-	if !hasShortLease {
-		return isLeaving
-	}
+	// Whether a VM that should run gains by the fence is shown by its placement afterwards.
 	if vm.Run && !record.HasFinished(vm) {
 		return false
 	}
 
+	// A VM that waits for its host is released only if it is leaving.
+	if vm.Placement.Lease != logv1.LeaseClass_LEASE_CLASS_SHORT {
+		return vm.Placement.Leaving && !needsHostToLeave(vm)
+	}
 	isStopping := !record.HasEnded(vm)
-	return isStopping || isLeaving || node.Drain != nil
+	return isStopping || vm.Placement.Leaving || node.Drain != nil
 }
 
-// placesReleased reports whether a VM, which was placed before a fence, gets another host after it.
-func (tx *tx) placesReleased(before *logv1.VM) bool {
+// placesWaiting reports whether a VM lacks a host after a fence, and gets one.
+func (tx *tx) placesWaiting(before *logv1.VM) bool {
 	vm := tx.VMByUID(before.Uid)
 	if vm == nil || !record.NeedsHost(vm) {
 		return false
@@ -112,8 +145,6 @@ func (tx *tx) placesReleased(before *logv1.VM) bool {
 
 // replacesCopy reports whether one of the volumes that had a file on a host gets a copy on a further host after its fence.
 func (tx *tx) replacesCopy(node *logv1.Node, volumes []*logv1.ClusterVolume, silence int64) bool {
-	tx.repairCopies()
-
 	// The absence of a writer is counted only after its fence, when a mirror has been promoted.
 	absence := int64(tx.meta.Settings.GetCopyAbsenceMs()) * record.Millisecond
 	if silence >= absence {

@@ -37,7 +37,7 @@ func TestFenceIsAwaitedOnlyIfItGetsSomethingDone(t *testing.T) {
 			stop(s)
 			s.observe("web", fields{"Phase": logv1.Phase_PHASE_STOPPED})
 		}},
-		"a user waits for the deletion": {spec: statefulSpec(), want: true, before: func(s *scene) {
+		"a user waits for the deletion": {spec: statelessSpec(onlyOn("ant")), want: true, before: func(s *scene) {
 			s.accept(&logv1.DeleteVMOp{Name: "web"})
 		}},
 	}
@@ -51,6 +51,41 @@ func TestFenceIsAwaitedOnlyIfItGetsSomethingDone(t *testing.T) {
 			s.wantFenceAwaited("ant", 0, c.want)
 		})
 	}
+}
+
+func TestDeletionWithLongLeaseAwaitsFenceOnlyAfterTheLongWindow(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.suspect("ant", true)
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	window := s.WindowOf(s.node("ant"), true)
+	s.wantFenceAwaited("ant", window-1, false)
+	s.wantFenceAwaited("ant", window, true)
+}
+
+// The host has not acknowledged the short lease that the VM gets with its first mirror.
+func TestVMWithCopiesAndLongLeaseAwaitsFenceAfterTheLongWindow(t *testing.T) {
+	s := copiesScene(t)
+	s.editVM("db", fields{"Placement.Lease": logv1.LeaseClass_LEASE_CLASS_LONG})
+	s.suspect("ant", true)
+	window := s.WindowOf(s.node("ant"), true)
+	s.wantFenceAwaited("ant", window-1, false)
+	s.wantFenceAwaited("ant", window, true)
+}
+
+func TestVolumeOfStoppedVMAwaitsFenceWhenAnotherVMNeedsIt(t *testing.T) {
+	s := copiesScene(t)
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+	s.suspect("ant", true)
+	s.wantFenceAwaited("ant", 0, false)
+
+	spec := specWithDisks()
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data"}}
+	spec.Copies = 2
+	spec.OnHostLoss = 0
+	s.addVM("next", spec)
+	s.wantHost("next", "")
+	s.wantFenceAwaited("ant", 0, true)
 }
 
 func TestReturnedHostCountsAfterTheGrace(t *testing.T) {

@@ -23,6 +23,7 @@ const (
 	NoHost
 	Ends // on a remaining host, with its lease
 	Stopped
+	Suspended // on a remaining host, until there is a quorum again
 )
 
 // Reason is why a VM would not run.
@@ -48,7 +49,7 @@ type VM struct {
 	From, To string
 	Fate     Fate
 	Reason   Reason
-	// Delay is the time from the loss until the VM is placed again or ends, in nanoseconds.
+	// Delay is the time from the loss until the VM is placed again, is suspended or ends, in nanoseconds.
 	Delay int64
 }
 
@@ -69,6 +70,8 @@ type Loss struct {
 	Addresses []Address
 	// Unavailable and Degraded have the names of the volumes that lose all their in-sync copies, or some.
 	Unavailable, Degraded []string
+	// NonFreezing has the names of the hosts that can't freeze, and on which a VM of the forecast therefore has a longer lease or ends.
+	NonFreezing []string
 
 	before, after *cluster.State
 	isLost        map[uint64]bool
@@ -84,8 +87,8 @@ func (l *Loss) Survives() bool {
 	return l.Quorum && !l.LosesAddress() && !slices.ContainsFunc(l.VMs, VM.IsDown)
 }
 
-// Baseline is the state from which losses are rehearsed. Hosts that are already suspect are fenced in it,
-// because their VMs get the free resources first. A Baseline may be used from any goroutine.
+// Baseline is the state from which losses are rehearsed. Hosts that are already suspect are fenced in it if
+// something waits for that, because their VMs get the free resources first. A Baseline may be used from any goroutine.
 type Baseline struct {
 	state *cluster.State
 	// Absent has the names of the nodes that do not respond.
@@ -102,7 +105,7 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 		if slices.Contains(except, n) {
 			continue
 		}
-		if n.Host.GetSuspect() {
+		if n.Host.GetSuspect() && r.isFenceComing(n) {
 			suspects = append(suspects, n)
 		}
 		if !record.Responds(n) {
@@ -113,6 +116,13 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 	r.fence(suspects, shortLeases, map[uint64]int64{})
 	b.state = r.state.Freeze()
 	return b
+}
+
+// isFenceComing reports whether the leader fences a suspect host that stays away. Otherwise the host keeps its VMs.
+func (r *Rehearsal) isFenceComing(node *logv1.Node) bool {
+	const silence = 0 // the replacement of a copy comes much later, and places no VM
+	return node.Lost || node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE ||
+		r.state.IsFenceAwaited(node, r.state.Meta().LoggedTime+cluster.ReturnGrace, silence)
 }
 
 // Lose returns the forecast for the loss of nodes, by applying the entries that the leader would propose.
@@ -144,12 +154,16 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 	}
 	slices.SortFunc(l.VMs, func(a, b VM) int { return cmp.Compare(a.Name, b.Name) })
 
+	l.findNonFreezing()
 	l.followVolumes()
 	l.followAddresses()
 	return l
 }
 
 // lose marks hosts as suspect, and lets all their leases expire.
+//
+// The leader omits a fence after which no VM would get a host. This applies it anyway, because the same VMs
+// run afterwards, and the placement of the others shows why they find no host.
 func (r *Rehearsal) lose(nodes []*logv1.Node, delays map[uint64]int64) {
 	for _, n := range nodes {
 		if n.Host.GetEpoch() == 0 {
@@ -404,17 +418,31 @@ func (l *Loss) addExpiringVMs() {
 	l.before.VMs("", func(vm *logv1.VM) bool {
 		p := vm.Placement
 		runsWithLease := p != nil && isStarted(vm) && p.TargetLease != logv1.LeaseClass_LEASE_CLASS_NONE
-		if runsWithLease && l.remains(p.NodeId) {
-			l.VMs = append(l.VMs, VM{
-				Name:   vm.Name,
-				From:   p.Node,
-				Fate:   Ends,
-				Reason: NoQuorum,
-				Delay:  int64(p.TargetLeaseMs) * record.Millisecond,
-			})
+		if !runsWithLease || !l.remains(p.NodeId) {
+			return true
 		}
+
+		forecast := VM{Name: vm.Name, From: p.Node, Fate: Ends, Reason: NoQuorum, Delay: int64(p.TargetLeaseMs) * record.Millisecond}
+		if l.before.Suspends(vm) {
+			forecast.Fate = Suspended
+		}
+		l.VMs = append(l.VMs, forecast)
 		return true
 	})
+}
+
+// findNonFreezing sets NonFreezing.
+func (l *Loss) findNonFreezing() {
+	hasShortDefault := l.before.Settings().GetLeaseMs() < record.CautiousLeaseMs
+	names := map[string]bool{}
+	for _, vm := range l.VMs {
+		isDelayed := hasShortDefault && (vm.Fate == Restarts || vm.Fate == RestartsEmpty)
+		freezes := l.before.NodeByName(vm.From).GetHost().GetFacts().GetFreezes()
+		if !freezes && (isDelayed || vm.Fate == Ends) {
+			names[vm.From] = true
+		}
+	}
+	l.NonFreezing = slices.Sorted(maps.Keys(names))
 }
 
 // volumesOn returns the volumes that have a copy on one of nodes, by name.

@@ -166,6 +166,50 @@ func TestLossOfQuorumEndsVMsEverywhere(t *testing.T) {
 	}
 }
 
+// letFreeze makes a host report that it can freeze its VMs.
+func (s *site) letFreeze(name string) {
+	node := s.state.NodeByName(name)
+	facts := logv1.Clone(node.Host.Facts)
+	facts.Freezes = true
+	s.must(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: node.Id, BootId: name, Epoch: 1, Facts: facts}}})
+}
+
+func TestHostThatFreezesFailsOverSooner(t *testing.T) {
+	s := newSite(t, 1024, 1024, 1024)
+	s.letFreeze("n1")
+	s.create("a", 128)
+	s.create("b", 128)
+
+	loss := s.forecast("n1")
+	s.wantVMs(loss, VM{"a", "n1", "n3", Restarts, "", windowOf(record.DefaultLeaseMs)})
+	if len(loss.NonFreezing) > 0 {
+		t.Errorf("the loss of n1 is slow because of %v", loss.NonFreezing)
+	}
+
+	loss = s.forecast("n2")
+	s.wantVMs(loss, VM{"b", "n2", "n3", Restarts, "", windowOf(record.CautiousLeaseMs)})
+	if !slices.Equal(loss.NonFreezing, []string{"n2"}) {
+		t.Errorf("the loss of n2 is slow because of %v", loss.NonFreezing)
+	}
+}
+
+func TestLossOfQuorumSuspendsVMs(t *testing.T) {
+	s := newSite(t, 1024, 1, 1)
+	s.letFreeze("n1")
+	s.create("a", 128)
+	s.create("b", 128, func(spec *blixardv1.VMSpec) { spec.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL })
+	s.wantVMs(s.forecast("n2", "n3"), VM{"a", "n1", "", Suspended, NoQuorum, 4e9}, VM{"b", "n1", "", Ends, NoQuorum, 15e9})
+}
+
+func TestSurveyReportsVMThatStaysForLackOfHost(t *testing.T) {
+	s := newSite(t, 1, 1, 1, 1024)
+	s.create("web", 128)
+	s.suspect("n4")
+	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n4"}) {
+		t.Errorf("VMs wait for %v", got)
+	}
+}
+
 func TestLossPlacesMoreVMsThanOneEntry(t *testing.T) {
 	s := newSite(t, 1<<16, 1<<16, 1<<16)
 	s.cordon(true, "n2", "n3")
@@ -229,7 +273,7 @@ func TestLostVMsGetDiskSpaceBeforeNewCopies(t *testing.T) {
 	s.cordon(false, "n2")
 	s.cordon(true, "n3")
 	s.create("mail", 128, withDisk, func(spec *blixardv1.VMSpec) { spec.GetBoot().Disks[0].SizeBytes = (3 << 17) * blixardv1.MiB })
-	s.wantVMs(s.forecast("n3"), VM{"web", "n3", "n2", RestartsEmpty, "", s.state.LeastWindow(false)})
+	s.wantVMs(s.forecast("n3"), VM{"web", "n3", "n2", RestartsEmpty, "", windowOf(record.CautiousLeaseMs)})
 }
 
 func TestSurveyReportsVMThatIsDownAlready(t *testing.T) {

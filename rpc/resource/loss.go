@@ -40,6 +40,7 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 		UnavailableVolumes: forecast.Unavailable,
 		DegradedVolumes:    forecast.Degraded,
 		AbsentNodes:        absent,
+		NonFreezingNodes:   forecast.NonFreezing,
 	}
 
 	explained := 0

@@ -23,15 +23,15 @@ func TestRehearseShowsEachOutcome(t *testing.T) {
 	c.want("node label n3 zone=b")
 
 	n1 := []string{
-		`^1 VM runs elsewhere after about 24 s and a boot$`, `^1 VM waits for n1: mail +the disks have one copy$`,
+		`^1 VM runs elsewhere after about 19 s and a boot$`, `^1 VM waits for n1: mail +the disks have one copy$`,
 		`^1 VM finds no host: big +needs 3 GiB; the largest suitable host, n., has \d+ MiB free$`, `are unavailable: data\.$`,
-		`^The servers keep their quorum\. The next loss of n2 or n3 would stop changes\.$`,
+		`^Hosts that can.t freeze VMs kill them .*: n1\. `, `^The servers keep their quorum\. The next loss of n2 or n3 would stop changes\.$`,
 	}
 	c.want("rehearse --lose n1", n1...)
 	c.want("rehearse --lose zone=a", n1...)
 	c.want("rehearse --lose n1 -o name", `\Abig\nmail\n\z`)
 	c.want("rehearse --lose n1 -o json", `"outcome": +"LOSS_OUTCOME_NO_HOST"`, `"survives": +false`)
-	c.want("rehearse --lose n2 -o wide", `^n2 +db +n2 +restarts +n3 +24 s`, `continue with fewer copies: db\.root`)
+	c.want("rehearse --lose n2 -o wide", `^n2 +db +n2 +restarts +n3 +19 s`, `continue with fewer copies: db\.root`)
 	c.want("rehearse --lose n2,n3", `^2 VMs end on other hosts within 15 s: big, web`, `^The servers lose their quorum`)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose any"), append(n1, `^If n1 is lost:$`, `not survive 3 of 3 losses`)...)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose zone=any"), `^If zone=b is lost:$`)

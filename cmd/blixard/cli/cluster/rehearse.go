@@ -341,6 +341,9 @@ func outcomeText(vm *blixardv1.LossVM, n int) string {
 	case blixardv1.LossOutcome_LOSS_OUTCOME_ENDS:
 		verb = "end"
 		rest = "on other hosts within " + delayText(vm)
+	case blixardv1.LossOutcome_LOSS_OUTCOME_SUSPENDED:
+		verb = "stay"
+		rest = "on other hosts, suspended after " + delayText(vm)
 	default:
 		if vm.Reason != "" {
 			rest += ", and can't start without " + vm.Node
@@ -353,13 +356,18 @@ func outcomeText(vm *blixardv1.LossVM, n int) string {
 	return verb + " " + rest
 }
 
-// lossNotes returns the sentences about the volumes, the floating addresses and the quorum.
+// lossNotes returns the sentences about the volumes, the hosts that can't freeze, the floating addresses and the quorum.
 func lossNotes(loss *blixardv1.Loss) (notes []string) {
 	if names := loss.UnavailableVolumes; len(names) > 0 {
 		notes = append(notes, "Volumes without another in-sync copy are unavailable: "+abbreviateNames(names)+".")
 	}
 	if names := loss.DegradedVolumes; len(names) > 0 && loss.Quorum {
 		notes = append(notes, "Volumes and disks continue with fewer copies: "+abbreviateNames(names)+".")
+	}
+
+	if names := loss.NonFreezingNodes; len(names) > 0 {
+		notes = append(notes, "Hosts that can't freeze VMs kill them at the end of a lease, and have longer leases: "+abbreviateNames(names)+
+			". 'blixard node get' shows why.")
 	}
 
 	for _, address := range loss.Addresses {

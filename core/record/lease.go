@@ -39,8 +39,8 @@ func ShortLeaseMs(settings *logv1.Settings, spec *blixardv1.VMSpec, host *logv1.
 	return leaseMs
 }
 
-// usualRenewMs returns the renewal interval that goes with a lease: a fifth of it, and at most 3 s.
-func usualRenewMs(leaseMs uint32) uint32 { return min(leaseMs/5, 3_000) }
+// UsualRenewMs returns the renewal interval that goes with a lease: a fifth of it, and at most 3 s.
+func UsualRenewMs(leaseMs uint32) uint32 { return min(leaseMs/5, 3_000) }
 
 // usualKillMs returns the kill time that goes with a lease: a third of it in whole seconds, from 1 s to 5 s.
 func usualKillMs(leaseMs uint32) uint32 { return min(max(leaseMs/3_000, 1), 5) * 1_000 }

@@ -38,7 +38,7 @@ func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
 		Level: Level,
 
-		RenewMs:      usualRenewMs(DefaultLeaseMs),
+		RenewMs:      UsualRenewMs(DefaultLeaseMs),
 		LeaseMs:      DefaultLeaseMs,
 		LongLeaseMs:  hourMs,
 		MaxVmLeaseMs: hourMs,
@@ -73,7 +73,7 @@ func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
 
 	usual := DefaultSettings()
 	if settings.LeaseMs != 0 {
-		usual.RenewMs = max(usualRenewMs(settings.LeaseMs), minRenewMs) // a lease that is too short is refused itself
+		usual.RenewMs = max(UsualRenewMs(settings.LeaseMs), minRenewMs) // a lease that is too short is refused itself
 		usual.KillMs = usualKillMs(settings.LeaseMs)
 	}
 
@@ -159,7 +159,7 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 
 	next := logv1.Clone(old)
 	if given.GetLeaseMs() != 0 {
-		if old.GetRenewMs() == usualRenewMs(old.GetLeaseMs()) {
+		if old.GetRenewMs() == UsualRenewMs(old.GetLeaseMs()) {
 			next.RenewMs = 0
 		}
 		if old.GetKillMs() == usualKillMs(old.GetLeaseMs()) {

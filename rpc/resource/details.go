@@ -33,6 +33,7 @@ func NodeDetails(facts *logv1.HostFacts) (notes []string) {
 	}
 	notes = append(notes, shareNotes(facts)...)
 	notes = append(notes, isolationNotes(facts)...)
+	notes = append(notes, freezerNote(facts))
 
 	if facts.GetNix() {
 		notes = append(notes, "Nix can build NixOS VMs and flakes")
@@ -40,6 +41,19 @@ func NodeDetails(facts *logv1.HostFacts) (notes []string) {
 		notes = append(notes, "NixOS VMs and flakes can't be built: they need Nix, and serve --allow nix (see blixard doctor)")
 	}
 	return notes
+}
+
+// freezerNote returns a sentence about what the end of a lease does to the VMs of a host.
+func freezerNote(facts *logv1.HostFacts) string {
+	if facts.GetFreezes() {
+		return "the end of a lease suspends a VM"
+	}
+
+	note := "the host can't freeze VMs, so the end of a lease kills a VM, and leases last at least 15 s by default"
+	if why := facts.GetFreezesWhy(); why != "" {
+		note += ": " + why
+	}
+	return note
 }
 
 // shareNotes returns sentences about the directories that a host shares with VMs.

@@ -30,6 +30,7 @@ func TestNodeDetailsListHypervisors(t *testing.T) {
 		"Firecracker 1.16.1, not usable without KVM",
 		"process no isolation",
 		"VMs can't be attached to bridges: the daemon is not allowed to create bridges and taps (CAP_NET_ADMIN, /dev/net/tun), or the users of VMs can't open /dev/net/tun; the log of the daemon has the reason",
+		"the host can't freeze VMs, so the end of a lease kills a VM, and leases last at least 15 s by default",
 		"Nix can build NixOS VMs and flakes",
 	}
 	if !slices.Equal(notes, want) {

@@ -250,10 +250,7 @@ func (d *DevCluster) clusterSettings() *blixardv1.Settings {
 	if d.Lease == 0 {
 		return &blixardv1.Settings{}
 	}
-
-	const renewalsPerLease = 5
-	renew := (d.Lease / renewalsPerLease).Truncate(time.Millisecond)
-	return &blixardv1.Settings{Lease: durationpb.New(d.Lease), Renew: durationpb.New(renew)}
+	return &blixardv1.Settings{Lease: durationpb.New(d.Lease)}
 }
 
 // Sockets returns the addresses of the nodes' Unix sockets.

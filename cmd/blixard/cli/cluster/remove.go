@@ -293,7 +293,9 @@ func awaitUnreachable(s *session.Session, name string, wait bool) (*blixardv1.No
 	if err != nil {
 		return nil, err
 	}
-	maxWait := 4 * settings.GetRenew().AsDuration()
+
+	// A host is suspect after three renewals, or after 9 s if it has announced a restart. An election may come first.
+	maxWait := max(4*settings.GetRenew().AsDuration(), 12*time.Second)
 
 	progress := s.NewProgress()
 	defer progress.Clear()

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/record"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -22,8 +23,8 @@ type settingsCmd struct {
 
 // SettingsFlags are changes to the settings of a cluster. A nil field leaves its setting unchanged.
 type SettingsFlags struct {
-	Lease          *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
-	Renew          *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
+	Lease          *time.Duration `placeholder:"4s" help:"How long a host runs VMs without contact to the cluster (default 4s). 15s is a cautious value."`
+	Renew          *time.Duration `placeholder:"800ms" help:"Interval at which hosts renew their lease (default: a fifth of the lease, at most 3s)."`
 	LongLease      *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
 	MaxVMLease     *time.Duration `name:"max-vm-lease" placeholder:"1h" help:"Longest lease that a VM may set (default 1h)."`
 	Overcommit     *float64       `placeholder:"16" help:"vCPUs allowed per physical CPU (default 16)."`
@@ -116,6 +117,13 @@ func setOvercommit(field *float64, flag string, value *float64) error {
 func (f *SettingsFlags) checkLease(command string, current *blixardv1.Settings) error {
 	lease := current.GetLease().AsDuration()
 	renew := current.GetRenew().AsDuration()
+
+	// The server adapts an interval that nobody has chosen to a new lease.
+	followsLease := renew.Milliseconds() == int64(record.UsualRenewMs(uint32(lease.Milliseconds())))
+	if followsLease && f.Renew == nil {
+		return nil
+	}
+
 	draft.SetIfGiven(&lease, f.Lease)
 	draft.SetIfGiven(&renew, f.Renew)
 	if lease >= 3*renew {
@@ -126,7 +134,7 @@ func (f *SettingsFlags) checkLease(command string, current *blixardv1.Settings) 
 	return &failure.Failure{
 		Code: failure.ExitUsage,
 		What: fmt.Sprintf("--lease %s is too short for --renew %s", lease, renew),
-		Why:  "a lease must be at least three times as long as the time between renewals, so that one lost message ends no VM",
+		Why:  "a lease must be at least three times as long as the time between renewals, so that one lost message stops no VM",
 		Next: fmt.Sprintf("%s --lease %s --renew %s", command, lease, suggestedRenew),
 	}
 }
@@ -158,7 +166,7 @@ func (c *settingsSetCmd) Run(s *session.Session) error {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "nothing to change",
-			Next: "use flags such as --lease 30s, or --lease 6s --renew 1s",
+			Next: "use flags such as --lease 15s, or --default-copies 2",
 		}
 	}
 
@@ -184,16 +192,24 @@ func getSettings(s *session.Session) (*blixardv1.Settings, error) {
 	return s.API.Cluster.GetSettings(s.Context(), &blixardv1.GetSettingsRequest{})
 }
 
+// killedNote returns a clause about the longer lease of VMs that are not suspended, or "" if they have the same.
+func killedNote(settings *blixardv1.Settings) string {
+	if settings.GetLease().AsDuration() >= record.CautiousLeaseMs*time.Millisecond {
+		return ""
+	}
+	return "; VMs that can't be suspended have 15s"
+}
+
 func showSettings(s *session.Session, settings *blixardv1.Settings) error {
 	table := output.Table{Head: []string{"SETTING", "VALUE", "MEANS"}}
 	row := func(name, value, means string) { table.Rows = append(table.Rows, []string{name, value, means}) }
 	text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }
 
 	row("renew", text(settings.GetRenew()), "how often hosts renew their leases")
-	row("lease", text(settings.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(settings.GetReplaceTime()))
-	row("long lease", text(settings.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(settings.GetEndTime()))
+	row("lease", text(settings.GetLease()), "for VMs that are replaced; after the loss of a host, they start elsewhere after "+text(settings.GetReplaceTime())+killedNote(settings))
+	row("long lease", text(settings.GetLongLease()), "for VMs that stay on their host; they have certainly stopped executing after "+text(settings.GetEndTime()))
 	row("max VM lease", text(settings.GetMaxVmLease()), "the longest lease that a VM may set")
-	row("kill time", text(settings.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
+	row("kill time", text(settings.GetKillTime()), "the longest time that a guest runs after it was killed or frozen")
 	row("clock drift", fmt.Sprintf("%.3g%%", settings.GetClockDriftPercent()), "the largest error of a host's clock")
 
 	row("overcommit", fmt.Sprintf("%.3g", settings.GetVcpuOvercommit()), "vCPUs for each physical CPU")

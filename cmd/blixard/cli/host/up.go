@@ -23,7 +23,7 @@ type UpCmd struct {
 	Nodes     int           `default:"3" help:"Number of nodes."`
 	Dir       string        `placeholder:"DIR" help:"Directory for all data (default: a temporary one). An existing cluster in it is started again."`
 	Keep      bool          `help:"Keep the files at the end. Without this, a new cluster is deleted, also in --dir."`
-	Lease     time.Duration `placeholder:"15s" help:"Lease duration. A shorter lease restarts lost VMs sooner (minimum 3s)."`
+	Lease     time.Duration `placeholder:"4s" help:"Lease duration (default 4s). VMs that can't be suspended, as without root, have at least 15s."`
 	AllowPath []string      `placeholder:"DIR" help:"Directory that VMs may share (vm create --share). Repeatable."`
 	ServeFlag []string      `name:"serve-flag" sep:"none" hidden:"" help:"Flags to pass to each 'blixard serve'."`
 }
@@ -122,7 +122,7 @@ Ctrl-C ends everything, VMs included.
 
 // DownCmd stops the local cluster.
 type DownCmd struct {
-	KeepVMs bool `name:"keep-vms" help:"Stop only the daemon. The VMs run until their leases expire."`
+	KeepVMs bool `name:"keep-vms" help:"Stop only the daemon. The VMs run until their leases end."`
 }
 
 func (c *DownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {

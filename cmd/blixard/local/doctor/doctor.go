@@ -42,6 +42,7 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	add("kernel", d.checkKernel())
 	add("nix", d.checkNix())
 	add("cgroups", d.checkCgroups())
+	add("freezer", d.checkFreezer(ctx))
 	add("network", d.checkNetwork(ctx))
 	add("service", d.checkService(ctx))
 	if d.ofRoot {

@@ -29,6 +29,7 @@ func TestEachProblemHasRemedy(t *testing.T) {
 	want := map[string]string{
 		"config": "FAILED colour", "kvm": "WARNING turn KVM off", "qemu": "FAILED not installed", "agent": "FAILED is missing",
 		"cgroups": "WARNING no limits", "service": "WARNING not a service", "network": "OK rootless", "port": "FAILED another program",
+		"freezer": "WARNING kills a VM",
 	}
 	for _, c := range Examine(t.Context(), local.NewMachine(t.TempDir(), t.TempDir(), local.Output{Messages: io.Discard})).Checks {
 		result, text, _ := strings.Cut(want[c.Name], " ")

@@ -142,6 +142,34 @@ func (d doctor) checkCgroups() *check {
 	return ok("version 2, with %s", strings.Join(cgroup.Controllers, ", "))
 }
 
+// checkFreezer checks that the end of a lease suspends a VM. A node that runs has tried that, and for others it is a prediction.
+func (d doctor) checkFreezer(ctx context.Context) *check {
+	const (
+		suspends = "the end of a lease suspends a VM"
+		kills    = ", so the end of a lease kills a VM, and a failover takes about 20 s"
+	)
+	if status := d.ownStatus(ctx); status.GetCapacity() != nil {
+		if !status.Freezes {
+			return warning("the node can't freeze VMs ("+status.FreezeMessage+")"+kills, "run the node as root or as a service, with cgroups of version 2")
+		}
+		return ok(suspends)
+	}
+
+	configured := d.Setting("BLIXARD_CGROUP", d.Config.Cgroup)
+	canHaveCgroup := configured != "" || d.Service != nil || os.Geteuid() == 0
+	if configured == "none" || !canHaveCgroup {
+		return warning("VMs have no cgroups"+kills, "see the check of the cgroups")
+	}
+
+	// The freezer needs no controller, so the hierarchy beside those of version 1 is enough.
+	for _, root := range []string{cgroupRoot, cgroupRoot + "/unified"} {
+		if _, err := os.Stat(root + "/cgroup.controllers"); err == nil {
+			return ok(suspends)
+		}
+	}
+	return warning("cgroup v2 is not mounted"+kills, "boot with systemd.unified_cgroup_hierarchy=1")
+}
+
 const cgroupRoot = "/sys/fs/cgroup"
 
 // undelegatedControllers returns lackingControllers for the systemd of this user, or "" if that does not run.

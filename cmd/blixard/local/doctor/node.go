@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
 )
@@ -95,17 +96,20 @@ func (d doctor) checkPort(ctx context.Context) *check {
 }
 
 // publishedAddress returns the address that the cluster has for the node, or "" if it has none, or the node doesn't respond.
-func (d doctor) publishedAddress(ctx context.Context) string {
+func (d doctor) publishedAddress(ctx context.Context) string { return d.ownStatus(ctx).GetAddress() }
+
+// ownStatus returns the status that the cluster has for the node, or nil if it has none, or the node doesn't respond.
+func (d doctor) ownStatus(ctx context.Context) *blixardv1.NodeStatus {
 	cluster, err := d.Node.Status(ctx)
 	if err != nil {
-		return ""
+		return nil
 	}
 
 	status := cluster.GetStatus()
 	for _, node := range status.GetNodes() {
 		if node.GetName() == status.GetNode() {
-			return node.GetStatus().GetAddress()
+			return node.GetStatus()
 		}
 	}
-	return ""
+	return nil
 }

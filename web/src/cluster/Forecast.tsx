@@ -39,6 +39,7 @@ export function ForecastTable({ loss }: { loss: Loss }) {
     "Unavailable volumes": loss.unavailableVolumes,
     "With fewer copies": loss.degradedVolumes,
     "Then required for the quorum": loss.criticalServers,
+    "Can't freeze, so they kill VMs and have longer leases": loss.nonFreezingNodes,
     "Assumed to stay away": loss.absentNodes,
   };
   return (

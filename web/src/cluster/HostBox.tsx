@@ -68,10 +68,24 @@ function Memory({ box: { node, tiles, reserved } }: { box: Box }) {
   );
 }
 
+/** The least lease of the VMs on a host that can't freeze, in seconds. */
+const cautiousLease = 15;
+
+/** Returns how long after the last contact with a host its VMs may start elsewhere, in seconds. */
+function windowOf(freezes: boolean) {
+  const { replaceTime, lease, clockDriftPercent = 0 } = settings.value ?? {};
+  const extraLease = freezes ? 0 : Math.max(0, cautiousLease - seconds(lease));
+  return seconds(replaceTime) + (extraLease * (100 + clockDriftPercent)) / (100 - clockDriftPercent);
+}
+
 /** The time until the VMs of an absent host may start elsewhere. It is an estimate, by the clock of the browser. */
 function Lease({ node: { status } }: { node: Node }) {
   const since = status?.unreachableSince;
-  if (!since || !status.host || status.phase === NodePhase.LOST || outage.value) {
+  const total = windowOf(!!status?.freezes);
+  const left = since ? Math.min(total, total - (now.value - timestampMs(since)) / 1000) : 0;
+
+  // A host is not fenced as long as nothing waits for that.
+  if (left <= 0 || !status?.host || status.phase === NodePhase.LOST || outage.value) {
     return (
       <div class="gauge">
         No response {since && `since ${time(since)}`}
@@ -79,12 +93,10 @@ function Lease({ node: { status } }: { node: Node }) {
       </div>
     );
   }
-  const total = seconds(settings.value?.replaceTime);
-  const left = Math.max(0, Math.min(total, total - (now.value - timestampMs(since)) / 1000));
   return (
     <div class="gauge lease warn">
       <span>No response</span>
-      <strong role="timer">{left ? `Lease ends in ${Math.ceil(left)} s` : "Lease ends soon"}</strong>
+      <strong role="timer">{`Lease ends in ${Math.ceil(left)} s`}</strong>
       <Meter value={left} max={total} />
     </div>
   );

@@ -35,6 +35,7 @@ const outcomes: Record<LossOutcome, State> = {
   [LossOutcome.WAITS]: { text: "Waits", tone: "bad" },
   [LossOutcome.NO_HOST]: { text: "No host", tone: "bad" },
   [LossOutcome.ENDS]: { text: "Ends", tone: "bad" },
+  [LossOutcome.SUSPENDED]: { text: "Suspended", tone: "bad" },
   [LossOutcome.STOPPED]: { text: "Stopped", tone: "idle" },
 };
 

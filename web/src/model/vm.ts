@@ -24,12 +24,14 @@ const phases = new Map<VMPhase, State>([
 ]);
 const moving: State = { text: "Moving", tone: "busy" };
 const unhealthy: State = { text: "Unhealthy", tone: "bad" };
+const suspended: State = { text: "Suspended", tone: "warn" };
 const unknown: State = { text: "Unknown", tone: "warn" };
 
-export const vmStates = [...phases.values(), moving, unhealthy, unknown];
+export const vmStates = [...phases.values(), moving, unhealthy, suspended, unknown];
 
 /** Returns one of vmStates. */
 export function vmState(vm: VM): State {
+  if (vm.status?.reason === "Suspended") return suspended;
   if (isMoving(vm) && vm.status?.phase !== VMPhase.VM_PHASE_UNREACHABLE) return moving;
   if (isRunning(vm) && vm.status?.health === HealthState.UNHEALTHY) return unhealthy;
   return phases.get(vm.status?.phase ?? 0) ?? unknown;

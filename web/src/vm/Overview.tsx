@@ -5,7 +5,7 @@ import { Copies } from "../lists/Volumes";
 import { projectOf, hostOf, memoryOf, sourceOf } from "../model/vm";
 import { useQuery } from "../state/query";
 import { clusterURL } from "../state/route";
-import { bytes, count, enumText, labelTexts, time } from "../text/format";
+import { bytes, count, enumText, labelTexts, seconds, time } from "../text/format";
 import { plain } from "../text/plain";
 import { Answer } from "../ui/Answer";
 import { hostLink } from "../ui/links";
@@ -45,6 +45,7 @@ function Details({ vm }: { vm: VM }) {
   const project = projectOf(vm);
   const labels = labelTexts(vm.labels).map((label) => <a href={clusterURL({ label })}>{label}</a>);
   const failure = status?.lastFailure;
+  const suspensions = status?.suspensions;
   const kernelMemory = Number(spec?.memoryBytes ?? 0) - memoryOf(vm);
   const details = {
     Runs: plain(sourceOf(vm)),
@@ -55,6 +56,8 @@ function Details({ vm }: { vm: VM }) {
     "Restart policy": enumText(RestartPolicy, spec?.restartPolicy || RestartPolicy.ALWAYS).toLowerCase(),
     "Starts on this host": status?.startCount,
     "Last failure": failure && plain(`${time(failure.time)}: ${failure.message}`),
+    Suspended:
+      suspensions && `${count(suspensions.count, "time")}, for at most ${seconds(suspensions.longest).toFixed(1)} s`,
     Project: project && <a href={clusterURL({ project })}>{plain(project)}</a>,
     Labels: labels.length > 0 && <span class="words">{labels}</span>,
     Created: time(vm.createTime),

@@ -41,6 +41,7 @@ type host struct {
 	nextPlanAt   int64 // earliest time at which a unit's timer expires
 	lastActionID uint64
 	planContext  vmm.Context
+	suspensions  []InstanceSuspension // for Status
 
 	// The exchange with the servers.
 	lastNonce     uint64
@@ -188,6 +189,7 @@ func (h *host) updateUnits(observed Observed) {
 	for _, report := range observed.Reports {
 		unit := h.ensureUnit(report.Instance.UID)
 		unit.Observe(h.now.Boot, report)
+		h.noteSuspension(unit)
 	}
 	for _, done := range observed.Done {
 		if unit := h.units[done.UID]; unit != nil {

@@ -436,10 +436,12 @@ type Status struct {
 	Promoted bool
 	// Behind is set by a daemon that can't run its node because of ErrBehind, or of a newer generation. Only Identity is valid then.
 	Behind error
-	// The next three fields are set only on hosts.
+	// The next four fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid
 	Refusal string // why the last Sync was refused, if that was recent
+	// Suspensions lists the live instances that are suspended, or were. It must not be modified.
+	Suspensions []InstanceSuspension
 
 	Shutdown ShutdownStatus
 	Restart  RestartStatus
@@ -488,6 +490,7 @@ func (s *server) fillStatus(status *Status) {
 
 func (h *host) fillStatus(status *Status) {
 	status.Epoch = h.epoch
+	status.Suspensions = h.suspensions
 	status.Removed = status.Removed || h.removed
 	isAnswerRecent := h.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval
 	if isAnswerRecent {

@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The cluster has no leader, or no server responds
-          description: "No changes are possible, and VMs end when the leases of their hosts expire. 'blixard cluster status' on each server shows which servers are missing."
+          description: "No changes are possible, and VMs are suspended or killed when their leases end. 'blixard cluster status' on each server shows which servers are missing."
       - alert: BlixardNodeDown
         expr: up{job="blixard"} == 0
         for: 2m
@@ -32,11 +32,12 @@ groups:
           summary: "{{ $labels.instance }} has no leader"
           description: "The server can't reach the others, or they can't reach it."
       - alert: BlixardHostLost
-        expr: max(blixard_nodes{state="lost"}) > 0
+        # A host stays suspect as long as nothing waits for its fence.
+        expr: max(sum by (instance) (blixard_nodes{state=~"suspect|lost"})) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} hosts are lost"
+          summary: "{{ $value }} hosts don't respond, or are lost"
           description: "Their VMs start on other hosts, except those whose data has no in-sync copy elsewhere. 'blixard node list' and 'blixard vm list' show the details."
       - alert: BlixardHostWithoutLease
         expr: blixard_host_lease_granted == 0
@@ -44,14 +45,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no lease"
-          description: "The host can't reach the leader. Its VMs end when the lease expires."
+          description: "The host can't reach the leader. Its VMs are suspended or killed when their leases end."
+      - alert: BlixardVMsSuspended
+        expr: blixard_host_suspended_vms > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has suspended {{ $value }} VMs"
+          description: "The host has no lease. The VMs continue when it reaches the leader again, unless they have started elsewhere. 'blixard cluster status' on the host shows what is missing."
       - alert: BlixardVMsUnreachable
         expr: max(blixard_vms{phase="unreachable"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} VMs wait for a host that is lost"
-          description: "The data of these VMs are on the lost host. Start the host again. If it will never return, run 'blixard cluster remove --lost NODE': the data are lost then."
+          description: "The data of these VMs are on the lost host, or no other host can run them. Start the host again. If it will never return, run 'blixard cluster remove --lost NODE': the data are lost then."
       - alert: BlixardVMsWaiting
         expr: max by (reason) (blixard_vms_waiting) > 0
         for: 10m
@@ -114,7 +122,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} renews its lease late"
-          description: "If a renewal is too late, the VMs of this host end and start elsewhere. Check the network, the load of the host and of the leader, and the disks of the servers."
+          description: "If a renewal is too late, the VMs of this host are suspended, and may start elsewhere. Check the network, the load of the host and of the leader, and the disks of the servers."
       - alert: BlixardOrphanedDisks
         expr: blixard_host_orphaned_disk_bytes > 0
         for: 1h

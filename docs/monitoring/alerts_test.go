@@ -36,6 +36,10 @@ func TestAlertsFire(t *testing.T) {
 			w.takeDown("n3")
 			w.setOnUpNodes(`blixard_nodes{state="lost"}`, "1x120")
 		}, []string{"BlixardHostLost", "BlixardNodeDown n3"}},
+		{"a host stays silent without a fence", func(w scraped) { w.setOnUpNodes(`blixard_nodes{state="suspect"}`, "1x120") }, []string{"BlixardHostLost"}},
+		{"a host has suspended VMs", func(w scraped) {
+			w.setSeries(`blixard_host_suspended_vms{job="blixard",instance="n2"}`, "2x120")
+		}, []string{"BlixardVMsSuspended n2"}},
 		{"one node has just gone", func(w scraped) { w.downAt("n3", 119) }, nil},
 		{"two nodes are down", func(w scraped) {
 			w.takeDown("n2", "n3")

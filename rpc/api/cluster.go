@@ -204,7 +204,7 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 	if brief {
 		summarized = withSomeHosts(state, nodes)
 	}
-	status.Message = clusterSummary(st, summarized)
+	status.Message = clusterSummary(st, summarized) + describeSuspendedVMs(st)
 	if step := describeRestore(state); step != "" {
 		status.Message += " " + step
 	}

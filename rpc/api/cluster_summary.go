@@ -30,7 +30,7 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 
 	voters := countVoters(nodes)
 	return fmt.Sprintf("There is no quorum: %d of %d voting servers must run and reach each other. Start the missing servers. Until then, "+
-		"nothing can be changed, and VMs run only until their leases expire.",
+		"nothing can be changed, and VMs are suspended or killed when their leases end.",
 		voters/2+1, voters)
 }
 

@@ -82,9 +82,14 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
 	one, err := s.store.VM(ctx, req.Name, req.Stale)
 	if err != nil {
-		return nil, err
+		return nil, withSuspendedVMs(s.store.Status(), err)
 	}
-	return s.convertVM(ctx, one.VM), nil
+
+	vm := s.convertVM(ctx, one.VM)
+	if req.Stale {
+		showLocalSuspensions(s.store.Status(), vm)
+	}
+	return vm, nil
 }
 
 func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
@@ -99,7 +104,11 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 		}
 	})
 	if err != nil {
-		return nil, err
+		return nil, withSuspendedVMs(s.store.Status(), err)
+	}
+
+	if req.Stale {
+		showLocalSuspensions(s.store.Status(), p.items...)
 	}
 	return &blixardv1.ListVMsResponse{Vms: p.items, NextPageToken: p.next, Revision: p.revision}, nil
 }

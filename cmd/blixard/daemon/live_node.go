@@ -129,6 +129,7 @@ func (d *daemon) startLoop(ctx context.Context, live *liveNode, id core.Identity
 			live.host.ExtendNetworkLease(out.LeaseDeadline)
 		}
 	}
+	live.loop.onStatus = func(before, after *core.Status) { logSuspensions(d.log, before.Suspensions, after.Suspensions) }
 	live.loop.onRemoved = func() {
 		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+backend.RemovedAdvice,
 			"node", id.ID, "data", d.cfg.DataDir)

@@ -26,6 +26,8 @@ type loop struct {
 	recent atomic.Pointer[cluster.State]
 	// onStep, if set, is called with the output of every step.
 	onStep func(core.Output)
+	// onStatus, if set, is called with the previous status and the new one after each batch of steps.
+	onStatus func(before, after *core.Status)
 	// onRemoved, if set, is called once when the cluster has removed this node.
 	onRemoved func()
 	// onPromoted, if set, is called once when the cluster has made this host a server.
@@ -130,7 +132,10 @@ func (l *loop) renewViews() {
 // publishStatus stores the node's status for other goroutines.
 func (l *loop) publishStatus() {
 	status := l.node.Status()
-	l.status.Store(&status)
+	before := l.status.Swap(&status)
+	if l.onStatus != nil {
+		l.onStatus(before, &status)
+	}
 
 	if status.Removed && l.onRemoved != nil {
 		l.onRemoved()

@@ -59,13 +59,18 @@ var (
 	descRenewals = newDesc("host_lease_renewals_total", "Renewals of this host's lease.")
 	descLate     = newDesc("host_lease_late_renewals_total", "Renewals of this host's lease after more than half of it had passed.")
 
-	descRestore   = newDesc("restore_unfinished", "1 if the cluster was restored, and a step of the restore waits for an admin.")
-	descNodes     = newDesc("nodes", "Hosts by state.", "state")
-	descVMs       = newDesc("vms", "VMs by phase.", "phase")
-	descWaiting   = newDesc("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
-	descFailing   = newDesc("vm_failures", "Consecutive failures of a VM. VMs without failures are not listed.", "vm", "node")
-	descCapacity  = newDesc("host_capacity", "Capacity of a host: vCPUs (multiplied by the overcommit), and bytes of memory and disk.", "node", "resource")
-	descAllocated = newDesc("host_allocated", "Capacity of a host that is reserved for VMs.", "node", "resource")
+	descHostSuspended = newDesc("host_suspended_vms", "VMs that this host has suspended, because it has no lease.")
+	descSuspended     = newDesc("vm_suspended", "1 while a VM on this host is suspended. Instances that never were are not listed.", "vm", "uid")
+	descSuspendedTime = newDesc("vm_suspended_seconds_total", "Length of the suspensions after which a VM on this host has continued.", "vm", "uid")
+
+	descRestore      = newDesc("restore_unfinished", "1 if the cluster was restored, and a step of the restore waits for an admin.")
+	descNodes        = newDesc("nodes", "Hosts by state.", "state")
+	descVMs          = newDesc("vms", "VMs by phase.", "phase")
+	descVMsSuspended = newDesc("vms_suspended", "Unreachable VMs that are suspended if the machine of their host is still on.")
+	descWaiting      = newDesc("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
+	descFailing      = newDesc("vm_failures", "Consecutive failures of a VM. VMs without failures are not listed.", "vm", "node")
+	descCapacity     = newDesc("host_capacity", "Capacity of a host: vCPUs (multiplied by the overcommit), and bytes of memory and disk.", "node", "resource")
+	descAllocated    = newDesc("host_allocated", "Capacity of a host that is reserved for VMs.", "node", "resource")
 
 	descCPU      = newDesc("vm_cpu_seconds_total", "CPU time (user and system) used by a VM on this host.", "vm", "uid")
 	descMemory   = newDesc("vm_resident_memory_bytes", "Resident memory of a VM on this host.", "vm", "uid")
@@ -149,6 +154,7 @@ func (m *metrics) Collect(series chan<- prometheus.Metric) {
 		out.gauge(descLease, oneIf(status.Granted))
 		out.counter(descRenewals, float64(status.Counts.Renewals))
 		out.counter(descLate, float64(status.Counts.Late))
+		collectSuspensions(status, out)
 	}
 
 	var view *cluster.State
@@ -225,10 +231,14 @@ func collectVMs(view *cluster.State, gauge gaugeFunc) {
 		}
 	}
 
+	suspended := 0
 	view.VMs("", func(vm *logv1.VM) bool {
 		vm = view.Shown(vm)
 		st := vm.GetStatus()
 		phases[PhaseLabel(st.GetPhase().String())]++
+		if vocab.ReasonOf(st) == vocab.Suspended {
+			suspended++
+		}
 		if record.NeedsHost(vm) {
 			waiting[vocab.ReasonOf(st)]++
 		}
@@ -238,6 +248,7 @@ func collectVMs(view *cluster.State, gauge gaugeFunc) {
 		return true
 	})
 
+	gauge(descVMsSuspended, float64(suspended))
 	for phase, n := range phases {
 		gauge(descVMs, float64(n), phase)
 	}

@@ -32,7 +32,7 @@ type eventMetrics struct {
 // as an increase.
 var initialEventTypes = []vocab.EventType{
 	vocab.EventVMPlaced, vocab.EventVMReleased, vocab.EventVMFailed, vocab.EventVMCrashLoop, vocab.EventVMUnhealthy,
-	vocab.EventVMMigrating, vocab.EventVMMigrated, vocab.EventVMNotMigrated, vocab.EventVMMoving,
+	vocab.EventVMMigrating, vocab.EventVMMigrated, vocab.EventVMNotMigrated, vocab.EventVMMoving, vocab.EventVMSuspended, vocab.EventVMContinued,
 	vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventNodeDraining, vocab.EventNodeDrained,
 }
 

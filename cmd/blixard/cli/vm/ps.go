@@ -21,6 +21,7 @@ type PsCmd struct {
 	Last    uint     `short:"n" placeholder:"N" help:"List the newest N VMs, in any state."`
 	Latest  bool     `short:"l" help:"List the newest VM, in any state."`
 	NoTrunc bool     `help:"Do not shorten commands."`
+	Stale   bool     `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *PsCmd) Run(s *session.Session) error {
@@ -29,7 +30,7 @@ func (c *PsCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	list, err := s.ListProject(c.Project, freshRead)
+	list, err := s.ListProject(c.Project, c.Stale)
 	if err != nil {
 		return err
 	}
@@ -64,6 +65,9 @@ func psTable(vms []*blixardv1.VM, rows []docker.VMRow) output.Table {
 	}
 
 	for _, vm := range vms {
+		if vmview.IsSuspended(vm) {
+			t.Notes = append(t.Notes, vm.GetName()+": "+vm.Status.Message)
+		}
 		for _, note := range vmview.PortConflicts(vm) {
 			t.Notes = append(t.Notes, vm.GetName()+": "+note)
 		}

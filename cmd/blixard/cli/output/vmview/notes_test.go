@@ -48,3 +48,17 @@ func TestBuildNotes(t *testing.T) {
 		}
 	}
 }
+
+func TestSuspensionIsShown(t *testing.T) {
+	vm := resource.VM(nixVM(logv1.Phase_PHASE_UNREACHABLE, 3, 3, func(v *logv1.VM) {
+		v.Status.Reason = "Suspended"
+		v.Status.Suspensions = &logv1.Suspensions{Count: 2, LastMs: 1_500, LongestMs: 90_000}
+	}), nodeName)
+
+	if got := Phase(vm) + ProgramNote(vm); got != "Suspended (no lease on n1)" {
+		t.Errorf("the status is %q", got)
+	}
+	if got := fmt.Sprint(Details(vm).Notes); !strings.Contains(got, "Suspended 2 times while its host had no lease: the last time for 1.5s, and at most for 1m30s") {
+		t.Errorf("the notes are %s", got)
+	}
+}

@@ -68,6 +68,9 @@ func parseInput(t *testing.T, w []string) (now uint64, in Input) {
 	}
 	if arg(0) == "fails" {
 		in.Err = "no luck"
+		if arg(1) != "" {
+			in.Deadline = ns(arg(1))
+		}
 		return now, in
 	}
 	switch in.Kind {
@@ -75,18 +78,25 @@ func parseInput(t *testing.T, w []string) (now uint64, in Input) {
 		in.Held = arg(0) == "held"
 	case Loaded:
 		in.Start = testStart(arg(0))
+		in.Start.Suspends = arg(1) == "suspends"
 		in.Boot = testBoot
 	case Paged:
 		in.Path = arg(0)
 		if arg(1) == "fails" {
 			in.Err = "no luck"
 		} else {
-			in.Page = Page{Host: testHost, Deadline: ns(arg(1))}
+			in.Page = Page{Host: testHost, Lease: 4 * second, Deadline: ns(arg(1))}
 		}
+		if arg(2) == "next-epoch" {
+			in.Page.Host.Epoch++
+		}
+	case Stopped:
+		in.Signal = 15
 	case Armed:
 		in.Deadline = ns(arg(0))
 	case Swept:
 		in.Status.Code, _ = strconv.Atoi(arg(0))
+		in.Status.Signal, _ = strconv.Atoi(arg(1))
 	case Asked:
 		in.Conn = 1
 		in.Request = Request{V: 1, ID: 1, Type: arg(0)}

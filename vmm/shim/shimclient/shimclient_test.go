@@ -122,22 +122,27 @@ func TestLooseForksKeepTheLock(t *testing.T) {
 	h.dies(s.Dir(), 6*time.Second+slack)
 }
 
-func TestCgroupHoldsForks(t *testing.T) {
-	parent := ""
+// newCgroup returns a cgroup for one test, or skips the test. It must be called before newHost, whose clean-up empties the cgroup.
+func newCgroup(t *testing.T) string {
 	for _, root := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified"} {
-		dir := fmt.Sprintf("%s/bxtest%d", root, os.Getpid())
-		if os.Mkdir(dir, 0o755) == nil {
-			if _, err := os.Stat(dir + "/cgroup.kill"); err == nil {
-				parent = dir
-				break
-			}
-			os.Remove(dir)
+		if _, err := os.Stat(root + "/cgroup.controllers"); err != nil {
+			continue
+		}
+		dir, err := os.MkdirTemp(root, "bxtest")
+		if err != nil {
+			continue
+		}
+		t.Cleanup(func() { os.Remove(dir) })
+		if _, err := os.Stat(dir + "/cgroup.kill"); err == nil {
+			return dir
 		}
 	}
-	if parent == "" {
-		t.Skip("no cgroup2 that we may write to")
-	}
-	t.Cleanup(func() { os.Remove(parent) })
+	t.Skip("no cgroup2 that we may write to")
+	return ""
+}
+
+func TestCgroupHoldsForks(t *testing.T) {
+	parent := newCgroup(t)
 	h := newHost(t)
 	start := forkingProgram(h, "0991")
 	start.Cgroup = parent + "/a"

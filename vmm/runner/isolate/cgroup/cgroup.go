@@ -81,6 +81,10 @@ func Open(named, identity string) (*Tree, error) {
 }
 
 func (s system) openTree(named, identity string) (*Tree, error) {
+	if err := s.remountIfHidden(); err != nil {
+		return nil, fmt.Errorf("mount the cgroup2 file system: %w", err)
+	}
+
 	base := named
 	if base == "" {
 		var err error
@@ -330,10 +334,7 @@ func (s system) findOwnCgroup() (mount, own string, err error) {
 	if err != nil {
 		return "", "", err
 	}
-	mount = findCgroup2Mount(string(mounts))
-	if mount == "" && s.isRoot {
-		mount = s.findMountOfInit()
-	}
+	mount, _ = findCgroup2Mount(string(mounts))
 	if mount == "" {
 		return "", "", errors.New("found no cgroup2 file system")
 	}
@@ -350,21 +351,44 @@ func (s system) findOwnCgroup() (mount, own string, err error) {
 	return "", "", errors.New("this process is not in a cgroup of version 2")
 }
 
-// findMountOfInit returns a path to the cgroup2 file system of process 1, or "". `ip netns exec` hides that mount.
-// A new mount is no remedy, because it would reset options such as nsdelegate for the whole machine.
-func (s system) findMountOfInit() string {
-	mounts, _ := os.ReadFile(filepath.Join(s.proc, "1/mountinfo")) // without the file, no mount is found
-	mount := findCgroup2Mount(string(mounts))
-	if mount == "" {
-		return ""
+// usualMountPoint is an empty directory of sysfs until something is mounted there.
+const usualMountPoint = "/sys/fs/cgroup"
+
+// remountIfHidden mounts cgroup2 where process 1 has it, if a new sysfs hides it from this process. `ip netns exec`
+// does that in a mount namespace of its own.
+func (s system) remountIfHidden() error {
+	var st unix.Statfs_t
+	isHidden := unix.Statfs(usualMountPoint, &st) == nil && st.Type == unix.SYSFS_MAGIC
+	if !isHidden || !s.isRoot {
+		return nil
 	}
-	return filepath.Join(s.proc, "1/root", mount)
+
+	mounts, _ := os.ReadFile(filepath.Join(s.proc, "1/mountinfo")) // without the file, no mount is found
+	mount, options := findCgroup2Mount(string(mounts))
+	if !strings.HasPrefix(mount+"/", usualMountPoint+"/") {
+		return nil
+	}
+
+	// The path must be the same as outside, because it is in the files of the shims.
+	const flags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	if mount != usualMountPoint {
+		if err := unix.Mount("tmpfs", usualMountPoint, "tmpfs", flags, "mode=755"); err != nil {
+			return err
+		}
+		if err := os.MkdirAll(mount, 0o755); err != nil {
+			return err
+		}
+	}
+
+	// Each mount sets options such as nsdelegate for the whole machine, so they must be repeated.
+	return unix.Mount("cgroup2", mount, "cgroup2", flags, options)
 }
 
-// findCgroup2Mount returns where the root of cgroup2 is mounted, or "". A line of mountinfo looks like this:
+// findCgroup2Mount returns where the root of cgroup2 is mounted, or "", and the options of the file system.
+// A line of mountinfo looks like this:
 //
 //	30 25 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw
-func findCgroup2Mount(mountinfo string) string {
+func findCgroup2Mount(mountinfo string) (mountPoint, options string) {
 	const (
 		rootField       = 3 // the directory of the file system that is mounted
 		mountPointField = 4
@@ -377,10 +401,11 @@ func findCgroup2Mount(mountinfo string) string {
 		}
 		fields := strings.Fields(mount)
 		if len(fields) > mountPointField && fields[rootField] == "/" {
-			return fields[mountPointField]
+			typeSourceOptions := strings.Fields(fileSystem)
+			return fields[mountPointField], typeSourceOptions[len(typeSourceOptions)-1]
 		}
 	}
-	return ""
+	return "", ""
 }
 
 // findBase returns the base for a daemon that names none: see Open.

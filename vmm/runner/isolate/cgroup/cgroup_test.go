@@ -1,6 +1,7 @@
 package cgroup
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -43,6 +45,57 @@ func TestWhereWeAre(t *testing.T) {
 	}
 }
 
+func TestRootInLoginSessionCreatesBase(t *testing.T) {
+	proc := t.TempDir()
+	err := os.CopyFS(proc, fstest.MapFS{
+		"self/cgroup":    {Data: []byte("0::/user.slice/session-1.scope\n")},
+		"self/mountinfo": {Data: []byte("31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n")},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if base, err := (system{proc: proc, isRoot: true}).findBase(); base != "/sys/fs/cgroup/blixard" {
+		t.Errorf("the base is %q (%v)", base, err)
+	}
+}
+
+// The test runs itself again with a new sysfs, as `ip netns exec` mounts one.
+func TestRootFindsItsTreeBelowNewSysfs(t *testing.T) {
+	const variable = "BLIXARD_TEST_TREE"
+	if want := os.Getenv(variable); want != "" {
+		if err := unix.Mount("sysfs", "/sys", "sysfs", 0, ""); err != nil {
+			t.Skip(err)
+		}
+		if tree := mustOpen(t); tree.own != want {
+			t.Errorf("the tree is %s, want %s", tree.own, want)
+		}
+		return
+	}
+
+	if os.Geteuid() != 0 {
+		t.Skip("only root can mount")
+	}
+	cmd := exec.Command("/proc/self/exe", "-test.run", "^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), variable+"="+here(t).own)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET}
+	output, err := cmd.CombinedOutput()
+	if errors.Is(err, unix.EPERM) {
+		t.Skip(err)
+	}
+	if err != nil {
+		t.Errorf("%v\n%s", err, output)
+	}
+}
+
+func mustOpen(t *testing.T) *Tree {
+	tree, err := Open("", t.Name())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tree
+}
+
 // here is a tree of this machine's.
 func here(t *testing.T) *Tree {
 	tree, err := Open("", t.Name())
@@ -62,6 +115,9 @@ func here(t *testing.T) *Tree {
 func TestTheLifeOfACgroup(t *testing.T) {
 	tree := here(t)
 	t.Logf("%s bounds %v; lacks: %v", tree.own, tree.Bounds, tree.Missing)
+	if err := tree.CheckFreezer(); err != nil {
+		t.Error(err)
+	}
 	if isDelegated(tree.own) {
 		t.Error("nobody has delegated it")
 	}

@@ -77,8 +77,8 @@ func (h *Host) listUIDsOfRunDirs() ([]string, error) {
 		dir := filepath.Join(h.paths.runsDir(), entry.Name())
 		start, err := vmdir.ReadStart(dir)
 		if err != nil {
-			// Without a start file, the VM is unknown. An unused directory is removed, and a running VM ends
-			// when its lease expires.
+			// Without a start file, the VM is unknown. An unused directory is removed, and a live VM runs
+			// only as long as its lease.
 			if shimclient.Dead(dir) {
 				err = os.RemoveAll(dir)
 			}
@@ -168,7 +168,7 @@ func (v *vm) adoptShim() bool {
 		v.rec.Instance = state.Shim.Instance
 		if state.Fate == shimclient.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
 			v.rec.reconcileLease(*state.Shim)
-			v.suspension.update(state.Shim.Suspension)
+			v.adoptSuspension(*state.Shim)
 		}
 	}
 	return true

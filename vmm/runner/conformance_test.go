@@ -72,6 +72,7 @@ var conformance = []scenario{
 	{"how guests end", nil, testExitReasons},
 	{"crash", nil, testCrash},
 	{"killed shim", nil, testKilledShim},
+	{"suspension", nil, testSuspension},
 	{"hypervisor that hangs", nil, testHungHypervisor},
 	{"stale socket", nil, testStaleSocket},
 	{"pause and resume", []logv1.Capability{logv1.Capability_CAPABILITY_PAUSE}, testPause},

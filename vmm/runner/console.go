@@ -20,5 +20,8 @@ func (h *Host) WriteConsole(ctx context.Context, uid string, data []byte) error 
 	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_CONSOLE); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoConsole, why)
 	}
+	if err := h.awaitThaw(ctx, uid); err != nil {
+		return err
+	}
 	return h.consoles.Write(ctx, h.paths.runOf(uid), data)
 }

@@ -23,6 +23,7 @@
 //	RUN/v/<uid, hashed>/         a VM's run directory, see package vmdir, with:
 //	    qmp con agent            QEMU's sockets
 //	    disk0, disk1, ...        the sockets or files of its block servers
+//	    guest.json               the last report about the guest: see suspension.go
 //	    qemu.log                 QEMU's own output
 //	    api vmm.log              socket and log of cloud-hypervisor or Firecracker
 //	    events                   output of cloud-hypervisor's event monitor
@@ -49,7 +50,7 @@
 //
 // Only an instance's lock, process and cgroup determine whether it is alive (shimclient.Dead). The file
 // instance.json adds facts that those cannot show, such as the lease class of a page, or an exit
-// that no shim recorded.
+// that no shim recorded. The end of a lease proves nothing: a suspended instance is alive, and keeps its locks.
 //
 // # What the runner uses
 //

@@ -33,6 +33,28 @@ func (h *Host) checkRunning(uid string) error {
 	return nil
 }
 
+// errSuspended is the ErrNotRunning of a VM that is frozen.
+var errSuspended = fmt.Errorf("%w: it is suspended until its host has a lease again", ErrNotRunning)
+
+// suspensionPatience is how long a request waits for a suspended VM. Most suspensions are shorter.
+const suspensionPatience = 3 * time.Second
+
+// awaitThaw returns nil if a VM is not suspended, or continues soon.
+func (h *Host) awaitThaw(ctx context.Context, uid string) error {
+	const poll = 50 * time.Millisecond
+
+	deadline := time.Now().Add(suspensionPatience)
+	for h.wasSuspendedSince(uid, time.Now()) {
+		if time.Now().After(deadline) {
+			return errSuspended
+		}
+		if !sleep(ctx, poll) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
 // whyUnsupported returns why a VM lacks a capability, or "" if it has it.
 func (h *Host) whyUnsupported(uid string, capability logv1.Capability) string {
 	rec, err := readRecord(h.paths.stateOf(uid))
@@ -72,6 +94,9 @@ func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client)
 	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoAgent, why)
 	}
+	if err := h.awaitThaw(ctx, uid); err != nil {
+		return err
+	}
 
 	run := h.paths.runOf(uid)
 	pingCtx, cancel := context.WithTimeout(ctx, agentTimeout)
@@ -82,6 +107,8 @@ func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client)
 		return h.agents.WithConn(ctx, run, do)
 	case ctx.Err() != nil:
 		return ctx.Err()
+	case h.wasSuspendedSince(uid, time.Now()):
+		return errSuspended
 	case pingCtx.Err() != nil:
 		return fmt.Errorf("%w within %s", ErrNoAgent, agentTimeout)
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ECONNREFUSED):

@@ -19,7 +19,7 @@ import (
 // host may have caused it:
 //   - The probe could not start.
 //   - The daemon stalled for more than a quarter of the timeout.
-//   - The host paused the guest to save its memory.
+//   - The host paused the guest to save its memory, or the VM was suspended.
 //   - The guest may still boot, and has not started the command of the check.
 
 // startProbe executes a Probe action in the background, unless the host is closed.
@@ -60,7 +60,7 @@ func (h *Host) runProbe(action vmm.Action) {
 		}
 
 		couldNotStart := guestconn.CausedByHost(err) || errors.Is(err, userspace.ErrNoRouter)
-		wasDelayedByHost := stall > timeout/4 || h.wasPausedSince(uid, begin)
+		wasDelayedByHost := stall > timeout/4 || h.wasPausedSince(uid, begin) || h.wasSuspendedSince(uid, begin)
 		mayStillBoot := action.MayBoot && errors.Is(err, guestconn.ErrNoCommand)
 		done.Unknown = couldNotStart || wasDelayedByHost || mayStillBoot
 	}

@@ -7,7 +7,15 @@ import (
 )
 
 // sendReport reports the VM's state, independently of any action's result.
-func (v *vm) sendReport() { v.h.sendObservation(vmm.Observed{Reports: []vmm.Report{v.buildReport()}}) }
+func (v *vm) sendReport() { v.sendWithReports(vmm.Observed{Reports: []vmm.Report{v.buildReport()}}) }
+
+// sendWithReports sends an observation that may have reports of the VM.
+func (v *vm) sendWithReports(observed vmm.Observed) {
+	for _, report := range observed.Reports {
+		v.storeGuestState(report)
+	}
+	v.suspension.sendReports(observed, v.h.sendObservation)
+}
 
 // buildReport returns the VM's last known state.
 func (v *vm) buildReport() vmm.Report {

@@ -36,6 +36,7 @@ func (v *vm) resyncGuest() {
 	v.resyncing = true
 	instance := v.rec.Instance
 	identity := agent.Restored{Name: v.rec.ResyncName, UID: instance.UID, Attempt: uint64(instance.Attempt), Nets: v.rec.Nets}
+	begin := time.Now()
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()
@@ -43,18 +44,24 @@ func (v *vm) resyncGuest() {
 		if v.h.ctx.Err() != nil {
 			return // the next daemon repeats the resync
 		}
-		v.q.push(func() { v.finishResync(instance, step, err) })
+		v.q.push(func() { v.finishResync(instance, begin, step, err) })
 	})
 }
 
 // finishResync records the end of a resync, which has moved the clock of an instance by step. A failure is not retried.
-func (v *vm) finishResync(instance shim.Instance, step time.Duration, err error) {
+func (v *vm) finishResync(instance shim.Instance, begin time.Time, step time.Duration, err error) {
 	v.resyncing = false
 	if v.rec == nil || v.rec.ResyncName == "" {
 		return
 	}
 	if v.rec.Instance != instance {
 		v.resyncGuest() // a newer instance needs its own resync
+		return
+	}
+
+	// Even after a success, the guest may have received the time from before its suspension.
+	if v.suspension.overlaps(begin) {
+		v.resyncGuest() // or after the thaw
 		return
 	}
 

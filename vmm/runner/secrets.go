@@ -3,6 +3,7 @@ package runner
 import (
 	"context"
 	"fmt"
+	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -27,6 +28,7 @@ func (v *vm) deliverSecrets() {
 	ctx, cancel := context.WithCancel(v.h.ctx)
 	v.stopDelivery = cancel
 	rec := *v.rec // a copy, because the delivery runs outside of the queue
+	begin := time.Now()
 	v.h.workers.Go(func() {
 		err := v.sendSecrets(ctx, &rec)
 		v.q.push(func() {
@@ -34,16 +36,20 @@ func (v *vm) deliverSecrets() {
 				return
 			}
 			cancel()
-			v.finishDelivery(&rec, err)
+			v.finishDelivery(&rec, begin, err)
 		})
 	})
 }
 
 // finishDelivery handles the result of sendSecrets. rec is the record from the beginning of the delivery.
-func (v *vm) finishDelivery(rec *record, err error) {
+func (v *vm) finishDelivery(rec *record, begin time.Time, err error) {
 	v.stopDelivery = nil
 	if err != nil && v.paused {
 		return // the delivery is repeated after the pause
+	}
+	if err != nil && v.suspension.overlaps(begin) {
+		v.deliverSecrets() // or after the thaw
+		return
 	}
 
 	hasBootedHere := !rec.Resumed && v.rec.HandedOver == 0

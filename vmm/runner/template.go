@@ -97,8 +97,13 @@ func (v *vm) completeTemplateStart(parent context.Context) error {
 	stopWatchingExit := context.AfterFunc(v.exited, cancel)
 	defer stopWatchingExit()
 
+	begin := time.Now()
 	hasOpenedFiles, err := v.loadAndIdentify(ctx)
+	wasSuspended := v.suspension.overlaps(begin)
 	if err == nil {
+		if wasSuspended { // the identity may have had the time from before the suspension
+			v.resyncAfterPause()
+		}
 		return nil
 	}
 	if v.h.ctx.Err() != nil {
@@ -116,7 +121,8 @@ func (v *vm) completeTemplateStart(parent context.Context) error {
 
 	// Only these failures point to a bad template. The host causes the others.
 	hasCrashed := hasEnded && v.hasGuestCrashed()
-	mayBeBadTemplate := isRefused || hasCrashed || ctx.Err() == context.DeadlineExceeded
+	hasHung := ctx.Err() == context.DeadlineExceeded && !wasSuspended
+	mayBeBadTemplate := isRefused || hasCrashed || hasHung
 	if hasOpenedFiles && mayBeBadTemplate {
 		v.h.templates.Discard(v.rec.Template)
 	}

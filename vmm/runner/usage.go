@@ -79,7 +79,7 @@ func (v *vm) measureUsage(ctx context.Context, proc procfs.FS, processes driver.
 	v.mu.Lock()
 	diskStats := v.diskStats
 	v.mu.Unlock()
-	if diskStats != nil {
+	if diskStats != nil && !v.suspension.isSuspended() {
 		if read, written, err := diskStats(ctx); err == nil {
 			usage.Disks = true
 			usage.DiskRead = read

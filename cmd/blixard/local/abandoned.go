@@ -11,7 +11,7 @@ import (
 )
 
 // A 'blixard up' that gets SIGKILL cannot clean up. The nodes get SIGTERM from the kernel and, like
-// any daemon, leave their VMs running. With several nodes the VMs end with their leases, but a
+// any daemon, leave their VMs running. The end of a lease may only suspend a VM, and a
 // single host has no leases. So the next 'blixard up' looks for abandoned clusters in the temporary
 // directory, kills their VMs, and reports that. A cluster with --keep or --dir is left alone, and
 // can be started again with its VMs.

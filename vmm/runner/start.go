@@ -174,6 +174,7 @@ func (v *vm) beginInstance(rec *record) {
 	v.rec = rec
 	v.recordLost = false
 	v.killed = false
+	v.postponedStop = nil
 	v.suspension.reset(shim.Suspension{})
 	v.incoming = vmm.Opening
 	v.outgoing = vmm.Outgoing{}

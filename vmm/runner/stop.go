@@ -48,6 +48,34 @@ func (v *vm) stopGuest(ctx context.Context, action vmm.Action) error {
 	if err := v.commitRestore(); err != nil { // the guest will run to shut down
 		return err
 	}
+
+	// A Stop is ordered only once, so one that a suspension has swallowed is repeated after the thaw.
+	if v.suspension.isSuspended() {
+		v.postponedStop = &action
+		return nil
+	}
+	begin := time.Now()
+	err := v.requestPowerOff(ctx, action)
+	if err != nil && v.suspension.overlaps(begin) {
+		v.postponedStop = &action
+		return nil
+	}
+	return err
+}
+
+// repeatPostponedStop executes the Stop that a suspension has postponed, if there is one.
+func (v *vm) repeatPostponedStop() {
+	action := v.postponedStop
+	if action == nil {
+		return
+	}
+	v.postponedStop = nil
+	v.h.warnIfError("failed to stop a VM after its suspension", v.stopGuest(v.h.ctx, *action))
+	v.sendReport() // stopGuest may have found the exit
+}
+
+// requestPowerOff passes a Stop to the agent, and presses the power button.
+func (v *vm) requestPowerOff(ctx context.Context, action vmm.Action) error {
 	if v.paused {
 		defer v.stopProgram(ctx, action) // the agent responds only after the button has resumed the guest
 	} else {

@@ -47,6 +47,7 @@ func (v *vm) watchSuspension(ctx context.Context) {
 		if v.isAliveAs(instance) {
 			v.resyncGuest()
 			v.deliverSecrets()
+			v.repeatPostponedStop()
 		}
 	}
 

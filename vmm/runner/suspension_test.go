@@ -123,6 +123,21 @@ func TestSuspendedVMAnswersNothingButKill(t *testing.T) {
 	b.must(vmm.Remove, i, nil)
 }
 
+func TestStopOfSuspendedGuestFollowsThaw(t *testing.T) {
+	t.Parallel()
+	r := cloudRig(t)
+	i := newInstance("1-1", 1)
+	a := r.vm(i.UID, "")
+	r.startLeased(i, a)
+	r.awaitConsole(i.UID, "tick 1 ")
+	r.shortenLease(i, a)
+	r.awaitSuspended(i)
+
+	r.must(vmm.Stop, i, a)
+	r.continueSuspended(i)
+	r.awaitExit(i, vocab.Exited)
+}
+
 func TestKillByTimerIsRecognizedAfterExtension(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)

@@ -114,7 +114,7 @@ type database struct {
 }
 
 // startMachines starts three hosts whose power can be cut, without a VM.
-func startMachines(t *testing.T, settings *logv1.Settings, images ...string) *database {
+func startMachines(t testing.TB, settings *logv1.Settings, images ...string) *database {
 	d := &database{disks: map[*Node]loopDisk{}}
 	dir := t.TempDir()
 	t.Cleanup(func() { // after the nodes have ended
@@ -146,11 +146,7 @@ func startMachines(t *testing.T, settings *logv1.Settings, images ...string) *da
 func startDatabase(t *testing.T, random *rand.Rand) *database {
 	d := startMachines(t, &logv1.Settings{LeaseMs: 6000, RenewMs: 1000}, "postgres:17")
 	d.random = random
-	d.Must("run", "-d", "--name", "db", "--copies", "2", "-v", "pgdata:"+postgresData, "-p", "5432:5432", "-m", "256m", "--stop-timeout", "2m",
-		"-e", "POSTGRES_PASSWORD=example", "-e", "POSTGRES_INITDB_ARGS=--data-checksums", "-e", "POSTGRES_HOST_AUTH_METHOD=trust",
-		"postgres:17", "-c", "checkpoint_timeout=30s", "-c", "shared_buffers=16MB")
-	d.query("create table if not exists records (id bigint primary key, body text unique); create table if not exists ballast (body text)")
-	d.restartFromTemplate("db")
+	d.runPostgres()
 
 	var background sync.WaitGroup
 	t.Cleanup(background.Wait)
@@ -162,25 +158,54 @@ func startDatabase(t *testing.T, random *rand.Rand) *database {
 	return d
 }
 
+// runPostgres starts the VM db from a template, and creates its tables.
+func (d *database) runPostgres() {
+	d.t.Helper()
+	d.Must("run", "-d", "--name", "db", "--copies", "2", "-v", "pgdata:"+postgresData, "-p", "5432:5432", "-m", "256m", "--stop-timeout", "2m",
+		"-e", "POSTGRES_PASSWORD=example", "-e", "POSTGRES_INITDB_ARGS=--data-checksums", "-e", "POSTGRES_HOST_AUTH_METHOD=trust",
+		"postgres:17", "-c", "checkpoint_timeout=30s", "-c", "shared_buffers=16MB")
+	d.query("create table if not exists records (id bigint primary key, body text unique); create table if not exists ballast (body text)")
+	d.restartFromTemplate("db")
+}
+
 // commitRows is the client on a host. The client also reaches a VM whose host is cut off from the others.
 func (d *database) commitRows(ctx context.Context, n *Node) {
 	for ; ctx.Err() == nil; time.Sleep(time.Second) {
 		d.mu.Lock()
 		machine := d.machines[n]
 		d.mu.Unlock()
-		conn, err := dialPostgres(machine, 8*time.Second)
-		for ; err == nil && ctx.Err() == nil; time.Sleep(30 * time.Millisecond) {
-			id := fmt.Sprint(d.lastRow.Add(1))
-			if _, err = conn.query(fmt.Sprintf("insert into records values (%s, repeat(md5('%[1]s'), 8))", id)); err == nil {
-				d.mu.Lock()
-				d.confirmed = append(d.confirmed, id)
-				d.mu.Unlock()
-			}
-		}
-		if conn != nil {
-			conn.Close()
+		if conn, err := dialPostgres(machine, 8*time.Second); err == nil {
+			d.commitUntilError(ctx, conn)
 		}
 	}
+}
+
+// commitUntilError commits rows until one fails, and closes the connection.
+func (d *database) commitUntilError(ctx context.Context, conn *postgresConn) {
+	defer conn.Close()
+	for ctx.Err() == nil && d.commitRow(conn) == nil {
+		time.Sleep(30 * time.Millisecond)
+	}
+}
+
+// commitRow commits the next row, and notes it if the server confirms that.
+func (d *database) commitRow(conn *postgresConn) error {
+	id := fmt.Sprint(d.lastRow.Add(1))
+	if _, err := conn.query(insertRecord(id)); err != nil {
+		return err
+	}
+	d.noteConfirmed(id)
+	return nil
+}
+
+func insertRecord(id string) string {
+	return fmt.Sprintf("insert into records values (%s, repeat(md5('%[1]s'), 8))", id)
+}
+
+func (d *database) noteConfirmed(id string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.confirmed = append(d.confirmed, id)
 }
 
 func (d *database) commits() []string {

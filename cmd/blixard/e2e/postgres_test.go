@@ -24,6 +24,11 @@ func dialPostgres(host *netnstest.Namespace, timeout time.Duration) (*postgresCo
 	if err != nil {
 		return nil, err
 	}
+	return logInToPostgres(conn, timeout)
+}
+
+// logInToPostgres begins a session on a new connection, and closes the connection if that fails.
+func logInToPostgres(conn net.Conn, timeout time.Duration) (*postgresConn, error) {
 	c := &postgresConn{conn, bufio.NewReader(conn), timeout}
 	if _, err := c.exchange("", "\x00\x03\x00\x00user\x00postgres\x00\x00"); err != nil {
 		conn.Close()

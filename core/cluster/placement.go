@@ -443,7 +443,14 @@ func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 func (s *State) leaseMs(vm *logv1.VM, node *logv1.Node, class logv1.LeaseClass) uint32 {
 	switch class {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
-		return record.ShortLeaseMs(s.meta.GetSettings(), vm.Spec, node.GetHost().GetFacts())
+		facts := node.GetHost().GetFacts()
+		leaseMs := record.ShortLeaseMs(s.meta.GetSettings(), vm.Spec, facts)
+
+		// An instance keeps the on_lease_end with which it was started.
+		if vm.Spec.LeaseMs() == 0 && !record.Suspends(s.startedSpec(vm), facts) {
+			return max(leaseMs, record.CautiousLeaseMs)
+		}
+		return leaseMs
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
 		return s.meta.GetSettings().GetLongLeaseMs()
 	}

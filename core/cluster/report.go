@@ -146,7 +146,11 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	tx.observeMigration(node, vm, observed)
 	record.DescribeStop(status, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copySite().AwaitsWriter(vm))
 
+	startedOtherSpec := status.SpecGeneration != vm.Status.GetSpecGeneration()
 	vm.Status = statusToStore(vm, status)
+	if startedOtherSpec {
+		tx.followStartedSpec(node, vm)
+	}
 	if isCurrent {
 		if observed.Finished && !vm.Placement.Leaving {
 			tx.recordFinished(node, vm)
@@ -157,6 +161,18 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
+}
+
+// followStartedSpec gives a VM the lease that suits the spec of its new instance. The caller must store the modified vm and node.
+func (tx *tx) followStartedSpec(node *logv1.Node, vm *logv1.VM) {
+	placement := vm.Placement
+	if placement.GetNodeId() != node.Id || tx.leaseMs(vm, node, placement.TargetLease) == placement.TargetLeaseMs {
+		return
+	}
+
+	tx.setTargetLease(vm, placement, node)
+	vm.AssignmentRevision = tx.index
+	node.Host.Revision = tx.index
 }
 
 // releaseRemovedVM releases a VM whose removal its host has acknowledged. A VM whose removal was not ordered

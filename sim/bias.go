@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // A bias makes one kind of fault or operation frequent. Some bugs need a sequence that is too rare
@@ -56,6 +57,7 @@ var biases = []bias{
 	{3, Voting},
 	{2, orderCrashes},
 	{2, clones},
+	{6, Suspending},
 }
 
 // drawBias gives eleven of twelve seeds a bias.
@@ -585,7 +587,7 @@ func Copies(c *Config) {
 	mix.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
 	optionalFaults := []string{
 		"Partial", "OneWay", "Clog", "Pause", "Freeze", "ShimKill", "GuestCrash", "Suspend", "Reboot", "HostFull", "Settle",
-		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained", "HostHung", "GuestDiskFull",
+		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained", "HostHung", "GuestDiskFull", "Outage", "Unanswered", "Restart",
 	}
 	for _, name := range optionalFaults {
 		mix.Weights[name] = r.IntN(3)
@@ -631,6 +633,38 @@ func Disks(c *Config) {
 	for _, name := range []string{"CopyShrinks", "CopyGoesBack", "CopyRots", "BadBlock", "CopySlow", "CopyHostile", "Clone"} {
 		mix.Weights[name] = chance.Pick(r, 0, 3, 10)
 	}
+}
+
+// Suspending lets the default lease end often, by outages that mostly end before a failover, and in any state of the VMs.
+// The workload stays as it is.
+func Suspending(c *Config) {
+	mix := c.Mix
+	r := chance.Stream(c.Seed, "suspending")
+	c.Servers = chance.Pick(r, 1, 3, 3, 3)
+	c.Hosts = 1 + r.IntN(2)
+	setLease(c.Settings, record.DefaultLeaseMs)
+	c.setDefaults()
+
+	mix.WithoutFreezer = chance.Pick(r, 0, 0, 3)
+	mix.ShimStalls = chance.Pick(r, 0, 0.05, 0.2)
+	mix.FreezerFails = chance.Pick(r, 0, 0.1)
+	mix.SlowKill = chance.Pick(r, 0, 0.3)
+
+	mix.Every = time.Duration(4+r.IntN(12)) * time.Second
+	mix.Longest = chance.Pick(r, 8*time.Second, 15*time.Second, 50*time.Second)
+	mix.Weights = map[string]int{"Outage": 3, "Isolate": 3, "AllCrash": 2, "Crash": 2, "Unanswered": 2, "Restart": 2, "Pause": 2}
+	for _, name := range []string{"Clog", "Freeze", "ShimPause", "ShimKill", "PowerLoss", "Reboot", "Settle", "Drained", "Suspend"} {
+		mix.Weights[name] = r.IntN(2)
+	}
+
+	if r.IntN(2) == 0 {
+		var points []string
+		for _, kind := range []shim.OutputKind{shim.Freeze, shim.Thaw, shim.Announce} {
+			points = append(points, crashpoint.Shim[kind].Names()...)
+		}
+		c.enablePoints(r, 2, crashOnce, points...)
+	}
+	mix.Drill = chance.Pick(r, "outage", "outage", "restart", "failover")
 }
 
 // shimCrashes crashes a shim once at each crash point.

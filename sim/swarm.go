@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/drill"
@@ -34,6 +35,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"relocating": relocatingProfile,
 	"restoring":  restoringProfile,
 	"resuming":   resumingProfile,
+	"suspending": suspendingProfile,
 	"swarm":      Swarm,
 	"voting":     votingProfile,
 }
@@ -128,7 +130,7 @@ func drawSettings(r *rand.Rand, seed uint64) *logv1.Settings {
 	}
 
 	leaseMs := uint32(chance.Uniform(r, 6, 15)) * 1000
-	return &logv1.Settings{
+	settings := &logv1.Settings{
 		LeaseMs:         leaseMs,
 		RenewMs:         leaseMs / uint32(3+r.IntN(4)),
 		LongLeaseMs:     uint32(chance.Uniform(r, 30, 90)) * 1000,
@@ -137,6 +139,22 @@ func drawSettings(r *rand.Rand, seed uint64) *logv1.Settings {
 		KillMs:          pickMs("kill time", 0, 0, 0, 10_000, 20_000),
 		ServerAbsenceMs: pickMs("server absence", 10_000, 10_000, 20_000, 0),
 	}
+
+	// The default times cost the most renewals.
+	switch chance.Stream(seed, "times").IntN(6) {
+	case 0, 1:
+		setLease(settings, record.DefaultLeaseMs)
+	case 2:
+		setLease(settings, record.CautiousLeaseMs)
+	}
+	return settings
+}
+
+// setLease sets the lease, and leaves the times that follow from it to production.
+func setLease(settings *logv1.Settings, leaseMs uint32) {
+	settings.LeaseMs = leaseMs
+	settings.RenewMs = 0
+	settings.KillMs = 0
 }
 
 // baseRates are the rates of baseProfile.
@@ -157,6 +175,9 @@ var baseRates = world.Rates{
 	Greedy:    0.1,
 	SlowKill:  0.1,
 	Zombie:    0.02,
+
+	ShimStalls:   0.03,
+	FreezerFails: 0.02,
 
 	APIHangs:     0.05,
 	ReplyLost:    0.05,
@@ -321,6 +342,14 @@ func votingProfile(seed uint64) Config {
 	return c
 }
 
+// suspendingProfile is a swarm in which leases end all the time.
+func suspendingProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "suspending"
+	Suspending(&c)
+	return c
+}
+
 // restoringProfile is a swarm that always loses all servers, and is restored from a backup.
 func restoringProfile(seed uint64) Config {
 	c := Swarm(seed)
@@ -462,6 +491,7 @@ func drawMix(r *rand.Rand) Mix {
 	mix.drawRates(seed)
 	mix.drawWorkload(seed)
 	mix.MixedFeatures = chance.Stream(seed, "uneven").IntN(4) == 0
+	mix.WithoutFreezer = chance.Pick(chance.Stream(seed, "freezers"), 0, 0, 0, 1, 2, 3)
 	return mix
 }
 
@@ -500,6 +530,8 @@ func (m *Mix) drawRates(seed uint64) {
 	m.EndFails = drawRate(stream("ends fail"), 0.3)
 	m.SnapshotFails = drawRate(stream("snapshots fail"), 0.3)
 	m.Greedy = drawRate(stream("greedy"), 0.3)
+	m.ShimStalls = drawRate(stream("shims stall"), 0.2)
+	m.FreezerFails = drawRate(stream("freezers fail"), 0.2)
 	m.ShareFails = 0.1 + 0.4*stream("shares fail").Float64()
 	m.TemplateFails = 0.2 + 0.4*stream("template fails").Float64()
 }

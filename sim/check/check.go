@@ -43,11 +43,11 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence",
-	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "floating", "grace",
+	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "fences", "floating", "grace",
 	"histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
 	"migrations", "orders", "placed", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
 	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
-	"shims", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts",
+	"shims", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "suspensions", "templates", "texts",
 	"trials", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
@@ -82,7 +82,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 // writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
 func (w *env) checkersInOrder() []checker {
 	return []checker{
-		&instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
+		&suspensionsChecker{}, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&w.requests, &hostKeysChecker{}, &w.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
@@ -93,7 +93,7 @@ func (w *env) checkersInOrder() []checker {
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
-		&promptChecker{}, &servicesChecker{},
+		&promptChecker{}, &servicesChecker{}, &fencesChecker{},
 	}
 }
 

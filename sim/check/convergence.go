@@ -202,6 +202,7 @@ func (w *env) listMismatches() (why []string) {
 		}
 
 		why = append(why, daemonMismatches(state, machine)...)
+		why = append(why, suspendedMismatches(machine)...)
 		why = append(why, w.unusedPages(state, machine)...)
 		// This comparison is the slowest, so it is skipped once any other has found a difference.
 		if len(why) == 0 {

@@ -200,7 +200,7 @@ func (w *env) guestMismatch(vm *logv1.VM, host *world.Machine, guest *world.Gues
 		return why
 	}
 
-	isRestoredAsPaused := vm.Paused && guest.Frozen // such a VM has not run yet
+	isRestoredAsPaused := vm.Paused && guest.AwaitsResume // such a VM has not run yet
 	if vm.Restore != nil && !isRestoredAsPaused {
 		return w.withStatus(vm, "has not been restored from its snapshot")
 	}

@@ -15,6 +15,7 @@ import (
 // These guests may be killed at once:
 //   - a guest that has not booted, or is no longer assigned to the host
 //   - a guest that is being moved, or that a snapshot replaces
+//   - a guest that is suspended, and can't continue
 type graceChecker struct{ shutdowns map[*world.Dir]*shutdown }
 
 // shutdown is the progress of one daemon in ending a guest.
@@ -76,7 +77,7 @@ func gracePeriod(stop vmm.Action, dir *world.Dir) int64 {
 // mayKillAtOnce reports whether the target of a Kill has no claim to a grace period.
 func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Action) bool {
 	guest := dir.Guest
-	if guest == nil || guest.Instance != kill.Instance || guest.Dying {
+	if guest == nil || guest.Instance != kill.Instance || guest.Dying || w.mayNotContinue(dir, kill.Host) {
 		return true
 	}
 

@@ -5,11 +5,11 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// instancesChecker checks that at most one instance of a VM runs, across the process tables of all
-// machines. An instance that awaits a migration, or is halted for one, runs no guest code and
+// instancesChecker checks that at most one instance of a VM executes, across the process tables of all
+// machines. An instance that is suspended, awaits a migration, or is halted for one, runs no guest code and
 // doesn't count.
 //
-// The count can rise only at a fork, a takeover, or a resume after a failed migration, so it is
+// The count can rise only at a fork, a takeover, a thaw, or a resume after a failed migration, so it is
 // checked then.
 //
 // The checker also checks that no instance is forked twice.
@@ -21,6 +21,7 @@ func (ck *instancesChecker) subscribe(w *env) {
 	ck.forks = map[shim.Instance]bool{}
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestResumed) { ck.checkSingleInstance(w, e.Guest) })
+	on(w, func(e world.GuestThawed) { ck.checkSingleInstance(w, e.Guest) })
 }
 
 func (ck *instancesChecker) onGuestStart(w *env, guest *world.Guest) {
@@ -32,7 +33,7 @@ func (ck *instancesChecker) onGuestStart(w *env, guest *world.Guest) {
 	ck.forks[guest.Instance] = true
 
 	// A shim without a lease page needs no timer.
-	if s := guest.Dir.Shim; s != nil && s.Timer == 0 && s.Logic.Path != "" {
+	if s := guest.Dir.Shim; s != nil && s.Timer == 0 && s.Logic.Path != "" && !guest.IsFreezeOrdered {
 		w.FailRun("no fork before the timer stands", "%s: %s", guest.Machine.Name, guest.Instance)
 	}
 }
@@ -44,7 +45,7 @@ func (ck *instancesChecker) checkSingleInstance(w *env, guest *world.Guest) {
 	count := 0
 	where := ""
 	w.EachGuest(func(other *world.Guest) {
-		if other.Instance.UID == guest.Instance.UID && other.MayRunCode() {
+		if other.Instance.UID == guest.Instance.UID && other.Executes() {
 			count++
 			where += " " + other.Machine.Name + ":" + other.Instance.String()
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// leasesChecker checks that the deadline of a lease page only grows, and never changes after it has
-// passed. A deadline is at most one lease length ahead. The state never records a shorter lease than
+// leasesChecker checks that the deadline of a lease page only grows.
+// A deadline is at most one lease length ahead. The state never records a shorter lease than
 // the one that a shim enforces, because a fence waits for the recorded one. A page is deleted only
 // while no shim uses it. A lease begins when the host sends its Sync.
 type leasesChecker struct {
@@ -22,6 +22,7 @@ func (ck *leasesChecker) subscribe(w *env) {
 	ck.syncTimes = map[*world.Machine]map[uint64]int64{}
 	on(w, func(e world.DaemonStarted) { ck.syncTimes[e.Daemon.Machine] = map[uint64]int64{} })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input, &e.Output) })
+	on(w, func(e world.TimerSet) { ck.onTimer(w, e.Shim) })
 	on(w, func(e world.PageWritten) { ck.onPageWrite(w, e.Machine, e.Page, e.Old) })
 	on(w, func(e world.PageDeleting) { ck.onPageDeletion(w, e.Machine, e.Path) })
 }
@@ -58,24 +59,35 @@ func (ck *leasesChecker) onStep(w *env, daemon *world.Daemon, in core.Input, out
 func (ck *leasesChecker) onPageWrite(w *env, machine *world.Machine, page *shim.Page, old uint64) {
 	w.checks["leases"]++
 	now := uint64(machine.BootTime())
-	isNew := old == 0
-	hasLapsed := !isNew && old <= now
 
 	switch {
 	case page.Deadline < old:
 		w.FailRun("a lease page only grows", "%s: %s: from %d to %d", machine.Name, shim.PageName(*page), old, page.Deadline)
-	case hasLapsed && page.Deadline != old:
-		w.FailRun("a lapsed lease is never revived", "%s: %s had passed at %d, and was moved to %d at %d",
-			machine.Name, shim.PageName(*page), old, page.Deadline, now)
 	case page.Deadline > now+page.Lease:
 		w.FailRun("a lease is no longer than it is", "%s: %s at %d: until %d", machine.Name, shim.PageName(*page), now, page.Deadline)
+	}
+}
+
+// onTimer checks that the state has a longer lease before a shim uses it.
+func (ck *leasesChecker) onTimer(w *env, s *world.Shim) {
+	guest := s.Dir.Guest
+	change := s.Logic.Change
+	if guest == nil || guest.Dying || change == nil || !change.Rebind || change.Path == "" || w.isOutsideCluster(guest) {
+		return
+	}
+
+	placement := w.Newest.VMByUID(guest.Instance.UID).GetPlacement()
+	hasLease := placement != nil && isInstanceOf(guest.Instance, placement) && placement.Lease != logv1.LeaseClass_LEASE_CLASS_NONE
+	if hasLease && world.PageMs(change.Path) > placement.LeaseMs {
+		w.FailRun("a lease is no longer than it is", "%s: %s takes the lease %q, and the state records %d ms",
+			s.Machine.Name, guest.Instance, change.Path, placement.LeaseMs)
 	}
 }
 
 // checkRecordedLease compares the lease of a running guest with its placement.
 func (w *env) checkRecordedLease(guest *world.Guest, placement *logv1.Placement) {
 	s := guest.Dir.Shim
-	isRunning := s != nil && s.Logic.Phase == shim.Running && !guest.Dying
+	isRunning := s != nil && s.HasStartedVM() && !guest.Dying
 	if !isRunning || placement.Lease == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return
 	}

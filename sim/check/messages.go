@@ -16,6 +16,7 @@ import (
 type daemonModel struct {
 	forwardedAt map[string]int64 // by principal and request id
 	epoch       uint64
+	leaseMs     uint32           // the cluster's short lease in the Grant of the last extension; 0: unknown
 	deadlines   map[uint32]int64 // of the leases that the daemon has extended in epoch, by length
 }
 
@@ -81,23 +82,30 @@ func (m *daemonModel) step(e *world.NodeStepped, rounds map[string]bool) string 
 
 	for i := range e.Output.Actions {
 		if action := &e.Output.Actions[i]; action.Verb == vmm.Extend {
+			received, _ := e.Input.(core.Receive)
+			m.leaseMs = received.Envelope.GetGrant().GetSettings().GetLeaseMs()
 			m.onExtend(action)
 		}
 	}
 	return ""
 }
 
-// hidesLapse reports whether a Sync, which may be nil, fails to report an expired lease of its epoch.
+// hidesLapse reports whether a Sync, which may be nil, fails to report that the cluster's short lease has ended in its epoch.
 func (m *daemonModel) hidesLapse(sync *logv1.Sync, now int64) bool {
 	if sync == nil || sync.Epoch != m.epoch || sync.Lapsed {
 		return false
 	}
+
+	// The Grants of a leader's own host are not messages, so there only the end of all leases is certain.
+	if deadline, isKnown := m.deadlines[m.leaseMs]; isKnown {
+		return deadline <= now
+	}
 	for _, deadline := range m.deadlines { // any order: one is enough
-		if deadline <= now {
-			return true
+		if deadline > now {
+			return false
 		}
 	}
-	return false
+	return len(m.deadlines) > 0
 }
 
 func (m *daemonModel) onExtend(action *vmm.Action) {

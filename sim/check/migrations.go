@@ -122,7 +122,7 @@ func (ck *migrationsChecker) onEntry(w *env, latest *newest.State) {
 		w.EachGuest(func(guest *world.Guest) {
 			isHaltedOrIncoming := guest.Instance.UID == change.Old.Uid && !guest.MayRunCode()
 			isOnLostHost := w.clients.RemovedAsLost[guest.Machine.ID] // a removed host has no reservations to keep
-			if isHaltedOrIncoming && !isOnLostHost && !ck.hasReservation(guest, change.New) {
+			if isHaltedOrIncoming && !isOnLostHost && !w.isSuspendedForGood(guest) && !ck.hasReservation(guest, change.New) {
 				w.FailRun("what is left of a VM is held", "index %d: %s is alive on %s, and nothing of %s is held there",
 					latest.Index, guest.Instance, guest.Machine.Name, change.Name)
 			}

@@ -155,8 +155,10 @@ func (e ordersEntry) wrongInSettings(old, now *logv1.Settings) string {
 		return ""
 	}
 
+	requested := e.cmd.GetSetSettings().GetSettings()
 	want := logv1.Clone(old)
-	proto.Merge(want, e.cmd.GetSetSettings().GetSettings())
+	want.RenewMs, want.KillMs = newest.TimesForLease(old, requested.GetLeaseMs())
+	proto.Merge(want, requested)
 	want.Level = now.Level // follows the members
 	if !logv1.Equal(want, now) {
 		return "the settings"

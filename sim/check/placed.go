@@ -22,6 +22,11 @@ func (ck *placedChecker) subscribe(w *env) {
 	on(w, func(world.StateLoaded) { ck.checkAllGuests(w) })
 	on(w, func(e world.GuestStarted) { ck.checkGuest(w, e.Guest, "is started") })
 	on(w, func(e world.GuestResumed) { ck.checkGuest(w, e.Guest, "continues") })
+	on(w, func(e world.GuestThawed) {
+		if e.Guest.MayRunCode() {
+			ck.checkGuest(w, e.Guest, "continues")
+		}
+	})
 }
 
 // onEntry checks the guests and new placements of the changed VMs.
@@ -167,8 +172,9 @@ func (ck *placedChecker) checkGuest(w *env, guest *world.Guest, what string) {
 //   - Its machine has not rejoined the restored cluster, or that has applied nothing yet.
 //   - The guest has survived its shim.
 //   - The guest has no lease, and an operator has wrongly confirmed that its machine is off.
+//   - The guest is suspended, and its epoch has ended.
 func (w *env) isOutsideCluster(g *world.Guest) bool {
-	if w.Newest.VMs == nil || g.Machine.IsOnInOldCluster() || g.Orphan {
+	if w.Newest.VMs == nil || g.Machine.IsOnInOldCluster() || g.Orphan || w.isSuspendedForGood(g) {
 		return true
 	}
 	return w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE

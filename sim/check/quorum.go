@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
@@ -35,8 +36,20 @@ func (w *env) brokenHostMismatch(state *cluster.State, vm *logv1.VM, machine *wo
 		return fmt.Sprintf("is said to be %s on %s, which is broken", status.GetPhase(), machine.Name)
 	}
 
-	if vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+	if vm.Placement.Lease != logv1.LeaseClass_LEASE_CLASS_SHORT {
+		return ""
+	}
+
+	// Without a reason, the leader leaves a suspended VM where it is.
+	isFenced := !hasActiveEpoch(state.Node(machine.ID))
+	shouldRun := vm.Run && !record.HasFinished(vm)
+	switch {
+	case isFenced:
 		return fmt.Sprintf("is kept on %s, which is broken, though its lease has ended", machine.Name)
+	case vm.Deleting, !shouldRun && !vm.Deallocated:
+		return fmt.Sprintf("is to end, and waits for the fence of %s", machine.Name)
+	case shouldRun && !w.fitsNowhere(state, vm, rightNow):
+		return fmt.Sprintf("could start elsewhere, and waits for the fence of %s", machine.Name)
 	}
 	return ""
 }

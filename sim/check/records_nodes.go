@@ -47,10 +47,11 @@ func (e *recordsEntry) checkNewEpoch(id uint64, old, host *logv1.HostState) {
 	e.require("the epoch", host.Epoch == old.Epoch+1 && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
 
 	const mark = "a mark of the previous epoch"
-	e.require(mark, !host.Suspect && !host.Off && !host.Lapsed)
+	e.require(mark, !host.Suspect && !host.Off && !host.Lapsed && host.SparedUntil == 0)
 	e.require(mark, !host.SilentEarlier && host.SilentSince == nil && host.WindowStart == nil)
 	e.require(mark, host.Shutdown == nil && host.RefusedBoot == "")
 	e.require(mark, host.Sequence == 0 && host.VolumeSequence == 0)
+	e.require("returned_at", old.Epoch == 0 || host.ReturnedAt == e.meta.LoggedTime)
 
 	if boot.GetFacts() != nil {
 		e.require("facts", logv1.Equal(host.Facts, boot.Facts))
@@ -69,8 +70,12 @@ func (e *recordsEntry) checkSameEpoch(id uint64, old, host *logv1.HostState) {
 	}
 
 	if op := e.cmd.GetSuspect(); op.GetNodeId() == id && host.HeardRevision == e.meta.Applied {
-		e.checkSuspicion(op, host)
+		e.checkSuspicion(op, old, host)
+	} else {
+		e.require("returned_at", host.ReturnedAt == old.ReturnedAt)
+		e.require("spared_until", host.SparedUntil == old.SparedUntil || host.EpochState != old.EpochState)
 	}
+	e.require("spared_until", host.SparedUntil == 0 || (host.Suspect && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE))
 
 	if e.cmd.GetHostReport().GetNodeId() != id {
 		const reported = "a field that only the host reports"
@@ -80,7 +85,7 @@ func (e *recordsEntry) checkSameEpoch(id uint64, old, host *logv1.HostState) {
 }
 
 // checkSuspicion checks a host on which the leader's verdict has taken effect.
-func (e *recordsEntry) checkSuspicion(op *logv1.SuspectOp, host *logv1.HostState) {
+func (e *recordsEntry) checkSuspicion(op *logv1.SuspectOp, old, host *logv1.HostState) {
 	isActive := host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 	isLate := op.Lapsed && !isActive // the host responds, and has no lease to lose
 	wantSuspect := op.Suspect && !isLate
@@ -90,7 +95,25 @@ func (e *recordsEntry) checkSuspicion(op *logv1.SuspectOp, host *logv1.HostState
 		return
 	}
 
+	sparedUntil := uint64(0)
+	if op.AfterOutage {
+		sparedUntil = e.meta.LoggedTime + uint64(ReturnGrace)
+	}
+	e.require("spared_until", host.SparedUntil == sparedUntil)
+
+	returnedAt := old.ReturnedAt
+	if !op.Suspect {
+		returnedAt = e.meta.LoggedTime
+	}
+	e.require("returned_at", host.ReturnedAt == returnedAt)
+
+	// A host that was silent before an outage keeps the times of that silence.
 	isSilent := op.Suspect && !op.Lapsed
-	e.require("the silence", host.Lapsed == op.Lapsed && host.SilentEarlier == op.UnknownOutage)
+	wasSilent := old.Suspect && !old.Lapsed
+	silentEarlier := op.UnknownOutage
+	if isSilent && wasSilent {
+		silentEarlier = old.SilentEarlier
+	}
+	e.require("the silence", host.Lapsed == op.Lapsed && host.SilentEarlier == silentEarlier)
 	e.require("the silence", (host.SilentSince != nil) == isSilent)
 }

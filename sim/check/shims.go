@@ -11,6 +11,8 @@ import (
 type shimModel struct {
 	state   shim.State
 	pending map[shimRequest]int // the requests without a reply
+	// isFrozen is set from a successful freeze until the shim decides to thaw.
+	isFrozen bool
 }
 
 // shimRequest identifies a request to a shim.
@@ -63,6 +65,8 @@ func (m *shimModel) step(s *world.Shim, in shim.Input) string {
 	case in.Kind == shim.Forked && in.Err == "":
 		m.state.VM.PID = in.PID
 		m.state.Started = now
+	case in.Kind == shim.Frozen:
+		m.isFrozen = in.Err == ""
 	case in.Kind == shim.Asked:
 		m.pending[shimRequest{in.Conn, in.Request.ID}]++
 	case in.Kind == shim.Paged && slices.ContainsFunc(outputs, usesPage) && acceptsBadPage(s, in):
@@ -71,6 +75,16 @@ func (m *shimModel) step(s *world.Shim, in shim.Input) string {
 
 	for _, out := range outputs {
 		switch out.Kind {
+		case shim.Freeze:
+			if !s.Dir.Suspends() {
+				return "freezes a VM that is to be killed"
+			}
+		case shim.Thaw:
+			m.isFrozen = false
+		case shim.Announce:
+			if isShown := next.State().Suspension.Since != 0; isShown != m.isFrozen {
+				return "announces a wrong suspension"
+			}
 		case shim.Reply:
 			request := shimRequest{out.Conn, out.ID}
 			m.pending[request]--
@@ -113,12 +127,15 @@ func (m *shimModel) matchesExit(exit *shim.Exit, in shim.Input, now uint64) bool
 	}
 
 	hasStatus := exit.Code == in.Status.Code && exit.Signal == in.Status.Signal
-	return exit.Error == "" && hasStatus && exit.Reason == exitReason(m.state.Asked, exit.Signal)
+	return exit.Error == "" && hasStatus && exit.Reason == m.exitReason(exit.Signal)
 }
 
-func exitReason(asked, signal int) shim.Reason {
+func (m *shimModel) exitReason(signal int) shim.Reason {
+	const sigkill = 9
 	switch {
-	case asked != 0:
+	case m.isFrozen && signal == sigkill:
+		return shim.ReasonSuspended
+	case m.state.Asked != 0:
 		return shim.ReasonKilled
 	case signal != 0:
 		return shim.ReasonSignaled

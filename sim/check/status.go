@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -49,7 +50,11 @@ func (w *env) statusMismatch(state *cluster.State, vm *logv1.VM) string {
 		return ""
 	}
 
-	wantMs := leaseMsFor(vm, state.Settings())
+	if why := suspensionsMismatch(status.Suspensions, dir); why != "" {
+		return why
+	}
+
+	wantMs := leaseMsFor(vm, state.Settings(), dir)
 	hasClass := placement.Lease == dir.Lease.Class && placement.Lease == w.leaseClassFor(vm, machine)
 	hasLength := placement.LeaseMs == wantMs && dir.Lease.Ms == wantMs
 	if !hasClass || !hasLength {
@@ -57,6 +62,19 @@ func (w *env) statusMismatch(state *cluster.State, vm *logv1.VM) string {
 	}
 	return w.prebuildMismatch(state, vm)
 }
+
+// suspensionsMismatch describes a status that shows other suspensions than its instance has had, or returns "".
+func suspensionsMismatch(shown *logv1.Suspensions, dir *world.Dir) string {
+	actual := dir.Shim.Logic.Suspension
+	hasLengths := shown.GetLastMs() == actual.Last/nanosPerMs && shown.GetLongestMs() == actual.Longest/nanosPerMs
+	if shown.GetCount() != actual.Count || !hasLengths || dir.Guest.Suspensions > int(actual.Count) {
+		return fmt.Sprintf("was suspended %d times, its shim has %+v, and the status has %v", dir.Guest.Suspensions, actual, shown)
+	}
+	return ""
+}
+
+// cautiousLeaseMs is the least short lease of a VM that its end kills, unless the spec has another one.
+const cautiousLeaseMs = 15_000
 
 // exitMismatch describes a status that shows another exit than the recorded one, which may be nil, or returns "".
 func exitMismatch(status *logv1.VMStatus, exit *shim.Exit) string {
@@ -72,9 +90,14 @@ func exitMismatch(status *logv1.VMStatus, exit *shim.Exit) string {
 }
 
 // leaseMsFor returns the length of the lease in the class of a VM's placement, or 0 for none.
-func leaseMsFor(vm *logv1.VM, settings *logv1.Settings) uint32 {
+func leaseMsFor(vm *logv1.VM, settings *logv1.Settings, dir *world.Dir) uint32 {
 	switch vm.Placement.Lease {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
+		// The spec that runs may be older than the newest one.
+		isKilled := !dir.Suspends() || vm.Spec.OnLeaseEnd == blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
+		if isKilled {
+			return cmp.Or(vm.Spec.LeaseMs(), max(settings.LeaseMs, cautiousLeaseMs))
+		}
 		return cmp.Or(vm.Spec.LeaseMs(), settings.LeaseMs)
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
 		return settings.LongLeaseMs
@@ -157,7 +180,7 @@ func (w *env) mirrorHostsToPrepare(vm *logv1.VM) (hosts []uint64) {
 }
 
 // unusedPages describes the lease pages of a host's epoch that neither the settings nor a VM need.
-// Such a page ends the epoch if it expires. A host with an orphan keeps its pages.
+// Such a page keeps the renewals frequent. A host with an orphan keeps its pages.
 func (w *env) unusedPages(state *cluster.State, machine *world.Machine) (why []string) {
 	host := state.Node(machine.ID).GetHost()
 	hasOrphan := slices.ContainsFunc(machine.Guests, func(guest *world.Guest) bool { return guest.Dir.Shim == nil })

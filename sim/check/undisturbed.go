@@ -7,9 +7,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// undisturbedChecker checks that a host stops a VM that should run only for a shutdown, for a damaged disk, or after
-// enough consecutive failed probes. A daemon restart, an old message, a new epoch or a pause of the host
-// must not stop it. A shim that has read a later deadline must move its timer.
+// undisturbedChecker checks that a host stops a VM that should run only for a shutdown, for a damaged disk, after
+// enough consecutive failed probes, or if it was fenced while the VM was suspended. A daemon restart, an old message, a new
+// epoch, a suspension or a pause of the host must not stop it. A shim that has read a later deadline must move its timer.
 type undisturbedChecker struct{}
 
 func (ck *undisturbedChecker) subscribe(w *env) {
@@ -28,7 +28,7 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 	guest := dir.Guest
 	endsGuest := isOneOf(action.Verb, vmm.Stop, vmm.Kill) && guest.Instance == action.Instance
 	isUp := guest.Ready && !guest.Dying && dir.HandedOver == 0
-	if !endsGuest || !isUp {
+	if !endsGuest || !isUp || w.mayNotContinue(dir, action.Host) {
 		return
 	}
 	if machine.ShutdownSince(guest.ForkedAt) || w.damage.hasDamagedDisk(guest) || !w.shouldKeepRunning(machine, dir) {
@@ -49,7 +49,7 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 
 // onTimer checks that a shim whose timer expires has not ignored an extension.
 func (ck *undisturbedChecker) onTimer(w *env, s *world.Shim) {
-	isIdle := len(s.Inbox) == 0 && s.Logic.Phase == shim.Running && s.Logic.Change == nil
+	isIdle := !s.Busy && len(s.Inbox) == 0 && s.Logic.Phase == shim.Running && s.Logic.Change == nil
 	if s.SawExtension && isIdle {
 		w.FailRun("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease was extended",
 			s.Machine.Name, s.Dir.UID)

@@ -155,6 +155,9 @@ func DrawSpec(r *rand.Rand, name string, leaseMs uint32, workload *Workload) *bl
 	drawDisks(spec, mark)
 	drawRouted(spec, name, mark)
 	drawService(spec, name, mark)
+	if mark.salted(74).oneIn(6) {
+		spec.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
+	}
 
 	switch r.IntN(10) {
 	case 0, 1:

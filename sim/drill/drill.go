@@ -49,6 +49,8 @@ type env struct {
 const (
 	failsOver       = "a failover takes one lease"
 	keepsVMs        = "a short disturbance ends no VM"
+	suspendsNothing = "an election or a planned restart suspends nothing"
+	survivesOutage  = "an outage restarts no VM"
 	ordersArrive    = "an order reaches its host at once"
 	failuresHandled = "a failure of a guest is handled in time"
 	drainAsPlanned  = "a drain does what its dry run shows"
@@ -64,6 +66,8 @@ const (
 	restartLimit = 15 * time.Second
 	// electionLimit allows for several split votes.
 	electionLimit = 15 * time.Second
+	// continueLimit is how long a suspended VM may take to continue, once its host can reach a leader.
+	continueLimit = 3 * time.Second
 )
 
 // Names returns the names of the drills that suit any world, sorted.
@@ -115,6 +119,16 @@ func (w *env) expectNoKill(guests []*world.Guest, d time.Duration, after string)
 		w.checkers.Count("drills")
 		if g.Dying || g.Exits {
 			w.FailRun(keepsVMs, "%s: %s was ended after %s\n%s", g.Machine.Name, g.Instance, after, w.DescribeNodes())
+		}
+	}
+}
+
+// expectNoSuspension fails the run if one of the guests was suspended during the drill.
+func (w *env) expectNoSuspension(guests []*world.Guest, after string) {
+	for _, g := range guests {
+		w.checkers.Count("drills")
+		if g.WasSuspendedSince(w.begun) {
+			w.FailRun(suspendsNothing, "%s: %s was suspended after %s\n%s", g.Machine.Name, g.Instance, after, w.DescribeNodes())
 		}
 	}
 }

@@ -2,6 +2,8 @@ package drill
 
 import (
 	"fmt"
+	"slices"
+	"time"
 
 	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -57,12 +59,23 @@ func (w *env) describeOthers(except uint64) (text string) {
 	return text
 }
 
-// compare waits for the host's fence, which is due at end, and then checks each VM of the forecast.
+// movesVM reports whether the forecast gives another host to a VM within a time after the loss.
+func (f *forecast) movesVM(within time.Duration) bool {
+	return slices.ContainsFunc(f.VMs, func(vm rehearse.VM) bool { return vm.To != "" && vm.Delay <= int64(within) })
+}
+
+// compare checks each VM of the forecast. If one is to move, compare first waits for the host's fence, which is due at end.
 func (f *forecast) compare(w *env, end int64) {
-	w.expect(failsOver, w.until(end)+roundTrips, "the lost host is not fenced", func() bool {
-		isFenced := w.Newest.Nodes[f.host].Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE
-		return isFenced && !w.Newest.Meta.PlaceMore
-	})
+	isFenced := func() bool {
+		return w.Newest.Nodes[f.host].Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && !w.Newest.Meta.PlaceMore
+	}
+	w.RunUntil(w.until(end)+roundTrips, isFenced)
+	if !isFenced() {
+		if !f.isOutdated && f.movesVM(w.failoverTime(w.ByID(f.host))) {
+			w.FailRun(failsOver, "the forecast is %+v, and the lost host is not fenced\n%s", f.VMs, w.DescribeNodes())
+		}
+		return
+	}
 	if f.isOutdated || w.IsOver() {
 		return
 	}

@@ -11,14 +11,18 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // hangUp is the argument of StopDaemon with which the peers see their connections close.
 const hangUp = true
 
-// drillFailover switches a host off. The cluster must mark it as suspect after three renewals, and
-// release its VMs with short leases after one lease. Those with copies must then run there. The guests of other hosts
-// must continue. Each VM must fare as 'blixard rehearse' has forecast.
+// renewalTime is how long a host may take to find a new leader, and to get its Grant.
+const renewalTime = time.Second
+
+// drillFailover switches a host off. The cluster must mark it as suspect after three renewals. If a VM can start elsewhere,
+// the host must be fenced after one lease. VMs with copies must then run there. The guests of other hosts
+// must continue without a suspension. Each VM must fare as 'blixard rehearse' has forecast.
 func drillFailover(w *env, r *rand.Rand) {
 	lost := w.chooseHostToLose(r)
 	if lost == nil {
@@ -30,6 +34,7 @@ func drillFailover(w *env, r *rand.Rand) {
 
 	// The host may have been the leader, so the time counts from the election.
 	lost.PowerOff()
+	survivors := slices.DeleteFunc(w.steadyGuests(), func(g *world.Guest) bool { return !g.Dir.Suspends() })
 	others := w.awaitLeader(w.steadyGuests())
 	end := w.Now + int64(limit)
 
@@ -37,15 +42,13 @@ func drillFailover(w *env, r *rand.Rand) {
 	w.expect(failsOver, suspicionLimit, lost.Name+" is off, and not suspect", func() bool {
 		return w.Newest.Nodes[lost.ID].Host.Suspect
 	})
-	w.expect(failsOver, w.until(end), lost.Name+" is suspect, and still has VMs with short leases", func() bool {
-		return !slices.ContainsFunc(w.Newest.VMsOn(lost.ID), w.hasShortLease)
-	})
 	forecast.compare(w, end)
 
 	for _, vm := range copied {
 		w.expectRunOnCopy(vm, w.until(end)+restartLimit)
 	}
-	w.expectNoKill(others, 0, "the loss of "+lost.Name)
+	w.expectNoKill(slices.Concat(others, survivors), 0, "the loss of "+lost.Name)
+	w.expectNoSuspension(others, "the loss of "+lost.Name)
 
 	w.StillBroken = []*world.Machine{lost}
 	w.checkers.AwaitConvergence(failsOver, "the loss of "+lost.Name)
@@ -94,59 +97,70 @@ func (w *env) expectRunOnCopy(vm *logv1.VM, limit time.Duration) {
 		if _, host := w.Running(vm.Name); host != nil && slices.Contains(vm.CopyNodes, host.ID) {
 			return true
 		}
-		return w.Newest.VMs[vm.Name].Placement == nil && w.checkers.FitsNowhere(vm.Name)
+		return w.checkers.FitsNowhere(vm.Name)
 	})
 }
 
-// drillRestart restarts a daemon, as an upgrade does. All guests must continue.
+// drillRestart ends a daemon in order or by a crash, and starts it again some seconds later. No VM may fail over, and
+// a planned restart suspends no guest.
 func drillRestart(w *env, r *rand.Rand) {
 	m := chance.Pick(r, append(w.memberHosts(), w.Leader())...)
+	keepsQuorum := len(w.Newest.Meta.Voters) >= 3 || !slices.Contains(w.Newest.Meta.Voters, m.ID)
 	guests := w.steadyGuests()
+	what := "the restart of " + m.Name
 
-	m.StopDaemon(hangUp)
-	m.StartDaemon()
-	w.RunFor(inventoryTime)
-	guests = w.awaitLeader(guests)
+	if r.IntN(2) == 0 {
+		w.restartAfterCrash(r, m, guests)
+		return
+	}
 
-	w.expectNoKill(guests, w.realDuration(w.Newest.Meta.Settings.LeaseMs), "the restart of "+m.Name)
-	w.checkers.AwaitConvergence(keepsVMs, "the restart of "+m.Name)
+	// Without a quorum, the other hosts get no Grants meanwhile.
+	downtime := time.Duration(0)
+	if keepsQuorum {
+		downtime = time.Duration(r.IntN(15)) * time.Second
+	}
+	daemon := m.Daemon
+	daemon.RestartAsPlanned(downtime)
+	w.expect(suspendsNothing, 2*roundTrips+2*w.realDuration(w.Newest.Meta.Settings.RenewMs), m.Name+" is not ready for its restart", func() bool {
+		return m.Daemon != daemon
+	})
+
+	// The lease of the restart is for the VMs with a short one.
+	isOwn := func(g *world.Guest) bool {
+		return g.Machine == m && g.Dir.Lease.Class != logv1.LeaseClass_LEASE_CLASS_LONG
+	}
+	undisturbed := slices.DeleteFunc(slices.Clone(guests), func(g *world.Guest) bool { return !isOwn(g) })
+	others := slices.DeleteFunc(guests, func(g *world.Guest) bool { return g.Machine == m })
+	if !keepsQuorum {
+		w.RunFor(inventoryTime)
+	}
+	undisturbed = append(undisturbed, w.awaitLeader(others)...)
+
+	w.expectNoKill(undisturbed, downtime+inventoryTime+w.realDuration(w.Newest.Meta.Settings.LeaseMs), what)
+	w.expectNoSuspension(undisturbed, what)
+	w.checkers.AwaitConvergence(keepsVMs, what)
 }
 
-// drillOutage stops all servers until the short leases have ended. Guests with a long lease must
-// continue, if it lasts until their host has a new epoch.
-func drillOutage(w *env, _ *rand.Rand) {
-	guests := w.steadyGuests()
-	settings := w.Newest.Meta.Settings
-
-	outage := w.realDuration(settings.LeaseMs)
-	for _, m := range w.ServerMachines() {
-		m.StopDaemon(hangUp)
-		m.RestartDaemon(int64(outage))
-	}
-	w.RunFor(outage + inventoryTime)
-	w.awaitLeader(nil)
-
-	var survivors []*world.Guest
-	var longestLeft time.Duration
-	for _, guest := range guests {
-		switch lease := guest.Dir.Lease; lease.Class {
-		case logv1.LeaseClass_LEASE_CLASS_SHORT: // the outage has ended it
-		case logv1.LeaseClass_LEASE_CLASS_LONG:
-			host := guest.Machine
-			left := w.until(host.Clock.RealTimeOf(int64(host.Pages[lease.Page].Deadline)))
-			longestLeft = max(longestLeft, left)
-
-			untilNewEpoch := w.failoverTime(host) + w.realDuration(settings.RenewMs) + 3*roundTrips
-			if left >= untilNewEpoch {
-				survivors = append(survivors, guest)
-			}
-		default:
-			survivors = append(survivors, guest)
-		}
+// restartAfterCrash kills a daemon. The guests that can be suspended must continue if it returns at once, or within
+// 15 s while a host on another machine hears its kernel.
+func (w *env) restartAfterCrash(r *rand.Rand, m *world.Machine, guests []*world.Guest) {
+	hasWitness := slices.ContainsFunc(w.memberHosts(), func(other *world.Machine) bool {
+		return other != m && (m.PortSpace() == "" || other.PortSpace() != m.PortSpace())
+	})
+	downtime := time.Duration(0)
+	if hasWitness {
+		downtime = time.Duration(r.IntN(15)) * time.Second
 	}
 
-	w.expectNoKill(survivors, longestLeft+roundTrips, "an outage of all servers")
-	w.checkers.AwaitConvergence(keepsVMs, "an outage of all servers")
+	survivors := slices.DeleteFunc(slices.Clone(guests), func(g *world.Guest) bool { return !g.Dir.Suspends() })
+	m.StopDaemon(hangUp)
+	m.RestartDaemon(int64(downtime))
+	w.RunFor(downtime + inventoryTime)
+	survivors = append(survivors, w.awaitLeader(slices.DeleteFunc(guests, func(g *world.Guest) bool { return g.Dying }))...)
+
+	what := "the crash of the daemon of " + m.Name
+	w.expectNoKill(survivors, w.realDuration(w.Newest.Meta.Settings.LeaseMs), what)
+	w.checkers.AwaitConvergence(keepsVMs, what)
 }
 
 // drillSettings changes the lengths of the leases. All guests must continue.
@@ -154,6 +168,7 @@ func drillSettings(w *env, r *rand.Rand) {
 	guests := w.steadyGuests()
 	w.faults.Apply(fault.DrawSettle(r))
 	w.expectNoKill(guests, w.realDuration(w.Settings.LeaseMs)+roundTrips, "a change of the settings")
+	w.expectNoSuspension(guests, "a change of the settings")
 	w.checkers.AwaitConvergence(keepsVMs, "a change of the settings")
 }
 
@@ -196,12 +211,12 @@ func (w *env) hasShortLease(vm string) bool {
 }
 
 // leaseLeft returns the real time until the first of a host's leases ends. Leases that have ended
-// before the drill don't count.
+// before the drill don't count. A VM is suspended an eighth of its lease earlier.
 func (w *env) leaseLeft(m *world.Machine) time.Duration {
 	left := time.Duration(math.MaxInt64)
 	epoch := w.Newest.Nodes[m.ID].GetHost().GetEpoch()
 	for _, page := range m.Pages { // any order: computes a minimum
-		end := m.Clock.RealTimeOf(int64(page.Deadline))
+		end := m.Clock.RealTimeOf(int64(page.Deadline - shim.FreezeMargin(page.Lease)))
 		if page.Host.Epoch == epoch && end > w.begun {
 			left = min(left, w.until(end))
 		}
@@ -213,7 +228,7 @@ func (w *env) leaseLeft(m *world.Machine) time.Duration {
 // the leader and renew their leases.
 func (w *env) awaitLeader(guests []*world.Guest) []*world.Guest {
 	w.expect("a quorum is enough", electionLimit, "the cluster has no leader", func() bool { return w.Leader() != nil })
-	return slices.DeleteFunc(guests, func(g *world.Guest) bool { return w.leaseLeft(g.Machine) < roundTrips })
+	return slices.DeleteFunc(guests, func(g *world.Guest) bool { return w.leaseLeft(g.Machine) < renewalTime || g.WasSuspendedSince(w.begun) })
 }
 
 // failoverTime returns the longest real time from a host's last contact with the leader until its

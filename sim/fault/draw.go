@@ -101,9 +101,6 @@ func DrawFailpoint(r *rand.Rand, mix *Schedule, machines int) Failpoint {
 	}
 
 	f.For = d.drawDuration()
-	if f.Name == "SlowKill" {
-		f.For = min(f.For, 5*time.Second) // the kill time, which the guarantees assume
-	}
 	return f
 }
 

@@ -34,6 +34,7 @@ var kinds = []drawable{
 	NixCollect{}, Traitor{}, Readdress{}, BrokenShutdown{}, BlockTunnel{}, GuestBootChange{}, RouterCrash{},
 	Promoted{}, Demoted{}, Substitute{}, Haste{}, DatabaseLost{}, HostHung{},
 	CopyShrinks{}, CopyGoesBack{}, CopyRots{}, BadBlock{}, CopySlow{}, CopyHostile{},
+	Outage{}, AllCrash{}, Unanswered{}, Restart{},
 }
 
 // Names has the names of kinds, in the same order.
@@ -137,7 +138,7 @@ func parseField(v reflect.Value, field string) error {
 
 // Required returns the faults and failpoints that must all occur in a soak.
 func Required() []string {
-	return slices.Concat(world.FailpointNames, []string{"Behind", "Lapse", "QuorumOnly", "StandbyVotes", "WriteError"},
+	return slices.Concat(world.FailpointNames, []string{"Behind", "GuestThawed", "Lapse", "MachineHeard", "QuorumOnly", "StandbyVotes", "WriteError"},
 		staleMessageNames, movedServerNames, Names)
 }
 

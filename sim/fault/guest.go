@@ -53,7 +53,7 @@ func (GuestCrash) draw(d drawer) Fault { return GuestCrash{d.drawNode(), d.drawV
 
 func (f GuestCrash) inject(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
-	if s == nil || s.Dir.Guest == nil {
+	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Suspended {
 		return false
 	}
 	s.Dir.Guest.TerminateWith(shim.Status{Signal: sigsegv})
@@ -70,7 +70,7 @@ func (f GuestReboot) inject(w *target) bool {
 	if s == nil || s.Dir.Guest == nil {
 		return false
 	}
-	if s.Dir.Guest.Paused || s.Dir.Guest.Halted {
+	if s.Dir.Guest.Paused || s.Dir.Guest.Halted || s.Dir.Guest.Suspended {
 		return false
 	}
 
@@ -96,7 +96,7 @@ func (f GuestDiskFull) inject(w *target) bool {
 	}
 
 	guest := s.Dir.Guest
-	isRunning := guest.Ready && !guest.Dying && !guest.Paused && guest.MayRunCode()
+	isRunning := guest.Ready && !guest.Dying && !guest.Paused && guest.Executes()
 	isMigrating := guest.Outgoing != nil || s.Dir.HandedOver != 0
 	if !isRunning || isMigrating {
 		return false

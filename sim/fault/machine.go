@@ -25,6 +25,23 @@ func (f Crash) inject(w *target) bool {
 	return true
 }
 
+// Restart ends a daemon in order, and starts it again after a delay.
+type Restart struct {
+	Node  world.Number
+	After time.Duration
+}
+
+func (Restart) draw(d drawer) Fault { return Restart{d.drawNode(), d.drawDuration() / 3} }
+
+func (f Restart) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.Daemon == nil {
+		return false
+	}
+	m.Daemon.RestartAsPlanned(f.After)
+	return true
+}
+
 // Pause stops a daemon (SIGSTOP) for a while.
 type Pause struct {
 	Node world.Number

@@ -25,7 +25,7 @@ type Settle struct {
 }
 
 func (Settle) draw(d drawer) Fault {
-	lease := d.drawSeconds(4, 20)
+	lease := d.drawSeconds(3, 20)
 	renewals := time.Duration(3 + d.IntN(4))
 	f := Settle{
 		Lease: lease,
@@ -35,7 +35,7 @@ func (Settle) draw(d drawer) Fault {
 
 	switch d.IntN(4) {
 	case 0:
-		f.Kill = d.drawSeconds(5, 20)
+		f.Kill = d.drawSeconds(1, 20)
 	case 1:
 		f.Drift = 100_000 + 10_000*d.IntN(10)
 	case 2:
@@ -48,7 +48,13 @@ func (Settle) draw(d drawer) Fault {
 }
 
 func (f Settle) inject(w *target) bool {
-	if f.Kill != 0 {
+	usual, err := record.CompleteSettings(&logv1.Settings{LeaseMs: uint32(f.Lease.Milliseconds())})
+	if err != nil {
+		return false
+	}
+
+	// A kill time that is not given may follow the lease.
+	if f.Kill != 0 || time.Duration(usual.KillMs)*time.Millisecond < w.SlowestKill {
 		f.Kill = max(f.Kill, w.SlowestKill)
 	}
 	given := f.settings()
@@ -56,6 +62,7 @@ func (f Settle) inject(w *target) bool {
 	if err != nil {
 		return false
 	}
+	next.KillMs = max(next.KillMs, usual.KillMs)
 
 	operator := w.clients.Operator(w.Machines[0])
 	return operator.StartTask(func() {
@@ -102,7 +109,7 @@ func (w *target) raiseSettings(next *logv1.Settings) {
 
 // recordOutcome lets kills become slower, if the request has raised the kill time permanently.
 func (f Settle) recordOutcome(w *target, op *client.Operation) {
-	if op.Unknown && f.Kill != 0 {
+	if op.Unknown {
 		w.killTimeInDoubt = true
 	}
 	if op.Unknown || op.Error != nil {

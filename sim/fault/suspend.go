@@ -37,7 +37,7 @@ func (w *target) latestWakeUp(m *world.Machine) int64 {
 	latest := int64(math.MaxInt64)
 	for _, dir := range m.Dirs.Scan {
 		// The deadline may just have killed the shim, and the guest has not ended yet.
-		if dir.Shim == nil && dir.Guest != nil && dir.Guest.MayRunCode() {
+		if dir.Shim == nil && dir.Guest != nil && dir.Guest.Executes() {
 			return w.Now
 		}
 

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -50,6 +51,15 @@ func uncordonOthers(s *sim.Story, host *world.Machine) {
 	for _, other := range machinesExcept(s, host) {
 		s.MustDo(client.Uncordon, other.Name, nil)
 	}
+}
+
+// runOnHost starts a VM on a machine, and leaves it free to fail over.
+func runOnHost(s *sim.Story, host *world.Machine, name string, spec *blixardv1.VMSpec) *world.Guest {
+	cordonOthers(s, host)
+	s.MustDo(client.Create, name, spec)
+	uid, _ := s.AwaitRunning(name)
+	uncordonOthers(s, host)
+	return s.RunningGuests[uid][0]
 }
 
 func delayIncoming(s *sim.Story, m *world.Machine, d time.Duration) {

@@ -42,27 +42,13 @@ func stopDeaf(s *sim.Story) {
 
 var deafVMs = sim.Config{Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, Deaf: 1}}}
 
-// A host is partitioned for longer than its lease, and its daemon restarts. Only the lease page
-// shows that the lease has expired.
-func restartAfterLapse(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.ReplaceVM())
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.Isolate{Node: host.Number(), For: 18 * time.Second})
-	s.Wait(10 * time.Second)
-	s.Inject(fault.Crash{Node: host.Number(), After: time.Second})
-	s.Wait(30 * time.Second)
-}
-
-// A host is partitioned repeatedly, and its killed guests exit slowly.
+// A host is partitioned repeatedly, and its guests stop slowly. Each time, its VM fails over.
 func slowKills(s *sim.Story) {
 	host := s.Machines[1]
-	vm := sim.ReplaceVM()
-	vm.Require = map[string]string{"name": host.Name}
-	s.MustDo(client.Create, "a", vm)
-	for range 15 {
-		s.AwaitRunning("a")
-		s.Inject(fault.Isolate{Node: host.Number(), For: 30 * time.Second})
-		s.Wait(32 * time.Second)
+	for i := range 15 {
+		runOnHost(s, host, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
+		s.Inject(fault.Isolate{Node: host.Number(), For: 40 * time.Second})
+		s.Wait(42 * time.Second)
 	}
 }
 

@@ -52,7 +52,6 @@ const (
 	needs        = "what VMs need is known"
 	once         = "an instance is forked once"
 	timer        = "no fork before the timer stands"
-	revived      = "a lapsed lease is never revived"
 	tooLong      = "a lease is no longer than it is"
 	undisturbed  = "no VM is ended that should run"
 	policy       = "restarts follow the policy"
@@ -111,7 +110,7 @@ const (
 // All lists the planted bugs, grouped by subject.
 var All = slices.Concat(
 	consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs,
-	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs,
+	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs, suspensionBugs,
 )
 
 // drilled returns a change of worlds that ends each run with the named drill.

@@ -85,10 +85,6 @@ var hostBugs = []Mutant{
 		Caught: []string{tooLong},
 	},
 	{
-		Name: "ReviveLease", What: "a lease page that has passed is extended",
-		Caught: []string{revived}, Story: restartAfterLapse,
-	},
-	{
 		Name: "GrantAcrossReboot", What: "a Grant to the boot before is taken, and nonces begin again",
 		Caught: []string{twoInstances, placed}, Story: grantAcrossReboot, Config: oneServer,
 	},
@@ -334,10 +330,6 @@ var hostBugs = []Mutant{
 	{
 		Name: "EqualSpecIsNew", What: "an update without a change gets a new number",
 		Caught: []string{"a VM has the spec that was written"}, Harder: sim.Exploring,
-	},
-	{
-		Name: "RestartEndsEpoch", What: "a restarted daemon treats its unexpired leases as expired",
-		Caught: []string{"a short disturbance ends no VM"}, Harder: drilled("restart"),
 	},
 	{
 		Name: "DryRunStopsLocal", What: "the dry run of a drain always shows that VMs with local data are stopped",

@@ -25,7 +25,7 @@ func (g *Guest) expectBootReport() {
 }
 
 // FinishBootLater has the guest reach its default target within 20 s, unless it reports something else
-// first. A guest that is paused or moved at that time hangs in its boot.
+// first. A guest that is paused, suspended or moved at that time hangs in its boot.
 func (g *Guest) FinishBootLater() {
 	if booting := g.Boot; booting != nil {
 		g.Machine.w.RunLater(int64(chance.Scramble(g.Memory)%uint64(20*time.Second)), func() {
@@ -38,7 +38,7 @@ func (g *Guest) FinishBootLater() {
 
 // ReportBoot has a NixOS guest write a report to its console, and reports whether the guest runs and can do that.
 func (g *Guest) ReportBoot(r *logv1.BootReport) bool {
-	if g.Boot == nil || !g.Machine.On || g.Dir.Guest != g || !g.Ready || g.Dying || g.Paused || !g.MayRunCode() {
+	if g.Boot == nil || !g.Machine.On || g.Dir.Guest != g || !g.Ready || g.Dying || g.Paused || !g.Executes() {
 		return false
 	}
 	g.Boot = r

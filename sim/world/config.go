@@ -48,6 +48,8 @@ type Hardware struct {
 	MixedFeatures bool
 	// Uncontained makes every other machine unable to contain the children of a process VM.
 	Uncontained bool
+	// WithoutFreezer, if set, makes every n-th machine unable to suspend a VM.
+	WithoutFreezer int
 	// SharedPorts makes pairs of nodes share their host ports, as with 'blixard up'.
 	SharedPorts bool
 	// TemplateLimit, if set, overrides how many templates a host keeps.
@@ -70,6 +72,7 @@ type Rates struct {
 	// Shims and guests. A Greedy guest ignores its balloon, and a Deaf one its power button.
 	ShimSlow, ForkFails, BootHangs, BootSlow, EarlyExit, LateExit float64
 	Deaf, Greedy, SlowKill, Zombie, Orphan                        float64
+	ShimStalls, FreezerFails                                      float64 // in a suspension: see suspension.go
 
 	// Hypervisors and migrations.
 	PauseFails, APIHangs, ReplyLost, PortTaken float64

@@ -118,10 +118,10 @@ func (d *Daemon) mountVolume(dir *Dir, c *logv1.VolumeConfig) string {
 	return m.w.Replicator.Mount(m, dir, c)
 }
 
-// flushDisks writes the data of a guest that exits, or is about to be handed over, to its volumes.
+// flushDisks writes the data of a guest that exits, or is about to be suspended or handed over, to its volumes.
 func (g *Guest) flushDisks() {
-	hasRun := !g.Frozen && g.Incoming == 0 && !g.awaitsTemplate
-	if !hasRun || g.Dir.HandedOver != 0 {
+	hasRun := !g.AwaitsResume && g.Incoming == 0 && !g.awaitsTemplate
+	if !hasRun || g.Dir.HandedOver != 0 || g.Suspended {
 		return
 	}
 

@@ -183,6 +183,8 @@ type (
 		Shim  *Shim
 		Input shim.Input
 	}
+	// TimerSet follows each change of Shim.Timer.
+	TimerSet struct{ Shim *Shim }
 	// TimerExpired has a shim, before the kernel kills it.
 	TimerExpired struct{ Shim *Shim }
 	// ExitRecorded has the directory to which a shim has written an exit.
@@ -198,6 +200,10 @@ type (
 	GuestStarted struct{ Guest *Guest }
 	// GuestResumed has a guest that runs again after a failed migration.
 	GuestResumed struct{ Guest *Guest }
+	// GuestSuspended has a guest that has stopped executing, because its shim has frozen it.
+	GuestSuspended struct{ Guest *Guest }
+	// GuestThawed has a guest whose suspension has ended.
+	GuestThawed struct{ Guest *Guest }
 	// GuestHandedOver has the source of a migration.
 	GuestHandedOver struct{ Guest *Guest }
 	// GuestTakenOver follows GuestStarted on the target of a migration.
@@ -305,6 +311,9 @@ func (BuildFailed) isEvent()        {}
 func (PageWritten) isEvent()        {}
 func (PageDeleting) isEvent()       {}
 func (ShimStepping) isEvent()       {}
+func (TimerSet) isEvent()           {}
+func (GuestSuspended) isEvent()     {}
+func (GuestThawed) isEvent()        {}
 func (TimerExpired) isEvent()       {}
 func (ExitRecorded) isEvent()       {}
 func (DirRemoved) isEvent()         {}

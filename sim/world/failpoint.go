@@ -46,6 +46,7 @@ var FailpointNames = slices.Concat([]string{
 	"SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost",
 	"Greedy", "ShareFails", "ShareLost", "TemplateDeleted", "TemplateStale", "TemplateCrash",
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
+	"ShimStalls", "FreezeFails", "ThawFails", "SlowFreeze",
 }, blocks.Failpoints, crashpoint.Names)
 
 func (f Failpoint) String() string {

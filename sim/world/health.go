@@ -42,7 +42,7 @@ func (g *Guest) Listens() bool {
 
 func (d *Daemon) inspectGuest(a vmm.Action) {
 	done := vmm.Done{Action: a.ID, UID: a.Instance.UID}
-	if dir, ok := d.Machine.Dirs.Get(done.UID); ok && dir.Guest != nil && dir.Guest.Listens() {
+	if dir, ok := d.Machine.Dirs.Get(done.UID); ok && dir.Guest != nil && dir.Guest.Listens() && !dir.Guest.Suspended {
 		done.Sockets = vmm.Sockets{Listening: []uint16{80}, Connections: d.Machine.Rand.IntN(3)}
 	}
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})
@@ -57,15 +57,22 @@ func (d *Daemon) finishProbe(p probe) {
 	late := w.Now - p.deadline
 	done := vmm.Done{Action: p.action.ID, UID: p.action.Instance.UID}
 	dir, ok := m.Dirs.Get(p.action.Instance.UID)
+	if ok && dir.Guest != nil && dir.Guest.Suspended && late < 0 { // the answer may still come in time
+		w.push(queued{at: p.deadline, kind: evProbed, m: m, owner: d.PID, ref: p})
+		return
+	}
+
 	switch {
 	case late > 0:
 		// on the fastest clock
 		done.Err = "no answer in time"
 		done.Unknown = late <= int64(time.Second)*5/4
-	case p.fails || !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.Paused:
+	case p.fails || !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.Paused || dir.Guest.Suspended:
 		done.Err = "no answer in time"
 	}
-	if ok && dir.Guest != nil {
+
+	// A probe counts against a suspended guest only if it would have failed anyway.
+	if ok && dir.Guest != nil && (p.fails || !dir.Guest.WasSuspendedSince(p.at)) {
 		dir.Guest.countProbe(p.action.Health, done)
 	}
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})

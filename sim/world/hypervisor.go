@@ -27,6 +27,8 @@ type actionQueue struct {
 	uid   string
 	queue []vmm.Action
 	busy  bool
+	// begunAt is when the oldest action was scheduled.
+	begunAt int64
 	// killing is set while a Kill waits for the VM's processes to exit.
 	killing bool
 	// building is the id of a Start that waits for Nix, or 0.
@@ -47,6 +49,10 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	if a.Verb == vmm.Extend {
 		d.extendedAt = max(d.extendedAt, w.Now+chance.Uniform(m.Rand, 0, 2*time.Millisecond))
 		w.push(queued{at: d.extendedAt, kind: evExtend, m: m, owner: d.PID, ref: a})
+		return
+	}
+	if a.Verb == vmm.Knock {
+		d.startKnock(a)
 		return
 	}
 	if a.Verb == vmm.Prepare {
@@ -98,6 +104,7 @@ func (d *Daemon) scheduleAction(o *actionQueue) {
 		return
 	}
 	o.busy = true
+	o.begunAt = d.Machine.w.Now
 	m := d.Machine
 	w := d.Machine.w
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, 10*time.Millisecond)
@@ -185,6 +192,10 @@ func (d *Daemon) finishBuild(b buildResult) {
 
 // runNextAction executes the oldest action of a VM, between its crash points.
 func (d *Daemon) runNextAction(o *actionQueue) {
+	if d.waitForThaw(o) {
+		return
+	}
+
 	a := o.queue[0]
 	p := crashpoint.Action[a.Verb]
 	if d.Machine.crashesAt(p.Before) {
@@ -325,6 +336,8 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.pendingMs = 0
 	dir.Exit = nil
 	dir.state = nil
+	dir.suspension = shim.Suspension{}
+	dir.announcedAt = 0
 	dir.Reason = ""
 	dir.RunGeneration = a.Assignment.GetRunGeneration()
 	dir.Policy = a.Assignment.GetSpec().GetRestartPolicy()
@@ -347,6 +360,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.start = &shim.Start{
 		Version: shim.StartVersion, Instance: a.Instance, Host: a.Host, Page: dir.Lease.Page, Argv: []string{"/bin/vm"},
 	}
+	m.setFreezer(dir.start, a.Assignment.GetSpec())
 	if err := dir.start.Validate(); err != nil {
 		m.w.FailRun("an order to start is valid", "%s: %v: %v", m.Name, a.Instance, err)
 	}
@@ -473,7 +487,7 @@ func (d *Daemon) killVM(o *actionQueue, a vmm.Action, dir *Dir) {
 		return // for example, the daemon has no file descriptors left
 	}
 	s := dir.Shim
-	if s != nil && !s.Paused && s.Logic.Phase == shim.Running {
+	if s != nil && !s.Paused && s.HasStartedVM() {
 		d.nextConn++
 		s.queueInput(shim.Input{Kind: shim.Asked, Conn: d.nextConn, Request: shim.Request{
 			V: 1, ID: a.ID, Type: shim.MsgKill, Signal: 9,
@@ -507,4 +521,9 @@ func (d *Daemon) handleTimeout(o *actionQueue, id uint64) {
 		return
 	}
 	d.finishAction(o.uid, id, "no answer")
+}
+
+// HasStartedVM reports whether a shim supervises a VM that runs or is suspended.
+func (s *Shim) HasStartedVM() bool {
+	return s.Logic.Phase == shim.Running || s.Logic.Phase == shim.Freezing || s.Logic.Phase == shim.Suspended
 }

@@ -146,8 +146,7 @@ func PageMs(path string) uint32 {
 	return uint32(ns / 1e6)
 }
 
-// extendLeases writes the lease pages. As in lease.Page, a deadline that has passed is never
-// extended.
+// extendLeases writes the lease pages. As in package lease, a page remembers a deadline that has passed before its extension.
 func (d *Daemon) extendLeases(a vmm.Action) {
 	if d.Machine.crashesAt(crashpoint.Extend.Before) {
 		return
@@ -159,6 +158,9 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 		Emit(m.w, PageDeleting{m, pagePath(a.Host, ms)})
 		delete(m.Pages, pagePath(a.Host, ms))
 	}
+	if mutant.On("OldEpochExtended") {
+		m.extendEarlierEpochs(a)
+	}
 	for _, l := range a.Leases {
 		path := pagePath(a.Host, l.Length)
 		p := m.Pages[path]
@@ -168,21 +170,27 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 			Emit(m.w, PageWritten{m, p, 0})
 			continue
 		}
-		if now >= p.Deadline && !mutant.On("ReviveLease") {
-			m.w.CountEvent("LapsedExtend")
-			continue
-		}
+
 		old := p.Deadline
 		p.Deadline = max(old, uint64(l.Deadline))
+		if old <= now && p.Deadline > old {
+			p.LapsedAt = old
+			m.w.CountEvent("LapsedExtend")
+		}
 		Emit(m.w, PageWritten{m, p, old})
 	}
 }
 
-// hasLapsed reports whether the lease page that the shim last published has expired.
+// hasLapsed reports whether the end of its lease explains why a shim has ended without a record.
 func (m *Machine) hasLapsed(d *Dir) bool {
 	if d.state == nil {
 		return false
 	}
+	if d.suspension.Since != 0 {
+		return true
+	}
+
+	// A lapse that the shim has survived explains nothing.
 	p := m.Pages[d.state.Page]
-	return p != nil && p.Deadline <= uint64(m.BootTime())
+	return p != nil && (p.Deadline <= uint64(m.BootTime()) || p.LapsedAt > max(d.state.Started, d.announcedAt))
 }

@@ -125,7 +125,14 @@ func (w *World) admitEvent(e *queued) bool {
 		return m.On && g.Dir.zombie == g
 	case evReady, evLoaded, evExit, evDead:
 		g := e.ref.(*Guest)
-		return m.On && g.Dir.Guest == g
+		if !m.On || g.Dir.Guest != g {
+			return false
+		}
+		if g.Suspended && e.kind != evDead {
+			g.held = append(g.held, *e)
+			return false
+		}
+		return true
 	}
 	d := m.Daemon
 	if d == nil || d.PID != e.owner {

@@ -208,7 +208,8 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		AllowPaths: m.AllowedPaths(), SharedPaths: m.SharedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
 		DiskShortage: m.diskShortage(), Links: []string{"br0", "eth0"}[m.Index%2:], BridgeHelper: m.Index%3 > 0, DiskFiles: m.HoldsForks(),
 		DiskHangs: m.hasNoticedHang(),
-		HostOnly:  !m.Server && m.Index%3 == 0,
+		Freezes:   m.CanFreeze(), FreezesWhy: m.freezesWhy(),
+		HostOnly: !m.Server && m.Index%3 == 0,
 	})
 }
 

@@ -48,7 +48,7 @@ const (
 )
 
 // MayRunCode reports whether a guest is neither incoming, halted for a migration, nor waiting for a
-// template.
+// template. It may still be suspended: see Executes.
 func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsTemplate }
 
 // haltForMigration stops a guest until resumeHalted.
@@ -93,13 +93,19 @@ func (g *Guest) startListening() {
 	if _, hangs := w.DrawFailpoint("BootHangs", m.Place(), w.Rates.BootHangs, 0, 0); hangs {
 		return
 	}
-	w.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, time.Second), func() {
-		if g.Dir.Guest == g && !g.Dying && g.Incoming == vmm.Opening {
-			g.Incoming = vmm.Listening
-			g.Dir.incomingState = vmm.Listening
-			m.NotifyChange(g.Dir)
-		}
-	})
+	w.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, time.Second), g.finishOpening)
+}
+
+func (g *Guest) finishOpening() {
+	switch {
+	case g.Dir.Guest != g || g.Dying || g.Incoming != vmm.Opening:
+	case g.Suspended:
+		g.Machine.w.RunLater(frozenPoll, g.finishOpening)
+	default:
+		g.Incoming = vmm.Listening
+		g.Dir.incomingState = vmm.Listening
+		g.Machine.NotifyChange(g.Dir)
+	}
 }
 
 // mirrorDisks writes the source's data to the volumes of an incoming guest.
@@ -184,6 +190,10 @@ func (g *Guest) transferPiece(s *Transfer) {
 		return
 	}
 	to := s.findReceiver(g.Instance.UID)
+	if g.Suspended || (to != nil && to.Suspended) {
+		w.RunLater(frozenPoll, func() { g.transferPiece(s) })
+		return
+	}
 	if d := m.Daemon; d != nil && d.PID == s.daemonPID && to != nil &&
 		(d.Paused || to.Machine.Daemon.Paused || m.AsleepUntil > w.Now || to.Machine.AsleepUntil > w.Now) {
 		w.RunLater(int64(time.Second), func() { g.transferPiece(s) }) // a paused daemon relays nothing
@@ -301,7 +311,7 @@ func (g *Guest) finishSend(s *Transfer) {
 	if g.Dir.Guest != g || g.Outgoing != s || g.Dying || m.Daemon == nil || m.Daemon.PID != s.daemonPID {
 		return // the next daemon does it in adoptMigration
 	}
-	if m.Daemon.Paused {
+	if m.Daemon.Paused || g.Suspended {
 		m.w.RunLater(int64(100*time.Millisecond), func() { g.finishSend(s) })
 		return
 	}

@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/vmm"
 )
 
 // This file has planted bugs of the simulated environment. Others are in the files of the affected
@@ -151,4 +152,15 @@ func mutateSeed(seed uint64) uint64 {
 		return 0
 	}
 	return seed
+}
+
+// extendEarlierEpochs raises the pages of all earlier epochs with those of an Extend.
+func (m *Machine) extendEarlierEpochs(a vmm.Action) {
+	for _, lease := range a.Leases {
+		for _, page := range m.Pages { // any order: each alike
+			if page.Host.Epoch < a.Host.Epoch && page.Lease == uint64(lease.Length)*1e6 {
+				page.Deadline = uint64(lease.Deadline)
+			}
+		}
+	}
 }

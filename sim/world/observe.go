@@ -79,7 +79,7 @@ func (d *Daemon) sendInventory() {
 // daemon may still be on its way to the shim.
 func (d *Dir) adoptVM() {
 	d.adoptMigration()
-	if s := d.Shim; s != nil && !s.Paused && (s.Logic.Phase == shim.Running || s.Logic.Phase == shim.Sweeping) {
+	if s := d.Shim; s != nil && !s.Paused && (s.HasStartedVM() || s.Logic.Phase == shim.Sweeping) {
 		d.resolveLease(s.Logic.State())
 	}
 }
@@ -110,6 +110,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		r.Liveness = vmm.Alive
 		g := dir.Guest
 		r.Ready = g != nil && g.Ready && !g.Dying && g.Incoming == 0 && dir.HandedOver == 0
+		r.Suspension = dir.suspension
 		r.HandedOver = dir.HandedOver
 		switch {
 		case dir.Incoming && g == nil:
@@ -178,7 +179,7 @@ func ExitReport(e shim.Exit) *vmm.Exit {
 		out.Reason = vocab.Exited
 	case shim.ReasonSignaled:
 		out.Reason = vocab.Crashed
-	case shim.ReasonLapsed:
+	case shim.ReasonLapsed, shim.ReasonSuspended:
 		out.Reason = vocab.Lapsed
 	default:
 		out.Reason = vocab.BootFailed

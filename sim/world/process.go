@@ -29,7 +29,10 @@ type Dir struct {
 	UID   string
 	start *shim.Start
 	state *shim.State // shim.json
-	Exit  *shim.Exit  // exit.json
+	// suspension is what the shim has announced last, and announcedAt the BOOTTIME of that.
+	suspension  shim.Suspension
+	announcedAt uint64
+	Exit        *shim.Exit // exit.json
 	// EndedAt is when that was written, by the clock of the machine.
 	EndedAt  int64
 	lastBoot *logv1.BootReport // of the guest that has ended
@@ -108,7 +111,8 @@ type Shim struct {
 	pid          uint64
 	Logic        shim.Machine
 	Inbox        []shim.Input
-	Busy         bool // an evShim is under way
+	outputs      []shim.Output // of the last step, and not executed yet
+	Busy         bool          // an evShim is under way
 	Paused       bool
 	due          bool // an evShim or evPoll arrived during the pause
 	poll         shim.Output
@@ -143,10 +147,11 @@ type Guest struct {
 	status          shim.Status
 	ForkedAt        int64
 	guestHealth
+	guestFreezer
 	guestBoot
 	ReadyAt        int64 // when it was up, by the clock of its machine
 	pausedAt       int64
-	Frozen         bool   // has loaded a snapshot's memory, but not resumed yet
+	AwaitsResume   bool   // has loaded a snapshot's memory, but not resumed yet
 	snapshotMemory uint64 // that memory
 
 	BootMiB, MemoryMiB uint64 // memory at boot, and after ballooning
@@ -185,7 +190,7 @@ func (s *Shim) queueInput(in shim.Input) {
 
 // scheduleStep schedules the shim's next input after a short delay, in which faults can occur.
 func (s *Shim) scheduleStep() {
-	if s.Busy || len(s.Inbox) == 0 {
+	if s.Busy || len(s.Inbox)+len(s.outputs) == 0 {
 		return
 	}
 	s.Busy = true
@@ -196,20 +201,37 @@ func (s *Shim) scheduleStep() {
 	s.Machine.w.push(queued{at: s.Machine.w.Now + after, kind: evShim, m: s.Machine, owner: s.pid, ref: s})
 }
 
+// stepMachine passes the next input to the shim, or continues with the outputs of the last one.
 func (s *Shim) stepMachine() {
 	if s.Paused {
 		s.due = true
 		return
 	}
 	s.Busy = false
-	if len(s.Inbox) == 0 {
-		return
+
+	hasStalled := len(s.outputs) > 0
+	if !hasStalled {
+		if len(s.Inbox) == 0 {
+			return
+		}
+		in := s.Inbox[0]
+		s.Inbox = s.Inbox[1:]
+		s.Machine.w.trace.AddString(string(in.Kind))
+		Emit(s.Machine.w, ShimStepping{s, in})
+		s.outputs = s.Logic.Step(uint64(s.Machine.BootTime()), in)
 	}
-	in := s.Inbox[0]
-	s.Inbox = s.Inbox[1:]
-	s.Machine.w.trace.AddString(string(in.Kind))
-	Emit(s.Machine.w, ShimStepping{s, in})
-	for _, out := range s.Logic.Step(uint64(s.Machine.BootTime()), in) {
+
+	// An output may queue an input, which must wait for the remaining outputs.
+	s.Busy = true
+	for len(s.outputs) > 0 {
+		out := s.outputs[0]
+		if !hasStalled && s.mayStallBefore(out) {
+			s.scheduleOutputs()
+			return
+		}
+		hasStalled = false
+		s.outputs = s.outputs[1:]
+
 		p := crashpoint.Shim[out.Kind]
 		if s.crashesAt(p.Before) {
 			return
@@ -219,6 +241,7 @@ func (s *Shim) stepMachine() {
 			return
 		}
 	}
+	s.Busy = false
 	s.scheduleStep()
 }
 
@@ -240,11 +263,20 @@ func (s *Shim) executeOutput(out shim.Output) {
 		}
 		s.poll = out
 		s.pollCount++
-		w.push(queued{at: m.Clock.RealTimeOf(int64(out.At)), kind: evPoll, m: m, owner: s.pid, n: s.pollCount, ref: s})
+		at := max(w.Now, m.Clock.RealTimeOf(int64(out.At))) // the shim may have stalled since its step
+		w.push(queued{at: at, kind: evPoll, m: m, owner: s.pid, n: s.pollCount, ref: s})
 	case shim.Arm:
 		s.armTimer(out.Deadline)
 	case shim.Fork:
 		s.forkGuest()
+	case shim.Freeze:
+		s.freezeGuest()
+	case shim.Thaw:
+		s.thawGuest()
+	case shim.Announce:
+		d.suspension = s.Logic.Suspension
+		d.announcedAt = uint64(m.BootTime())
+		m.NotifyChange(d)
 	case shim.Publish:
 		st := s.Logic.State()
 		d.state = &st
@@ -326,6 +358,7 @@ func (s *Shim) armTimer(deadline uint64) {
 	s.wall = s.Machine.Clock.Wall
 	s.SawExtension = false
 	s.armCount++
+	Emit(s.Machine.w, TimerSet{s})
 	s.queueInput(shim.Input{Kind: shim.Armed, Deadline: deadline})
 	if deadline != 0 && !mutant.On("NoTimer") {
 		at := max(s.Machine.w.Now, s.Machine.Clock.RealTimeOf(int64(deadline)))
@@ -488,9 +521,9 @@ func (g *Guest) Resume() {
 	if !g.Paused {
 		return
 	}
-	if g.Frozen {
+	if g.AwaitsResume {
 		g.Dir.commitRestore(g.Machine.w, g.Machine)
-		g.Frozen = false
+		g.AwaitsResume = false
 	}
 	g.Paused = false
 	g.DiskFull = false
@@ -521,7 +554,7 @@ func (g *Guest) kill() {
 	w := g.Machine.w
 	after := chance.Uniform(g.Machine.Rand, 100*time.Microsecond, 50*time.Millisecond)
 	if slow, ok := w.DrawFailpoint("SlowKill", g.Machine.Place(), w.Rates.SlowKill, 0, w.SlowestKill); ok {
-		after = int64(slow)
+		after = int64(min(slow, w.SlowestKill))
 	}
 	w.push(queued{at: w.Now + after, kind: evDead, m: g.Machine, owner: g.pid, n: 9, ref: g})
 }

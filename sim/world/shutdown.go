@@ -1,6 +1,8 @@
 package world
 
 import (
+	"time"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/vmm"
 )
@@ -49,4 +51,25 @@ func (d *Dir) recordShutdown(a vmm.Action) {
 		d.shutdown = true
 		d.AskedToStop = a.Instance
 	}
+}
+
+// RestartAsPlanned does what 'systemctl restart' does: the daemon prepares its VMs and ends, and the next one starts after a delay.
+func (d *Daemon) RestartAsPlanned(after time.Duration) {
+	m := d.Machine
+	m.w.TraceText(m, "daemon is told to end")
+
+	var endIfReady func()
+	endIfReady = func() {
+		if !d.Node.Status().Restart.Ready {
+			d.RunLater(int64(50*time.Millisecond), endIfReady)
+			return
+		}
+		m.StopDaemon(true)
+		m.RestartDaemon(int64(after))
+	}
+
+	d.RunLater(0, func() {
+		d.RunLater(0, endIfReady)
+		d.stepNode(core.Restart{})
+	})
 }

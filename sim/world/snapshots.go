@@ -44,7 +44,7 @@ type snapshotSave struct {
 
 // CurrentData returns the number that stands for a guest's current memory and disk content.
 func (g *Guest) CurrentData() uint64 {
-	if g.Frozen {
+	if g.AwaitsResume {
 		return g.snapshotMemory
 	}
 	at := g.Machine.w.Now
@@ -53,6 +53,9 @@ func (g *Guest) CurrentData() uint64 {
 	}
 	if g.Halted {
 		at = min(at, g.haltedAt)
+	}
+	if g.Suspended {
+		at = min(at, g.SuspendedAt)
 	}
 	return chance.Scramble(uint64(at) ^ g.pid<<50 ^ uint64(g.Machine.Index)<<58)
 }
@@ -108,7 +111,14 @@ func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
 	m := d.Machine
 	w := d.Machine.w
 	uid := s.action.Instance.UID
-	if d.snapshotSaves[uid] != s || (err == "" && m.crashesAt(crashpoint.SnapshotSaved.Before)) {
+	if d.snapshotSaves[uid] != s {
+		return
+	}
+	if err == "" && s.guest.Suspended && s.guest.Dir.Guest == s.guest {
+		w.push(queued{at: w.Now + frozenPoll, kind: evSaved, m: m, owner: d.PID, ref: s})
+		return
+	}
+	if err == "" && m.crashesAt(crashpoint.SnapshotSaved.Before) {
 		return
 	}
 	delete(d.snapshotSaves, uid)
@@ -226,7 +236,7 @@ func (m *Machine) removeIncompleteSnapshots() {
 func (g *Guest) startLoad() {
 	m := g.Machine
 	g.MemoryMiB = g.Dir.FromSnapshot.memoryMiB
-	g.Frozen = true
+	g.AwaitsResume = true
 	g.Paused = true
 	g.snapshotMemory = g.Dir.FromSnapshot.Memory
 	g.pausedAt = m.w.Now

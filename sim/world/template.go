@@ -177,7 +177,7 @@ func (d *Daemon) sendIdentity(g *Guest) {
 	w.RunLater(chance.Uniform(m.Rand, 100*time.Millisecond, 3*time.Second), func() {
 		switch {
 		case m.Daemon != d || g.Dir.Guest != g || g.Dying:
-		case g.Paused || d.Paused || m.AsleepUntil > w.Now:
+		case g.Paused || g.Suspended || d.Paused || m.AsleepUntil > w.Now:
 			d.sendIdentity(g)
 		default:
 			g.NeedsIdentity = false

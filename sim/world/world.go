@@ -36,7 +36,7 @@ type World struct {
 	Config Config
 	// Settings has the largest value of each setting of the run so far, for time limits.
 	Settings *logv1.Settings
-	// SlowestKill is how long a guest can run after its SIGKILL.
+	// SlowestKill is how long a guest can run after its SIGKILL, or after its freeze.
 	SlowestKill time.Duration
 	Rates       *Rates
 	Replicator  Replicator
@@ -52,7 +52,7 @@ type World struct {
 	stepping *Machine
 
 	Machines      []*Machine
-	RunningGuests map[string][]*Guest // the guests of all machines that may run code, by uid
+	RunningGuests map[string][]*Guest // the guests of all machines that may run code or are suspended, by uid
 	byAddress     map[string]*Machine
 	machinesByID  map[uint64][]*Machine // all machines that ever had a node id, in index order
 	Net           *Network
@@ -226,9 +226,9 @@ func (w *World) Leader() *Machine {
 	return best
 }
 
-// Live counts the live instances of a VM, by uid, in every process table.
+// Live counts the live instances of a VM that are not suspended, by uid, in every process table.
 func (w *World) Live(uid string) (n int, where []string) {
-	running := slices.Clone(w.RunningGuests[uid])
+	running := slices.DeleteFunc(slices.Clone(w.RunningGuests[uid]), func(g *Guest) bool { return g.Suspended })
 	slices.SortFunc(running, func(a, b *Guest) int { return cmp.Compare(a.Machine.Index, b.Machine.Index) })
 	for _, g := range running {
 		where = append(where, g.Machine.Name)

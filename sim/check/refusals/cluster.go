@@ -111,7 +111,8 @@ func (p *prediction) isRetired(encrypted []byte) bool {
 func (p *prediction) settings(requested *logv1.Settings) {
 	old := p.Meta().Settings
 
-	renewMs := cmp.Or(requested.RenewMs, old.RenewMs)
+	renewMs, _ := newest.TimesForLease(old, requested.LeaseMs)
+	renewMs = cmp.Or(requested.RenewMs, renewMs)
 	p.must(text.LeasesTooShort, p.anyVM(func(vm *logv1.VM) bool { return isLeaseTooShort(vm.Spec, renewMs) }))
 
 	longestMs := cmp.Or(requested.MaxVmLeaseMs, old.MaxVmLeaseMs)

@@ -48,6 +48,8 @@ type Session struct {
 	StartedAt int64
 	// IsOpen is set when the guest may read. IsClosing is set by Close.
 	IsOpen, IsClosing bool
+	// IsFrozen is set while the process executes nothing. The Host must then postpone the calls of RunLater.
+	IsFrozen bool
 	// Flushes counts the answered flushes. WaitingSince is the time of the oldest unanswered one, or 0.
 	Flushes      int
 	WaitingSince int64
@@ -135,6 +137,11 @@ func (s *Session) Stall() time.Duration {
 // call sets the writer's time, and runs f. Then it connects to mirrors, and ticks while the writer waits for one.
 func (s *Session) call(f func()) {
 	host := s.copy.Host
+	if s.IsFrozen && s.isRunning() {
+		host.RunLater(0, func() { s.call(f) })
+		return
+	}
+
 	now := host.BootTime()
 	s.writer.Tick(now)
 	if s.isRunning() {

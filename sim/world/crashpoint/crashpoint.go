@@ -112,6 +112,11 @@ func init() {
 	Action[vmm.Balloon] = add(daemonPoint(vmm.Balloon.String()))
 	Rare[Action[vmm.Balloon].Before] = true
 	Rare[Action[vmm.Balloon].After] = true
+	for _, k := range []shim.OutputKind{shim.Freeze, shim.Thaw, shim.Announce} {
+		Shim[k] = add(shimPoint(upperFirst(string(k))))
+		Rare[Shim[k].Before] = true
+		Rare[Shim[k].After] = true
+	}
 	for _, v := range []vmm.Verb{vmm.Receive, vmm.Send} {
 		BeforeHandover = append(BeforeHandover, Action[v].Before, Action[v].After)
 	}

@@ -40,6 +40,7 @@ type file struct {
 	retryAt    int64
 	failure    error // of the writer's disk
 	reporting  bool
+	held       []func() // the calls that were due while the block server was frozen
 
 	isHostile, isLying bool // see Disk.SetHostile
 	isWatched          bool // see watchForOrphan
@@ -87,6 +88,7 @@ func (f *file) follow() {
 		f.failure = nil
 		f.isEnding = false
 		f.reporting = false
+		f.held = nil
 		return
 	}
 	f.boots = m.Boots
@@ -100,8 +102,15 @@ func (f *file) follow() {
 	}
 	s := c.Session
 	g := f.guest()
+	isFrozen := s != nil && s.Guest != nil && f.served.Suspended
+	f.setFrozen(isFrozen)
+
 	isNeeded := m.Daemon != nil && replica.NeedsSession(c.Order) && m.OpenedBy(f.volume.UID, "", false) == ""
 	switch {
+	case isFrozen:
+		if f.served.Dying || f.served.Dir.Guest != f.served {
+			s.Kill() // a frozen block server can't close its session
+		}
 	case s != nil && s.Guest != nil && f.served.Dying && f.served.Dir.Shim == nil:
 		s.Kill() // the block server ends with its shim
 	case s != nil && !s.IsClosing && (f.served != g || (g == nil && !isNeeded)):
@@ -116,11 +125,26 @@ func (f *file) follow() {
 	}
 }
 
+// setFrozen stops or continues the block server of a guest.
+func (f *file) setFrozen(isFrozen bool) {
+	if s := f.volume.Blocks.Session; s != nil {
+		s.IsFrozen = isFrozen
+	}
+	if isFrozen {
+		return
+	}
+
+	for _, call := range f.held {
+		f.RunLater(0, call)
+	}
+	f.held = nil
+}
+
 // runningGuest presents a simulated guest as the user of a replicated volume (blocks.Guest).
 type runningGuest struct{ *world.Guest }
 
 func (g runningGuest) MayWrite() bool {
-	return g.Dir.Guest == g.Guest && g.MayRunCode() && !g.Paused
+	return g.Dir.Guest == g.Guest && g.Executes() && !g.Paused
 }
 
 func (f *file) startSession(g *world.Guest) {
@@ -179,6 +203,8 @@ func (f *file) RunLater(after int64, call func()) {
 	m.RunLater(after, func() {
 		switch {
 		case !m.On || m.Boots != boots:
+		case f.volume.Blocks.Session != nil && f.volume.Blocks.Session.IsFrozen:
+			f.held = append(f.held, call)
 		case m.IsAsleep():
 			f.RunLater(min(m.AsleepUntil-f.w.Now, int64(time.Second)), call)
 		case m.IsDiskHung():

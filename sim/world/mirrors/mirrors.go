@@ -1,7 +1,8 @@
 // Package mirrors is the part of a simulated host that keeps the copies of replicated volumes. The package follows the orders
 // as vmm/runner does, and runs the block servers of package blocks.
 //
-// The receiver of a mirror, and a session without a guest, end with the daemon. The session of a guest survives it.
+// The receiver of a mirror, and a session without a guest, end with the daemon. The session of a guest survives it,
+// and is frozen with its guest.
 // Beside the faults of package blocks, a block server may be killed (SessionKilled), and a file that no VM has
 // open may be destroyed (CopyGone). [Disk] has the ways in which a file can misbehave.
 package mirrors

@@ -3,6 +3,7 @@ package newest
 import (
 	"cmp"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -31,4 +32,21 @@ func HasDefaults(written, spec *blixardv1.VMSpec) bool {
 		spec.StopGraceMs() == cmp.Or(written.StopGraceMs(), grace) && spec.Prebuild == written.Prebuild &&
 		(h == nil || (full.IntervalMs() == cmp.Or(h.IntervalMs(), interval) && full.StartPeriodMs() == cmp.Or(h.StartPeriodMs(), startPeriod) &&
 			full.HealthyThreshold == cmp.Or(h.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(h.UnhealthyThreshold, 3)))
+}
+
+// TimesForLease returns the renewal interval and the kill time after a request that sets only the lease, or with 0 none.
+// Each of them follows the lease unless an operator has chosen another value (docs/spec/leases.md).
+func TimesForLease(old *logv1.Settings, leaseMs uint32) (renewMs, killMs uint32) {
+	usualRenewMs := func(leaseMs uint32) uint32 { return min(leaseMs/5, 3000) }
+	usualKillMs := func(leaseMs uint32) uint32 { return 1000 * min(max(leaseMs/3000, 1), 5) }
+
+	renewMs = old.RenewMs
+	killMs = old.KillMs
+	if leaseMs != 0 && renewMs == usualRenewMs(old.LeaseMs) {
+		renewMs = usualRenewMs(leaseMs)
+	}
+	if leaseMs != 0 && killMs == usualKillMs(old.LeaseMs) {
+		killMs = usualKillMs(leaseMs)
+	}
+	return renewMs, killMs
 }

@@ -1,0 +1,180 @@
+package mutants
+
+import (
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
+)
+
+const survivesOutage = "an outage restarts no VM"
+
+// suspensionBugs are the bugs of suspended VMs, and of the reasons for a fence.
+var suspensionBugs = []Mutant{
+	// The shim and its host.
+	{
+		Name: "ContinuesLate", What: "any extension of its page continues a suspended VM, even one that has ended since",
+		Caught: []string{check.UnderTimer, check.ContinuesInTime}, Story: extensionReadLate, Config: oneMoreHost, Few: true,
+	},
+	{
+		Name: "ThawsBeforeTimer", What: "the shim thaws its VM, and then sets its timer",
+		Caught: []string{check.UnderTimer}, Story: switchReboots,
+	},
+	{
+		Name: "DisarmsBeforeFreeze", What: "the shim turns its timer off, and then freezes its VM",
+		Caught: []string{check.UnderTimer}, Story: switchReboots,
+	},
+	{
+		Name: "ContinuesAfterFence", What: "a suspended VM is moved to the lease of its host's next epoch",
+		Caught: []string{check.ContinuesInTime}, Story: fencedWhileSuspended, Config: soonLost,
+	},
+	{
+		Name: "OldEpochExtended", What: "a Grant also extends the pages of earlier epochs",
+		Caught: []string{check.ContinuesInTime, twoInstances}, Story: killFailsAfterFailover, Config: oneMoreHost,
+	},
+	{
+		Name: "SuspendedIsKilled", What: "a host kills each suspended VM",
+		Caught: []string{undisturbed}, Story: switchReboots,
+	},
+	{
+		Name: "SuspendedIsProbed", What: "the health check of a suspended VM continues",
+		Caught: []string{undisturbed}, Story: switchReboots,
+	},
+	// The leader.
+	{
+		Name: "FenceWithoutReason", What: "each silent host is fenced after its window",
+		Caught: []string{check.FencedForReason}, Story: nowhereToGo, Config: oneMoreHost,
+	},
+	{
+		Name: "NoGraceAfterReturn", What: "the first host that returns takes the VMs of the others",
+		Caught: []string{check.FencedForReason}, Story: hostsReturnInTurn, Config: oneServer,
+	},
+	{
+		Name: "NoGraceAfterOutage", What: "a quorum that has returned waits only one window for the other hosts",
+		Caught: []string{survivesOutage}, Story: quorumReturnsFirst, Config: oneMoreHost,
+	},
+	{
+		Name: "KnockIgnored", What: "a host whose daemon has crashed is fenced as soon as one without power",
+		Caught: []string{survivesOutage}, Story: daemonReturnsLate, Config: oneMoreHost,
+	},
+	{
+		Name: "RestartLeaseUnrecorded", What: "a VM gets the lease for a planned restart, and the state keeps the shorter one",
+		Caught: []string{tooLong}, Story: plannedRestart, Config: oneMoreHost,
+	},
+}
+
+// requireContinuation fails the story unless a guest was suspended, and executes again.
+func requireContinuation(s *sim.Story, guest *world.Guest) {
+	isAlive := guest.Dir.Guest == guest && !guest.Dying
+	if !isAlive || guest.Suspended || guest.Suspensions == 0 {
+		s.Fail(survivesOutage, "%s is alive: %t, is suspended: %t, and has had %d suspensions",
+			guest.Instance, isAlive, guest.Suspended, guest.Suspensions)
+	}
+}
+
+func awaitSuspension(s *sim.Story, guest *world.Guest) {
+	s.Until("the VM is suspended", time.Minute, func() bool { return guest.Suspended })
+}
+
+// All links are cut for two minutes, and return one by one. A VM with a strict health check continues.
+func switchReboots(s *sim.Story) {
+	guest := runOnHost(s, s.Machines[2], "a", probedVM())
+	s.Inject(fault.Outage{First: 1, For: 2 * time.Minute, Spread: 20 * time.Second})
+	s.Wait(3 * time.Minute)
+	requireContinuation(s, guest)
+}
+
+// The shim of a suspended VM is stopped. Its host gets one more lease, and is cut off again. The shim reads its page only
+// after the failover.
+func extensionReadLate(s *sim.Story) {
+	host := s.Machines[3]
+	guest := runOnHost(s, host, "a", sim.ReplaceVM())
+	s.Inject(fault.Isolate{Node: host.Number(), For: 4500 * time.Millisecond})
+	awaitSuspension(s, guest)
+	s.Wait(10 * time.Millisecond)
+
+	s.Inject(fault.ShimPause{Node: host.Number(), For: 30 * time.Second})
+	page := host.Pages[guest.Dir.Lease.Page]
+	deadline := page.Deadline
+	s.Until("the page is extended", 10*time.Second, func() bool { return page.Deadline > deadline })
+
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(2 * time.Minute)
+}
+
+// A host is fenced for the sake of one VM, and returns after the long lease of another one has ended too.
+func fencedWhileSuspended(s *sim.Story) {
+	host := s.Machines[3]
+	runOnHost(s, host, "a", sim.ReplaceVM())
+	guest := runOnHost(s, host, "waits", sim.WaitVM())
+
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	awaitSuspension(s, guest)
+	s.Wait(90 * time.Second)
+	s.AwaitRunning("waits")
+}
+
+// A host returns after a failover, and fails to kill the suspended instance at once.
+func killFailsAfterFailover(s *sim.Story) {
+	host := s.Machines[3]
+	runOnHost(s, host, "a", sim.ReplaceVM())
+	s.ArmFailpoint(host, "KillFails")
+	s.Inject(fault.Isolate{Node: host.Number(), For: 30 * time.Second})
+	s.Wait(time.Minute)
+}
+
+// A host is cut off, and its VM fits nowhere else.
+func nowhereToGo(s *sim.Story) {
+	host := runOnFourthNode(s, sim.ReplaceVM())
+	guest := host.Guests[0]
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(70 * time.Second)
+	requireContinuation(s, guest)
+}
+
+// Two hosts are cut off from a server that takes no VMs. The one without a VM returns 20 s earlier.
+func hostsReturnInTurn(s *sim.Story) {
+	guest := runOnHost(s, s.Machines[1], "a", sim.ReplaceVM())
+	s.MustDo(client.Cordon, s.Machines[0].Name, nil)
+	s.Inject(fault.Isolate{Node: 2, For: 50 * time.Second})
+	s.Inject(fault.Isolate{Node: 3, For: 30 * time.Second})
+	s.Wait(time.Minute)
+	requireContinuation(s, guest)
+}
+
+// All links are cut, and the servers return 20 s before the host of a VM.
+func quorumReturnsFirst(s *sim.Story) {
+	host := s.Machines[3]
+	guest := runOnHost(s, host, "a", sim.ReplaceVM())
+	s.Inject(fault.Outage{For: 30 * time.Second})
+	s.Inject(fault.Isolate{Node: host.Number(), For: 50 * time.Second})
+	s.Wait(time.Minute)
+	requireContinuation(s, guest)
+}
+
+// The daemon of a host crashes, and returns after 15 s.
+func daemonReturnsLate(s *sim.Story) {
+	host := s.Machines[3]
+	guest := runOnHost(s, host, "a", sim.ReplaceVM())
+	s.Inject(fault.Crash{Node: host.Number(), After: 15 * time.Second})
+	s.Wait(30 * time.Second)
+	requireContinuation(s, guest)
+}
+
+// The daemon of a host is restarted, which takes 20 s. Afterwards the VM has the usual lease again.
+func plannedRestart(s *sim.Story) {
+	host := s.Machines[3]
+	guest := runOnHost(s, host, "a", sim.ReplaceVM())
+	s.Inject(fault.Restart{Node: host.Number(), After: 20 * time.Second})
+	s.Wait(time.Minute)
+
+	placement := s.View().VM("a").GetPlacement()
+	hasUsualLease := placement.GetLease() == logv1.LeaseClass_LEASE_CLASS_SHORT && placement.LeaseMs == s.Settings.LeaseMs
+	if guest.Suspensions > 0 || guest.Dying || !hasUsualLease {
+		s.Fail(storyContinues, "%s has had %d suspensions, and has the placement %v", guest.Instance, guest.Suspensions, placement)
+	}
+}

@@ -185,6 +185,7 @@ func (l *leader) noteNewEpoch(view *hostView, epoch uint64) {
 	view.grantEpoch = epoch
 	view.grantedAt = l.now.Boot
 	view.lapsedAt = 0
+	view.ownerSyncAt = view.anySyncAt                      // otherwise the boot that has got the epoch would still count as a new one
 	view.lastSyncAt = max(view.lastSyncAt, view.anySyncAt) // the Syncs of a new boot did not count before its epoch
 }
 

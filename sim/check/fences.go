@@ -146,9 +146,11 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sus
 		if hasOpenOrder(latest, node, vm) {
 			return node.Host.SparedUntil
 		}
+
 		if vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT && vm.Run {
 			movable = append(movable, vm)
 		}
+		movable = append(movable, waitingForVolumesOf(latest, vm)...)
 	}
 
 	earliest := uint64(never)
@@ -185,6 +187,18 @@ func hasOpenOrder(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
 	hasShortLease := vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT
 	isToEnd := !vm.Run || vm.FinishedRun == vm.RunGeneration
 	return hasShortLease && isToEnd && (!vm.Deallocated || node.Drain != nil)
+}
+
+// waitingForVolumesOf returns the VMs without a host that use one of the volumes of a placed VM.
+func waitingForVolumesOf(latest *newest.State, placed *logv1.VM) (waiting []*logv1.VM) {
+	for _, volume := range latest.VolumesOf(placed) {
+		for _, vm := range latest.Waiting { // any order: only whether one fits counts
+			if newest.Holds(vm, volume) {
+				waiting = append(waiting, vm)
+			}
+		}
+	}
+	return waiting
 }
 
 func couldTakeVM(host *logv1.Node, vms []*logv1.VM) bool {

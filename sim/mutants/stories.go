@@ -1,8 +1,10 @@
 package mutants
 
 import (
+	"cmp"
 	"time"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
@@ -23,6 +25,13 @@ func hostWithoutDatabase(s *sim.Story) {
 	_, host := s.AwaitRunning("db")
 	s.Inject(fault.DatabaseLost{Node: host.Number(), After: time.Second})
 	s.Wait(2 * time.Minute)
+}
+
+// cautious returns a world with the lease of 15 s, for stories in which a guest must outlast a short disturbance.
+func cautious(c sim.Config) sim.Config {
+	c.Settings = logv1.Clone(cmp.Or(c.Settings, &logv1.Settings{}))
+	c.Settings.LeaseMs = record.CautiousLeaseMs
+	return c
 }
 
 var quickRenewal = sim.Config{Settings: &logv1.Settings{RenewMs: 1000, DriftPpm: 1000}}
@@ -78,10 +87,7 @@ func wallClockBack(s *sim.Story) {
 // A host reboots while Grants are in transit, so the next boot receives them.
 func grantAcrossReboot(s *sim.Story) {
 	host := s.Machines[1]
-	vm := sim.ReplaceVM()
-	vm.Require = map[string]string{"name": host.Name}
-	s.MustDo(client.Create, "a", vm)
-	s.AwaitRunning("a")
+	runOnHost(s, host, "a", sim.ReplaceVM())
 
 	delayIncoming(s, host, 29*time.Second)
 	// After a daemon restart, Grants contain all assignments, so one suffices to start the VM.
@@ -98,10 +104,7 @@ var oneServer = sim.Config{Servers: 1, Hosts: 2}
 func deposedLeaderGrants(s *sim.Story) {
 	leader := s.Leader()
 	host := s.Machines[3]
-	vm := sim.ReplaceVM()
-	vm.Require = map[string]string{"name": host.Name}
-	s.MustDo(client.Create, "a", vm)
-	s.AwaitRunning("a")
+	runOnHost(s, host, "a", sim.ReplaceVM())
 
 	for _, m := range s.Machines {
 		if m != leader && m != host {
@@ -150,8 +153,7 @@ func shortenLease(s *sim.Story) {
 
 // A user deletes a VM with a long lease while it still runs on its partitioned host.
 func deleteUnreachableVM(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.WaitVM())
-	_, host := s.AwaitRunning("a")
+	host := runWithBothLeases(s)
 	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
 	s.Until("it is unreachable", time.Minute, func() bool {
 		v := s.View()
@@ -161,35 +163,18 @@ func deleteUnreachableVM(s *sim.Story) {
 	s.Wait(time.Minute)
 }
 
-// The quorum check for an earlier Sync completes while a fence is proposed but not yet applied. No
-// Grant of that epoch has arrived, so no expired page protects the host.
+// A host returns while its fence is proposed. The followers confirm the leader, and their disks delay the entry.
 func grantWhileFencing(s *sim.Story) {
-	const window = 11017 * time.Millisecond // for a lease of 6 s, with little drift
-	leader := s.Leader()
+	const window = 6 * time.Second
 	host := s.Machines[3]
-	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
-	delayIncoming(s, host, time.Minute)
-	s.Until("its next epoch", 30*time.Second, func() bool { return s.View().NodeByName(host.Name).Host.Epoch == 2 })
+	runOnHost(s, host, "a", sim.ReplaceVM())
 
-	begun := s.Elapsed()
-	waitUntil := func(d time.Duration) { s.Wait(begun + d - s.Elapsed()) }
-	delayOutgoing(s, host, window-280*time.Millisecond)
-	delayIncoming(s, host, window-280*time.Millisecond)
-	vm := sim.ReplaceVM()
-	vm.Require = map[string]string{"name": host.Name}
-	s.MustDo(client.Create, "a", vm)
-
-	waitUntil(window - 281*time.Millisecond)
-	// The host's Sync arrives, and its quorum check lasts until the fence is proposed.
-	for _, m := range s.Machines[:3] {
-		if m != leader {
-			s.Inject(fault.Clog{From: m.Number(), To: leader.Number(), For: 510 * time.Millisecond})
+	s.Inject(fault.Isolate{Node: host.Number(), For: window + 1500*time.Millisecond})
+	awaitSuspect(s, host)
+	for _, m := range s.ServerMachines() {
+		if m != s.Leader() {
+			s.Inject(fault.DiskStall{Node: m.Number(), For: window + 2*time.Second})
 		}
 	}
-
-	waitUntil(window - 279*time.Millisecond)
-	delayOutgoing(s, host, 2*time.Second) // no further Sync takes part
-	waitUntil(30 * time.Second)
+	s.Wait(30 * time.Second)
 }
-
-var shortLeases = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, DriftPpm: 1000}}

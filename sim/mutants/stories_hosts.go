@@ -76,7 +76,7 @@ func clocksDiffer(s *sim.Story) {
 
 var oneServerSlowDeaths = sim.Config{
 	Servers: 1, Hosts: 2, Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, SlowKill: 1}},
-	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000},
+	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, KillMs: 5000},
 }
 
 // The last Sync of a host arrives while the leader's daemon is stopped.
@@ -97,10 +97,17 @@ var oneServerLongLease = sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Setti
 
 // A VM with a long lease keeps running on its partitioned host.
 func isolateLongLease(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.WaitVM())
-	_, host := s.AwaitRunning("a")
+	host := runWithBothLeases(s)
 	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 	s.Wait(90 * time.Second)
+}
+
+// runWithBothLeases runs the VM a with a long lease on the last machine. A second VM there makes its silence a reason for a fence.
+func runWithBothLeases(s *sim.Story) *world.Machine {
+	host := s.Machines[len(s.Machines)-1]
+	runOnHost(s, host, "a", sim.WaitVM())
+	runOnHost(s, host, "b", sim.ReplaceVM())
+	return host
 }
 
 // A host is copied to another machine, with its identity and the files of its VMs.
@@ -348,7 +355,7 @@ func offByMistake(s *sim.Story) {
 
 // A fenced host is removed as lost while its VM still runs under the long lease.
 func lostWhenFenced(s *sim.Story) {
-	host := runOnFourthNode(s, sim.WaitVM())
+	host := runWithBothLeases(s)
 	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
 	s.Until("its epoch is fenced", time.Minute, func() bool {
 		v := s.View()

@@ -62,7 +62,7 @@ var suspensionBugs = []Mutant{
 		Caught: []string{survivesOutage}, Story: daemonReturnsLate, Config: oneMoreHost,
 	},
 	{
-		Name: "RestartLeaseUnrecorded", What: "a VM gets the lease for a planned restart, and the state keeps the shorter one",
+		Name: "RestartLeaseUnrecorded", What: "a host extends its leases for a planned restart, before the log has the longer one",
 		Caught: []string{tooLong}, Story: plannedRestart, Config: oneMoreHost,
 	},
 }

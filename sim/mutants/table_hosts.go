@@ -74,7 +74,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "LateGrant", What: "a Grant counts for the newest Sync, whatever Sync it answers",
-		Caught: []string{twoInstances, placed}, Story: lateGrant, Config: quickRenewal,
+		Caught: []string{twoInstances, placed, check.ContinuesInTime}, Story: lateGrant, Config: cautious(quickRenewal),
 	},
 	{
 		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the Sync was sent",
@@ -86,7 +86,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "GrantAcrossReboot", What: "a Grant to the boot before is taken, and nonces begin again",
-		Caught: []string{twoInstances, placed}, Story: grantAcrossReboot, Config: oneServer,
+		Caught: []string{twoInstances, placed}, Story: grantAcrossReboot, Config: cautious(oneServer),
 	},
 	{
 		Name: "RebootAtOnce", What: "another boot of a host gets an epoch at once, while the one before may be alive",
@@ -94,11 +94,11 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "GrantWhileFencing", What: "an epoch is granted between the proposal of its fence and the fence",
-		Caught: []string{twoInstances, placed}, Story: grantWhileFencing, Config: shortLeases,
+		Caught: []string{twoInstances, placed}, Story: grantWhileFencing, Config: oneMoreHost,
 	},
 	{
 		Name: "GrantByBelief", What: "who believes to lead grants without asking a quorum",
-		Caught: []string{twoInstances, placed}, Story: deposedLeaderGrants, Config: oneMoreHost,
+		Caught: []string{twoInstances, placed}, Story: deposedLeaderGrants, Config: cautious(oneMoreHost),
 	},
 	{
 		Name: "RestoreStartsAtOnce", What: "a restored cluster does not wait for what the backup does not know",
@@ -150,7 +150,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "ShorterAtOnce", What: "a shorter lease takes effect before its host has received it",
-		Caught: []string{twoInstances, placed, tooLong}, Story: shortenLease,
+		Caught: []string{twoInstances, placed, tooLong}, Story: shortenLease, Config: cautious(sim.Config{}),
 	},
 	{
 		Name: "FenceOfOldTerm", What: "a fence counts in whatever term it was appended",
@@ -226,7 +226,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "RemovedThoughItRuns", What: "a VM that did not start at first is taken from its host after it has started",
-		Caught: []string{undisturbed}, Story: startsBeforeItLeaves, Config: sim.Config{Servers: 3},
+		Caught: []string{undisturbed}, Story: startsBeforeItLeaves, Config: cautious(sim.Config{Servers: 3}),
 	},
 	// Hosts.
 	{

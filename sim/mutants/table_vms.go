@@ -24,7 +24,7 @@ var vmBugs = []Mutant{
 	},
 	{
 		Name: "HandedOverStarts", What: "a source starts a VM again that it has handed over, while the switch may be on its way",
-		Caught: []string{twoInstances, placed}, Story: sourceDiesHandedOver,
+		Caught: []string{twoInstances, placed}, Story: sourceDiesHandedOver, Config: cautious(sim.Config{}),
 	},
 	{
 		Name: "HandedOverContinues", What: "a source resumes a guest that it has handed over, when the move has ended",
@@ -149,7 +149,7 @@ var vmBugs = []Mutant{
 	},
 	{
 		Name: "RestoredAgain", What: "what was restored, and has crashed since, is restored once more",
-		Caught: []string{restoreOnce}, Story: crashAfterRevert,
+		Caught: []string{restoreOnce}, Story: crashAfterRevert, Config: cautious(sim.Config{}),
 	},
 	{
 		Name: "EpochWithoutList", What: "with a new epoch comes a list of snapshots to keep that has none",

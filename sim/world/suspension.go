@@ -178,10 +178,6 @@ func (d *Daemon) waitForThaw(o *actionQueue) bool {
 		return false
 	}
 
-	// The adapter records the reason for a stop before its call.
-	if a.Verb == vmm.Stop && dir.checkInstance(a) == "" {
-		dir.recordShutdown(a)
-	}
 	if w.Now-max(o.begunAt, dir.Guest.SuspendedAt) >= frozenCallLimit {
 		d.finishAction(o.uid, a.ID, "no answer")
 		return true
@@ -190,9 +186,10 @@ func (d *Daemon) waitForThaw(o *actionQueue) bool {
 	return true
 }
 
+// callsHypervisor reports whether an action needs an answer of the hypervisor. A Stop takes effect after the thaw.
 func callsHypervisor(verb vmm.Verb) bool {
 	switch verb {
-	case vmm.Stop, vmm.Pause, vmm.Resume, vmm.Balloon, vmm.Snapshot, vmm.Send, vmm.Unsend, vmm.TakeOver:
+	case vmm.Pause, vmm.Resume, vmm.Balloon, vmm.Snapshot, vmm.Send, vmm.Unsend, vmm.TakeOver:
 		return true
 	}
 	return false

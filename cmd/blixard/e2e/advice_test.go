@@ -384,7 +384,14 @@ func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 func TestEvictionNamesHostThatIsLost(t *testing.T) {
 	ms := newMachines(t, 4)
 	n1 := ms[0]
+	for _, m := range ms {
+		m.env = append(m.env, "BLIXARD_ALLOW=process")
+	}
 	joinAll(n1, ms[1:]...)
+
+	// A host counts as lost after its fence, which needs a VM that can start elsewhere.
+	n1.paste("blixard node cordon n1 n2 n3 && blixard vm create web --on-host-loss replace --process -- /bin/sleep 1000")
+	n1.paste("blixard node uncordon n1")
 	ms[3].PowerOff()
 	n1.AwaitOutput("Lost", "node", "list")
 	if out := n1.paste("blixard cluster remove -y --evict n3").out; !strings.Contains(out, "do not respond: n4.") {

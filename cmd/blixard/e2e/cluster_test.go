@@ -35,14 +35,13 @@ type Cluster struct {
 
 // options configure a test cluster.
 type options struct {
-	settings *logv1.Settings      // by default, a lease that outlasts the restart of a daemon on a busy machine
+	settings *logv1.Settings      // by default, the cautious lease, which outlasts the restart of a daemon on a busy machine
 	flags    func(i int) []string // flags for node i, counted from 1
 	network  *testNetwork
 	change   func(i int, n *Node) // called before the node starts
 }
 
 // shortLease is for tests that wait for the end of a lease. A daemon that restarts on a busy machine misses it.
-// The kill time keeps its default, because tests don't make kills faster.
 func shortLease(o *options) {
 	o.settings = &logv1.Settings{LeaseMs: uint32(shortLeaseTime.Milliseconds()), RenewMs: 600}
 }

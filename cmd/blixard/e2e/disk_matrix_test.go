@@ -165,7 +165,7 @@ var specFields = map[string][]string{
 
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
-	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "require", "lease", "stop_grace", "priority",
+	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "on_lease_end", "require", "lease", "stop_grace", "priority",
 	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service",
 }
 
@@ -818,6 +818,8 @@ func (m *matrix) deleteAll() {
 // loseHost turns each host off until its VMs may run elsewhere, and on again.
 func (m *matrix) loseHost() {
 	for _, n := range m.nodes {
+		// A host is fenced only if something waits for that.
+		m.createOnNode(m.indexOf(n), "mover")
 		n.Lose()
 		m.Eventually(90*time.Second, n.Name+" is fenced", func() error {
 			r, err := m.Client().API.Node.GetNode(testContext(m.t), &blixardv1.GetNodeRequest{Name: n.Name})
@@ -833,6 +835,7 @@ func (m *matrix) loseHost() {
 			})
 		}
 		n.Start().Await()
+		m.Must("vm", "delete", "-y", "mover")
 		m.AwaitReady()
 		for _, vm := range m.existingVMs() {
 			m.Await(vm, bootTimeout, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))

@@ -96,7 +96,7 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 	}
 	host.Kill()
 	killed := sinceBoot()
-	c.Eventually(restartLeaseTime+killSlack, "the end of QEMU", func() error {
+	c.Eventually(leaseOf(vm)+killSlack, "the end of QEMU", func() error {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d", state.VM.PID)); err == nil {
 			return fmt.Errorf("process %d is there", state.VM.PID)
 		}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,6 +13,8 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -20,13 +23,55 @@ import (
 
 const (
 	shortLeaseTime = 6 * time.Second // the lease of shortLease
-	// shortWindow is the time until a host is fenced with shortLease: (L/(1-r) + K)(1+r), for lease L,
-	// clock drift r and kill time K.
-	shortWindow = 12833 * time.Millisecond
+	// shortWindow is the time until a host may be fenced with shortLease: (L/(1-r) + K)(1+r), for lease L,
+	// clock drift r and kill time K, which is 2 s.
+	shortWindow = 9533 * time.Millisecond
 	// killSlack is how long a VM may still run after its deadline on a busy machine. Delays of 4.4 s
 	// were measured.
 	killSlack = 10 * time.Second
 )
+
+// killedAtShortLease are the flags of a VM that is killed at the end of shortLease. Without its own lease, it would get 15 s.
+var killedAtShortLease = []string{"--on-lease-end", "kill", "--lease", shortLeaseTime.String()}
+
+// leaseOf returns the length of a VM's short lease, which is at least 15 s on a host that can't suspend it.
+func leaseOf(vm *logv1.VM) time.Duration {
+	return time.Duration(vm.GetPlacement().GetLeaseMs()) * time.Millisecond
+}
+
+// skipUnlessSuspends skips a test that needs the freezer, which the daemons have only as root.
+func skipUnlessSuspends(t *testing.T) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("only the daemons of root can suspend VMs")
+	}
+}
+
+// awaitSuspension waits until a witness VM is suspended, and returns the time of its last heartbeat. That must
+// precede the end of a lease that was not renewed after renewedBy.
+func (c *Cluster) awaitSuspension(i instance, renewedBy time.Duration) time.Duration {
+	c.t.Helper()
+	i.awaitSuspended(true)
+	last := c.awaitEnd(i.shim.Instance.UID, killSlack)
+	if last > renewedBy+shortLeaseTime {
+		c.t.Errorf("%s has run for %s without a renewal, which is longer than its lease", i.name, last-renewedBy)
+	}
+	return last
+}
+
+// checkEndedAt checks that the first instance of a witness VM has no process, and no heartbeat after end.
+func (c *Cluster) checkEndedAt(i instance, end time.Duration) {
+	c.t.Helper()
+	c.Eventually(20*time.Second, "the end of the old instance of "+i.name, func() error {
+		if vmdir.Alive(i.shim.VM) {
+			return fmt.Errorf("process %d exists", i.shim.VM.PID)
+		}
+		return nil
+	})
+	if last := c.instancesOf(i.shim.Instance.UID)[0].last; last != end {
+		c.t.Errorf("the old instance of %s has run again, %s after the end of its lease", i.name, last-end)
+	}
+}
 
 var isRunning = phaseIs(logv1.Phase_PHASE_RUNNING)
 
@@ -65,7 +110,7 @@ func (c *Cluster) awaitBeat(uid string, n int) {
 	})
 }
 
-// checkUndisturbed checks that a VM keeps its pid for d, and then still writes heartbeats.
+// checkUndisturbed checks that a VM keeps its pid for d without a suspension, and then still writes heartbeats.
 func (c *Cluster) checkUndisturbed(n *Node, vm *logv1.VM, pid int, d time.Duration) {
 	c.t.Helper()
 	c.samePID(n, vm, pid, d)
@@ -77,11 +122,16 @@ func (c *Cluster) checkUndisturbed(n *Node, vm *logv1.VM, pid int, d time.Durati
 	})
 }
 
+// samePID checks that a VM keeps its pid for d. A VM without a lease keeps it too, so it must never have been suspended.
 func (c *Cluster) samePID(n *Node, vm *logv1.VM, pid int, d time.Duration) {
 	c.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
-		if now := n.PIDOf(vm); now != pid {
-			c.t.Fatalf("%s was process %d and is %d", vm.GetName(), pid, now)
+		state := n.RunningVMs()[vm.GetUid()]
+		if state.VM.PID != pid {
+			c.t.Fatalf("%s was process %d and is %d", vm.GetName(), pid, state.VM.PID)
+		}
+		if state.Suspension != (shim.Suspension{}) {
+			c.t.Fatalf("%s was suspended: %+v", vm.GetName(), state.Suspension)
 		}
 	}
 }
@@ -97,7 +147,7 @@ func (c *Cluster) indexOf(n *Node) int { return slices.Index(c.nodes, n) + 1 }
 // is adopted, and its lease is renewed before it ends.
 func TestDaemonRestartRenewsLease(t *testing.T) {
 	t.Parallel()
-	const lease = 15 * time.Second // the default, because a busy machine has needed 7.5 s to start the daemon
+	const lease = 15 * time.Second // a busy machine has needed 7.5 s to start the daemon
 	c := startCluster(t, 3, func(o *options) {
 		o.settings = &logv1.Settings{LeaseMs: uint32(lease.Milliseconds()), RenewMs: 1000}
 	})
@@ -201,6 +251,13 @@ func TestLoseHostWaitsForDefaultWindow(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) { o.settings = nil })
+	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), 4*time.Second, 5988*time.Millisecond)
+}
+
+func TestLoseHostWaitsForCautiousWindow(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 15_000} })
 	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), 15*time.Second, 23833*time.Millisecond)
 }
 
@@ -240,23 +297,25 @@ func checkNoVMFiles(n *Node) error {
 	return nil
 }
 
-// The daemon is killed and the shim is stopped, so only the kernel's timer can end the VM.
+// The daemon is killed and the shim is stopped, so nothing suspends the VM, and only the kernel's timer can end it.
 func TestKernelTimerAloneKillsVM(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
 	vm := c.createOnNode(c.indexOf(host), "web")
-	state := host.RunningVMs()[vm.GetUid()]
-	if err := syscall.Kill(state.Shim.PID, syscall.SIGSTOP); err != nil {
+	old := c.instancesOn(host, "web")[0]
+	if err := syscall.Kill(old.shim.Shim.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	host.Kill()
 	killed := sinceBoot()
-	end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack)
-	t.Logf("its last sign of life came %s after the kill of the daemon, at most %s after its deadline", end-killed, end-killed-shortLeaseTime+shortLeaseTime/5)
-	if end > killed+shortLeaseTime+killSlack {
+	lease := leaseOf(vm)
+	end := c.awaitEnd(vm.GetUid(), lease+killSlack)
+	t.Logf("its last sign of life came %s after the kill of the daemon, with a lease of %s", end-killed, lease)
+	if end > killed+lease+killSlack {
 		t.Errorf("it lived %s after the kill of the daemon", end-killed)
 	}
+	c.checkEndedAt(old, end)
 	c.Await("web", 60*time.Second, "runs elsewhere", runsElsewhereThan(host))
 	host.Start().Await()
 	c.AwaitReady()
@@ -279,7 +338,7 @@ func TestStoppedShimEndsAtDeadline(t *testing.T) {
 	c.awaitBeat(vm.GetUid(), 2)
 	all := c.instancesOf(vm.GetUid())
 	t.Logf("it ended %s after the stop of its shim, and lived again %s later", all[0].last-stopped, all[1].first-all[0].last)
-	if all[0].last > stopped+shortLeaseTime+killSlack {
+	if all[0].last > stopped+leaseOf(vm)+killSlack {
 		t.Error("that is late")
 	}
 	c.Await("web", 20*time.Second, "runs", isRunning)
@@ -335,8 +394,10 @@ func TestKillDuringStartLeavesOneInstance(t *testing.T) {
 	}
 }
 
-// A daemon is stopped for longer than its lease, and then continues.
+// A daemon is stopped for longer than its fence window, and then continues. Its VM is suspended, starts elsewhere,
+// and is killed without running again.
 func TestStoppedDaemonLosesItsVM(t *testing.T) {
+	skipUnlessSuspends(t)
 	t.Parallel()
 	for _, leads := range []bool{false, true} {
 		t.Run(fmt.Sprintf("leads=%t", leads), func(t *testing.T) {
@@ -347,9 +408,11 @@ func TestStoppedDaemonLosesItsVM(t *testing.T) {
 				host = c.Node(c.otherIndex(host))
 			}
 			vm := c.createOnNode(c.indexOf(host), "web")
+			old := c.instancesOn(host, "web")[0]
+
 			host.Signal(syscall.SIGSTOP)
 			stopped := sinceBoot()
-			end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack)
+			end := c.awaitSuspension(old, stopped)
 			t.Logf("its last sign of life came %s after its daemon was stopped", end-stopped)
 			c.Eventually(60*time.Second, "it runs elsewhere", func() error {
 				if len(c.instancesOf(vm.GetUid())) < 2 {
@@ -357,10 +420,12 @@ func TestStoppedDaemonLosesItsVM(t *testing.T) {
 				}
 				return nil
 			})
-			t.Logf("it lives elsewhere %s after its end", c.instancesOf(vm.GetUid())[1].first-end)
+			t.Logf("it lives elsewhere %s after its suspension", c.instancesOf(vm.GetUid())[1].first-end)
+
 			host.Signal(syscall.SIGCONT)
 			c.AwaitReady()
 			c.Await("web", 20*time.Second, "runs elsewhere", runsElsewhereThan(host))
+			c.checkEndedAt(old, end)
 			c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
 			if len(c.instancesOf(vm.GetUid())) != 2 {
 				t.Errorf("it lived %v", c.instancesOf(vm.GetUid()))
@@ -369,19 +434,70 @@ func TestStoppedDaemonLosesItsVM(t *testing.T) {
 	}
 }
 
-// The daemon is stopped past its lease, but not past the fence window. The VM ends, and restarts
-// there or elsewhere.
+// The daemon is stopped past its lease. A VM with on_lease_end kill ends, and restarts there or elsewhere.
 func TestVMRestartsAfterShortDaemonStop(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
-	vm := c.createOnNode(c.indexOf(host), "web")
+	vm := c.createOnNode(c.indexOf(host), "web", killedAtShortLease...)
+	old := c.instancesOn(host, "web")[0]
+
 	host.Signal(syscall.SIGSTOP)
 	time.Sleep(shortLeaseTime) // a VM that merely stalls must not count as ended
 	end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack)
+	c.checkEndedAt(old, end)
+
 	host.Signal(syscall.SIGCONT)
 	c.awaitBeat(vm.GetUid(), 2)
 	t.Logf("it lives again %s after its end", c.instancesOf(vm.GetUid())[1].first-end)
 	c.AwaitReady()
 	c.Await("web", 20*time.Second, "runs", isRunning)
+}
+
+// The daemon is stopped past its fence window, but no other host takes VMs. So nothing waits for a fence, and
+// the suspended VM continues.
+func TestVMWithoutOtherHostContinuesAfterDaemonStop(t *testing.T) {
+	skipUnlessSuspends(t)
+	t.Parallel()
+	c := startCluster(t, 3, shortLease)
+	host := c.Node(c.otherIndex(c.Leader()))
+	vm := c.createOnNode(c.indexOf(host), "web")
+	for _, n := range c.withoutNode(host).nodes {
+		c.Must("node", "cordon", n.Name)
+	}
+	web := c.instancesOn(host, "web")[0]
+	epoch := c.epochOf(host)
+
+	host.Signal(syscall.SIGSTOP)
+	stopped := sinceBoot()
+	end := c.awaitSuspension(web, stopped)
+	time.Sleep(stopped + shortWindow + 2*time.Second - sinceBoot())
+	if all := c.instancesOf(vm.GetUid()); len(all) != 1 || all[0].last != end {
+		t.Errorf("without a lease it lived %v", all)
+	}
+
+	host.Signal(syscall.SIGCONT)
+	c.checkContinues(web)
+	if now := c.epochOf(host); now != epoch {
+		t.Errorf("its epoch was %d and is %d", epoch, now)
+	}
+}
+
+// checkContinues checks that a suspended witness VM runs again as the same instance, and that an event reports it.
+func (c *Cluster) checkContinues(i instance) {
+	c.t.Helper()
+	uid := i.shim.Instance.UID
+	i.awaitSuspended(false)
+	c.Eventually(time.Minute, "a heartbeat of "+i.name, func() error {
+		if !c.isBeating(uid) {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+
+	c.AwaitOutput("VMContinued", "events", "--vm", i.name)
+	c.Await(i.name, time.Minute, "runs", isRunning)
+	if vm, _ := c.VM(i.name); vm.GetStatus().GetAttempt() != 1 || len(c.instancesOf(uid)) != 1 {
+		c.t.Errorf("%s was restarted: %v", i.name, vm.GetStatus())
+	}
 }

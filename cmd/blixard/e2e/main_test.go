@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
+	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
 )
 
 // bin is the directory of the programs that TestMain builds.
@@ -61,8 +63,22 @@ func TestMain(m *testing.M) {
 		os.Setenv("BLIXARD_CONTEXT_DIR", filepath.Join(dir, "contexts"))
 		os.Unsetenv("BLIXARD_CONTEXT")
 		os.Unsetenv("BLIXARD_TOKEN")
+		defer removeEmptyCgroups()
 		return m.Run()
 	}())
+}
+
+// removeEmptyCgroups removes the cgroups of the killed daemons, as the next daemon on this machine would.
+func removeEmptyCgroups() {
+	tree, err := cgroup.Open("", "e2e")
+	if err != nil {
+		return // then the daemons have had none
+	}
+	defer tree.Close()
+
+	if err := tree.SweepOthers(context.Background()); err != nil {
+		fmt.Fprintln(os.Stderr, "remove the cgroups of the daemons:", err)
+	}
 }
 
 // guestFiles returns the kernel and the test guest that scripts/setup has prepared. The test is

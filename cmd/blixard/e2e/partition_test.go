@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -28,10 +27,11 @@ func TestNetworkCutBlocksConnections(t *testing.T) {
 	}
 }
 
-// A host is cut off in one or both directions. The VM ends by its deadline and moves, and the
-// majority keeps working. After the network heals, the host has a new epoch and no longer runs the
-// VM.
+// A host is cut off in one or both directions. The VM is suspended by its deadline and moves, and the
+// majority keeps working. After the network heals, the host has a new epoch, and has killed the
+// old instance without letting it run.
 func TestCutOffHostLosesItsVM(t *testing.T) {
+	skipUnlessSuspends(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name    string
@@ -57,6 +57,7 @@ func TestCutOffHostLosesItsVM(t *testing.T) {
 			}
 			rest := c.withoutNode(host)
 			vm := c.createOnNode(c.indexOf(host), "web")
+			old := c.instancesOn(host, "web")[0]
 			epoch := c.epochOf(host)
 
 			heal := c.Isolate(c.indexOf(host), test.in, test.out)
@@ -64,7 +65,7 @@ func TestCutOffHostLosesItsVM(t *testing.T) {
 			begin := time.Now()
 			rest.Must(createTicker("meanwhile", "--no-wait")...)
 			t.Logf("first write of the majority %s after the cut", time.Since(begin))
-			end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack+5*time.Second)
+			end := c.awaitSuspension(old, cut)
 			t.Logf("its last sign of life came %s after the cut", end-cut)
 			rest.Await("web", 60*time.Second, "runs elsewhere", runsElsewhereThan(host))
 			c.awaitBeat(vm.GetUid(), 2)
@@ -77,12 +78,7 @@ func TestCutOffHostLosesItsVM(t *testing.T) {
 			if now := c.epochOf(host); now <= epoch {
 				t.Errorf("its epoch was %d and is %d", epoch, now)
 			}
-			c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error {
-				if r := host.RunningVMs(); r[vm.GetUid()].VM.PID != 0 {
-					return errors.New("it runs the VM")
-				}
-				return nil
-			})
+			c.checkEndedAt(old, end)
 			if len(c.instancesOf(vm.GetUid())) != 2 {
 				t.Errorf("it lived %v", c.instancesOf(vm.GetUid()))
 			}
@@ -124,7 +120,7 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 			t.Logf("made again %s after the cut, refused %d times", made-cut, refused)
 			break
 		}
-		if !later && sinceBoot()-cut > shortLeaseTime+3*time.Second {
+		if !later && sinceBoot()-cut > shortLeaseTime {
 			later = true
 			t.Logf("later: %s", r.err)
 			for _, w := range []string{host.Name, "does not respond", "lease has certainly expired"} {
@@ -158,43 +154,52 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 	c.Await("web", time.Minute, "runs", isRunning)
 }
 
-// Two of three daemons, including the leader, are down for two minutes. A VM with on_host_loss wait
-// keeps running, and one with replace ends by its deadline.
+// Two of three daemons, including the leader, are down for two minutes. A VM with on_host_loss wait keeps
+// running. Those with replace stop by their deadline: one is suspended and continues, and the other is killed.
 func TestLongLeaseSurvivesQuorumLoss(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
+	skipUnlessSuspends(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
 	waits := c.createOnNode(c.indexOf(host), "waits", "--on-host-loss", "wait")
-	moves := c.createOnNode(c.indexOf(host), "moves")
+	sleeps := c.createOnNode(c.indexOf(host), "sleeps")
+	ends := c.createOnNode(c.indexOf(host), "ends", killedAtShortLease...)
 	pid := host.PIDOf(waits)
+	suspended := c.instancesOn(host, "sleeps")[0]
+	killed := c.instancesOn(host, "ends")[0]
+
 	rest := c.withoutNode(host)
 	for _, n := range rest.nodes {
 		n.Kill()
 	}
-	killed := sinceBoot()
-	end := c.awaitEnd(moves.GetUid(), shortLeaseTime+killSlack)
-	t.Logf("what moves ended %s after the quorum", end-killed)
+	lost := sinceBoot()
+	suspendedAt := c.awaitSuspension(suspended, lost)
+	c.checkEndedAt(killed, c.awaitEnd(ends.GetUid(), shortLeaseTime+killSlack))
 	r := c.Run("--timeout", "5s", "vm", "stop", "waits")
 	if r.code != failure.ExitNoQuorum && r.code != failure.ExitTimeout {
 		t.Errorf("stop without a quorum: %v", r)
 	}
-	c.checkUndisturbed(host, waits, pid, 2*time.Minute-(sinceBoot()-killed))
-	if len(c.instancesOf(moves.GetUid())) != 1 {
-		t.Errorf("without a quorum it lived %v", c.instancesOf(moves.GetUid()))
+
+	c.checkUndisturbed(host, waits, pid, 2*time.Minute-(sinceBoot()-lost))
+	if all := c.instancesOf(sleeps.GetUid()); len(all) != 1 || all[0].last != suspendedAt {
+		t.Errorf("without a quorum, sleeps lived %v", all)
 	}
+	if all := c.instancesOf(ends.GetUid()); len(all) != 1 {
+		t.Errorf("without a quorum, ends lived %v", all)
+	}
+
 	for _, n := range rest.nodes {
 		n.Start()
 	}
 	back := time.Now()
 	c.AwaitReady()
-	// Wait for the heartbeat, because the status is stale until the host has a new epoch.
-	c.awaitBeat(moves.GetUid(), 2)
-	t.Logf("what moves runs again %s after the quorum's return", time.Since(back))
-	c.AwaitReady()
-	c.Await("moves", 60*time.Second, "runs again", isRunning)
+	c.checkContinues(suspended)
+	c.awaitBeat(ends.GetUid(), 2)
+	c.Await("ends", 60*time.Second, "runs again", isRunning)
 	c.Await("waits", 60*time.Second, "runs", isRunning)
 	t.Logf("all is well %s after the quorum's return", time.Since(back))
+
 	c.checkUndisturbed(host, waits, pid, 2*shortLeaseTime)
 	if len(c.instancesOf(waits.GetUid())) != 1 {
 		t.Errorf("what waits lived %v", c.instancesOf(waits.GetUid()))

@@ -13,6 +13,7 @@ import (
 
 func TestLossDoesWhatItsRehearsalShows(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
+	skipUnlessSuspends(t)
 	t.Parallel()
 	c := startCluster(t, 3, restartLease)
 	c.Must("node", "cordon", "n1", "n2")
@@ -45,10 +46,19 @@ func TestLossDoesWhatItsRehearsalShows(t *testing.T) {
 		t.Error("the metrics lack blixard_critical_nodes")
 	}
 
-	// An outage of the quorum lets the remaining leases expire. The events show that, also after the hosts have new ones.
+	// An outage of the quorum suspends the VMs that have moved. They continue afterwards, and the events show that.
+	var moved []instance
+	for _, name := range []string{"a", "b", "c"} {
+		moved = append(moved, left.instancesOn(left.HostOf(name), name)...)
+	}
 	c.Node(2).Signal(syscall.SIGSTOP)
 	left.withoutNode(c.Node(2)).AwaitOutput("no quorum", "cluster", "status")
-	time.Sleep(restartLeaseTime)
+	for _, i := range moved {
+		i.awaitSuspended(true)
+	}
 	c.Node(2).Signal(syscall.SIGCONT)
-	left.AwaitOutput("the host's lease has expired", "events")
+	for _, i := range moved {
+		i.awaitSuspended(false)
+		left.AwaitOutput("has continued after a suspension", "events", "--vm", i.name)
+	}
 }

@@ -14,6 +14,7 @@ import (
 // new window, and not before.
 func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
+	skipUnlessSuspends(t) // other VMs have at least 15 s
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
 	host := c.Node(c.otherIndex(c.Node(1)))
@@ -39,7 +40,7 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	}
 
 	out := c.Must("cluster", "settings", "set", "--lease", "3s")
-	if !strings.Contains(out, "3s") || !strings.Contains(out, "9.2s") {
+	if !strings.Contains(out, "3s") || !strings.Contains(out, "4.8s") {
 		t.Errorf("set says:\n%s", out)
 	}
 	c.Await("keep", 30*time.Second, "lives under the shorter lease", func(vm *logv1.VM, _ string) bool {
@@ -51,7 +52,7 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	if now := host.PIDOf(vm); now != pid {
 		t.Fatalf("its pid was %d and is %d", pid, now)
 	}
-	loseHost(t, c, host, 3*time.Second, 9200*time.Millisecond)
+	loseHost(t, c, host, 3*time.Second, 4766*time.Millisecond)
 	c.Await("keep", 30*time.Second, "is there again", phaseIs(logv1.Phase_PHASE_RUNNING))
 
 	// A VM's own lease limits the renewal interval.

@@ -111,7 +111,7 @@ func (c *Cluster) isBeating(uid string) bool {
 }
 
 // awaitEnd waits until a VM has written no heartbeat for a second, and returns the time of the last
-// one.
+// one. The VM may be only suspended.
 func (c *Cluster) awaitEnd(uid string, d time.Duration) time.Duration {
 	c.t.Helper()
 	c.Eventually(d, "the end of "+uid, func() error {

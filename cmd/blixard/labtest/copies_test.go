@@ -56,7 +56,7 @@ func testCopies(m1 machine) {
 	invite := func() string {
 		return regexp.MustCompile(`blx1\.\S+`).FindString(m1.run("blixard node invite --role server"))
 	}
-	m1.run("blixard cluster init --advertise 10.9.0.1:7946")
+	m1.run("blixard cluster init --advertise 10.9.0.1:7946 " + cautiousLease)
 	m2.run("blixard cluster join --advertise 10.9.0.2:7946 " + invite())
 	m2.run("systemd-run --collect --unit third blixard serve --name third --role server --listen 10.9.0.2:7947 " + third)
 	defer m2.run("systemctl stop third; rm -rf /var/tmp/third /run/third")

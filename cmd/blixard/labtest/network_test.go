@@ -34,13 +34,16 @@ func testMixedWireGuard(m1 machine) {
 	checkOverlay(m1, m2)
 }
 
+// cautiousLease is for clusters of emulated machines, which often stall for longer than three renewals of the default lease.
+const cautiousLease = "--lease 15s"
+
 // joinHosts creates a new cluster of two machines. The returned function deletes it, and checks that nothing is left.
 func joinHosts(m1, m2 machine) (leave func()) {
 	for _, m := range []machine{m1, m2} {
 		m.ensurePackage()
 		m.deleteNode()
 	}
-	m1.run("blixard cluster init --advertise 10.9.0.1:7946; blixard image import /lab/busybox.tar")
+	m1.run("blixard cluster init --advertise 10.9.0.1:7946 " + cautiousLease + "; blixard image import /lab/busybox.tar")
 	token := regexp.MustCompile(`blx1\.\S+`).FindString(m1.run("blixard node invite --role host"))
 	m2.run("blixard cluster join --advertise m2:7946 " + token)
 	m1.run("blixard node label m1 name=m1; blixard node label m2 name=m2")

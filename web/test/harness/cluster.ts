@@ -18,8 +18,9 @@ export class Cluster {
       (flag) => `--serve-flag=${flag}`,
     );
     const env = { XDG_CONFIG_HOME: `${dir}/config` };
+    // With the default lease, the countdown of a lost host would end before a test has checked it.
     const { match, stop } = await start(
-      ["up", "--dir", `${dir}/up`, `--nodes=${nodeCount}`, ...flags],
+      ["up", "--dir", `${dir}/up`, `--nodes=${nodeCount}`, "--lease=15s", ...flags],
       env,
       /BLIXARD_SERVER=(\S+)\n/,
     );

@@ -41,8 +41,9 @@
 //   - BOOTTIME runs at 0.9 to 1.1 of real time, and the host does not sleep past
 //     a deadline (a timer fires when it wakes; the guest ran no code meanwhile,
 //     but it may run some before the kill lands).
-//   - K (the cluster's kill time) after a SIGKILL or a freeze, no guest code runs.
-//   - Only the shim thaws the VM's cgroup, and no process leaves it.
+//   - K (the cluster's kill time) after a SIGKILL or a freeze, no guest code runs. The kernel may close the shim's
+//     files before it sends PDEATHSIG, so that must not wait for a disk.
+//   - Only the shim thaws the VM's cgroup, and no process leaves it. A program of the daemon's user is able to.
 //   - The page and the directory are written by the daemon's user only.
 //   - The program given is the VM: it does not become setuid or gain file
 //     capabilities on exec, which would clear PDEATHSIG. A program that forks
@@ -51,6 +52,6 @@
 // # Files
 //
 // instance.go identifies VMs and hosts. page.go has the layout of the lease page. start.go and
-// exit.go have the files at the start and end of a VM. machine.go is the state machine, and
-// message.go is the protocol between daemon and shim.
+// exit.go have the files at the start and end of a VM. machine.go is the state machine, with its phases in
+// starting.go, running.go and suspend.go. message.go is the protocol between daemon and shim.
 package shim

@@ -54,7 +54,7 @@ func newProcess(dir string, ready int) *process {
 	}
 }
 
-// run runs the machine to its end, and returns the exit code of the shim. The calling thread becomes the worker.
+// run runs the machine to its end, and returns the exit code of the shim. The calling thread must be locked, and forks the VM.
 func (p *process) run() int {
 	if _, err := vmdir.SocketPath(p.dir); err != nil {
 		return printFailure(shim.CodeUsage, Name+": "+err.Error()+"\n")

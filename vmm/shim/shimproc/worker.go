@@ -26,11 +26,23 @@ func (w *worker) open() (err error) {
 	return os.NewSyscallError("eventfd", err)
 }
 
-// runJobs returns after finish, when all jobs are done.
+// runJobs returns after finish, when all jobs are done. If there is a VM, the first job is its Fork.
+//
+// Only that job runs on the calling thread. The VM is killed when that thread ends, and a thread that waits for a
+// disk can't end.
 func (w *worker) runJobs() {
-	for job := range w.jobs {
-		job()
+	if first, ok := <-w.jobs; ok {
+		first()
 	}
+
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for job := range w.jobs {
+			job()
+		}
+	}()
+	<-done
 }
 
 func (w *worker) finish() { close(w.jobs) }

@@ -164,13 +164,17 @@ func (v *vm) adoptShim() bool {
 	}
 
 	v.shim = conn
-	if state.Shim != nil {
-		v.rec.Instance = state.Shim.Instance
-		if state.Fate == shimclient.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
-			v.rec.reconcileLease(*state.Shim)
-			v.adoptSuspension(*state.Shim)
-		}
+	if state.Shim == nil {
+		return true
 	}
+	v.rec.Instance = state.Shim.Instance
+	v.h.setLacksCgroup(v.uid, state.Shim.Cgroup == "")
+
+	// Only a responding shim is reliable: shim.json may predate a Rebind.
+	if state.Fate == shimclient.Alive {
+		v.rec.reconcileLease(*state.Shim)
+	}
+	v.adoptSuspension(state)
 	return true
 }
 

@@ -39,6 +39,7 @@ func (v *vm) checkExit() {
 	v.ready = false
 	v.paused = false
 
+	v.h.setLacksCgroup(v.uid, false)
 	v.saveRecord()
 	v.releaseResources()
 	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)

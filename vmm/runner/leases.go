@@ -105,7 +105,7 @@ func (l *leases) close() {
 	}
 }
 
-// isPageExpired reports whether the page's deadline has passed.
+// readPage returns the present content of a lease page.
 func readPage(path string) (shim.Page, error) {
 	mapped, err := lease.Watch(path)
 	if err != nil {

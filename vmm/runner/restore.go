@@ -149,7 +149,7 @@ func (v *vm) undoResume(ctx context.Context, action vmm.Action, cause error) err
 		v.clockless = action.Restore.Uid
 		return v.startInstance(ctx, action)
 	}
-	return v.failStart(vocab.StartFailed, cause)
+	return v.failStart(v.reasonOfFailedLoad(), cause)
 }
 
 // checkRestorable returns an error unless this host can restore the memory of a snapshot.

@@ -4,10 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
@@ -33,6 +36,27 @@ func (h *Host) probeFreezer() {
 
 	h.freezes = true
 	h.facts.Freezes = true
+}
+
+// setLacksCgroup records whether a VM has a live instance that an earlier daemon has started without a cgroup. While
+// there is one, the facts deny that the host freezes, so that the cluster gives no VM a lease that is too short for a kill.
+func (h *Host) setLacksCgroup(uid string, lacks bool) {
+	if !h.freezes {
+		return
+	}
+
+	h.updateFacts(func(facts *logv1.HostFacts) {
+		h.withoutCgroup = slices.DeleteFunc(h.withoutCgroup, func(other string) bool { return other == uid })
+		if lacks {
+			h.withoutCgroup = append(h.withoutCgroup, uid)
+		}
+
+		facts.Freezes = len(h.withoutCgroup) == 0
+		facts.FreezesWhy = ""
+		if !facts.Freezes {
+			facts.FreezesWhy = "some VMs were started before the daemon had cgroups, and need a restart"
+		}
+	})
 }
 
 // suspends reports whether the end of its lease suspends a new instance. The cluster's side is record.Suspends.
@@ -99,7 +123,14 @@ func (v *vm) storeGuestState(report vmm.Report) {
 
 // adoptSuspension takes the suspension of an adopted instance from its shim. The session corrects the state of the guest
 // after the thaw.
-func (v *vm) adoptSuspension(state shim.State) {
+func (v *vm) adoptSuspension(adopted shimclient.State) {
+	state := *adopted.Shim
+
+	// No timer ends a shim that was stopped during a suspension, and shim.json does not show the suspension.
+	if adopted.Fate == shimclient.Silent && vmdir.IsCgroupFrozen(state.Cgroup) {
+		state.Suspension.Since = lease.Now()
+	}
+
 	v.suspension.reset(state.Suspension)
 	if state.Suspension.Since == 0 {
 		return
@@ -114,6 +145,16 @@ func (v *vm) adoptSuspension(state shim.State) {
 	v.ready = stored.Ready
 	v.paused = stored.Paused
 	v.diskFull = stored.DiskFull
+}
+
+// reasonOfFailedLoad returns the exit reason of an instance that has failed to load a snapshot or a template. The time
+// limits of a load include a suspension, which must not count as a failure of the VM.
+func (v *vm) reasonOfFailedLoad() vocab.VMReason {
+	wasSuspended := v.suspension.current() != shim.Suspension{}
+	if wasSuspended {
+		return vocab.Lapsed
+	}
+	return vocab.StartFailed
 }
 
 // hasLapsed reports whether the end of its lease explains why a shim has ended without a record.

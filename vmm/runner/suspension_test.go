@@ -123,6 +123,45 @@ func TestSuspendedVMAnswersNothingButKill(t *testing.T) {
 	b.must(vmm.Remove, i, nil)
 }
 
+func TestSuspensionOfStoppedShimIsAdopted(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	i := newInstance("1-1", 1)
+	a := scriptVM(i.UID, "exec sleep 600")
+	b.startLeased(i, a)
+	b.shortenLease(i, a)
+	b.awaitSuspended(i)
+	freezeProcess(t, b.queryShim(i).Shim.PID)
+
+	b.reopenHost()
+	inventory := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory })
+	if adopted := inventory.Reports[0]; !adopted.Ready || adopted.Suspension.Since == 0 {
+		t.Errorf("the inventory has %+v", adopted)
+	}
+	b.must(vmm.Kill, i, nil)
+}
+
+func TestHostDeniesFreezingWhileInstanceLacksCgroup(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	if !b.h.freezes {
+		t.Skip("the host can't freeze")
+	}
+	b.cfg.Cgroup = "none"
+	b.reopenHost()
+	i := newInstance("1-1", 1)
+	b.must(vmm.Start, i, scriptVM(i.UID, "exec sleep 600"))
+
+	b.cfg.Cgroup = ""
+	b.reopenHost()
+	if b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts.Freezes {
+		t.Error("the host claims to freeze an instance without a cgroup")
+	}
+
+	b.must(vmm.Kill, i, nil)
+	b.awaitObserved("the freezer", func(o vmm.Observed) bool { return o.Facts.GetFreezes() })
+}
+
 func TestStopOfSuspendedGuestFollowsThaw(t *testing.T) {
 	t.Parallel()
 	r := cloudRig(t)

@@ -140,7 +140,7 @@ func (v *vm) completeTemplateStart(parent context.Context) error {
 	if parent.Err() != nil {
 		err = vmm.ErrSuperseded
 	}
-	return v.failStart(vocab.StartFailed, fmt.Errorf("start from a template: %w", err))
+	return v.failStart(v.reasonOfFailedLoad(), fmt.Errorf("start from a template: %w", err))
 }
 
 // loadAndIdentify loads the template if that is still due, and sends the guest its identity. Even after an error,

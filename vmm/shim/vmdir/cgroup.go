@@ -28,6 +28,12 @@ func CgroupEmpty(dir string) (bool, error) {
 	return bytes.Contains(events, []byte("populated 0\n")), nil
 }
 
+// IsCgroupFrozen reports whether a shim has frozen a cgroup. A cgroup that can't be read is not frozen.
+func IsCgroupFrozen(dir string) bool {
+	value, _ := os.ReadFile(filepath.Join(dir, "cgroup.freeze"))
+	return string(value) == "1\n"
+}
+
 // KillCgroup kills the processes that a shim has left in its cgroup, and removes the cgroup. KillCgroup waits
 // at most timeout for them to end.
 func KillCgroup(dir string, timeout time.Duration) error {

@@ -28,13 +28,7 @@ func (s *State) startedSpec(vm *logv1.VM) *blixardv1.VMSpec {
 	if started == vm.SpecGeneration {
 		return vm.Spec
 	}
-
-	for _, generation := range s.History(vm.Name) {
-		if generation.SpecGeneration == started {
-			return generation.Spec
-		}
-	}
-	return vm.Spec
+	return s.specOfGeneration(vm, started)
 }
 
 // maySuspend reports whether a VM has an instance on a suspect host, which is suspended at the end of its lease and may continue later.

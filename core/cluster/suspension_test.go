@@ -59,6 +59,17 @@ func TestShownReasonOnSuspectHost(t *testing.T) {
 	}
 }
 
+func TestLeaseShrinksOnlyForInstanceThatIsSuspended(t *testing.T) {
+	s := freezingScene(t)
+	s.setOnLeaseEnd("web", blixardv1.OnLeaseEnd_ON_LEASE_END_KILL)
+	s.observe("web")
+
+	s.setOnLeaseEnd("web", blixardv1.OnLeaseEnd_ON_LEASE_END_SUSPEND)
+	s.wantVM("web", fields{"Placement.TargetLeaseMs": 15_000})
+
+	s.observe("web") // the next start
+	s.wantVM("web", fields{"Placement.TargetLeaseMs": 4_000})
+}
 func TestVMIsShownSuspendedOnHostWithoutGrants(t *testing.T) {
 	s := freezingScene(t)
 	s.suspectLapsed("ant")

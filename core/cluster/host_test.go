@@ -119,8 +119,8 @@ func TestUnreadyGivesMostSevereReason(t *testing.T) {
 			"'blixard disk list --orphaned' shows what can be deleted"},
 		{fields{"Cordoned": true}, "the node is cordoned until 'blixard node uncordon ant'"},
 		{fields{"Drain.Parallel": 2}, "the node is drained until 'blixard node uncordon ant'"},
-		{fields{"Host.Suspect": true}, "the node has not responded lately; if its machine is off, " +
-			"'blixard node confirm-off ant' lets its VMs start elsewhere at once"},
+		{fields{"Host.Suspect": true}, "the node has not responded lately; it keeps its VMs until one of them can start elsewhere; " +
+			"if its machine is off, 'blixard node confirm-off ant' releases them at once"},
 		{fields{"Host.Epoch": 0}, "the node has not responded since it joined"},
 		{fields{"Lost": true}, "the node was removed as lost, and its VMs may still run on the machine; " +
 			"if the machine is off, run 'blixard node confirm-off ant'"},

@@ -83,6 +83,7 @@ func (s *State) showUnreachable(vm *logv1.VM, host *logv1.Node, whyRefused strin
 		return vm
 	}
 
+	maySuspend := s.maySuspend(vm, host)
 	vm = clone(vm)
 	status := vm.Status
 	switch {
@@ -97,7 +98,7 @@ func (s *State) showUnreachable(vm *logv1.VM, host *logv1.Node, whyRefused strin
 		status.Reason = string(vocab.HostSilent)
 		status.Message = fmt.Sprintf("the host %s has not responded%s; the last known state was %s",
 			host.Name, record.DescribeSilence(host), record.DescribePhase(lastPhase))
-		if s.maySuspend(vm, host) {
+		if maySuspend {
 			status.Message += "; " + describeLeaseEnd(vm, host)
 		}
 	}

@@ -87,6 +87,7 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 		}},
 		{"--now --restart no", func(s *blixardv1.VMSpec) { s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER }},
 		{"--on-update restart", func(s *blixardv1.VMSpec) { s.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_RESTART }},
+		{"--on-lease-end kill", func(s *blixardv1.VMSpec) { s.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL }},
 		{"--cmdline=", func(s *blixardv1.VMSpec) { s.GetBoot().Cmdline = "" }},
 		{"--kernel new", func(s *blixardv1.VMSpec) { s.GetBoot().Kernel = &blixardv1.ImageRef{} }},
 		{"--disk name=x,size=1", func(s *blixardv1.VMSpec) {

@@ -378,7 +378,8 @@ func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 
 	n2.AwaitOutput("was restored", "cluster", "status")
 	n2.refused("blixard cluster restore -y "+fresh.home+"/last.backup", "restored already", "rejoin")
-	n2.follow(n2.paste("blixard cluster status").out)
+	advice, _, _ := strings.Cut(n2.paste("blixard cluster status").out, "A machine that joined after the backup")
+	n2.follow(advice)
 }
 
 func TestEvictionNamesHostThatIsLost(t *testing.T) {

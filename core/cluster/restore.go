@@ -247,6 +247,7 @@ func (tx *tx) resetHost(host *logv1.HostState) {
 	host.Suspect = true
 	host.Off = false
 	host.Lapsed = false
+	host.SparedUntil = 0
 	host.SilentSince = tx.wallTime()
 	host.SilentEarlier = false
 	host.WindowStart = nil

@@ -34,7 +34,7 @@ var requestBugs = []Mutant{
 	},
 	{
 		Name: "ReplanIsLate", What: "the leader acts on waiting work only every ten seconds", Caught: []string{check.PlacedPromptly},
-		Story: deletePortOwners, Config: twoHosts,
+		Story: deletePortOwners, Config: cautious(twoHosts),
 	},
 	{Name: "ProgressNotRecorded", What: "the reported progress of a move is dropped", Caught: []string{check.FollowsEntry}, Harder: sim.Migrations},
 	{Name: "AllowedPortPublished", What: "a VM publishes a port that a network may connect to", Caught: []string{check.AnswersTrials}},

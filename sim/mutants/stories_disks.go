@@ -147,8 +147,9 @@ func programLosesHost(s *sim.Story) {
 	program := sim.ReplaceVM()
 	spec.Hypervisor = program.Hypervisor
 	spec.Source = program.Source
-	s.MustDo(client.Create, "a", spec)
-	_, host := s.AwaitRunning("a")
+	host := s.Machines[2]
+	runOnHost(s, host, "a", spec)
+	runOnHost(s, host, "b", sim.ReplaceVM()) // the reason for a fence
 	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
 	s.Wait(2 * time.Minute)
 }

@@ -63,7 +63,7 @@ var suspensionBugs = []Mutant{
 	},
 	{
 		Name: "RestartLeaseUnrecorded", What: "a host extends its leases for a planned restart, before the log has the longer one",
-		Caught: []string{tooLong}, Story: plannedRestart, Config: oneMoreHost,
+		Caught: []string{"a lease begins with its Sync", tooLong}, Story: plannedRestart, Config: oneMoreHost,
 	},
 }
 

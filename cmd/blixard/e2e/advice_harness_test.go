@@ -108,6 +108,10 @@ const createGuest = "blixard vm create --hypervisor cloud-hypervisor --memory 19
 
 // installFakeHypervisor must be called before the node starts.
 func (m *lanMachine) installFakeHypervisor() {
+	if !fileExists("/dev/kvm") {
+		m.t.Skip("the fake hypervisors need --kvm yes, which requires /dev/kvm")
+	}
+
 	orPanic(0, os.Symlink(orPanic(os.Executable()), filepath.Join(m.programs, fakevmm.CloudHypervisor)))
 	orPanic(0, os.WriteFile(filepath.Join(m.home, "kernel"), []byte("\x7fELF of a fake guest"), 0o600))
 	m.env = append(m.env, "BLIXARD_KVM=yes")

@@ -112,6 +112,8 @@ func (c *leaseCluster) failOver(role serverRole) map[string]failoverTimes {
 // cutPowerUntilAnswers returns the time of the cut, and that of the next answer of each VM.
 func (c *leaseCluster) cutPowerUntilAnswers(victim *Node) (cutAt time.Time, answeredAt []time.Time) {
 	c.t.Helper()
+	c.isMeasuring.Store(true)
+	defer c.isMeasuring.Store(false)
 	c.lan.Unplug(c.indexOf(victim))
 	cutAt = time.Now()
 

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -26,6 +27,8 @@ type leaseCluster struct {
 	*database
 	vms      []string
 	webFlags []string
+	// isMeasuring keeps the client of db from connecting again, because its attempts would delay a recovery.
+	isMeasuring atomic.Bool
 }
 
 const (
@@ -34,6 +37,8 @@ const (
 
 	// probeInterval is the time between two attempts of a client to reach a VM.
 	probeInterval = 50 * time.Millisecond
+	// refusalPause follows a refusal by PostgreSQL, which forks for each one, and would have less CPU for its recovery.
+	refusalPause = 250 * time.Millisecond
 	// probeDialTimeout is shorter than the second after which the kernel would repeat a lost SYN.
 	probeDialTimeout = 250 * time.Millisecond
 )
@@ -177,6 +182,9 @@ func (c *leaseCluster) dialDatabase() (*postgresConn, error) {
 
 func (c *leaseCluster) commitFromClient(ctx context.Context) {
 	for ; ctx.Err() == nil; time.Sleep(time.Second) {
+		if c.isMeasuring.Load() {
+			continue
+		}
 		if conn, err := c.dialDatabase(); err == nil {
 			c.commitUntilError(ctx, conn)
 		}
@@ -222,6 +230,9 @@ func (c *leaseCluster) firstAnswer(vm string) (time.Time, error) {
 		}
 		if time.Since(start) > bootTimeout || c.t.Context().Err() != nil {
 			return time.Time{}, fmt.Errorf("%s does not answer at the floating address: %w", vm, err)
+		}
+		if errors.Is(err, errPostgres) {
+			time.Sleep(refusalPause)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package e2e
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -10,6 +11,9 @@ import (
 
 	"github.com/blixard/blixard/vmm/network/netnstest"
 )
+
+// errPostgres marks the errors that the server has sent.
+var errPostgres = errors.New("PostgreSQL")
 
 // postgresConn is a client of a PostgreSQL server that requires no password.
 type postgresConn struct {
@@ -57,7 +61,7 @@ func (c *postgresConn) exchange(kind, body string) (column []string, err error) 
 		case 'D':
 			column = append(column, string(message[6:][:binary.BigEndian.Uint32(message[2:])]))
 		case 'E':
-			return nil, fmt.Errorf("PostgreSQL: %q", message)
+			return nil, fmt.Errorf("%w: %q", errPostgres, message)
 		case 'Z':
 			return column, nil
 		}

@@ -268,3 +268,17 @@ func TestUnreachableCopyIsReplacedOnlyAfterTheFence(t *testing.T) {
 	s.plan()
 	s.want("replaced after the fence", s.mirror(cat) != nil, true)
 }
+
+func TestOrderNamesTheMirrorsOfFencedHosts(t *testing.T) {
+	s := newScene(t)
+	host := s.nodes[bee].Host
+
+	host.Suspect = true
+	s.want("fenced while its host is only suspect", s.peer(bee).Fenced, false)
+
+	host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED
+	s.want("fenced after the fence", s.peer(bee).Fenced, true)
+
+	host.Suspect = false
+	s.want("fenced while its host responds", s.peer(bee).Fenced, false)
+}

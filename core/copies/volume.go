@@ -253,6 +253,7 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 // peer returns a mirror as the writer's order shows it.
 func (s Site) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 	m := c.Mirror
+	host := s.Node(c.NodeId).GetHost()
 	p := &logv1.CopyPeer{
 		Id:              &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy},
 		Address:         s.Node(c.NodeId).GetAddress(),
@@ -264,6 +265,7 @@ func (s Site) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 		Queued:          m.Queued,
 		Differences:     m.Differences,
 		FillsUnreadable: m.FillsUnreadable,
+		Fenced:          host.GetSuspect() && host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE,
 	}
 
 	switch {

@@ -191,6 +191,13 @@ func (w *Writer) begin() {
 		w.addLink(peer)
 	}
 
+	// After a failover the old writer is still in sync, and its host has already been silent for longer than Timeout.
+	for _, l := range w.links {
+		if l.peer.Fenced {
+			l.drop()
+		}
+	}
+
 	err := w.relabel(func(label *logv1.CopyLabel) {
 		label.Epoch = w.order.Epoch
 		label.Session = w.order.Epoch

@@ -66,6 +66,23 @@ func TestCrashReconcilesOnlyRecentRegions(t *testing.T) {
 	}
 }
 
+func TestFailoverDoesNotWaitForAFencedHost(t *testing.T) {
+	p := startPair(t)
+	p.crash()
+	p.promote()
+	p.isCut = true
+	p.peer.Fenced = true
+	p.forgetCounts()
+
+	before := p.now
+	p.start()
+
+	if waited := p.now - before; waited > second/2 {
+		t.Errorf("the start has waited %d ms", waited/1e6)
+	}
+	p.wantChanges("OPEN", "DROP")
+}
+
 func TestFailoverUsesTheLogOfTheOldWriter(t *testing.T) {
 	p := startPair(t)
 	p.write(8, "n")

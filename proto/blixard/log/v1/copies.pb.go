@@ -1407,8 +1407,10 @@ type CopyPeer struct {
 	Differences  []*Extent     `protobuf:"bytes,11,rep,name=differences,proto3" json:"differences,omitempty"`
 	// A user accepts this mirror's version of the blocks that the writer can't read, although it may be outdated.
 	FillsUnreadable bool `protobuf:"varint,12,opt,name=fills_unreadable,json=fillsUnreadable,proto3" json:"fills_unreadable,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The mirror's host is silent and has been fenced. A change of this alone causes no new version of the order.
+	Fenced        bool `protobuf:"varint,13,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyPeer) Reset() {
@@ -1521,6 +1523,13 @@ func (x *CopyPeer) GetDifferences() []*Extent {
 func (x *CopyPeer) GetFillsUnreadable() bool {
 	if x != nil {
 		return x.FillsUnreadable
+	}
+	return false
+}
+
+func (x *CopyPeer) GetFenced() bool {
+	if x != nil {
+		return x.Fenced
 	}
 	return false
 }
@@ -1694,7 +1703,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x19catch_up_bytes_per_second\x18\b \x01(\x04R\x15catchUpBytesPerSecond\x12:\n" +
 	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\x128\n" +
 	"\tconfirmed\x18\n" +
-	" \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\"\xc1\x03\n" +
+	" \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\"\xd9\x03\n" +
 	"\bCopyPeer\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
@@ -1710,7 +1719,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\fverification\x18\n" +
 	" \x01(\v2\x1c.blixard.log.v1.VerificationR\fverification\x128\n" +
 	"\vdifferences\x18\v \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\x12)\n" +
-	"\x10fills_unreadable\x18\f \x01(\bR\x0ffillsUnreadable\"`\n" +
+	"\x10fills_unreadable\x18\f \x01(\bR\x0ffillsUnreadable\x12\x16\n" +
+	"\x06fenced\x18\r \x01(\bR\x06fenced\"`\n" +
 	"\x0eArtifactSource\x120\n" +
 	"\bartifact\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\bartifact\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses*`\n" +

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4646) + uint(4646-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4670) + uint(4670-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) SizeWire() (n int) {
 	if x == nil {
@@ -1740,6 +1740,9 @@ func (x *CopyPeer) SizeWire() (n int) {
 	if x.FillsUnreadable {
 		n += 1 + 1
 	}
+	if x.Fenced {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1749,6 +1752,10 @@ func (x *CopyPeer) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Fenced {
+		i = wire.PutBool(b, i, x.Fenced)
+		i = wire.PutVarint(b, i, 104)
+	}
 	if x.FillsUnreadable {
 		i = wire.PutBool(b, i, x.FillsUnreadable)
 		i = wire.PutVarint(b, i, 96)
@@ -1847,6 +1854,8 @@ func (x *CopyPeer) ReadWire(r wire.Reader) {
 			x.Differences = append(x.Differences, wire.ReadInto(new(Extent), r.Nested()))
 		case 96:
 			x.FillsUnreadable = r.Varint() != 0
+		case 104:
+			x.Fenced = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -1870,6 +1879,7 @@ func (x *CopyPeer) ShallowCopy() *CopyPeer {
 		Verification:    x.Verification,
 		Differences:     wire.CloneList(x.Differences),
 		FillsUnreadable: x.FillsUnreadable,
+		Fenced:          x.Fenced,
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -1911,6 +1921,7 @@ func (x *CopyPeer) EqualTo(y *CopyPeer) bool {
 		x.Queued == y.Queued &&
 		x.Verification.EqualTo(y.Verification) &&
 		x.FillsUnreadable == y.FillsUnreadable &&
+		x.Fenced == y.Fenced &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

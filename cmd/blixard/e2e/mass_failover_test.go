@@ -73,7 +73,7 @@ func TestTenVMs(t *testing.T) {
 		node("drain", name)
 	}
 	step("drains took all ten to one node", func(on string) bool { return on == lost.Name })
-	node("restore", others...)
+	node("uncordon", others...)
 	node("drain", lost.Name)
 	step("a drain took all ten away", func(on string) bool { return on != lost.Name })
 	running := map[string]string{}

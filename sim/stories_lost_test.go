@@ -105,7 +105,7 @@ func TestUnleasedVMsOfLostHostNeedConfirmation(t *testing.T) {
 // has ended, and not before, and a new machine with the host's name gets nothing of it.
 func TestReusedHostNameKeepsLeases(t *testing.T) {
 	var spare *world.Machine
-	s := newStoryWith(t, Config{Servers: 3, Hosts: 1}, func(w *world.World) {
+	s := newStoryWith(t, withCautiousLease(Config{Servers: 3, Hosts: 1}), func(w *world.World) {
 		spare = w.Machines[3]
 		w.Machines = w.Machines[:3]
 	})
@@ -129,7 +129,7 @@ func TestReusedHostNameKeepsLeases(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Until("three servers vote", 10*time.Second, func() bool { return len(s.View().Meta().Voters) == 3-s.missingVoters(spare) })
-	s.Until("the lease has ended", 15*time.Second, func() bool { return len(host.Guests) == 0 })
+	s.Until("the lease has ended", 15*time.Second, func() bool { return host.Guests[0].Suspended })
 	if _, at := s.AwaitRunning("web"); at == host {
 		t.Error("it runs where it was")
 	}

@@ -72,7 +72,7 @@ func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
 // A host that has rebooted gets no VM before its next epoch, though its last one is not fenced yet:
 // the VM would have to wait for a boot that is over.
 func TestRebootedHostGetsNoVMBeforeItsNextEpoch(t *testing.T) {
-	s := newStory(t, Config{Servers: 3, Hosts: 1})
+	s := newStory(t, withCautiousLease(Config{Servers: 3, Hosts: 1}))
 	host := s.Machines[2]
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: 4 * time.Second})
 	s.Until("the new boot asks", 20*time.Second, func() bool { return host.Daemon != nil && host.Daemon.Node.Status().Refusal != "" })

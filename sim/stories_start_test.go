@@ -33,7 +33,7 @@ func TestVMIsTriedWhereItHasNotFailed(t *testing.T) {
 
 // The order to try a VM elsewhere reaches its host too late: the VM has started, and stays.
 func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
-	s := newStory(t, Config{Servers: 3})
+	s := newStory(t, withCautiousLease(Config{Servers: 3}))
 	host := s.Another(s.Leader())
 	vm := ReplaceVM()
 	for _, m := range s.Machines {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -34,6 +35,12 @@ func newStoryWith(t *testing.T, cfg Config, arrange func(*world.World)) *story {
 	arrange(w.World)
 	s.Begin()
 	return s
+}
+
+// withCautiousLease gives a world the lease of 15 s, for a story that acts before the end of a lease.
+func withCautiousLease(cfg Config) Config {
+	cfg.Settings = &logv1.Settings{LeaseMs: record.CautiousLeaseMs}
+	return cfg
 }
 
 func (s *story) checkNoFailure() {

@@ -206,7 +206,7 @@ func TestRestoredVMGetsItsCopies(t *testing.T) {
 		return len(v.GetCopyNodes()) == 2 && v.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	})
 
-	c.Must("--timeout", "120s", "vm", "update", "again", "--copies", "2", "--disk", "name=late,size=8")
+	c.Must("--timeout", "120s", "vm", "update", "again", "--copies", "2", "--disk", "name=late,size=8", "--now")
 	c.Await("again", 120*time.Second, "has copies of the added disk", func(v *logv1.VM, _ string) bool {
 		return len(v.GetVolumes()) == 2 && len(v.CopyNodes) == 1 && v.Status.Attempt == 1
 	})

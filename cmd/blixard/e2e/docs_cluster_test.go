@@ -108,7 +108,9 @@ var _ = documented("cluster.md", "Work on a machine", func(p *page) {
 var _ = documented("cluster.md", "When a machine is lost", func(p *page) {
 	n1 := p.startCluster(3)
 	n1.createOn("n2", createTicker("web")...)
+	n1.createOn("n1", createTicker("db")...)
 	p.Run("settings set")
+	p.Run("--on-lease-end kill")
 	if r := p.Try("node confirm-off"); r.code != failure.ExitConflict {
 		p.Error("a machine that responds was confirmed as off")
 	}

@@ -114,8 +114,8 @@ func TestReusedHostNameKeepsLeases(t *testing.T) {
 	s.Inject(fault.Isolate{Node: world.Number(host.Index), For: time.Hour})
 	s.awaitSuspect(host)
 	s.MustDo(client.RemoveLostNode, host.Name, nil)
-	if n, _ := s.Live(vm); n != 1 || s.View().VM("web").GetPlacement().GetNodeId() != host.ID {
-		t.Fatalf("%d live, placed on %d", n, s.View().VM("web").GetPlacement().GetNodeId())
+	if n := len(s.RunningGuests[vm]); n != 1 || s.View().VM("web").GetPlacement().GetNodeId() != host.ID {
+		t.Fatalf("%d instances run or are suspended, placed on %d", n, s.View().VM("web").GetPlacement().GetNodeId())
 	}
 	s.Machines = append(s.Machines, spare)
 	spare.PowerOn()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -20,8 +21,6 @@ import (
 const silentAfterRenewals = 3
 
 const (
-	// patience is how long the leader waits for a host whose machine is evidently running. It is the window of a lease of 15 s.
-	patience = 23_800 * milli
 	// restartSilence is how long a host that has announced a restart may be silent without becoming suspect.
 	restartSilence = 9 * second
 	// fenceTrialsPerTick limits the work of a tick while many hosts are silent.
@@ -143,7 +142,7 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 
 	// A failover is a power cut, and a daemon that has crashed is usually back soon.
 	isMachineHeard := view.heardAt != 0 && l.now.Boot-view.heardAt < l.maxSilence(view)
-	if isMachineHeard && l.now.Boot-view.grantedAt < patience {
+	if isMachineHeard && l.now.Boot-view.grantedAt < record.Patience {
 		return false
 	}
 	return l.hasWindowPassed(view, node, shortWindow)
@@ -153,7 +152,7 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 // window, so the leader has to withhold them before it can fence this host.
 func (l *leader) isStarved(view *hostView, node *logv1.Node) bool {
 	isSyncing := l.now.Boot-view.ownerSyncAt < l.maxSilence(view)
-	hasLongLapsed := view.lapsedAt != 0 && l.now.Boot-view.lapsedAt >= patience
+	hasLongLapsed := view.lapsedAt != 0 && l.now.Boot-view.lapsedAt >= record.Patience
 	return node.Host.Lapsed && isSyncing && hasLongLapsed
 }
 

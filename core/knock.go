@@ -1,11 +1,14 @@
 package core
 
-import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+import (
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
 
 // The silence of a host doesn't show whether its machine is off, or only its daemon has crashed. The kernel of a
 // running machine accepts or refuses a TCP connection, so the leader asks a few other hosts to knock:
 //
-//	Grant.knock ──► vmm.Knock ──► Observed.Heard ──► Sync.heard ──► the fence waits, at most for patience
+//	Grant.knock ──► vmm.Knock ──► Observed.Heard ──► Sync.heard ──► the fence waits, at most for record.Patience
 //
 // An answer can only postpone a fence, so it needs no proof.
 
@@ -31,7 +34,7 @@ func (l *leader) listenIfSilent(view *hostView, node *logv1.Node) {
 	}
 
 	isSilent := l.now.Boot-view.lastSyncAt >= l.maxSilence(view)
-	hasPatienceLeft := l.now.Boot-view.grantedAt < patience && l.state.LeastWindow(shortWindow) < patience
+	hasPatienceLeft := l.now.Boot-view.grantedAt < record.Patience && l.state.LeastWindow(shortWindow) < record.Patience
 	if isSilent && hasPatienceLeft {
 		l.silentHosts = append(l.silentHosts, node)
 	}

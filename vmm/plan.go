@@ -151,7 +151,8 @@ func (u *Unit) planRunning(now int64, c Context) *Action {
 
 	// A frozen guest answers no order and no probe. The status stays, so that a short suspension changes no route.
 	if u.isSuspended() && !u.bootTimedOut {
-		if isAdopted := u.status.phase == logv1.Phase_PHASE_UNSPECIFIED; isAdopted {
+		isAdopted := u.status.phase == logv1.Phase_PHASE_UNSPECIFIED
+		if isAdopted {
 			u.setRunningStatus(now)
 		}
 		return nil

@@ -295,8 +295,6 @@ func (s *State) explainStay(vm *logv1.VM, node *logv1.Node) string {
 
 // explainFenceDelay returns a clause about what postpones the coming fence of a host beyond its window, or "".
 func (s *State) explainFenceDelay(node *logv1.Node) string {
-	const patience = 23_800 * record.Millisecond // as in package core
-
 	isActive := node.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 	switch {
 	case node.Lost || !isActive:
@@ -305,7 +303,7 @@ func (s *State) explainFenceDelay(node *logv1.Node) string {
 		return "; the leader first waits 24 s for its answers to arrive"
 	case !s.isFenceAwaitedIn(node, 0):
 		return "; the quorum or other hosts have only just returned, so the leader first waits up to 30 s for this host"
-	case s.WindowOf(node, false) < patience:
+	case s.WindowOf(node, false) < record.Patience:
 		return "; while its machine answers other hosts, the leader waits up to 24 s"
 	}
 	return ""

@@ -126,7 +126,7 @@ func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, 
 func (s *State) artifactSources(artifacts []*blixardv1.ImageRef) (list []*logv1.ArtifactSource) {
 	for _, artifact := range artifacts {
 		source := &logv1.ArtifactSource{Artifact: artifact}
-		for _, id := range s.Artifact(artifact.Digest).GetNodes() {
+		for _, id := range s.respondingFirst(s.Artifact(artifact.Digest).GetNodes()) {
 			if node := s.Node(id); node != nil {
 				source.Addresses = append(source.Addresses, node.Address)
 			}
@@ -134,6 +134,20 @@ func (s *State) artifactSources(artifacts []*blixardv1.ImageRef) (list []*logv1.
 		list = append(list, source)
 	}
 	return list
+}
+
+// respondingFirst returns the ids of nodes, with those of unresponsive hosts last. A host tries its sources in
+// turn, and after a failover one of them is usually the lost host.
+func (s *State) respondingFirst(ids []uint64) []uint64 {
+	var responding, silent []uint64
+	for _, id := range ids {
+		if node := s.Node(id); node.GetHost() != nil && isUnresponsive(node) {
+			silent = append(silent, id)
+		} else {
+			responding = append(responding, id)
+		}
+	}
+	return append(responding, silent...)
 }
 
 // migrationOrder returns the order for a host as source or target of the VM's migration.

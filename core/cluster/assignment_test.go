@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"strings"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -79,4 +80,11 @@ func TestFallbackNeedsItsDisks(t *testing.T) {
 	s.observe("web", withoutBuild, fields{"Phase": vmStopped, "SpecGeneration": 1})
 	s.accept(startOp("web"))
 	wantFields(t, s.assigned("ant", "web"), fields{"Fallback": nil})
+}
+
+func TestSilentHostIsTheLastSource(t *testing.T) {
+	s := newScene(t, "ant", "bee", "cat")
+	runner := &logv1.Runner{Nodes: []uint64{s.id("ant"), s.id("bee")}}
+	s.suspect("ant", true)
+	wantEqual(t, strings.Join(s.runnerAddresses(runner, s.id("cat")), " "), "bee:1 ant:1")
 }

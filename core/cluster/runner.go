@@ -189,7 +189,7 @@ func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
 
 // runnerAddresses returns the addresses of the nodes that have a runner, except besides.
 func (s *State) runnerAddresses(runner *logv1.Runner, besides uint64) (list []string) {
-	for _, id := range runner.GetNodes() {
+	for _, id := range s.respondingFirst(runner.GetNodes()) {
 		// Another node may have the address of a lost one by now.
 		node := s.Node(id)
 		hasAddress := node != nil && !node.Lost

@@ -527,6 +527,19 @@ func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
 	wantEqual(t, s.Volume("spare").Status.Message, text.CopiesToDelete.With(mirror.Name))
 }
 
+func TestRemovalOfHostWithRetiringMirrorAdvisesToStartIt(t *testing.T) {
+	s := equippedScene(t)
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.runHosts()
+	mirror := s.nameOf(s.Volume("spare").Copies[0].NodeId)
+	remove := &logv1.RemoveNodeOp{Name: mirror}
+	s.fence(mirror, epochFenced)
+
+	s.accept(&logv1.SetCopiesOp{Name: "spare", Copies: 1})
+
+	s.refuse(remove, codePrecondition, text.NodeHasRetiringCopy, mirror, "spare", "ant")
+}
+
 // Seed 1288343: the space was offered only when the mirror was deleted too.
 func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
 	s := copiesScene(t)

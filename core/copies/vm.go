@@ -486,12 +486,22 @@ func describeShortage(volumes []*logv1.ClusterVolume) string {
 
 // WhyHostStays returns the refusal for the removal of a host that has the writer or a mirror of one of volumes, or nil.
 func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
+	var retiring *logv1.ClusterVolume
 	for _, v := range volumes {
 		hasWriter := v.NodeId == n.Id && Wanted(v) > 1
-		hasMirror := On(v, n.Id).GetMirror() != nil
-		if !v.Deleting && (hasWriter || hasMirror) {
+		mirror := On(v, n.Id).GetMirror()
+		switch {
+		case v.Deleting:
+		case mirror.GetRetiring():
+			retiring = v
+		case hasWriter || mirror != nil:
 			return text.FailedPrecondition("", text.NodeHasReplica, n.Name, v.Name)
 		}
+	}
+
+	// Neither a drain nor a lower number speeds up a retirement, so it has its own advice.
+	if retiring != nil {
+		return text.FailedPrecondition("", text.NodeHasRetiringCopy, n.Name, retiring.Name, retiring.Node)
 	}
 	return nil
 }

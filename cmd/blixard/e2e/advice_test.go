@@ -191,11 +191,12 @@ func TestAdviceEmptiesHostWithData(t *testing.T) {
 	n1.paste("for vm in db old; do blixard vm update $vm --on-host-loss wait; done; blixard node uncordon n1")
 
 	n1.paste("blixard volume update -y twice --copies 1 --no-wait")
-	n1.refused(remove, "its old copies", "start that node")
+	n1.refused(remove, "after a last comparison", "start n2 and n1 if they are off")
 	n2.PowerOn()
 	n1.AwaitReady(2)
 	n1.Eventually(time.Minute, "the copy is deleted", func() error {
-		if r := n1.refused(remove, "n2"); strings.Contains(r.err, "its old copies") {
+		r := n1.refused(remove, "n2")
+		if strings.Contains(r.err, "after a last comparison") || strings.Contains(r.err, "its old copies") {
 			return &failure.Failure{What: r.err}
 		}
 		return nil

@@ -161,6 +161,9 @@ func (p *prediction) leftOnNode(node *logv1.Node) {
 
 	isReplicatedThere := func(volume *logv1.ClusterVolume) bool { return volume.Replication != nil && hasFileOn(volume, node) }
 	p.may(text.NodeHasReplica, p.anyVolume(isReplicatedThere))
+
+	isRetiringThere := func(volume *logv1.ClusterVolume) bool { return copies.On(volume, node.Id).GetMirror().GetRetiring() }
+	p.may(text.NodeHasRetiringCopy, p.anyVolume(isRetiringThere))
 	p.ownDisksOn(node)
 
 	isSnapshotThere := func(s *logv1.VMSnapshot) bool { return s.NodeId == node.Id && s.DiskMib > 0 }

@@ -195,6 +195,7 @@ func TestDiskThatReturnsAfterItWasGivenUpIsOrphaned(t *testing.T) {
 	s.MustDo(client.Restart, "a", nil)
 	s.Until("the disk is missing", time.Minute, func() bool { return len(s.Newest.MissingDisks(s.Newest.VMs["a"])) > 0 })
 	s.MustDo(client.Stop, "a", nil)
+	s.Until("the host has confirmed the stop", time.Minute, func() bool { return s.Newest.VMs["a"].Deallocated })
 
 	s.ArmFailpoint(host, "DiskBack")
 	s.MustDo(client.Start, "a", nil) // gives the disk up

@@ -491,6 +491,9 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	if len(missing) == 0 {
 		return nil
 	}
+	if refusal := tx.checkCannotStartWith(tx.VM(vm.Name), missing); refusal != nil {
+		return refusal
+	}
 	if refusal := tx.checkSpaceForNewDisks(vm, missing); refusal != nil {
 		return refusal
 	}
@@ -524,6 +527,23 @@ func checkNamedDisksAreMissing(vm *logv1.VM, names []string, missing []*logv1.Cl
 		if !slices.Contains(names, volume.Disk) {
 			advice := record.MissingDisksAdvice(vm, missing)
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StartWithoutDisk, vm.Name, volume.Disk, volume.Status.Message, advice)
+		}
+	}
+	return nil
+}
+
+// checkCannotStartWith refuses to give up a plain disk until the host has confirmed the stop of its VM. A host starts the
+// VM as soon as the file is back, and before the state shows that. The guest would then write to an orphaned disk.
+// A replicated volume needs no such rule, because the log opens each of its sessions.
+func (s *State) checkCannotStartWith(vm *logv1.VM, missing []*logv1.ClusterVolume) *logv1.Response {
+	mayRun := vm.Placement != nil && !vm.Deallocated
+	if !mayRun || s.Node(vm.Placement.NodeId).GetLost() {
+		return nil
+	}
+
+	for _, volume := range missing {
+		if isPlainDisk(volume) && volume.NodeId == vm.Placement.NodeId {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.DiskMayReturn, vm.Name, volume.Disk)
 		}
 	}
 	return nil

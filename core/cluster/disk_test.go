@@ -368,13 +368,29 @@ func TestStartNamesExactlyTheMissingDisks(t *testing.T) {
 	s.loseFiles("web", "data", "logs")
 	s.refuseField(start("kept"), codeInvalid, "new_disks", text.DiskNotMissing, "web", "kept")
 	s.refuse(start("data"), codePrecondition, text.StartWithoutDisk, "web", "logs", text.HostLacksIt.With("ant"), text.DiskChoices.With("web", "data,logs"))
-	s.fork().accept(&logv1.PowerOp{Name: "web"})
+	s.stopVM("web")
+	s.loseFiles("web", "data", "logs")
 	s.accept(start("data", "logs"))
 	s.wantEvent("DisksGivenUp", "web", "ant", text.DisksGivenUp.With("data, logs"))
 	s.wantNewDisk("data", "ant")
 	s.wantNewDisk("logs", "ant")
 	s.wantVM("web", fields{"Volumes.2": vm.Volumes[2]})
 	wantEqual(t, s.VolumeByUID(vm.Volumes[0].Uid), nil)
+}
+
+// Seed 46 of the profile suspending: the file returned, and the guest started with it while a request gave it up.
+func TestMissingDiskIsGivenUpOnlyAfterConfirmedStop(t *testing.T) {
+	s := webScene(t, withDisks(open, "data"))
+	giveUp := &logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}
+	s.loseFiles("web", "data")
+	s.refuse(giveUp, codePrecondition, text.DiskMayReturn, "web", "data")
+
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.refuse(giveUp, codePrecondition, text.DiskMayReturn, "web", "data")
+
+	s.observeWithout("web", []string{"data"}, asStopped)
+	s.accept(giveUp)
+	s.wantNewDisk("data", "ant")
 }
 
 func TestReplaceableVMPrefersItsOldDisks(t *testing.T) {

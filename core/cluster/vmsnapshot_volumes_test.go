@@ -61,6 +61,8 @@ func TestRevertReplacesLostDiskAndItsSuccessor(t *testing.T) {
 	s.accept(&logv1.RestoreSnapshotOp{Name: "s"})
 
 	// A failed revert could not be undone for a disk that does not exist yet.
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.observeWithout("web", []string{"data"}, asStopped)
 	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true, NewDisks: []string{"data"}})
 	s.refuseWith(&logv1.RestoreSnapshotOp{Name: "s"}, "the disk data of the VM web is no longer the one")
 

@@ -34,6 +34,9 @@ var (
 	DiskNotMissing = define("DiskNotMissing",
 		"the VM %[1]s has no missing disk named %[2]q",
 		"name only disks that 'blixard vm get %[1]s' shows as missing")
+	DiskMayReturn = define("DiskMayReturn",
+		"the VM %[1]s is not stopped, so its host could still start it with the disk %[2]s if that returns",
+		"run 'blixard vm stop %[1]s', and repeat the request")
 	DiskShrinks = define("DiskShrinks",
 		"the disk %[1]q has %[2]s MiB, and can't be reduced to %[3]s",
 		"create another VM with a smaller disk, and copy the data")

@@ -263,7 +263,9 @@ func (s modelVM) mayBeInvalid(op *client.Operation) bool {
 }
 
 // startRefusals are the reasons why the servers may not admit a start. The checker effects tests that they are true.
-var startRefusals = []string{text.StartWithoutDisk.Name, text.StartDoesNotFit.Name, text.VolumeWritten.Name, text.PortIsPublished.Name}
+var startRefusals = []string{
+	text.StartWithoutDisk.Name, text.DiskMayReturn.Name, text.StartDoesNotFit.Name, text.VolumeWritten.Name, text.PortIsPublished.Name,
+}
 
 // mayFailPrecondition reports whether the state of the VM may be the cause of an operation's error.
 func (s modelVM) mayFailPrecondition(op *client.Operation) bool {

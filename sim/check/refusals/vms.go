@@ -222,6 +222,11 @@ func (p *prediction) newDisks(vm *logv1.VM, names []string) {
 			missing = append(missing, volume.Disk)
 			p.must(text.StartWithoutDisk, !slices.Contains(names, volume.Disk))
 			p.may(text.NotEnoughDisk, volume.Replication != nil)
+
+			// The host may have the file again, and start the VM with it.
+			isAssignedThere := vm.Placement != nil && !vm.Deallocated && vm.Placement.NodeId == volume.NodeId
+			mayOpen := isAssignedThere && volume.Replication == nil && !p.Node(volume.NodeId).GetLost()
+			p.must(text.DiskMayReturn, mayOpen && slices.Contains(names, volume.Disk))
 		}
 	}
 

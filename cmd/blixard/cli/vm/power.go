@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -60,12 +61,11 @@ func (c *StartCmd) Run(s *session.Session) error {
 
 // start requests the start of a VM. A VM of 'blixard create' stays stopped if no host can run it.
 func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM, awaitClient bool) (*blixardv1.VM, error) {
-	vm, err := s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{
-		RequestId:   requestID,
-		Name:        old.Name,
-		NewDisks:    c.NewDisks,
-		AwaitClient: awaitClient,
-	})
+	request := &blixardv1.StartVMRequest{RequestId: requestID, Name: old.Name, NewDisks: c.NewDisks, AwaitClient: awaitClient}
+	vm, err := s.API.VM.StartVM(s.Context(), request)
+	if client.ErrorDetail(err).GetReason() == text.DiskMayReturn.Name {
+		vm, err = startAfterStop(s, old, request)
+	}
 	if err != nil {
 		return nil, explainRefusedStart("start", old.Name, err)
 	}
@@ -76,6 +76,25 @@ func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM
 		}
 	}
 	return vm, nil
+}
+
+// startAfterStop stops a VM whose host still tries to start it, and then repeats the request for new disks.
+func startAfterStop(s *session.Session, old *blixardv1.VM, request *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
+	vm, err := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: old.Name, Uid: old.Uid})
+	if err != nil {
+		return nil, err
+	}
+	if _, err := s.AwaitVM("stop", vm, session.VMStopped); err != nil {
+		return nil, err
+	}
+
+	// The cluster remembers the refusal under the id of the first request.
+	err = s.Change(s.Context(), func(id string) (err error) {
+		request.RequestId = id
+		vm, err = s.API.VM.StartVM(s.Context(), request)
+		return err
+	})
+	return vm, err
 }
 
 // explainRefusedStart adds the name of the VM to a refusal, and removes the field of its spec, which the command line lacks.

@@ -206,9 +206,14 @@ func TestRestoredVMGetsItsCopies(t *testing.T) {
 		return len(v.GetCopyNodes()) == 2 && v.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	})
 
-	c.Must("--timeout", "120s", "vm", "update", "again", "--copies", "2", "--disk", "name=late,size=8", "--now")
-	c.Await("again", 120*time.Second, "has copies of the added disk", func(v *logv1.VM, _ string) bool {
-		return len(v.GetVolumes()) == 2 && len(v.CopyNodes) == 1 && v.Status.Attempt == 1
+	// The spec has named no number so far. So the volume keeps its three copies, and the added disk gets as many.
+	c.Must("--timeout", "120s", "vm", "update", "again", "--copies", "2", "--disk", "name=late,size=8")
+	c.Eventually(120*time.Second, "copies of the added disk without a restart", func() error {
+		v, _ := c.VM("again")
+		if len(v.GetVolumes()) != 2 || len(v.CopyNodes) != 2 || v.Status.Attempt != 1 {
+			return fmt.Errorf("it has the volumes %v, copies on %v, and attempt %d", v.GetVolumes(), v.GetCopyNodes(), v.GetStatus().GetAttempt())
+		}
+		return nil
 	})
 
 	if r := startCluster(t, 1).Run("--timeout", "120s", "vm", "restore", file); r.code != 0 || !strings.Contains(r.err, "asks for 3 copies") {

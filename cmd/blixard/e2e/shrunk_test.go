@@ -113,3 +113,22 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	c.expectOutput(`db +writable-layer`, "disk", "list", "--orphaned")
 	wantShortFile(t, layer)
 }
+
+func TestNewDisksStopsVMThatStillTriesToStart(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.Must("vm", "create", "web", "--memory", "64", "--process", "--", "/bin/sleep", "1000")
+	vm, _ := c.VM("web")
+	old := vm.Volumes[0]
+
+	if err := os.RemoveAll(filepath.Join(c.Node(1).DataDir, "host", "volumes", old.Uid)); err != nil {
+		t.Fatal(err)
+	}
+	c.Run("vm", "restart", "web", "--no-wait") // is refused if the host has reported the loss already
+	c.AwaitOutput("DiskMissing", "events")
+
+	c.Must("--yes", "vm", "start", "web", "--new-disks", old.OwnDisk)
+	if vm, _ = c.VM("web"); vm.Volumes[0].Uid == old.Uid {
+		t.Errorf("the VM still has %v", old)
+	}
+}

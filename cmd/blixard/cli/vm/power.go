@@ -63,7 +63,7 @@ func (c *StartCmd) Run(s *session.Session) error {
 func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM, awaitClient bool) (*blixardv1.VM, error) {
 	request := &blixardv1.StartVMRequest{RequestId: requestID, Name: old.Name, NewDisks: c.NewDisks, AwaitClient: awaitClient}
 	vm, err := s.API.VM.StartVM(s.Context(), request)
-	if client.ErrorDetail(err).GetReason() == text.DiskMayReturn.Name {
+	if client.ErrorDetail(err).GetMessageKey() == text.DiskMayReturn.Name {
 		vm, err = startAfterStop(s, old, request)
 	}
 	if err != nil {

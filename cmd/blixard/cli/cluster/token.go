@@ -158,7 +158,7 @@ func extractToken(line string) string {
 
 // AdviseInvitation names the command that replaces an invitation which a cluster has rejected.
 func AdviseInvitation(err error, invite string) error {
-	awaitsReview := client.ErrorDetail(err).GetReason() == text.AccessUnreviewed.Name
+	awaitsReview := client.ErrorDetail(err).GetMessageKey() == text.AccessUnreviewed.Name
 	if connect.CodeOf(err) != connect.CodeUnauthenticated || awaitsReview {
 		return err
 	}

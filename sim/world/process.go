@@ -329,6 +329,11 @@ func (s *Shim) reportStart(err string) {
 
 func (s *Shim) readPage(path string) shim.Input {
 	in := shim.Input{Kind: shim.Paged, Path: path}
+	if s.Logic.Phase == shim.Suspended {
+		dir, _ := s.Machine.Dirs.Get(s.Dir.UID)
+		in.DirGone = dir != s.Dir
+	}
+
 	if p := s.Machine.Pages[path]; p != nil {
 		in.Page = *p
 		if s.Logic.Phase == shim.Running && s.Logic.Change == nil && path == s.Logic.Path && p.Host == s.Logic.Host && p.Deadline > s.Timer {

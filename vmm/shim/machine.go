@@ -47,6 +47,7 @@ type Input struct {
 	Boot     string    `json:"boot,omitempty"` // the running kernel's boot id
 	Path     string    `json:"path,omitempty"`
 	Page     Page      `json:"page,omitzero"`
+	DirGone  bool      `json:"dirGone,omitempty"` // with Paged, while suspended: the VM's directory was deleted
 	Deadline uint64    `json:"deadlineNs,omitempty"`
 	PID      int       `json:"pid,omitempty"`
 	Status   Status    `json:"status,omitzero"`

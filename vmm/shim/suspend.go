@@ -69,6 +69,12 @@ func (m *Machine) handleSuspendedPage(now uint64, in Input) []Output {
 		return nil
 	}
 
+	// After the host's data were deleted, no daemon can find the VM. It would keep its memory until the next reboot.
+	if in.DirGone {
+		m.Phase = Over
+		return []Output{{Kind: Die}}
+	}
+
 	// A lease of a later epoch follows a fence, and the VM may have run elsewhere since.
 	isOfOwnEpoch := in.Err == "" && in.Page.Host == m.Host
 

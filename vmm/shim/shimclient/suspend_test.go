@@ -190,11 +190,12 @@ func TestSuspendedVMEndsWithoutExecuting(t *testing.T) {
 		end    func(*busyVM) error
 		reason shim.Reason // "": the shim records no exit
 	}{
-		"kill":            {func(v *busyVM) error { return v.Kill(v.ctx(), unix.SIGKILL) }, shim.ReasonSuspended},
-		"SIGTERM to shim": {func(v *busyVM) error { return unix.Kill(v.Hello().Shim.PID, unix.SIGTERM) }, shim.ReasonSuspended},
-		"SIGKILL to shim": {func(v *busyVM) error { return unix.Kill(v.Hello().Shim.PID, unix.SIGKILL) }, ""},
-		"sweep":           {func(v *busyVM) error { return Sweep(v.Dir()) }, ""},
-		"halt":            {func(v *busyVM) error { return Halt(v.Dir()) }, ""},
+		"kill":                      {func(v *busyVM) error { return v.Kill(v.ctx(), unix.SIGKILL) }, shim.ReasonSuspended},
+		"SIGTERM to shim":           {func(v *busyVM) error { return unix.Kill(v.Hello().Shim.PID, unix.SIGTERM) }, shim.ReasonSuspended},
+		"SIGKILL to shim":           {func(v *busyVM) error { return unix.Kill(v.Hello().Shim.PID, unix.SIGKILL) }, ""},
+		"deletion of its directory": {func(v *busyVM) error { return os.RemoveAll(v.Dir()) }, ""},
+		"sweep":                     {func(v *busyVM) error { return Sweep(v.Dir()) }, ""},
+		"halt":                      {func(v *busyVM) error { return Halt(v.Dir()) }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := startBusyVM(t)

@@ -210,6 +210,10 @@ func (p *process) loadStart() shim.Input {
 
 func (p *process) readPage(path string) shim.Input {
 	in := shim.Input{Kind: shim.Paged, Path: path}
+	if p.m.Phase == shim.Suspended { // a disk may delay the answer, so a running VM can't wait for it
+		in.DirGone = vmdir.IsLockDeleted(p.lockFD)
+	}
+
 	var err error
 	page := p.pages[path]
 	if page == nil {

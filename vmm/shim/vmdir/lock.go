@@ -47,6 +47,12 @@ func Unlock(fd int) {
 	_ = unix.Close(fd)
 }
 
+// IsLockDeleted reports whether the file of a lock has been deleted, as it is with its directory.
+func IsLockDeleted(fd int) bool {
+	var st unix.Stat_t
+	return unix.Fstat(fd, &st) == nil && st.Nlink == 0
+}
+
 // Held reports whether a process holds the lock, without taking it.
 func Held(dir string) (bool, error) {
 	fd, err := openLock(dir, 0)

@@ -189,7 +189,10 @@ func (ck *migrationsChecker) onGuestStart(w *env, guest *world.Guest) {
 	if !isHandedOver || migration.Other == nil || vm.Placement == nil {
 		return
 	}
-	if guest.Instance.Index == migration.Other.Incarnation.GetIndex() {
+
+	// A stopped VM without a host gets both ends of its move in one entry, so the index alone doesn't tell them apart.
+	isOfOtherEnd := guest.Instance.Index == migration.Other.Incarnation.GetIndex() && guest.Machine.ID == migration.Other.NodeId
+	if isOfOtherEnd {
 		w.FailRun("who has no right to run does not", "%s: %s runs, and the right to run is %s's",
 			guest.Machine.Name, guest.Instance, vm.Placement.Node)
 	}

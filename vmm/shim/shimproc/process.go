@@ -161,6 +161,9 @@ func (p *process) fork(state shim.State) shim.Input {
 	if state.Deadline != 0 {
 		restore := shieldLoopFromFork()
 		defer restore()
+
+		// A thread that was being created while the others were raised has inherited the old priority.
+		defer raisePriority()
 	}
 
 	err := p.startVM(state)

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -16,14 +17,7 @@ func newLeader(t *testing.T) *core.Node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var image core.Image
-	for _, op := range b.Ops {
-		if op.Range { // a range deletion has no effect on an empty disk
-			continue
-		}
-		image[op.Table] = append(image[op.Table], core.KV{Key: op.Key, Value: op.Value})
-	}
-	n, err := core.Open(core.Config{Seed: 1, BootID: "b"}, image, at)
+	n, err := core.Open(core.Config{Seed: 1, BootID: "b"}, imageOf(b), at)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,6 +29,41 @@ func newLeader(t *testing.T) *core.Node {
 		t.Fatalf("not ready: %+v", st)
 	}
 	return n
+}
+
+// newHost returns the host 2, which has had a lease from the server 1, and waits for no Grant.
+func newHost(t *testing.T) *core.Node {
+	at := core.Time{Boot: 1e12}
+	identity := core.Identity{ClusterID: "c", Generation: 1, ID: 2, Name: "n2", Address: "b", Host: true}
+	batch, err := core.Join(identity, []*logv1.Node{{Id: 1, Address: "a", Server: logv1.ServerState_SERVER_STATE_VOTER}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, err := core.Open(core.Config{Seed: 1, BootID: "b"}, imageOf(batch), at)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	stepNode(t, n, &at, core.Observed{Inventory: true})
+	grant := &logv1.Grant{NodeId: 2, BootId: "b", Epoch: 1, Nonce: 2, Granted: true, Settings: record.DefaultSettings()}
+	envelope := &logv1.Envelope{ClusterId: "c", Generation: 1, From: 1, To: 2, Body: &logv1.Envelope_Grant{Grant: grant}}
+	stepNode(t, n, &at, core.Receive{Envelope: envelope})
+	if status := n.Status(); !status.Granted {
+		t.Fatalf("not ready: %+v", status)
+	}
+	return n
+}
+
+// imageOf returns an empty disk after one batch.
+func imageOf(batch core.Batch) core.Image {
+	var image core.Image
+	for _, op := range batch.Ops {
+		if op.Range { // a range deletion has no effect on an empty disk
+			continue
+		}
+		image[op.Table] = append(image[op.Table], core.KV{Key: op.Key, Value: op.Value})
+	}
+	return image
 }
 
 // stepNode passes an input to a node, and acknowledges its writes at once.
@@ -57,8 +86,8 @@ func stepNode(t *testing.T, n *core.Node, at *core.Time, in core.Input) {
 func FuzzReceive(f *testing.F) {
 	for _, e := range []*logv1.Envelope{
 		{Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{NodeId: 1, BootId: "b", Epoch: 1, Nonce: 7}}},
-		{Body: &logv1.Envelope_Grant{Grant: &logv1.Grant{NodeId: 1, BootId: "b", Epoch: 1, Granted: true, Nonce: 7, To: 9, Assignments: []*logv1.Assignment{{Uid: "x"}}}}},
-		{Body: &logv1.Envelope_Grant{Grant: &logv1.Grant{NodeId: 1, BootId: "b", Epoch: 1, From: 3, To: 9}}},
+		{Body: &logv1.Envelope_Grant{Grant: &logv1.Grant{NodeId: 2, BootId: "b", Epoch: 1, Granted: true, Nonce: 2, Settings: record.DefaultSettings(), To: 9, Assignments: []*logv1.Assignment{{Uid: "x"}}}}},
+		{Body: &logv1.Envelope_Grant{Grant: &logv1.Grant{NodeId: 2, BootId: "b", Epoch: 1, From: 3, To: 9}}},
 		{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{{RequestId: "0-00000000000000000000000000000001", Op: &logv1.Command_Cordon{}}}}}},
 	} {
 		b, err := proto.Marshal(e)
@@ -75,11 +104,16 @@ func FuzzReceive(f *testing.F) {
 		e.ClusterId = "c"
 		e.Generation = 1
 		e.From = 1
-		e.To = 1
-		n := newLeader(t)
 		at := core.Time{Boot: 2e12} // all leases have expired
-		stepNode(t, n, &at, core.Receive{Envelope: e})
-		if n.Status().Granted {
+
+		// The leader renews its own lease in any step, so only the host shows what the message does to a lease.
+		e.To = 1
+		stepNode(t, newLeader(t), &at, core.Receive{Envelope: logv1.Clone(e)})
+
+		e.To = 2
+		host := newHost(t)
+		stepNode(t, host, &at, core.Receive{Envelope: e})
+		if host.Status().Granted {
 			t.Fatalf("extended by %v", e)
 		}
 	})

@@ -244,8 +244,8 @@ func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
 		return u.planSend(now, c), true
 	}
 
-	// The number of connections means nothing while other hosts may add to it.
-	if r.confirmedAt == 0 {
+	// The number of connections means nothing while other hosts may add to it, and a frozen guest can't tell it.
+	if r.confirmedAt == 0 || u.isSuspended() {
 		return nil, true
 	}
 	return u.planInspect(now, c), true

@@ -34,6 +34,10 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 
 	// The answer to a pending probe may have waited for the frozen guest.
 	u.health.probeID = 0
+	if u.replica.inspectID != 0 {
+		u.replica.inspectID = 0
+		u.replica.nextInspectAt = now
+	}
 
 	if next.Total <= previous.Total {
 		return

@@ -28,6 +28,25 @@ func TestSuspendedGuestIsNotProbedAndItsLastProbeIsIgnored(t *testing.T) {
 	wantEqual(t, r.Observation().Suspensions.LastMs, 3*probeLost/milli)
 }
 
+// Seed 1710043: the silence of the frozen guest counted as the end of its connections.
+func TestSuspendedReplicaIsNotInspectedAndItsLastInspectionIsIgnored(t *testing.T) {
+	r := replicaRig(t)
+	r.reportSockets(0, 80)
+	r.stopVM()
+	r.wantOrders()
+	r.ConfirmWithdrawal(r.now, r.now)
+	r.wantOrdersAfter(inspectInterval, Probe)
+
+	r.suspendGuest()
+	r.wantOrders()
+	r.reportSockets(0)
+	r.wantNoOrdersFor(second)
+
+	r.continueGuest()
+	r.wantOrders(Probe)
+	r.reportSockets(0, 80)
+	r.wantOrders(Stop)
+}
 func TestSuspensionDoesNotCountAsTimeToBoot(t *testing.T) {
 	r := adoptedRig(t)
 	r.report.Ready = false

@@ -26,7 +26,7 @@ type quietChecker struct {
 const (
 	// quietLimit is how long a converged cluster may stay busy.
 	quietLimit = 3 * time.Minute
-	// minRenewal is less than the shortest interval between renewals that the simulator sets.
+	// minRenewal is the least time between two Syncs of a quiet host, unless the settings ask for more frequent renewals.
 	minRenewal = 500 * time.Millisecond
 )
 
@@ -86,11 +86,17 @@ func (ck *quietChecker) describeWork(w *env, machine *world.Machine, out *core.O
 		}
 		previous := ck.syncedAt[machine]
 		ck.syncedAt[machine] = w.Now
-		if len(sync.Observations) > 0 || w.Now-previous < int64(minRenewal) {
+		if len(sync.Observations) > 0 || w.Now-previous < shortestRenewal(w) {
 			return "sends more than renewals: " + sync.String()
 		}
 	}
 	return ""
+}
+
+// shortestRenewal returns the least real time between two renewals, in nanoseconds. A host's clock may be a fifth too fast.
+func shortestRenewal(w *env) int64 {
+	interval := int64(w.Newest.Meta.GetSettings().GetRenewMs()) * nanosPerMs
+	return min(int64(minRenewal), interval*4/5)
 }
 
 // hasLists reports whether a Grant, which may be nil, has more than leases.

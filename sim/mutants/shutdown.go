@@ -32,7 +32,7 @@ var shutdownBugs = []Mutant{
 	{Name: "DataEvacuated", What: "a shutdown moves a VM away from its disks", Caught: []string{movesWhatItMay}, Story: rebootLeader},
 	{
 		Name: "RebootWaitsForFence", What: "a single machine waits for leases that no VM has",
-		Caught: []string{startsSoon}, Story: cutSingleMachine, Config: sim.Config{Servers: 1},
+		Caught: []string{startsSoon}, Story: cutSingleMachine, Config: cautious(sim.Config{Servers: 1}),
 	},
 }
 

@@ -25,16 +25,17 @@ type env struct {
 	// patience, if set, replaces convergenceLimit.
 	patience time.Duration
 
-	access    accessChecker
-	requests  requestsChecker
-	scrubs    scrubsChecker
-	volumes   volumesChecker
-	replicas  replicasChecker
-	damage    damageChecker
-	snapshots snapshotsChecker
-	images    imagesChecker
-	specs     specsChecker
-	quiet     quietChecker
+	access      accessChecker
+	requests    requestsChecker
+	scrubs      scrubsChecker
+	volumes     volumesChecker
+	replicas    replicasChecker
+	damage      damageChecker
+	snapshots   snapshotsChecker
+	images      imagesChecker
+	specs       specsChecker
+	quiet       quietChecker
+	suspensions suspensionsChecker
 }
 
 // A checker subscribes to the events that it needs.
@@ -82,7 +83,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 // writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
 func (w *env) checkersInOrder() []checker {
 	return []checker{
-		&suspensionsChecker{}, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
+		&w.suspensions, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&w.requests, &hostKeysChecker{}, &w.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},

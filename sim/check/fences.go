@@ -2,10 +2,12 @@ package check
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -18,8 +20,8 @@ const FencedForReason = "a fence has a reason"
 const ReturnGrace = 30 * time.Second
 
 // fencesChecker checks that the leader ends an epoch only if something may wait for that: a new boot, the removal of the
-// host, an order for one of its VMs, or another host that could take a VM or a copy. The convergence checks that
-// whatever waits gets its fence.
+// host, an order for one of its VMs, or another host that has the data and the free resources for a VM, or the space for a
+// copy that is overdue. The convergence checks that whatever waits gets its fence.
 //
 // The leader decides some time before its entry is applied, so any reason since the last Grant counts.
 type fencesChecker struct {
@@ -27,6 +29,8 @@ type fencesChecker struct {
 	returns map[uint64]hostReturn  // by node id: the last one
 	// hasOtherBoot has the epochs during which a server has got a Sync of another boot.
 	hasOtherBoot map[hostEpoch]bool
+	// renewedAt has the real time at which each host has sent its last Sync that was granted, by node id.
+	renewedAt map[uint64]int64
 }
 
 type hostEpoch struct{ node, epoch uint64 }
@@ -34,6 +38,7 @@ type hostEpoch struct{ node, epoch uint64 }
 // silentHost has the logged times from which a fence has a reason, or never.
 type silentHost struct {
 	suspectAt uint64 // the index of the entry
+	since     uint64 // no later than the host's last Sync
 	current   uint64 // in the newest state
 	earliest  uint64 // in any state since the last Grant
 }
@@ -45,9 +50,17 @@ type hostReturn struct{ index, loggedTime uint64 }
 
 func (ck *fencesChecker) subscribe(w *env) {
 	w.eachGeneration(func() {
-		*ck = fencesChecker{silent: map[uint64]*silentHost{}, returns: map[uint64]hostReturn{}, hasOtherBoot: map[hostEpoch]bool{}}
+		*ck = fencesChecker{
+			silent:       map[uint64]*silentHost{},
+			returns:      map[uint64]hostReturn{},
+			hasOtherBoot: map[hostEpoch]bool{},
+			renewedAt:    map[uint64]int64{},
+		}
 	})
 	on(w, func(e world.NodeStepped) { ck.onStep(w, &e) })
+	on(w, func(e world.PageWritten) {
+		ck.renewedAt[e.Machine.ID] = e.Machine.Clock.RealTimeOf(int64(e.Page.Deadline - e.Page.Lease))
+	})
 	w.onEntry(ck.onEntry)
 }
 
@@ -79,7 +92,7 @@ func (ck *fencesChecker) onEntry(w *env, latest *newest.State) {
 		node := latest.Nodes[id]
 		silent.current = never
 		if node.GetHost().GetSuspect() {
-			silent.current = ck.awaitedFrom(latest, node, silent.suspectAt)
+			silent.current = ck.awaitedFrom(latest, node, silent)
 		}
 		silent.earliest = min(silent.earliest, silent.current)
 
@@ -111,7 +124,16 @@ func (ck *fencesChecker) followHost(w *env, old, node *logv1.Node) {
 			ck.silent[node.Id] = &silentHost{earliest: never}
 		}
 		ck.silent[node.Id].suspectAt = latest.Index
+		ck.silent[node.Id].since = ck.silentSince(w, node)
 	}
+}
+
+// silentSince returns a logged time that is no later than the last Sync of a host.
+func (ck *fencesChecker) silentSince(w *env, node *logv1.Node) uint64 {
+	silence := w.Now - ck.renewedAt[node.Id]
+	onFastestClock := uint64(silence + silence/1e6*int64(w.Settings.DriftPpm))
+	now := w.Newest.Meta.LoggedTime
+	return now - min(now, onFastestClock)
 }
 
 // checkFence checks the fence in the newest entry. node is the record before it.
@@ -136,7 +158,7 @@ func (ck *fencesChecker) checkFence(w *env, node *logv1.Node) {
 }
 
 // awaitedFrom returns the logged time from which something may wait for the fence of a suspect host, or never.
-func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, suspectAt uint64) uint64 {
+func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, silent *silentHost) uint64 {
 	var movable []*logv1.VM
 	for _, vm := range latest.VMs { // any order: only whether one matches counts
 		isHere := vm.Placement.GetNodeId() == node.Id || vm.Migration.GetOther().GetNodeId() == node.Id
@@ -147,7 +169,8 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sus
 			return node.Host.SparedUntil
 		}
 
-		if vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT && vm.Run {
+		shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
+		if vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT && shouldRun {
 			movable = append(movable, vm)
 		}
 		movable = append(movable, waitingForVolumesOf(latest, vm)...)
@@ -158,13 +181,13 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sus
 		if !fit.Responds(other) || other.Cordoned {
 			continue
 		}
-		if !couldTakeVM(other, movable) && !couldTakeCopy(latest, node, other) {
-			continue
-		}
 
 		usableAt := uint64(0)
-		if back := ck.returns[id]; back.index > suspectAt {
-			usableAt = back.loggedTime + uint64(ReturnGrace)
+		if !slices.ContainsFunc(movable, func(vm *logv1.VM) bool { return couldTakeVM(latest, other, vm) }) {
+			usableAt = takesCopyFrom(latest, node, other, silent.since)
+		}
+		if back := ck.returns[id]; back.index > silent.suspectAt {
+			usableAt = max(usableAt, back.loggedTime+uint64(ReturnGrace))
 		}
 		earliest = min(earliest, usableAt)
 	}
@@ -201,23 +224,79 @@ func waitingForVolumesOf(latest *newest.State, placed *logv1.VM) (waiting []*log
 	return waiting
 }
 
-func couldTakeVM(host *logv1.Node, vms []*logv1.VM) bool {
-	for _, vm := range vms {
-		if fit.HasLabels(host, vm) && fit.HasFeatures(host, vm) {
-			return true
+// couldTakeVM reports whether a host has what a VM needs at least: its labels, features, shares and data, and free resources.
+func couldTakeVM(latest *newest.State, host *logv1.Node, vm *logv1.VM) bool {
+	takesVMs := host.Host.Shutdown == nil && !host.Host.Facts.GetDiskHangs()
+	isEquipped := fit.HasLabels(host, vm) && fit.HasFeatures(host, vm) && hasSharesOn(host, vm)
+	if !takesVMs || !isEquipped {
+		return false
+	}
+	if !fit.HasFree(host, latest.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) {
+		return false
+	}
+
+	diskMiB := readOnlyMiB(vm.Spec)
+	for _, volume := range latest.VolumesOf(vm) {
+		mayBeReplaced := volume.Owner != "" && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+		switch {
+		case hasDataOn(volume, host.Id):
+		case volume.NodeId != 0 && !mayBeReplaced:
+			return false
+		case !hasFileOn(volume, host.Id):
+			diskMiB += fit.ReservedMiB(volume, volume.Spec.SizeMib)
 		}
 	}
-	return false
+	return diskMiB == 0 || hasFreeDisk(host, diskMiB)
 }
 
-// couldTakeCopy reports whether a host lacks a file of a replicated volume that has one on a silent host.
-func couldTakeCopy(latest *newest.State, silent, host *logv1.Node) bool {
-	for _, volume := range latest.Volumes { // any order: one is enough
-		if volume.Replication != nil && hasFileOn(volume, silent.Id) && !hasFileOn(volume, host.Id) {
-			return true
+// takesCopyFrom returns the logged time from which a host could get a copy of a volume that has a file on a silent host, or never.
+func takesCopyFrom(latest *newest.State, silent, host *logv1.Node, silentSince uint64) uint64 {
+	earliest := uint64(never)
+	for _, volume := range latest.Volumes { // any order: computes a minimum
+		isMissing := volume.Replication != nil && hasFileOn(volume, silent.Id) && !hasFileOn(volume, host.Id)
+		if isMissing && hasFreeDisk(host, fit.ReservedMiB(volume, volume.Spec.SizeMib)) {
+			earliest = min(earliest, needsCopyFrom(latest, volume, silentSince))
 		}
 	}
-	return false
+	return earliest
+}
+
+// needsCopyFrom returns the logged time from which a volume with a file on a silent host needs a further copy.
+func needsCopyFrom(latest *newest.State, volume *logv1.ClusterVolume, silentSince uint64) uint64 {
+	isStaying := func(id uint64) bool {
+		node := latest.Nodes[id]
+		return node.GetHost() != nil && !node.Lost && node.Drain == nil
+	}
+
+	staying := uint32(0)
+	if isStaying(volume.NodeId) && !isLostVolume(volume) {
+		staying++
+	}
+	absentSince := silentSince
+	for _, c := range volume.Copies {
+		if c.Mirror == nil || c.Mirror.Retiring || !isStaying(c.NodeId) {
+			continue
+		}
+		staying++
+		if c.Mirror.AbsentSince != 0 {
+			absentSince = min(absentSince, c.Mirror.AbsentSince)
+		}
+	}
+
+	if staying < volume.Spec.Copies {
+		return 0
+	}
+	return absentSince + uint64(latest.Meta.Settings.CopyAbsenceMs)*nanosPerMs
+}
+
+func hasFreeDisk(host *logv1.Node, mib uint64) bool {
+	return host.Host.Allocated.GetDiskMib()+mib <= host.Host.Facts.GetCapacity().GetDiskMib()
+}
+
+// hasDataOn reports whether a host has the writer of a volume, or a copy that is in sync.
+func hasDataOn(volume *logv1.ClusterVolume, node uint64) bool {
+	isThere := func(id *logv1.CopyID) bool { return id.NodeId == node }
+	return volume.NodeId == node || slices.ContainsFunc(inSyncCopies(volume), isThere)
 }
 
 func hasFileOn(volume *logv1.ClusterVolume, node uint64) bool {

@@ -77,7 +77,7 @@ func gracePeriod(stop vmm.Action, dir *world.Dir) int64 {
 // mayKillAtOnce reports whether the target of a Kill has no claim to a grace period.
 func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Action) bool {
 	guest := dir.Guest
-	if guest == nil || guest.Instance != kill.Instance || guest.Dying || w.mayNotContinue(dir, kill.Host) {
+	if guest == nil || guest.Instance != kill.Instance || guest.Dying || w.mayNotContinue(dir, kill) {
 		return true
 	}
 

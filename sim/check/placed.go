@@ -172,7 +172,7 @@ func (ck *placedChecker) checkGuest(w *env, guest *world.Guest, what string) {
 //   - Its machine has not rejoined the restored cluster, or that has applied nothing yet.
 //   - The guest has survived its shim.
 //   - The guest has no lease, and an operator has wrongly confirmed that its machine is off.
-//   - The guest is suspended, and its epoch has ended.
+//   - The guest is suspended, and has had the fence for its lease.
 func (w *env) isOutsideCluster(g *world.Guest) bool {
 	if w.Newest.VMs == nil || g.Machine.IsOnInOldCluster() || g.Orphan || w.isSuspendedForGood(g) {
 		return true

@@ -41,13 +41,18 @@ func (w *env) brokenHostMismatch(state *cluster.State, vm *logv1.VM, machine *wo
 	}
 
 	// Without a reason, the leader leaves a suspended VM where it is.
-	isFenced := !hasActiveEpoch(state.Node(machine.ID))
+	node := state.Node(machine.ID)
 	shouldRun := vm.Run && !record.HasFinished(vm)
+	isToLeave := vm.Placement.Leaving || node.Drain != nil
 	switch {
-	case isFenced:
+	case !hasActiveEpoch(node):
 		return fmt.Sprintf("is kept on %s, which is broken, though its lease has ended", machine.Name)
+	case node.Lost:
+		return fmt.Sprintf("waits for the fence of %s, which was removed as lost", machine.Name)
 	case vm.Deleting, !shouldRun && !vm.Deallocated:
 		return fmt.Sprintf("is to end, and waits for the fence of %s", machine.Name)
+	case !shouldRun && isToLeave:
+		return fmt.Sprintf("has ended, is to leave, and waits for the fence of %s", machine.Name)
 	case shouldRun && !w.fitsNowhere(state, vm, rightNow):
 		return fmt.Sprintf("could start elsewhere, and waits for the fence of %s", machine.Name)
 	}

@@ -1,8 +1,11 @@
 package check
 
 import (
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -18,16 +21,20 @@ const (
 //   - A suspended guest never continues after its fence, or after another instance of its VM has executed.
 type suspensionsChecker struct {
 	suspended map[*world.Guest]*suspension
+	// longFenced has the last epoch of each host that had a fence for long leases, or a confirmation that it was off, by node id.
+	longFenced map[uint64]uint64
 }
 
 // suspension describes a guest that is suspended.
 type suspension struct {
-	host      shim.Host
 	successor string // the instance that has executed since, or ""
 }
 
 func (ck *suspensionsChecker) subscribe(w *env) {
 	ck.suspended = map[*world.Guest]*suspension{}
+	w.eachGeneration(func() { ck.longFenced = map[uint64]uint64{} })
+	w.onEntry(ck.onEntry)
+	w.onGap(ck.onGap)
 	on(w, func(e world.TimerSet) { ck.checkTimer(w, e.Shim) })
 	on(w, func(e world.GuestSuspended) { ck.onSuspension(e.Guest) })
 	on(w, func(e world.GuestStarted) { ck.noteExecution(w, e.Guest) })
@@ -36,6 +43,30 @@ func (ck *suspensionsChecker) subscribe(w *env) {
 		ck.checkContinuation(w, e.Guest)
 		ck.noteExecution(w, e.Guest)
 	})
+}
+
+func (ck *suspensionsChecker) onEntry(_ *env, latest *newest.State) {
+	for _, id := range latest.ChangedNodes {
+		if host := latest.Nodes[id].GetHost(); hasLongFence(host) {
+			ck.longFenced[id] = host.Epoch
+		}
+	}
+}
+
+// onGap assumes that the missed entries had a long fence for each epoch that is over.
+func (ck *suspensionsChecker) onGap(state *cluster.State) {
+	for node := range state.Nodes {
+		switch host := node.Host; {
+		case hasLongFence(host):
+			ck.longFenced[node.Id] = host.Epoch
+		case host.GetEpoch() > 0:
+			ck.longFenced[node.Id] = host.Epoch - 1
+		}
+	}
+}
+
+func hasLongFence(host *logv1.HostState) bool {
+	return isOneOf(host.GetEpochState(), logv1.EpochState_EPOCH_STATE_FENCED_LONG, logv1.EpochState_EPOCH_STATE_OFF)
 }
 
 // checkTimer checks a timer that a shim has just set or turned off.
@@ -60,11 +91,7 @@ func (ck *suspensionsChecker) checkTimer(w *env, s *world.Shim) {
 	}
 }
 
-func (ck *suspensionsChecker) onSuspension(guest *world.Guest) {
-	if s := guest.Dir.Shim; s != nil { // otherwise the guest is being killed
-		ck.suspended[guest] = &suspension{host: s.Logic.Host}
-	}
-}
+func (ck *suspensionsChecker) onSuspension(guest *world.Guest) { ck.suspended[guest] = &suspension{} }
 
 // noteExecution marks the suspended instances of a VM whose guest begins to execute. The two ends of a live move are one instance.
 func (ck *suspensionsChecker) noteExecution(w *env, guest *world.Guest) {
@@ -92,10 +119,10 @@ func (ck *suspensionsChecker) checkContinuation(w *env, guest *world.Guest) {
 		w.FailRun(UnderTimer, "%s: %s continues, and its timer is off", m.Name, guest.Instance)
 	case page == nil || page.Deadline <= now:
 		w.FailRun(ContinuesInTime, "%s: %s continues at %d, and its lease has ended: %+v", m.Name, guest.Instance, now, page)
-	case page.Host != earlier.host:
-		w.FailRun(ContinuesInTime, "%s: %s was suspended in %+v, and continues in %+v", m.Name, guest.Instance, earlier.host, page.Host)
-	case w.isFencedWithLease(guest, earlier.host):
-		w.FailRun(ContinuesInTime, "%s: %s continues after the fence of epoch %d", m.Name, guest.Instance, earlier.host.Epoch)
+	case page.Host != guest.FrozenIn:
+		w.FailRun(ContinuesInTime, "%s: %s was suspended in %+v, and continues in %+v", m.Name, guest.Instance, guest.FrozenIn, page.Host)
+	case w.isFencedWithLease(guest, guest.FrozenIn):
+		w.FailRun(ContinuesInTime, "%s: %s continues after the fence of epoch %d", m.Name, guest.Instance, guest.FrozenIn.Epoch)
 	case earlier.successor != "":
 		w.FailRun("never two instances", "%s: %s continues after %s has executed", m.Name, guest.Instance, earlier.successor)
 	}
@@ -120,31 +147,43 @@ func hasEpochEnded(host *logv1.HostState, epoch uint64) bool {
 	return host.GetEpoch() != epoch || host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
-// isSuspendedForGood reports whether a guest is suspended in an epoch that the newest state has ended. The cluster may have
-// released everything of such a guest, because it never executes again.
+// isSuspendedForGood reports whether a guest is suspended, and the fence that waits for its lease has been applied. The cluster may
+// have released everything of such a guest, because it never executes again.
 func (w *env) isSuspendedForGood(guest *world.Guest) bool {
 	if !guest.Suspended {
 		return false
 	}
-	s := guest.Dir.Shim
-	if s == nil || guest.Dying {
+
+	of := guest.FrozenIn
+	host := w.Newest.Nodes[guest.Machine.ID].GetHost()
+	if host == nil || of.Generation != w.Generation {
 		return true
 	}
-
-	of := s.Logic.Host
-	return of.Generation != w.Generation || hasEpochEnded(w.Newest.Nodes[guest.Machine.ID].GetHost(), of.Epoch)
+	if guest.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		return hasEpochEnded(host, of.Epoch)
+	}
+	return w.suspensions.longFenced[guest.Machine.ID] >= of.Epoch
 }
 
-// mayNotContinue reports whether a host is right to kill the guest of a directory, because the host has begun a later epoch
+// mayNotContinue reports whether an action rightly kills the guest of a directory, because the host has begun a later epoch
 // than the one in which that guest is suspended.
-func (w *env) mayNotContinue(dir *world.Dir, host shim.Host) bool {
-	s := dir.Shim
-	if s == nil || host.Epoch == 0 || s.Logic.Host == host {
+func (w *env) mayNotContinue(dir *world.Dir, action vmm.Action) bool {
+	guest := dir.Guest
+	of := guest.FrozenIn
+	isOfOtherEpoch := action.Host.Epoch != 0 && action.Host != of
+	if action.Verb != vmm.Kill || !isOfOtherEpoch {
+		return false
+	}
+
+	// The state must confirm the daemon's view.
+	host := w.Newest.Nodes[guest.Machine.ID].GetHost()
+	if of.Generation == w.Generation && !hasEpochEnded(host, of.Epoch) {
 		return false
 	}
 
 	// The daemon may not have seen yet that a guest with a long lease has continued.
-	return dir.Guest.IsFreezeOrdered || dir.Guest.WasSuspendedSince(w.Now-observationDelay)
+	hasLongLease := dir.LooserLease().Class != logv1.LeaseClass_LEASE_CLASS_SHORT
+	return guest.IsFreezeOrdered || (hasLongLease && guest.WasSuspendedSince(w.Now-observationDelay))
 }
 
 // observationDelay is the time in which a daemon learns of a change of a shim, in nanoseconds.

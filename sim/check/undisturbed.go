@@ -28,7 +28,7 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 	guest := dir.Guest
 	endsGuest := isOneOf(action.Verb, vmm.Stop, vmm.Kill) && guest.Instance == action.Instance
 	isUp := guest.Ready && !guest.Dying && dir.HandedOver == 0
-	if !endsGuest || !isUp || w.mayNotContinue(dir, action.Host) {
+	if !endsGuest || !isUp || w.mayNotContinue(dir, action) {
 		return
 	}
 	if machine.ShutdownSince(guest.ForkedAt) || w.damage.hasDamagedDisk(guest) || !w.shouldKeepRunning(machine, dir) {

@@ -192,12 +192,17 @@ func (ck *volumesChecker) countMount(w *env, guest *world.Guest, file *world.Vol
 }
 
 // checkOpenOnce checks that only readers share a volume. Both hosts of a live migration have it open. A suspended guest
-// keeps its files from other uses, also after its fence, but not the copies on other hosts.
+// keeps its files from other uses, also after its fence, but not the copies of a replicated volume on other hosts.
 func checkOpenOnce(w *env, guest *world.Guest, mount *logv1.VolumeConfig) {
 	w.EachGuest(func(other *world.Guest) {
 		isHaltedForMove := other.Incoming != 0 || other.Dir.HandedOver != 0
-		isReplaced := other.Machine != guest.Machine && w.isSuspendedForGood(other)
-		if other == guest || isHaltedForMove || isReplaced {
+		if other == guest || isHaltedForMove {
+			return
+		}
+
+		file := other.Machine.Volumes[mount.Volume.Uid]
+		hasOtherCopy := other.Machine != guest.Machine && (file == nil || file.Blocks != nil)
+		if hasOtherCopy && w.isSuspendedForGood(other) {
 			return
 		}
 

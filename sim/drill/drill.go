@@ -22,6 +22,7 @@ import (
 var drills = map[string]func(*env, *rand.Rand){
 	"crash":    drillCrash,
 	"drain":    drillDrain,
+	"election": drillElection,
 	"failover": drillFailover,
 	"health":   drillHealth,
 	"moves":    drillMigrations,
@@ -29,6 +30,7 @@ var drills = map[string]func(*env, *rand.Rand){
 	"outage":   drillOutage,
 	"restart":  drillRestart,
 	"settings": drillSettings,
+	"planned":  drillPlanned,
 	"teardown": drillTeardown,
 
 	BadBlock: drillBadBlock,
@@ -94,7 +96,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 	w.CountEvent("Drill" + strings.ToUpper(name[:1]) + name[1:])
 	w.TraceText(nil, "drill: "+name)
 
-	disturbsMachine := slices.Contains([]string{"failover", "restart", "outage", Laggard}, name)
+	disturbsMachine := slices.Contains([]string{"election", "failover", "planned", "restart", "outage", Laggard}, name)
 	if !disturbsMachine {
 		w.expectNoBlame()
 	}

@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -33,7 +34,8 @@ func drillFailover(w *env, r *rand.Rand) {
 	forecast := w.forecastLoss(lost)
 
 	// The host may have been the leader, so the time counts from the election.
-	lost.PowerOff()
+	watch := w.watchLeases(lost)
+	watch.cutPower(w)
 	survivors := slices.DeleteFunc(w.steadyGuests(), func(g *world.Guest) bool { return !g.Dir.Suspends() })
 	others := w.awaitLeader(w.steadyGuests())
 	end := w.Now + int64(limit)
@@ -43,15 +45,25 @@ func drillFailover(w *env, r *rand.Rand) {
 		return w.Newest.Nodes[lost.ID].Host.Suspect
 	})
 	forecast.compare(w, end)
+	w.expect(failsOver, roundTrips, lost.Name+" is off, and still has a VM that could start elsewhere", func() bool {
+		return !slices.ContainsFunc(w.Newest.VMsOn(lost.ID), w.couldFailOver)
+	})
 
 	for _, vm := range copied {
 		w.expectRunOnCopy(vm, w.until(end)+restartLimit)
 	}
 	w.expectNoKill(slices.Concat(others, survivors), 0, "the loss of "+lost.Name)
-	w.expectNoSuspension(others, "the loss of "+lost.Name)
+	watch.expectNoSuspension(w, "the loss of "+lost.Name)
 
 	w.StillBroken = []*world.Machine{lost}
 	w.checkers.AwaitConvergence(failsOver, "the loss of "+lost.Name)
+}
+
+// couldFailOver reports whether a placed VM with a short lease should run, and fits on another host.
+func (w *env) couldFailOver(name string) bool {
+	vm := w.Newest.VMs[name]
+	shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
+	return shouldRun && w.hasShortLease(name) && !w.checkers.FitsNowhere(name)
 }
 
 // chooseHostToLose returns a host without which a quorum remains, or nil. It prefers a host whose VMs have copies.
@@ -217,7 +229,8 @@ func (w *env) leaseLeft(m *world.Machine) time.Duration {
 	epoch := w.Newest.Nodes[m.ID].GetHost().GetEpoch()
 	for _, page := range m.Pages { // any order: computes a minimum
 		end := m.Clock.RealTimeOf(int64(page.Deadline - shim.FreezeMargin(page.Lease)))
-		if page.Host.Epoch == epoch && end > w.begun {
+		isCurrent := page.Host.ID == strconv.FormatUint(m.ID, 10) && page.Host.Generation == w.Generation && page.Host.Epoch == epoch
+		if isCurrent && end > w.begun {
 			left = min(left, w.until(end))
 		}
 	}
@@ -225,7 +238,7 @@ func (w *env) leaseLeft(m *world.Machine) time.Duration {
 }
 
 // awaitLeader waits for an election, and returns the guests whose hosts still have the time to find
-// the leader and renew their leases.
+// the leader and renew their leases. Whether the others were rightly suspended is left to a leaseWatch.
 func (w *env) awaitLeader(guests []*world.Guest) []*world.Guest {
 	w.expect("a quorum is enough", electionLimit, "the cluster has no leader", func() bool { return w.Leader() != nil })
 	return slices.DeleteFunc(guests, func(g *world.Guest) bool { return w.leaseLeft(g.Machine) < renewalTime || g.WasSuspendedSince(w.begun) })

@@ -4,14 +4,19 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 )
 
-const survivesOutage = "an outage restarts no VM"
+const (
+	survivesOutage  = "an outage restarts no VM"
+	suspendsNothing = "an election or a planned restart suspends nothing"
+)
 
 // suspensionBugs are the bugs of suspended VMs, and of the reasons for a fence.
 var suspensionBugs = []Mutant{
@@ -50,6 +55,14 @@ var suspensionBugs = []Mutant{
 		Caught: []string{check.FencedForReason}, Story: nowhereToGo, Config: oneMoreHost,
 	},
 	{
+		Name: "FenceWithoutRoom", What: "a host is fenced for a VM that no other host has the free memory for",
+		Caught: []string{check.FencedForReason}, Story: othersAreFull, Config: oneServer,
+	},
+	{
+		Name: "FenceForCopyAtOnce", What: "a host is fenced for the replacement of a copy that is not overdue",
+		Caught: []string{check.FencedForReason}, Story: mirrorReturnsSoon, Config: oneMoreHost,
+	},
+	{
 		Name: "NoGraceAfterReturn", What: "the first host that returns takes the VMs of the others",
 		Caught: []string{check.FencedForReason}, Story: hostsReturnInTurn, Config: oneServer,
 	},
@@ -64,6 +77,15 @@ var suspensionBugs = []Mutant{
 	{
 		Name: "RestartLeaseUnrecorded", What: "a host extends its leases for a planned restart, before the log has the longer one",
 		Caught: []string{"a lease begins with its Sync", tooLong}, Story: plannedRestart, Config: oneMoreHost,
+	},
+	// Elections and shutdowns.
+	{
+		Name: "SlowElection", What: "the election timeout is 2.5 s to 5 s, which the default lease does not outlast",
+		Caught: []string{suspendsNothing}, Story: leadersAreLost, Config: oneMoreHost,
+	},
+	{
+		Name: "ShutdownEndsRenewals", What: "a host renews no leases while its guests shut down",
+		Caught: []string{suspendsNothing}, Story: deafGuestsShutDown, Config: oneMoreHost,
 	},
 }
 
@@ -136,6 +158,29 @@ func nowhereToGo(s *sim.Story) {
 	requireContinuation(s, guest)
 }
 
+// A host is cut off, and its VM needs more memory than the other hosts have free.
+func othersAreFull(s *sim.Story) {
+	var guest *world.Guest
+	for _, host := range s.Machines {
+		capacityMiB := s.View().Node(host.ID).Host.Facts.Capacity.MemoryMib
+		spec := sim.ReplaceVM()
+		spec.MemoryBytes = (capacityMiB * 3 / 4) * blixardv1.MiB
+		guest = runOnHost(s, host, "on-"+host.Name, spec)
+	}
+
+	s.Inject(fault.Isolate{Node: guest.Machine.Number(), For: time.Minute})
+	s.Wait(70 * time.Second)
+	requireContinuation(s, guest)
+}
+
+// The host of a mirror is cut off for a minute, and another host has space for a copy.
+func mirrorReturnsSoon(s *sim.Story) {
+	c := startCopiedVM(s)
+	s.Wait(10 * time.Second)
+	s.Inject(fault.Isolate{Node: c.mirror.Number(), For: time.Minute})
+	s.Wait(70 * time.Second)
+}
+
 // Two hosts are cut off from a server that takes no VMs. The one without a VM returns 20 s earlier.
 func hostsReturnInTurn(s *sim.Story) {
 	guest := runOnHost(s, s.Machines[1], "a", sim.ReplaceVM())
@@ -177,4 +222,26 @@ func plannedRestart(s *sim.Story) {
 	if guest.Suspensions > 0 || guest.Dying || !hasUsualLease {
 		s.Fail(storyContinues, "%s has had %d suspensions, and has the placement %v", guest.Instance, guest.Suspensions, placement)
 	}
+}
+
+// One leader after the other is lost, while a host that is not a server runs a VM.
+func leadersAreLost(s *sim.Story) {
+	runOnHost(s, s.Machines[3], "a", sim.ReplaceVM())
+	runDrill(s, "election")
+}
+
+// A machine shuts down, and its guest ignores the power button for longer than a lease.
+func deafGuestsShutDown(s *sim.Story) {
+	for _, host := range s.Machines {
+		spec := sim.ReplaceVM()
+		spec.StopGrace = blixardv1.Milliseconds(10_000)
+		s.ArmFailpoint(host, "Deaf")
+		runOnHost(s, host, "on-"+host.Name, spec)
+	}
+	runDrill(s, "planned")
+}
+
+func runDrill(s *sim.Story, name string) {
+	s.Heal()
+	drill.Run(name, s.World, s.Clients, s.Faults, s.Checkers)
 }

@@ -22,7 +22,8 @@ func (d *Daemon) startProbe(a vmm.Action) {
 	m := d.Machine
 	w := d.Machine.w
 	if a.Inspect {
-		d.RunLater(chance.Uniform(m.Rand, 0, 100*time.Millisecond), func() { d.inspectGuest(a) })
+		deadline := w.Now + inspectTimeout
+		d.RunLater(chance.Uniform(m.Rand, 0, 100*time.Millisecond), func() { d.inspectGuest(a, deadline) })
 		return
 	}
 	timeout := time.Duration(float64(a.Health.TimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
@@ -40,9 +41,25 @@ func (g *Guest) Listens() bool {
 	return g.Ready && (g.MigratedIn || g.Machine.BootTime()-g.ReadyAt >= g.ForkedAt%4*int64(time.Second))
 }
 
-func (d *Daemon) inspectGuest(a vmm.Action) {
+// inspectTimeout is how long the adapter waits for the agent of a guest.
+const inspectTimeout = int64(5 * time.Second)
+
+// inspectGuest reports the sockets of a guest. A suspended guest answers only if it continues before the deadline.
+func (d *Daemon) inspectGuest(a vmm.Action, deadline int64) {
 	done := vmm.Done{Action: a.ID, UID: a.Instance.UID}
-	if dir, ok := d.Machine.Dirs.Get(done.UID); ok && dir.Guest != nil && dir.Guest.Listens() && !dir.Guest.Suspended {
+	var guest *Guest
+	if dir, ok := d.Machine.Dirs.Get(done.UID); ok {
+		guest = dir.Guest
+	}
+
+	isFrozen := guest != nil && guest.Suspended
+	switch {
+	case isFrozen && d.Machine.w.Now < deadline:
+		d.RunLater(frozenPoll, func() { d.inspectGuest(a, deadline) })
+		return
+	case isFrozen:
+		done.Err = "no answer in time"
+	case guest != nil && guest.Listens():
 		done.Sockets = vmm.Sockets{Listening: []uint16{80}, Connections: d.Machine.Rand.IntN(3)}
 	}
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})

@@ -20,12 +20,13 @@ import (
 
 // guestFreezer is the freezer of a guest's cgroup.
 type guestFreezer struct {
-	IsFreezeOrdered       bool     // from the write that freezes the guest until the write that thaws it
-	Suspended             bool     // the freeze has taken effect
-	Suspensions           int      // how often that has happened
-	SuspendedAt, ThawedAt int64    // the latest such times, in real time
-	freezes               uint64   // counts the writes, so that a thaw cancels a slow freeze
-	held                  []queued // the guest's events that were due during the suspension
+	IsFreezeOrdered       bool      // from the write that freezes the guest until the write that thaws it
+	FrozenIn              shim.Host // the epoch of the shim's lease at the last write that froze the guest
+	Suspended             bool      // the freeze has taken effect
+	Suspensions           int       // how often that has happened
+	SuspendedAt, ThawedAt int64     // the latest such times, in real time
+	freezes               uint64    // counts the writes, so that a thaw cancels a slow freeze
+	held                  []queued  // the guest's events that were due during the suspension
 }
 
 // Executes reports whether a guest may run code now.
@@ -93,6 +94,7 @@ func (s *Shim) freezeGuest() {
 		return
 	}
 	g.IsFreezeOrdered = true
+	g.FrozenIn = s.Logic.Host
 	g.freezes++
 
 	delay, isSlow := w.DrawFailpoint("SlowFreeze", m.Place(), w.Rates.SlowKill, 0, w.SlowestKill)

@@ -158,8 +158,14 @@ func (v *vm) grantFileAccess(action vmm.Action, command driver.Command) error {
 		}
 	}
 	const root = 0
+	share := func(file string) error { return v.h.grantFile(file, root, user.GID, 0o440) }
 	for _, file := range shared {
-		if err := v.h.grantFile(file, root, user.GID, 0o440); err != nil {
+		if err := share(file); err != nil {
+			return err
+		}
+	}
+	for _, digest := range sharedArtifacts(action.Assignment) {
+		if err := v.h.cfg.Store.ChangeAccess(v.h.ctx, digest, share); err != nil {
 			return err
 		}
 	}
@@ -212,27 +218,26 @@ func (v *vm) listPrivateFiles(command driver.Command) ([]string, error) {
 	return files, nil
 }
 
-// listSharedFiles returns the read-only files of a start, which other VMs may also use.
+// sharedArtifacts returns the digests of the artifacts that a hypervisor opens in the store.
+func sharedArtifacts(assignment *logv1.Assignment) (digests []string) {
+	image := assignment.GetSpec().GetBoot()
+	artifacts := bootspec.KernelFiles(bootspec.KernelOf(image))
+	artifacts = append(artifacts, bootspec.RootOf(image).GetSource())
+	for _, artifact := range artifacts {
+		if artifact != nil {
+			digests = append(digests, artifact.Digest)
+		}
+	}
+	return digests
+}
+
+// listSharedFiles returns the read-only files of a start that other VMs may also use, except for the artifacts.
 func (v *vm) listSharedFiles(action vmm.Action) ([]string, error) {
 	var files []string
 	for _, open := range v.rec.Volumes {
 		if !open.Writes && open.Server == "" {
 			files = append(files, v.h.volumes.DiskPath(open.Volume))
 		}
-	}
-
-	image := action.Assignment.GetSpec().GetBoot()
-	artifacts := bootspec.KernelFiles(bootspec.KernelOf(image))
-	artifacts = append(artifacts, bootspec.RootOf(image).GetSource())
-	for _, artifact := range artifacts {
-		if artifact == nil {
-			continue
-		}
-		file, err := v.h.cfg.Store.Path(v.h.ctx, artifact.Digest)
-		if err != nil {
-			return nil, err
-		}
-		files = append(files, file)
 	}
 
 	if action.Restore.GetMemory() {

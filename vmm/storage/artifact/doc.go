@@ -14,4 +14,6 @@
 // and whenever its size, inode or change time differs. This detects changes by other programs, and
 // damage while the machine was off. Silent damage while the process runs is left to the checksums
 // of the file system. A damaged artifact is removed, and the caller gets ErrCorrupt.
+//
+// Hashing a large image takes seconds, so the daemon changes owners and modes only through ChangeAccess.
 package artifact

@@ -270,11 +270,7 @@ func (s *Store) verifyFile(ctx context.Context, file *os.File, path, digest stri
 	if err != nil {
 		return err
 	}
-
-	s.mu.Lock()
-	isVerified := s.verified[digest] == present
-	s.mu.Unlock()
-	if isVerified {
+	if s.isVerified(digest, present) {
 		return nil
 	}
 
@@ -292,6 +288,43 @@ func (s *Store) verifyFile(ctx context.Context, file *os.File, path, digest stri
 	}
 	s.markVerified(digest, present)
 	return nil
+}
+
+// ChangeAccess verifies an artifact, and calls change with its file. change may set the owner and the mode. That gives
+// the file a new change time, for which its next use would otherwise hash it again.
+func (s *Store) ChangeAccess(ctx context.Context, digest string, change func(path string) error) error {
+	path, err := s.Path(ctx, digest)
+	if err != nil {
+		return err
+	}
+	unlock := s.lockDigest(digest)
+	defer unlock()
+
+	before, err := readFingerprint(path)
+	if err != nil {
+		return err
+	}
+	if err := change(path); err != nil {
+		return err
+	}
+	after, err := readFingerprint(path)
+	if err != nil {
+		return err
+	}
+
+	// Only the change time may differ. A write also sets the time of modification.
+	expected := before
+	expected.ctime = after.ctime
+	if s.isVerified(digest, before) && after == expected {
+		s.markVerified(digest, after)
+	}
+	return nil
+}
+
+func (s *Store) isVerified(digest string, p fingerprint) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.verified[digest] == p
 }
 
 func (s *Store) markVerified(digest string, p fingerprint) {

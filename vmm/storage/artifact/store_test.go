@@ -301,3 +301,37 @@ func TestOverlappingPutKeepsTheFirstFile(t *testing.T) {
 		t.Errorf("the slow Put has replaced the file: %v, %v", info.Mode(), err)
 	}
 }
+
+// changeAccess calls ChangeAccess so late that the file gets other times.
+func changeAccess(t *testing.T, s *Store, digest string, change func(path string) error) {
+	t.Helper()
+	time.Sleep(20 * time.Millisecond)
+	if err := s.ChangeAccess(ctx, digest, change); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestChangeOfAccessCausesNoNewHash(t *testing.T) {
+	s := open(t, t.TempDir())
+	digest := put(t, s, []byte("precious"))
+	changeAccess(t, s, digest, func(path string) error { return os.Chmod(path, 0o440) })
+
+	// Only the hashing looks at the context.
+	canceled, cancel := context.WithCancel(ctx)
+	cancel()
+	if _, err := s.Path(canceled, digest); err != nil {
+		t.Fatalf("the store has hashed the file again: %v", err)
+	}
+}
+
+func TestWriteDuringChangeOfAccessIsNoticed(t *testing.T) {
+	s := open(t, t.TempDir())
+	digest := put(t, s, []byte("precious"))
+	changeAccess(t, s, digest, func(path string) error {
+		return errors.Join(os.Chmod(path, 0o600), os.WriteFile(path, []byte("previous"), 0o600))
+	})
+
+	if _, err := s.Path(ctx, digest); !errors.Is(err, ErrCorrupt) {
+		t.Fatalf("got %v, want ErrCorrupt", err)
+	}
+}

@@ -41,8 +41,8 @@ const (
 
 	// Timeout is how long a flush, or any message, waits for a counted mirror before the writer proposes its Drop.
 	//
-	// A VM with the default lease is suspended at most 3.5 s after its host has lost the network. Timeout is longer,
-	// because a Drop can't be taken back: the host would report it as soon as the network returns.
+	// Timeout exceeds longestUnsuspendedOutage, because a Drop can't be taken back: the host would report it as soon
+	// as the network returns.
 	Timeout = 4 * second
 	// reconcileTimeout is how long a start after a crash waits for a mirror that keeps answering.
 	reconcileTimeout = 10 * second

@@ -64,6 +64,38 @@ func TestStreamThatStaysSilentAfterAPauseIsReplaced(t *testing.T) {
 	p.wantContent("naaabbbbcccc", "naaabbbbcccc")
 }
 
+// TCP repeats a lost message after about 3 s, and then only after 6 s.
+func TestOutageOfAboutOneLeaseDropsNoMirror(t *testing.T) {
+	for name, suspension := range map[string]int64{
+		"the lease is renewed just in time":      0,
+		"the suspension is too short to be seen": 2 * tick,
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := startPair(t)
+			p.loseNetwork()
+			p.queue = nil
+
+			p.pause(suspension)
+			p.isCut = false
+			p.awaitFirstFlush()
+
+			p.wantChanges("OPEN")
+			p.wantContent("naaabbbbcccc", "naaabbbbcccc")
+		})
+	}
+}
+
+func TestMirrorThatIsSilentOnItsNewStreamIsDroppedInTime(t *testing.T) {
+	p := startPair(t)
+	p.messageTime = 3600 * second
+	p.write(0, "n")
+
+	if waited := p.flush(); waited > Timeout+2*tick {
+		t.Errorf("the flush has waited %d ms", waited/1e6)
+	}
+	p.wantChanges("OPEN", "DROP")
+}
+
 // Only the daemon of the mirror's host could pass a new stream on, and it may not have returned yet.
 func TestStreamThatAnswersAfterAPauseIsKept(t *testing.T) {
 	p := startPair(t)

@@ -72,14 +72,17 @@ func (tx *tx) tryFence(node *logv1.Node, isLong bool) {
 
 // hideHostsReturnedAfter makes the hosts suspect again that have returned lately, and after a host has become suspect.
 func (tx *tx) hideHostsReturnedAfter(silent *logv1.Node) {
+	graceStart := tx.meta.LoggedTime - min(tx.meta.LoggedTime, ReturnGrace)
+
+	// The hosts are listed first, because a changed record changes the index.
 	var returned []*logv1.Node
-	for node := range tx.Nodes {
-		returnedAt := node.Host.GetReturnedAt()
-		isRecent := returnedAt != 0 && tx.meta.LoggedTime < returnedAt+ReturnGrace
-		if isRecent && node.Host.HeardRevision > silent.Host.HeardRevision {
+	tx.idx.ReturnedHosts.Ascend(sortKey(graceStart+1), func(_ string, id uint64) bool {
+		node := tx.Node(id)
+		if node.Host.HeardRevision > silent.Host.HeardRevision {
 			returned = append(returned, node)
 		}
-	}
+		return true
+	})
 
 	for _, node := range returned {
 		node = copyNode(node)

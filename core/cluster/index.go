@@ -297,9 +297,26 @@ func (s *State) reindexNode(old, now *logv1.Node) {
 		s.idx.DrainedNodes.Set(now.Id, struct{}{})
 	}
 
+	s.reindexReturn(old, now)
 	s.reindexServers(old, now)
 	s.recountHosts(old, now)
 	s.hosts.Update(old, now, s.vcpuOvercommit())
+}
+
+// reindexReturn updates idx.ReturnedHosts.
+func (s *State) reindexReturn(old, now *logv1.Node) {
+	from := old.GetHost().GetReturnedAt()
+	to := now.GetHost().GetReturnedAt()
+	if from == to {
+		return
+	}
+
+	if from != 0 {
+		s.idx.ReturnedHosts.Delete(sortKey(from) + sortKey(old.Id))
+	}
+	if to != 0 {
+		s.idx.ReturnedHosts.Set(sortKey(to)+sortKey(now.Id), now.Id)
+	}
 }
 
 // reindexServers updates idx.Servers, and advances serversVersion if the list of servers changes.

@@ -70,6 +70,7 @@ func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
 	versions := []*logv1.Node{
 		{Host: host}, {Host: host, Address: "b", Cordoned: true, Drain: &logv1.Drain{}, Key: "k1"},
 		{Server: learner}, {Server: voter}, {Server: voter, Key: "k2"}, {Server: voter, Name: "bee"}, {Server: voter, Address: "b"},
+		{Host: edited(logv1.Clone(host), fields{"ReturnedAt": 7})}, {Host: edited(logv1.Clone(host), fields{"ReturnedAt": 8})},
 	}
 	for _, n := range versions {
 		n.Id = 4
@@ -86,6 +87,7 @@ func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
 		wantEqual(t, describeServers(s) != "", IsServer(n))
 		wantEqual(t, s.ServersVersion() != before.ServersVersion(), describeServers(s) != describeServers(before))
 		wantEqual(t, s.idx.DrainedNodes.Len() == 1, n.GetDrain() != nil)
+		wantEqual(t, s.idx.ReturnedHosts.Len() == 1, n.GetHost().GetReturnedAt() != 0)
 		wantEqual(t, len(slices.Collect(s.emptiestFirst(schedule.Need{}))) == 1, n.GetHost() != nil && !n.Cordoned)
 		wantEqual(t, s.hostCount == 1, n.GetHost() != nil)
 	}, append(versions, nil)...)

@@ -25,6 +25,7 @@ type indexes struct {
 	OwnerByPublicKey sortedIndex[string, string]      // public key -> record key of its node or user
 	Servers          sortedIndex[uint64, struct{}]    // node
 	DrainedNodes     sortedIndex[uint64, struct{}]    // node for which mayNeedDrainStep is true
+	ReturnedHosts    sortedIndex[string, uint64]      // HostState.returned_at, node -> node
 
 	TokenByHash sortedIndex[string, *logv1.Token] // the records again, because each request looks up its token
 

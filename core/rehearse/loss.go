@@ -3,6 +3,7 @@ package rehearse
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -73,8 +74,10 @@ type Loss struct {
 	// NonFreezing has the names of the hosts that can't freeze, and on which a VM of the forecast therefore has a longer lease or ends.
 	NonFreezing []string
 
-	before, after *cluster.State
-	isLost        map[uint64]bool
+	// after has the entries that the leader would propose. released also has the fences that the leader omits,
+	// because only the placement of a released VM shows why it finds no host.
+	before, after, released *cluster.State
+	isLost                  map[uint64]bool
 }
 
 // LosesAddress reports whether no host would answer at one of the floating addresses.
@@ -105,7 +108,7 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 		if slices.Contains(except, n) {
 			continue
 		}
-		if n.Host.GetSuspect() && r.isFenceComing(n) {
+		if n.Host.GetSuspect() {
 			suspects = append(suspects, n)
 		}
 		if !record.Responds(n) {
@@ -113,21 +116,21 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 		}
 	}
 
-	r.fence(suspects, shortLeases, map[uint64]int64{})
+	const silence = 0 // the replacement of a copy comes much later, and places no VM
+	r.fenceAwaited(suspects, silence, map[uint64]int64{})
 	b.state = r.state.Freeze()
 	return b
 }
 
-// isFenceComing reports whether the leader fences a suspect host that stays away. Otherwise the host keeps its VMs.
-func (r *Rehearsal) isFenceComing(node *logv1.Node) bool {
-	const silence = 0 // the replacement of a copy comes much later, and places no VM
+// isFenceComing reports whether the leader fences a suspect host within a silence, in nanoseconds. Otherwise the host keeps its VMs.
+func (r *Rehearsal) isFenceComing(node *logv1.Node, silence int64) bool {
 	return node.Lost || node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE ||
 		r.state.IsFenceAwaited(node, r.state.Meta().LoggedTime+cluster.ReturnGrace, silence)
 }
 
 // Lose returns the forecast for the loss of nodes, by applying the entries that the leader would propose.
 func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
-	l := &Loss{Nodes: nodes, before: b.state, after: b.state, isLost: map[uint64]bool{}}
+	l := &Loss{Nodes: nodes, before: b.state, after: b.state, released: b.state, isLost: map[uint64]bool{}}
 	for _, n := range nodes {
 		l.isLost[n.Id] = true
 	}
@@ -137,8 +140,11 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 	l.countVotes()
 	if l.Quorum {
 		r := New(b.state)
-		r.lose(nodes, delays)
-		l.after = r.state
+		unfenced := r.lose(nodes, delays)
+		l.after = r.state.Freeze()
+		r.fence(unfenced, shortLeases, map[uint64]int64{})
+		r.fence(unfenced, longLeases, map[uint64]int64{})
+		l.released = r.state
 	}
 
 	for _, n := range nodes {
@@ -160,11 +166,8 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 	return l
 }
 
-// lose marks hosts as suspect, and lets all their leases expire.
-//
-// The leader omits a fence after which no VM would get a host. This applies it anyway, because the same VMs
-// run afterwards, and the placement of the others shows why they find no host.
-func (r *Rehearsal) lose(nodes []*logv1.Node, delays map[uint64]int64) {
+// lose marks hosts as suspect, and lets all their leases expire. The result has the hosts that the leader never fences.
+func (r *Rehearsal) lose(nodes []*logv1.Node, delays map[uint64]int64) (unfenced []*logv1.Node) {
 	for _, n := range nodes {
 		if n.Host.GetEpoch() == 0 {
 			continue
@@ -173,8 +176,42 @@ func (r *Rehearsal) lose(nodes []*logv1.Node, delays map[uint64]int64) {
 		r.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 	}
 
-	r.fence(nodes, shortLeases, delays)
-	r.fence(nodes, longLeases, delays)
+	const silence = math.MaxInt64
+	unfenced = r.fenceAwaited(nodes, silence, delays)
+	r.fence(nodes, longLeases, delays) // Apply ignores a long fence without the short one
+	return unfenced
+}
+
+// fenceAwaited is fence for the short leases of those suspect hosts that the leader fences within a silence. It returns the others.
+func (r *Rehearsal) fenceAwaited(nodes []*logv1.Node, silence int64, delays map[uint64]int64) (unfenced []*logv1.Node) {
+	ops := r.fenceOps(nodes, shortLeases)
+
+	// A fence can use up the room for the VMs of the next host, or release something that an earlier host's VMs need.
+	// So each host is examined at its turn, and again after the fences of others.
+	for {
+		var omitted []*logv1.FenceOp
+		r.applyFences(nodes, ops, delays, func(op *logv1.FenceOp) bool {
+			isComing := r.isFenceComing(r.state.Node(op.NodeId), silence)
+			if !isComing {
+				omitted = append(omitted, op)
+			}
+			return isComing
+		})
+		if len(omitted) == len(ops) {
+			break
+		}
+
+		lastWindow := ops[len(ops)-1].WaitedNs
+		for _, op := range omitted {
+			op.WaitedNs = lastWindow
+		}
+		ops = omitted
+	}
+
+	for _, op := range ops {
+		unfenced = append(unfenced, r.state.Node(op.NodeId))
+	}
+	return unfenced
 }
 
 // leaseKind selects the leases that a fence ends.
@@ -188,10 +225,15 @@ const (
 // placeInterval is the time between the leader's entries that continue a placement, in nanoseconds.
 const placeInterval = record.Second
 
-// fence fences hosts in the order in which their windows end, and places the released VMs. delays gets the
-// time of each entry by its index.
+// fence fences hosts in the order in which their windows end, whether or not something waits for that.
 func (r *Rehearsal) fence(nodes []*logv1.Node, leases leaseKind, delays map[uint64]int64) {
-	ops := r.fenceOps(nodes, leases)
+	always := func(*logv1.FenceOp) bool { return true }
+	r.applyFences(nodes, r.fenceOps(nodes, leases), delays, always)
+}
+
+// applyFences applies those fences of nodes that isProposed accepts at their turn, and places the released VMs.
+// delays gets the time of each entry by its index.
+func (r *Rehearsal) applyFences(nodes []*logv1.Node, ops []*logv1.FenceOp, delays map[uint64]int64, isProposed func(*logv1.FenceOp) bool) {
 	replaceAt := replacementDelay(r.state.Meta().Settings)
 	hasReplaced := false
 
@@ -202,8 +244,10 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, leases leaseKind, delays map[uint
 			hasReplaced = true
 		}
 
-		r.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
-		delays[r.state.Revision()] = op.WaitedNs
+		if isProposed(op) {
+			r.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
+			delays[r.state.Revision()] = op.WaitedNs
+		}
 
 		nextIsSimultaneous := i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs
 		if nextIsSimultaneous {
@@ -213,7 +257,7 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, leases leaseKind, delays map[uint
 	}
 }
 
-// fenceOps returns the fences that the leader would propose for nodes, the earliest first.
+// fenceOps returns a fence for each host among nodes, the earliest first.
 func (r *Rehearsal) fenceOps(nodes []*logv1.Node, leases leaseKind) []*logv1.FenceOp {
 	isLong := leases == longLeases
 
@@ -336,7 +380,7 @@ func (l *Loss) followVM(before *logv1.VM, delays map[uint64]int64) VM {
 		}
 
 	default:
-		forecast.Reason = l.whyNotMoved(before, after)
+		forecast.Reason = l.whyNotMoved(before)
 		if forecast.Reason == NoHostFits {
 			forecast.Fate = NoHost
 		}
@@ -345,7 +389,8 @@ func (l *Loss) followVM(before *logv1.VM, delays map[uint64]int64) VM {
 }
 
 // whyNotMoved returns why a started VM of a lost host is not placed on a remaining one.
-func (l *Loss) whyNotMoved(before, after *logv1.VM) Reason {
+func (l *Loss) whyNotMoved(before *logv1.VM) Reason {
+	released := l.released.VM(before.Name)
 	switch {
 	case !l.Quorum:
 		return NoQuorum
@@ -353,9 +398,9 @@ func (l *Loss) whyNotMoved(before, after *logv1.VM) Reason {
 		return Policy
 	case l.waitsForData(before):
 		return l.whyNoData(before)
-	case l.after.IsHeldBack(after):
+	case l.released.IsHeldBack(released):
 		return Restored
-	case after.GetPlacement() != nil: // the fences have not released the VM
+	case l.isLost[released.GetPlacement().GetNodeId()]: // no fence releases the VM
 		return NoLease
 	}
 	return NoHostFits

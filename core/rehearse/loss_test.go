@@ -168,9 +168,13 @@ func TestLossOfQuorumEndsVMsEverywhere(t *testing.T) {
 
 // letFreeze makes a host report that it can freeze its VMs.
 func (s *site) letFreeze(name string) {
+	s.changeFacts(name, func(facts *logv1.HostFacts) { facts.Freezes = true })
+}
+
+func (s *site) changeFacts(name string, change func(*logv1.HostFacts)) {
 	node := s.state.NodeByName(name)
 	facts := logv1.Clone(node.Host.Facts)
-	facts.Freezes = true
+	change(facts)
 	s.must(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: node.Id, BootId: name, Epoch: 1, Facts: facts}}})
 }
 
@@ -284,4 +288,49 @@ func TestSurveyReportsVMThatIsDownAlready(t *testing.T) {
 	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n4"}) {
 		t.Errorf("VMs wait for %v", got)
 	}
+}
+
+func TestSurveyReportsVMWhoseRoomAnotherSuspectHostTakes(t *testing.T) {
+	s := newSite(t, 1, 1, 1, 1024, 1024, 1024)
+	s.create("a", 1024)
+	s.create("b", 1024)
+	s.suspect("n4")
+	s.suspect("n5")
+	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n5"}) {
+		t.Errorf("VMs wait for %v", got)
+	}
+}
+
+// portSite has the VMs a on n5 and b on n4, with the same port. n6 shares its ports with n5, so a keeps b from starting there.
+func portSite(t *testing.T) *site {
+	s := newSite(t, 1, 1, 1, 1024, 1024, 1024)
+	for name, space := range map[string]string{"n4": "one", "n5": "other", "n6": "other"} {
+		s.changeFacts(name, func(facts *logv1.HostFacts) {
+			facts.Nix = true
+			facts.PortSpace = space
+		})
+	}
+
+	publishes := func(spec *blixardv1.VMSpec) {
+		config := &blixardv1.MicrovmConfig{
+			Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: spec.MemoryBytes, HasInterfaces: true,
+			Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}},
+		}
+		spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Config: config}}
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	}
+	s.create("b", 1024, publishes)
+	s.create("a", 128, publishes, func(spec *blixardv1.VMSpec) { spec.Require = map[string]string{"host": "n5"} })
+	return s
+}
+
+func TestLossOmitsFenceThatNothingWaitsFor(t *testing.T) {
+	s := portSite(t)
+	s.wantVMs(s.forecast("n4", "n5"), VM{"a", "n5", "", NoHost, NoHostFits, 0}, VM{"b", "n4", "", NoHost, NoHostFits, 0})
+}
+
+func TestLossHasFenceThatAnotherOneMakesUseful(t *testing.T) {
+	s := portSite(t)
+	s.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
+	s.wantVMs(s.forecast("n4", "n5"), VM{"b", "n4", "n6", Restarts, "", windowOf(15_000)})
 }

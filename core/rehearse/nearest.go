@@ -7,7 +7,7 @@ import (
 // NearestHost returns the remaining host that has the fewest obstacles for a VM with the fate NoHost, or "".
 // Among equal hosts, it is the one with the most free resources. The cost grows with the number of hosts.
 func (l *Loss) NearestHost(vm string) (name string, obstacles []schedule.Obstacle) {
-	for node, list := range l.after.Obstacles(l.after.VM(vm)) {
+	for node, list := range l.released.Obstacles(l.released.VM(vm)) {
 		if !l.remains(node.Id) || len(list) == 0 {
 			continue
 		}

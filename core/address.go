@@ -86,6 +86,8 @@ type contact struct {
 
 	answeredAt          int64 // its last answer to this server as the leader
 	nextAbsenceProposal int64
+
+	stoppingUntil int64 // contactTimeout after its last Hello, if that has announced a stop; otherwise 0
 }
 
 // isWaiting reports whether this server is at a new address, and takes no part in Raft yet (rule 3).
@@ -227,7 +229,7 @@ func (s *server) activeLeader() uint64 {
 }
 
 // tickStart ends the wait, and announces this start until it is recorded. A server without a
-// leader announces it too: the others may lack its address, or may have replaced it.
+// leader announces it too: the others may lack its address, or may have replaced it. The same Hello announces a stop.
 func (s *server) tickStart() {
 	st := &s.starts
 	isMoveConfirmed := s.cfg.Moved && s.now.Boot >= st.confirmAt
@@ -244,18 +246,20 @@ func (s *server) tickStart() {
 	if !st.durable {
 		return
 	}
-	if !s.isStartRecorded() || s.activeLeader() == 0 {
+	if !s.isStartRecorded() || s.activeLeader() == 0 || s.announcesStop() {
 		s.announceStart()
 	}
 }
 
 // announceStart sends this server's start numbers and address to the other servers. A leader proposes them itself.
 func (s *server) announceStart() {
-	hello := &logv1.Hello{Starts: s.starts.numbers, MachineAddresses: s.cfg.MachineAddresses}
+	hello := &logv1.Hello{Starts: s.starts.numbers, MachineAddresses: s.cfg.MachineAddresses, Stopping: s.announcesStop()}
 	if s.leading != nil {
 		hello.Address = s.cfg.Address
 		s.leading.proposeStart(s.id.ID, hello)
-		return
+		if !hello.Stopping { // otherwise its successor needs the Hello
+			return
+		}
 	}
 
 	servers := s.servers
@@ -305,6 +309,7 @@ func (s *server) sendDirectory(to uint64, address string) {
 		LeaderId: s.activeLeader(),
 		Start:    s.state.Node(to).GetStart(),
 		Active:   s.isActive(to),
+		MayStop:  s.leading != nil && s.isStopping(to) && s.leading.mayVotersStop(),
 	}
 	envelope := &logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: directory}}
 	s.sendMessage(Message{To: to, Address: address, Envelope: envelope})
@@ -315,6 +320,9 @@ func (s *server) handleHello(from uint64, hello *logv1.Hello) {
 	node := s.state.Node(from)
 	if node == nil || len(hello.GetAddress()) > cluster.MaxAddress {
 		return
+	}
+	if cluster.IsServer(node) {
+		s.noteStop(from, hello.Stopping)
 	}
 	s.sendDirectory(from, hello.Address)
 

@@ -64,5 +64,6 @@
 //	host_lease.go                 the host's side of leases
 //	network.go, withdrawal.go     the network table on its way to the hosts
 //	shutdown.go                   the orderly shutdown of the machine
+//	restart.go, quorum_stop.go    the longer lease before a daemon or the quorum stops
 //	counts.go                     counters for metrics
 package core

@@ -206,6 +206,35 @@ func TestPlannedRestartTakesLongerLeaseAndReturnsIt(t *testing.T) {
 	wantLease(record.DefaultLeaseMs)
 }
 
+func TestAllHostsTakeLongerLeaseBeforeTheQuorumStops(t *testing.T) {
+	s := newFailoverSite(t)
+	wantLease := func(ms uint32) {
+		t.Helper()
+		web := s.state().VM("web")
+		if instance := s.nodes[s.home].vms[web.Uid]; web.Placement.LeaseMs != ms || instance.LeaseMs != ms {
+			t.Fatalf("the state has %d ms, and the instance %d ms; want %d", web.Placement.LeaseMs, instance.LeaseMs, ms)
+		}
+	}
+	shutDown := func(id uint64) {
+		s.stepNode(id, Shutdown{})
+		for !s.nodes[id].node.Status().Shutdown.Done {
+			s.runFor(100 * milli)
+		}
+	}
+
+	// The quorum remains without the first server.
+	shutDown(s.servers[1])
+	s.runFor(2 * second)
+	wantLease(record.DefaultLeaseMs)
+
+	shutDown(s.servers[2])
+	wantLease(record.RestartLeaseMs)
+
+	s.stepNode(s.servers[2], Shutdown{Cancel: true})
+	s.runFor(5 * second)
+	wantLease(record.DefaultLeaseMs)
+}
+
 func TestRestartWithoutQuorumWaitsOnlyBriefly(t *testing.T) {
 	s := newFailoverSite(t)
 	s.setCut(true, s.home)

@@ -52,6 +52,7 @@ func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
 		l.noteLapse(view, node.Host, sync)
 		view.ownerSyncAt = l.now.Boot
 		view.routedRevision = sync.RoutedRevision
+		l.noteLeaseLengths(view, node.Host, sync)
 	}
 
 	// Another boot must not hide that the owner of an active epoch has stopped responding.
@@ -377,6 +378,7 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 		PrepareRevision:  host.PrepareRevision,
 		SnapshotRevision: max(host.SnapshotRevision, 1),
 		Shutdown:         host.Shutdown,
+		QuorumStops:      l.quorumStops(),
 	}
 	grant.To, grant.Assignments = l.state.Assignments(sync.NodeId, from)
 	view.assignmentRevision = grant.To

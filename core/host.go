@@ -34,7 +34,9 @@ type host struct {
 	leaseDeadlines     map[uint32]int64 // by lease length in ms
 	removed            bool             // removed from the cluster; no new epoch will follow
 
-	restartBegunAt int64 // when this process learned that it will stop, or 0
+	// The longer lease for a restart.
+	quorumStops  bool // as in the newest Grant
+	awaitedLease bool // Sync.needs_longer_lease of the last Sync
 
 	// The VMs, by uid.
 	units        map[string]*vmm.Unit
@@ -317,6 +319,7 @@ func (h *host) tick() {
 	if h.nextPlanAt <= h.now.Boot {
 		h.planMatching(func(u *vmm.Unit) bool { return u.Due() <= h.now.Boot })
 	}
+	h.reportLongerLease()
 	h.searchServers()
 	h.maybeSync()
 }

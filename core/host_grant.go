@@ -38,6 +38,11 @@ func (h *host) handlePush(push *logv1.Grant) {
 	h.takeNetworkPage(push)
 	if push.To != 0 { // a push may have only a page
 		h.takeAssignments(push)
+
+		// Only a Grant begins the longer lease of these assignments, and a daemon is waiting for it.
+		if h.isRestarting() && h.awaitsLongerLease() {
+			h.needsGrant = true
+		}
 	}
 
 	// Ask for the snapshot list and volume orders instead of trusting a push. A push meant for the
@@ -95,6 +100,7 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	if sentAt >= h.grantedSyncAt {
 		h.grantedSyncAt = sentAt
 		h.grantedTime = access.LeaderTime{Term: grant.Term, Logged: grant.LoggedTime}
+		h.takeQuorumStops(grant)
 	}
 
 	h.takeShutdown(grant)

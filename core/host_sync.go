@@ -132,6 +132,7 @@ func (h *host) sendSync(to uint64, isOnlyNews bool) {
 	h.expireSyncs()
 
 	h.updateStalls()
+	h.awaitedLease = h.awaitsLongerLease()
 	envelope := &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: h.newSync(isOnlyNews)}}
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: envelope})
 	h.heard = nil
@@ -163,6 +164,7 @@ func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
 		Shutdown:         h.shutdownReport(),
 		RoutedRevision:   h.network.routedRevision,
 		Withdrawing:      h.network.withdrawing,
+		NeedsLongerLease: h.awaitedLease,
 	}
 
 	// Nearly each VM has a volume, so the inventory would be most of a renewal.

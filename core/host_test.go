@@ -138,7 +138,7 @@ func TestFirstSyncFollowsTheInventory(t *testing.T) {
 	facts := &logv1.HostFacts{Version: "v"}
 	r.join(r.host, threeVoters()...).step(Observed{Facts: facts}).tick().expectNone(r.synced())
 	inventory := Observed{Inventory: true}
-	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts, Lapsed: true}
+	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts, Lapsed: true, NeedsLongerLease: true}
 	for i, a := range assign("a", "b", "c", "d", "e") {
 		liveness := vmm.Down
 		if i > 0 {

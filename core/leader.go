@@ -72,6 +72,10 @@ type hostView struct {
 	fenceTriedAt   int64  // when the state was last asked whether something waits for a fence
 	isFenceAwaited bool   // its answer
 
+	// The longer lease for a restart.
+	outlastsRestart bool  // all instances have it, and keep it
+	returnsLeaseAt  int64 // the last Sync after which the host may have returned it
+
 	// Proposals that may not be applied yet.
 	livenessProposedAt int64 // last proposal of a FenceOp or SuspectOp
 	bootProposedAt     int64 // last proposal of a HostBootOp; separate, so that it can't delay a fence
@@ -237,6 +241,7 @@ func (l *leader) tick() {
 	l.recordAbsences(servers)
 	l.reconcileConfig(servers)
 	l.recordLevel(l.id.ID, l.cfg.Level)
+	l.releaseStoppingVoters()
 
 	if l.now.Boot-l.replannedAt >= second {
 		l.replan()

@@ -91,6 +91,7 @@ type Node struct {
 	serversRevision uint64 // of the state that had servers
 	nextHello       int64
 	shutdown        shutdown
+	restartBegunAt  int64 // when this process learned that it will stop, or 0
 
 	// State of the current step.
 	now      Time
@@ -231,9 +232,7 @@ func (n *Node) handleInput(in Input) error {
 	case Shutdown:
 		n.handleShutdown(in)
 	case Restart:
-		if n.host != nil {
-			n.host.handleRestart()
-		}
+		n.handleRestart()
 	case Request:
 		if n.server == nil {
 			n.replyError(in.ID, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "this node is not a server", "ask a server")
@@ -283,6 +282,7 @@ func (n *Node) handleMessage(in Receive) {
 	case *logv1.Envelope_Directory:
 		if n.server != nil {
 			n.server.handleDirectory(body.Directory)
+			n.server.takeMayStop(envelope.From, body.Directory)
 		} else { // every node is a server or a host
 			n.host.handleDirectory(body.Directory)
 		}

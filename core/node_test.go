@@ -475,7 +475,7 @@ func TestServerIgnoresMessagesThatAreNotForIt(t *testing.T) {
 
 func TestNodeIgnoresInputsOfRoleThatItLacks(t *testing.T) {
 	r := newRig(t).follow()
-	r.expect(r.step(Shutdown{}).out, Output{})
+	r.expect(r.step(Shutdown{Cancel: true}).out, Output{})
 	r.expect(r.step(Observed{Inventory: true}).out, Output{})
 
 	r.expect(r.startHost().step(Shutdown{Cancel: true}).out, Output{})
@@ -525,7 +525,6 @@ func TestHostUsesConfiguredServersUntilItHasStoredOnes(t *testing.T) {
 func TestStatusOfServer(t *testing.T) {
 	r := newRig(t).open()
 	want := Status{Identity: r.id, Term: diskTerm, Committed: diskRevision, Applied: diskRevision, Servers: threeVoters()}
-	want.Restart.Ready = true // it has no VMs
 	r.expect(r.node.Status(), want)
 	r.slowDisk = true
 	want.Leader = peerID

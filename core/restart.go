@@ -14,7 +14,7 @@ import (
 //	reports the facts without it          ──►  shortens the leases again
 //
 // That is an ordinary change of a lease length, so the log has the longer lease before an instance uses it.
-// A shutdown reports the same fact.
+// A shutdown reports the same fact, and so do all hosts before the quorum stops: see quorum_stop.go.
 
 // restartTimeout limits how long a daemon waits for the longer lease before it ends.
 const restartTimeout = 5 * second
@@ -25,17 +25,27 @@ type RestartStatus struct {
 	Ready bool
 }
 
-func (h *host) handleRestart() {
-	if h.restartBegunAt == 0 {
-		h.restartBegunAt = h.now.Boot
-		h.needsGrant = true
+func (n *Node) handleRestart() {
+	if n.restartBegunAt != 0 {
+		return
+	}
+
+	n.restartBegunAt = n.now.Boot
+	n.announceStop()
+	if n.host != nil {
+		n.host.needsGrant = true
 	}
 }
 
+// isAboutToStop reports whether this node restarts its daemon, or shuts down.
+func (n *Node) isAboutToStop() bool { return n.restartBegunAt != 0 || n.shutdown.begunAt != 0 }
+
+// isRestarting returns HostFacts.Restarting.
+func (h *host) isRestarting() bool { return h.isAboutToStop() || h.quorumStops }
+
 // reportedFacts returns the runner's facts, and whether the host restarts.
 func (h *host) reportedFacts() *logv1.HostFacts {
-	isRestarting := h.restartBegunAt != 0 || h.shutdown.begunAt != 0
-	if h.facts == nil || !isRestarting {
+	if h.facts == nil || !h.isRestarting() {
 		return h.facts
 	}
 
@@ -45,24 +55,27 @@ func (h *host) reportedFacts() *logv1.HostFacts {
 }
 
 func (n *Node) restartStatus() RestartStatus {
-	h := n.host
-	if h == nil {
-		return RestartStatus{Ready: true}
-	}
-	if h.restartBegunAt == 0 {
+	if n.restartBegunAt == 0 || n.awaitsOtherHosts(n.restartBegunAt) {
 		return RestartStatus{}
 	}
 
-	isTooLate := h.now.Boot-h.restartBegunAt >= restartTimeout
-	if isTooLate || h.isLapsed() || h.removed {
+	h := n.host
+	isTooLate := n.now.Boot-n.restartBegunAt >= restartTimeout
+	if h == nil || isTooLate {
 		return RestartStatus{Ready: true}
 	}
 
+	mayGetLease := !h.isLapsed() && !h.removed
+	return RestartStatus{Ready: !mayGetLease || !h.awaitsLongerLease()}
+}
+
+// awaitsLongerLease reports whether the lease of an instance would end during a restart.
+func (h *host) awaitsLongerLease() bool {
 	// any order: one is enough
 	for _, unit := range h.units {
 		if unit.AwaitsLease(record.RestartLeaseMs) {
-			return RestartStatus{}
+			return true
 		}
 	}
-	return RestartStatus{Ready: true}
+	return false
 }

@@ -50,7 +50,8 @@ type server struct {
 	lastLeader    uint64
 	batchBytes    int // record.Limits.BatchBytes
 	leadership    leadership
-	campaignTicks int // remaining ticks of campaigning after the leader's process exited
+	mayStop       bool // the leader's last answer to the announcement of a stop
+	campaignTicks int  // remaining ticks of campaigning after the leader's process exited
 }
 
 // Raft's limits for the unacknowledged appends to one follower, and for the bytes of uncommitted entries.

@@ -54,6 +54,7 @@ func (n *Node) handleShutdown(in Shutdown) {
 	} else if n.shutdown.begunAt == 0 {
 		n.shutdown.begunAt = n.now.Boot
 	}
+	n.announceStop()
 	n.handOver()
 
 	if h := n.host; h != nil {
@@ -83,7 +84,7 @@ func (n *Node) shutdownStatus() ShutdownStatus {
 		return ShutdownStatus{}
 	}
 
-	status := ShutdownStatus{Begun: true, Done: !n.awaitsHandover()}
+	status := ShutdownStatus{Begun: true, Done: !n.awaitsHandover() && !n.awaitsOtherHosts(n.shutdown.begunAt)}
 	if h := n.host; h != nil {
 		status.Running = h.runningVMs()
 		haveGuestsEnded := h.hasInventory && len(status.Running) == 0

@@ -193,11 +193,11 @@ func (l *leader) transferLeadership() bool {
 	return to != 0
 }
 
-// successor returns the active voter with the longest log that is not shutting down, or 0.
+// successor returns the active voter with the longest log that is not about to stop, or 0.
 func (l *leader) successor() (best uint64) {
 	var bestMatch uint64
 	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
-		stays := l.state.Node(peer).GetHost().GetShutdown() == nil
+		stays := l.state.Node(peer).GetHost().GetShutdown() == nil && !l.isStopping(peer)
 		isOtherVoter := peer != l.id.ID && t == raft.ProgressTypePeer
 		isEligible := isOtherVoter && pr.RecentActive && stays
 		if isEligible && (best == 0 || pr.Match > bestMatch) {

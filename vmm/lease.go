@@ -59,9 +59,13 @@ func (u *Unit) MayUseOtherLease() bool {
 	return hasOtherLease || u.mayStillRebind()
 }
 
-// AwaitsLease reports whether a live instance has a short lease that ends sooner than one of leaseMs.
+// AwaitsLease reports whether a live instance has a short lease that ends sooner than one of leaseMs, or is about to get one.
 func (u *Unit) AwaitsLease(leaseMs uint32) bool {
-	return u.Seen.Liveness == Alive && u.Seen.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT && u.Seen.LeaseMs < leaseMs
+	isTooShort := func(lease leaseBound) bool {
+		return lease.class == logv1.LeaseClass_LEASE_CLASS_SHORT && lease.ms < leaseMs
+	}
+	current := leaseBound{class: u.Seen.Lease, ms: u.Seen.LeaseMs}
+	return u.Seen.Liveness == Alive && (isTooShort(current) || isTooShort(u.assignedLease()))
 }
 
 // mayStillRebind reports whether the shim may still execute an earlier Rebind.

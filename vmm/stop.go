@@ -35,7 +35,7 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		return action
 	}
 
-	// A frozen guest can't use its grace period. A shutdown can't wait for it.
+	// A frozen guest can't use its grace period. A shutdown waits for just that period, in which the quorum may return.
 	if u.isSuspended() && u.killedAt == 0 && c.ShutdownAt == 0 {
 		return nil
 	}

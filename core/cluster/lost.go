@@ -226,7 +226,7 @@ func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node, fitsElsewhere bo
 		why += ", and was removed as lost"
 	}
 	if node.Host.Facts.GetRestarting() && node.Host.Shutdown == nil {
-		why += ", after it had announced a restart of its daemon"
+		why += ", during a planned restart of its daemon or of the servers"
 	}
 	if s.maySuspend(vm, node) && !node.Host.Off {
 		why += "; " + describeLeaseEnd(vm, node)

@@ -114,43 +114,80 @@ func (w *env) expectRunOnCopy(vm *logv1.VM, limit time.Duration) {
 }
 
 // drillRestart ends a daemon in order or by a crash, and starts it again some seconds later. No VM may fail over, and
-// a planned restart suspends no guest.
+// a planned restart suspends no guest, even if the quorum needs that daemon.
 func drillRestart(w *env, r *rand.Rand) {
 	m := chance.Pick(r, append(w.memberHosts(), w.Leader())...)
-	keepsQuorum := len(w.Newest.Meta.Voters) >= 3 || !slices.Contains(w.Newest.Meta.Voters, m.ID)
 	guests := w.steadyGuests()
-	what := "the restart of " + m.Name
-
 	if r.IntN(2) == 0 {
 		w.restartAfterCrash(r, m, guests)
 		return
 	}
 
-	// Without a quorum, the other hosts get no Grants meanwhile.
-	downtime := time.Duration(0)
+	// A second voter follows at once, or when the first has ended.
+	restarted := []*world.Machine{m}
+	downtime := time.Duration(r.IntN(15)) * time.Second
+	if second := w.ByID(chance.Pick(r, w.Newest.Meta.Voters...)); second != m && r.IntN(2) == 0 {
+		restarted = append(restarted, second)
+	}
+	w.restartAsPlanned(restarted, downtime, r.IntN(2) == 0)
+
+	// The lease of the restart is for the VMs with a short one. The other hosts take it only if the quorum stops.
+	keepsQuorum := w.hasQuorumWithout(restarted)
+	var undisturbed, others []*world.Guest
+	for _, g := range guests {
+		isOwn := slices.Contains(restarted, g.Machine)
+		switch {
+		case keepsQuorum && !isOwn:
+			others = append(others, g)
+		case g.Dir.Lease.Class != logv1.LeaseClass_LEASE_CLASS_LONG:
+			undisturbed = append(undisturbed, g)
+		}
+	}
 	if keepsQuorum {
-		downtime = time.Duration(r.IntN(15)) * time.Second
+		undisturbed = append(undisturbed, w.awaitLeader(others)...)
+	} else {
+		w.CountEvent("DrillQuorumRestart")
 	}
-	daemon := m.Daemon
-	daemon.RestartAsPlanned(downtime)
-	w.expect(suspendsNothing, 2*roundTrips+2*w.realDuration(w.Newest.Meta.Settings.RenewMs), m.Name+" is not ready for its restart", func() bool {
-		return m.Daemon != daemon
-	})
 
-	// The lease of the restart is for the VMs with a short one.
-	isOwn := func(g *world.Guest) bool {
-		return g.Machine == m && g.Dir.Lease.Class != logv1.LeaseClass_LEASE_CLASS_LONG
-	}
-	undisturbed := slices.DeleteFunc(slices.Clone(guests), func(g *world.Guest) bool { return !isOwn(g) })
-	others := slices.DeleteFunc(guests, func(g *world.Guest) bool { return g.Machine == m })
-	if !keepsQuorum {
-		w.RunFor(inventoryTime)
-	}
-	undisturbed = append(undisturbed, w.awaitLeader(others)...)
-
+	what := "the restart of " + m.Name
 	w.expectNoKill(undisturbed, downtime+inventoryTime+w.realDuration(w.Newest.Meta.Settings.LeaseMs), what)
 	w.expectNoSuspension(undisturbed, what)
 	w.checkers.AwaitConvergence(keepsVMs, what)
+}
+
+// restartAsPlanned restarts daemons at once or in turn, and returns when all of them have ended.
+func (w *env) restartAsPlanned(machines []*world.Machine, downtime time.Duration, isInTurn bool) {
+	var daemons []*world.Daemon
+	haveEnded := func() bool {
+		return !slices.ContainsFunc(daemons, func(d *world.Daemon) bool { return d.Machine.Daemon == d })
+	}
+
+	// The other hosts learn of a restart with their next renewal.
+	limit := 2*roundTrips + 2*w.realDuration(w.Newest.Meta.Settings.RenewMs)
+	for i, m := range machines {
+		// A new leader waits three renewals for the Sync of a host that has ended before the election.
+		if i > 0 {
+			limit += w.realDuration(3 * w.Newest.Meta.Settings.RenewMs)
+		}
+
+		daemons = append(daemons, m.Daemon)
+		m.Daemon.RestartAsPlanned(downtime)
+		if isInTurn || i == len(machines)-1 {
+			w.expect(suspendsNothing, limit, m.Name+" is not ready for its restart", haveEnded)
+		}
+	}
+}
+
+// hasQuorumWithout reports whether a majority of the voters is not among some machines.
+func (w *env) hasQuorumWithout(machines []*world.Machine) bool {
+	voters := w.Newest.Meta.Voters
+	remaining := len(voters)
+	for _, m := range machines {
+		if slices.Contains(voters, m.ID) {
+			remaining--
+		}
+	}
+	return remaining > len(voters)/2
 }
 
 // restartAfterCrash kills a daemon. The guests that can be suspended must continue if it returns at once, or within

@@ -22,14 +22,32 @@ const (
 	startsSoon     = "a shutdown spares the wait for a lease"
 )
 
+// outlastsReboot has a lease that a reboot can't exceed. A fence would move the VM with a disk in rebootLeader.
+var outlastsReboot = cautious(sim.Config{})
+
 // shutdownBugs are the bugs of the orderly shutdown.
 var shutdownBugs = []Mutant{
-	{Name: "ShutdownKills", What: "a shutdown kills guests without asking them to stop", Caught: []string{grace}, Story: rebootLeader},
-	{Name: "ShutdownIsAnExit", What: "a host does not record that a shutdown ends a guest", Caught: []string{isNoFailure}, Story: rebootLeader},
-	{Name: "ShutdownCompletesEarly", What: "a host reports the end of its shutdown while guests run", Caught: []string{endsGuests}, Story: rebootLeader},
+	{
+		Name: "ShutdownKills", What: "a shutdown kills guests without asking them to stop",
+		Caught: []string{grace}, Story: rebootLeader, Config: outlastsReboot,
+	},
+	{
+		Name: "ShutdownIsAnExit", What: "a host does not record that a shutdown ends a guest",
+		Caught: []string{isNoFailure}, Story: rebootLeader, Config: outlastsReboot,
+	},
+	{
+		Name: "ShutdownCompletesEarly", What: "a host reports the end of its shutdown while guests run",
+		Caught: []string{endsGuests}, Story: rebootLeader, Config: outlastsReboot,
+	},
 	{Name: "ShutdownAwaitsQuorum", What: "a shutdown ends only when the cluster has recorded it", Caught: []string{endsInTime}, Story: rebootWithoutQuorum},
-	{Name: "NoHandover", What: "a leader that shuts down keeps its leadership", Caught: []string{handsOver}, Story: rebootLeader},
-	{Name: "DataEvacuated", What: "a shutdown moves a VM away from its disks", Caught: []string{movesWhatItMay}, Story: rebootLeader},
+	{
+		Name: "NoHandover", What: "a leader that shuts down keeps its leadership",
+		Caught: []string{handsOver}, Story: rebootLeader, Config: outlastsReboot,
+	},
+	{
+		Name: "DataEvacuated", What: "a shutdown moves a VM away from its disks",
+		Caught: []string{movesWhatItMay}, Story: rebootLeader, Config: outlastsReboot,
+	},
 	{
 		Name: "RebootWaitsForFence", What: "a single machine waits for leases that no VM has",
 		Caught: []string{startsSoon}, Story: cutSingleMachine, Config: cautious(sim.Config{Servers: 1}),

@@ -87,6 +87,19 @@ var suspensionBugs = []Mutant{
 		Name: "ShutdownEndsRenewals", What: "a host renews no leases while its guests shut down",
 		Caught: []string{suspendsNothing}, Story: deafGuestsShutDown, Config: oneMoreHost,
 	},
+	// A planned end of the quorum.
+	{
+		Name: "QuorumStopsUnannounced", What: "only the host of a server that the quorum needs takes the longer lease for its restart",
+		Caught: []string{suspendsNothing}, Story: onlyServerRestarts, Config: oneServer,
+	},
+	{
+		Name: "ServerStopsBeforeLeases", What: "a server that the quorum needs stops before the hosts have the longer lease",
+		Caught: []string{suspendsNothing}, Story: machinesShutDownInTurn, Config: oneMoreHost,
+	},
+	{
+		Name: "StoppedServerCounts", What: "the leader counts a server that is already down for the remaining quorum",
+		Caught: []string{suspendsNothing}, Story: secondServerRestarts, Config: oneMoreHost,
+	},
 }
 
 // requireContinuation fails the story unless a guest was suspended, and executes again.
@@ -244,4 +257,57 @@ func deafGuestsShutDown(s *sim.Story) {
 func runDrill(s *sim.Story, name string) {
 	s.Heal()
 	drill.Run(name, s.World, s.Clients, s.Faults, s.Checkers)
+}
+
+// requireUninterrupted fails the story unless a guest has always executed, and has the usual lease again.
+func requireUninterrupted(s *sim.Story, name string, guest *world.Guest) {
+	if guest.Suspensions > 0 || guest.Dying {
+		s.Fail(suspendsNothing, "%s has had %d suspensions, and has ended: %t", guest.Instance, guest.Suspensions, guest.Dying)
+	}
+	if placement := s.View().VM(name).GetPlacement(); placement.GetLeaseMs() != s.Settings.LeaseMs {
+		s.Fail(storyContinues, "%s keeps the longer lease: %v", name, placement)
+	}
+}
+
+// The only server is restarted three times. Each restart follows the previous one while the hosts return their longer leases.
+func onlyServerRestarts(s *sim.Story) {
+	server := s.Machines[0]
+	guest := runOnHost(s, s.Machines[1], "a", sim.ReplaceVM())
+	for _, uptime := range []time.Duration{0, 300 * time.Millisecond, 5 * time.Second} {
+		s.Inject(fault.Restart{Node: server.Number(), After: 20 * time.Second})
+		s.Until("the daemon has ended", 10*time.Second, func() bool { return server.Daemon == nil })
+		s.Until("the server leads", time.Minute, func() bool { return s.Leader() == server })
+		s.Wait(uptime)
+	}
+	requireUninterrupted(s, "a", guest)
+}
+
+// One of three servers has no power, and another one is restarted.
+func secondServerRestarts(s *sim.Story) {
+	guest := runOnHost(s, s.Machines[3], "a", sim.ReplaceVM())
+	off := s.Another(s.Leader(), guest.Machine)
+	s.Inject(fault.PowerLoss{Node: off.Number(), For: time.Minute})
+	s.Wait(5 * time.Second)
+
+	restarted := s.Another(s.Leader(), guest.Machine, off)
+	s.Inject(fault.Restart{Node: restarted.Number(), After: 15 * time.Second})
+	s.Wait(30 * time.Second)
+	requireUninterrupted(s, "a", guest)
+}
+
+// The servers are switched off one after another. The guest of the last machine must still be able to stop 15 s later.
+func machinesShutDownInTurn(s *sim.Story) {
+	host := s.Machines[3]
+	guest := runOnHost(s, host, "a", sim.ReplaceVM())
+	for _, m := range s.Machines {
+		if m == host {
+			s.Wait(15 * time.Second)
+		}
+		s.Inject(fault.Reboot{Node: m.Number(), For: 2 * time.Minute})
+		s.Until("it is off", time.Minute, func() bool { return !m.On })
+	}
+
+	if guest.Suspensions > 0 {
+		s.Fail(suspendsNothing, "%s was suspended before its host had stopped it", guest.Instance)
+	}
 }

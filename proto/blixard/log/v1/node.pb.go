@@ -327,7 +327,7 @@ type HostFacts struct {
 	Freezes bool `protobuf:"varint,11,opt,name=freezes,proto3" json:"freezes,omitempty"`
 	// Why it can't; empty: it can, or not probed.
 	FreezesWhy string `protobuf:"bytes,12,opt,name=freezes_why,json=freezesWhy,proto3" json:"freezes_why,omitempty"`
-	// The daemon is about to stop, or the machine shuts down. The host's VMs get a longer lease for that.
+	// The daemon is about to stop, the machine shuts down, or the quorum is about to stop. The host's VMs get a longer lease for that.
 	Restarting    bool `protobuf:"varint,13,opt,name=restarting,proto3" json:"restarting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -302,6 +302,8 @@ type Hello struct {
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The sender is at a new address, and takes no part in Raft yet.
 	Waiting bool `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// The sender is a voter that is about to stop. It repeats the Hello until then.
+	Stopping bool `protobuf:"varint,5,opt,name=stopping,proto3" json:"stopping,omitempty"`
 	// See Node.
 	MachineAddresses []string `protobuf:"bytes,80,rep,name=machine_addresses,json=machineAddresses,proto3" json:"machine_addresses,omitempty"`
 	unknownFields    protoimpl.UnknownFields
@@ -366,6 +368,13 @@ func (x *Hello) GetWaiting() bool {
 	return false
 }
 
+func (x *Hello) GetStopping() bool {
+	if x != nil {
+		return x.Stopping
+	}
+	return false
+}
+
 func (x *Hello) GetMachineAddresses() []string {
 	if x != nil {
 		return x.MachineAddresses
@@ -384,7 +393,9 @@ type Directory struct {
 	// The recipient's Node.start at that revision.
 	Start uint64 `protobuf:"varint,4,opt,name=start,proto3" json:"start,omitempty"`
 	// The sender has recently received a Raft message with the recipient's id.
-	Active        bool `protobuf:"varint,5,opt,name=active,proto3" json:"active,omitempty"`
+	Active bool `protobuf:"varint,5,opt,name=active,proto3" json:"active,omitempty"`
+	// From the leader, after Hello.stopping: the quorum remains without the recipient, or the hosts have the longer lease.
+	MayStop       bool `protobuf:"varint,6,opt,name=may_stop,json=mayStop,proto3" json:"may_stop,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -454,6 +465,13 @@ func (x *Directory) GetActive() bool {
 	return false
 }
 
+func (x *Directory) GetMayStop() bool {
+	if x != nil {
+		return x.MayStop
+	}
+	return false
+}
+
 // Sync asks the leader for a lease, and reports the host's observations.
 type Sync struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -473,6 +491,8 @@ type Sync struct {
 	Lapsed bool `protobuf:"varint,8,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
 	// The ids of the machines in Grant.knock that have answered since the last Sync.
 	Heard []uint64 `protobuf:"varint,13,rep,packed,name=heard,proto3" json:"heard,omitempty"`
+	// An instance has a shorter lease than that of a restart.
+	NeedsLongerLease bool `protobuf:"varint,14,opt,name=needs_longer_lease,json=needsLongerLease,proto3" json:"needs_longer_lease,omitempty"`
 	// Revision of the list of runners to hold ready that the host has.
 	PrepareRevision uint64 `protobuf:"varint,9,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
 	// The runners that the host holds ready, sent once after each change.
@@ -597,6 +617,13 @@ func (x *Sync) GetHeard() []uint64 {
 		return x.Heard
 	}
 	return nil
+}
+
+func (x *Sync) GetNeedsLongerLease() bool {
+	if x != nil {
+		return x.NeedsLongerLease
+	}
+	return false
 }
 
 func (x *Sync) GetPrepareRevision() uint64 {
@@ -752,7 +779,9 @@ type Grant struct {
 	// The uids in Sync.withdrawing to which no responding host leads new connections.
 	Withdrawn []string `protobuf:"bytes,81,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	// With granted: silent hosts. The recipient finds out whether their machines still answer: see Sync.heard.
-	Knock         []*Knock `protobuf:"bytes,17,rep,name=knock,proto3" json:"knock,omitempty"`
+	Knock []*Knock `protobuf:"bytes,17,rep,name=knock,proto3" json:"knock,omitempty"`
+	// With granted: servers that the quorum needs are about to stop. The recipient reports HostFacts.restarting.
+	QuorumStops   bool `protobuf:"varint,18,opt,name=quorum_stops,json=quorumStops,proto3" json:"quorum_stops,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -995,6 +1024,13 @@ func (x *Grant) GetKnock() []*Knock {
 		return x.Knock
 	}
 	return nil
+}
+
+func (x *Grant) GetQuorumStops() bool {
+	if x != nil {
+		return x.QuorumStops
+	}
+	return false
 }
 
 // Knock asks whether the kernel of a machine answers, by accepting or refusing a TCP connection.
@@ -1785,19 +1821,21 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x05level\x12\x18\n" +
 	"\aaddress\x18\v \x01(\tR\aaddress\x12\x19\n" +
 	"\bto_start\x18\x16 \x01(\x04R\atoStartB\x06\n" +
-	"\x04body\"\x9c\x01\n" +
+	"\x04body\"\xb8\x01\n" +
 	"\x05Hello\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06starts\x18\x02 \x03(\x04R\x06starts\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
-	"\awaiting\x18\x04 \x01(\bR\awaiting\x12+\n" +
-	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xa2\x01\n" +
+	"\awaiting\x18\x04 \x01(\bR\awaiting\x12\x1a\n" +
+	"\bstopping\x18\x05 \x01(\bR\bstopping\x12+\n" +
+	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xbd\x01\n" +
 	"\tDirectory\x12.\n" +
 	"\aservers\x18\x01 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\x96\a\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\x12\x19\n" +
+	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xc4\a\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1807,7 +1845,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\fobservations\x18\x06 \x03(\v2\x1b.blixard.log.v1.ObservationR\fobservations\x12/\n" +
 	"\x05facts\x18\a \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\x12\x16\n" +
 	"\x06lapsed\x18\b \x01(\bR\x06lapsed\x12\x14\n" +
-	"\x05heard\x18\r \x03(\x04R\x05heard\x12)\n" +
+	"\x05heard\x18\r \x03(\x04R\x05heard\x12,\n" +
+	"\x12needs_longer_lease\x18\x0e \x01(\bR\x10needsLongerLease\x12)\n" +
 	"\x10prepare_revision\x18\t \x01(\x04R\x0fprepareRevision\x124\n" +
 	"\bprepared\x18\n" +
 	" \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x12\x18\n" +
@@ -1822,7 +1861,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
-	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"\xe4\b\n" +
+	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"\x87\t\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1855,7 +1894,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\x12\x1b\n" +
 	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\x12\x1c\n" +
 	"\twithdrawn\x18Q \x03(\tR\twithdrawn\x12+\n" +
-	"\x05knock\x18\x11 \x03(\v2\x15.blixard.log.v1.KnockR\x05knock\":\n" +
+	"\x05knock\x18\x11 \x03(\v2\x15.blixard.log.v1.KnockR\x05knock\x12!\n" +
+	"\fquorum_stops\x18\x12 \x01(\bR\vquorumStops\":\n" +
 	"\x05Knock\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"m\n" +

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5610) + uint(5610-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5746) + uint(5746-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
@@ -287,6 +287,9 @@ func (x *Hello) SizeWire() (n int) {
 	if x.Waiting {
 		n += 1 + 1
 	}
+	if x.Stopping {
+		n += 1 + 1
+	}
 	for _, v := range x.MachineAddresses {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
@@ -302,6 +305,10 @@ func (x *Hello) WriteWire(b []byte, i int) int {
 	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
 		i = wire.PutString(b, i, x.MachineAddresses[k])
 		i = wire.PutVarint(b, i, 642)
+	}
+	if x.Stopping {
+		i = wire.PutBool(b, i, x.Stopping)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Waiting {
 		i = wire.PutBool(b, i, x.Waiting)
@@ -339,6 +346,8 @@ func (x *Hello) ReadWire(r wire.Reader) {
 			x.Revision = uint64(r.Varint())
 		case 32:
 			x.Waiting = r.Varint() != 0
+		case 40:
+			x.Stopping = r.Varint() != 0
 		case 642:
 			x.MachineAddresses = append(x.MachineAddresses, r.Text())
 		default:
@@ -356,6 +365,7 @@ func (x *Hello) ShallowCopy() *Hello {
 		Starts:           wire.CloneList(x.Starts),
 		Revision:         x.Revision,
 		Waiting:          x.Waiting,
+		Stopping:         x.Stopping,
 		MachineAddresses: wire.CloneList(x.MachineAddresses),
 		unknownFields:    wire.CloneList(x.unknownFields),
 	}
@@ -391,6 +401,7 @@ func (x *Hello) EqualTo(y *Hello) bool {
 	return x.Address == y.Address &&
 		x.Revision == y.Revision &&
 		x.Waiting == y.Waiting &&
+		x.Stopping == y.Stopping &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -413,6 +424,9 @@ func (x *Directory) SizeWire() (n int) {
 	if x.Active {
 		n += 1 + 1
 	}
+	if x.MayStop {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -422,6 +436,10 @@ func (x *Directory) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.MayStop {
+		i = wire.PutBool(b, i, x.MayStop)
+		i = wire.PutVarint(b, i, 48)
+	}
 	if x.Active {
 		i = wire.PutBool(b, i, x.Active)
 		i = wire.PutVarint(b, i, 40)
@@ -462,6 +480,8 @@ func (x *Directory) ReadWire(r wire.Reader) {
 			x.Start = uint64(r.Varint())
 		case 40:
 			x.Active = r.Varint() != 0
+		case 48:
+			x.MayStop = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -478,6 +498,7 @@ func (x *Directory) ShallowCopy() *Directory {
 		LeaderId:      x.LeaderId,
 		Start:         x.Start,
 		Active:        x.Active,
+		MayStop:       x.MayStop,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -508,6 +529,7 @@ func (x *Directory) EqualTo(y *Directory) bool {
 		x.LeaderId == y.LeaderId &&
 		x.Start == y.Start &&
 		x.Active == y.Active &&
+		x.MayStop == y.MayStop &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -557,6 +579,9 @@ func (x *Sync) SizeWire() (n int) {
 			e += protowire.SizeVarint(uint64(v))
 		}
 		n += 1 + protowire.SizeBytes(e)
+	}
+	if x.NeedsLongerLease {
+		n += 1 + 1
 	}
 	if x.Network != nil {
 		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
@@ -653,6 +678,10 @@ func (x *Sync) WriteWire(b []byte, i int) int {
 		}
 		i = wire.PutVarint(b, i, 642)
 	}
+	if x.NeedsLongerLease {
+		i = wire.PutBool(b, i, x.NeedsLongerLease)
+		i = wire.PutVarint(b, i, 112)
+	}
 	if len(x.Heard) > 0 {
 		end := i
 		for k := len(x.Heard) - 1; k >= 0; k-- {
@@ -748,6 +777,8 @@ func (x *Sync) ReadWire(r wire.Reader) {
 			for r := r.Nested(); r.More(); {
 				x.Heard = append(x.Heard, uint64(r.Varint()))
 			}
+		case 112:
+			x.NeedsLongerLease = r.Varint() != 0
 		case 72:
 			x.PrepareRevision = uint64(r.Varint())
 		case 82:
@@ -804,6 +835,7 @@ func (x *Sync) ShallowCopy() *Sync {
 		Address:          x.Address,
 		News:             x.News,
 		Heard:            wire.CloneList(x.Heard),
+		NeedsLongerLease: x.NeedsLongerLease,
 		Network:          x.Network,
 		NetworkCursor:    x.NetworkCursor,
 		RoutedRevision:   x.RoutedRevision,
@@ -890,6 +922,7 @@ func (x *Sync) EqualTo(y *Sync) bool {
 		x.PrepareRevision == y.PrepareRevision &&
 		x.Address == y.Address &&
 		x.News == y.News &&
+		x.NeedsLongerLease == y.NeedsLongerLease &&
 		x.Network.EqualTo(y.Network) &&
 		x.NetworkCursor.EqualTo(y.NetworkCursor) &&
 		x.RoutedRevision == y.RoutedRevision &&
@@ -955,6 +988,9 @@ func (x *Grant) SizeWire() (n int) {
 	}
 	for _, v := range x.Knock {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.QuorumStops {
+		n += 2 + 1
 	}
 	if x.Network != nil {
 		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
@@ -1071,6 +1107,10 @@ func (x *Grant) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 642)
+	}
+	if x.QuorumStops {
+		i = wire.PutBool(b, i, x.QuorumStops)
+		i = wire.PutVarint(b, i, 144)
 	}
 	for k := len(x.Knock) - 1; k >= 0; k-- {
 		{
@@ -1229,6 +1269,8 @@ func (x *Grant) ReadWire(r wire.Reader) {
 			x.Withdrawn = append(x.Withdrawn, r.Text())
 		case 138:
 			x.Knock = append(x.Knock, wire.ReadInto(new(Knock), r.Nested()))
+		case 144:
+			x.QuorumStops = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -1257,6 +1299,7 @@ func (x *Grant) ShallowCopy() *Grant {
 		Preparations:     wire.CloneList(x.Preparations),
 		Removed:          x.Removed,
 		Knock:            wire.CloneList(x.Knock),
+		QuorumStops:      x.QuorumStops,
 		Network:          x.Network,
 		Withdrawn:        wire.CloneList(x.Withdrawn),
 		VolumeRevision:   x.VolumeRevision,
@@ -1383,6 +1426,7 @@ func (x *Grant) EqualTo(y *Grant) bool {
 		x.LeaderId == y.LeaderId &&
 		x.PrepareRevision == y.PrepareRevision &&
 		x.Removed == y.Removed &&
+		x.QuorumStops == y.QuorumStops &&
 		x.Network.EqualTo(y.Network) &&
 		x.VolumeRevision == y.VolumeRevision &&
 		x.VolumeSequence == y.VolumeSequence &&

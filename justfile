@@ -52,9 +52,13 @@ up *flags: build
 bench pattern=".":
     scripts/bench {{pattern}}
 
-# The simulator for so many hours, with a report (or: double [SEEDS], kills [ROUNDS])
+# The simulator for so many hours, with a report (or: double [SEEDS])
 soak *args:
     scripts/soak {{args}}
+
+# Random faults against the real programs (docs/torture.md)
+torture *args:
+    scripts/torture {{args}}
 
 # Plant every known bug, and see who finds it (--few: what CI plants)
 mutants *args:

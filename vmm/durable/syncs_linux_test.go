@@ -27,7 +27,6 @@ type guardedSync struct {
 
 	test    string // as go test prints it
 	testDir string // by default, dir
-	faults  string // BLIXARD_FAULTS for the test
 }
 
 // guardedSyncs has the syncs that the promises about power cuts depend on.
@@ -69,7 +68,7 @@ var guardedSyncs = []guardedSync{
 	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestActivityLogSurvivesPowerCut/mirror"},
 	{
 		dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)",
-		testDir: "cmd/blixard/e2e", test: "TestCopiesKeepCommitsThroughFaults", faults: "cut-both",
+		testDir: "cmd/blixard/e2e", test: "TestCommitsSurvivePowerCutOfBothCopies",
 	},
 
 	// QEMU itself syncs a disk without copies.
@@ -132,7 +131,7 @@ func (s guardedSync) runTest(t *testing.T, flag string) string {
 	pattern := "^" + strings.ReplaceAll(s.test, "/", "$/^") + "$"
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-count=1", "-timeout=30m", "-v", "-run", pattern, "./"+cmp.Or(s.testDir, s.dir))
 	cmd.Dir = root
-	cmd.Env = append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+flag, "BLIXARD_FAULTS="+s.faults)
+	cmd.Env = append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+flag)
 
 	// The exit code is the same for a failed test and a failed build, so callers use the output.
 	out, err := cmd.CombinedOutput()

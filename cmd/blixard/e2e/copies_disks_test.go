@@ -90,14 +90,10 @@ func findPages(t testing.TB, path, text string) (offsets []int64) {
 }
 
 // slowDownLink limits the link of a machine to 4 Mbit/s in each direction.
-func (d *database) slowDownLink(n *Node) (undo func()) {
+func (d *database) slowDownLink(n *Node) {
 	const limit = "root tbf rate 4mbit burst 32k latency 50ms"
 	d.lan.Run("tc qdisc add dev port%d %s", d.indexOf(n), limit)
 	d.machines[n].Run("tc qdisc add dev eth0 %s", limit)
-	return func() {
-		d.lan.Run("tc qdisc delete dev port%d root", d.indexOf(n))
-		d.machines[n].Run("tc qdisc delete dev eth0 root")
-	}
 }
 
 // secondDisk has the volumes and the other files of a node's VMs. The database of the node stays on the first disk.
@@ -116,33 +112,16 @@ func newSecondDisk(n *Node, mkfs string) *secondDisk {
 	image := filepath.Join(n.t.TempDir(), "image")
 	disk := &secondDisk{t: n.t, dir: filepath.Join(n.DataDir, "host"), image: image, device: image}
 	mustRunTools(n.t, `truncate -s 64G "$1"; `+mkfs+` "$1"`, image)
-	disk.whileMountedAside(`cp -a "$1/." "$2"; rm -r "$1"`)
-	return disk
-}
 
-// whileMountedAside runs a script that gets the node's directory, and a temporary mount of the image.
-func (s *secondDisk) whileMountedAside(script string) {
-	s.t.Helper()
-	const mount = `mount -o loop,X-mount.mkdir "$3" "$2"; trap 'umount "$2"; rmdir "$2"' EXIT; `
-	mustRunTools(s.t, mount+script, s.dir, s.image+".aside", s.image)
+	const move = `mount -o loop,X-mount.mkdir "$3" "$2"; trap 'umount "$2"; rmdir "$2"' EXIT; cp -a "$1/." "$2"; rm -r "$1"`
+	mustRunTools(n.t, move, disk.dir, image+".aside", image)
+	return disk
 }
 
 // mount must precede the start of the daemon, which has its own mount namespace.
 func (s *secondDisk) mount() {
 	s.t.Helper()
 	mustRunTools(s.t, `mount -o loop,X-mount.mkdir "$1" "$2"`, s.device, s.dir)
-}
-
-// remove copies the files back to the first disk, after a power cut.
-func (s *secondDisk) remove() {
-	s.t.Helper()
-	eventually(s.t, time.Minute, "the end of the lazy unmount", func() error {
-		if devices := orPanic(runTool("losetup", "--associated", s.device)); devices != "" {
-			return errors.New(devices)
-		}
-		return nil
-	})
-	s.whileMountedAside(`cp -a "$2/." "$1"; sync -f "$1"`)
 }
 
 // bytesWritten returns how much the mounted device has written.

@@ -9,6 +9,8 @@
 //
 // A dialogue of commands and their output is a file in testdata/script; see TestScripts.
 //
+// TestTorture is scripts/torture, which injects random faults.
+//
 // Each feature has one short test with real guests. The other long tests call skipUnlessSlow, and run
 // in scripts/test-slow. With -short, no test runs.
 package e2e

@@ -23,8 +23,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// These variables set the number of lifecycles and the seed of TestNothingIsLeft. 'scripts/soak
-// lifecycles' uses them.
+// These variables set the number of lifecycles and the seed of TestNothingIsLeft.
 const (
 	lifecyclesEnv = "BLIXARD_LIFECYCLES"
 	leakSeedEnv   = "BLIXARD_LEAK_SEED"

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
@@ -48,8 +49,13 @@ func TestMain(m *testing.M) {
 			panic(err)
 		}
 		defer os.RemoveAll(dir)
-		build := exec.Command("go", "build", "-ldflags=-w", "-o", dir+"/",
-			"github.com/blixard/blixard/cmd/blixard", "github.com/blixard/blixard/cmd/blixard-shim")
+		planted, err := plantedBuildFlags(dir)
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			return 1
+		}
+		programs := []string{"github.com/blixard/blixard/cmd/blixard", "github.com/blixard/blixard/cmd/blixard-shim"}
+		build := exec.Command("go", slices.Concat([]string{"build", "-ldflags=-w", "-o", dir + "/"}, planted, programs)...)
 		agent := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w -buildid=", "-o", dir+"/", "github.com/blixard/blixard/cmd/blixard-guest")
 		agent.Env = append(os.Environ(), "CGO_ENABLED=0") // an initrd has no C library
 		for _, build := range []*exec.Cmd{build, agent} {

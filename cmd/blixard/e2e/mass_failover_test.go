@@ -13,8 +13,8 @@ import (
 // A node with ten VMs is lost. All ten run elsewhere, and none moves back when it returns. Then
 // drains move them all to one node, and away again.
 //
-// 'scripts/soak ten' sets BLIXARD_TEN=guests, which uses real microVMs and the default lease. The
-// test logs the duration of each step.
+// With BLIXARD_TEN=guests, the test uses real microVMs and the default lease. It
+// logs the duration of each step.
 func TestTenVMs(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

@@ -240,7 +240,7 @@ func talkOver(t testing.TB, conn net.Conn) *talker {
 	return k
 }
 
-// migrationRounds returns the number of migrations, which 'scripts/soak migrations' can raise.
+// migrationRounds returns the number of migrations, which BLIXARD_MIGRATIONS can raise.
 func migrationRounds(t testing.TB, otherwise int) int {
 	n := otherwise
 	if text := os.Getenv("BLIXARD_MIGRATIONS"); text != "" {

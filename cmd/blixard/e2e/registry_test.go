@@ -117,10 +117,16 @@ func (r *Registry) Add(name string, i testImage) string {
 // importImage stores one of testImages in the cluster as NAME or NAME:TAG, for nodes that can't reach a Registry.
 func (c *Cluster) importImage(name string) {
 	c.t.Helper()
+	c.Must("image", "import", writeImage(c.t, name), name)
+}
+
+// writeImage returns a directory with one of testImages, in the layout of the OCI.
+func writeImage(t testing.TB, name string) string {
+	t.Helper()
 	repository, _, _ := strings.Cut(name, ":")
-	dir := orPanic(layout.Write(c.t.TempDir(), empty.Index))
-	orPanic(0, dir.AppendImage(testImages[repository].buildImage(c.t)))
-	c.Must("image", "import", string(dir), name)
+	dir := orPanic(layout.Write(t.TempDir(), empty.Index))
+	orPanic(0, dir.AppendImage(testImages[repository].buildImage(t)))
+	return string(dir)
 }
 
 // baseLayers has a v1.Layer for each file, so that its digest is computed once.

@@ -269,48 +269,6 @@ func TestVMWithCopiesIsPausedUntilAHostHasSpace(t *testing.T) {
 	r.awaitWriting(r.mirror)
 }
 
-// hangDisk freezes the disk of a host until the VM has continued without the copy there.
-func (d *database) hangDisk(n *Node) {
-	thaw := d.disks[n].freeze(d.t)
-	if n == d.writer {
-		d.awaitFailover()
-	} else {
-		d.awaitStatus("the loss of the copy", func(s *blixardv1.VMStatus) bool { return len(s.CopyNodes) == 0 })
-		d.awaitCommits()
-	}
-	thaw()
-}
-
-// fillBothDisks leaves both hosts nearly full until the guest is paused. The guest must then continue where it was.
-func (d *database) fillBothDisks() {
-	const started = "select pg_postmaster_start_time()"
-	before := d.query(started)[0]
-
-	releaseMirror := d.disks[d.mirror].leaveFree(1 << 30)
-	d.AwaitOutput("nearly full", "node", "get", d.mirror.Name)
-	releaseWriter := d.disks[d.writer].leaveFree(1 << 30)
-	d.poll("the pause", func() error {
-		// The statement does not return while the guest is paused.
-		conn, err := dialPostgres(d.machines[d.third], 5*time.Second)
-		if err == nil {
-			_, _ = conn.query(insertBallast)
-			conn.Close()
-		}
-		status := d.awaitStatus("an answer", func(*blixardv1.VMStatus) bool { return true })
-		if status.Reason != "DiskFull" {
-			return fmt.Errorf("the status is %v", status)
-		}
-		return nil
-	})
-
-	releaseWriter()
-	d.awaitCommits()
-	releaseMirror()
-	if after := d.query(started)[0]; after != before {
-		d.t.Errorf("the server has restarted, at %s", after)
-	}
-}
-
 // appendUntilError is a guest's script that grows a file with synced writes, and exits at the first error.
 const appendUntilError = `while sleep 0.5; do
 	head -c 100k /dev/urandom >>/data/ballast || exit

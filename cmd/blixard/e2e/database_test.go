@@ -1,18 +1,13 @@
 package e2e
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"maps"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,88 +20,33 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// copyFaults each begin with two in-sync copies. All machines have power and a network again afterwards.
-var copyFaults = map[string]func(*database){
-	"cut-writer":       func(d *database) { d.cutPower(d.writer); d.awaitFailover(); d.powerOn(d.writer) },
-	"cut-copy":         func(d *database) { d.cutPower(d.mirror); d.awaitCommits(); d.powerOn(d.mirror) },
-	"cut-both":         (*database).cutBoth,
-	"catch-up-writer":  func(d *database) { d.cutDuringCatchUp(d.writer) },
-	"catch-up-copy":    func(d *database) { d.cutDuringCatchUp(d.mirror) },
-	"partition-writer": func(d *database) { d.partition("nomaster", "master switch", d.writer) },
-	"partition-copy":   func(d *database) { d.partition("nomaster", "master switch", d.mirror) },
-	"partition-link": func(d *database) {
-		d.partition("type bridge_slave isolated on", "type bridge_slave isolated off", d.writer, d.mirror)
-	},
-	"full-writer":   func(d *database) { d.fillDisk(d.writer) },
-	"full-copy":     func(d *database) { d.fillDisk(d.mirror) },
-	"full-both":     (*database).fillBothDisks,
-	"hang-writer":   func(d *database) { d.hangDisk(d.writer) },
-	"hang-copy":     func(d *database) { d.hangDisk(d.mirror) },
-	"move-to-copy":  func(d *database) { d.moveLive(d.mirror) },
-	"move-to-third": func(d *database) { d.moveLive(d.third) },
-
-	"truncate-writer":   (*database).truncateWriter,
-	"truncate-copy":     (*database).truncateMirror,
-	"put-back-writer":   func(d *database) { d.goBackInTime(d.writer) },
-	"put-back-copy":     func(d *database) { d.goBackInTime(d.mirror) },
-	"rot-writer":        func(d *database) { d.rot(d.writer, d.mirror) },
-	"rot-copy":          func(d *database) { d.rot(d.mirror, d.writer) },
-	"unreadable-writer": func(d *database) { d.onSecondDisk(mountBtrfs, asWriter, d.healBadBlock) },
-	"unreadable-copy":   func(d *database) { d.onSecondDisk(mountBtrfs, asMirror, d.healBadBlock) },
-	"slow-disk-writer":  func(d *database) { d.onSecondDisk(mountSlowDisk, asWriter, d.writeToSlowDisk) },
-	"slow-disk-copy":    func(d *database) { d.onSecondDisk(mountSlowDisk, asMirror, d.writeToSlowDisk) },
-	"slow-link-writer":  func(d *database) { d.writeOverSlowLink(d.writer) },
-	"slow-link-copy":    func(d *database) { d.writeOverSlowLink(d.mirror) },
-}
-
-// TestCopiesKeepCommitsThroughFaults is 'scripts/test-slow copies'. A client on each host commits numbered rows.
-func TestCopiesKeepCommitsThroughFaults(t *testing.T) {
+// Either copy alone must have all commits. A client on each host commits numbered rows.
+func TestCommitsSurvivePowerCutOfBothCopies(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	seed := orPanic(strconv.ParseUint(cmp.Or(os.Getenv("BLIXARD_SEED"), fmt.Sprint(rand.Uint32())), 10, 64))
-	random := rand.New(rand.NewPCG(seed, 0))
-	faults := chooseFaults(t, random, cmp.Or(os.Getenv("BLIXARD_FAULTS"), "30"))
-	t.Logf("BLIXARD_SEED=%d BLIXARD_FAULTS=%s", seed, strings.Join(faults, ","))
+	d := startDatabase(t)
 
-	d := startDatabase(t, random)
-	for i, name := range faults {
-		time.Sleep(time.Duration(random.IntN(2000)) * time.Millisecond)
-		t.Logf("fault %d: %s, with the writer on %s and the copy on %s", i+1, name, d.writer.Name, d.mirror.Name)
-		start := time.Now()
-		copyFaults[name](d)
-		d.awaitRest()
-		t.Logf("fault %d: healed after %.0f s, with all %d confirmed commits", i+1, time.Since(start).Seconds(), d.checkCommits())
-		if t.Failed() {
-			return
-		}
-	}
+	t.Log("the mirror returns first")
+	d.cutPower(d.writer, d.mirror)
+	d.powerOn(d.mirror)
+	d.awaitFailover()
+	d.powerOn(d.writer)
+	d.awaitRest()
+
+	t.Log("the writer returns first")
+	d.cutPower(d.writer, d.mirror)
+	d.powerOn(d.writer)
+	d.awaitCommits()
+	d.checkCommits()
+	d.powerOn(d.mirror)
 	d.checkFiles()
-}
-
-// chooseFaults returns the faults in a list of names, or a number of faults in which each kind is about as frequent.
-func chooseFaults(t *testing.T, random *rand.Rand, choice string) (faults []string) {
-	names := slices.Sorted(maps.Keys(copyFaults))
-	count, err := strconv.Atoi(choice)
-	if err != nil {
-		if faults = strings.Split(choice, ","); slices.ContainsFunc(faults, func(name string) bool { return copyFaults[name] == nil }) {
-			t.Fatalf("BLIXARD_FAULTS=%s: want a number, or some of %s", choice, strings.Join(names, ","))
-		}
-		return faults
-	}
-	for len(faults) < count {
-		random.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
-		faults = append(faults, names...)
-	}
-	return faults[:count]
 }
 
 // database is the VM db, with two copies on three hosts.
 type database struct {
 	*overlay
-	random *rand.Rand
-	disks  map[*Node]loopDisk
+	disks map[*Node]loopDisk
 	// The roles when the current fault began. No fault hits the third host, so the test sends its requests there.
 	writer, mirror, third *Node
-	isMoving              atomic.Bool
 	lastRow               atomic.Int64
 
 	mu        sync.Mutex // also for writes of overlay.machines
@@ -115,6 +55,13 @@ type database struct {
 
 // startMachines starts three hosts whose power can be cut, without a VM.
 func startMachines(t testing.TB, settings *logv1.Settings, images ...string) *database {
+	d := newDatabaseHosts(t, len(threeHosts))
+	d.startWithAdmins(settings, images...)
+	return d
+}
+
+// newDatabaseHosts returns hosts whose daemons have not started yet.
+func newDatabaseHosts(t testing.TB, count int) *database {
 	d := &database{disks: map[*Node]loopDisk{}}
 	dir := t.TempDir()
 	t.Cleanup(func() { // after the nodes have ended
@@ -122,12 +69,18 @@ func startMachines(t testing.TB, settings *logv1.Settings, images ...string) *da
 			disk.Unmount()
 		}
 	})
-	d.overlay = newOverlay(t, threeHosts...)
+	d.overlay = newOverlay(t, slices.Repeat([]string{"auto"}, count)...)
 	for _, n := range d.nodes {
 		n.DataDir = filepath.Join(dir, n.Name)
 		d.disks[n] = newLoopDisk(t, n.DataDir, 64<<30)
 		d.prepareBoot(n)
 	}
+	return d
+}
+
+// startWithAdmins starts the cluster, and makes root an admin on each machine.
+func (d *database) startWithAdmins(settings *logv1.Settings, images ...string) {
+	t := d.t
 	d.startForImages(settings, images...)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -140,17 +93,14 @@ func startMachines(t testing.TB, settings *logv1.Settings, images ...string) *da
 		orPanic(d.Node(1).Local().API.Access.SetUserRole(testContext(t), &blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN}))
 	}
 	d.third = d.Node(1)
-	return d
 }
 
-func startDatabase(t *testing.T, random *rand.Rand) *database {
+func startDatabase(t *testing.T) *database {
 	d := startMachines(t, &logv1.Settings{LeaseMs: 6000, RenewMs: 1000}, "postgres:17")
-	d.random = random
 	d.runPostgres()
 
 	var background sync.WaitGroup
 	t.Cleanup(background.Wait)
-	background.Go(func() { d.watchHypervisors(t.Context()) })
 	for _, n := range d.nodes {
 		background.Go(func() { d.commitRows(t.Context(), n) })
 	}
@@ -164,7 +114,7 @@ func (d *database) runPostgres() {
 	d.Must("run", "-d", "--name", "db", "--copies", "2", "-v", "pgdata:"+postgresData, "-p", "5432:5432", "-m", "256m", "--stop-timeout", "2m",
 		"-e", "POSTGRES_PASSWORD=example", "-e", "POSTGRES_INITDB_ARGS=--data-checksums", "-e", "POSTGRES_HOST_AUTH_METHOD=trust",
 		"postgres:17", "-c", "checkpoint_timeout=30s", "-c", "shared_buffers=16MB")
-	d.query("create table if not exists records (id bigint primary key, body text unique); create table if not exists ballast (body text)")
+	d.query("create table if not exists records (id bigint primary key, body text unique)")
 	d.restartFromTemplate("db")
 }
 
@@ -212,34 +162,6 @@ func (d *database) commits() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clip(d.confirmed)
-}
-
-// watchHypervisors fails the test if two hosts have a hypervisor at once. During a live move they do, and a
-// second running guest would show as missing commits.
-func (d *database) watchHypervisors(ctx context.Context) {
-	hosts := func() (names []string) {
-		for _, file := range orPanic(filepath.Glob("/proc/[0-9]*/cmdline")) {
-			cmdline, _ := os.ReadFile(file)
-			program, _, _ := bytes.Cut(cmdline, []byte{0})
-			for _, n := range d.nodes {
-				if bytes.Contains(program, []byte("qemu-system")) && bytes.Contains(cmdline, []byte(n.RunDir)) {
-					names = append(names, n.Name)
-				}
-			}
-		}
-		return names
-	}
-	if len(hosts()) != 1 {
-		d.t.Error("the hypervisor of the running VM was not found")
-	}
-	for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
-		wasMoving := d.isMoving.Load()
-		names := hosts()
-		if len(names) > 1 && !wasMoving && !d.isMoving.Load() {
-			d.t.Errorf("THE VM RUNS TWICE: on %v", names)
-			return
-		}
-	}
 }
 
 // poll is like Eventually, and leaves more of the CPU to the guest.
@@ -342,14 +264,6 @@ func (d *database) checkCommits() int {
 	return len(confirmed)
 }
 
-const insertBallast = "insert into ballast select repeat(md5(g::text), 60) from generate_series(1, 2500) g; checkpoint"
-
-// addBallast writes about 10 MiB to the volume, partly to new blocks.
-func (d *database) addBallast() {
-	d.t.Helper()
-	d.query(insertBallast)
-}
-
 // cutPower ends the processes of machines, and discards their page caches and run directories.
 func (d *database) cutPower(nodes ...*Node) {
 	d.t.Helper()
@@ -377,16 +291,22 @@ func (d *database) prepareBoot(n *Node) {
 	n.Wrapper = append(enterNamespace(d.machines[n]), "unshare", "--mount", "sh", "-ec", script, n.LogFile)
 }
 
-// powerOn starts a node in a new network namespace, which has none of the old routes and rules.
 func (d *database) powerOn(n *Node) {
+	d.t.Helper()
+	d.replaceNetwork(n)
+	n.Start().Await()
+}
+
+// replaceNetwork prepares the next boot of a node, in a network namespace that has none of the old routes and rules.
+func (d *database) replaceNetwork(n *Node) {
 	d.t.Helper()
 	d.lan.Run("ip link delete port%d", d.indexOf(n))
 	machine := d.lan.Add(d.indexOf(n))
+
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	d.machines[n] = machine
-	d.mu.Unlock()
 	d.prepareBoot(n)
-	n.Start().Await()
 }
 
 // awaitFailover waits until the VM runs on the host of its copy, and checks the commits there. On a busy machine,
@@ -400,89 +320,6 @@ func (d *database) awaitFailover() {
 	}
 	d.awaitCommits()
 	d.checkCommits()
-}
-
-// cutBoth cuts the power of both copies. Either copy alone must have all commits.
-func (d *database) cutBoth() {
-	d.cutPower(d.writer, d.mirror)
-	if d.random.IntN(3) == 0 {
-		d.powerOn(d.writer)
-		d.awaitCommits()
-		d.checkCommits()
-		d.powerOn(d.mirror)
-		return
-	}
-	d.powerOn(d.mirror)
-	d.awaitFailover()
-	d.powerOn(d.writer)
-}
-
-// cutDuringCatchUp cuts the power of a host while the copy has only a part of what it has missed.
-func (d *database) cutDuringCatchUp(victim *Node) {
-	d.Must("cluster", "settings", "set", "--catch-up-rate", "1MiB")
-	d.cutPower(d.mirror)
-	d.addBallast()
-	d.powerOn(d.mirror)
-	d.awaitStatus("the catch-up", func(s *blixardv1.VMStatus) bool {
-		return slices.ContainsFunc(copiesOf(s)[:2], func(c *blixardv1.VolumeCopy) bool {
-			return c.State == blixardv1.CopyState_COPY_STATE_CATCHING_UP && c.Partial
-		})
-	})
-	time.Sleep(time.Duration(d.random.IntN(2000)) * time.Millisecond)
-	d.cutPower(victim)
-	if victim == d.writer {
-		time.Sleep(16 * time.Second) // longer than a failover, which would lose commits
-	}
-	d.Must("cluster", "settings", "set", "--catch-up-rate", "100MiB")
-	d.powerOn(victim)
-}
-
-// partition changes the switch's ports of some machines until the VM has continued without one of its copies.
-func (d *database) partition(change, undo string, nodes ...*Node) {
-	set := func(how string) {
-		for _, n := range nodes {
-			d.lan.Run("ip link set port%d %s", d.indexOf(n), how)
-		}
-	}
-	set(change)
-	d.awaitStatus("the loss of a copy", func(s *blixardv1.VMStatus) bool { return len(s.CopyNodes) == 0 })
-	d.awaitCommits()
-	set(undo)
-}
-
-// fillDisk leaves a host without free space until the VM has continued without the copy there.
-func (d *database) fillDisk(n *Node) {
-	release := d.disks[n].fill()
-	d.poll("the loss of the copy on "+n.Name, func() error {
-		d.addBallast()
-		if s := d.awaitStatus("an answer", func(*blixardv1.VMStatus) bool { return true }); s.Node == n.Name || slices.Contains(s.CopyNodes, n.Name) {
-			return errors.New("the copy is in sync")
-		}
-		return nil
-	})
-	d.awaitCommits()
-	release()
-	if !n.Alive() { // a daemon exits when its database can't grow, and systemd would restart it
-		n.Start().Await()
-	}
-}
-
-// moveLive moves the VM, which must not restart.
-func (d *database) moveLive(to *Node) {
-	const started = "select pg_postmaster_start_time()"
-	before := d.query(started)[0]
-	d.isMoving.Store(true)
-	d.Must("vm", "migrate", "db", "--to", to.Name)
-	d.poll("the end of the source", func() error {
-		if len(d.writer.RunningVMs()) > 0 {
-			return errors.New("its hypervisor runs")
-		}
-		return nil
-	})
-	d.isMoving.Store(false)
-	if after := d.query(started)[0]; after != before {
-		d.t.Errorf("the server has restarted during the move, at %s", after)
-	}
 }
 
 // checkFiles checks the tables and indexes, stops the VM, and checks that the copies are clean and equal.

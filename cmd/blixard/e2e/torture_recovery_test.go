@@ -1,0 +1,199 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/torture"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+)
+
+// addProblem gives the judge of the recovery a violation.
+func (r *tortureRun) addProblem(format string, args ...any) {
+	problem := fmt.Sprintf(format, args...)
+	r.say("PROBLEM: %s", problem)
+	r.note(func(record *torture.Record) { record.Recovery.Problems = append(record.Recovery.Problems, problem) })
+}
+
+func (r *tortureRun) hasProblems() (has bool) {
+	r.note(func(record *torture.Record) { has = len(record.Recovery.Problems) > 0 })
+	return has
+}
+
+// await repeats a function until it succeeds, and reports whether it has. A failure for longer than --patience is a problem.
+// That is the only time that a run checks, so a busy machine causes no alarm.
+func (r *tortureRun) await(what string, try func() error) bool {
+	err := r.retry(what, *torturePatience, try)
+	if err != nil && r.ctx.Err() == nil {
+		r.addProblem("%s: not within %v: %v", what, *torturePatience, err)
+	}
+	return err == nil
+}
+
+// retry repeats a function until it succeeds or the time is up, and returns its last error.
+func (r *tortureRun) retry(what string, limit time.Duration, try func() error) error {
+	const progressInterval = 30 * time.Second
+
+	start := time.Now()
+	lastProgress := start
+	for {
+		err := try()
+		if err == nil || time.Since(start) > limit || !r.sleep(time.Second) {
+			return err
+		}
+		if time.Since(lastProgress) > progressInterval {
+			r.say("waiting for %s: %.400s", what, strings.ReplaceAll(err.Error(), "\n", "; "))
+			lastProgress = time.Now()
+		}
+	}
+}
+
+// awaitHealth only watches, so the cluster must heal without a person.
+func (r *tortureRun) awaitHealth(when string) bool {
+	since := r.now()
+	isHealthy := r.await("health "+when, func() error { return r.checkHealth(since) })
+	if isHealthy {
+		r.say("healthy %s, after %.0f s", when, (r.now() - since).Seconds())
+	}
+	return isHealthy
+}
+
+// checkHealth requires ready nodes, one instance of each VM with all its copies, and an answer of each service.
+// The request for that answer must have begun after a time.
+func (r *tortureRun) checkHealth(since time.Duration) error {
+	ctx, cancel := context.WithTimeout(r.ctx, briefly)
+	defer cancel()
+
+	list, err := r.api.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{})
+	if err != nil {
+		return err
+	}
+	var problems []string
+	if len(list.Nodes) != len(r.machines) {
+		problems = append(problems, fmt.Sprintf("the cluster has %d nodes", len(list.Nodes)))
+	}
+	for _, node := range list.Nodes {
+		problems = append(problems, torture.NodeProblems(node)...)
+	}
+
+	for _, name := range r.vmNames() {
+		vm, err := r.api.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
+		if err != nil {
+			return err
+		}
+		problems = append(problems, torture.VMProblems(vm)...)
+		if err := r.witness.checkOneInstance(vm.Uid); err != nil {
+			problems = append(problems, fmt.Sprintf("%s: %v", name, err))
+		}
+	}
+
+	problems = append(problems, r.silentServices(since)...)
+	if len(problems) > 0 {
+		return errors.New(strings.Join(problems, "\n"))
+	}
+	return nil
+}
+
+func (r *tortureRun) silentServices(since time.Duration) (problems []string) {
+	r.note(func(record *torture.Record) {
+		for _, service := range record.Services {
+			if !service.AnswersSince(since) {
+				problems = append(problems, service.Name+" does not answer")
+			}
+		}
+	})
+	return problems
+}
+
+// removeSubjects deletes all that the run has created, and lists what the machines still have.
+func (r *tortureRun) removeSubjects() {
+	const cleanUpTime = 2 * time.Minute
+
+	r.say("deleting the subjects")
+	for _, s := range r.subjects {
+		s.remove()
+	}
+	r.insist("address", "delete", "-y", floatingAddresses[0])
+
+	// The hosts clean up in the background. The judge reports what remains.
+	recovery := &r.record.Recovery
+	_ = r.retry("the clean-up", cleanUpTime, func() error {
+		recovery.After = r.inventory()
+		if leftovers := recovery.Leftovers(); len(leftovers) > 0 {
+			return fmt.Errorf("%q", leftovers)
+		}
+		return nil
+	})
+}
+
+// inventory lists the processes, files, cgroups, links, routes and rules of all machines.
+func (r *tortureRun) inventory() (entries []string) {
+	for _, m := range r.machines {
+		for _, entry := range m.inventory() {
+			if !mayRemain.MatchString(entry) {
+				entries = append(entries, m.Name+": "+entry)
+			}
+		}
+	}
+	slices.Sort(entries)
+	return entries
+}
+
+// mayRemain matches the entries that belong to no VM, although the first VM of a host creates them.
+var mayRemain = regexp.MustCompile(strings.Join([]string{
+	`^data artifacts/`,           // images stay until 'image prune'
+	`^data (images|host/saved)$`, // only the empty directories
+	`^run HOST/leases/`,          // a page for each epoch of the present boot
+	`^run HOST/router/attachments.json$`,
+}, "|"))
+
+// hostDir is the name of a host's directory in the run directory. A node that joins again gets another one.
+var hostDir = regexp.MustCompile(`^[0-9a-f]{12}\b`)
+
+// networkState prints a line for each link, address, route and rule. Each new router chooses other ports for its DNS server.
+const networkState = `
+	ip -o link | cut -d: -f2 | sed 's/@.*//; s/^/link/'
+	ip -o addr show scope global | awk '{print "address", $2, $4}'
+	ip -o route show table all | grep -v 'fe80::\|ff00::' | sed 's/^/route /'
+	ip -o rule | sed 's/^/rule /'
+	nft --stateless list ruleset | sed -E 's/^\s*/nft /; s/dport [0-9]{5} accept/dport DNS accept/'`
+
+func (m *tortureMachine) inventory() (entries []string) {
+	for _, p := range m.processes() {
+		entries = append(entries, "process "+p.program())
+	}
+	for _, path := range listTree(m.DataDir) {
+		entries = append(entries, "data "+path)
+	}
+	for _, path := range listTree(m.RunDir) {
+		entries = append(entries, "run "+hostDir.ReplaceAllString(path, "HOST"))
+	}
+
+	ownTree := "/" + cgroup.Name(m.Identity()) + "/"
+	_ = filepath.WalkDir("/sys/fs/cgroup", func(path string, entry fs.DirEntry, err error) error { // cgroups come and go
+		if _, name, isOwn := strings.Cut(path, ownTree); err == nil && isOwn && entry.IsDir() {
+			entries = append(entries, "cgroup "+name)
+		}
+		return nil
+	})
+	return append(entries, strings.Split(m.network().Run("%s", networkState), "\n")...)
+}
+
+// listTree returns the relative paths of all that is below a directory.
+func listTree(dir string) (paths []string) {
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error { // files come and go
+		if name, isBelow := strings.CutPrefix(path, dir+"/"); err == nil && isBelow {
+			paths = append(paths, name)
+		}
+		return nil
+	})
+	return paths
+}

@@ -1,0 +1,135 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/torture"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+// apiSubject is the state of the cluster. Its clients read and write a label of VMs that no host can run.
+type apiSubject struct{ *tortureRun }
+
+var registerVMs = []string{"register-1", "register-2"}
+
+const (
+	registerLabel = "value"
+	apiPause      = 300 * time.Millisecond
+	// writeTimeout outlasts most faults, because a write with an unknown outcome makes the history harder to check.
+	writeTimeout = time.Minute
+)
+
+func newAPISubject(r *tortureRun) subject { return apiSubject{r} }
+
+func (s apiSubject) vms() []string { return nil }
+
+// examine has nothing to add, because the clients have recorded the history.
+func (s apiSubject) examine() {}
+
+func (s apiSubject) create() {
+	for _, name := range registerVMs {
+		s.insist("--no-wait", "vm", "create", name, "--require", "host=none", "--process", "--", "/bin/true")
+	}
+}
+
+func (s apiSubject) remove() {
+	for _, name := range registerVMs {
+		s.insist("vm", "delete", "-y", name)
+	}
+}
+
+// clients returns one that repeats its requests at other nodes, and one for each node that stays there.
+func (s apiSubject) clients() []subjectClient {
+	roaming := &apiClient{run: s.tortureRun, Client: s.dial(s.machines...)}
+	clients := []subjectClient{{service: "API", pause: apiPause, ask: roaming.readAndWrite}}
+	for i, m := range s.machines {
+		local := &apiClient{run: s.tortureRun, Client: s.dial(m), number: i + 1}
+		clients = append(clients, subjectClient{pause: apiPause, ask: local.readAndWrite})
+	}
+	return clients
+}
+
+type apiClient struct {
+	*client.Client
+	run    *tortureRun
+	number int
+	writes int
+}
+
+// readAndWrite reads a register, and may then change it. So a client whose node is down sends no writes.
+func (c *apiClient) readAndWrite() error {
+	c.run.restoring.RLock()
+	defer c.run.restoring.RUnlock()
+
+	vm, err := c.read(registerVMs[rand.IntN(len(registerVMs))])
+	if err != nil {
+		return err
+	}
+
+	verb := []torture.Verb{torture.Read, torture.Read, torture.Write, torture.Swap}[rand.IntN(4)]
+	if verb == torture.Read {
+		return nil
+	}
+	return c.write(verb, vm)
+}
+
+func (c *apiClient) read(name string) (*blixardv1.VM, error) {
+	ctx, cancel := context.WithTimeout(c.run.ctx, briefly)
+	defer cancel()
+
+	began := c.run.now()
+	vm, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
+	value := vm.GetLabels()[registerLabel]
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		value = "the VM does not exist" // which the judge rejects
+	} else if err != nil {
+		return nil, err
+	}
+
+	c.run.addOperation(began, torture.Operation{Client: c.number, Verb: torture.Read, Register: name, Value: value, Outcome: torture.Done})
+	return vm, err
+}
+
+// write changes a register that the client has just read.
+func (c *apiClient) write(verb torture.Verb, vm *blixardv1.VM) error {
+	ctx, cancel := context.WithTimeout(c.run.ctx, writeTimeout)
+	defer cancel()
+
+	c.writes++
+	op := torture.Operation{Client: c.number, Verb: verb, Register: vm.Name, Value: fmt.Sprintf("%d-%d", c.number, c.writes)}
+	request := &blixardv1.UpdateVMRequest{
+		Name:       vm.Name,
+		Labels:     map[string]string{registerLabel: op.Value},
+		UpdateMask: []string{"labels." + registerLabel},
+	}
+	if verb == torture.Swap {
+		op.Expected = vm.Labels[registerLabel]
+		request.Revision = vm.Revision
+	}
+
+	began := c.run.now()
+	_, err := c.API.VM.UpdateVM(ctx, request)
+	switch {
+	case err == nil:
+		op.Outcome = torture.Done
+	case verb == torture.Swap && connect.CodeOf(err) == connect.CodeAborted:
+		op.Outcome = torture.Conflict
+		err = nil
+	default:
+		op.Outcome = torture.Unknown
+	}
+	c.run.addOperation(began, op)
+	return err
+}
+
+// addOperation adds an operation that has just returned to the history.
+func (r *tortureRun) addOperation(began time.Duration, op torture.Operation) {
+	op.Span = torture.Span{From: began, To: r.now()}
+	r.note(func(record *torture.Record) { record.History = append(record.History, op) })
+}

@@ -90,11 +90,11 @@ var suspensionBugs = []Mutant{
 	// A planned end of the quorum.
 	{
 		Name: "QuorumStopsUnannounced", What: "only the host of a server that the quorum needs takes the longer lease for its restart",
-		Caught: []string{suspendsNothing}, Story: onlyServerRestarts, Config: oneServer,
+		Caught: []string{suspendsNothing}, Story: machinesShutDownInTurn, Config: oneMoreHost,
 	},
 	{
 		Name: "ServerStopsBeforeLeases", What: "a server that the quorum needs stops before the hosts have the longer lease",
-		Caught: []string{suspendsNothing}, Story: machinesShutDownInTurn, Config: oneMoreHost,
+		Caught: []string{suspendsNothing}, Story: onlyServerRestarts, Config: oneServer,
 	},
 	{
 		Name: "StoppedServerCounts", What: "the leader counts a server that is already down for the remaining quorum",

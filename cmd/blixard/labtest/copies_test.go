@@ -71,7 +71,7 @@ func testCopies(m1 machine) {
 	m2.run(recordsClient + "; systemd-run --collect --unit client bash /var/tmp/records write")
 	defer m2.succeeds("systemctl stop client")
 	awaitRecords := func() {
-		before, _ := strconv.Atoi(m2.run("wc -l </var/tmp/confirmed"))
+		before := m2.integer("wc -l </var/tmp/confirmed")
 		m2.await("", "test $(wc -l </var/tmp/confirmed) -gt "+strconv.Itoa(before+30))
 	}
 	awaitRecords()

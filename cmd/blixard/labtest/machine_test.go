@@ -116,6 +116,16 @@ func (m machine) run(script string) string {
 	return out
 }
 
+// integer returns the output of a script that prints an integer.
+func (m machine) integer(script string) int {
+	m.t.Helper()
+	n, err := strconv.Atoi(m.run(script))
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return n
+}
+
 // expect runs a script whose output must match a pattern. In patterns, ^ and $ match at each line.
 func (m machine) expect(pattern, script string) {
 	m.t.Helper()

@@ -3,7 +3,6 @@ package labtest
 import (
 	"fmt"
 	"regexp"
-	"strconv"
 )
 
 // fetch asks a web server for its page. The machines have no program for that.
@@ -66,11 +65,7 @@ func checkOverlay(m1, m2 machine) {
 	m1.await("^hello$", fetch("m2", 8080))
 
 	pings := func() int { // Icmp: InEchos
-		n, err := strconv.Atoi(m1.run(`blixard exec web cat /proc/net/snmp | awk '/^Icmp:/ { if (c) print $c; else while ($c != "InEchos") c++ }'`))
-		if err != nil {
-			m1.t.Fatal(err)
-		}
-		return n
+		return m1.integer(`blixard exec web cat /proc/net/snmp | awk '/^Icmp:/ { if (c) print $c; else while ($c != "InEchos") c++ }'`)
 	}
 	before := pings()
 	m1.run(`blixard exec client sh -c 'a=$(ip -4 -o addr show eth0 | sed "s/.*inet \([0-9.]*\)\.[0-9]*\/.*/\1.250/"); ip addr add $a/32 dev eth0; ` +

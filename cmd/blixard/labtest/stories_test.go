@@ -28,6 +28,7 @@ func TestMachines(t *testing.T) {
 		{"power-cut", testPowerCut},
 		{"reboot", testReboot},
 		{"user-down", testDownWithoutSession},
+		{"suspension", testSuspension},
 		{"overlay", testOverlay},
 		{"mixed-wireguard", testMixedWireGuard},
 		{"copies", testCopies},

@@ -1,5 +1,7 @@
 package labtest
 
+import "fmt"
+
 // createProcess starts the node of the login without booting a guest.
 const createProcess = "blixard vm create sleeper --process -- /bin/sleep infinity"
 
@@ -56,6 +58,26 @@ chmod +x /usr/local/bin/qemu-system-x86_64`)
 	m.await("", "test ! -e /run/slow-qemu")
 	m.await("^QEMU [0-9]", "blixard node get m1")
 	m.expect("^booted$", "blixard run --rm -m 256m --hypervisor qemu busybox:1 echo booted")
+}
+
+// The node of a user gets cgroups from systemd, as a service and in a scope. So it can suspend its VMs.
+func testUserCgroups(m machine) {
+	const (
+		suspends = `blixard node get m1 -o json | grep '"freezes"'`
+		inScope  = "systemd-run --user --scope -p Delegate=%s blixard serve >/dev/null 2>&1 & trap 'kill $!; wait' EXIT; " +
+			"until blixard node get m1 2>/dev/null | grep -q ^QEMU; do sleep 3; done; " + suspends + " || echo no"
+	)
+	m.ensurePackage()
+	user := m.asUser()
+	user.deleteNode()
+	defer user.deleteNode()
+
+	user.run(createProcess + "; blixard rm -f sleeper")
+	user.expect("true", suspends)
+
+	user.run("blixard down")
+	user.expect("true", fmt.Sprintf(inScope, "yes"))
+	user.expect("^no$|false", fmt.Sprintf(inScope, "no"))
 }
 
 // 'blixard down' stops a user's node without XDG_RUNTIME_DIR, as in a job of cron.

@@ -28,6 +28,7 @@ func TestMachines(t *testing.T) {
 		{"power-cut", testPowerCut},
 		{"reboot", testReboot},
 		{"user-down", testDownWithoutSession},
+		{"user-cgroups", testUserCgroups},
 		{"suspension", testSuspension},
 		{"overlay", testOverlay},
 		{"mixed-wireguard", testMixedWireGuard},

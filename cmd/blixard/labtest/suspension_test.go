@@ -71,7 +71,9 @@ func (m machine) startHostsOfOneServer() (remove func()) {
 
 	join := func(login machine, name string, port int) {
 		token := regexp.MustCompile(`blx1\.\S+`).FindString(m.run(onServer + "node invite --role host"))
-		login.run(fmt.Sprintf("BLIXARD_NAME=%s blixard cluster join --advertise 10.9.0.1:%d %s", name, port, token))
+
+		// The join tests the network. Under emulation, its kernel modules may load too late for the first try.
+		login.await("", fmt.Sprintf("BLIXARD_NAME=%s blixard cluster join --advertise 10.9.0.1:%d %s", name, port, token))
 		m.run(fmt.Sprintf("%snode label %[2]s name=%[2]s", onServer, name))
 	}
 	join(m, "root", 7946)

@@ -33,10 +33,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -419,10 +421,10 @@ func (s system) findBase() (string, error) {
 	}
 
 	parent := filepath.Join(mount, filepath.Dir(own))
-	if parent != mount && isDelegated(parent) {
+	if strings.HasSuffix(own, serviceSubgroup) || filepath.Base(parent) == slice {
 		return parent, nil
 	}
-	if filepath.Base(parent) == slice {
+	if parent != mount && isDelegated(parent) {
 		return parent, nil
 	}
 	if dir := filepath.Join(mount, own); isDelegated(dir) {
@@ -439,9 +441,33 @@ func (s system) findBase() (string, error) {
 // cgroup itself, which rules that cgroup out as a base. The slice has the same controllers.
 const slice = "blixard.slice"
 
-// isDelegated reports whether a service manager has marked a cgroup as delegated. Ownership is not
+// serviceSubgroup is where systemd 254 and newer start blixard.service. Its parent is delegated.
+const serviceSubgroup = "/" + slice + "/blixard.service/daemon"
+
+// isDelegated reports whether a service manager has delegated a cgroup. Ownership is not
 // enough: a user owns the slices of a session, but the service manager controls them.
 func isDelegated(dir string) bool {
+	return hasDelegationMark(dir) || isDelegatedByUserManager(dir)
+}
+
+// userUnit matches the cgroup of a service or a scope that belongs to a user's service manager.
+var userUnit = regexp.MustCompile(`/user@\d+\.service/([^/]+\.slice/)*[^/]+\.(service|scope)$`)
+
+// isDelegatedByUserManager asks the service manager of the user, which does not mark the cgroups that it delegates.
+func isDelegatedByUserManager(dir string) bool {
+	const timeout = 30 * time.Second
+	if !userUnit.MatchString(dir) {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	answer, err := exec.CommandContext(ctx, "systemctl", "--user", "show", "--property=Delegate", "--", filepath.Base(dir)).Output()
+	return err == nil && string(answer) == "Delegate=yes\n"
+}
+
+// hasDelegationMark reports whether a cgroup has the attribute that the system's service manager gives to delegated ones.
+func hasDelegationMark(dir string) bool {
 	for _, name := range []string{"trusted.delegate", "user.delegate"} {
 		value := make([]byte, 8)
 		length, err := unix.Getxattr(dir, name, value)

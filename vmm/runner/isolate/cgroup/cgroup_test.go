@@ -23,8 +23,11 @@ func TestWhereWeAre(t *testing.T) {
 			"4:memory:/x\n0::/\n", "/sys/fs/cgroup/unified/blixard", ""},
 		"a service":                {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/system.slice/blixard.service\n", "", "run it as blixard.service"},
 		"the service, systemd 252": {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/blixard.slice/blixard.service\n", "/sys/fs/cgroup/blixard.slice", ""},
-		"a part of it is mounted":  {"31 25 0:27 /some /mnt rw - cgroup2 cgroup2 rw\n", "0::/\n", "", "found no cgroup2"},
-		"in none":                  {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:memory:/\n", "", "not in a cgroup"},
+		"the service of a user": {
+			"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/user@7.service/blixard.slice/blixard.service/daemon\n",
+			"/sys/fs/cgroup/user@7.service/blixard.slice/blixard.service", ""},
+		"a part of it is mounted": {"31 25 0:27 /some /mnt rw - cgroup2 cgroup2 rw\n", "0::/\n", "", "found no cgroup2"},
+		"in none":                 {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:memory:/\n", "", "not in a cgroup"},
 	} {
 		dir := t.TempDir()
 		if err := os.Mkdir(filepath.Join(dir, "self"), 0o700); err != nil {

@@ -18,7 +18,10 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 	phase, reason := u.stopStatus()
 	if action, waits := u.planWithdrawal(now, c); waits {
 		u.setStatus(phase, reason, "the replica gets no new connections, and finishes its open ones")
-		return action
+		if action != nil {
+			return action
+		}
+		return u.planRebind(now, c)
 	}
 
 	// A later request with its own grace period begins the stop again, unless the instance was already killed.

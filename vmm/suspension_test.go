@@ -82,6 +82,16 @@ func TestStoppingInstanceGetsLongerLease(t *testing.T) {
 	r.wantOrders(Rebind)
 }
 
+func TestWithdrawnReplicaGetsLongerLease(t *testing.T) {
+	r := replicaRig(t)
+	r.stopVM()
+	r.wantOrders()
+	r.wantReplica("WITHDRAWN")
+
+	r.assignLease(longLease)
+	r.wantOrders(Rebind)
+}
+
 func TestSuspensionDoesNotUseUpTheGracePeriod(t *testing.T) {
 	r := runningRig(t)
 	r.stopVM()

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 
 	"github.com/blixard/blixard/core"
@@ -129,7 +130,12 @@ func (d *daemon) startLoop(ctx context.Context, live *liveNode, id core.Identity
 			live.host.ExtendNetworkLease(out.LeaseDeadline)
 		}
 	}
-	live.loop.onStatus = func(before, after *core.Status) { logSuspensions(d.log, before.Suspensions, after.Suspensions) }
+	live.loop.onStatus = func(before, after *core.Status) {
+		// The log may be on a disk that hangs, and the loop must renew the leases.
+		if !slices.Equal(before.Suspensions, after.Suspensions) {
+			go logSuspensions(d.log, before.Suspensions, after.Suspensions)
+		}
+	}
 	live.loop.onRemoved = func() {
 		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+backend.RemovedAdvice,
 			"node", id.ID, "data", d.cfg.DataDir)

@@ -79,6 +79,10 @@ func (d *daemon) becomeServer(ctx context.Context, host *liveNode) error {
 	}
 
 	d.log.Info("the cluster has promoted this host: it continues as a server, and its VMs keep running")
+
+	// The change renews no leases for as long as a restart. Without the longer lease, the VMs would only be suspended.
+	host.awaitRestart(ctx)
+
 	batch, err := d.takeAdmission(id, admission)
 	if err != nil {
 		return err

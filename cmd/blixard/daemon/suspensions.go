@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"log/slog"
-	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -10,10 +9,6 @@ import (
 
 // logSuspensions logs which VMs were suspended, have continued or have ended between two values of Status.Suspensions.
 func logSuspensions(log *slog.Logger, before, after []core.InstanceSuspension) {
-	if slices.Equal(before, after) {
-		return
-	}
-
 	previous := map[string]core.InstanceSuspension{}
 	for _, instance := range before {
 		previous[instance.UID] = instance

@@ -67,11 +67,15 @@ func (m machine) forEachHypervisor(test func(m machine, hypervisor string)) {
 	for _, name := range hypervisors {
 		m.t.Run(name, func(t *testing.T) {
 			if !m.hasHypervisor(name) {
-				t.Skipf("the directory BLIXARD_VMMS has no %s", name)
+				skipMissing(t, name)
 			}
 			test(m.within(t), name)
 		})
 	}
+}
+
+func skipMissing(t *testing.T, hypervisor string) {
+	t.Skipf("the directory BLIXARD_VMMS has no %s", hypervisor)
 }
 
 // deleteNode makes the next command of the login a first start.

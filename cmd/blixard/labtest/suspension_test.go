@@ -47,14 +47,15 @@ func testSuspension(m machine) {
 	defer m.startHostsOfOneServer()()
 	guests := map[string]string{rootlessVM: m.runWriter(rootlessVM, "qemu", "alice")} // process ids by VM
 	for _, name := range hypervisors {
-		if m.hasHypervisor(name) {
-			guests[name] = m.runWriter(name, name, "root")
+		if !m.hasHypervisor(name) {
+			m.t.Run(name, func(t *testing.T) { skipMissing(t, name) })
+			continue
 		}
+		guests[name] = m.runWriter(name, name, "root")
 	}
 
 	m.t.Run("continue", func(t *testing.T) { testGuestsContinue(m.within(t), guests) })
 	m.t.Run("reboot", func(t *testing.T) { testSuspendedGuestsEnd(m.within(t), guests) })
-	m.forEachHypervisor(func(machine, string) {}) // reports those that are missing
 }
 
 // startHostsOfOneServer creates a cluster on one machine: a server, and the services of root and alice as hosts.

@@ -65,7 +65,7 @@ func testUserCgroups(m machine) {
 	const (
 		suspends = `blixard node get m1 -o json | grep '"freezes"'`
 		inScope  = "systemd-run --user --scope -p Delegate=%s blixard serve >/dev/null 2>&1 & trap 'kill $!; wait' EXIT; " +
-			"until blixard node get m1 2>/dev/null | grep -q ^QEMU; do sleep 3; done; " + suspends + " || echo no"
+			"until blixard node get m1 2>/dev/null | grep -q ^QEMU; do sleep 3; done; " + suspends
 	)
 	m.ensurePackage()
 	user := m.asUser()

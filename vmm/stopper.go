@@ -40,13 +40,21 @@ func (s *Stopper) Step(now int64, o Observed) (actions []Action) {
 				u.Finish(now, done)
 			}
 		}
-		if action := u.ShutDown(now, s.context); action != nil {
+		if action := s.plan(now, u); action != nil {
 			actions = append(actions, *action)
 		}
 	}
 
 	s.running = slices.DeleteFunc(s.running, func(u *Unit) bool { return !u.MayHaveProcess() || u.killedAt != 0 })
 	return actions
+}
+
+func (s *Stopper) plan(now int64, u *Unit) *Action {
+	// A host that has left gets no further lease, so a suspended guest can never use its grace period.
+	if u.isSuspended() {
+		return u.planKill(now, s.context)
+	}
+	return u.ShutDown(now, s.context)
 }
 
 // IsDone reports whether each guest has ended, or has got a Kill. A process can outlast that, so the caller must

@@ -244,10 +244,13 @@ func endHost(ctx context.Context, cfg Config, paths layout, earlier hostRecord) 
 	taps := links.New(filepath.Dir(paths.run), hostIdentity(earlier.ClusterID, earlier.HostID))
 	if err := errors.Join(router.Leave(ctx, paths.routerDir()), taps.Sweep(nil)); err != nil {
 		cfg.Log.Warn("failed to remove the network of an earlier identity", "err", err)
+	} else if err := os.RemoveAll(paths.routerDir()); err != nil {
+		return fmt.Errorf("remove the router's directory of an earlier host: %w", err)
 	}
 
-	// The record goes last, so that the next daemon continues after a crash.
-	if err := errors.Join(os.RemoveAll(paths.runsDir()), os.RemoveAll(paths.serversDir())); err != nil {
+	// The record goes last, so that the next daemon continues after a crash. The lock file stays, because
+	// two daemons could otherwise lock different files.
+	if err := errors.Join(os.RemoveAll(paths.runsDir()), os.RemoveAll(paths.serversDir()), os.RemoveAll(paths.leasesDir())); err != nil {
 		return fmt.Errorf("remove the run directories of an earlier host: %w", err)
 	}
 	if err := os.Remove(filepath.Join(paths.run, hostFile)); err != nil {

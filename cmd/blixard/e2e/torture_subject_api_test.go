@@ -44,10 +44,11 @@ func (s apiSubject) remove() {
 	}
 }
 
-// clients returns one that repeats its requests at other nodes, and one for each node that stays there.
+// clients returns one for each node, and one that changes between the nodes. That one only reads, because it is another
+// user at each socket. Request ids belong to a user, so a write that it repeats elsewhere would be executed again.
 func (s apiSubject) clients() []subjectClient {
 	roaming := &apiClient{run: s.tortureRun, Client: s.dial(s.machines...)}
-	clients := []subjectClient{{service: "API", pause: apiPause, ask: roaming.readAndWrite}}
+	clients := []subjectClient{{service: "API", pause: apiPause, ask: roaming.readAny}}
 	for i, m := range s.machines {
 		local := &apiClient{run: s.tortureRun, Client: s.dial(m), number: i + 1}
 		clients = append(clients, subjectClient{pause: apiPause, ask: local.readAndWrite})
@@ -60,6 +61,14 @@ type apiClient struct {
 	run    *tortureRun
 	number int
 	writes int
+}
+
+func (c *apiClient) readAny() error {
+	c.run.restoring.RLock()
+	defer c.run.restoring.RUnlock()
+
+	_, err := c.read(registerVMs[rand.IntN(len(registerVMs))])
+	return err
 }
 
 // readAndWrite reads a register, and may then change it. So a client whose node is down sends no writes.

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"net"
 	"slices"
@@ -125,6 +124,7 @@ func (r *tortureRun) startClients() (stop func()) {
 		for _, stop := range stops {
 			stop()
 		}
+		r.closeConnections()
 	}
 }
 
@@ -171,7 +171,7 @@ func (r *tortureRun) localDialer(m *tortureMachine) dialer {
 	}
 }
 
-// dialFrom returns a connection that fails when its peer is gone, or the run is interrupted.
+// dialFrom returns a connection that fails when its peer is gone.
 func (r *tortureRun) dialFrom(machine *netnstest.Namespace, address string) (net.Conn, error) {
 	conn, err := machine.Dial("tcp", nil, address, time.Second)
 	if err != nil {
@@ -183,8 +183,21 @@ func (r *tortureRun) dialFrom(machine *netnstest.Namespace, address string) (net
 	orPanic(0, orPanic(tcp.SyscallConn()).Control(func(fd uintptr) {
 		orPanic(0, unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(silenceTimeout.Milliseconds())))
 	}))
-	context.AfterFunc(r.ctx, func() { conn.Close() })
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.connections = append(r.connections, conn)
 	return conn, nil
+}
+
+// closeConnections ends the requests that wait. A VM also waits for open connections before it stops.
+func (r *tortureRun) closeConnections() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, conn := range r.connections {
+		conn.Close()
+	}
+	r.connections = nil
 }
 
 // commitLog numbers the commits of a subject, and keeps the confirmed ones.

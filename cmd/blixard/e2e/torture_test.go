@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -67,8 +68,9 @@ type tortureRun struct {
 	// restoring is locked during a restore of the cluster, which invalidates the revisions that clients have read.
 	restoring sync.RWMutex
 
-	mu     sync.Mutex
-	record torture.Record
+	mu          sync.Mutex
+	record      torture.Record
+	connections []net.Conn // of the clients
 }
 
 func TestTorture(t *testing.T) {
@@ -78,6 +80,7 @@ func TestTorture(t *testing.T) {
 	t.Cleanup(stopSignals) // runs last, so that a second Ctrl-C doesn't end the clean-up
 
 	r := &tortureRun{t: t, ctx: ctx, start: time.Now(), out: *tortureOut}
+	context.AfterFunc(ctx, r.closeConnections)
 	storms, nodes := r.plan()
 	r.startCluster(nodes)
 

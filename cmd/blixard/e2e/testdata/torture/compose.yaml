@@ -11,7 +11,8 @@ services:
     ports: ["5432:5432"]
     volumes: ["data:/var/lib/postgresql/data"]
     mem_limit: 256m
-    stop_grace_period: 2m
+    # The clients keep their connections, so each stop first waits that long.
+    stop_grace_period: 30s
     restart: always
   web:
     image: nginx

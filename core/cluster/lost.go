@@ -228,7 +228,8 @@ func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node, fitsElsewhere bo
 	if node.Host.Facts.GetRestarting() && node.Host.Shutdown == nil {
 		why += ", during a planned restart of its daemon or of the servers"
 	}
-	if s.maySuspend(vm, node) && !node.Host.Off {
+	isInStatus := s.isShownSuspended(vm, node) // the status message already has this clause
+	if s.maySuspend(vm, node) && !node.Host.Off && !isInStatus {
 		why += "; " + describeLeaseEnd(vm, node)
 	}
 
@@ -257,16 +258,23 @@ func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node, fitsElsewhere bo
 
 	// The fence for the VM's lease class will release it.
 	isLong := lease == logv1.LeaseClass_LEASE_CLASS_LONG
+	staysStopped := record.WaitsForHost(vm) || !vm.Run
+	delay := s.explainFenceDelay(node)
+	if start := windowStart(node); start != nil && delay == answeringMachineDelay && fitsElsewhere && !staysStopped {
+		return fmt.Sprintf("%s; the VM starts on another host not before %s, and as late as %s if the machine still answers other hosts%s",
+			why, describeTimeAfter(start, s.WindowOf(node, isLong)), describeTimeAfter(start, record.Patience), confirmAdvice)
+	}
+
 	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(node, isLong)
 	switch {
-	case record.WaitsForHost(vm) || !vm.Run:
+	case staysStopped:
 		why += ", and stays stopped then"
 	case fitsElsewhere:
 		why += ", and starts on another host then"
 	default:
 		why += ", and waits for a suitable host then"
 	}
-	return why + s.explainFenceDelay(node) + confirmAdvice
+	return why + delay + confirmAdvice
 }
 
 // isFenceComing reports whether the leader fences a host that stays suspect, once the time for the return of hosts is over.
@@ -293,6 +301,9 @@ func (s *State) explainStay(vm *logv1.VM, node *logv1.Node) string {
 	return "no other host can run the VM now, so it stays there; it ends with its lease, and starts again when its host has a new one"
 }
 
+// answeringMachineDelay is the result of explainFenceDelay if only record.Patience may postpone the fence.
+const answeringMachineDelay = "; while its machine answers other hosts, the leader waits up to 24 s"
+
 // explainFenceDelay returns a clause about what postpones the coming fence of a host beyond its window, or "".
 func (s *State) explainFenceDelay(node *logv1.Node) string {
 	isActive := node.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
@@ -304,22 +315,31 @@ func (s *State) explainFenceDelay(node *logv1.Node) string {
 	case !s.isFenceAwaitedIn(node, 0):
 		return "; the quorum or other hosts have only just returned, so the leader first waits up to 30 s for this host"
 	case s.WindowOf(node, false) < record.Patience:
-		return "; while its machine answers other hosts, the leader waits up to 24 s"
+		return answeringMachineDelay
 	}
 	return ""
 }
 
 // windowEndClause returns a clause with the estimated end of an unresponsive host's window, or "".
 func (s *State) windowEndClause(n *logv1.Node, long bool) string {
-	start := n.Host.WindowStart
-	if start == nil {
-		start = n.Host.SilentSince
-	}
+	start := windowStart(n)
 	if start == nil {
 		return ""
 	}
+	return ", " + describeTimeAfter(start, s.WindowOf(n, long))
+}
 
-	windowSeconds := s.WindowOf(n, long)/record.Second + 1 // rounded up
-	end := &timestamppb.Timestamp{Seconds: start.Seconds + windowSeconds}
-	return ", " + text.AboutTime.With(record.DescribeTime(end))
+// windowStart returns when the window of an unresponsive host began, or nil if that is unknown.
+func windowStart(n *logv1.Node) *timestamppb.Timestamp {
+	if n.Host.WindowStart != nil {
+		return n.Host.WindowStart
+	}
+	return n.Host.SilentSince
+}
+
+// describeTimeAfter returns the approximate time at which a wait ends. The wait is in nanoseconds.
+func describeTimeAfter(start *timestamppb.Timestamp, wait int64) string {
+	seconds := wait/record.Second + 1 // rounded up
+	end := &timestamppb.Timestamp{Seconds: start.Seconds + seconds}
+	return text.AboutTime.With(record.DescribeTime(end))
 }

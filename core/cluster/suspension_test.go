@@ -103,7 +103,7 @@ func TestExplainTellsWhetherAFenceIsComing(t *testing.T) {
 		want string
 	}{
 		{"another host fits", func(s *scene) { s.suspect("ant", true) },
-			"and starts on another host then; while its machine answers other hosts, the leader waits up to 24 s"},
+			"UTC if the machine still answers other hosts; if its machine is off"},
 		{"no other host fits", func(s *scene) {
 			s.suspect("bee", true)
 			s.suspect("ant", true)

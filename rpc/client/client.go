@@ -48,6 +48,9 @@ type Client struct {
 	// Interrupted, if set, is called when a stream that is followed has been interrupted for
 	// some seconds, with the reason.
 	Interrupted func(error)
+	// Delayed, if set, is called before each retry of a read, or of the opening of a stream, that has had no
+	// result for some seconds. The argument is the last error. Several goroutines may call it at once.
+	Delayed func(error)
 }
 
 const (
@@ -55,6 +58,8 @@ const (
 	DefaultTimeout = 30 * time.Second
 	// connectRetryTime is how long a call is retried while no server accepts connections.
 	connectRetryTime = 2 * time.Second
+	// noticeableDelay is the time after which Delayed is called. An election is usually shorter.
+	noticeableDelay = 3 * time.Second
 	// responseTimeout is how long one of several servers may take to respond. The kernel still accepts
 	// connections for a server that hangs.
 	responseTimeout = 5 * time.Second

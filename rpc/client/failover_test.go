@@ -62,6 +62,32 @@ func TestClientSkipsUnresponsiveServer(t *testing.T) {
 	}
 }
 
+func TestClientReportsReadThatWaitsForQuorum(t *testing.T) {
+	t.Parallel()
+	n := &rpctest.Node{}
+	rpctest.StartCluster(t, rpctest.NoTLS, n)
+	n.Lock()
+	n.Down = true
+	n.Unlock()
+
+	c := client.Dial([]string{n.Address}, nil)
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var reported error
+	c.Delayed = func(err error) {
+		reported = err
+		cancel()
+	}
+
+	if _, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "web"}); err == nil {
+		t.Fatal("a read has succeeded without a quorum")
+	}
+	if detail, _ := apierr.Refused(reported); detail.GetCode() != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
+		t.Errorf("reported: %v", reported)
+	}
+}
+
 // startMuteServer starts a server that writes one string to each connection, and nothing more.
 func startMuteServer(t *testing.T, says string) (address string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")

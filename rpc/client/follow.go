@@ -136,6 +136,10 @@ func (b *backoff) awaitRetry(ctx context.Context, err error) bool {
 		return false
 	}
 
+	if !b.begun {
+		b.client.reportDelay(silence, err)
+	}
+
 	isInterrupted := b.begun && silence > responseTimeout
 	if isInterrupted && !b.reported && b.client.Interrupted != nil {
 		b.reported = true

@@ -55,7 +55,8 @@ func (c *Client) retryInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 // callWithRetries repeats a call at the next server until it succeeds, fails permanently or ctx
 // ends.
 func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest, isMutation bool) (connect.AnyResponse, error) {
-	history := attempts{isMutation: isMutation, lastContact: time.Now()}
+	began := time.Now()
+	history := attempts{isMutation: isMutation, lastContact: began}
 	for pause := firstRetryPause; ; pause = min(2*pause, maxRetryPause) {
 		at := c.cursor.at.Load()
 		resp, err := c.callOnce(ctx, next, req)
@@ -77,12 +78,23 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 			return nil, err
 		}
 
+		if !isMutation {
+			c.reportDelay(time.Since(began), err)
+		}
+
 		c.cursor.advanceFrom(at)
 		select {
 		case <-ctx.Done():
 			return nil, err // more useful than the deadline
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
+	}
+}
+
+// reportDelay calls Delayed if a call has waited for a noticeable time.
+func (c *Client) reportDelay(waited time.Duration, err error) {
+	if c.Delayed != nil && waited > noticeableDelay {
+		c.Delayed(err)
 	}
 }
 

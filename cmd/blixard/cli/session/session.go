@@ -8,6 +8,7 @@ import (
 	"os/signal"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -96,10 +97,29 @@ func dial(ctx context.Context, flags *Flags, t *output.Terminal, tls *mtls.TLS) 
 	s.Interrupted = func(err error) {
 		fmt.Fprintf(t.Err, "Waiting for an answer: %s\n", output.OneLine(failure.AsFailure(err).What))
 	}
+	if output.IsTerminal(t.Err) { // a script gets only the final error
+		s.Delayed = explainDelayOnce(t.Err)
+	}
 
 	s.endAfter(flags.TimeLimit())
 	t.OnAnswer = s.restartTimeout // time spent at a prompt does not count
 	return s
+}
+
+// explainDelayOnce returns a function that prints the first refusal for which a command waits.
+func explainDelayOnce(w io.Writer) func(error) {
+	var once sync.Once
+	return func(err error) {
+		f := failure.AsFailure(err)
+		if f.Code != failure.ExitNoQuorum {
+			return
+		}
+
+		once.Do(func() {
+			fmt.Fprintf(w, "Waiting for an answer: %s\n", output.OneLine(f.What))
+			fmt.Fprintln(w, "'blixard cluster status' and 'blixard ps --stale' also work without a quorum.")
+		})
+	}
 }
 
 // ForWeb returns a session for one request of the web console, with the connections of s. The caller must call end, and not Close.

@@ -114,7 +114,8 @@ func describeQuorum(c census) string {
 	case c.voters == 2:
 		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster. %s", c.leader, third)
 	case len(c.absent) > 0:
-		return fmt.Sprintf("There is a quorum of %d servers; %s leads. %s", c.voters, c.leader, describeAbsence(c.absent, c.voters))
+		return fmt.Sprintf("There is a quorum of %d servers, of which %d respond; %s leads. %s",
+			c.voters, c.voters-len(c.absent), c.leader, describeAbsence(c.absent, c.voters))
 	}
 	return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d.", c.voters, c.leader, (c.voters-1)/2)
 }

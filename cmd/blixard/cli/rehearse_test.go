@@ -32,7 +32,7 @@ func TestRehearseShowsEachOutcome(t *testing.T) {
 	c.want("rehearse --lose n1 -o name", `\Abig\nmail\n\z`)
 	c.want("rehearse --lose n1 -o json", `"outcome": +"LOSS_OUTCOME_NO_HOST"`, `"survives": +false`)
 	c.want("rehearse --lose n2 -o wide", `^n2 +db +n2 +restarts +n3 +19 s`, `continue with fewer copies: db\.root`)
-	c.want("rehearse --lose n2,n3", `^2 VMs end on other hosts within 15 s: big, web`, `^The servers lose their quorum`)
+	c.want("rehearse --lose n2,n3", `^2 VMs on remaining hosts are killed within 15 s: big, web`, `^The servers lose their quorum`)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose any"), append(n1, `^If n1 is lost:$`, `not survive 3 of 3 losses`)...)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose zone=any"), `^If zone=b is lost:$`)
 	c.want("cluster status", `^Rehearsal: the loss of n1 or n2 or n3 would leave up to 2 VMs down|is being rehearsed`)
@@ -58,8 +58,24 @@ func TestStatusCountsAbsentServers(t *testing.T) {
 	c := newCopyCluster(t, 5)
 	c.want("cluster status", "survives the loss of 2")
 	c.silence(4)
-	c.want("cluster status", "!survives the loss", `n5 does not respond, so only 1 more may fail\.`)
+	c.want("cluster status", "!survives the loss", "of which 4 respond", `n5 does not respond, so only 1 more may fail\.`)
 	c.silence(3)
 	c.want("cluster status", "!survives the loss", "n4 and n5 do not respond, so the next loss of a server stops the cluster")
 	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose any"), "not survive 3 of 3 losses", `stay away: n4, n5\.`)
+}
+
+func TestStaleListsWarnOfOldRows(t *testing.T) {
+	c := newCopyCluster(t, 1)
+	c.want(c.createVM(""))
+	c.want("ps --stale", "^These rows may be old")
+	c.want("vm list --stale", "^These rows may be old")
+	c.want("ps --stale -q", "!may be old")
+	c.want("ps", "!may be old")
+}
+
+func TestUpdateToKillWarnsOfSlowerFailover(t *testing.T) {
+	c := newCopyCluster(t, 1)
+	c.want(c.createVM(""))
+	c.want("vm update db --on-lease-end kill", "^Warning: db now has a lease of at least 15 s")
+	c.want("vm update db --priority 1", "!now has a lease")
 }

@@ -303,7 +303,7 @@ func noClusterError() error {
 
 // Restart restarts the daemon with its current configuration, or starts it. VMs continue to run.
 func (m *Machine) Restart(ctx context.Context) error {
-	lock, err := m.lockExisting(ctx, "restart")
+	lock, err := m.lockExisting(ctx, "restart", "send it SIGTERM and start it again; its VMs continue to run")
 	if err != nil {
 		return err
 	}
@@ -353,8 +353,9 @@ func (m *Machine) lock(ctx context.Context) (*os.File, error) {
 	}
 }
 
-// lockExisting locks a node that a command or systemd has started. verb is what the caller does with the node.
-func (m *Machine) lockExisting(ctx context.Context, verb string) (*os.File, error) {
+// lockExisting locks a node that a command or systemd has started. verb is what the caller does with the node,
+// and manually is how a user does that with any other node.
+func (m *Machine) lockExisting(ctx context.Context, verb, manually string) (*os.File, error) {
 	isService := m.Service.IsEnabled(ctx) || m.Service.IsActive(ctx)
 	if isService || m.hasOwnNode() {
 		return m.lock(ctx)
@@ -367,7 +368,7 @@ func (m *Machine) lockExisting(ctx context.Context, verb string) (*os.File, erro
 		Code: failure.ExitConflict,
 		What: "there is no local cluster to " + verb,
 		Why:  "'blixard run' has not started one on this machine",
-		Next: verb + " a node of another cluster with its 'blixard serve'",
+		Next: "to " + verb + " a node that 'blixard serve' has started, " + manually,
 	}
 	rootHasNode := !errors.Is(unix.Access(SystemSocket, unix.F_OK), unix.ENOENT)
 	if rootHasNode && os.Geteuid() != 0 {

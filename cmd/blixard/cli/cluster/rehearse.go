@@ -339,11 +339,9 @@ func outcomeText(vm *blixardv1.LossVM, n int) string {
 		verb = "find"
 		rest = "no host"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_ENDS:
-		verb = "end"
-		rest = "on other hosts within " + delayText(vm)
+		return onRemainingHosts(n) + " killed within " + delayText(vm)
 	case blixardv1.LossOutcome_LOSS_OUTCOME_SUSPENDED:
-		verb = "stay"
-		rest = "on other hosts, suspended after " + delayText(vm)
+		return onRemainingHosts(n) + " suspended after " + delayText(vm)
 	default:
 		if vm.Reason != "" {
 			rest += ", and can't start without " + vm.Node
@@ -354,6 +352,14 @@ func outcomeText(vm *blixardv1.LossVM, n int) string {
 		verb += "s"
 	}
 	return verb + " " + rest
+}
+
+// onRemainingHosts returns the beginning of the predicate for n VMs whose hosts are not lost.
+func onRemainingHosts(n int) string {
+	if n == 1 {
+		return "on a remaining host is"
+	}
+	return "on remaining hosts are"
 }
 
 // lossNotes returns the sentences about the volumes, the hosts that can't freeze, the floating addresses and the quorum.

@@ -18,6 +18,9 @@ const (
 	freshRead = false
 )
 
+// staleNote follows a table of VMs from a stale read.
+const staleNote = "These rows may be old. Without a quorum, VMs on other hosts are shown as running even if they are suspended or killed."
+
 type listCmd struct {
 	Label map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Only VMs with this label. Repeatable."`
 	Stale bool              `help:"Read the local state of the server, which may lag behind."`
@@ -32,7 +35,12 @@ func (c *listCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, vmview.Table(all.GetVms()...))
+
+	table := vmview.Table(all.GetVms()...)
+	if c.Stale {
+		table.Notes = append(table.Notes, staleNote)
+	}
+	return s.Print(all, table)
 }
 
 // watchVMs prints VMs as they change, until the user interrupts it.

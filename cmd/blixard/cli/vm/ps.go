@@ -51,7 +51,12 @@ func (c *PsCmd) Run(s *session.Session) error {
 	} else if hasTemplate {
 		return docker.Print(s.Out, template, docker.VMHead, rows)
 	}
-	return s.Print(list, psTable(list.Vms, rows))
+
+	table := psTable(list.Vms, rows)
+	if c.Stale {
+		table.Notes = append(table.Notes, staleNote)
+	}
+	return s.Print(list, table)
 }
 
 // psTable returns the default table. rows has a row for each of the VMs.

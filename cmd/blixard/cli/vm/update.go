@@ -224,6 +224,16 @@ func warnAboutNewRm(s *session.Session, old, vm *blixardv1.VM) {
 	}
 }
 
+// warnAboutNewKill warns if a change has set on_lease_end to kill, because a host's failover waits for its longest lease.
+func warnAboutNewKill(s *session.Session, old, vm *blixardv1.VM) {
+	const kill = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
+	isNew := vm.GetSpec().GetOnLeaseEnd() == kill && old.GetSpec().GetOnLeaseEnd() != kill
+	hasOwnLease := vm.GetSpec().GetLease() != nil
+	if isNew && !hasOwnLease {
+		fmt.Fprintf(s.Err, "Warning: %s now has a lease of at least 15 s, which can delay the failover of all VMs on its host to 19 s.\n", vm.Name)
+	}
+}
+
 // reportFewerCopies tells the user if a change has lowered the number of copies, which does not wait for the next start.
 func reportFewerCopies(s *session.Session, old, vm *blixardv1.VM) {
 	if vmview.LowersCopies(old, vm) {
@@ -274,6 +284,7 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 func reportUpdate(s *session.Session, d *draft.VM, vm *blixardv1.VM, validateOnly bool) {
 	if !validateOnly {
 		warnAboutNewRm(s, d.Existing, vm)
+		warnAboutNewKill(s, d.Existing, vm)
 		reportFewerCopies(s, d.Existing, vm)
 	}
 	reportWritableLayer(s, d.Existing, vm, validateOnly)

@@ -46,5 +46,6 @@ var LongHelp = kong.Vars{
 	"spec_set_help":          "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"spec_secret_help":       "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
 	"spec_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default: wait if it keeps data; see --copies).",
-	"spec_on_lease_end_help": "suspend the VM until its host has a lease again, or kill it, for programs that would act on an old lock (default suspend).",
+	"spec_on_lease_end_help": "suspend the VM until its host has a lease again, or kill it, for programs that would act on an old lock (default suspend). " +
+		"kill can delay the failover of all VMs on its host to 19 s.",
 }

@@ -39,6 +39,9 @@ func TestEachProblemHasRemedy(t *testing.T) {
 		if (c.Advice == "") != (c.Result == blixardv1.CheckResult_CHECK_RESULT_OK) {
 			t.Errorf("only problems have a remedy: %v", c)
 		}
+		if c.Name == "kvm" && !strings.Contains(c.Advice, "unset BLIXARD_KVM") {
+			t.Errorf("the remedy does not name the environment: %v", c)
+		}
 		delete(want, c.Name)
 	}
 	if len(want) > 0 {

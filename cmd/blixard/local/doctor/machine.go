@@ -27,7 +27,7 @@ func (d doctor) checkKVM() *check {
 	const device = "/dev/kvm"
 	use := kvm.Use(d.Setting("BLIXARD_KVM", string(d.Config.KVM)))
 	if use == kvm.No {
-		return kvmProblem(use, "the node's settings turn KVM off", "remove kvm or BLIXARD_KVM from the files in "+filepath.Dir(d.SettingsFile))
+		return kvmProblem(use, "the node's settings turn KVM off", d.adviseRemoval("kvm", "BLIXARD_KVM"))
 	}
 
 	err := unix.Access(device, unix.R_OK|unix.W_OK)
@@ -51,6 +51,16 @@ func (d doctor) checkKVM() *check {
 		return kvmProblem(use, result.Why, "use a machine with working KVM, or set kvm = \"yes\" to use it anyway")
 	}
 	return ok("%s", result.Why)
+}
+
+// adviseRemoval returns how to remove a setting, which has a key in the configuration and a variable.
+func (d doctor) adviseRemoval(key, variable string) string {
+	dir := filepath.Dir(d.SettingsFile)
+	if os.Getenv(variable) != "" {
+		// A command that starts the node also stores the variable.
+		return "unset " + variable + " in your environment, and check that no file in " + dir + " has it"
+	}
+	return "remove " + key + " or " + variable + " from the files in " + dir
 }
 
 // kvmProblem returns a failure if the node requires KVM, and otherwise a warning.
@@ -122,7 +132,7 @@ func (d doctor) checkCgroups() *check {
 	const unlimited = ", so VMs have no limits"
 	configured := d.Setting("BLIXARD_CGROUP", d.Config.Cgroup)
 	if configured == "none" {
-		return warning("the node's settings turn cgroups off"+unlimited, "remove cgroup or BLIXARD_CGROUP from the files in "+filepath.Dir(d.SettingsFile))
+		return warning("the node's settings turn cgroups off"+unlimited, d.adviseRemoval("cgroup", "BLIXARD_CGROUP"))
 	}
 
 	// A normal user gets a cgroup only from the configuration, or from systemd.
@@ -145,7 +155,7 @@ func (d doctor) checkCgroups() *check {
 // checkFreezer checks that the end of a lease suspends a VM. A node that runs has tried that, and for others it is a prediction.
 func (d doctor) checkFreezer(ctx context.Context) *check {
 	const (
-		suspends = "the end of a lease suspends a VM"
+		suspends = "this host can suspend VMs when their leases end"
 		kills    = ", so the end of a lease kills a VM, and a failover takes about 20 s"
 	)
 	if status := d.ownStatus(ctx); status.GetCapacity() != nil {

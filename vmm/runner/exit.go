@@ -42,7 +42,16 @@ func (v *vm) checkExit() {
 	v.h.setLacksCgroup(v.uid, false)
 	v.saveRecord()
 	v.releaseResources()
-	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)
+	v.logExit()
+}
+
+// logExit logs the end of the newest instance, with the cause if that is known.
+func (v *vm) logExit() {
+	attributes := []any{"vm", v.rec.Instance, "name", v.rec.Name}
+	if exit := v.rec.Exit; exit != nil {
+		attributes = append(attributes, "code", exit.Code, "reason", exit.Reason, "message", exit.Message)
+	}
+	v.h.cfg.Log.Info("a VM has ended", attributes...)
 }
 
 // readExit returns how an instance ended, or nil if that is unknown.

@@ -86,9 +86,9 @@ func countVoters(nodes []*logv1.Node) (count int) {
 
 // describeWayOut returns how to restore a cluster that has lost its quorum. others are the other servers that respond.
 func describeWayOut(self core.Identity, others []*logv1.Node) string {
-	advice := "If they will never return, restore the cluster from a backup: 'blixard cluster restore FILE'."
+	advice := "Only if they will never return, restore the cluster from a backup: 'blixard cluster restore FILE'."
 	if self.Server {
-		advice = fmt.Sprintf("If they will never return, restore the cluster as root on %s: run 'blixard cluster restore --own-state'.", self.Name)
+		advice = fmt.Sprintf("Only if they will never return, restore the cluster as root on %s: run 'blixard cluster restore --own-state'.", self.Name)
 	}
 	if len(others) > 0 {
 		names := resource.Each(others, (*logv1.Node).GetName)

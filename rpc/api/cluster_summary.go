@@ -29,8 +29,8 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	}
 
 	voters := countVoters(nodes)
-	return fmt.Sprintf("There is no quorum: %d of %d voting servers must run and reach each other. Start the missing servers. Until then, "+
-		"nothing can be changed, and VMs are suspended or killed when their leases end.",
+	return fmt.Sprintf("There is no quorum: %d of %d voting servers must run and reach each other. "+
+		"Check the network between them, and start the missing servers. Until then, nothing can be changed, and VMs are suspended or killed when their leases end.",
 		voters/2+1, voters)
 }
 

@@ -18,8 +18,9 @@ const (
 	// rootlessVM runs on the node of alice. Each other VM has the name of its hypervisor, and runs on root's node.
 	rootlessVM = "rootless"
 
-	// writingProgram changes its volume in each second.
-	writingProgram = `sh -c 'while sleep 1; do date | dd of=/data/time conv=fsync 2>/dev/null; done'`
+	// writerFlags boot the test guest, which then writes a number to its disk in each second.
+	writerFlags = "--kernel /lab/cache/vmlinuz --initrd /lab/cache/initrd --memory 256MiB --stop-timeout 20s " +
+		"--disk name=data,size=64MiB --cmdline 'blixard.count=data blixard.tick=1s'"
 
 	// listVolumes prints when each volume was last written.
 	listVolumes = `find /var/lib/blixard /home/alice/.local/share/blixard -path '*/volumes/*' -type f -size +1M -printf '%p %T@\n' | sort`
@@ -79,7 +80,6 @@ func (m machine) startHostsOfOneServer() (remove func()) {
 	}
 	join(m, "root", 7946)
 	join(m.asUser(), "alice", 7948)
-	m.run(onServer + "image import /lab/busybox.tar")
 
 	return func() {
 		m.run("systemctl kill -s KILL server || true; rm -rf /var/tmp/server /run/server")
@@ -88,13 +88,12 @@ func (m machine) startHostsOfOneServer() (remove func()) {
 	}
 }
 
-// runWriter runs writingProgram on a node, and returns the process id of its hypervisor.
+// runWriter runs the test guest on a node, and returns the process id of its hypervisor.
 func (m machine) runWriter(vm, hypervisor, node string) string {
 	m.t.Helper()
 	others := m.run(listGuests)
-	m.run(fmt.Sprintf("%srun -d --name %[2]s -v %[2]s:/data --hypervisor %s --require name=%s --template off -m 256m --stop-timeout 20s busybox:1 %s",
-		onServer, vm, hypervisor, node, writingProgram))
-	m.await("", onServer+"exec "+vm+" test -s /data/time")
+	m.run(fmt.Sprintf("%s--timeout 10m vm create %s --hypervisor %s --require name=%s %s", onServer, vm, hypervisor, node, writerFlags))
+	m.await(`tick \d+`, onServer+"logs "+vm+" | tail -n 3")
 	return m.newGuest(others)
 }
 
@@ -168,7 +167,8 @@ type guestClocks struct {
 
 func (m machine) readClocks(vm string) (c guestClocks) {
 	m.t.Helper()
-	out := m.run("date +%s; " + onServer + "exec " + vm + " sh -c 'date +%s; cut -d. -f1 /proc/uptime'; date +%s")
+	inGuest := onServer + "exec " + vm
+	out := m.run(fmt.Sprintf("date +%%s; %[1]s date | date -f - +%%s; %[1]s cat /proc/uptime | cut -d. -f1; date +%%s", inGuest))
 	if _, err := fmt.Sscan(out, &c.hostBefore, &c.wall, &c.uptime, &c.hostAfter); err != nil {
 		m.t.Fatal(err)
 	}

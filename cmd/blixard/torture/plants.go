@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // Plant is a bug that shows whether a judge works. Only the programs of one run contain it.
@@ -86,7 +88,7 @@ func WriteOverlay(plants []Plant, root, dir string) (string, error) {
 		return "", err
 	}
 	path := filepath.Join(dir, "overlay.json")
-	return path, os.WriteFile(path, overlay, 0o600)
+	return path, durable.WriteFile(path, overlay, 0o600)
 }
 
 func (p Plant) writeSource(original, changed string) error {
@@ -97,5 +99,5 @@ func (p Plant) writeSource(original, changed string) error {
 	if count := strings.Count(string(source), p.code); count != 1 {
 		return fmt.Errorf("%s has %q %d times, and not once", p.file, p.code, count)
 	}
-	return os.WriteFile(changed, []byte(strings.Replace(string(source), p.code, p.bug, 1)), 0o600)
+	return durable.WriteFile(changed, []byte(strings.Replace(string(source), p.code, p.bug, 1)), 0o600)
 }

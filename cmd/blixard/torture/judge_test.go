@@ -9,8 +9,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func span(fromSecond, toSecond time.Duration) Span {
-	return Span{From: fromSecond * time.Second, To: toSecond * time.Second}
+func span(fromSecond, toSecond int) Span {
+	return Span{From: time.Duration(fromSecond) * time.Second, To: time.Duration(toSecond) * time.Second}
 }
 
 // checkVerdict requires a violation that contains a text, or none if the text is empty.
@@ -74,10 +74,10 @@ func TestJudgeOfInstances(t *testing.T) {
 }
 
 func TestJudgeOfHistory(t *testing.T) {
-	op := func(at time.Duration, verb Verb, value string, outcome Outcome) Operation {
+	op := func(at int, verb Verb, value string, outcome Outcome) Operation {
 		return Operation{Span: span(at, at+1), Verb: verb, Register: "x", Value: value, Expected: "a", Outcome: outcome}
 	}
-	read := func(at time.Duration, value string) Operation { return op(at, Read, value, Done) }
+	read := func(at int, value string) Operation { return op(at, Read, value, Done) }
 	writeB := op(10, Write, "b", Done)
 	unknownB := op(10, Write, "b", Unknown)
 	backup := Operation{Span: span(5, 6), Verb: Backup, Outcome: Done}

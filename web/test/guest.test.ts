@@ -76,6 +76,7 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await expect(timer).toHaveText(/Lease ends in \d+ s/);
     await expect(timer).not.toHaveText(await timer.innerText());
     await expect(web.host(host)).toHaveClass(/absent/);
+    await expect(web.tile("box", host)).toHaveAccessibleName(/Suspended/);
     await web.audit();
     await expect(web.tile("box", target)).toHaveAccessibleName(/Running/);
     await web.tile("box").click();

@@ -287,7 +287,7 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 		hostv1connect.HostServiceReadClosureProcedure:      firstError(host.ReadClosure(ctx, &hostv1.ReadClosureRequest{StorePath: rpctest.StorePath})),
 		hostv1connect.HostServiceReadLogProcedure:          firstError(host.ReadLog(ctx, &hostv1.ReadLogRequest{VmUid: "1-1"})),
 		hostv1connect.HostServiceReadDiskProcedure:         firstError(host.ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: disk})),
-		hostv1connect.HostServiceCaptureDisksProcedure:     firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{VmUid: "1-1"})),
+		hostv1connect.HostServiceCaptureDisksProcedure:     firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{})),
 		hostv1connect.HostServiceReadMovingVolumeProcedure: firstError(host.ReadMovingVolume(ctx, &hostv1.ReadMovingVolumeRequest{VmUid: "1-1"})),
 	}
 	write, err := host.WriteDisk(ctx)

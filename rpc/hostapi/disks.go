@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -19,9 +18,8 @@ import (
 type Disks interface {
 	// ReadDisk sends the content of a volume. The data is valid only if ReadDisk returns nil.
 	ReadDisk(ctx context.Context, volume string, send func(*logv1.VolumeData) error) error
-	// CaptureDisks calls moment, and then sends the content that disks of a running VM had at that moment. The
-	// argument of moment is why the guest's file systems were not frozen, or "".
-	CaptureDisks(ctx context.Context, vm string, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error) error
+	// CaptureDisks sends the content that volumes have at one moment. The data is valid only if CaptureDisks returns nil.
+	CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksRequest, send func(*hostv1.CaptureDisksResponse) error) error
 	// WriteVolume atomically fills a newly created volume with the data that next returns.
 	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error
 	// ReadSnapshot sends the files of a snapshot.
@@ -41,7 +39,7 @@ const diskStalled = 2 * time.Minute
 
 // diskObject returns the object of a ticket for a disk.
 func diskObject(d *hostv1.Disk) string {
-	return strings.Join([]string{d.GetSnapshotUid(), d.GetVolumeUid(), d.GetVmUid()}, "/")
+	return d.GetSnapshotUid() + "/" + d.GetVolumeUid()
 }
 
 func readDisk(ctx context.Context, disks Disks, d *hostv1.Disk, send func(*logv1.VolumeData) error) error {

@@ -170,12 +170,12 @@ func (l localHost) ReadDisk(ctx context.Context, volume string, send func(*logv1
 	return host.ReadDisk(ctx, volume, send)
 }
 
-func (l localHost) CaptureDisks(ctx context.Context, vm string, disks []string, moment func(string) error, send func(*logv1.VolumeData) error) error {
+func (l localHost) CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksRequest, send func(*hostv1.CaptureDisksResponse) error) error {
 	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return host.CaptureDisks(ctx, vm, disks, moment, send)
+	return host.CaptureDisks(ctx, req, send)
 }
 
 func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error {

@@ -51,7 +51,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume",
-		"ReadDisk", "CaptureDisks", "WriteVolume", "AttachOrphanedDisk", "DeleteOrphanedDisk",
+		"ReadDisk", "WriteVolume", "AttachOrphanedDisk", "DeleteOrphanedDisk",
 	},
 	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.

@@ -156,7 +156,6 @@ func TestStoppedVMIsExplained(t *testing.T) {
 	for _, verb := range []string{"start", "restart"} {
 		c.match(c.run(failure.ExitError, &trigger{}, verb+" db"), "can't "+verb+" db: ", "other uses the volume data")
 	}
-	c.match(c.run(failure.ExitConflict, &trigger{}, "vm backup db "+t.TempDir()+"/f"), "the VM other is running.* the volume data", "'blixard stop other'")
 	c.match(c.run(failure.ExitError, &trigger{}, "cp db:/etc -"), "'blixard start db'", "--volumes-from db")
 	c.match(c.run(failure.ExitNotRun, &trigger{}, "create --health-interval 2s postgres:17"), "--health-cmd")
 	c.want("container prune -f --filter until=2000-01-01", `\A\z`)

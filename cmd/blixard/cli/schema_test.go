@@ -51,7 +51,7 @@ var printed = map[string]proto.Message{
 	"vm create": &blixardv1.VM{}, "vm get": &blixardv1.VM{}, "vm list": &blixardv1.ListVMsResponse{}, "vm explain": &blixardv1.ExplainVMResponse{},
 	"vm start": &blixardv1.VM{}, "vm stop": &blixardv1.VM{}, "vm restart": &blixardv1.VM{}, "vm pause": &blixardv1.VM{}, "vm resume": &blixardv1.VM{},
 	"vm delete": &blixardv1.VM{}, "vm update": &blixardv1.VM{}, "vm rollback": &blixardv1.VM{}, "vm build": &blixardv1.VM{}, "vm migrate": &blixardv1.VM{},
-	"vm resize": &blixardv1.VM{}, "vm clone": &blixardv1.VM{}, "vm backup": &blixardv1.VMBackup{}, "vm restore": &blixardv1.VM{},
+	"vm resize": &blixardv1.VM{}, "vm clone": &blixardv1.VM{},
 	"vm history": &blixardv1.ListVMGenerationsResponse{}, "stats": &blixardv1.ListVMStatsResponse{}, "node stats": &blixardv1.ListVMStatsResponse{},
 	"run": &blixardv1.VM{}, "vm run": &blixardv1.VM{}, "stop": &blixardv1.VM{}, "start": &blixardv1.VM{}, "rm": &blixardv1.VM{}, "ps": &blixardv1.ListVMsResponse{},
 	"create": &blixardv1.VM{}, "restart": &blixardv1.VM{}, "kill": &blixardv1.VM{}, "pause": &blixardv1.VM{}, "unpause": &blixardv1.VM{}, "port": &blixardv1.VM{},

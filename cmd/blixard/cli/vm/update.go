@@ -374,3 +374,7 @@ func detachVolume(d *draft.VM, name string) error {
 	image.Volumes = slices.DeleteFunc(image.Volumes, func(other string) bool { return other == path })
 	return nil
 }
+
+func isRunning(vm *blixardv1.VM) bool {
+	return vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
+}

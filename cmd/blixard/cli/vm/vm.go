@@ -25,8 +25,6 @@ type Cmd struct {
 	Key      keyCmd      `cmd:"" help:"Show the public SSH host key and the age recipient of a NixOS VM."`
 	Clone    cloneCmd    `cmd:"" help:"Create a VM from a snapshot."`
 	Delete   deleteCmd   `cmd:"" aliases:"rm" help:"Delete VMs and their disks. Volumes are kept unless --volumes is set."`
-	Backup   backupCmd   `cmd:"" help:"Back up a VM to a file."`
-	Restore  restoreCmd  `cmd:"" help:"Restore a VM from a backup file."`
 	Console  consoleCmd  `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
 	Run      RunCmd      `cmd:"" help:"Run a container image in a new VM."`
 	Exec     ExecCmd     `cmd:"" help:"Run a command in a VM."`

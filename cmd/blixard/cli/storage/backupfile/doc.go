@@ -1,6 +1,5 @@
-// Package backupfile writes and verifies the files that contain backups of VMs and clusters.
+// Package backupfile writes and verifies the file of 'blixard cluster backup'.
 //
 // A backup ends with a checksum. A command writes it to a File, verifies it by reading all of it, and only
-// then gives it its name. So a backup that exists under its name is complete. On standard output, the
-// backup of a VM gets its checksum only if all else has succeeded.
+// then gives it its name. So a backup that exists under its name is complete.
 package backupfile

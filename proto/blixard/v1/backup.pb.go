@@ -22,49 +22,92 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// VMBackup begins a file that `blixard vm backup` writes. Parts follow.
-type VMBackup struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid         string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	ClusterId   string                 `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Labels      map[string]string      `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Annotations map[string]string      `protobuf:"bytes,5,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Spec        *VMSpec                `protobuf:"bytes,6,opt,name=spec,proto3" json:"spec,omitempty"`
-	CreateTime  *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// The version of the program that wrote the file.
-	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// The images that the VM boots from, in the order in which they follow.
-	Images []*ImageRef `protobuf:"bytes,9,rep,name=images,proto3" json:"images,omitempty"`
-	// The disks, in the order in which they follow.
-	Disks []*VMBackupDisk `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
-	// Set if the backup has the memory. The disks are then files of a snapshot, with the paths
-	// disks/NAME.raw.
-	Memory *VMBackupMemory `protobuf:"bytes,12,opt,name=memory,proto3" json:"memory,omitempty"`
-	// Set in the output of the command if the VM was running or paused. The file does not have this field.
-	Moment *DiskMoment `protobuf:"bytes,13,opt,name=moment,proto3" json:"moment,omitempty"`
-	// The names of the files among the images, by their digest.
-	ImageNames map[string]string `protobuf:"bytes,14,rep,name=image_names,json=imageNames,proto3" json:"image_names,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The configuration of the container image, with the name by which the VM has used it.
-	Container     *ContainerConfig `protobuf:"bytes,15,opt,name=container,proto3" json:"container,omitempty"`
+// BackupKind is what one backup saves.
+type BackupKind int32
+
+const (
+	BackupKind_BACKUP_KIND_UNSPECIFIED BackupKind = 0
+	// The state of the cluster, the file secrets.key, and the images that are in use.
+	BackupKind_BACKUP_KIND_CLUSTER BackupKind = 1
+	// A VM with its images, and with its volumes at one moment.
+	BackupKind_BACKUP_KIND_VM BackupKind = 2
+	// A volume that the backup of no VM contains.
+	BackupKind_BACKUP_KIND_VOLUME BackupKind = 3
+)
+
+// Enum value maps for BackupKind.
+var (
+	BackupKind_name = map[int32]string{
+		0: "BACKUP_KIND_UNSPECIFIED",
+		1: "BACKUP_KIND_CLUSTER",
+		2: "BACKUP_KIND_VM",
+		3: "BACKUP_KIND_VOLUME",
+	}
+	BackupKind_value = map[string]int32{
+		"BACKUP_KIND_UNSPECIFIED": 0,
+		"BACKUP_KIND_CLUSTER":     1,
+		"BACKUP_KIND_VM":          2,
+		"BACKUP_KIND_VOLUME":      3,
+	}
+)
+
+func (x BackupKind) Enum() *BackupKind {
+	p := new(BackupKind)
+	*p = x
+	return p
+}
+
+func (x BackupKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (BackupKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_backup_proto_enumTypes[0].Descriptor()
+}
+
+func (BackupKind) Type() protoreflect.EnumType {
+	return &file_blixard_v1_backup_proto_enumTypes[0]
+}
+
+func (x BackupKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use BackupKind.Descriptor instead.
+func (BackupKind) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{0}
+}
+
+// BackupSettings define where and when backups are made.
+type BackupSettings struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// s3:https://HOST/BUCKET, sftp:USER@HOST:DIRECTORY, rest:https://HOST/PATH, or an absolute directory.
+	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
+	// Output only. The server that has the directory, which is the one that EnableBackups was sent to.
+	Server string `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	// As VMSpec.backup, but not off (default 03:00).
+	Schedule string `protobuf:"bytes,3,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// The zone of all schedules, such as Europe/Berlin (default UTC).
+	TimeZone      string           `protobuf:"bytes,4,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
+	Retention     *BackupRetention `protobuf:"bytes,5,opt,name=retention,proto3" json:"retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *VMBackup) Reset() {
-	*x = VMBackup{}
+func (x *BackupSettings) Reset() {
+	*x = BackupSettings{}
 	mi := &file_blixard_v1_backup_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *VMBackup) String() string {
+func (x *BackupSettings) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*VMBackup) ProtoMessage() {}
+func (*BackupSettings) ProtoMessage() {}
 
-func (x *VMBackup) ProtoReflect() protoreflect.Message {
+func (x *BackupSettings) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_backup_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -76,136 +119,341 @@ func (x *VMBackup) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use VMBackup.ProtoReflect.Descriptor instead.
-func (*VMBackup) Descriptor() ([]byte, []int) {
+// Deprecated: Use BackupSettings.ProtoReflect.Descriptor instead.
+func (*BackupSettings) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *VMBackup) GetName() string {
+func (x *BackupSettings) GetTarget() string {
 	if x != nil {
-		return x.Name
+		return x.Target
 	}
 	return ""
 }
 
-func (x *VMBackup) GetUid() string {
+func (x *BackupSettings) GetServer() string {
 	if x != nil {
-		return x.Uid
+		return x.Server
 	}
 	return ""
 }
 
-func (x *VMBackup) GetClusterId() string {
+func (x *BackupSettings) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *BackupSettings) GetTimeZone() string {
+	if x != nil {
+		return x.TimeZone
+	}
+	return ""
+}
+
+func (x *BackupSettings) GetRetention() *BackupRetention {
+	if x != nil {
+		return x.Retention
+	}
+	return nil
+}
+
+// BackupRetention defines which backups are kept, besides the last one of each volume. Each number is at most 10000.
+type BackupRetention struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All backups of so many hours before now (default 24).
+	Hours *uint32 `protobuf:"varint,1,opt,name=hours,proto3,oneof" json:"hours,omitempty"`
+	// The last backup of each of so many days (default 7).
+	Daily *uint32 `protobuf:"varint,2,opt,name=daily,proto3,oneof" json:"daily,omitempty"`
+	// The same for weeks (default 4).
+	Weekly *uint32 `protobuf:"varint,3,opt,name=weekly,proto3,oneof" json:"weekly,omitempty"`
+	// The same for months (default 6).
+	Monthly       *uint32 `protobuf:"varint,4,opt,name=monthly,proto3,oneof" json:"monthly,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupRetention) Reset() {
+	*x = BackupRetention{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupRetention) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupRetention) ProtoMessage() {}
+
+func (x *BackupRetention) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupRetention.ProtoReflect.Descriptor instead.
+func (*BackupRetention) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *BackupRetention) GetHours() uint32 {
+	if x != nil && x.Hours != nil {
+		return *x.Hours
+	}
+	return 0
+}
+
+func (x *BackupRetention) GetDaily() uint32 {
+	if x != nil && x.Daily != nil {
+		return *x.Daily
+	}
+	return 0
+}
+
+func (x *BackupRetention) GetWeekly() uint32 {
+	if x != nil && x.Weekly != nil {
+		return *x.Weekly
+	}
+	return 0
+}
+
+func (x *BackupRetention) GetMonthly() uint32 {
+	if x != nil && x.Monthly != nil {
+		return *x.Monthly
+	}
+	return 0
+}
+
+// BackupCredentials open a repository. Only servers can read them.
+type BackupCredentials struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// restic's password (default: a random one).
+	Password string `protobuf:"bytes,1,opt,name=password,proto3" json:"password,omitempty"`
+	// For s3:. The region is optional.
+	S3AccessKeyId     string `protobuf:"bytes,2,opt,name=s3_access_key_id,json=s3AccessKeyId,proto3" json:"s3_access_key_id,omitempty"`
+	S3SecretAccessKey string `protobuf:"bytes,3,opt,name=s3_secret_access_key,json=s3SecretAccessKey,proto3" json:"s3_secret_access_key,omitempty"`
+	S3Region          string `protobuf:"bytes,4,opt,name=s3_region,json=s3Region,proto3" json:"s3_region,omitempty"`
+	// For sftp:. The content of a private key file without a passphrase.
+	SshPrivateKey string `protobuf:"bytes,5,opt,name=ssh_private_key,json=sshPrivateKey,proto3" json:"ssh_private_key,omitempty"`
+	// For sftp:. Lines of a known_hosts file with the keys of the server.
+	SshKnownHosts string `protobuf:"bytes,6,opt,name=ssh_known_hosts,json=sshKnownHosts,proto3" json:"ssh_known_hosts,omitempty"`
+	// For rest:, optional.
+	RestUser     string `protobuf:"bytes,7,opt,name=rest_user,json=restUser,proto3" json:"rest_user,omitempty"`
+	RestPassword string `protobuf:"bytes,8,opt,name=rest_password,json=restPassword,proto3" json:"rest_password,omitempty"`
+	// For s3: and rest:, optional. PEM certificates that replace the CAs of the system.
+	CaCertificates string `protobuf:"bytes,9,opt,name=ca_certificates,json=caCertificates,proto3" json:"ca_certificates,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *BackupCredentials) Reset() {
+	*x = BackupCredentials{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupCredentials) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupCredentials) ProtoMessage() {}
+
+func (x *BackupCredentials) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupCredentials.ProtoReflect.Descriptor instead.
+func (*BackupCredentials) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *BackupCredentials) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetS3AccessKeyId() string {
+	if x != nil {
+		return x.S3AccessKeyId
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetS3SecretAccessKey() string {
+	if x != nil {
+		return x.S3SecretAccessKey
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetS3Region() string {
+	if x != nil {
+		return x.S3Region
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetSshPrivateKey() string {
+	if x != nil {
+		return x.SshPrivateKey
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetSshKnownHosts() string {
+	if x != nil {
+		return x.SshKnownHosts
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetRestUser() string {
+	if x != nil {
+		return x.RestUser
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetRestPassword() string {
+	if x != nil {
+		return x.RestPassword
+	}
+	return ""
+}
+
+func (x *BackupCredentials) GetCaCertificates() string {
+	if x != nil {
+		return x.CaCertificates
+	}
+	return ""
+}
+
+// RecoverySheet has all that a restore onto empty machines needs. It gives access to all data and secrets.
+type RecoverySheet struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// See BackupSettings.
+	Target        string             `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	Server        string             `protobuf:"bytes,3,opt,name=server,proto3" json:"server,omitempty"`
+	Credentials   *BackupCredentials `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoverySheet) Reset() {
+	*x = RecoverySheet{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoverySheet) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoverySheet) ProtoMessage() {}
+
+func (x *RecoverySheet) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoverySheet.ProtoReflect.Descriptor instead.
+func (*RecoverySheet) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RecoverySheet) GetClusterId() string {
 	if x != nil {
 		return x.ClusterId
 	}
 	return ""
 }
 
-func (x *VMBackup) GetLabels() map[string]string {
+func (x *RecoverySheet) GetTarget() string {
 	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *VMBackup) GetAnnotations() map[string]string {
-	if x != nil {
-		return x.Annotations
-	}
-	return nil
-}
-
-func (x *VMBackup) GetSpec() *VMSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *VMBackup) GetCreateTime() *timestamppb.Timestamp {
-	if x != nil {
-		return x.CreateTime
-	}
-	return nil
-}
-
-func (x *VMBackup) GetVersion() string {
-	if x != nil {
-		return x.Version
+		return x.Target
 	}
 	return ""
 }
 
-func (x *VMBackup) GetImages() []*ImageRef {
+func (x *RecoverySheet) GetServer() string {
 	if x != nil {
-		return x.Images
+		return x.Server
+	}
+	return ""
+}
+
+func (x *RecoverySheet) GetCredentials() *BackupCredentials {
+	if x != nil {
+		return x.Credentials
 	}
 	return nil
 }
 
-func (x *VMBackup) GetDisks() []*VMBackupDisk {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *VMBackup) GetMemory() *VMBackupMemory {
-	if x != nil {
-		return x.Memory
-	}
-	return nil
-}
-
-func (x *VMBackup) GetMoment() *DiskMoment {
-	if x != nil {
-		return x.Moment
-	}
-	return nil
-}
-
-func (x *VMBackup) GetImageNames() map[string]string {
-	if x != nil {
-		return x.ImageNames
-	}
-	return nil
-}
-
-func (x *VMBackup) GetContainer() *ContainerConfig {
-	if x != nil {
-		return x.Container
-	}
-	return nil
-}
-
-// VMBackupMemory describes the hypervisor that can resume from the memory in a backup.
-type VMBackupMemory struct {
-	state             protoimpl.MessageState `protogen:"open.v1"`
-	Hypervisor        Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
-	HypervisorVersion string                 `protobuf:"bytes,2,opt,name=hypervisor_version,json=hypervisorVersion,proto3" json:"hypervisor_version,omitempty"`
-	Machine           string                 `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
-	// The space that the snapshot used.
-	SizeBytes     uint64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+// BackupStatus shows what is saved, and what is not.
+type BackupStatus struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Enabled bool                   `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
+	// Unset: backups were never enabled.
+	Settings *BackupSettings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	// The VMs, then the volumes, and then the cluster.
+	Subjects []*BackupSubject `protobuf:"bytes,3,rep,name=subjects,proto3" json:"subjects,omitempty"`
+	// The data that no backup contains, as sentences for people.
+	Uncovered []string `protobuf:"bytes,4,rep,name=uncovered,proto3" json:"uncovered,omitempty"`
+	// The alerts about backups.
+	Alerts []*Alert `protobuf:"bytes,5,rep,name=alerts,proto3" json:"alerts,omitempty"`
+	// The repository refuses deletions, so old backups are not pruned.
+	RefusesDeletions bool `protobuf:"varint,6,opt,name=refuses_deletions,json=refusesDeletions,proto3" json:"refuses_deletions,omitempty"`
+	// The cluster has a webhook for its alerts.
+	HasWebhook bool `protobuf:"varint,7,opt,name=has_webhook,json=hasWebhook,proto3" json:"has_webhook,omitempty"`
+	// The revision of the status. In the answer to a change, the revision of that change.
+	Revision      uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *VMBackupMemory) Reset() {
-	*x = VMBackupMemory{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[1]
+func (x *BackupStatus) Reset() {
+	*x = BackupStatus{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *VMBackupMemory) String() string {
+func (x *BackupStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*VMBackupMemory) ProtoMessage() {}
+func (*BackupStatus) ProtoMessage() {}
 
-func (x *VMBackupMemory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[1]
+func (x *BackupStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -216,275 +464,892 @@ func (x *VMBackupMemory) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use VMBackupMemory.ProtoReflect.Descriptor instead.
-func (*VMBackupMemory) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{1}
+// Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
+func (*BackupStatus) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *VMBackupMemory) GetHypervisor() Hypervisor {
+func (x *BackupStatus) GetEnabled() bool {
 	if x != nil {
-		return x.Hypervisor
-	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
-}
-
-func (x *VMBackupMemory) GetHypervisorVersion() string {
-	if x != nil {
-		return x.HypervisorVersion
-	}
-	return ""
-}
-
-func (x *VMBackupMemory) GetMachine() string {
-	if x != nil {
-		return x.Machine
-	}
-	return ""
-}
-
-func (x *VMBackupMemory) GetSizeBytes() uint64 {
-	if x != nil {
-		return x.SizeBytes
-	}
-	return 0
-}
-
-// VMBackupDisk is a disk in a backup.
-type VMBackupDisk struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the disk in the VM.
-	Disk string `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
-	// The name of the volume; empty: the disk belonged to the VM.
-	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	// The number of copies that the volume should have; 0: as the VM.
-	Copies        uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VMBackupDisk) Reset() {
-	*x = VMBackupDisk{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VMBackupDisk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VMBackupDisk) ProtoMessage() {}
-
-func (x *VMBackupDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VMBackupDisk.ProtoReflect.Descriptor instead.
-func (*VMBackupDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *VMBackupDisk) GetDisk() string {
-	if x != nil {
-		return x.Disk
-	}
-	return ""
-}
-
-func (x *VMBackupDisk) GetVolume() string {
-	if x != nil {
-		return x.Volume
-	}
-	return ""
-}
-
-func (x *VMBackupDisk) GetCopies() uint32 {
-	if x != nil {
-		return x.Copies
-	}
-	return 0
-}
-
-// VMBackupPart is a part of the file.
-type VMBackupPart struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Part:
-	//
-	//	*VMBackupPart_Image
-	//	*VMBackupPart_Disk
-	//	*VMBackupPart_File
-	//	*VMBackupPart_End
-	Part          isVMBackupPart_Part `protobuf_oneof:"part"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VMBackupPart) Reset() {
-	*x = VMBackupPart{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VMBackupPart) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VMBackupPart) ProtoMessage() {}
-
-func (x *VMBackupPart) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VMBackupPart.ProtoReflect.Descriptor instead.
-func (*VMBackupPart) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *VMBackupPart) GetPart() isVMBackupPart_Part {
-	if x != nil {
-		return x.Part
-	}
-	return nil
-}
-
-func (x *VMBackupPart) GetImage() []byte {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_Image); ok {
-			return x.Image
-		}
-	}
-	return nil
-}
-
-func (x *VMBackupPart) GetDisk() *DiskData {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_Disk); ok {
-			return x.Disk
-		}
-	}
-	return nil
-}
-
-func (x *VMBackupPart) GetFile() *DiskData {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_File); ok {
-			return x.File
-		}
-	}
-	return nil
-}
-
-func (x *VMBackupPart) GetEnd() bool {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_End); ok {
-			return x.End
-		}
+		return x.Enabled
 	}
 	return false
 }
 
-type isVMBackupPart_Part interface {
-	isVMBackupPart_Part()
+func (x *BackupStatus) GetSettings() *BackupSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
 }
 
-type VMBackupPart_Image struct {
-	// A piece of the first image that is not complete yet.
-	Image []byte `protobuf:"bytes,1,opt,name=image,proto3,oneof"`
+func (x *BackupStatus) GetSubjects() []*BackupSubject {
+	if x != nil {
+		return x.Subjects
+	}
+	return nil
 }
 
-type VMBackupPart_Disk struct {
-	// A piece of the first disk that has not ended yet.
-	Disk *DiskData `protobuf:"bytes,2,opt,name=disk,proto3,oneof"`
+func (x *BackupStatus) GetUncovered() []string {
+	if x != nil {
+		return x.Uncovered
+	}
+	return nil
 }
 
-type VMBackupPart_File struct {
-	// A piece of the first file of the snapshot that has not ended yet. The first file is its
-	// manifest.
-	File *DiskData `protobuf:"bytes,3,opt,name=file,proto3,oneof"`
+func (x *BackupStatus) GetAlerts() []*Alert {
+	if x != nil {
+		return x.Alerts
+	}
+	return nil
 }
 
-type VMBackupPart_End struct {
-	// The last part.
-	End bool `protobuf:"varint,4,opt,name=end,proto3,oneof"`
+func (x *BackupStatus) GetRefusesDeletions() bool {
+	if x != nil {
+		return x.RefusesDeletions
+	}
+	return false
 }
 
-func (*VMBackupPart_Image) isVMBackupPart_Part() {}
+func (x *BackupStatus) GetHasWebhook() bool {
+	if x != nil {
+		return x.HasWebhook
+	}
+	return false
+}
 
-func (*VMBackupPart_Disk) isVMBackupPart_Part() {}
+func (x *BackupStatus) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
 
-func (*VMBackupPart_File) isVMBackupPart_Part() {}
+// BackupSubject is a VM, a volume or the cluster, with the results of its newest backups.
+type BackupSubject struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  BackupKind             `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.v1.BackupKind" json:"kind,omitempty"`
+	// Empty for the cluster.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The names of the volumes that its backups contain. An own disk of a VM is VM/DISK.
+	Volumes []string `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// For people, such as "each day at 03:00".
+	Schedule string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// When the next backup begins at the earliest.
+	DueTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=due_time,json=dueTime,proto3" json:"due_time,omitempty"`
+	// A backup was requested, and no attempt at it has ended yet.
+	Requested bool `protobuf:"varint,6,opt,name=requested,proto3" json:"requested,omitempty"`
+	// The attempt that is under way.
+	Running *BackupAttempt `protobuf:"bytes,7,opt,name=running,proto3" json:"running,omitempty"`
+	// The newest success.
+	Saved *BackupAttempt `protobuf:"bytes,8,opt,name=saved,proto3" json:"saved,omitempty"`
+	// The newest failure, unless a success has followed.
+	Failed        *BackupAttempt `protobuf:"bytes,9,opt,name=failed,proto3" json:"failed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
 
-func (*VMBackupPart_End) isVMBackupPart_Part() {}
+func (x *BackupSubject) Reset() {
+	*x = BackupSubject{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupSubject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupSubject) ProtoMessage() {}
+
+func (x *BackupSubject) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupSubject.ProtoReflect.Descriptor instead.
+func (*BackupSubject) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *BackupSubject) GetKind() BackupKind {
+	if x != nil {
+		return x.Kind
+	}
+	return BackupKind_BACKUP_KIND_UNSPECIFIED
+}
+
+func (x *BackupSubject) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *BackupSubject) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *BackupSubject) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *BackupSubject) GetDueTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DueTime
+	}
+	return nil
+}
+
+func (x *BackupSubject) GetRequested() bool {
+	if x != nil {
+		return x.Requested
+	}
+	return false
+}
+
+func (x *BackupSubject) GetRunning() *BackupAttempt {
+	if x != nil {
+		return x.Running
+	}
+	return nil
+}
+
+func (x *BackupSubject) GetSaved() *BackupAttempt {
+	if x != nil {
+		return x.Saved
+	}
+	return nil
+}
+
+func (x *BackupSubject) GetFailed() *BackupAttempt {
+	if x != nil {
+		return x.Failed
+	}
+	return nil
+}
+
+// BackupAttempt is one attempt to save a subject.
+type BackupAttempt struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revision of the cluster at its start.
+	Revision  uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	EndTime   *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// The name of the server that has made it.
+	Server string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
+	// Backup.id of a success.
+	BackupId string `protobuf:"bytes,5,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	// As in Backup.
+	ReadBytes  uint64 `protobuf:"varint,6,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	AddedBytes uint64 `protobuf:"varint,7,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"`
+	// For people: the cause of a failure, or a warning about a success.
+	Message string `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
+	// The next step after a failure.
+	Advice        string `protobuf:"bytes,9,opt,name=advice,proto3" json:"advice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupAttempt) Reset() {
+	*x = BackupAttempt{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupAttempt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupAttempt) ProtoMessage() {}
+
+func (x *BackupAttempt) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupAttempt.ProtoReflect.Descriptor instead.
+func (*BackupAttempt) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *BackupAttempt) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *BackupAttempt) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *BackupAttempt) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *BackupAttempt) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *BackupAttempt) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
+}
+
+func (x *BackupAttempt) GetReadBytes() uint64 {
+	if x != nil {
+		return x.ReadBytes
+	}
+	return 0
+}
+
+func (x *BackupAttempt) GetAddedBytes() uint64 {
+	if x != nil {
+		return x.AddedBytes
+	}
+	return 0
+}
+
+func (x *BackupAttempt) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *BackupAttempt) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+// Backup is one subject at one time.
+type Backup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 64 hexadecimal digits. Commands accept their beginning.
+	Id   string     `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Kind BackupKind `protobuf:"varint,2,opt,name=kind,proto3,enum=blixard.v1.BackupKind" json:"kind,omitempty"`
+	// The name of the VM or the volume.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// Empty: none.
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// The moment of the data.
+	Time      *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
+	ClusterId string                 `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// As in BackupSubject.
+	Volumes []string `protobuf:"bytes,7,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The size of the volumes' data, without the parts that are all zeros.
+	DataBytes uint64 `protobuf:"varint,8,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
+	// How much was read of the volumes.
+	ReadBytes uint64 `protobuf:"varint,9,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	// How much was new to the repository, before compression.
+	AddedBytes uint64 `protobuf:"varint,10,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"`
+	// Sentences for people, such as why the guest's file systems were not frozen.
+	Notes         []string `protobuf:"bytes,11,rep,name=notes,proto3" json:"notes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Backup) Reset() {
+	*x = Backup{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Backup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Backup) ProtoMessage() {}
+
+func (x *Backup) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Backup.ProtoReflect.Descriptor instead.
+func (*Backup) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Backup) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Backup) GetKind() BackupKind {
+	if x != nil {
+		return x.Kind
+	}
+	return BackupKind_BACKUP_KIND_UNSPECIFIED
+}
+
+func (x *Backup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Backup) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *Backup) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *Backup) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *Backup) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *Backup) GetDataBytes() uint64 {
+	if x != nil {
+		return x.DataBytes
+	}
+	return 0
+}
+
+func (x *Backup) GetReadBytes() uint64 {
+	if x != nil {
+		return x.ReadBytes
+	}
+	return 0
+}
+
+func (x *Backup) GetAddedBytes() uint64 {
+	if x != nil {
+		return x.AddedBytes
+	}
+	return 0
+}
+
+func (x *Backup) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+type EnableBackupsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// An unset field keeps its present value.
+	Settings *BackupSettings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	// With the present target, an unset field keeps its value.
+	Credentials   *BackupCredentials `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EnableBackupsRequest) Reset() {
+	*x = EnableBackupsRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EnableBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EnableBackupsRequest) ProtoMessage() {}
+
+func (x *EnableBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EnableBackupsRequest.ProtoReflect.Descriptor instead.
+func (*EnableBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *EnableBackupsRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *EnableBackupsRequest) GetSettings() *BackupSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *EnableBackupsRequest) GetCredentials() *BackupCredentials {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
+type DisableBackupsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DisableBackupsRequest) Reset() {
+	*x = DisableBackupsRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DisableBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DisableBackupsRequest) ProtoMessage() {}
+
+func (x *DisableBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DisableBackupsRequest.ProtoReflect.Descriptor instead.
+func (*DisableBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *DisableBackupsRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+type StartBackupsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Names of projects, VMs and volumes (default: all subjects, and the pruning). A name stands for all that have it.
+	Names []string `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	// Read all data, also those that are known to be unchanged.
+	ReadAll       bool `protobuf:"varint,3,opt,name=read_all,json=readAll,proto3" json:"read_all,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartBackupsRequest) Reset() {
+	*x = StartBackupsRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartBackupsRequest) ProtoMessage() {}
+
+func (x *StartBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartBackupsRequest.ProtoReflect.Descriptor instead.
+func (*StartBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *StartBackupsRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *StartBackupsRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *StartBackupsRequest) GetReadAll() bool {
+	if x != nil {
+		return x.ReadAll
+	}
+	return false
+}
+
+type GetBackupStatusRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Return the local state of the server, which may be out of date.
+	Stale         bool `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetBackupStatusRequest) Reset() {
+	*x = GetBackupStatusRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetBackupStatusRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetBackupStatusRequest) ProtoMessage() {}
+
+func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetBackupStatusRequest.ProtoReflect.Descriptor instead.
+func (*GetBackupStatusRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GetBackupStatusRequest) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+type ListBackupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Return only the backups that contain a project, a VM or a volume with this name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupsRequest) Reset() {
+	*x = ListBackupsRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsRequest) ProtoMessage() {}
+
+func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
+func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ListBackupsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type ListBackupsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Backups       []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupsResponse) Reset() {
+	*x = ListBackupsResponse{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsResponse) ProtoMessage() {}
+
+func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
+func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListBackupsResponse) GetBackups() []*Backup {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+type GetRecoverySheetRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetRecoverySheetRequest) Reset() {
+	*x = GetRecoverySheetRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetRecoverySheetRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetRecoverySheetRequest) ProtoMessage() {}
+
+func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetRecoverySheetRequest.ProtoReflect.Descriptor instead.
+func (*GetRecoverySheetRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{14}
+}
 
 var File_blixard_v1_backup_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/backup.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/image.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x06\n" +
-	"\bVMBackup\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1d\n" +
+	"blixard.v1\x1a\x16blixard/v1/alert.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb4\x01\n" +
+	"\x0eBackupSettings\x12\x16\n" +
+	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
+	"\x06server\x18\x02 \x01(\tR\x06server\x12\x1a\n" +
+	"\bschedule\x18\x03 \x01(\tR\bschedule\x12\x1b\n" +
+	"\ttime_zone\x18\x04 \x01(\tR\btimeZone\x129\n" +
+	"\tretention\x18\x05 \x01(\v2\x1b.blixard.v1.BackupRetentionR\tretention\"\xae\x01\n" +
+	"\x0fBackupRetention\x12\x19\n" +
+	"\x05hours\x18\x01 \x01(\rH\x00R\x05hours\x88\x01\x01\x12\x19\n" +
+	"\x05daily\x18\x02 \x01(\rH\x01R\x05daily\x88\x01\x01\x12\x1b\n" +
+	"\x06weekly\x18\x03 \x01(\rH\x02R\x06weekly\x88\x01\x01\x12\x1d\n" +
+	"\amonthly\x18\x04 \x01(\rH\x03R\amonthly\x88\x01\x01B\b\n" +
+	"\x06_hoursB\b\n" +
+	"\x06_dailyB\t\n" +
+	"\a_weeklyB\n" +
 	"\n" +
-	"cluster_id\x18\x03 \x01(\tR\tclusterId\x128\n" +
-	"\x06labels\x18\x04 \x03(\v2 .blixard.v1.VMBackup.LabelsEntryR\x06labels\x12G\n" +
-	"\vannotations\x18\x05 \x03(\v2%.blixard.v1.VMBackup.AnnotationsEntryR\vannotations\x12&\n" +
-	"\x04spec\x18\x06 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12;\n" +
-	"\vcreate_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\x12\x18\n" +
-	"\aversion\x18\b \x01(\tR\aversion\x12,\n" +
-	"\x06images\x18\t \x03(\v2\x14.blixard.v1.ImageRefR\x06images\x12.\n" +
-	"\x05disks\x18\n" +
-	" \x03(\v2\x18.blixard.v1.VMBackupDiskR\x05disks\x122\n" +
-	"\x06memory\x18\f \x01(\v2\x1a.blixard.v1.VMBackupMemoryR\x06memory\x12.\n" +
-	"\x06moment\x18\r \x01(\v2\x16.blixard.v1.DiskMomentR\x06moment\x12E\n" +
-	"\vimage_names\x18\x0e \x03(\v2$.blixard.v1.VMBackup.ImageNamesEntryR\n" +
-	"imageNames\x129\n" +
-	"\tcontainer\x18\x0f \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
-	"\x10AnnotationsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
-	"\x0fImageNamesEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\v\x10\f\"\xb0\x01\n" +
-	"\x0eVMBackupMemory\x126\n" +
+	"\b_monthly\"\xe1\x02\n" +
+	"\x11BackupCredentials\x12\x1a\n" +
+	"\bpassword\x18\x01 \x01(\tR\bpassword\x12'\n" +
+	"\x10s3_access_key_id\x18\x02 \x01(\tR\rs3AccessKeyId\x12/\n" +
+	"\x14s3_secret_access_key\x18\x03 \x01(\tR\x11s3SecretAccessKey\x12\x1b\n" +
+	"\ts3_region\x18\x04 \x01(\tR\bs3Region\x12&\n" +
+	"\x0fssh_private_key\x18\x05 \x01(\tR\rsshPrivateKey\x12&\n" +
+	"\x0fssh_known_hosts\x18\x06 \x01(\tR\rsshKnownHosts\x12\x1b\n" +
+	"\trest_user\x18\a \x01(\tR\brestUser\x12#\n" +
+	"\rrest_password\x18\b \x01(\tR\frestPassword\x12'\n" +
+	"\x0fca_certificates\x18\t \x01(\tR\x0ecaCertificates\"\x9f\x01\n" +
+	"\rRecoverySheet\x12\x1d\n" +
 	"\n" +
-	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
-	"hypervisor\x12-\n" +
-	"\x12hypervisor_version\x18\x02 \x01(\tR\x11hypervisorVersion\x12\x18\n" +
-	"\amachine\x18\x03 \x01(\tR\amachine\x12\x1d\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x16\n" +
+	"\x06server\x18\x03 \x01(\tR\x06server\x12?\n" +
+	"\vcredentials\x18\x04 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"\xca\x02\n" +
+	"\fBackupStatus\x12\x18\n" +
+	"\aenabled\x18\x01 \x01(\bR\aenabled\x126\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1a.blixard.v1.BackupSettingsR\bsettings\x125\n" +
+	"\bsubjects\x18\x03 \x03(\v2\x19.blixard.v1.BackupSubjectR\bsubjects\x12\x1c\n" +
+	"\tuncovered\x18\x04 \x03(\tR\tuncovered\x12)\n" +
+	"\x06alerts\x18\x05 \x03(\v2\x11.blixard.v1.AlertR\x06alerts\x12+\n" +
+	"\x11refuses_deletions\x18\x06 \x01(\bR\x10refusesDeletions\x12\x1f\n" +
+	"\vhas_webhook\x18\a \x01(\bR\n" +
+	"hasWebhook\x12\x1a\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\"\xf3\x02\n" +
+	"\rBackupSubject\x12*\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x16.blixard.v1.BackupKindR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\avolumes\x18\x03 \x03(\tR\avolumes\x12\x1a\n" +
+	"\bschedule\x18\x04 \x01(\tR\bschedule\x125\n" +
+	"\bdue_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\adueTime\x12\x1c\n" +
+	"\trequested\x18\x06 \x01(\bR\trequested\x123\n" +
+	"\arunning\x18\a \x01(\v2\x19.blixard.v1.BackupAttemptR\arunning\x12/\n" +
+	"\x05saved\x18\b \x01(\v2\x19.blixard.v1.BackupAttemptR\x05saved\x121\n" +
+	"\x06failed\x18\t \x01(\v2\x19.blixard.v1.BackupAttemptR\x06failed\"\xc4\x02\n" +
+	"\rBackupAttempt\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x129\n" +
 	"\n" +
-	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\"R\n" +
-	"\fVMBackupDisk\x12\x12\n" +
-	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x16\n" +
-	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x16\n" +
-	"\x06copies\x18\x03 \x01(\rR\x06copies\"\x9a\x01\n" +
-	"\fVMBackupPart\x12\x16\n" +
-	"\x05image\x18\x01 \x01(\fH\x00R\x05image\x12*\n" +
-	"\x04disk\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataH\x00R\x04disk\x12*\n" +
-	"\x04file\x18\x03 \x01(\v2\x14.blixard.v1.DiskDataH\x00R\x04file\x12\x12\n" +
-	"\x03end\x18\x04 \x01(\bH\x00R\x03endB\x06\n" +
-	"\x04partB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"start_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
+	"\bend_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x16\n" +
+	"\x06server\x18\x04 \x01(\tR\x06server\x12\x1b\n" +
+	"\tbackup_id\x18\x05 \x01(\tR\bbackupId\x12\x1d\n" +
+	"\n" +
+	"read_bytes\x18\x06 \x01(\x04R\treadBytes\x12\x1f\n" +
+	"\vadded_bytes\x18\a \x01(\x04R\n" +
+	"addedBytes\x12\x18\n" +
+	"\amessage\x18\b \x01(\tR\amessage\x12\x16\n" +
+	"\x06advice\x18\t \x01(\tR\x06advice\"\xd0\x02\n" +
+	"\x06Backup\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
+	"\x04kind\x18\x02 \x01(\x0e2\x16.blixard.v1.BackupKindR\x04kind\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12.\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x06 \x01(\tR\tclusterId\x12\x18\n" +
+	"\avolumes\x18\a \x03(\tR\avolumes\x12\x1d\n" +
+	"\n" +
+	"data_bytes\x18\b \x01(\x04R\tdataBytes\x12\x1d\n" +
+	"\n" +
+	"read_bytes\x18\t \x01(\x04R\treadBytes\x12\x1f\n" +
+	"\vadded_bytes\x18\n" +
+	" \x01(\x04R\n" +
+	"addedBytes\x12\x14\n" +
+	"\x05notes\x18\v \x03(\tR\x05notes\"\xae\x01\n" +
+	"\x14EnableBackupsRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x126\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1a.blixard.v1.BackupSettingsR\bsettings\x12?\n" +
+	"\vcredentials\x18\x03 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"6\n" +
+	"\x15DisableBackupsRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\"e\n" +
+	"\x13StartBackupsRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
+	"\x05names\x18\x02 \x03(\tR\x05names\x12\x19\n" +
+	"\bread_all\x18\x03 \x01(\bR\areadAll\".\n" +
+	"\x16GetBackupStatusRequest\x12\x14\n" +
+	"\x05stale\x18\x01 \x01(\bR\x05stale\"(\n" +
+	"\x12ListBackupsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"C\n" +
+	"\x13ListBackupsResponse\x12,\n" +
+	"\abackups\x18\x01 \x03(\v2\x12.blixard.v1.BackupR\abackups\"\x19\n" +
+	"\x17GetRecoverySheetRequest*n\n" +
+	"\n" +
+	"BackupKind\x12\x1b\n" +
+	"\x17BACKUP_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13BACKUP_KIND_CLUSTER\x10\x01\x12\x12\n" +
+	"\x0eBACKUP_KIND_VM\x10\x02\x12\x16\n" +
+	"\x12BACKUP_KIND_VOLUME\x10\x032\xf5\x03\n" +
+	"\rBackupService\x12K\n" +
+	"\rEnableBackups\x12 .blixard.v1.EnableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12M\n" +
+	"\x0eDisableBackups\x12!.blixard.v1.DisableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12I\n" +
+	"\fStartBackups\x12\x1f.blixard.v1.StartBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12T\n" +
+	"\x0fGetBackupStatus\x12\".blixard.v1.GetBackupStatusRequest\x1a\x18.blixard.v1.BackupStatus\"\x03\x90\x02\x01\x12S\n" +
+	"\vListBackups\x12\x1e.blixard.v1.ListBackupsRequest\x1a\x1f.blixard.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12R\n" +
+	"\x10GetRecoverySheet\x12#.blixard.v1.GetRecoverySheetRequest\x1a\x19.blixard.v1.RecoverySheetB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_backup_proto_rawDescOnce sync.Once
@@ -498,42 +1363,63 @@ func file_blixard_v1_backup_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_backup_proto_rawDescData
 }
 
-var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_blixard_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_blixard_v1_backup_proto_goTypes = []any{
-	(*VMBackup)(nil),              // 0: blixard.v1.VMBackup
-	(*VMBackupMemory)(nil),        // 1: blixard.v1.VMBackupMemory
-	(*VMBackupDisk)(nil),          // 2: blixard.v1.VMBackupDisk
-	(*VMBackupPart)(nil),          // 3: blixard.v1.VMBackupPart
-	nil,                           // 4: blixard.v1.VMBackup.LabelsEntry
-	nil,                           // 5: blixard.v1.VMBackup.AnnotationsEntry
-	nil,                           // 6: blixard.v1.VMBackup.ImageNamesEntry
-	(*VMSpec)(nil),                // 7: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-	(*ImageRef)(nil),              // 9: blixard.v1.ImageRef
-	(*DiskMoment)(nil),            // 10: blixard.v1.DiskMoment
-	(*ContainerConfig)(nil),       // 11: blixard.v1.ContainerConfig
-	(Hypervisor)(0),               // 12: blixard.v1.Hypervisor
-	(*DiskData)(nil),              // 13: blixard.v1.DiskData
+	(BackupKind)(0),                 // 0: blixard.v1.BackupKind
+	(*BackupSettings)(nil),          // 1: blixard.v1.BackupSettings
+	(*BackupRetention)(nil),         // 2: blixard.v1.BackupRetention
+	(*BackupCredentials)(nil),       // 3: blixard.v1.BackupCredentials
+	(*RecoverySheet)(nil),           // 4: blixard.v1.RecoverySheet
+	(*BackupStatus)(nil),            // 5: blixard.v1.BackupStatus
+	(*BackupSubject)(nil),           // 6: blixard.v1.BackupSubject
+	(*BackupAttempt)(nil),           // 7: blixard.v1.BackupAttempt
+	(*Backup)(nil),                  // 8: blixard.v1.Backup
+	(*EnableBackupsRequest)(nil),    // 9: blixard.v1.EnableBackupsRequest
+	(*DisableBackupsRequest)(nil),   // 10: blixard.v1.DisableBackupsRequest
+	(*StartBackupsRequest)(nil),     // 11: blixard.v1.StartBackupsRequest
+	(*GetBackupStatusRequest)(nil),  // 12: blixard.v1.GetBackupStatusRequest
+	(*ListBackupsRequest)(nil),      // 13: blixard.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),     // 14: blixard.v1.ListBackupsResponse
+	(*GetRecoverySheetRequest)(nil), // 15: blixard.v1.GetRecoverySheetRequest
+	(*Alert)(nil),                   // 16: blixard.v1.Alert
+	(*timestamppb.Timestamp)(nil),   // 17: google.protobuf.Timestamp
 }
 var file_blixard_v1_backup_proto_depIdxs = []int32{
-	4,  // 0: blixard.v1.VMBackup.labels:type_name -> blixard.v1.VMBackup.LabelsEntry
-	5,  // 1: blixard.v1.VMBackup.annotations:type_name -> blixard.v1.VMBackup.AnnotationsEntry
-	7,  // 2: blixard.v1.VMBackup.spec:type_name -> blixard.v1.VMSpec
-	8,  // 3: blixard.v1.VMBackup.create_time:type_name -> google.protobuf.Timestamp
-	9,  // 4: blixard.v1.VMBackup.images:type_name -> blixard.v1.ImageRef
-	2,  // 5: blixard.v1.VMBackup.disks:type_name -> blixard.v1.VMBackupDisk
-	1,  // 6: blixard.v1.VMBackup.memory:type_name -> blixard.v1.VMBackupMemory
-	10, // 7: blixard.v1.VMBackup.moment:type_name -> blixard.v1.DiskMoment
-	6,  // 8: blixard.v1.VMBackup.image_names:type_name -> blixard.v1.VMBackup.ImageNamesEntry
-	11, // 9: blixard.v1.VMBackup.container:type_name -> blixard.v1.ContainerConfig
-	12, // 10: blixard.v1.VMBackupMemory.hypervisor:type_name -> blixard.v1.Hypervisor
-	13, // 11: blixard.v1.VMBackupPart.disk:type_name -> blixard.v1.DiskData
-	13, // 12: blixard.v1.VMBackupPart.file:type_name -> blixard.v1.DiskData
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	2,  // 0: blixard.v1.BackupSettings.retention:type_name -> blixard.v1.BackupRetention
+	3,  // 1: blixard.v1.RecoverySheet.credentials:type_name -> blixard.v1.BackupCredentials
+	1,  // 2: blixard.v1.BackupStatus.settings:type_name -> blixard.v1.BackupSettings
+	6,  // 3: blixard.v1.BackupStatus.subjects:type_name -> blixard.v1.BackupSubject
+	16, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
+	0,  // 5: blixard.v1.BackupSubject.kind:type_name -> blixard.v1.BackupKind
+	17, // 6: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
+	7,  // 7: blixard.v1.BackupSubject.running:type_name -> blixard.v1.BackupAttempt
+	7,  // 8: blixard.v1.BackupSubject.saved:type_name -> blixard.v1.BackupAttempt
+	7,  // 9: blixard.v1.BackupSubject.failed:type_name -> blixard.v1.BackupAttempt
+	17, // 10: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
+	17, // 11: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
+	0,  // 12: blixard.v1.Backup.kind:type_name -> blixard.v1.BackupKind
+	17, // 13: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	1,  // 14: blixard.v1.EnableBackupsRequest.settings:type_name -> blixard.v1.BackupSettings
+	3,  // 15: blixard.v1.EnableBackupsRequest.credentials:type_name -> blixard.v1.BackupCredentials
+	8,  // 16: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
+	9,  // 17: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
+	10, // 18: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
+	11, // 19: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
+	12, // 20: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
+	13, // 21: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
+	15, // 22: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
+	5,  // 23: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 24: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 25: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 26: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
+	14, // 27: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
+	4,  // 28: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
+	23, // [23:29] is the sub-list for method output_type
+	17, // [17:23] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_backup_proto_init() }
@@ -541,27 +1427,21 @@ func file_blixard_v1_backup_proto_init() {
 	if File_blixard_v1_backup_proto != nil {
 		return
 	}
-	file_blixard_v1_disk_proto_init()
-	file_blixard_v1_image_proto_init()
-	file_blixard_v1_spec_proto_init()
-	file_blixard_v1_backup_proto_msgTypes[3].OneofWrappers = []any{
-		(*VMBackupPart_Image)(nil),
-		(*VMBackupPart_Disk)(nil),
-		(*VMBackupPart_File)(nil),
-		(*VMBackupPart_End)(nil),
-	}
+	file_blixard_v1_alert_proto_init()
+	file_blixard_v1_backup_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_backup_proto_rawDesc), len(file_blixard_v1_backup_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   7,
+			NumEnums:      1,
+			NumMessages:   15,
 			NumExtensions: 0,
-			NumServices:   0,
+			NumServices:   1,
 		},
 		GoTypes:           file_blixard_v1_backup_proto_goTypes,
 		DependencyIndexes: file_blixard_v1_backup_proto_depIdxs,
+		EnumInfos:         file_blixard_v1_backup_proto_enumTypes,
 		MessageInfos:      file_blixard_v1_backup_proto_msgTypes,
 	}.Build()
 	File_blixard_v1_backup_proto = out.File

@@ -122,7 +122,10 @@ type ClusterStatus struct {
 	ReachedHosts []string `protobuf:"bytes,45,rep,name=reached_hosts,json=reachedHosts,proto3" json:"reached_hosts,omitempty"`
 	// A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
 	// quorum returns it. In a large cluster it may be some minutes old, and then includes its age.
-	Rehearsal     string `protobuf:"bytes,30,opt,name=rehearsal,proto3" json:"rehearsal,omitempty"`
+	Rehearsal string `protobuf:"bytes,30,opt,name=rehearsal,proto3" json:"rehearsal,omitempty"`
+	// A sentence for people about the backups, and the first alerts about them. A server returns both if the request has rehearse.
+	Backups       string   `protobuf:"bytes,31,opt,name=backups,proto3" json:"backups,omitempty"`
+	BackupAlerts  []*Alert `protobuf:"bytes,32,rep,name=backup_alerts,json=backupAlerts,proto3" json:"backup_alerts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -239,6 +242,20 @@ func (x *ClusterStatus) GetRehearsal() string {
 		return x.Rehearsal
 	}
 	return ""
+}
+
+func (x *ClusterStatus) GetBackups() string {
+	if x != nil {
+		return x.Backups
+	}
+	return ""
+}
+
+func (x *ClusterStatus) GetBackupAlerts() []*Alert {
+	if x != nil {
+		return x.BackupAlerts
+	}
+	return nil
 }
 
 // Settings are the constants that all nodes of a cluster agree on.
@@ -1511,8 +1528,10 @@ type Restore struct {
 	ReportingHosts []string `protobuf:"bytes,6,rep,name=reporting_hosts,json=reportingHosts,proto3" json:"reporting_hosts,omitempty"`
 	// The volumes that no VM can open yet, including the own disks of VMs.
 	WaitingVolumes []*WaitingVolume `protobuf:"bytes,7,rep,name=waiting_volumes,json=waitingVolumes,proto3" json:"waiting_volumes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The volumes that are still to get their data from a backup. Each message has the progress.
+	UnfilledVolumes []*WaitingVolume `protobuf:"bytes,780,rep,name=unfilled_volumes,json=unfilledVolumes,proto3" json:"unfilled_volumes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Restore) Reset() {
@@ -1590,6 +1609,13 @@ func (x *Restore) GetReportingHosts() []string {
 func (x *Restore) GetWaitingVolumes() []*WaitingVolume {
 	if x != nil {
 		return x.WaitingVolumes
+	}
+	return nil
+}
+
+func (x *Restore) GetUnfilledVolumes() []*WaitingVolume {
+	if x != nil {
+		return x.UnfilledVolumes
 	}
 	return nil
 }
@@ -2153,14 +2179,14 @@ var File_blixard_v1_cluster_proto protoreflect.FileDescriptor
 const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18blixard/v1/cluster.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x88\x01\n" +
+	"blixard.v1\x1a\x16blixard/v1/alert.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x88\x01\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x121\n" +
-	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xd6\x03\n" +
+	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xa8\x04\n" +
 	"\rClusterStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x16\n" +
@@ -2174,7 +2200,9 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
 	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\x12#\n" +
 	"\rreached_hosts\x18- \x03(\tR\freachedHosts\x12\x1c\n" +
-	"\trehearsal\x18\x1e \x01(\tR\trehearsal\"\xf6\a\n" +
+	"\trehearsal\x18\x1e \x01(\tR\trehearsal\x12\x18\n" +
+	"\abackups\x18\x1f \x01(\tR\abackups\x126\n" +
+	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\xf6\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -2270,7 +2298,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x14RejoinClusterRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12%\n" +
 	"\x0eca_fingerprint\x18\x14 \x01(\tR\rcaFingerprint\"\x13\n" +
-	"\x11GetRestoreRequest\"\xc1\x02\n" +
+	"\x11GetRestoreRequest\"\x88\x03\n" +
 	"\aRestore\x12+\n" +
 	"\x11backup_generation\x18\x01 \x01(\x04R\x10backupGeneration\x12'\n" +
 	"\x0fbackup_revision\x18\x02 \x01(\x04R\x0ebackupRevision\x12\x1a\n" +
@@ -2278,7 +2306,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\tconfirmed\x18\x04 \x01(\bR\tconfirmed\x129\n" +
 	"\fold_machines\x18\x05 \x03(\v2\x16.blixard.v1.OldMachineR\voldMachines\x12'\n" +
 	"\x0freporting_hosts\x18\x06 \x03(\tR\x0ereportingHosts\x12B\n" +
-	"\x0fwaiting_volumes\x18\a \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0ewaitingVolumes\"d\n" +
+	"\x0fwaiting_volumes\x18\a \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0ewaitingVolumes\x12E\n" +
+	"\x10unfilled_volumes\x18\x8c\x06 \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0funfilledVolumes\"d\n" +
 	"\n" +
 	"OldMachine\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2389,73 +2418,76 @@ var file_blixard_v1_cluster_proto_goTypes = []any{
 	(*AcceptDisksResponse)(nil),       // 31: blixard.v1.AcceptDisksResponse
 	(*Node)(nil),                      // 32: blixard.v1.Node
 	(*timestamppb.Timestamp)(nil),     // 33: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 34: google.protobuf.Duration
-	(*ImageRef)(nil),                  // 35: blixard.v1.ImageRef
+	(*Alert)(nil),                     // 34: blixard.v1.Alert
+	(*durationpb.Duration)(nil),       // 35: google.protobuf.Duration
+	(*ImageRef)(nil),                  // 36: blixard.v1.ImageRef
 }
 var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.Cluster.status:type_name -> blixard.v1.ClusterStatus
 	32, // 1: blixard.v1.ClusterStatus.nodes:type_name -> blixard.v1.Node
 	33, // 2: blixard.v1.ClusterStatus.certificate_expire_time:type_name -> google.protobuf.Timestamp
 	33, // 3: blixard.v1.ClusterStatus.ca_expire_time:type_name -> google.protobuf.Timestamp
-	34, // 4: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
-	34, // 5: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
-	34, // 6: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
-	34, // 7: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
-	34, // 8: blixard.v1.Settings.request_memory:type_name -> google.protobuf.Duration
-	34, // 9: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
-	34, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
-	34, // 11: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
-	34, // 12: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
-	34, // 13: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
-	34, // 14: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
-	35, // 15: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 16: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	2,  // 17: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 18: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	33, // 19: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 20: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	22, // 21: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
-	23, // 22: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
-	24, // 23: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
-	33, // 24: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
-	30, // 25: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
-	4,  // 26: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 27: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 28: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 29: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 30: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 31: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 32: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 33: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 34: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 35: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 36: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	20, // 37: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
-	25, // 38: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
-	19, // 39: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	27, // 40: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	29, // 41: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
-	0,  // 42: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 43: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 44: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 45: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	32, // 46: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 47: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 48: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 49: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 50: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 51: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 52: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	21, // 53: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
-	26, // 54: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
-	0,  // 55: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	28, // 56: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	31, // 57: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
-	42, // [42:58] is the sub-list for method output_type
-	26, // [26:42] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	34, // 4: blixard.v1.ClusterStatus.backup_alerts:type_name -> blixard.v1.Alert
+	35, // 5: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
+	35, // 6: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
+	35, // 7: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
+	35, // 8: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
+	35, // 9: blixard.v1.Settings.request_memory:type_name -> google.protobuf.Duration
+	35, // 10: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
+	35, // 11: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
+	35, // 12: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
+	35, // 13: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
+	35, // 14: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
+	35, // 15: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
+	36, // 16: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	2,  // 17: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	2,  // 18: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 19: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	33, // 20: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 21: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	22, // 22: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
+	23, // 23: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
+	23, // 24: blixard.v1.Restore.unfilled_volumes:type_name -> blixard.v1.WaitingVolume
+	24, // 25: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
+	33, // 26: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
+	30, // 27: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
+	4,  // 28: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 29: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 30: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 31: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 32: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 33: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 34: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 35: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 36: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 37: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 38: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	20, // 39: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
+	25, // 40: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
+	19, // 41: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	27, // 42: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	29, // 43: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
+	0,  // 44: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 45: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 46: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 47: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	32, // 48: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 49: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 50: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 51: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 52: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 53: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 54: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	21, // 55: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
+	26, // 56: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
+	0,  // 57: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	28, // 58: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	31, // 59: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
+	44, // [44:60] is the sub-list for method output_type
+	28, // [28:44] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }
@@ -2463,6 +2495,7 @@ func file_blixard_v1_cluster_proto_init() {
 	if File_blixard_v1_cluster_proto != nil {
 		return
 	}
+	file_blixard_v1_alert_proto_init()
 	file_blixard_v1_node_proto_init()
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}

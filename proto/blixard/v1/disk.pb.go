@@ -411,198 +411,6 @@ func (x *ReadDiskResponse) GetData() *DiskData {
 	return nil
 }
 
-type CaptureDisksRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the VM.
-	Vm string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	// The names that the disks and volumes have in the VM.
-	Disks         []string `protobuf:"bytes,2,rep,name=disks,proto3" json:"disks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CaptureDisksRequest) Reset() {
-	*x = CaptureDisksRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CaptureDisksRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CaptureDisksRequest) ProtoMessage() {}
-
-func (x *CaptureDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CaptureDisksRequest.ProtoReflect.Descriptor instead.
-func (*CaptureDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *CaptureDisksRequest) GetVm() string {
-	if x != nil {
-		return x.Vm
-	}
-	return ""
-}
-
-func (x *CaptureDisksRequest) GetDisks() []string {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-// CaptureDisksResponse is first the moment, and then the raw content of each disk, in the order of the request.
-type CaptureDisksResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Part:
-	//
-	//	*CaptureDisksResponse_Moment
-	//	*CaptureDisksResponse_Data
-	Part          isCaptureDisksResponse_Part `protobuf_oneof:"part"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CaptureDisksResponse) Reset() {
-	*x = CaptureDisksResponse{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CaptureDisksResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CaptureDisksResponse) ProtoMessage() {}
-
-func (x *CaptureDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CaptureDisksResponse.ProtoReflect.Descriptor instead.
-func (*CaptureDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *CaptureDisksResponse) GetPart() isCaptureDisksResponse_Part {
-	if x != nil {
-		return x.Part
-	}
-	return nil
-}
-
-func (x *CaptureDisksResponse) GetMoment() *DiskMoment {
-	if x != nil {
-		if x, ok := x.Part.(*CaptureDisksResponse_Moment); ok {
-			return x.Moment
-		}
-	}
-	return nil
-}
-
-func (x *CaptureDisksResponse) GetData() *DiskData {
-	if x != nil {
-		if x, ok := x.Part.(*CaptureDisksResponse_Data); ok {
-			return x.Data
-		}
-	}
-	return nil
-}
-
-type isCaptureDisksResponse_Part interface {
-	isCaptureDisksResponse_Part()
-}
-
-type CaptureDisksResponse_Moment struct {
-	Moment *DiskMoment `protobuf:"bytes,1,opt,name=moment,proto3,oneof"`
-}
-
-type CaptureDisksResponse_Data struct {
-	Data *DiskData `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
-}
-
-func (*CaptureDisksResponse_Moment) isCaptureDisksResponse_Part() {}
-
-func (*CaptureDisksResponse_Data) isCaptureDisksResponse_Part() {}
-
-// DiskMoment describes the moment at which the disks of a running or paused VM were copied.
-type DiskMoment struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The file systems of the guest were frozen. Otherwise, the disks are in the same state as after a power failure.
-	Frozen bool `protobuf:"varint,1,opt,name=frozen,proto3" json:"frozen,omitempty"`
-	// Why the file systems were not frozen: a sentence for people.
-	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskMoment) Reset() {
-	*x = DiskMoment{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskMoment) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskMoment) ProtoMessage() {}
-
-func (x *DiskMoment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskMoment.ProtoReflect.Descriptor instead.
-func (*DiskMoment) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *DiskMoment) GetFrozen() bool {
-	if x != nil {
-		return x.Frozen
-	}
-	return false
-}
-
-func (x *DiskMoment) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
 type WriteVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only in the first message.
@@ -614,7 +422,7 @@ type WriteVolumeRequest struct {
 
 func (x *WriteVolumeRequest) Reset() {
 	*x = WriteVolumeRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[9]
+	mi := &file_blixard_v1_disk_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -626,7 +434,7 @@ func (x *WriteVolumeRequest) String() string {
 func (*WriteVolumeRequest) ProtoMessage() {}
 
 func (x *WriteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[9]
+	mi := &file_blixard_v1_disk_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -639,7 +447,7 @@ func (x *WriteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*WriteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WriteVolumeRequest) GetOptions() *WriteVolumeOptions {
@@ -672,7 +480,7 @@ type WriteVolumeOptions struct {
 
 func (x *WriteVolumeOptions) Reset() {
 	*x = WriteVolumeOptions{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[10]
+	mi := &file_blixard_v1_disk_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -684,7 +492,7 @@ func (x *WriteVolumeOptions) String() string {
 func (*WriteVolumeOptions) ProtoMessage() {}
 
 func (x *WriteVolumeOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[10]
+	mi := &file_blixard_v1_disk_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -697,7 +505,7 @@ func (x *WriteVolumeOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteVolumeOptions.ProtoReflect.Descriptor instead.
 func (*WriteVolumeOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WriteVolumeOptions) GetRequestId() string {
@@ -763,7 +571,7 @@ type OrphanedDisk struct {
 
 func (x *OrphanedDisk) Reset() {
 	*x = OrphanedDisk{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	mi := &file_blixard_v1_disk_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +583,7 @@ func (x *OrphanedDisk) String() string {
 func (*OrphanedDisk) ProtoMessage() {}
 
 func (x *OrphanedDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	mi := &file_blixard_v1_disk_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +596,7 @@ func (x *OrphanedDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanedDisk.ProtoReflect.Descriptor instead.
 func (*OrphanedDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *OrphanedDisk) GetId() string {
@@ -876,7 +684,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	mi := &file_blixard_v1_disk_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -888,7 +696,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	mi := &file_blixard_v1_disk_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -901,7 +709,7 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{9}
 }
 
 type ListOrphanedDisksResponse struct {
@@ -915,7 +723,7 @@ type ListOrphanedDisksResponse struct {
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[13]
+	mi := &file_blixard_v1_disk_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +735,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[13]
+	mi := &file_blixard_v1_disk_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +748,7 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListOrphanedDisksResponse) GetDisks() []*OrphanedDisk {
@@ -972,7 +780,7 @@ type AttachOrphanedDiskRequest struct {
 
 func (x *AttachOrphanedDiskRequest) Reset() {
 	*x = AttachOrphanedDiskRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[14]
+	mi := &file_blixard_v1_disk_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -984,7 +792,7 @@ func (x *AttachOrphanedDiskRequest) String() string {
 func (*AttachOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[14]
+	mi := &file_blixard_v1_disk_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -997,7 +805,7 @@ func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AttachOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AttachOrphanedDiskRequest) GetRequestId() string {
@@ -1040,7 +848,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[15]
+	mi := &file_blixard_v1_disk_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +860,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[15]
+	mi := &file_blixard_v1_disk_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +873,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -1112,18 +920,7 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x12\n" +
 	"\x04disk\x18\x03 \x01(\tR\x04disk\"<\n" +
 	"\x10ReadDiskResponse\x12(\n" +
-	"\x04data\x18\x01 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\";\n" +
-	"\x13CaptureDisksRequest\x12\x0e\n" +
-	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x14\n" +
-	"\x05disks\x18\x02 \x03(\tR\x05disks\"|\n" +
-	"\x14CaptureDisksResponse\x120\n" +
-	"\x06moment\x18\x01 \x01(\v2\x16.blixard.v1.DiskMomentH\x00R\x06moment\x12*\n" +
-	"\x04data\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataH\x00R\x04dataB\x06\n" +
-	"\x04part\"<\n" +
-	"\n" +
-	"DiskMoment\x12\x16\n" +
-	"\x06frozen\x18\x01 \x01(\bR\x06frozen\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"x\n" +
+	"\x04data\x18\x01 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\"x\n" +
 	"\x12WriteVolumeRequest\x128\n" +
 	"\aoptions\x18\x01 \x01(\v2\x1e.blixard.v1.WriteVolumeOptionsR\aoptions\x12(\n" +
 	"\x04data\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\"\xa2\x01\n" +
@@ -1162,10 +959,9 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x04node\x18\x04 \x01(\tR\x04node\"?\n" +
 	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node2\xff\x03\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node2\xaa\x03\n" +
 	"\vDiskService\x12G\n" +
-	"\bReadDisk\x12\x1b.blixard.v1.ReadDiskRequest\x1a\x1c.blixard.v1.ReadDiskResponse0\x01\x12S\n" +
-	"\fCaptureDisks\x12\x1f.blixard.v1.CaptureDisksRequest\x1a .blixard.v1.CaptureDisksResponse0\x01\x12C\n" +
+	"\bReadDisk\x12\x1b.blixard.v1.ReadDiskRequest\x1a\x1c.blixard.v1.ReadDiskResponse0\x01\x12C\n" +
 	"\vWriteVolume\x12\x1e.blixard.v1.WriteVolumeRequest\x1a\x12.blixard.v1.Volume(\x01\x12e\n" +
 	"\x11ListOrphanedDisks\x12$.blixard.v1.ListOrphanedDisksRequest\x1a%.blixard.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12O\n" +
 	"\x12AttachOrphanedDisk\x12%.blixard.v1.AttachOrphanedDiskRequest\x1a\x12.blixard.v1.Volume\x12U\n" +
@@ -1183,7 +979,7 @@ func file_blixard_v1_disk_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_disk_proto_rawDescData
 }
 
-var file_blixard_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_blixard_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_blixard_v1_disk_proto_goTypes = []any{
 	(*DiskData)(nil),                  // 0: blixard.v1.DiskData
 	(*DiskHeader)(nil),                // 1: blixard.v1.DiskHeader
@@ -1191,52 +987,45 @@ var file_blixard_v1_disk_proto_goTypes = []any{
 	(*DiskEnd)(nil),                   // 3: blixard.v1.DiskEnd
 	(*ReadDiskRequest)(nil),           // 4: blixard.v1.ReadDiskRequest
 	(*ReadDiskResponse)(nil),          // 5: blixard.v1.ReadDiskResponse
-	(*CaptureDisksRequest)(nil),       // 6: blixard.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),      // 7: blixard.v1.CaptureDisksResponse
-	(*DiskMoment)(nil),                // 8: blixard.v1.DiskMoment
-	(*WriteVolumeRequest)(nil),        // 9: blixard.v1.WriteVolumeRequest
-	(*WriteVolumeOptions)(nil),        // 10: blixard.v1.WriteVolumeOptions
-	(*OrphanedDisk)(nil),              // 11: blixard.v1.OrphanedDisk
-	(*ListOrphanedDisksRequest)(nil),  // 12: blixard.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil), // 13: blixard.v1.ListOrphanedDisksResponse
-	(*AttachOrphanedDiskRequest)(nil), // 14: blixard.v1.AttachOrphanedDiskRequest
-	(*DeleteOrphanedDiskRequest)(nil), // 15: blixard.v1.DeleteOrphanedDiskRequest
-	(VolumeFormat)(0),                 // 16: blixard.v1.VolumeFormat
-	(*VMSpec)(nil),                    // 17: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil),     // 18: google.protobuf.Timestamp
-	(*Volume)(nil),                    // 19: blixard.v1.Volume
+	(*WriteVolumeRequest)(nil),        // 6: blixard.v1.WriteVolumeRequest
+	(*WriteVolumeOptions)(nil),        // 7: blixard.v1.WriteVolumeOptions
+	(*OrphanedDisk)(nil),              // 8: blixard.v1.OrphanedDisk
+	(*ListOrphanedDisksRequest)(nil),  // 9: blixard.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil), // 10: blixard.v1.ListOrphanedDisksResponse
+	(*AttachOrphanedDiskRequest)(nil), // 11: blixard.v1.AttachOrphanedDiskRequest
+	(*DeleteOrphanedDiskRequest)(nil), // 12: blixard.v1.DeleteOrphanedDiskRequest
+	(VolumeFormat)(0),                 // 13: blixard.v1.VolumeFormat
+	(*VMSpec)(nil),                    // 14: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil),     // 15: google.protobuf.Timestamp
+	(*Volume)(nil),                    // 16: blixard.v1.Volume
 }
 var file_blixard_v1_disk_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.DiskData.header:type_name -> blixard.v1.DiskHeader
 	2,  // 1: blixard.v1.DiskData.chunk:type_name -> blixard.v1.DiskChunk
 	3,  // 2: blixard.v1.DiskData.end:type_name -> blixard.v1.DiskEnd
-	16, // 3: blixard.v1.DiskHeader.format:type_name -> blixard.v1.VolumeFormat
+	13, // 3: blixard.v1.DiskHeader.format:type_name -> blixard.v1.VolumeFormat
 	0,  // 4: blixard.v1.ReadDiskResponse.data:type_name -> blixard.v1.DiskData
-	8,  // 5: blixard.v1.CaptureDisksResponse.moment:type_name -> blixard.v1.DiskMoment
-	0,  // 6: blixard.v1.CaptureDisksResponse.data:type_name -> blixard.v1.DiskData
-	10, // 7: blixard.v1.WriteVolumeRequest.options:type_name -> blixard.v1.WriteVolumeOptions
-	0,  // 8: blixard.v1.WriteVolumeRequest.data:type_name -> blixard.v1.DiskData
-	17, // 9: blixard.v1.WriteVolumeOptions.vm_spec:type_name -> blixard.v1.VMSpec
-	18, // 10: blixard.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
-	16, // 11: blixard.v1.OrphanedDisk.format:type_name -> blixard.v1.VolumeFormat
-	11, // 12: blixard.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.v1.OrphanedDisk
-	4,  // 13: blixard.v1.DiskService.ReadDisk:input_type -> blixard.v1.ReadDiskRequest
-	6,  // 14: blixard.v1.DiskService.CaptureDisks:input_type -> blixard.v1.CaptureDisksRequest
-	9,  // 15: blixard.v1.DiskService.WriteVolume:input_type -> blixard.v1.WriteVolumeRequest
-	12, // 16: blixard.v1.DiskService.ListOrphanedDisks:input_type -> blixard.v1.ListOrphanedDisksRequest
-	14, // 17: blixard.v1.DiskService.AttachOrphanedDisk:input_type -> blixard.v1.AttachOrphanedDiskRequest
-	15, // 18: blixard.v1.DiskService.DeleteOrphanedDisk:input_type -> blixard.v1.DeleteOrphanedDiskRequest
-	5,  // 19: blixard.v1.DiskService.ReadDisk:output_type -> blixard.v1.ReadDiskResponse
-	7,  // 20: blixard.v1.DiskService.CaptureDisks:output_type -> blixard.v1.CaptureDisksResponse
-	19, // 21: blixard.v1.DiskService.WriteVolume:output_type -> blixard.v1.Volume
-	13, // 22: blixard.v1.DiskService.ListOrphanedDisks:output_type -> blixard.v1.ListOrphanedDisksResponse
-	19, // 23: blixard.v1.DiskService.AttachOrphanedDisk:output_type -> blixard.v1.Volume
-	11, // 24: blixard.v1.DiskService.DeleteOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	7,  // 5: blixard.v1.WriteVolumeRequest.options:type_name -> blixard.v1.WriteVolumeOptions
+	0,  // 6: blixard.v1.WriteVolumeRequest.data:type_name -> blixard.v1.DiskData
+	14, // 7: blixard.v1.WriteVolumeOptions.vm_spec:type_name -> blixard.v1.VMSpec
+	15, // 8: blixard.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
+	13, // 9: blixard.v1.OrphanedDisk.format:type_name -> blixard.v1.VolumeFormat
+	8,  // 10: blixard.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.v1.OrphanedDisk
+	4,  // 11: blixard.v1.DiskService.ReadDisk:input_type -> blixard.v1.ReadDiskRequest
+	6,  // 12: blixard.v1.DiskService.WriteVolume:input_type -> blixard.v1.WriteVolumeRequest
+	9,  // 13: blixard.v1.DiskService.ListOrphanedDisks:input_type -> blixard.v1.ListOrphanedDisksRequest
+	11, // 14: blixard.v1.DiskService.AttachOrphanedDisk:input_type -> blixard.v1.AttachOrphanedDiskRequest
+	12, // 15: blixard.v1.DiskService.DeleteOrphanedDisk:input_type -> blixard.v1.DeleteOrphanedDiskRequest
+	5,  // 16: blixard.v1.DiskService.ReadDisk:output_type -> blixard.v1.ReadDiskResponse
+	16, // 17: blixard.v1.DiskService.WriteVolume:output_type -> blixard.v1.Volume
+	10, // 18: blixard.v1.DiskService.ListOrphanedDisks:output_type -> blixard.v1.ListOrphanedDisksResponse
+	16, // 19: blixard.v1.DiskService.AttachOrphanedDisk:output_type -> blixard.v1.Volume
+	8,  // 20: blixard.v1.DiskService.DeleteOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
+	16, // [16:21] is the sub-list for method output_type
+	11, // [11:16] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_disk_proto_init() }
@@ -1251,17 +1040,13 @@ func file_blixard_v1_disk_proto_init() {
 		(*DiskData_Chunk)(nil),
 		(*DiskData_End)(nil),
 	}
-	file_blixard_v1_disk_proto_msgTypes[7].OneofWrappers = []any{
-		(*CaptureDisksResponse_Moment)(nil),
-		(*CaptureDisksResponse_Data)(nil),
-	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_disk_proto_rawDesc), len(file_blixard_v1_disk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -524,7 +524,10 @@ type VMSpec struct {
 	Secrets []*SecretMount `protobuf:"bytes,69,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	// Makes the VM a replica of a service: NAME, or PROJECT/NAME. NAME and the VM's aliases have one address
 	// in each of its networks. That address and the published ports lead to the healthy replicas.
-	Service       string `protobuf:"bytes,70,opt,name=service,proto3" json:"service,omitempty"`
+	Service string `protobuf:"bytes,70,opt,name=service,proto3" json:"service,omitempty"`
+	// When the VM and the volumes that it writes are backed up: off, hourly, daily, weekly, a time such as 03:00 or
+	// sun 03:00, or an interval such as every 6h (default: the cluster's schedule). A change needs no restart.
+	Backup        string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -782,6 +785,13 @@ func (x *VMSpec) GetSecrets() []*SecretMount {
 func (x *VMSpec) GetService() string {
 	if x != nil {
 		return x.Service
+	}
+	return ""
+}
+
+func (x *VMSpec) GetBackup() string {
+	if x != nil {
+		return x.Backup
 	}
 	return ""
 }
@@ -3510,7 +3520,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x99\v\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb2\v\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -3550,7 +3560,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"cpu_shares\x18* \x01(\rR\tcpuShares\x121\n" +
 	"\asecrets\x18E \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x12\x18\n" +
-	"\aservice\x18F \x01(\tR\aservice\x1a:\n" +
+	"\aservice\x18F \x01(\tR\aservice\x12\x17\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +

@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-8136) + uint(8136-len(file_blixard_v1_spec_proto_rawDesc))
+const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-8161) + uint(8161-len(file_blixard_v1_spec_proto_rawDesc))
 
 func (x *VMSpec) SizeWire() (n int) {
 	if x == nil {
@@ -90,6 +90,9 @@ func (x *VMSpec) SizeWire() (n int) {
 	if len(x.Service) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Service))
 	}
+	if len(x.Backup) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Backup))
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 2 + protowire.SizeBytes(o.Image.SizeWire())
@@ -147,6 +150,10 @@ func (x *VMSpec) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 58)
+	}
+	if len(x.Backup) > 0 {
+		i = wire.PutString(b, i, x.Backup)
+		i = wire.PutVarint(b, i, 6082)
 	}
 	if len(x.Service) > 0 {
 		i = wire.PutString(b, i, x.Service)
@@ -362,6 +369,8 @@ func (x *VMSpec) ReadWire(r wire.Reader) {
 			x.Secrets = append(x.Secrets, wire.ReadInto(new(SecretMount), r.Nested()))
 		case 562:
 			x.Service = r.Text()
+		case 6082:
+			x.Backup = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -398,6 +407,7 @@ func (x *VMSpec) ShallowCopy() *VMSpec {
 		CpuShares:      x.CpuShares,
 		Secrets:        wire.CloneList(x.Secrets),
 		Service:        x.Service,
+		Backup:         x.Backup,
 		Source:         x.Source,
 		unknownFields:  wire.CloneList(x.unknownFields),
 	}
@@ -531,6 +541,7 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 		x.MaxRestarts == y.MaxRestarts &&
 		x.CpuShares == y.CpuShares &&
 		x.Service == y.Service &&
+		x.Backup == y.Backup &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

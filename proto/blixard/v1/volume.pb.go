@@ -399,7 +399,10 @@ type VolumeSpec struct {
 	// Changes only when the volume gets copies, which require VOLUME_FORMAT_RAW.
 	Format VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.v1.VolumeFormat" json:"format,omitempty"`
 	// The number of hosts that keep the volume, 1 to 3 (default 1). More than one requires at most 4 TiB.
-	Copies        uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
+	// As VMSpec.backup (default: that of the VM that writes the volume, or else the cluster's schedule). With
+	// another schedule than its VM, the volume is saved separately.
+	Backup        string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -453,6 +456,13 @@ func (x *VolumeSpec) GetCopies() uint32 {
 		return x.Copies
 	}
 	return 0
+}
+
+func (x *VolumeSpec) GetBackup() string {
+	if x != nil {
+		return x.Backup
+	}
+	return ""
 }
 
 // VolumeStatus is the state of a volume, as its host last reported it.
@@ -1234,7 +1244,7 @@ type UpdateVolumeRequest struct {
 	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// One request changes either size_bytes or copies.
+	// One request changes only one of size_bytes, copies and backup.
 	Spec        *VolumeSpec       `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	Labels      map[string]string `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -1660,13 +1670,14 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"u\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x01\n" +
 	"\n" +
 	"VolumeSpec\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x120\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x18.blixard.v1.VolumeFormatR\x06format\x12\x16\n" +
-	"\x06copies\x18\x03 \x01(\rR\x06copies\"\xf3\x01\n" +
+	"\x06copies\x18\x03 \x01(\rR\x06copies\x12\x17\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xf3\x01\n" +
 	"\fVolumeStatus\x12-\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x17.blixard.v1.VolumePhaseR\x05phase\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +

@@ -325,6 +325,8 @@ type Command struct {
 	//	*Command_RepairCopies
 	//	*Command_VerifyVolume
 	//	*Command_RepairVolume
+	//	*Command_StageVolumes
+	//	*Command_RestoreBackup
 	//	*Command_CreateToken
 	//	*Command_DeleteToken
 	//	*Command_Login
@@ -335,10 +337,19 @@ type Command struct {
 	//	*Command_SetVote
 	//	*Command_Absence
 	//	*Command_AcceptVolumes
+	//	*Command_FillVolume
 	//	*Command_SetHostKey
 	//	*Command_PutSecret
 	//	*Command_ResealSecret
 	//	*Command_DeleteSecret
+	//	*Command_EnableBackups
+	//	*Command_DisableBackups
+	//	*Command_RequestBackups
+	//	*Command_RecordBackup
+	//	*Command_SetVolumeBackup
+	//	*Command_SetWebhook
+	//	*Command_SetDeliveredAlerts
+	//	*Command_ResealSetting
 	//	*Command_TagOnly
 	//	*Command_AddContainer
 	//	*Command_DeleteImage
@@ -930,6 +941,24 @@ func (x *Command) GetRepairVolume() *RepairVolumeOp {
 	return nil
 }
 
+func (x *Command) GetStageVolumes() *StageVolumesOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_StageVolumes); ok {
+			return x.StageVolumes
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRestoreBackup() *RestoreBackupOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RestoreBackup); ok {
+			return x.RestoreBackup
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCreateToken() *CreateTokenOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_CreateToken); ok {
@@ -1020,6 +1049,15 @@ func (x *Command) GetAcceptVolumes() *AcceptVolumesOp {
 	return nil
 }
 
+func (x *Command) GetFillVolume() *FillVolumeOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_FillVolume); ok {
+			return x.FillVolume
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetSetHostKey() *SetHostKeyOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SetHostKey); ok {
@@ -1051,6 +1089,78 @@ func (x *Command) GetDeleteSecret() *DeleteSecretOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_DeleteSecret); ok {
 			return x.DeleteSecret
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetEnableBackups() *EnableBackupsOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_EnableBackups); ok {
+			return x.EnableBackups
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDisableBackups() *DisableBackupsOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DisableBackups); ok {
+			return x.DisableBackups
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRequestBackups() *RequestBackupsOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RequestBackups); ok {
+			return x.RequestBackups
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecordBackup() *RecordBackupOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordBackup); ok {
+			return x.RecordBackup
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetVolumeBackup() *SetVolumeBackupOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetVolumeBackup); ok {
+			return x.SetVolumeBackup
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetWebhook() *SetWebhookOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetWebhook); ok {
+			return x.SetWebhook
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetDeliveredAlerts() *SetDeliveredAlertsOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetDeliveredAlerts); ok {
+			return x.SetDeliveredAlerts
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetResealSetting() *ResealSettingOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ResealSetting); ok {
+			return x.ResealSetting
 		}
 	}
 	return nil
@@ -1304,6 +1414,14 @@ type Command_RepairVolume struct {
 	RepairVolume *RepairVolumeOp `protobuf:"bytes,384,opt,name=repair_volume,json=repairVolume,proto3,oneof"`
 }
 
+type Command_StageVolumes struct {
+	StageVolumes *StageVolumesOp `protobuf:"bytes,770,opt,name=stage_volumes,json=stageVolumes,proto3,oneof"`
+}
+
+type Command_RestoreBackup struct {
+	RestoreBackup *RestoreBackupOp `protobuf:"bytes,771,opt,name=restore_backup,json=restoreBackup,proto3,oneof"`
+}
+
 type Command_CreateToken struct {
 	CreateToken *CreateTokenOp `protobuf:"bytes,401,opt,name=create_token,json=createToken,proto3,oneof"`
 }
@@ -1344,6 +1462,10 @@ type Command_AcceptVolumes struct {
 	AcceptVolumes *AcceptVolumesOp `protobuf:"bytes,200,opt,name=accept_volumes,json=acceptVolumes,proto3,oneof"`
 }
 
+type Command_FillVolume struct {
+	FillVolume *FillVolumeOp `protobuf:"bytes,780,opt,name=fill_volume,json=fillVolume,proto3,oneof"`
+}
+
 type Command_SetHostKey struct {
 	SetHostKey *SetHostKeyOp `protobuf:"bytes,300,opt,name=set_host_key,json=setHostKey,proto3,oneof"`
 }
@@ -1358,6 +1480,38 @@ type Command_ResealSecret struct {
 
 type Command_DeleteSecret struct {
 	DeleteSecret *DeleteSecretOp `protobuf:"bytes,692,opt,name=delete_secret,json=deleteSecret,proto3,oneof"`
+}
+
+type Command_EnableBackups struct {
+	EnableBackups *EnableBackupsOp `protobuf:"bytes,760,opt,name=enable_backups,json=enableBackups,proto3,oneof"`
+}
+
+type Command_DisableBackups struct {
+	DisableBackups *DisableBackupsOp `protobuf:"bytes,761,opt,name=disable_backups,json=disableBackups,proto3,oneof"`
+}
+
+type Command_RequestBackups struct {
+	RequestBackups *RequestBackupsOp `protobuf:"bytes,762,opt,name=request_backups,json=requestBackups,proto3,oneof"`
+}
+
+type Command_RecordBackup struct {
+	RecordBackup *RecordBackupOp `protobuf:"bytes,763,opt,name=record_backup,json=recordBackup,proto3,oneof"`
+}
+
+type Command_SetVolumeBackup struct {
+	SetVolumeBackup *SetVolumeBackupOp `protobuf:"bytes,764,opt,name=set_volume_backup,json=setVolumeBackup,proto3,oneof"`
+}
+
+type Command_SetWebhook struct {
+	SetWebhook *SetWebhookOp `protobuf:"bytes,765,opt,name=set_webhook,json=setWebhook,proto3,oneof"`
+}
+
+type Command_SetDeliveredAlerts struct {
+	SetDeliveredAlerts *SetDeliveredAlertsOp `protobuf:"bytes,766,opt,name=set_delivered_alerts,json=setDeliveredAlerts,proto3,oneof"`
+}
+
+type Command_ResealSetting struct {
+	ResealSetting *ResealSettingOp `protobuf:"bytes,767,opt,name=reseal_setting,json=resealSetting,proto3,oneof"`
 }
 
 type Command_TagOnly struct {
@@ -1480,6 +1634,10 @@ func (*Command_VerifyVolume) isCommand_Op() {}
 
 func (*Command_RepairVolume) isCommand_Op() {}
 
+func (*Command_StageVolumes) isCommand_Op() {}
+
+func (*Command_RestoreBackup) isCommand_Op() {}
+
 func (*Command_CreateToken) isCommand_Op() {}
 
 func (*Command_DeleteToken) isCommand_Op() {}
@@ -1500,6 +1658,8 @@ func (*Command_Absence) isCommand_Op() {}
 
 func (*Command_AcceptVolumes) isCommand_Op() {}
 
+func (*Command_FillVolume) isCommand_Op() {}
+
 func (*Command_SetHostKey) isCommand_Op() {}
 
 func (*Command_PutSecret) isCommand_Op() {}
@@ -1507,6 +1667,22 @@ func (*Command_PutSecret) isCommand_Op() {}
 func (*Command_ResealSecret) isCommand_Op() {}
 
 func (*Command_DeleteSecret) isCommand_Op() {}
+
+func (*Command_EnableBackups) isCommand_Op() {}
+
+func (*Command_DisableBackups) isCommand_Op() {}
+
+func (*Command_RequestBackups) isCommand_Op() {}
+
+func (*Command_RecordBackup) isCommand_Op() {}
+
+func (*Command_SetVolumeBackup) isCommand_Op() {}
+
+func (*Command_SetWebhook) isCommand_Op() {}
+
+func (*Command_SetDeliveredAlerts) isCommand_Op() {}
+
+func (*Command_ResealSetting) isCommand_Op() {}
 
 func (*Command_TagOnly) isCommand_Op() {}
 
@@ -2405,7 +2581,9 @@ type VolumeChoice struct {
 	Uid    string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	Copy   uint64 `protobuf:"varint,4,opt,name=copy,proto3" json:"copy,omitempty"`
 	// In place of a file: the volume begins again, without its data.
-	Empty         bool `protobuf:"varint,5,opt,name=empty,proto3" json:"empty,omitempty"`
+	Empty bool `protobuf:"varint,5,opt,name=empty,proto3" json:"empty,omitempty"`
+	// In place of a file: the volume gets the data of a backup.
+	Fill          *VolumeFill `protobuf:"bytes,780,opt,name=fill,proto3" json:"fill,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2475,6 +2653,76 @@ func (x *VolumeChoice) GetEmpty() bool {
 	return false
 }
 
+func (x *VolumeChoice) GetFill() *VolumeFill {
+	if x != nil {
+		return x.Fill
+	}
+	return nil
+}
+
+// FillVolumeOp records the progress of a volume with ClusterVolume.fill. A volume without a host first gets one.
+type FillVolumeOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	// 0 to 100.
+	Percent uint32 `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
+	// Why the attempt has failed; empty: it continues.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FillVolumeOp) Reset() {
+	*x = FillVolumeOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FillVolumeOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FillVolumeOp) ProtoMessage() {}
+
+func (x *FillVolumeOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FillVolumeOp.ProtoReflect.Descriptor instead.
+func (*FillVolumeOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *FillVolumeOp) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *FillVolumeOp) GetPercent() uint32 {
+	if x != nil {
+		return x.Percent
+	}
+	return 0
+}
+
+func (x *FillVolumeOp) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // ReadmitOp admits a node of an earlier generation under its previous identity.
 type ReadmitOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -2488,7 +2736,7 @@ type ReadmitOp struct {
 
 func (x *ReadmitOp) Reset() {
 	*x = ReadmitOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2500,7 +2748,7 @@ func (x *ReadmitOp) String() string {
 func (*ReadmitOp) ProtoMessage() {}
 
 func (x *ReadmitOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2513,7 +2761,7 @@ func (x *ReadmitOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadmitOp.ProtoReflect.Descriptor instead.
 func (*ReadmitOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReadmitOp) GetNodeId() uint64 {
@@ -2547,7 +2795,7 @@ type SetSettingsOp struct {
 
 func (x *SetSettingsOp) Reset() {
 	*x = SetSettingsOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2807,7 @@ func (x *SetSettingsOp) String() string {
 func (*SetSettingsOp) ProtoMessage() {}
 
 func (x *SetSettingsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2820,7 @@ func (x *SetSettingsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsOp.ProtoReflect.Descriptor instead.
 func (*SetSettingsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetSettingsOp) GetSettings() *Settings {
@@ -2597,7 +2845,7 @@ type DeleteVMOp struct {
 
 func (x *DeleteVMOp) Reset() {
 	*x = DeleteVMOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2609,7 +2857,7 @@ func (x *DeleteVMOp) String() string {
 func (*DeleteVMOp) ProtoMessage() {}
 
 func (x *DeleteVMOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2622,7 +2870,7 @@ func (x *DeleteVMOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMOp.ProtoReflect.Descriptor instead.
 func (*DeleteVMOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeleteVMOp) GetName() string {
@@ -2676,7 +2924,7 @@ type PowerOp struct {
 
 func (x *PowerOp) Reset() {
 	*x = PowerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +2936,7 @@ func (x *PowerOp) String() string {
 func (*PowerOp) ProtoMessage() {}
 
 func (x *PowerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +2949,7 @@ func (x *PowerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerOp.ProtoReflect.Descriptor instead.
 func (*PowerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PowerOp) GetName() string {
@@ -2756,7 +3004,7 @@ type PauseOp struct {
 
 func (x *PauseOp) Reset() {
 	*x = PauseOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2768,7 +3016,7 @@ func (x *PauseOp) String() string {
 func (*PauseOp) ProtoMessage() {}
 
 func (x *PauseOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2781,7 +3029,7 @@ func (x *PauseOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseOp.ProtoReflect.Descriptor instead.
 func (*PauseOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PauseOp) GetName() string {
@@ -2811,7 +3059,7 @@ type MigrateVMOp struct {
 
 func (x *MigrateVMOp) Reset() {
 	*x = MigrateVMOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +3071,7 @@ func (x *MigrateVMOp) String() string {
 func (*MigrateVMOp) ProtoMessage() {}
 
 func (x *MigrateVMOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +3084,7 @@ func (x *MigrateVMOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMOp.ProtoReflect.Descriptor instead.
 func (*MigrateVMOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MigrateVMOp) GetName() string {
@@ -2888,7 +3136,7 @@ type CancelMigrationOp struct {
 
 func (x *CancelMigrationOp) Reset() {
 	*x = CancelMigrationOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2900,7 +3148,7 @@ func (x *CancelMigrationOp) String() string {
 func (*CancelMigrationOp) ProtoMessage() {}
 
 func (x *CancelMigrationOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2913,7 +3161,7 @@ func (x *CancelMigrationOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMigrationOp.ProtoReflect.Descriptor instead.
 func (*CancelMigrationOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CancelMigrationOp) GetName() string {
@@ -2954,7 +3202,7 @@ type SwitchOp struct {
 
 func (x *SwitchOp) Reset() {
 	*x = SwitchOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3214,7 @@ func (x *SwitchOp) String() string {
 func (*SwitchOp) ProtoMessage() {}
 
 func (x *SwitchOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3227,7 @@ func (x *SwitchOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchOp.ProtoReflect.Descriptor instead.
 func (*SwitchOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SwitchOp) GetName() string {
@@ -3027,7 +3275,7 @@ type CreateNetworkOp struct {
 
 func (x *CreateNetworkOp) Reset() {
 	*x = CreateNetworkOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3039,7 +3287,7 @@ func (x *CreateNetworkOp) String() string {
 func (*CreateNetworkOp) ProtoMessage() {}
 
 func (x *CreateNetworkOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3052,7 +3300,7 @@ func (x *CreateNetworkOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNetworkOp.ProtoReflect.Descriptor instead.
 func (*CreateNetworkOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CreateNetworkOp) GetName() string {
@@ -3078,7 +3326,7 @@ type DeleteNetworkOp struct {
 
 func (x *DeleteNetworkOp) Reset() {
 	*x = DeleteNetworkOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3090,7 +3338,7 @@ func (x *DeleteNetworkOp) String() string {
 func (*DeleteNetworkOp) ProtoMessage() {}
 
 func (x *DeleteNetworkOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3103,7 +3351,7 @@ func (x *DeleteNetworkOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNetworkOp.ProtoReflect.Descriptor instead.
 func (*DeleteNetworkOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteNetworkOp) GetName() string {
@@ -3125,7 +3373,7 @@ type AllowHostPortsOp struct {
 
 func (x *AllowHostPortsOp) Reset() {
 	*x = AllowHostPortsOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3385,7 @@ func (x *AllowHostPortsOp) String() string {
 func (*AllowHostPortsOp) ProtoMessage() {}
 
 func (x *AllowHostPortsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3398,7 @@ func (x *AllowHostPortsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowHostPortsOp.ProtoReflect.Descriptor instead.
 func (*AllowHostPortsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AllowHostPortsOp) GetName() string {
@@ -3183,7 +3431,7 @@ type AddFloatingAddressOp struct {
 
 func (x *AddFloatingAddressOp) Reset() {
 	*x = AddFloatingAddressOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3443,7 @@ func (x *AddFloatingAddressOp) String() string {
 func (*AddFloatingAddressOp) ProtoMessage() {}
 
 func (x *AddFloatingAddressOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3456,7 @@ func (x *AddFloatingAddressOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddFloatingAddressOp.ProtoReflect.Descriptor instead.
 func (*AddFloatingAddressOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AddFloatingAddressOp) GetAddress() string {
@@ -3227,7 +3475,7 @@ type DeleteFloatingAddressOp struct {
 
 func (x *DeleteFloatingAddressOp) Reset() {
 	*x = DeleteFloatingAddressOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3487,7 @@ func (x *DeleteFloatingAddressOp) String() string {
 func (*DeleteFloatingAddressOp) ProtoMessage() {}
 
 func (x *DeleteFloatingAddressOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3500,7 @@ func (x *DeleteFloatingAddressOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFloatingAddressOp.ProtoReflect.Descriptor instead.
 func (*DeleteFloatingAddressOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeleteFloatingAddressOp) GetAddress() string {
@@ -3277,7 +3525,7 @@ type CreateVolumeOp struct {
 
 func (x *CreateVolumeOp) Reset() {
 	*x = CreateVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3537,7 @@ func (x *CreateVolumeOp) String() string {
 func (*CreateVolumeOp) ProtoMessage() {}
 
 func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3550,7 @@ func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeOp.ProtoReflect.Descriptor instead.
 func (*CreateVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CreateVolumeOp) GetName() string {
@@ -3350,7 +3598,7 @@ type GrowVolumeOp struct {
 
 func (x *GrowVolumeOp) Reset() {
 	*x = GrowVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3610,7 @@ func (x *GrowVolumeOp) String() string {
 func (*GrowVolumeOp) ProtoMessage() {}
 
 func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3623,7 @@ func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrowVolumeOp.ProtoReflect.Descriptor instead.
 func (*GrowVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GrowVolumeOp) GetName() string {
@@ -3403,7 +3651,7 @@ type SetCopiesOp struct {
 
 func (x *SetCopiesOp) Reset() {
 	*x = SetCopiesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3663,7 @@ func (x *SetCopiesOp) String() string {
 func (*SetCopiesOp) ProtoMessage() {}
 
 func (x *SetCopiesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3676,7 @@ func (x *SetCopiesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCopiesOp.ProtoReflect.Descriptor instead.
 func (*SetCopiesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetCopiesOp) GetName() string {
@@ -3458,7 +3706,7 @@ type RecoverVolumeOp struct {
 
 func (x *RecoverVolumeOp) Reset() {
 	*x = RecoverVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3470,7 +3718,7 @@ func (x *RecoverVolumeOp) String() string {
 func (*RecoverVolumeOp) ProtoMessage() {}
 
 func (x *RecoverVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3483,7 +3731,7 @@ func (x *RecoverVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeOp.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RecoverVolumeOp) GetName() string {
@@ -3510,7 +3758,7 @@ type VerifyVolumeOp struct {
 
 func (x *VerifyVolumeOp) Reset() {
 	*x = VerifyVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3522,7 +3770,7 @@ func (x *VerifyVolumeOp) String() string {
 func (*VerifyVolumeOp) ProtoMessage() {}
 
 func (x *VerifyVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3535,7 +3783,7 @@ func (x *VerifyVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyVolumeOp.ProtoReflect.Descriptor instead.
 func (*VerifyVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *VerifyVolumeOp) GetName() string {
@@ -3557,7 +3805,7 @@ type RepairVolumeOp struct {
 
 func (x *RepairVolumeOp) Reset() {
 	*x = RepairVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3569,7 +3817,7 @@ func (x *RepairVolumeOp) String() string {
 func (*RepairVolumeOp) ProtoMessage() {}
 
 func (x *RepairVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3582,7 +3830,7 @@ func (x *RepairVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairVolumeOp.ProtoReflect.Descriptor instead.
 func (*RepairVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RepairVolumeOp) GetName() string {
@@ -3610,7 +3858,7 @@ type RepairCopiesOp struct {
 
 func (x *RepairCopiesOp) Reset() {
 	*x = RepairCopiesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3870,7 @@ func (x *RepairCopiesOp) String() string {
 func (*RepairCopiesOp) ProtoMessage() {}
 
 func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3883,7 @@ func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairCopiesOp.ProtoReflect.Descriptor instead.
 func (*RepairCopiesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RepairCopiesOp) GetVolumes() []string {
@@ -3655,7 +3903,7 @@ type DeleteVolumeOp struct {
 
 func (x *DeleteVolumeOp) Reset() {
 	*x = DeleteVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3915,7 @@ func (x *DeleteVolumeOp) String() string {
 func (*DeleteVolumeOp) ProtoMessage() {}
 
 func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3928,7 @@ func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeOp.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteVolumeOp) GetName() string {
@@ -3707,7 +3955,7 @@ type CreateSnapshotOp struct {
 
 func (x *CreateSnapshotOp) Reset() {
 	*x = CreateSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3719,7 +3967,7 @@ func (x *CreateSnapshotOp) String() string {
 func (*CreateSnapshotOp) ProtoMessage() {}
 
 func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3732,7 +3980,7 @@ func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreateSnapshotOp) GetName() string {
@@ -3761,7 +4009,7 @@ type DeleteSnapshotOp struct {
 
 func (x *DeleteSnapshotOp) Reset() {
 	*x = DeleteSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3773,7 +4021,7 @@ func (x *DeleteSnapshotOp) String() string {
 func (*DeleteSnapshotOp) ProtoMessage() {}
 
 func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3786,7 +4034,7 @@ func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotOp.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeleteSnapshotOp) GetName() string {
@@ -3812,7 +4060,7 @@ type RestoreSnapshotOp struct {
 
 func (x *RestoreSnapshotOp) Reset() {
 	*x = RestoreSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3824,7 +4072,7 @@ func (x *RestoreSnapshotOp) String() string {
 func (*RestoreSnapshotOp) ProtoMessage() {}
 
 func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3837,7 +4085,7 @@ func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotOp.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RestoreSnapshotOp) GetName() string {
@@ -3858,7 +4106,7 @@ type CloneSnapshotOp struct {
 
 func (x *CloneSnapshotOp) Reset() {
 	*x = CloneSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3870,7 +4118,7 @@ func (x *CloneSnapshotOp) String() string {
 func (*CloneSnapshotOp) ProtoMessage() {}
 
 func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3883,7 +4131,7 @@ func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CloneSnapshotOp) GetName() string {
@@ -3925,7 +4173,7 @@ type AddSnapshotOp struct {
 
 func (x *AddSnapshotOp) Reset() {
 	*x = AddSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3937,7 +4185,7 @@ func (x *AddSnapshotOp) String() string {
 func (*AddSnapshotOp) ProtoMessage() {}
 
 func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3950,7 +4198,7 @@ func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddSnapshotOp.ProtoReflect.Descriptor instead.
 func (*AddSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AddSnapshotOp) GetName() string {
@@ -4007,7 +4255,7 @@ type SnapshotAddedOp struct {
 
 func (x *SnapshotAddedOp) Reset() {
 	*x = SnapshotAddedOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4019,7 +4267,7 @@ func (x *SnapshotAddedOp) String() string {
 func (*SnapshotAddedOp) ProtoMessage() {}
 
 func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4032,7 +4280,7 @@ func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotAddedOp.ProtoReflect.Descriptor instead.
 func (*SnapshotAddedOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SnapshotAddedOp) GetName() string {
@@ -4067,7 +4315,7 @@ type CordonOp struct {
 
 func (x *CordonOp) Reset() {
 	*x = CordonOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4327,7 @@ func (x *CordonOp) String() string {
 func (*CordonOp) ProtoMessage() {}
 
 func (x *CordonOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4340,7 @@ func (x *CordonOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonOp.ProtoReflect.Descriptor instead.
 func (*CordonOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CordonOp) GetName() string {
@@ -4120,7 +4368,7 @@ type DrainOp struct {
 
 func (x *DrainOp) Reset() {
 	*x = DrainOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4132,7 +4380,7 @@ func (x *DrainOp) String() string {
 func (*DrainOp) ProtoMessage() {}
 
 func (x *DrainOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4145,7 +4393,7 @@ func (x *DrainOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainOp.ProtoReflect.Descriptor instead.
 func (*DrainOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DrainOp) GetName() string {
@@ -4189,7 +4437,7 @@ type AddNodeOp struct {
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4201,7 +4449,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4214,7 +4462,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -4290,7 +4538,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4302,7 +4550,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4315,7 +4563,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -4365,7 +4613,7 @@ type SetVoteOp struct {
 
 func (x *SetVoteOp) Reset() {
 	*x = SetVoteOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4377,7 +4625,7 @@ func (x *SetVoteOp) String() string {
 func (*SetVoteOp) ProtoMessage() {}
 
 func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4390,7 +4638,7 @@ func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVoteOp.ProtoReflect.Descriptor instead.
 func (*SetVoteOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetVoteOp) GetName() string {
@@ -4418,7 +4666,7 @@ type AbsenceOp struct {
 
 func (x *AbsenceOp) Reset() {
 	*x = AbsenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4430,7 +4678,7 @@ func (x *AbsenceOp) String() string {
 func (*AbsenceOp) ProtoMessage() {}
 
 func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4443,7 +4691,7 @@ func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsenceOp.ProtoReflect.Descriptor instead.
 func (*AbsenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AbsenceOp) GetNodeId() uint64 {
@@ -4473,7 +4721,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4485,7 +4733,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4498,7 +4746,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -4527,7 +4775,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4787,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4800,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4583,7 +4831,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4595,7 +4843,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4608,7 +4856,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -4665,7 +4913,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4677,7 +4925,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4690,7 +4938,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -4780,7 +5028,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4792,7 +5040,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4805,7 +5053,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Prepared) GetUid() string {
@@ -4881,7 +5129,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4893,7 +5141,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4906,7 +5154,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Observation) GetUid() string {
@@ -5147,7 +5395,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5159,7 +5407,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5172,7 +5420,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5223,7 +5471,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5235,7 +5483,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5248,7 +5496,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5313,7 +5561,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5325,7 +5573,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5338,7 +5586,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -5381,7 +5629,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5641,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5654,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5465,7 +5713,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5477,7 +5725,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5490,7 +5738,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -5538,7 +5786,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5550,7 +5798,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5563,7 +5811,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -5592,7 +5840,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5604,7 +5852,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5617,7 +5865,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5645,7 +5893,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5905,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5918,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5691,7 +5939,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5703,7 +5951,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5716,7 +5964,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -5735,7 +5983,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +5995,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +6008,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -5774,7 +6022,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5786,7 +6034,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5799,7 +6047,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PlaceOp) GetReplan() bool {
@@ -5828,7 +6076,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5840,7 +6088,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5853,7 +6101,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -5925,7 +6173,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5937,7 +6185,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5950,7 +6198,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Response) GetError() *Error {
@@ -6186,7 +6434,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6198,7 +6446,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6211,7 +6459,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *History) GetVm() string {
@@ -6245,7 +6493,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6505,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6518,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6327,7 +6575,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6339,7 +6587,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6352,7 +6600,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6389,7 +6637,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6401,7 +6649,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6414,7 +6662,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6520,7 +6768,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6532,7 +6780,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6545,7 +6793,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -6702,7 +6950,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6714,7 +6962,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6727,7 +6975,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Recovery) GetReviewed() bool {
@@ -6783,7 +7031,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6795,7 +7043,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6808,7 +7056,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -6844,7 +7092,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6856,7 +7104,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6869,7 +7117,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -6945,7 +7193,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6957,7 +7205,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6970,7 +7218,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -6990,7 +7238,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7002,7 +7250,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7015,7 +7263,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7046,7 +7294,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7058,7 +7306,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7071,7 +7319,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7100,7 +7348,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7112,7 +7360,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7125,7 +7373,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7157,7 +7405,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7169,7 +7417,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7182,7 +7430,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7217,7 +7465,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1&\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf,\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7296,7 +7544,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0erecover_volume\x18\xfd\x02 \x01(\v2\x1f.blixard.log.v1.RecoverVolumeOpH\x00R\rrecoverVolume\x12F\n" +
 	"\rrepair_copies\x18\xfe\x02 \x01(\v2\x1e.blixard.log.v1.RepairCopiesOpH\x00R\frepairCopies\x12F\n" +
 	"\rverify_volume\x18\xff\x02 \x01(\v2\x1e.blixard.log.v1.VerifyVolumeOpH\x00R\fverifyVolume\x12F\n" +
-	"\rrepair_volume\x18\x80\x03 \x01(\v2\x1e.blixard.log.v1.RepairVolumeOpH\x00R\frepairVolume\x12C\n" +
+	"\rrepair_volume\x18\x80\x03 \x01(\v2\x1e.blixard.log.v1.RepairVolumeOpH\x00R\frepairVolume\x12F\n" +
+	"\rstage_volumes\x18\x82\x06 \x01(\v2\x1e.blixard.log.v1.StageVolumesOpH\x00R\fstageVolumes\x12I\n" +
+	"\x0erestore_backup\x18\x83\x06 \x01(\v2\x1f.blixard.log.v1.RestoreBackupOpH\x00R\rrestoreBackup\x12C\n" +
 	"\fcreate_token\x18\x91\x03 \x01(\v2\x1d.blixard.log.v1.CreateTokenOpH\x00R\vcreateToken\x12C\n" +
 	"\fdelete_token\x18\x92\x03 \x01(\v2\x1d.blixard.log.v1.DeleteTokenOpH\x00R\vdeleteToken\x120\n" +
 	"\x05login\x18\x93\x03 \x01(\v2\x17.blixard.log.v1.LoginOpH\x00R\x05login\x127\n" +
@@ -7308,13 +7558,24 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"setAddress\x127\n" +
 	"\bset_vote\x18\xb8\x03 \x01(\v2\x19.blixard.log.v1.SetVoteOpH\x00R\asetVote\x126\n" +
 	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x12I\n" +
-	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12A\n" +
+	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12@\n" +
+	"\vfill_volume\x18\x8c\x06 \x01(\v2\x1c.blixard.log.v1.FillVolumeOpH\x00R\n" +
+	"fillVolume\x12A\n" +
 	"\fset_host_key\x18\xac\x02 \x01(\v2\x1c.blixard.log.v1.SetHostKeyOpH\x00R\n" +
 	"setHostKey\x12=\n" +
 	"\n" +
 	"put_secret\x18\xb2\x05 \x01(\v2\x1b.blixard.log.v1.PutSecretOpH\x00R\tputSecret\x12F\n" +
 	"\rreseal_secret\x18\xb3\x05 \x01(\v2\x1e.blixard.log.v1.ResealSecretOpH\x00R\fresealSecret\x12F\n" +
-	"\rdelete_secret\x18\xb4\x05 \x01(\v2\x1e.blixard.log.v1.DeleteSecretOpH\x00R\fdeleteSecret\x127\n" +
+	"\rdelete_secret\x18\xb4\x05 \x01(\v2\x1e.blixard.log.v1.DeleteSecretOpH\x00R\fdeleteSecret\x12I\n" +
+	"\x0eenable_backups\x18\xf8\x05 \x01(\v2\x1f.blixard.log.v1.EnableBackupsOpH\x00R\renableBackups\x12L\n" +
+	"\x0fdisable_backups\x18\xf9\x05 \x01(\v2 .blixard.log.v1.DisableBackupsOpH\x00R\x0edisableBackups\x12L\n" +
+	"\x0frequest_backups\x18\xfa\x05 \x01(\v2 .blixard.log.v1.RequestBackupsOpH\x00R\x0erequestBackups\x12F\n" +
+	"\rrecord_backup\x18\xfb\x05 \x01(\v2\x1e.blixard.log.v1.RecordBackupOpH\x00R\frecordBackup\x12P\n" +
+	"\x11set_volume_backup\x18\xfc\x05 \x01(\v2!.blixard.log.v1.SetVolumeBackupOpH\x00R\x0fsetVolumeBackup\x12@\n" +
+	"\vset_webhook\x18\xfd\x05 \x01(\v2\x1c.blixard.log.v1.SetWebhookOpH\x00R\n" +
+	"setWebhook\x12Y\n" +
+	"\x14set_delivered_alerts\x18\xfe\x05 \x01(\v2$.blixard.log.v1.SetDeliveredAlertsOpH\x00R\x12setDeliveredAlerts\x12I\n" +
+	"\x0ereseal_setting\x18\xff\x05 \x01(\v2\x1f.blixard.log.v1.ResealSettingOpH\x00R\rresealSetting\x127\n" +
 	"\btag_only\x18\xe6\x01 \x01(\v2\x19.blixard.log.v1.TagOnlyOpH\x00R\atagOnly\x12F\n" +
 	"\radd_container\x18\xfa\x01 \x01(\v2\x1e.blixard.log.v1.AddContainerOpH\x00R\faddContainer\x12C\n" +
 	"\fdelete_image\x18\xfb\x01 \x01(\v2\x1d.blixard.log.v1.DeleteImageOpH\x00R\vdeleteImage\x12=\n" +
@@ -7395,13 +7656,18 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05proof\x18\x05 \x01(\fR\x05proof\"\x10\n" +
 	"\x0eReviewAccessOp\"I\n" +
 	"\x0fAcceptVolumesOp\x126\n" +
-	"\achoices\x18\x01 \x03(\v2\x1c.blixard.log.v1.VolumeChoiceR\achoices\"w\n" +
+	"\achoices\x18\x01 \x03(\v2\x1c.blixard.log.v1.VolumeChoiceR\achoices\"\xa8\x01\n" +
 	"\fVolumeChoice\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04copy\x18\x04 \x01(\x04R\x04copy\x12\x14\n" +
-	"\x05empty\x18\x05 \x01(\bR\x05empty\"s\n" +
+	"\x05empty\x18\x05 \x01(\bR\x05empty\x12/\n" +
+	"\x04fill\x18\x8c\x06 \x01(\v2\x1a.blixard.log.v1.VolumeFillR\x04fill\"P\n" +
+	"\fFillVolumeOp\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x18\n" +
+	"\apercent\x18\x02 \x01(\rR\apercent\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"s\n" +
 	"\tReadmitOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x1e\n" +
 	"\n" +
@@ -7820,7 +8086,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -7840,272 +8106,296 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*ReviewAccessOp)(nil),          // 15: blixard.log.v1.ReviewAccessOp
 	(*AcceptVolumesOp)(nil),         // 16: blixard.log.v1.AcceptVolumesOp
 	(*VolumeChoice)(nil),            // 17: blixard.log.v1.VolumeChoice
-	(*ReadmitOp)(nil),               // 18: blixard.log.v1.ReadmitOp
-	(*SetSettingsOp)(nil),           // 19: blixard.log.v1.SetSettingsOp
-	(*DeleteVMOp)(nil),              // 20: blixard.log.v1.DeleteVMOp
-	(*PowerOp)(nil),                 // 21: blixard.log.v1.PowerOp
-	(*PauseOp)(nil),                 // 22: blixard.log.v1.PauseOp
-	(*MigrateVMOp)(nil),             // 23: blixard.log.v1.MigrateVMOp
-	(*CancelMigrationOp)(nil),       // 24: blixard.log.v1.CancelMigrationOp
-	(*SwitchOp)(nil),                // 25: blixard.log.v1.SwitchOp
-	(*CreateNetworkOp)(nil),         // 26: blixard.log.v1.CreateNetworkOp
-	(*DeleteNetworkOp)(nil),         // 27: blixard.log.v1.DeleteNetworkOp
-	(*AllowHostPortsOp)(nil),        // 28: blixard.log.v1.AllowHostPortsOp
-	(*AddFloatingAddressOp)(nil),    // 29: blixard.log.v1.AddFloatingAddressOp
-	(*DeleteFloatingAddressOp)(nil), // 30: blixard.log.v1.DeleteFloatingAddressOp
-	(*CreateVolumeOp)(nil),          // 31: blixard.log.v1.CreateVolumeOp
-	(*GrowVolumeOp)(nil),            // 32: blixard.log.v1.GrowVolumeOp
-	(*SetCopiesOp)(nil),             // 33: blixard.log.v1.SetCopiesOp
-	(*RecoverVolumeOp)(nil),         // 34: blixard.log.v1.RecoverVolumeOp
-	(*VerifyVolumeOp)(nil),          // 35: blixard.log.v1.VerifyVolumeOp
-	(*RepairVolumeOp)(nil),          // 36: blixard.log.v1.RepairVolumeOp
-	(*RepairCopiesOp)(nil),          // 37: blixard.log.v1.RepairCopiesOp
-	(*DeleteVolumeOp)(nil),          // 38: blixard.log.v1.DeleteVolumeOp
-	(*CreateSnapshotOp)(nil),        // 39: blixard.log.v1.CreateSnapshotOp
-	(*DeleteSnapshotOp)(nil),        // 40: blixard.log.v1.DeleteSnapshotOp
-	(*RestoreSnapshotOp)(nil),       // 41: blixard.log.v1.RestoreSnapshotOp
-	(*CloneSnapshotOp)(nil),         // 42: blixard.log.v1.CloneSnapshotOp
-	(*AddSnapshotOp)(nil),           // 43: blixard.log.v1.AddSnapshotOp
-	(*SnapshotAddedOp)(nil),         // 44: blixard.log.v1.SnapshotAddedOp
-	(*CordonOp)(nil),                // 45: blixard.log.v1.CordonOp
-	(*DrainOp)(nil),                 // 46: blixard.log.v1.DrainOp
-	(*AddNodeOp)(nil),               // 47: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),            // 48: blixard.log.v1.RemoveNodeOp
-	(*SetVoteOp)(nil),               // 49: blixard.log.v1.SetVoteOp
-	(*AbsenceOp)(nil),               // 50: blixard.log.v1.AbsenceOp
-	(*ConfirmOldOffOp)(nil),         // 51: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 52: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 53: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 54: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 55: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 56: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 57: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 58: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 59: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),                 // 60: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 61: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 62: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),          // 63: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 64: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 65: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 66: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),                 // 67: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 68: blixard.log.v1.Error
-	(*Response)(nil),                // 69: blixard.log.v1.Response
-	(*History)(nil),                 // 70: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 71: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 72: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 73: blixard.log.v1.Event
-	(*Meta)(nil),                    // 74: blixard.log.v1.Meta
-	(*Recovery)(nil),                // 75: blixard.log.v1.Recovery
-	(*KnownHistory)(nil),            // 76: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 77: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 78: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 79: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 80: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 81: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 82: blixard.log.v1.HostKey
-	nil,                             // 83: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 84: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 85: blixard.log.v1.Credential
-	(*CreateTokenOp)(nil),           // 86: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 87: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 88: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 89: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 90: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 91: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 92: blixard.log.v1.SetAddressOp
-	(*PutSecretOp)(nil),             // 93: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 94: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 95: blixard.log.v1.DeleteSecretOp
-	(*Settings)(nil),                // 96: blixard.log.v1.Settings
-	(*Authority)(nil),               // 97: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 98: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 99: blixard.log.v1.Pins
-	(*NetworkSpec)(nil),             // 100: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 101: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 102: blixard.log.v1.VolumeSpec
-	(v1.Hypervisor)(0),              // 103: blixard.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 104: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 105: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 106: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 107: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 108: blixard.log.v1.HostNetwork
-	(*Incarnation)(nil),             // 109: blixard.log.v1.Incarnation
-	(Phase)(0),                      // 110: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 111: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 112: blixard.log.v1.Runner
-	(HealthState)(0),                // 113: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 114: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 115: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 116: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 117: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 118: blixard.log.v1.Suspensions
-	(*MigrationProgress)(nil),       // 119: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 120: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 121: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 122: blixard.log.v1.VM
-	(*Node)(nil),                    // 123: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 124: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 125: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 126: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 127: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 128: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 129: blixard.log.v1.Token
-	(*User)(nil),                    // 130: blixard.log.v1.User
-	(*Session)(nil),                 // 131: blixard.log.v1.Session
-	(*Secret)(nil),                  // 132: blixard.log.v1.Secret
-	(*Generation)(nil),              // 133: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 134: google.protobuf.Timestamp
+	(*FillVolumeOp)(nil),            // 18: blixard.log.v1.FillVolumeOp
+	(*ReadmitOp)(nil),               // 19: blixard.log.v1.ReadmitOp
+	(*SetSettingsOp)(nil),           // 20: blixard.log.v1.SetSettingsOp
+	(*DeleteVMOp)(nil),              // 21: blixard.log.v1.DeleteVMOp
+	(*PowerOp)(nil),                 // 22: blixard.log.v1.PowerOp
+	(*PauseOp)(nil),                 // 23: blixard.log.v1.PauseOp
+	(*MigrateVMOp)(nil),             // 24: blixard.log.v1.MigrateVMOp
+	(*CancelMigrationOp)(nil),       // 25: blixard.log.v1.CancelMigrationOp
+	(*SwitchOp)(nil),                // 26: blixard.log.v1.SwitchOp
+	(*CreateNetworkOp)(nil),         // 27: blixard.log.v1.CreateNetworkOp
+	(*DeleteNetworkOp)(nil),         // 28: blixard.log.v1.DeleteNetworkOp
+	(*AllowHostPortsOp)(nil),        // 29: blixard.log.v1.AllowHostPortsOp
+	(*AddFloatingAddressOp)(nil),    // 30: blixard.log.v1.AddFloatingAddressOp
+	(*DeleteFloatingAddressOp)(nil), // 31: blixard.log.v1.DeleteFloatingAddressOp
+	(*CreateVolumeOp)(nil),          // 32: blixard.log.v1.CreateVolumeOp
+	(*GrowVolumeOp)(nil),            // 33: blixard.log.v1.GrowVolumeOp
+	(*SetCopiesOp)(nil),             // 34: blixard.log.v1.SetCopiesOp
+	(*RecoverVolumeOp)(nil),         // 35: blixard.log.v1.RecoverVolumeOp
+	(*VerifyVolumeOp)(nil),          // 36: blixard.log.v1.VerifyVolumeOp
+	(*RepairVolumeOp)(nil),          // 37: blixard.log.v1.RepairVolumeOp
+	(*RepairCopiesOp)(nil),          // 38: blixard.log.v1.RepairCopiesOp
+	(*DeleteVolumeOp)(nil),          // 39: blixard.log.v1.DeleteVolumeOp
+	(*CreateSnapshotOp)(nil),        // 40: blixard.log.v1.CreateSnapshotOp
+	(*DeleteSnapshotOp)(nil),        // 41: blixard.log.v1.DeleteSnapshotOp
+	(*RestoreSnapshotOp)(nil),       // 42: blixard.log.v1.RestoreSnapshotOp
+	(*CloneSnapshotOp)(nil),         // 43: blixard.log.v1.CloneSnapshotOp
+	(*AddSnapshotOp)(nil),           // 44: blixard.log.v1.AddSnapshotOp
+	(*SnapshotAddedOp)(nil),         // 45: blixard.log.v1.SnapshotAddedOp
+	(*CordonOp)(nil),                // 46: blixard.log.v1.CordonOp
+	(*DrainOp)(nil),                 // 47: blixard.log.v1.DrainOp
+	(*AddNodeOp)(nil),               // 48: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 49: blixard.log.v1.RemoveNodeOp
+	(*SetVoteOp)(nil),               // 50: blixard.log.v1.SetVoteOp
+	(*AbsenceOp)(nil),               // 51: blixard.log.v1.AbsenceOp
+	(*ConfirmOldOffOp)(nil),         // 52: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 56: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 57: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 58: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 59: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 60: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 61: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 62: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 63: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 64: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 65: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 66: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 67: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 68: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 69: blixard.log.v1.Error
+	(*Response)(nil),                // 70: blixard.log.v1.Response
+	(*History)(nil),                 // 71: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 72: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 73: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 74: blixard.log.v1.Event
+	(*Meta)(nil),                    // 75: blixard.log.v1.Meta
+	(*Recovery)(nil),                // 76: blixard.log.v1.Recovery
+	(*KnownHistory)(nil),            // 77: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 78: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 79: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 80: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 81: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 82: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 83: blixard.log.v1.HostKey
+	nil,                             // 84: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 85: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 86: blixard.log.v1.Credential
+	(*StageVolumesOp)(nil),          // 87: blixard.log.v1.StageVolumesOp
+	(*RestoreBackupOp)(nil),         // 88: blixard.log.v1.RestoreBackupOp
+	(*CreateTokenOp)(nil),           // 89: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 90: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 91: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 92: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 93: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 94: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 95: blixard.log.v1.SetAddressOp
+	(*PutSecretOp)(nil),             // 96: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 97: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 98: blixard.log.v1.DeleteSecretOp
+	(*EnableBackupsOp)(nil),         // 99: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),        // 100: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),        // 101: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),          // 102: blixard.log.v1.RecordBackupOp
+	(*SetVolumeBackupOp)(nil),       // 103: blixard.log.v1.SetVolumeBackupOp
+	(*SetWebhookOp)(nil),            // 104: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),    // 105: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),         // 106: blixard.log.v1.ResealSettingOp
+	(*Settings)(nil),                // 107: blixard.log.v1.Settings
+	(*Authority)(nil),               // 108: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 109: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 110: blixard.log.v1.Pins
+	(*VolumeFill)(nil),              // 111: blixard.log.v1.VolumeFill
+	(*NetworkSpec)(nil),             // 112: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 113: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 114: blixard.log.v1.VolumeSpec
+	(v1.Hypervisor)(0),              // 115: blixard.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 116: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 117: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 118: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 119: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 120: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 121: blixard.log.v1.Incarnation
+	(Phase)(0),                      // 122: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 123: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 124: blixard.log.v1.Runner
+	(HealthState)(0),                // 125: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 126: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 127: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 128: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 129: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 130: blixard.log.v1.Suspensions
+	(*MigrationProgress)(nil),       // 131: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 132: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 133: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 134: blixard.log.v1.VM
+	(*Node)(nil),                    // 135: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 136: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 137: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 138: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 139: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 140: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 141: blixard.log.v1.Token
+	(*User)(nil),                    // 142: blixard.log.v1.User
+	(*Session)(nil),                 // 143: blixard.log.v1.Session
+	(*Secret)(nil),                  // 144: blixard.log.v1.Secret
+	(*Generation)(nil),              // 145: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 146: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	85,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	86,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
-	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
-	21,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	45,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	47,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	48,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	53,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	54,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	58,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	60,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	61,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	62,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	66,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	67,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	21,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
+	22,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
+	46,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	48,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	49,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	54,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	55,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	59,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	61,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	62,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	63,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	67,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	68,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	59,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
-	22,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
+	60,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	23,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
 	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
-	19,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	46,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	26,  // 27: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
-	27,  // 28: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
-	28,  // 29: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
-	29,  // 30: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
-	30,  // 31: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
-	39,  // 32: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	40,  // 33: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	41,  // 34: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	42,  // 35: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	43,  // 36: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
-	44,  // 37: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
+	20,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
+	47,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	27,  // 27: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
+	28,  // 28: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
+	29,  // 29: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
+	30,  // 30: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
+	31,  // 31: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
+	40,  // 32: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	41,  // 33: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	42,  // 34: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	43,  // 35: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	44,  // 36: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
+	45,  // 37: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
 	14,  // 38: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
 	15,  // 39: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
-	18,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	52,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	51,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
-	23,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
-	24,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	25,  // 45: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
-	31,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
-	32,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	38,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	33,  // 49: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
-	34,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
-	37,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
-	35,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
-	36,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	86,  // 54: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	87,  // 55: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	88,  // 56: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	89,  // 57: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	90,  // 58: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	91,  // 59: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	92,  // 60: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	49,  // 61: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
-	50,  // 62: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
-	16,  // 63: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
-	81,  // 64: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	93,  // 65: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	94,  // 66: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	95,  // 67: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	6,   // 68: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	63,  // 69: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	64,  // 70: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	65,  // 71: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	83,  // 72: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	84,  // 73: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 74: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	96,  // 75: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	47,  // 76: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	97,  // 77: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	98,  // 78: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	80,  // 79: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	98,  // 80: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	99,  // 81: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	47,  // 82: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 83: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	47,  // 84: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	96,  // 85: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	100, // 86: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	101, // 87: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	102, // 88: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	98,  // 89: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	98,  // 90: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
-	103, // 91: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
-	104, // 92: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	105, // 93: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	56,  // 94: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	105, // 95: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	55,  // 96: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	106, // 97: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	107, // 98: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	108, // 99: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	109, // 100: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	110, // 101: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	111, // 102: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	112, // 103: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	113, // 104: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	114, // 105: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	115, // 106: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	116, // 107: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	57,  // 108: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	117, // 109: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	118, // 110: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	1,   // 111: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	119, // 112: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	120, // 113: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	121, // 114: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 115: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	68,  // 116: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	122, // 117: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	123, // 118: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	124, // 119: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	96,  // 120: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	125, // 121: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	126, // 122: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	127, // 123: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	128, // 124: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	129, // 125: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	130, // 126: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	131, // 127: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	121, // 128: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	132, // 129: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	133, // 130: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	69,  // 131: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	96,  // 132: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	99,  // 133: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	76,  // 134: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	75,  // 135: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	123, // 136: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	85,  // 137: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	134, // 138: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	123, // 139: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	79,  // 140: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	82,  // 141: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	142, // [142:142] is the sub-list for method output_type
-	142, // [142:142] is the sub-list for method input_type
-	142, // [142:142] is the sub-list for extension type_name
-	142, // [142:142] is the sub-list for extension extendee
-	0,   // [0:142] is the sub-list for field type_name
+	19,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
+	53,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	52,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	24,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
+	25,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
+	26,  // 45: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
+	32,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
+	33,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
+	39,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	34,  // 49: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
+	35,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
+	38,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
+	36,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
+	37,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
+	87,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
+	88,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
+	89,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	90,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	91,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	92,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	93,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	94,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	95,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	50,  // 63: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
+	51,  // 64: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
+	16,  // 65: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
+	18,  // 66: blixard.log.v1.Command.fill_volume:type_name -> blixard.log.v1.FillVolumeOp
+	82,  // 67: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	96,  // 68: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	97,  // 69: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	98,  // 70: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	99,  // 71: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
+	100, // 72: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
+	101, // 73: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
+	102, // 74: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
+	103, // 75: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
+	104, // 76: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
+	105, // 77: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
+	106, // 78: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
+	6,   // 79: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	64,  // 80: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	65,  // 81: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	66,  // 82: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	84,  // 83: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	85,  // 84: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 85: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	107, // 86: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	48,  // 87: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	108, // 88: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	109, // 89: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	81,  // 90: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	109, // 91: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	110, // 92: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	48,  // 93: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 94: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
+	111, // 95: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
+	48,  // 96: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	107, // 97: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	112, // 98: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	113, // 99: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	114, // 100: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	109, // 101: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	109, // 102: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
+	115, // 103: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
+	116, // 104: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	117, // 105: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	57,  // 106: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	117, // 107: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	56,  // 108: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	118, // 109: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	119, // 110: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	120, // 111: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	121, // 112: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	122, // 113: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	123, // 114: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	124, // 115: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	125, // 116: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	126, // 117: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	127, // 118: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	128, // 119: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	58,  // 120: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	129, // 121: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	130, // 122: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	1,   // 123: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	131, // 124: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	132, // 125: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	133, // 126: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 127: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	69,  // 128: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	134, // 129: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	135, // 130: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	136, // 131: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	107, // 132: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	137, // 133: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	138, // 134: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	139, // 135: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	140, // 136: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	141, // 137: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	142, // 138: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	143, // 139: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	133, // 140: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	144, // 141: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	145, // 142: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	70,  // 143: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	107, // 144: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	110, // 145: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	77,  // 146: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	76,  // 147: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	135, // 148: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	86,  // 149: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	146, // 150: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	135, // 151: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	80,  // 152: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	83,  // 153: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	154, // [154:154] is the sub-list for method output_type
+	154, // [154:154] is the sub-list for method input_type
+	154, // [154:154] is the sub-list for extension type_name
+	154, // [154:154] is the sub-list for extension extendee
+	0,   // [0:154] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8115,6 +8405,8 @@ func file_blixard_log_v1_log_proto_init() {
 	}
 	file_blixard_log_v1_access_proto_init()
 	file_blixard_log_v1_artifact_proto_init()
+	file_blixard_log_v1_backup_proto_init()
+	file_blixard_log_v1_backup_restore_proto_init()
 	file_blixard_log_v1_cluster_proto_init()
 	file_blixard_log_v1_network_proto_init()
 	file_blixard_log_v1_node_proto_init()
@@ -8176,6 +8468,8 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_RepairCopies)(nil),
 		(*Command_VerifyVolume)(nil),
 		(*Command_RepairVolume)(nil),
+		(*Command_StageVolumes)(nil),
+		(*Command_RestoreBackup)(nil),
 		(*Command_CreateToken)(nil),
 		(*Command_DeleteToken)(nil),
 		(*Command_Login)(nil),
@@ -8186,19 +8480,28 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetVote)(nil),
 		(*Command_Absence)(nil),
 		(*Command_AcceptVolumes)(nil),
+		(*Command_FillVolume)(nil),
 		(*Command_SetHostKey)(nil),
 		(*Command_PutSecret)(nil),
 		(*Command_ResealSecret)(nil),
 		(*Command_DeleteSecret)(nil),
+		(*Command_EnableBackups)(nil),
+		(*Command_DisableBackups)(nil),
+		(*Command_RequestBackups)(nil),
+		(*Command_RecordBackup)(nil),
+		(*Command_SetVolumeBackup)(nil),
+		(*Command_SetWebhook)(nil),
+		(*Command_SetDeliveredAlerts)(nil),
+		(*Command_ResealSetting)(nil),
 		(*Command_TagOnly)(nil),
 		(*Command_AddContainer)(nil),
 		(*Command_DeleteImage)(nil),
 		(*Command_SetKernel)(nil),
 	}
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[17].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[66].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[19].OneofWrappers = []any{}
+	file_blixard_log_v1_log_proto_msgTypes[67].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8219,7 +8522,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   82,
+			NumMessages:   83,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17761) + uint(17761-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18789) + uint(18789-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -153,6 +153,10 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.VerifyVolume.SizeWire())
 	case *Command_RepairVolume:
 		n += 2 + protowire.SizeBytes(o.RepairVolume.SizeWire())
+	case *Command_StageVolumes:
+		n += 2 + protowire.SizeBytes(o.StageVolumes.SizeWire())
+	case *Command_RestoreBackup:
+		n += 2 + protowire.SizeBytes(o.RestoreBackup.SizeWire())
 	case *Command_CreateToken:
 		n += 2 + protowire.SizeBytes(o.CreateToken.SizeWire())
 	case *Command_DeleteToken:
@@ -173,6 +177,8 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.Absence.SizeWire())
 	case *Command_AcceptVolumes:
 		n += 2 + protowire.SizeBytes(o.AcceptVolumes.SizeWire())
+	case *Command_FillVolume:
+		n += 2 + protowire.SizeBytes(o.FillVolume.SizeWire())
 	case *Command_SetHostKey:
 		n += 2 + protowire.SizeBytes(o.SetHostKey.SizeWire())
 	case *Command_PutSecret:
@@ -181,6 +187,22 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.ResealSecret.SizeWire())
 	case *Command_DeleteSecret:
 		n += 2 + protowire.SizeBytes(o.DeleteSecret.SizeWire())
+	case *Command_EnableBackups:
+		n += 2 + protowire.SizeBytes(o.EnableBackups.SizeWire())
+	case *Command_DisableBackups:
+		n += 2 + protowire.SizeBytes(o.DisableBackups.SizeWire())
+	case *Command_RequestBackups:
+		n += 2 + protowire.SizeBytes(o.RequestBackups.SizeWire())
+	case *Command_RecordBackup:
+		n += 2 + protowire.SizeBytes(o.RecordBackup.SizeWire())
+	case *Command_SetVolumeBackup:
+		n += 2 + protowire.SizeBytes(o.SetVolumeBackup.SizeWire())
+	case *Command_SetWebhook:
+		n += 2 + protowire.SizeBytes(o.SetWebhook.SizeWire())
+	case *Command_SetDeliveredAlerts:
+		n += 2 + protowire.SizeBytes(o.SetDeliveredAlerts.SizeWire())
+	case *Command_ResealSetting:
+		n += 2 + protowire.SizeBytes(o.ResealSetting.SizeWire())
 	case *Command_TagOnly:
 		n += 2 + protowire.SizeBytes(o.TagOnly.SizeWire())
 	case *Command_AddContainer:
@@ -564,6 +586,20 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 3074)
+	case *Command_StageVolumes:
+		{
+			end := i
+			i = o.StageVolumes.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6162)
+	case *Command_RestoreBackup:
+		{
+			end := i
+			i = o.RestoreBackup.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6170)
 	case *Command_CreateToken:
 		{
 			end := i
@@ -634,6 +670,13 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1602)
+	case *Command_FillVolume:
+		{
+			end := i
+			i = o.FillVolume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
 	case *Command_SetHostKey:
 		{
 			end := i
@@ -662,6 +705,62 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 5538)
+	case *Command_EnableBackups:
+		{
+			end := i
+			i = o.EnableBackups.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6082)
+	case *Command_DisableBackups:
+		{
+			end := i
+			i = o.DisableBackups.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6090)
+	case *Command_RequestBackups:
+		{
+			end := i
+			i = o.RequestBackups.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6098)
+	case *Command_RecordBackup:
+		{
+			end := i
+			i = o.RecordBackup.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6106)
+	case *Command_SetVolumeBackup:
+		{
+			end := i
+			i = o.SetVolumeBackup.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6114)
+	case *Command_SetWebhook:
+		{
+			end := i
+			i = o.SetWebhook.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6122)
+	case *Command_SetDeliveredAlerts:
+		{
+			end := i
+			i = o.SetDeliveredAlerts.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6130)
+	case *Command_ResealSetting:
+		{
+			end := i
+			i = o.ResealSetting.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6138)
 	case *Command_TagOnly:
 		{
 			end := i
@@ -930,6 +1029,12 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 3074:
 			r.Require(x.Op == nil)
 			x.Op = &Command_RepairVolume{wire.ReadInto(new(RepairVolumeOp), r.Nested())}
+		case 6162:
+			r.Require(x.Op == nil)
+			x.Op = &Command_StageVolumes{wire.ReadInto(new(StageVolumesOp), r.Nested())}
+		case 6170:
+			r.Require(x.Op == nil)
+			x.Op = &Command_RestoreBackup{wire.ReadInto(new(RestoreBackupOp), r.Nested())}
 		case 3210:
 			r.Require(x.Op == nil)
 			x.Op = &Command_CreateToken{wire.ReadInto(new(CreateTokenOp), r.Nested())}
@@ -960,6 +1065,9 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 1602:
 			r.Require(x.Op == nil)
 			x.Op = &Command_AcceptVolumes{wire.ReadInto(new(AcceptVolumesOp), r.Nested())}
+		case 6242:
+			r.Require(x.Op == nil)
+			x.Op = &Command_FillVolume{wire.ReadInto(new(FillVolumeOp), r.Nested())}
 		case 2402:
 			r.Require(x.Op == nil)
 			x.Op = &Command_SetHostKey{wire.ReadInto(new(SetHostKeyOp), r.Nested())}
@@ -972,6 +1080,30 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 5538:
 			r.Require(x.Op == nil)
 			x.Op = &Command_DeleteSecret{wire.ReadInto(new(DeleteSecretOp), r.Nested())}
+		case 6082:
+			r.Require(x.Op == nil)
+			x.Op = &Command_EnableBackups{wire.ReadInto(new(EnableBackupsOp), r.Nested())}
+		case 6090:
+			r.Require(x.Op == nil)
+			x.Op = &Command_DisableBackups{wire.ReadInto(new(DisableBackupsOp), r.Nested())}
+		case 6098:
+			r.Require(x.Op == nil)
+			x.Op = &Command_RequestBackups{wire.ReadInto(new(RequestBackupsOp), r.Nested())}
+		case 6106:
+			r.Require(x.Op == nil)
+			x.Op = &Command_RecordBackup{wire.ReadInto(new(RecordBackupOp), r.Nested())}
+		case 6114:
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetVolumeBackup{wire.ReadInto(new(SetVolumeBackupOp), r.Nested())}
+		case 6122:
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetWebhook{wire.ReadInto(new(SetWebhookOp), r.Nested())}
+		case 6130:
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetDeliveredAlerts{wire.ReadInto(new(SetDeliveredAlertsOp), r.Nested())}
+		case 6138:
+			r.Require(x.Op == nil)
+			x.Op = &Command_ResealSetting{wire.ReadInto(new(ResealSettingOp), r.Nested())}
 		case 1842:
 			r.Require(x.Op == nil)
 			x.Op = &Command_TagOnly{wire.ReadInto(new(TagOnlyOp), r.Nested())}
@@ -1123,6 +1255,10 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_VerifyVolume{o.VerifyVolume.DeepCopy()}
 	case *Command_RepairVolume:
 		x.Op = &Command_RepairVolume{o.RepairVolume.DeepCopy()}
+	case *Command_StageVolumes:
+		x.Op = &Command_StageVolumes{o.StageVolumes.DeepCopy()}
+	case *Command_RestoreBackup:
+		x.Op = &Command_RestoreBackup{o.RestoreBackup.DeepCopy()}
 	case *Command_CreateToken:
 		x.Op = &Command_CreateToken{o.CreateToken.DeepCopy()}
 	case *Command_DeleteToken:
@@ -1143,6 +1279,8 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_Absence{o.Absence.DeepCopy()}
 	case *Command_AcceptVolumes:
 		x.Op = &Command_AcceptVolumes{o.AcceptVolumes.DeepCopy()}
+	case *Command_FillVolume:
+		x.Op = &Command_FillVolume{o.FillVolume.DeepCopy()}
 	case *Command_SetHostKey:
 		x.Op = &Command_SetHostKey{o.SetHostKey.DeepCopy()}
 	case *Command_PutSecret:
@@ -1151,6 +1289,22 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_ResealSecret{o.ResealSecret.DeepCopy()}
 	case *Command_DeleteSecret:
 		x.Op = &Command_DeleteSecret{o.DeleteSecret.DeepCopy()}
+	case *Command_EnableBackups:
+		x.Op = &Command_EnableBackups{o.EnableBackups.DeepCopy()}
+	case *Command_DisableBackups:
+		x.Op = &Command_DisableBackups{o.DisableBackups.DeepCopy()}
+	case *Command_RequestBackups:
+		x.Op = &Command_RequestBackups{o.RequestBackups.DeepCopy()}
+	case *Command_RecordBackup:
+		x.Op = &Command_RecordBackup{o.RecordBackup.DeepCopy()}
+	case *Command_SetVolumeBackup:
+		x.Op = &Command_SetVolumeBackup{o.SetVolumeBackup.DeepCopy()}
+	case *Command_SetWebhook:
+		x.Op = &Command_SetWebhook{o.SetWebhook.DeepCopy()}
+	case *Command_SetDeliveredAlerts:
+		x.Op = &Command_SetDeliveredAlerts{o.SetDeliveredAlerts.DeepCopy()}
+	case *Command_ResealSetting:
+		x.Op = &Command_ResealSetting{o.ResealSetting.DeepCopy()}
 	case *Command_TagOnly:
 		x.Op = &Command_TagOnly{o.TagOnly.DeepCopy()}
 	case *Command_AddContainer:
@@ -1376,6 +1530,14 @@ func (x *Command) EqualTo(y *Command) bool {
 		if p, ok := y.Op.(*Command_RepairVolume); !ok || !(o.RepairVolume.EqualTo(p.RepairVolume)) {
 			return false
 		}
+	case *Command_StageVolumes:
+		if p, ok := y.Op.(*Command_StageVolumes); !ok || !(o.StageVolumes.EqualTo(p.StageVolumes)) {
+			return false
+		}
+	case *Command_RestoreBackup:
+		if p, ok := y.Op.(*Command_RestoreBackup); !ok || !(o.RestoreBackup.EqualTo(p.RestoreBackup)) {
+			return false
+		}
 	case *Command_CreateToken:
 		if p, ok := y.Op.(*Command_CreateToken); !ok || !(o.CreateToken.EqualTo(p.CreateToken)) {
 			return false
@@ -1416,6 +1578,10 @@ func (x *Command) EqualTo(y *Command) bool {
 		if p, ok := y.Op.(*Command_AcceptVolumes); !ok || !(o.AcceptVolumes.EqualTo(p.AcceptVolumes)) {
 			return false
 		}
+	case *Command_FillVolume:
+		if p, ok := y.Op.(*Command_FillVolume); !ok || !(o.FillVolume.EqualTo(p.FillVolume)) {
+			return false
+		}
 	case *Command_SetHostKey:
 		if p, ok := y.Op.(*Command_SetHostKey); !ok || !(o.SetHostKey.EqualTo(p.SetHostKey)) {
 			return false
@@ -1430,6 +1596,38 @@ func (x *Command) EqualTo(y *Command) bool {
 		}
 	case *Command_DeleteSecret:
 		if p, ok := y.Op.(*Command_DeleteSecret); !ok || !(o.DeleteSecret.EqualTo(p.DeleteSecret)) {
+			return false
+		}
+	case *Command_EnableBackups:
+		if p, ok := y.Op.(*Command_EnableBackups); !ok || !(o.EnableBackups.EqualTo(p.EnableBackups)) {
+			return false
+		}
+	case *Command_DisableBackups:
+		if p, ok := y.Op.(*Command_DisableBackups); !ok || !(o.DisableBackups.EqualTo(p.DisableBackups)) {
+			return false
+		}
+	case *Command_RequestBackups:
+		if p, ok := y.Op.(*Command_RequestBackups); !ok || !(o.RequestBackups.EqualTo(p.RequestBackups)) {
+			return false
+		}
+	case *Command_RecordBackup:
+		if p, ok := y.Op.(*Command_RecordBackup); !ok || !(o.RecordBackup.EqualTo(p.RecordBackup)) {
+			return false
+		}
+	case *Command_SetVolumeBackup:
+		if p, ok := y.Op.(*Command_SetVolumeBackup); !ok || !(o.SetVolumeBackup.EqualTo(p.SetVolumeBackup)) {
+			return false
+		}
+	case *Command_SetWebhook:
+		if p, ok := y.Op.(*Command_SetWebhook); !ok || !(o.SetWebhook.EqualTo(p.SetWebhook)) {
+			return false
+		}
+	case *Command_SetDeliveredAlerts:
+		if p, ok := y.Op.(*Command_SetDeliveredAlerts); !ok || !(o.SetDeliveredAlerts.EqualTo(p.SetDeliveredAlerts)) {
+			return false
+		}
+	case *Command_ResealSetting:
+		if p, ok := y.Op.(*Command_ResealSetting); !ok || !(o.ResealSetting.EqualTo(p.ResealSetting)) {
 			return false
 		}
 	case *Command_TagOnly:
@@ -2751,6 +2949,9 @@ func (x *VolumeChoice) SizeWire() (n int) {
 	if x.Empty {
 		n += 1 + 1
 	}
+	if x.Fill != nil {
+		n += 2 + protowire.SizeBytes(x.Fill.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2760,6 +2961,14 @@ func (x *VolumeChoice) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Fill != nil {
+		{
+			end := i
+			i = x.Fill.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.Empty {
 		i = wire.PutBool(b, i, x.Empty)
 		i = wire.PutVarint(b, i, 40)
@@ -2796,6 +3005,9 @@ func (x *VolumeChoice) ReadWire(r wire.Reader) {
 			x.Copy = uint64(r.Varint())
 		case 40:
 			x.Empty = r.Varint() != 0
+		case 6242:
+			r.Require(x.Fill == nil)
+			x.Fill = wire.ReadInto(new(VolumeFill), r.Nested())
 		default:
 			r.Require(false)
 		}
@@ -2812,6 +3024,7 @@ func (x *VolumeChoice) ShallowCopy() *VolumeChoice {
 		Uid:           x.Uid,
 		Copy:          x.Copy,
 		Empty:         x.Empty,
+		Fill:          x.Fill,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -2820,6 +3033,7 @@ func (x *VolumeChoice) DeepCopy() *VolumeChoice {
 	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
+	x.Fill = x.Fill.DeepCopy()
 	return x
 }
 
@@ -2832,6 +3046,88 @@ func (x *VolumeChoice) EqualTo(y *VolumeChoice) bool {
 		x.Uid == y.Uid &&
 		x.Copy == y.Copy &&
 		x.Empty == y.Empty &&
+		x.Fill.EqualTo(y.Fill) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *FillVolumeOp) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Uid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Uid))
+	}
+	if x.Percent != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Percent))
+	}
+	if len(x.Error) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Error))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FillVolumeOp) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Error) > 0 {
+		i = wire.PutString(b, i, x.Error)
+		i = wire.PutVarint(b, i, 26)
+	}
+	if x.Percent != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Percent))
+		i = wire.PutVarint(b, i, 16)
+	}
+	if len(x.Uid) > 0 {
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *FillVolumeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Uid = r.Text()
+		case 16:
+			x.Percent = uint32(r.Varint())
+		case 26:
+			x.Error = r.Text()
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *FillVolumeOp) ShallowCopy() *FillVolumeOp {
+	if x == nil {
+		return nil
+	}
+	return &FillVolumeOp{
+		Uid:           x.Uid,
+		Percent:       x.Percent,
+		Error:         x.Error,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *FillVolumeOp) DeepCopy() *FillVolumeOp {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *FillVolumeOp) EqualTo(y *FillVolumeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Percent == y.Percent &&
+		x.Error == y.Error &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_session_proto_rawDesc)-384) + uint(384-len(file_blixard_log_v1_session_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_session_proto_rawDesc)-468) + uint(468-len(file_blixard_log_v1_session_proto_rawDesc))
 
 func (x *Session) SizeWire() (n int) {
 	if x == nil {
@@ -154,6 +154,15 @@ func (x *SessionItem) SizeWire() (n int) {
 	if len(x.Uid) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
+	if len(x.Network) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Network))
+	}
+	if x.Temporary {
+		n += 2 + 1
+	}
+	if len(x.Secret) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Secret))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -163,6 +172,18 @@ func (x *SessionItem) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Secret) > 0 {
+		i = wire.PutString(b, i, x.Secret)
+		i = wire.PutVarint(b, i, 6178)
+	}
+	if x.Temporary {
+		i = wire.PutBool(b, i, x.Temporary)
+		i = wire.PutVarint(b, i, 6168)
+	}
+	if len(x.Network) > 0 {
+		i = wire.PutString(b, i, x.Network)
+		i = wire.PutVarint(b, i, 6162)
+	}
 	if len(x.Uid) > 0 {
 		i = wire.PutString(b, i, x.Uid)
 		i = wire.PutVarint(b, i, 34)
@@ -191,8 +212,14 @@ func (x *SessionItem) ReadWire(r wire.Reader) {
 			x.Snapshot = r.Text()
 		case 26:
 			x.Volume = r.Text()
+		case 6162:
+			x.Network = r.Text()
+		case 6178:
+			x.Secret = r.Text()
 		case 34:
 			x.Uid = r.Text()
+		case 6168:
+			x.Temporary = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -208,6 +235,9 @@ func (x *SessionItem) ShallowCopy() *SessionItem {
 		Snapshot:      x.Snapshot,
 		Volume:        x.Volume,
 		Uid:           x.Uid,
+		Network:       x.Network,
+		Temporary:     x.Temporary,
+		Secret:        x.Secret,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -227,5 +257,8 @@ func (x *SessionItem) EqualTo(y *SessionItem) bool {
 		x.Snapshot == y.Snapshot &&
 		x.Volume == y.Volume &&
 		x.Uid == y.Uid &&
+		x.Network == y.Network &&
+		x.Temporary == y.Temporary &&
+		x.Secret == y.Secret &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -153,7 +153,9 @@ type VolumeSpec struct {
 	Format  VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
 	// The number of hosts that keep the volume, 1 to 3; 0 means 1. More than one requires the format
 	// RAW, and at most 4 TiB.
-	Copies        uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
+	// See blixard.v1.VolumeSpec.
+	Backup        string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -209,6 +211,13 @@ func (x *VolumeSpec) GetCopies() uint32 {
 	return 0
 }
 
+func (x *VolumeSpec) GetBackup() string {
+	if x != nil {
+		return x.Backup
+	}
+	return ""
+}
+
 // ClusterVolume is one disk that a guest may write: a named volume, or an own disk of a VM.
 type ClusterVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -248,12 +257,16 @@ type ClusterVolume struct {
 	// With owner: a new volume has taken the place and the name of this one, because of on_host_loss. This one
 	// is deleted when the guest has run with the new one.
 	Replaced bool `protobuf:"varint,18,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// The volume is from a StageVolumesOp, and has a name that no VM can mount.
+	Staged bool `protobuf:"varint,770,opt,name=staged,proto3" json:"staged,omitempty"`
 	// Until the volume is made: a directory of microvm.nix on its host, which has the content.
 	TakeOver string `protobuf:"bytes,19,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// Without replication: the last entry that changed the writer, or the copy that may succeed it.
 	Epoch *Incarnation `protobuf:"bytes,20,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Set from a restore of the cluster until one of the files is chosen. The volume has no host and no copies meanwhile.
 	Search *VolumeSearch `protobuf:"bytes,21,opt,name=search,proto3" json:"search,omitempty"`
+	// Set after the search, until the host has reported the data of this backup. No VM is placed with the volume meanwhile.
+	Fill *VolumeFill `protobuf:"bytes,780,opt,name=fill,proto3" json:"fill,omitempty"`
 	// The volume is the writable layer of a container that is deallocated or has no host. Without replication, it then reserves no space.
 	Idle          bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -430,6 +443,13 @@ func (x *ClusterVolume) GetReplaced() bool {
 	return false
 }
 
+func (x *ClusterVolume) GetStaged() bool {
+	if x != nil {
+		return x.Staged
+	}
+	return false
+}
+
 func (x *ClusterVolume) GetTakeOver() string {
 	if x != nil {
 		return x.TakeOver
@@ -447,6 +467,13 @@ func (x *ClusterVolume) GetEpoch() *Incarnation {
 func (x *ClusterVolume) GetSearch() *VolumeSearch {
 	if x != nil {
 		return x.Search
+	}
+	return nil
+}
+
+func (x *ClusterVolume) GetFill() *VolumeFill {
+	if x != nil {
+		return x.Fill
 	}
 	return nil
 }
@@ -504,6 +531,68 @@ func (x *VolumeSearch) GetFound() []*FoundCopy {
 	return nil
 }
 
+// VolumeFill names the data of one volume in a backup.
+type VolumeFill struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	BackupId string                 `protobuf:"bytes,1,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	// The uid and the size that the volume has in the backup.
+	SavedUid      string `protobuf:"bytes,2,opt,name=saved_uid,json=savedUid,proto3" json:"saved_uid,omitempty"`
+	SizeMib       uint64 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeFill) Reset() {
+	*x = VolumeFill{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeFill) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeFill) ProtoMessage() {}
+
+func (x *VolumeFill) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeFill.ProtoReflect.Descriptor instead.
+func (*VolumeFill) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VolumeFill) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
+}
+
+func (x *VolumeFill) GetSavedUid() string {
+	if x != nil {
+		return x.SavedUid
+	}
+	return ""
+}
+
+func (x *VolumeFill) GetSizeMib() uint64 {
+	if x != nil {
+		return x.SizeMib
+	}
+	return 0
+}
+
 // FoundCopy is a file that a host has reported after a restore.
 type FoundCopy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -515,7 +604,7 @@ type FoundCopy struct {
 
 func (x *FoundCopy) Reset() {
 	*x = FoundCopy{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -527,7 +616,7 @@ func (x *FoundCopy) String() string {
 func (*FoundCopy) ProtoMessage() {}
 
 func (x *FoundCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -540,7 +629,7 @@ func (x *FoundCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundCopy.ProtoReflect.Descriptor instead.
 func (*FoundCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FoundCopy) GetNodeId() uint64 {
@@ -580,7 +669,7 @@ type VolumeCopy struct {
 
 func (x *VolumeCopy) Reset() {
 	*x = VolumeCopy{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -592,7 +681,7 @@ func (x *VolumeCopy) String() string {
 func (*VolumeCopy) ProtoMessage() {}
 
 func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -605,7 +694,7 @@ func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCopy.ProtoReflect.Descriptor instead.
 func (*VolumeCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VolumeCopy) GetNodeId() uint64 {
@@ -675,7 +764,7 @@ type VolumeStatus struct {
 
 func (x *VolumeStatus) Reset() {
 	*x = VolumeStatus{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -687,7 +776,7 @@ func (x *VolumeStatus) String() string {
 func (*VolumeStatus) ProtoMessage() {}
 
 func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -700,7 +789,7 @@ func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatus.ProtoReflect.Descriptor instead.
 func (*VolumeStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VolumeStatus) GetPhase() VolumePhase {
@@ -766,7 +855,7 @@ type VolumeReport struct {
 
 func (x *VolumeReport) Reset() {
 	*x = VolumeReport{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +867,7 @@ func (x *VolumeReport) String() string {
 func (*VolumeReport) ProtoMessage() {}
 
 func (x *VolumeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +880,7 @@ func (x *VolumeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeReport.ProtoReflect.Descriptor instead.
 func (*VolumeReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VolumeReport) GetUid() string {
@@ -893,7 +982,7 @@ type VolumeInventory struct {
 
 func (x *VolumeInventory) Reset() {
 	*x = VolumeInventory{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +994,7 @@ func (x *VolumeInventory) String() string {
 func (*VolumeInventory) ProtoMessage() {}
 
 func (x *VolumeInventory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +1007,7 @@ func (x *VolumeInventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeInventory.ProtoReflect.Descriptor instead.
 func (*VolumeInventory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeInventory) GetRevision() uint64 {
@@ -958,7 +1047,7 @@ type VolumeNews struct {
 
 func (x *VolumeNews) Reset() {
 	*x = VolumeNews{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1059,7 @@ func (x *VolumeNews) String() string {
 func (*VolumeNews) ProtoMessage() {}
 
 func (x *VolumeNews) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1072,7 @@ func (x *VolumeNews) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeNews.ProtoReflect.Descriptor instead.
 func (*VolumeNews) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VolumeNews) GetRevision() uint64 {
@@ -1056,7 +1145,7 @@ type VolumeOrder struct {
 
 func (x *VolumeOrder) Reset() {
 	*x = VolumeOrder{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1157,7 @@ func (x *VolumeOrder) String() string {
 func (*VolumeOrder) ProtoMessage() {}
 
 func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1170,7 @@ func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeOrder.ProtoReflect.Descriptor instead.
 func (*VolumeOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumeOrder) GetUid() string {
@@ -1211,7 +1300,7 @@ type VolumeData struct {
 
 func (x *VolumeData) Reset() {
 	*x = VolumeData{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1312,7 @@ func (x *VolumeData) String() string {
 func (*VolumeData) ProtoMessage() {}
 
 func (x *VolumeData) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1325,7 @@ func (x *VolumeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeData.ProtoReflect.Descriptor instead.
 func (*VolumeData) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeData) GetPart() isVolumeData_Part {
@@ -1313,7 +1402,7 @@ type VolumeHeader struct {
 
 func (x *VolumeHeader) Reset() {
 	*x = VolumeHeader{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1325,7 +1414,7 @@ func (x *VolumeHeader) String() string {
 func (*VolumeHeader) ProtoMessage() {}
 
 func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1338,7 +1427,7 @@ func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHeader.ProtoReflect.Descriptor instead.
 func (*VolumeHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VolumeHeader) GetFormat() VolumeFormat {
@@ -1388,7 +1477,7 @@ type VolumeChunk struct {
 
 func (x *VolumeChunk) Reset() {
 	*x = VolumeChunk{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1489,7 @@ func (x *VolumeChunk) String() string {
 func (*VolumeChunk) ProtoMessage() {}
 
 func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1502,7 @@ func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeChunk.ProtoReflect.Descriptor instead.
 func (*VolumeChunk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VolumeChunk) GetOffset() uint64 {
@@ -1443,7 +1532,7 @@ type VolumeEnd struct {
 
 func (x *VolumeEnd) Reset() {
 	*x = VolumeEnd{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1544,7 @@ func (x *VolumeEnd) String() string {
 func (*VolumeEnd) ProtoMessage() {}
 
 func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1557,7 @@ func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeEnd.ProtoReflect.Descriptor instead.
 func (*VolumeEnd) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *VolumeEnd) GetChunks() uint64 {
@@ -1501,7 +1590,7 @@ type FileAttributes struct {
 
 func (x *FileAttributes) Reset() {
 	*x = FileAttributes{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1602,7 @@ func (x *FileAttributes) String() string {
 func (*FileAttributes) ProtoMessage() {}
 
 func (x *FileAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1615,7 @@ func (x *FileAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileAttributes.ProtoReflect.Descriptor instead.
 func (*FileAttributes) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FileAttributes) GetMode() uint32 {
@@ -1582,7 +1671,7 @@ type ExtendedAttribute struct {
 
 func (x *ExtendedAttribute) Reset() {
 	*x = ExtendedAttribute{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1683,7 @@ func (x *ExtendedAttribute) String() string {
 func (*ExtendedAttribute) ProtoMessage() {}
 
 func (x *ExtendedAttribute) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1696,7 @@ func (x *ExtendedAttribute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendedAttribute.ProtoReflect.Descriptor instead.
 func (*ExtendedAttribute) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExtendedAttribute) GetName() string {
@@ -1628,12 +1717,13 @@ var File_blixard_log_v1_volume_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/copies.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"u\n" +
+	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/copies.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8e\x01\n" +
 	"\n" +
 	"VolumeSpec\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x16\n" +
-	"\x06copies\x18\x03 \x01(\rR\x06copies\"\xe5\x06\n" +
+	"\x06copies\x18\x03 \x01(\rR\x06copies\x12\x17\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xaf\a\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1656,13 +1746,20 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x12\n" +
 	"\x04disk\x18\x11 \x01(\tR\x04disk\x12\x1a\n" +
-	"\breplaced\x18\x12 \x01(\bR\breplaced\x12\x1b\n" +
+	"\breplaced\x18\x12 \x01(\bR\breplaced\x12\x17\n" +
+	"\x06staged\x18\x82\x06 \x01(\bR\x06staged\x12\x1b\n" +
 	"\ttake_over\x18\x13 \x01(\tR\btakeOver\x121\n" +
 	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x124\n" +
-	"\x06search\x18\x15 \x01(\v2\x1c.blixard.log.v1.VolumeSearchR\x06search\x12\x12\n" +
+	"\x06search\x18\x15 \x01(\v2\x1c.blixard.log.v1.VolumeSearchR\x06search\x12/\n" +
+	"\x04fill\x18\x8c\x06 \x01(\v2\x1a.blixard.log.v1.VolumeFillR\x04fill\x12\x12\n" +
 	"\x04idle\x18\x1e \x01(\bR\x04idle\"?\n" +
 	"\fVolumeSearch\x12/\n" +
-	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"Z\n" +
+	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"a\n" +
+	"\n" +
+	"VolumeFill\x12\x1b\n" +
+	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x12\x1b\n" +
+	"\tsaved_uid\x18\x02 \x01(\tR\bsavedUid\x12\x19\n" +
+	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\"Z\n" +
 	"\tFoundCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x124\n" +
 	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xe3\x01\n" +
@@ -1784,75 +1881,77 @@ func file_blixard_log_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(VolumeFormat)(0),             // 0: blixard.log.v1.VolumeFormat
 	(VolumePhase)(0),              // 1: blixard.log.v1.VolumePhase
 	(*VolumeSpec)(nil),            // 2: blixard.log.v1.VolumeSpec
 	(*ClusterVolume)(nil),         // 3: blixard.log.v1.ClusterVolume
 	(*VolumeSearch)(nil),          // 4: blixard.log.v1.VolumeSearch
-	(*FoundCopy)(nil),             // 5: blixard.log.v1.FoundCopy
-	(*VolumeCopy)(nil),            // 6: blixard.log.v1.VolumeCopy
-	(*VolumeStatus)(nil),          // 7: blixard.log.v1.VolumeStatus
-	(*VolumeReport)(nil),          // 8: blixard.log.v1.VolumeReport
-	(*VolumeInventory)(nil),       // 9: blixard.log.v1.VolumeInventory
-	(*VolumeNews)(nil),            // 10: blixard.log.v1.VolumeNews
-	(*VolumeOrder)(nil),           // 11: blixard.log.v1.VolumeOrder
-	(*VolumeData)(nil),            // 12: blixard.log.v1.VolumeData
-	(*VolumeHeader)(nil),          // 13: blixard.log.v1.VolumeHeader
-	(*VolumeChunk)(nil),           // 14: blixard.log.v1.VolumeChunk
-	(*VolumeEnd)(nil),             // 15: blixard.log.v1.VolumeEnd
-	(*FileAttributes)(nil),        // 16: blixard.log.v1.FileAttributes
-	(*ExtendedAttribute)(nil),     // 17: blixard.log.v1.ExtendedAttribute
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
-	(*Replication)(nil),           // 19: blixard.log.v1.Replication
-	(*Tags)(nil),                  // 20: blixard.log.v1.Tags
-	(*Incarnation)(nil),           // 21: blixard.log.v1.Incarnation
-	(*Mirror)(nil),                // 22: blixard.log.v1.Mirror
-	(FileFault)(0),                // 23: blixard.log.v1.FileFault
-	(*ReplicationReport)(nil),     // 24: blixard.log.v1.ReplicationReport
-	(*CopyLabel)(nil),             // 25: blixard.log.v1.CopyLabel
-	(*ReplicationOrder)(nil),      // 26: blixard.log.v1.ReplicationOrder
-	(*CopyID)(nil),                // 27: blixard.log.v1.CopyID
+	(*VolumeFill)(nil),            // 5: blixard.log.v1.VolumeFill
+	(*FoundCopy)(nil),             // 6: blixard.log.v1.FoundCopy
+	(*VolumeCopy)(nil),            // 7: blixard.log.v1.VolumeCopy
+	(*VolumeStatus)(nil),          // 8: blixard.log.v1.VolumeStatus
+	(*VolumeReport)(nil),          // 9: blixard.log.v1.VolumeReport
+	(*VolumeInventory)(nil),       // 10: blixard.log.v1.VolumeInventory
+	(*VolumeNews)(nil),            // 11: blixard.log.v1.VolumeNews
+	(*VolumeOrder)(nil),           // 12: blixard.log.v1.VolumeOrder
+	(*VolumeData)(nil),            // 13: blixard.log.v1.VolumeData
+	(*VolumeHeader)(nil),          // 14: blixard.log.v1.VolumeHeader
+	(*VolumeChunk)(nil),           // 15: blixard.log.v1.VolumeChunk
+	(*VolumeEnd)(nil),             // 16: blixard.log.v1.VolumeEnd
+	(*FileAttributes)(nil),        // 17: blixard.log.v1.FileAttributes
+	(*ExtendedAttribute)(nil),     // 18: blixard.log.v1.ExtendedAttribute
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*Replication)(nil),           // 20: blixard.log.v1.Replication
+	(*Tags)(nil),                  // 21: blixard.log.v1.Tags
+	(*Incarnation)(nil),           // 22: blixard.log.v1.Incarnation
+	(*Mirror)(nil),                // 23: blixard.log.v1.Mirror
+	(FileFault)(0),                // 24: blixard.log.v1.FileFault
+	(*ReplicationReport)(nil),     // 25: blixard.log.v1.ReplicationReport
+	(*CopyLabel)(nil),             // 26: blixard.log.v1.CopyLabel
+	(*ReplicationOrder)(nil),      // 27: blixard.log.v1.ReplicationOrder
+	(*CopyID)(nil),                // 28: blixard.log.v1.CopyID
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
 	2,  // 1: blixard.log.v1.ClusterVolume.spec:type_name -> blixard.log.v1.VolumeSpec
-	7,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
-	18, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
-	6,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
-	19, // 5: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
-	20, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
-	21, // 7: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
+	8,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
+	19, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
+	7,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
+	20, // 5: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
+	21, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
+	22, // 7: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
 	4,  // 8: blixard.log.v1.ClusterVolume.search:type_name -> blixard.log.v1.VolumeSearch
-	5,  // 9: blixard.log.v1.VolumeSearch.found:type_name -> blixard.log.v1.FoundCopy
-	8,  // 10: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
-	22, // 11: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
-	1,  // 12: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
-	23, // 13: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
-	0,  // 14: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
-	24, // 15: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
-	23, // 16: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
-	25, // 17: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
-	18, // 18: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
-	8,  // 19: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
-	8,  // 20: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
-	8,  // 21: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
-	0,  // 22: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
-	26, // 23: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
-	21, // 24: blixard.log.v1.VolumeOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	27, // 25: blixard.log.v1.VolumeOrder.members:type_name -> blixard.log.v1.CopyID
-	13, // 26: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
-	14, // 27: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
-	15, // 28: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
-	0,  // 29: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	16, // 30: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
-	17, // 31: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	5,  // 9: blixard.log.v1.ClusterVolume.fill:type_name -> blixard.log.v1.VolumeFill
+	6,  // 10: blixard.log.v1.VolumeSearch.found:type_name -> blixard.log.v1.FoundCopy
+	9,  // 11: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
+	23, // 12: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
+	1,  // 13: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
+	24, // 14: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
+	0,  // 15: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
+	25, // 16: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
+	24, // 17: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
+	26, // 18: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
+	19, // 19: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
+	9,  // 20: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
+	9,  // 21: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
+	9,  // 22: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
+	0,  // 23: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
+	27, // 24: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
+	22, // 25: blixard.log.v1.VolumeOrder.epoch:type_name -> blixard.log.v1.Incarnation
+	28, // 26: blixard.log.v1.VolumeOrder.members:type_name -> blixard.log.v1.CopyID
+	14, // 27: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
+	15, // 28: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
+	16, // 29: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
+	0,  // 30: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
+	17, // 31: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
+	18, // 32: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }
@@ -1862,7 +1961,7 @@ func file_blixard_log_v1_volume_proto_init() {
 	}
 	file_blixard_log_v1_copies_proto_init()
 	file_blixard_log_v1_vm_proto_init()
-	file_blixard_log_v1_volume_proto_msgTypes[10].OneofWrappers = []any{
+	file_blixard_log_v1_volume_proto_msgTypes[11].OneofWrappers = []any{
 		(*VolumeData_Header)(nil),
 		(*VolumeData_Chunk)(nil),
 		(*VolumeData_End)(nil),
@@ -1873,7 +1972,7 @@ func file_blixard_log_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_volume_proto_rawDesc), len(file_blixard_log_v1_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-4183) + uint(4183-len(file_blixard_log_v1_volume_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-4382) + uint(4382-len(file_blixard_log_v1_volume_proto_rawDesc))
 
 func (x *VolumeSpec) SizeWire() (n int) {
 	if x == nil {
@@ -23,6 +23,9 @@ func (x *VolumeSpec) SizeWire() (n int) {
 	if x.Copies != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Copies))
 	}
+	if len(x.Backup) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Backup))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -32,6 +35,10 @@ func (x *VolumeSpec) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Backup) > 0 {
+		i = wire.PutString(b, i, x.Backup)
+		i = wire.PutVarint(b, i, 6082)
+	}
 	if x.Copies != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Copies))
 		i = wire.PutVarint(b, i, 24)
@@ -56,6 +63,8 @@ func (x *VolumeSpec) ReadWire(r wire.Reader) {
 			x.Format = VolumeFormat(r.Varint())
 		case 24:
 			x.Copies = uint32(r.Varint())
+		case 6082:
+			x.Backup = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -70,6 +79,7 @@ func (x *VolumeSpec) ShallowCopy() *VolumeSpec {
 		SizeMib:       x.SizeMib,
 		Format:        x.Format,
 		Copies:        x.Copies,
+		Backup:        x.Backup,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -88,6 +98,7 @@ func (x *VolumeSpec) EqualTo(y *VolumeSpec) bool {
 	return x.SizeMib == y.SizeMib &&
 		x.Format == y.Format &&
 		x.Copies == y.Copies &&
+		x.Backup == y.Backup &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -167,6 +178,12 @@ func (x *ClusterVolume) SizeWire() (n int) {
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
 	}
+	if x.Staged {
+		n += 2 + 1
+	}
+	if x.Fill != nil {
+		n += 2 + protowire.SizeBytes(x.Fill.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -176,6 +193,18 @@ func (x *ClusterVolume) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Fill != nil {
+		{
+			end := i
+			i = x.Fill.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
+	if x.Staged {
+		i = wire.PutBool(b, i, x.Staged)
+		i = wire.PutVarint(b, i, 6160)
+	}
 	if x.ChangeRevision != 0 {
 		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
 		i = wire.PutVarint(b, i, 1848)
@@ -355,6 +384,8 @@ func (x *ClusterVolume) ReadWire(r wire.Reader) {
 			x.Disk = r.Text()
 		case 144:
 			x.Replaced = r.Varint() != 0
+		case 6160:
+			x.Staged = r.Varint() != 0
 		case 154:
 			x.TakeOver = r.Text()
 		case 162:
@@ -363,6 +394,9 @@ func (x *ClusterVolume) ReadWire(r wire.Reader) {
 		case 170:
 			r.Require(x.Search == nil)
 			x.Search = wire.ReadInto(new(VolumeSearch), r.Nested())
+		case 6242:
+			r.Require(x.Fill == nil)
+			x.Fill = wire.ReadInto(new(VolumeFill), r.Nested())
 		case 240:
 			x.Idle = r.Varint() != 0
 		default:
@@ -400,6 +434,8 @@ func (x *ClusterVolume) ShallowCopy() *ClusterVolume {
 		Idle:            x.Idle,
 		Tags:            x.Tags,
 		ChangeRevision:  x.ChangeRevision,
+		Staged:          x.Staged,
+		Fill:            x.Fill,
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -418,6 +454,7 @@ func (x *ClusterVolume) DeepCopy() *ClusterVolume {
 	x.Epoch = x.Epoch.DeepCopy()
 	x.Search = x.Search.DeepCopy()
 	x.Tags = x.Tags.DeepCopy()
+	x.Fill = x.Fill.DeepCopy()
 	return x
 }
 
@@ -456,6 +493,8 @@ func (x *ClusterVolume) EqualTo(y *ClusterVolume) bool {
 		x.Idle == y.Idle &&
 		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
+		x.Staged == y.Staged &&
+		x.Fill.EqualTo(y.Fill) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -530,6 +569,87 @@ func (x *VolumeSearch) EqualTo(y *VolumeSearch) bool {
 		}
 	}
 	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *VolumeFill) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.BackupId) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.BackupId))
+	}
+	if len(x.SavedUid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.SavedUid))
+	}
+	if x.SizeMib != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeFill) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.SizeMib != 0 {
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 24)
+	}
+	if len(x.SavedUid) > 0 {
+		i = wire.PutString(b, i, x.SavedUid)
+		i = wire.PutVarint(b, i, 18)
+	}
+	if len(x.BackupId) > 0 {
+		i = wire.PutString(b, i, x.BackupId)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *VolumeFill) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.BackupId = r.Text()
+		case 18:
+			x.SavedUid = r.Text()
+		case 24:
+			x.SizeMib = uint64(r.Varint())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *VolumeFill) ShallowCopy() *VolumeFill {
+	if x == nil {
+		return nil
+	}
+	return &VolumeFill{
+		BackupId:      x.BackupId,
+		SavedUid:      x.SavedUid,
+		SizeMib:       x.SizeMib,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeFill) DeepCopy() *VolumeFill {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *VolumeFill) EqualTo(y *VolumeFill) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.BackupId == y.BackupId &&
+		x.SavedUid == y.SavedUid &&
+		x.SizeMib == y.SizeMib &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
 func (x *FoundCopy) SizeWire() (n int) {

@@ -35,9 +35,6 @@ const (
 const (
 	// DiskServiceReadDiskProcedure is the fully-qualified name of the DiskService's ReadDisk RPC.
 	DiskServiceReadDiskProcedure = "/blixard.v1.DiskService/ReadDisk"
-	// DiskServiceCaptureDisksProcedure is the fully-qualified name of the DiskService's CaptureDisks
-	// RPC.
-	DiskServiceCaptureDisksProcedure = "/blixard.v1.DiskService/CaptureDisks"
 	// DiskServiceWriteVolumeProcedure is the fully-qualified name of the DiskService's WriteVolume RPC.
 	DiskServiceWriteVolumeProcedure = "/blixard.v1.DiskService/WriteVolume"
 	// DiskServiceListOrphanedDisksProcedure is the fully-qualified name of the DiskService's
@@ -56,9 +53,6 @@ type DiskServiceClient interface {
 	// ReadDisk streams the content of a volume, or of a disk that belongs to a VM.
 	// FAILED_PRECONDITION: a running VM may write to the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
-	// CaptureDisks streams the content that disks of a running VM have at one moment. The VM continues to run.
-	// FAILED_PRECONDITION: the VM does not run under QEMU, or the backup was ended to protect the VM.
-	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteVolumeRequest, v1.Volume], error)
@@ -86,12 +80,6 @@ func NewDiskServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+DiskServiceReadDiskProcedure,
 			connect.WithSchema(diskServiceMethods.ByName("ReadDisk")),
-			connect.WithClientOptions(opts...),
-		),
-		captureDisks: connect.NewClient[v1.CaptureDisksRequest, v1.CaptureDisksResponse](
-			httpClient,
-			baseURL+DiskServiceCaptureDisksProcedure,
-			connect.WithSchema(diskServiceMethods.ByName("CaptureDisks")),
 			connect.WithClientOptions(opts...),
 		),
 		writeVolume: connect.NewClient[v1.WriteVolumeRequest, v1.Volume](
@@ -125,7 +113,6 @@ func NewDiskServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 // diskServiceClient implements DiskServiceClient.
 type diskServiceClient struct {
 	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
-	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
 	writeVolume        *connect.Client[v1.WriteVolumeRequest, v1.Volume]
 	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
 	attachOrphanedDisk *connect.Client[v1.AttachOrphanedDiskRequest, v1.Volume]
@@ -135,11 +122,6 @@ type diskServiceClient struct {
 // ReadDisk calls blixard.v1.DiskService.ReadDisk.
 func (c *diskServiceClient) ReadDisk(ctx context.Context, req *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error) {
 	return c.readDisk.CallServerStream(ctx, connect.NewRequest(req))
-}
-
-// CaptureDisks calls blixard.v1.DiskService.CaptureDisks.
-func (c *diskServiceClient) CaptureDisks(ctx context.Context, req *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error) {
-	return c.captureDisks.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // WriteVolume calls blixard.v1.DiskService.WriteVolume.
@@ -179,9 +161,6 @@ type DiskServiceHandler interface {
 	// ReadDisk streams the content of a volume, or of a disk that belongs to a VM.
 	// FAILED_PRECONDITION: a running VM may write to the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
-	// CaptureDisks streams the content that disks of a running VM have at one moment. The VM continues to run.
-	// FAILED_PRECONDITION: the VM does not run under QEMU, or the backup was ended to protect the VM.
-	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*v1.Volume, error)
@@ -205,12 +184,6 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 		DiskServiceReadDiskProcedure,
 		svc.ReadDisk,
 		connect.WithSchema(diskServiceMethods.ByName("ReadDisk")),
-		connect.WithHandlerOptions(opts...),
-	)
-	diskServiceCaptureDisksHandler := connect.NewServerStreamHandlerSimple(
-		DiskServiceCaptureDisksProcedure,
-		svc.CaptureDisks,
-		connect.WithSchema(diskServiceMethods.ByName("CaptureDisks")),
 		connect.WithHandlerOptions(opts...),
 	)
 	diskServiceWriteVolumeHandler := connect.NewClientStreamHandlerSimple(
@@ -242,8 +215,6 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 		switch r.URL.Path {
 		case DiskServiceReadDiskProcedure:
 			diskServiceReadDiskHandler.ServeHTTP(w, r)
-		case DiskServiceCaptureDisksProcedure:
-			diskServiceCaptureDisksHandler.ServeHTTP(w, r)
 		case DiskServiceWriteVolumeProcedure:
 			diskServiceWriteVolumeHandler.ServeHTTP(w, r)
 		case DiskServiceListOrphanedDisksProcedure:
@@ -263,10 +234,6 @@ type UnimplementedDiskServiceHandler struct{}
 
 func (UnimplementedDiskServiceHandler) ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.ReadDisk is not implemented"))
-}
-
-func (UnimplementedDiskServiceHandler) CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.CaptureDisks is not implemented"))
 }
 
 func (UnimplementedDiskServiceHandler) WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*v1.Volume, error) {

@@ -82,7 +82,7 @@ type HostServiceClient interface {
 	ReadLog(context.Context, *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
-	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk.
+	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error)
@@ -358,7 +358,7 @@ type HostServiceHandler interface {
 	ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.Chunk]) error
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
-	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk.
+	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error)

@@ -25,7 +25,7 @@ var groups = []struct{ name, dirs string }{
 	{"the API's server", "rpc"},
 	{"the API's clients", "rpc/client rpc/deploy rpc/resource rpc/apierr rpc/mtls rpc/socket"},
 	{"the node and its state", "core"},
-	{"the rules of the state", "core/access core/copies core/index core/member core/network core/placement core/record " +
+	{"the rules of the state", "core/access core/backup core/copies core/index core/member core/network core/placement core/record " +
 		"core/schedule core/sorted core/text core/vmspec"},
 	{"the runner", "vmm/runner"},
 	{"the parts of a host", "vmm vmm/runner/isolate vmm/runner/migrate"},
@@ -72,7 +72,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 var purePackages = []string{
 	"core", "core/access", "core/cluster", "core/copies", "core/index", "core/member", "core/network", "core/placement",
 	"core/record", "core/rehearse", "core/schedule", "core/sorted", "core/text", "core/vmspec",
-	"proto/vocab", "rpc/deploy/rollout",
+	"core/backup", "core/backup/calendar", "proto/vocab", "rpc/deploy/rollout",
 	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/network/netplan", "vmm/shim", "vmm/storage/diskimage", "vmm/storage/replica",
 }
 

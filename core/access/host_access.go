@@ -77,6 +77,8 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.GrowVolume.GetName())
 	case *logv1.Command_DeleteVolume:
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.DeleteVolume.GetName())
+	case *logv1.Command_SetVolumeBackup:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.SetVolumeBackup.GetName())
 	case *logv1.Command_SetCopies:
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.SetCopies.GetName())
 	case *logv1.Command_RecoverVolume:

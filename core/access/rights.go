@@ -3,6 +3,7 @@ package access
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -78,13 +79,26 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	case *logv1.Command_SetAddress, *logv1.Command_Announce:
 		return AsServer
 
+	// Backups and alerts.
+	case *logv1.Command_RecordBackup, *logv1.Command_SetDeliveredAlerts, *logv1.Command_ResealSetting:
+		return AsServer
+	case *logv1.Command_RequestBackups:
+		return Operate
+	case *logv1.Command_SetVolumeBackup:
+		return Edit
+	case *logv1.Command_SessionOp:
+		if op.SessionOp.GetLock() == backup.Lock { // its holder could prevent all backups
+			return AsServer
+		}
+		return Operate
+
 	// Whether and where VMs run.
 	case *logv1.Command_Power:
 		if len(op.Power.GetNewDisks()) > 0 { // new disks discard data
 			return rightToEdit(specOf(op.Power.Name))
 		}
 		return Operate
-	case *logv1.Command_Pause, *logv1.Command_MigrateVm, *logv1.Command_CancelMigration, *logv1.Command_SessionOp,
+	case *logv1.Command_Pause, *logv1.Command_MigrateVm, *logv1.Command_CancelMigration,
 		*logv1.Command_Cordon, *logv1.Command_Drain:
 		return Operate
 

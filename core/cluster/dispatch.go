@@ -21,6 +21,9 @@ func (tx *tx) dispatchOp() *logv1.Response {
 	if resp, ok := tx.dispatchStorageOp(); ok {
 		return resp
 	}
+	if resp, ok := tx.dispatchBackupOp(); ok {
+		return resp
+	}
 	if resp, ok := tx.dispatchClusterOp(); ok {
 		return resp
 	}
@@ -181,6 +184,30 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 		return tx.deleteImage(op.DeleteImage), true
 	case *logv1.Command_SetKernel:
 		return tx.setKernel(op.SetKernel), true
+	}
+	return nil, false
+}
+
+// dispatchBackupOp applies the operations on scheduled backups and the webhook. ok is false for all others.
+func (tx *tx) dispatchBackupOp() (_ *logv1.Response, ok bool) {
+	switch op := tx.cmd.GetOp().(type) {
+	case *logv1.Command_DisableBackups:
+		tx.disableBackups()
+		return nil, true
+	case *logv1.Command_EnableBackups:
+		return tx.enableBackups(op.EnableBackups), true
+	case *logv1.Command_RequestBackups:
+		return tx.requestBackups(op.RequestBackups), true
+	case *logv1.Command_RecordBackup:
+		return tx.recordBackup(op.RecordBackup), true
+	case *logv1.Command_SetVolumeBackup:
+		return tx.setVolumeBackup(op.SetVolumeBackup), true
+	case *logv1.Command_SetWebhook:
+		return tx.setWebhook(op.SetWebhook), true
+	case *logv1.Command_SetDeliveredAlerts:
+		return tx.setDeliveredAlerts(op.SetDeliveredAlerts), true
+	case *logv1.Command_ResealSetting:
+		return tx.resealSetting(op.ResealSetting), true
 	}
 	return nil, false
 }

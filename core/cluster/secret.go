@@ -90,3 +90,32 @@ func (tx *tx) deleteSecret(name string) *logv1.Response {
 	tx.addEvent(vocab.EventSecretDeleted, "", "", text.SecretDeleted.With(name))
 	return access.SecretResponse(old)
 }
+
+// maxSealedSettingBytes bounds the encrypted credentials of the backups, and the encrypted URL of the webhook.
+const maxSealedSettingBytes = 64 << 10
+
+// checkSealedSetting returns why the encrypted value of a field must not be stored, or nil.
+func (s *State) checkSealedSetting(field string, encrypted []byte) *logv1.Error {
+	if len(encrypted) > maxSealedSettingBytes {
+		return text.Invalid(field, text.SettingTooLong, len(encrypted), maxSealedSettingBytes)
+	}
+	return member.CheckEncrypted(s.Authority(), encrypted)
+}
+
+func (tx *tx) resealSetting(op *logv1.ResealSettingOp) *logv1.Response {
+	if err := tx.checkSealedSetting("encrypted", op.Encrypted); err != nil {
+		return &logv1.Response{Error: err}
+	}
+
+	if old := tx.BackupConfig(); old != nil && bytes.Equal(old.EncryptedCredentials, op.Replaces) {
+		config := logv1.Shallow(old)
+		config.EncryptedCredentials = op.Encrypted
+		tx.putRecord(backupConfigKey, config)
+	}
+	if old := tx.AlertWebhook(); old != nil && bytes.Equal(old.EncryptedUrl, op.Replaces) {
+		webhook := logv1.Shallow(old)
+		webhook.EncryptedUrl = op.Encrypted
+		tx.putRecord(webhookKey, webhook)
+	}
+	return nil
+}

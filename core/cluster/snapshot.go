@@ -86,6 +86,12 @@ func emptyRecordFor(key string) proto.Message {
 	switch kind + "/" {
 	case artifactPrefix:
 		return &logv1.ArtifactRecord{}
+	case backupConfigKey + "/":
+		return &logv1.BackupConfig{}
+	case backupStatusPrefix:
+		return &logv1.BackupStatus{}
+	case webhookKey + "/":
+		return &logv1.AlertWebhook{}
 	case dedupePrefix:
 		return &logv1.DedupeRecord{}
 	case eventPrefix:

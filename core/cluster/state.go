@@ -154,6 +154,10 @@ const (
 	caKey          = "ca"
 	vmPrefix       = "v/"
 	volumePrefix   = "b/"
+
+	backupConfigKey    = "backups"
+	backupStatusPrefix = "backup/"
+	webhookKey         = "webhook"
 )
 
 func vmKey(name string) string         { return vmPrefix + name }

@@ -41,6 +41,8 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 // exposeKeys records the eviction of a node that has been a server. All tokens are deleted, because clients have
 // sent theirs to that node.
 func (tx *tx) exposeKeys(node *logv1.Node) {
+	tx.exposeBackups(node.Name)
+
 	authority := member.Evict(tx.Authority(), node, tx.index, tx.retention.Evictions)
 	tx.putRecord(caKey, authority)
 	tx.deleteAllTokens()

@@ -80,6 +80,7 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 	}
 
 	tx.storeRecord(key, next)
+	tx.updateBackupStatus(old, next)
 
 	// Drains and pending VMs may have waited for this change.
 	tx.touchDrains(old)
@@ -122,4 +123,5 @@ func (tx *tx) deleteRecord(key string) {
 	if tx.trackChanges {
 		tx.dirty = append(tx.dirty, Change{Index: tx.meta.GetApplied(), Key: key})
 	}
+	tx.updateBackupStatus(old.msg, nil)
 }

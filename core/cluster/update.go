@@ -256,10 +256,10 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 		return &logv1.Response{Error: err}
 	}
 
-	isIdentical := logv1.Equal(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins)
+	isIdentical := vmspec.EqualExceptBackup(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins)
 	getsOtherRunner := options.fresh || options.restore != nil
 	if isIdentical && !getsOtherRunner {
-		return tx.keepSpec(old, next.WrittenSpec, options)
+		return tx.keepSpec(old, next, options)
 	}
 
 	vm := withGeneration(old, spec, next)
@@ -317,14 +317,15 @@ func (tx *tx) moveSpecToHistory(old, vm *logv1.VM, restored uint32) {
 	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
 }
 
-// keepSpec answers an update that leaves the spec as it is. The update may still order a pending restart.
-func (tx *tx) keepSpec(old *logv1.VM, written *blixardv1.VMSpec, options change) *logv1.Response {
-	if options.validateOnly {
-		return vmResponse(old)
-	}
-
+// keepSpec answers an update that leaves the spec as it is, except for the schedule of its backups. The update may
+// still order a pending restart.
+func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *logv1.Response {
 	vm := clone(old)
-	vm.WrittenSpec = written
+	vm.Spec.Backup = next.Spec.Backup
+	vm.WrittenSpec = next.WrittenSpec
+	if options.validateOnly {
+		return vmResponse(vm)
+	}
 
 	runsOlderSpec := old.Status.GetSpecGeneration() != old.SpecGeneration
 	if options.restart && runsOlderSpec {

@@ -59,6 +59,7 @@ func SameEndpoints(a, b *blixardv1.VMSpec) bool {
 // copyPolicies copies the fields that tell the cluster how to treat a VM, and that its guest can't see. The callers
 // handle on_host_loss, because it depends on the volumes.
 func copyPolicies(to, from *blixardv1.VMSpec) {
+	to.Backup = from.Backup
 	to.Copies = from.Copies
 	to.CpuShares = from.CpuShares
 	to.DeleteAfterEnd = from.DeleteAfterEnd

@@ -27,7 +27,7 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 	return logv1.Equal(built(a), built(b))
 }
 
-// SameGuest reports whether two specs differ at most in published ports and aliases, which change without a restart.
+// SameGuest reports whether two specs differ at most in published ports, aliases and backups, which change without a restart.
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
@@ -37,7 +37,15 @@ func SameGuest(a, b *blixardv1.VMSpec) bool {
 		}
 		return s
 	}
-	return logv1.Equal(bare(a), bare(b))
+	return EqualExceptBackup(bare(a), bare(b))
+}
+
+// EqualExceptBackup reports whether two specs differ at most in the schedule of backups. No host reads that
+// field, so its change creates no generation.
+func EqualExceptBackup(a, b *blixardv1.VMSpec) bool {
+	b = logv1.Shallow(b)
+	b.Backup = a.GetBackup()
+	return logv1.Equal(a, b)
 }
 
 // CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a disk. A

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -149,7 +150,7 @@ func checkWeights(s *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// checkPolicies checks when a VM is restarted and built.
+// checkPolicies checks when a VM is restarted, built and backed up.
 func checkPolicies(s *blixardv1.VMSpec) *logv1.Error {
 	if s.GetMaxRestarts() != 0 && s.GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
 		return text.Invalid("spec.max_restarts", text.MaxRestartsNeedsPolicy)
@@ -160,7 +161,19 @@ func checkPolicies(s *blixardv1.VMSpec) *logv1.Error {
 	if _, known := blixardv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
 		return text.Invalid("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
 	}
+	if err := CheckBackup(s.GetBackup()); err != nil {
+		return err
+	}
 	return CheckPrebuild(s.GetPrebuild())
+}
+
+// CheckBackup returns an error unless the field backup of a VM or a volume is empty, off or a schedule.
+func CheckBackup(policy string) *logv1.Error {
+	_, isSchedule := calendar.Parse(policy)
+	if isSchedule || policy == "" || policy == calendar.Off {
+		return nil
+	}
+	return text.Invalid("spec.backup", text.BackupPolicyInvalid, policy)
 }
 
 // firstError returns the first result of some independent checks that is not nil.

@@ -36,7 +36,7 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	case spec.Copies > 1 && spec.SizeMib > MaxReplicatedMiB:
 		return text.Invalid("spec.copies", text.CopiesTooLarge)
 	}
-	return nil
+	return CheckBackup(spec.Backup)
 }
 
 // DiskOf returns the disk name under which a VM sees a volume.

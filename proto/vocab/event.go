@@ -170,6 +170,9 @@ const (
 // The events of the cluster as a whole.
 const (
 	EventSettingsChanged   EventType = "SettingsChanged"
+	EventBackupsEnabled    EventType = "BackupsEnabled" // also for new settings
+	EventBackupsDisabled   EventType = "BackupsDisabled"
+	EventWebhookChanged    EventType = "WebhookChanged"
 	EventPinsSet           EventType = "PinsSet"
 	EventKernelSet         EventType = "KernelSet"
 	EventImageDeleted      EventType = "ImageDeleted"

@@ -14,6 +14,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
 )
 
 func (s accessService) GetAuthority(ctx context.Context, _ *blixardv1.GetAuthorityRequest) (*blixardv1.Authority, error) {
@@ -62,7 +63,7 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 	}
 
 	authority := view.Authority()
-	isResealed := len(authority.Evictions) == 0 || !usesRetiredKeys(view)
+	isResealed := len(authority.Evictions) == 0 || !hostapi.UsesRetiredKeys(view)
 	for i, eviction := range authority.Evictions {
 		// The newest eviction is complete only when all values are encrypted with the new key.
 		isNewest := i == len(authority.Evictions)-1
@@ -70,22 +71,6 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 		out.Evictions = append(out.Evictions, &blixardv1.Eviction{Name: eviction.Name, Complete: eviction.KeysReplaced && !isResealing})
 	}
 	return out, nil
-}
-
-// usesRetiredKeys reports whether a secret or a host key is still encrypted with a replaced key.
-func usesRetiredKeys(view *cluster.State) bool {
-	authority := view.Authority()
-	for _, secret := range view.Secrets() {
-		if member.UsesRetiredKey(authority, secret.Encrypted) {
-			return true
-		}
-	}
-	for _, key := range view.HostKeys() {
-		if member.UsesRetiredKey(authority, key.Encrypted) {
-			return true
-		}
-	}
-	return false
 }
 
 // serverKeys returns the public keys of the nodes that may have the cluster's keys: present and former servers.

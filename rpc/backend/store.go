@@ -227,11 +227,17 @@ func (c *Change) createID(revision uint64) {
 
 // setPayloadHash hashes the operation, to detect a request id that is reused for another operation.
 // The revision is left out: a client that reads the resource again before a retry sends the revision
-// of its own change. The encrypted value of a secret is left out too, because each attempt has other bytes.
+// of its own change. An encrypted value is left out too, because each attempt has other bytes.
 func setPayloadHash(cmd *logv1.Command) {
 	op := cmd.Op
 	if put := cmd.GetPutSecret(); put != nil {
 		op = &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: put.Name, Replace: put.Replace}}
+	}
+	if enable := cmd.GetEnableBackups(); enable != nil {
+		op = &logv1.Command_EnableBackups{EnableBackups: &logv1.EnableBackupsOp{Settings: enable.Settings}}
+	}
+	if len(cmd.GetSetWebhook().GetEncryptedUrl()) > 0 {
+		op = &logv1.Command_SetWebhook{SetWebhook: &logv1.SetWebhookOp{EncryptedUrl: []byte("any")}}
 	}
 
 	payload := &logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags}

@@ -153,7 +153,7 @@ type sealed struct {
 	replace func(encrypted []byte) *logv1.Command
 }
 
-// sealedRecords returns all SSH host keys and secrets of a state.
+// sealedRecords returns all SSH host keys, secrets and encrypted settings of a state.
 func sealedRecords(view *cluster.State) []sealed {
 	var records []sealed
 	for _, key := range view.HostKeys() {
@@ -171,7 +171,29 @@ func sealedRecords(view *cluster.State) []sealed {
 		}
 		records = append(records, sealed{label: hostkey.SecretLabel(secret.Name), encrypted: secret.Encrypted, replace: replace})
 	}
+
+	if config := view.BackupConfig(); config != nil {
+		records = append(records, sealedSetting(hostkey.BackupLabel, config.EncryptedCredentials))
+	}
+	if webhook := view.AlertWebhook(); webhook != nil {
+		records = append(records, sealedSetting(hostkey.WebhookLabel, webhook.EncryptedUrl))
+	}
 	return records
+}
+
+func sealedSetting(label string, old []byte) sealed {
+	replace := func(encrypted []byte) *logv1.Command {
+		op := &logv1.ResealSettingOp{Encrypted: encrypted, Replaces: old}
+		return &logv1.Command{Op: &logv1.Command_ResealSetting{ResealSetting: op}}
+	}
+	return sealed{label: label, encrypted: old, replace: replace}
+}
+
+// UsesRetiredKeys reports whether a record of a state is still encrypted with a replaced key.
+func UsesRetiredKeys(view *cluster.State) bool {
+	return slices.ContainsFunc(sealedRecords(view), func(record sealed) bool {
+		return member.UsesRetiredKey(view.Authority(), record.encrypted)
+	})
 }
 
 // isSealedWith reports whether the secret with an id has encrypted the record.

@@ -68,21 +68,27 @@ func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([
 		return nil, apierr.PermissionDenied(guestconn.ErrSecretDenied.Error(), "")
 	}
 
-	// This server may have missed the secret of the keyring, which another one then has.
-	label := hostkey.SecretLabel(name)
-	value, err := k.keyring.Open(label, record.Encrypted)
-	if errors.Is(err, hostkey.ErrNoSecret) {
-		if err := k.mergeKeyrings(ctx); err != nil {
-			return nil, err
-		}
-		value, err = k.keyring.Open(label, record.Encrypted)
-	}
+	value, err := k.Open(ctx, hostkey.SecretLabel(name), record.Encrypted)
 	if errors.Is(err, hostkey.ErrNoSecret) {
 		return nil, fmt.Errorf("no server's file %s can decrypt it; restore that file on a server (docs/backup.md), "+
 			"or run 'blixard secret create --replace %s FILE'",
 			hostkey.KeyringFile, name)
 	}
 	return value, err
+}
+
+// Open decrypts a value of the state on a server. The error is hostkey.ErrNoSecret if no server that responds can do so.
+func (k *Keys) Open(ctx context.Context, label string, encrypted []byte) ([]byte, error) {
+	value, err := k.keyring.Open(label, encrypted)
+	if !errors.Is(err, hostkey.ErrNoSecret) {
+		return value, err
+	}
+
+	// This server may have missed the secret of the keyring, which another one then has.
+	if err := k.mergeKeyrings(ctx); err != nil {
+		return nil, err
+	}
+	return k.keyring.Open(label, encrypted)
 }
 
 // FetchSecret returns the value of a secret for a VM of this node, from the first server that has it. The error is

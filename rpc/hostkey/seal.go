@@ -2,6 +2,12 @@ package hostkey
 
 import "bytes"
 
+// The labels of the backups' credentials and of the webhook's URL. No VM or secret has such a label.
+const (
+	BackupLabel  = "setting/backup"
+	WebhookLabel = "setting/webhook"
+)
+
 // SecretLabel returns the label under which the value of a secret is sealed. No VM has such a name.
 func SecretLabel(name string) string { return "secret/" + name }
 

@@ -1,0 +1,128 @@
+package backup
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/blixard/blixard/core/backup/calendar"
+)
+
+// ProblemKind is the kind of a Problem.
+type ProblemKind string
+
+// The kinds of problems.
+const (
+	// Failed lasts from a failed attempt until a success.
+	Failed ProblemKind = "Failed"
+	// Overdue means that a subject has been due for 6 hours or a whole period of its schedule, without a recorded failure.
+	Overdue ProblemKind = "Overdue"
+	// MissedChange lasts until the next backup of the subject, which reads each piece again, finds no such change.
+	MissedChange ProblemKind = "MissedChange"
+	// OtherWriter means that the last pruning has found the backups of another living cluster or generation.
+	OtherWriter ProblemKind = "OtherWriter"
+	// Exposed lasts from the eviction of a server until the cluster has another repository.
+	Exposed ProblemKind = "Exposed"
+	// NoServer means that the server with the repository's directory has left, or has become a host.
+	NoServer ProblemKind = "NoServer"
+)
+
+// Problem is something about the backups that needs a person.
+type Problem struct {
+	Kind ProblemKind
+	// Subject is the zero value for Exposed and NoServer.
+	Subject Subject
+	// Message and Advice are clauses without a full stop.
+	Message, Advice string
+}
+
+// Key identifies a problem for as long as it lasts.
+func (p Problem) Key() string { return "backup/" + string(p.Kind) + "/" + p.Subject.UID }
+
+const newRepositoryAdvice = "run 'blixard backup enable TARGET' with a new repository"
+
+// Problems returns the problems of the repository, and then those of the subjects. A cluster without backups has none.
+// The result needs no working server, and a stale state only makes more backups overdue.
+func Problems(s State, clock Clock) (problems []Problem) {
+	if !IsEnabled(s) {
+		return nil
+	}
+
+	config := s.BackupConfig()
+	if config.ExposedTo != "" {
+		problems = append(problems, Problem{
+			Kind:    Exposed,
+			Message: "the evicted server " + config.ExposedTo + " has had the password of the backups, so a new repository is needed",
+			Advice:  "revoke the keys of the target, and " + newRepositoryAdvice,
+		})
+	}
+	if !HasServer(s, config.Settings) {
+		problems = append(problems, Problem{
+			Kind:    NoServer,
+			Message: "the backups are in a directory of " + config.Settings.Server + ", which is not a server of the cluster",
+			Advice:  newRepositoryAdvice,
+		})
+	}
+
+	for _, subject := range allSubjects(s) {
+		problems = append(problems, problemsOf(s, subject, clock)...)
+	}
+	return problems
+}
+
+func problemsOf(s State, subject Subject, clock Clock) (problems []Problem) {
+	add := func(kind ProblemKind, message, advice string) {
+		problems = append(problems, Problem{Kind: kind, Subject: subject, Message: message, Advice: advice})
+	}
+	work := "the backup of " + subject.String()
+	if subject.Kind == KindPruning {
+		work = subject.String()
+	}
+
+	status := s.BackupStatus(subject.UID)
+	delay := delayOf(s, subject, clock)
+	if failed := status.GetFailed(); failed != nil {
+		add(Failed, fmt.Sprintf("%s has failed on %s: %s", work, failed.Server, failed.Error),
+			cmp.Or(failed.Advice, "Blixard tries again; 'blixard backup run' does so at once"))
+	} else if delay > min(maxGrace, subject.Schedule.Period()) {
+		add(Overdue, work+" has been due for "+describeSeconds(delay), overdueAdvice(s, subject))
+	}
+
+	if status.GetSaved().GetMissedChange() {
+		add(MissedChange, work+" has found a change that was not tracked; the newest backup has it, but earlier ones may lack it",
+			"check the host's disk, and that no other program writes the files of volumes; then run 'blixard backup run'")
+	}
+	if other := status.GetSaved().GetOtherWriter(); other != nil {
+		writer := "the cluster " + other.ClusterId
+		if other.ClusterId == s.Meta().GetClusterId() {
+			writer = fmt.Sprintf("another generation of this cluster (%d)", other.Generation)
+		}
+		add(OtherWriter, writer+" also writes to the repository, so no backup is pruned",
+			"turn its machines off, and the pruning resumes 8 days after its last backup; or "+newRepositoryAdvice)
+	}
+	return problems
+}
+
+func overdueAdvice(s State, subject Subject) string {
+	server := s.BackupConfig().Settings.Server
+	switch {
+	case AwaitsRestore(s, subject):
+		return "complete the restore; 'blixard cluster status' shows what it waits for"
+	case isLocked(s):
+		return "'blixard backup status' shows the backup that is under way"
+	case server != "":
+		return "check that the server " + server + " runs, because only it has the repository"
+	}
+	return "check the servers with 'blixard node list', and read their logs"
+}
+
+func describeSeconds(seconds int64) string {
+	switch {
+	case seconds >= 2*calendar.Day:
+		return fmt.Sprint(seconds/calendar.Day, " days")
+	case seconds >= 2*calendar.Hour:
+		return fmt.Sprint(seconds/calendar.Hour, " hours")
+	case seconds >= 2*calendar.Minute:
+		return fmt.Sprint(seconds/calendar.Minute, " minutes")
+	}
+	return fmt.Sprint(seconds, " seconds")
+}

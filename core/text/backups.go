@@ -1,0 +1,28 @@
+package text
+
+const scheduleForms = "hourly, daily, weekly, a time such as 03:00 or 'sun 03:00', or an interval that divides a day, such as 'every 6h'"
+
+// The sentences about scheduled backups and the webhook. No argument is a credential or the webhook's URL.
+var (
+	BackupsEnabled  = define("BackupsEnabled", "backups are enabled, with the schedule %[1]s", "")
+	BackupsDisabled = define("BackupsDisabled", "backups are disabled", "")
+	WebhookSet      = define("WebhookSet", "alerts have a new webhook", "")
+	WebhookRemoved  = define("WebhookRemoved", "alerts have no webhook", "")
+
+	BackupAwaitsRestore = define("BackupAwaitsRestore",
+		"backups wait for the restore of the cluster",
+		"'blixard cluster status' shows what the restore waits for")
+	BackupOfOwnDisk = define("BackupOfOwnDisk",
+		"the volume %[1]s is a disk of the VM %[2]s, and is backed up with it",
+		"use 'blixard vm update %[2]s --backup SCHEDULE'")
+	BackupPolicyInvalid  = define("BackupPolicyInvalid", "%[1]q is not a schedule", "use off, "+scheduleForms)
+	BackupServerMissing  = define("BackupServerMissing", "there is no server named %[1]q", "'blixard node list' shows the servers")
+	BackupSettingMissing = define("BackupSettingMissing", "backups require this setting", "give it a value")
+	BackupWithoutLock    = define("BackupWithoutLock", "the session does not have the lock of the backups", "create a session with that lock")
+	BackupsNotEnabled    = define("BackupsNotEnabled", "backups are not enabled", "run 'blixard backup enable TARGET'")
+	NotBackedUp          = define("NotBackedUp",
+		"%[1]s has no data yet, or is excluded from backups",
+		"'blixard backup status' shows what is not covered")
+	ScheduleInvalid = define("ScheduleInvalid", "%[1]q is not a schedule", "use "+scheduleForms)
+	SettingTooLong  = define("SettingTooLong", "the value has %[1]s bytes", "use at most %[2]s")
+)

@@ -1,0 +1,180 @@
+package restic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"runtime"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// command is one run of restic.
+type command struct {
+	args   []string
+	dir    string
+	stdin  *os.File
+	stdout io.Writer
+	// warning is a part of a message that fails the command even if restic exits with 0.
+	warning string
+}
+
+// Command returns a process of restic with the credentials of the client. Tests use it to examine a repository.
+func (c *Client) Command(ctx context.Context, args ...string) *exec.Cmd {
+	process := exec.CommandContext(ctx, "restic", slices.Concat(c.options, args)...)
+	process.Env = c.env
+	return process
+}
+
+// run runs a command to its end.
+func (c *Client) run(ctx context.Context, cmd command) error {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+
+	stderr := &messages{redact: c.redact, stop: stop}
+	process := c.Command(ctx, cmd.args...)
+	process.Dir = cmd.dir
+	process.Stdout = cmd.stdout
+	process.Stderr = stderr
+	if cmd.stdin != nil {
+		process.Stdin = cmd.stdin
+	}
+
+	// Without a session of its own, restic would hand the daemon's terminal to ssh.
+	process.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
+
+	// restic removes its lock after SIGINT.
+	process.Cancel = func() error { return process.Process.Signal(os.Interrupt) }
+	process.WaitDelay = 5 * time.Second
+
+	exit := runAtLowPriority(process, func(pid int) { c.watch(ctx, pid, stop) })
+	stderr.endLine()
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case errors.Is(exit, exec.ErrNotFound):
+		return &Error{Cause: ErrNotInstalled, Detail: "restic is not in the PATH of the daemon"}
+	case exit != nil:
+		return stderr.failure(exit)
+	case cmd.warning != "" && stderr.contains(cmd.warning):
+		return stderr.failure(errors.New(cmd.warning))
+	}
+	return nil
+}
+
+// runAtLowPriority runs a process, and calls watch in another goroutine once the process has started.
+func runAtLowPriority(process *exec.Cmd, watch func(pid int)) error {
+	// Pdeathsig fires when the thread that has started the process ends.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
+	if err := process.Start(); err != nil {
+		return err
+	}
+	pid := process.Process.Pid
+	lowerPriority(pid)
+	go watch(pid)
+	return process.Wait()
+}
+
+// lowerPriority makes the leader of a process group yield to the VMs and the daemon, with all its threads. A backup at
+// the normal priority is better than none, so errors are ignored.
+func lowerPriority(pid int) {
+	const (
+		lowestNice     = 19
+		ioProcessGroup = 2       // IOPRIO_WHO_PGRP
+		ioIdleClass    = 3 << 13 // IOPRIO_CLASS_IDLE
+	)
+	_ = unix.Setpriority(unix.PRIO_PGRP, pid, lowestNice)
+	_, _, _ = unix.Syscall(unix.SYS_IOPRIO_SET, ioProcessGroup, uintptr(pid), ioIdleClass)
+
+	// The process has inherited the daemon's protection against the OOM killer.
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)
+}
+
+// watch calls stop if a process transfers next to nothing for too long. restic 0.14 waits without a limit for a target
+// that has accepted its connection, and that would hold up all later backups.
+func (c *Client) watch(ctx context.Context, pid int, stop func(error)) {
+	// An idle process still sends keep-alives and renews its lock.
+	const idleBytes = 64 << 10
+
+	var before uint64
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(c.patience):
+		}
+
+		transferred, err := transferredBytes(pid)
+		if err != nil {
+			return // the process has ended, or the kernel does not count
+		}
+		if transferred-before < idleBytes {
+			stop(&Error{Cause: ErrUnreachable, Detail: fmt.Sprintf("restic has transferred nothing for %v", c.patience)})
+			return
+		}
+		before = transferred
+	}
+}
+
+// transferredBytes returns how much a process has read and written, with files, pipes and sockets.
+func transferredBytes(pid int) (uint64, error) {
+	counters, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+	if err != nil {
+		return 0, err
+	}
+
+	var read, written uint64
+	_, err = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &read, &written)
+	return read + written, err
+}
+
+// stream is the output of a running command. If the command fails, Read returns its error instead of io.EOF.
+type stream struct {
+	*io.PipeReader
+	cancel context.CancelFunc
+	ended  chan struct{}
+}
+
+func (c *Client) start(ctx context.Context, cmd command) io.ReadCloser {
+	ctx, cancel := context.WithCancel(ctx)
+	reader, writer := io.Pipe()
+	cmd.stdout = writer
+
+	s := &stream{PipeReader: reader, cancel: cancel, ended: make(chan struct{})}
+	go func() {
+		defer close(s.ended)
+		writer.CloseWithError(c.run(ctx, cmd))
+	}()
+	return s
+}
+
+// Close ends the command, and waits for that.
+func (s *stream) Close() error {
+	s.cancel()
+	err := s.PipeReader.Close()
+	<-s.ended
+	return err
+}
+
+// maxOutputBytes limits what a repository can make the daemon keep in memory.
+const maxOutputBytes = 1 << 30
+
+// output runs a command, and returns what it prints.
+func (c *Client) output(ctx context.Context, cmd command) ([]byte, error) {
+	stdout := c.start(ctx, cmd)
+	defer stdout.Close()
+
+	data, err := io.ReadAll(io.LimitReader(stdout, maxOutputBytes))
+	if len(data) == maxOutputBytes {
+		return nil, Damagedf("'restic %s' prints more than %d MiB", cmd.args[0], maxOutputBytes>>20)
+	}
+	return data, err
+}

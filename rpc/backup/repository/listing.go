@@ -1,0 +1,101 @@
+package repository
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/backup/restic"
+)
+
+// Listing is the content of a repository at one time.
+type Listing struct {
+	// Backups has the backups of all clusters and generations, oldest first.
+	Backups []*logv1.BackupSummary
+
+	// data has the time of each snapshot with pieces or with an image, by its id.
+	data map[string]time.Time
+	// images has the newest snapshot of each digest.
+	images map[string]string
+	// unreadable is the error of a backup that is missing from Backups, or nil.
+	unreadable error
+}
+
+// List returns all backups. It runs restic once, and writes nothing.
+func (r *Repository) List(ctx context.Context) (*Listing, error) {
+	snapshots, err := r.restic.Snapshots(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return newListing(snapshots), nil
+}
+
+func newListing(snapshots []restic.Snapshot) *Listing {
+	slices.SortFunc(snapshots, func(a, b restic.Snapshot) int { return a.Time.Compare(b.Time) })
+
+	l := &Listing{data: map[string]time.Time{}, images: map[string]string{}}
+	for _, snapshot := range snapshots {
+		if len(snapshot.Tags) == 0 {
+			continue
+		}
+
+		switch snapshot.Tags[0] {
+		case volumeTag, partialTag:
+			l.data[snapshot.ID] = snapshot.Time
+		case imageTag:
+			l.data[snapshot.ID] = snapshot.Time
+			l.images[tagValue(snapshot, digestPrefix)] = snapshot.ID
+		case backupTag:
+			summary, err := summaryOf(snapshot)
+			if err != nil {
+				l.unreadable = err
+				continue
+			}
+			l.Backups = append(l.Backups, summary)
+		}
+	}
+
+	slices.SortStableFunc(l.Backups, func(a, b *logv1.BackupSummary) int { return a.Time.AsTime().Compare(b.Time.AsTime()) })
+	return l
+}
+
+// HasImage reports whether the repository has the image with a digest.
+func (l *Listing) HasImage(digest string) bool { return l.images[digest] != "" }
+
+// NewestVolume returns the newest content of a cluster's volume, or nil.
+func (l *Listing) NewestVolume(clusterID, uid string) *logv1.SavedVolume {
+	for _, backup := range slices.Backward(l.Backups) {
+		for _, volume := range backup.Volumes {
+			if backup.ClusterId == clusterID && volume.Uid == uid {
+				return volume
+			}
+		}
+	}
+	return nil
+}
+
+// dataOf returns the snapshots that a backup needs, with "" for a missing image.
+func (l *Listing) dataOf(backup *logv1.BackupSummary) (ids []string) {
+	for _, volume := range backup.Volumes {
+		ids = append(ids, volume.Snapshot)
+	}
+	for _, digest := range backup.Images {
+		ids = append(ids, l.images[digest])
+	}
+	return ids
+}
+
+// check returns an error unless each backup is readable and has its data. restic can't check that, because the references
+// between snapshots are Blixard's.
+func (l *Listing) check() error {
+	for _, backup := range l.Backups {
+		for _, id := range l.dataOf(backup) {
+			if _, exists := l.data[id]; !exists {
+				return restic.Damagedf("a snapshot that the backup %.8s needs was removed; 'restic forget %.8s' removes the rest",
+					backup.Id, backup.Id)
+			}
+		}
+	}
+	return l.unreadable
+}

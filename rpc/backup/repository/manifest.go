@@ -1,0 +1,147 @@
+package repository
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/backup/restic"
+)
+
+// The files of a snapshot with backupTag.
+const (
+	manifestFile = "manifest.json"
+	stateFile    = "cluster.backup"
+	keyringFile  = "secrets.key"
+)
+
+// summaryPrefix begins each tag with a part of the summary, in base64.
+const summaryPrefix = "summary="
+
+// Commit completes the backup of a VM or a volume, whose volumes and images are stored. It sets the id in the summary.
+func (r *Repository) Commit(ctx context.Context, manifest *logv1.BackupManifest) error {
+	return r.commit(ctx, manifest, map[string][]byte{})
+}
+
+// CommitCluster is Commit for the cluster. The arguments are the results of ReadCluster.
+func (r *Repository) CommitCluster(ctx context.Context, manifest *logv1.BackupManifest, state []byte, keyring []string) error {
+	return r.commit(ctx, manifest, map[string][]byte{
+		stateFile:   state,
+		keyringFile: []byte(strings.Join(keyring, "\n") + "\n"),
+	})
+}
+
+func (r *Repository) commit(ctx context.Context, manifest *logv1.BackupManifest, files map[string][]byte) error {
+	tags, err := tagsOf(manifest.Summary)
+	if err != nil {
+		return fmt.Errorf("encode the summary: %w", err)
+	}
+	files[manifestFile], err = protojson.MarshalOptions{Multiline: true, UseProtoNames: true}.Marshal(manifest)
+	if err != nil {
+		return fmt.Errorf("encode the manifest: %w", err)
+	}
+
+	dir, err := os.MkdirTemp(r.scratch.path, "backup-")
+	if err != nil {
+		return fmt.Errorf("stage the manifest on the server: %w", err)
+	}
+	defer func() { _ = os.RemoveAll(dir) }() // Close tries again
+	for name, content := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
+			return fmt.Errorf("stage the manifest on the server: %w", err)
+		}
+	}
+
+	stored, err := r.restic.StoreDir(ctx, dir, "", tags...)
+	if err != nil {
+		return err
+	}
+	manifest.Summary.Id, err = r.restic.FullID(ctx, stored.ShortID)
+	return err
+}
+
+// tagsOf returns the tags of a backup. Blixard reads only the summary. The others select a backup with plain restic.
+func tagsOf(summary *logv1.BackupSummary) ([]string, error) {
+	tags := []string{backupTag}
+	switch summary.Kind {
+	case logv1.SubjectKind_SUBJECT_KIND_CLUSTER:
+		tags = append(tags, "cluster")
+	case logv1.SubjectKind_SUBJECT_KIND_VM:
+		tags = append(tags, "vm="+summary.Name)
+	}
+	for _, volume := range summary.Volumes {
+		tags = append(tags, "volume="+volume.Name)
+	}
+
+	encoded, err := proto.Marshal(summary)
+	if err != nil {
+		return nil, err
+	}
+
+	// Short tags keep the table of 'restic snapshots' readable. A multiple of 3 bytes needs no padding.
+	const bytesPerTag = 48
+	for part := range slices.Chunk(encoded, bytesPerTag) {
+		tags = append(tags, summaryPrefix+base64.StdEncoding.EncodeToString(part))
+	}
+	return tags, nil
+}
+
+// summaryOf decodes the tags of a backup.
+func summaryOf(snapshot restic.Snapshot) (*logv1.BackupSummary, error) {
+	summary := &logv1.BackupSummary{}
+	encoded, err := base64.StdEncoding.DecodeString(tagValue(snapshot, summaryPrefix))
+	if err != nil || proto.Unmarshal(encoded, summary) != nil || !summary.Time.IsValid() {
+		return nil, restic.Damagedf("the tags of the backup %.8s were changed", snapshot.ID)
+	}
+	summary.Id = snapshot.ID
+	return summary, nil
+}
+
+// tagValue joins what follows a prefix in the tags of a snapshot.
+func tagValue(snapshot restic.Snapshot, prefix string) string {
+	var value strings.Builder
+	for _, tag := range snapshot.Tags {
+		if part, ok := strings.CutPrefix(tag, prefix); ok {
+			value.WriteString(part)
+		}
+	}
+	return value.String()
+}
+
+// Manifest returns the manifest of the backup with a BackupSummary.id. It contains secrets, and its records are not
+// validated.
+func (r *Repository) Manifest(ctx context.Context, id string) (*logv1.BackupManifest, error) {
+	content, err := r.restic.ReadFile(ctx, id, "/"+manifestFile)
+	if err != nil {
+		return nil, err
+	}
+
+	// An unknown field is an error, because a restore would silently drop it. The decoder's message may quote a secret.
+	manifest := &logv1.BackupManifest{}
+	if protojson.Unmarshal(content, manifest) != nil || manifest.Summary == nil {
+		return nil, restic.Damagedf("the manifest of the backup %.8s is not valid, or is from a newer version of Blixard", id)
+	}
+	manifest.Summary.Id = id
+	return manifest, nil
+}
+
+// ReadCluster returns the files of a backup of the cluster: the state for cluster.ReadBackup, and the lines of secrets.key.
+func (r *Repository) ReadCluster(ctx context.Context, id string) (state []byte, keyring []string, err error) {
+	state, err = r.restic.ReadFile(ctx, id, "/"+stateFile)
+	if err != nil {
+		return nil, nil, err
+	}
+	keys, err := r.restic.ReadFile(ctx, id, "/"+keyringFile)
+	if err != nil {
+		return nil, nil, err
+	}
+	return state, strings.Fields(string(keys)), nil
+}

@@ -1,0 +1,69 @@
+package repository
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// unfinishedFor is how long data without a manifest are kept. Their backup may still be under way, and otherwise its next
+// attempt does not have to upload them again.
+const unfinishedFor = 24 * time.Hour
+
+// Prune checks the repository, and removes the backups of a listing that have the ids in forget. It then removes the data
+// that no backup needs, and frees their space. An interruption leaves each remaining backup complete.
+//
+// After restic.ErrDamaged from the check, nothing is removed, because an old backup may be the last good one. The error is
+// restic.ErrAppendOnly if the repository refuses deletions.
+func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []string, now time.Time) error {
+	if err := listing.check(); err != nil {
+		return err
+	}
+	if err := r.restic.Check(ctx); err != nil {
+		return err
+	}
+	if len(forget) == 0 && len(listing.garbage(nil, now)) == 0 {
+		return nil
+	}
+
+	if err := r.restic.Forget(ctx, forget); err != nil {
+		return err
+	}
+
+	// Only a new listing proves which manifests are gone, and shows those that were added during the check.
+	remaining, err := r.List(ctx)
+	if err != nil {
+		return err
+	}
+	if err := remaining.check(); err != nil {
+		return err
+	}
+	if err := r.restic.Forget(ctx, remaining.garbage(listing.needed(), now)); err != nil {
+		return err
+	}
+	return r.restic.Prune(ctx)
+}
+
+// needed returns the set of the snapshots with data that belong to a backup.
+func (l *Listing) needed() map[string]bool {
+	set := map[string]bool{}
+	for _, backup := range l.Backups {
+		for _, id := range l.dataOf(backup) {
+			set[id] = true
+		}
+	}
+	return set
+}
+
+// garbage returns the snapshots with data that belong to no backup, and will not. Those in finished have belonged to one.
+func (l *Listing) garbage(finished map[string]bool, now time.Time) (ids []string) {
+	needed := l.needed()
+	for id, created := range l.data {
+		awaitsManifest := !finished[id] && now.Sub(created) < unfinishedFor
+		if !needed[id] && !awaitsManifest {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}

@@ -100,10 +100,20 @@ var ErrNoClock = errors.New("the snapshot does not have the time of its host")
 
 // Capturer is a session that can read the disks of a running guest. Any goroutine may call it.
 type Capturer interface {
-	// PrepareCapture prepares the disks with these names. The session calls abort if it has to end the
-	// capture. The caller closes the capture in any case.
-	PrepareCapture(ctx context.Context, disks []string, abort func(error)) (Capture, error)
+	// PrepareCapture prepares disks for a capture, which the caller closes. The session calls abort if it has to end the
+	// capture earlier.
+	PrepareCapture(ctx context.Context, disks []CaptureDisk, abort func(error)) (Capture, error)
 }
+
+// CaptureDisk is a disk whose file the hypervisor writes.
+type CaptureDisk struct {
+	Name string
+	// ParentToken is from an earlier capture, or anything else.
+	ParentToken string
+}
+
+// ErrNoSuchDisk means that the guest does not see the content of a CaptureDisk as one of its disks.
+var ErrNoSuchDisk = errors.New("the running VM has no such disk")
 
 // Capture is the content of disks at one moment. No failure of a capture affects the guest.
 type Capture interface {
@@ -111,6 +121,9 @@ type Capture interface {
 	Take(context.Context) error
 	// Dial connects to an NBD server, which exports each disk under its name.
 	Dial(context.Context) (net.Conn, error)
+	// Changes returns the token of this moment for a disk, and the NBD meta context that shows the writes since its
+	// parent. The context is "" unless the hypervisor has tracked all of them.
+	Changes(disk string) (token, metaContext string)
 	// SavedData has the data of a disk that the guest has overwritten since, and holes elsewhere; nil for a read-only disk.
 	SavedData(disk string) storage.RawDisk
 	// UsedBytes returns the space in the VM's directory for the saved data of all disks.

@@ -116,7 +116,7 @@ func TestDiskThatShrinksUnderItsGuestIsNotCopied(t *testing.T) {
 	resizeFile(t, b.diskFile("data"), shortSize)
 
 	wantShrunkError(t, "a snapshot", b.saveSnapshot("1-8"))
-	wantShrunkError(t, "a backup", b.h.CaptureDisks(t.Context(), b.i.UID, []string{"data"}, nil, discardData))
+	wantShrunkError(t, "a backup", b.h.CaptureDisks(t.Context(), captureOf(b.order().Uid), nil))
 	_, err := b.doAction(vmm.Action{Verb: vmm.Send, Instance: b.i, Assignment: b.a})
 	wantShrunkError(t, "a live migration", err)
 }

@@ -2,7 +2,6 @@ package runner
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -194,14 +193,4 @@ func (v *vm) checkOpenSizes() error {
 		}
 	}
 	return v.checkRunnerPaths(v.rec.Paths)
-}
-
-// awaitSizeCheck is checkOpenSizes for a caller outside of the VM's queue.
-func (v *vm) awaitSizeCheck(ctx context.Context) error {
-	return v.q.call(ctx, ErrNotRunning, func() error {
-		if v.rec == nil {
-			return ErrNotRunning
-		}
-		return v.checkOpenSizes()
-	})
 }

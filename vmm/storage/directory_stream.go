@@ -187,6 +187,35 @@ func untilShortage(next nextFunc, measure func() *logv1.DiskShortage) nextFunc {
 
 // receiveEntries creates the entries of a stream in dir. hypervisor is as in NixDirectory.
 func receiveEntries(dir string, next nextFunc, hypervisor *shim.User) error {
+	entries := uint64(0)
+	return createEntries(dir, func() (*logv1.VolumeHeader, func(*os.File) error, error) {
+		part, err := next()
+		if err != nil {
+			return nil, nil, err
+		}
+		if end := part.GetEnd(); end != nil && end.Chunks == entries {
+			return nil, nil, nil
+		}
+
+		entries++
+		header := part.GetHeader()
+		if header.GetAttributes() == nil {
+			return nil, nil, fmt.Errorf("%w: the header of entry %d is missing", ErrTransfer, entries)
+		}
+
+		isTopFile := header.Attributes.Mode&unix.S_IFMT == unix.S_IFREG && filepath.Dir(header.Name) == "."
+		if isTopFile && hypervisor != nil {
+			header.Attributes.Uid = hypervisor.UID
+			header.Attributes.Gid = hypervisor.GID
+		}
+		fill := func(file *os.File) error { return receiveChunks(file, header.Bytes, header.Bytes, next) }
+		return header, fill, nil
+	})
+}
+
+// createEntries creates the untrusted entries that next returns in dir, until the header is nil. fill is called for a
+// regular file.
+func createEntries(dir string, next func() (_ *logv1.VolumeHeader, fill func(*os.File) error, _ error)) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -194,30 +223,19 @@ func receiveEntries(dir string, next nextFunc, hypervisor *shim.User) error {
 	defer root.Close()
 
 	var directories []*logv1.VolumeHeader
-	for entries := uint64(0); ; entries++ {
-		part, err := next()
+	for {
+		header, fill, err := next()
 		if err != nil {
 			return err
 		}
-		if end := part.GetEnd(); end != nil && end.Chunks == entries {
+		if header == nil {
 			break
 		}
 
-		header := part.GetHeader()
-		if header.GetAttributes() == nil {
-			return fmt.Errorf("%w: the header of entry %d is missing", ErrTransfer, entries+1)
-		}
-		kind := header.Attributes.Mode & unix.S_IFMT
-		if kind == unix.S_IFDIR {
+		if header.Attributes.Mode&unix.S_IFMT == unix.S_IFDIR {
 			directories = append(directories, header)
 		}
-
-		isTopFile := kind == unix.S_IFREG && filepath.Dir(header.Name) == "."
-		if isTopFile && hypervisor != nil {
-			header.Attributes.Uid = hypervisor.UID
-			header.Attributes.Gid = hypervisor.GID
-		}
-		if err := createEntry(root, header, next); err != nil {
+		if err := createEntry(root, header, fill); err != nil {
 			return fmt.Errorf("%.200s: %w", header.Name, err)
 		}
 	}
@@ -232,7 +250,7 @@ func receiveEntries(dir string, next nextFunc, hypervisor *shim.User) error {
 }
 
 // createEntry creates the entry of a header. The caller sets the attributes of a directory.
-func createEntry(root *os.Root, header *logv1.VolumeHeader, next nextFunc) error {
+func createEntry(root *os.Root, header *logv1.VolumeHeader, fill func(*os.File) error) error {
 	attributes := header.Attributes
 	switch attributes.Mode & unix.S_IFMT {
 	case unix.S_IFDIR:
@@ -252,8 +270,7 @@ func createEntry(root *os.Root, header *logv1.VolumeHeader, next nextFunc) error
 		if err != nil {
 			return err
 		}
-		err = receiveChunks(file, header.Bytes, header.Bytes, next)
-		if err := errors.Join(err, file.Close()); err != nil {
+		if err := errors.Join(fill(file), file.Close()); err != nil {
 			return err
 		}
 		return setAttributes(root, header)

@@ -43,6 +43,11 @@ func wasModified(before, after os.FileInfo) bool {
 	return after.Size() != before.Size() || !after.ModTime().Equal(before.ModTime())
 }
 
+// IsUntouched reports whether two results of a stat are of the same file, which was not written between them.
+func IsUntouched(before, after os.FileInfo) bool {
+	return os.SameFile(before, after) && !wasModified(before, after)
+}
+
 // regularSize returns the size of a regular file. isRegular is false for a path that is missing or something else.
 func regularSize(path string) (size int64, isRegular bool) {
 	info, err := os.Lstat(path)

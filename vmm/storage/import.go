@@ -39,12 +39,7 @@ func (i inflater) Read(b []byte) (int, error) {
 // unpackImage reports whether from is a qcow2 image, and if so converts it into the empty raw file
 // to. Formats other than raw and qcow2 are an error. checkSpace is first called with the most bytes that will be written.
 func unpackImage(ctx context.Context, from, to *os.File, size int64, checkSpace func(int64) error) (isImage bool, _ error) {
-	head := make([]byte, diskimage.Head)
-	length, err := from.ReadAt(head, 0)
-	if err != nil && !errors.Is(err, io.EOF) { // the file may be shorter than the head
-		return false, err
-	}
-	virtualSize, err := diskimage.Recognise(head[:length])
+	virtualSize, err := recogniseImage(from)
 	if err != nil {
 		return false, err
 	}
@@ -60,24 +55,48 @@ func unpackImage(ctx context.Context, from, to *os.File, size int64, checkSpace 
 	return true, unpackQcow2(ctx, from, to, imageBytes, checkSpace)
 }
 
+// recogniseImage returns the result of diskimage.Recognise for a file.
+func recogniseImage(file *os.File) (virtualSize uint64, _ error) {
+	head := make([]byte, diskimage.Head)
+	length, err := file.ReadAt(head, 0)
+	if err != nil && !errors.Is(err, io.EOF) { // the file may be shorter than the head
+		return 0, err
+	}
+	return diskimage.Recognise(head[:length])
+}
+
 // unpackQcow2 converts an untrusted qcow2 image, whose disk has size bytes.
 func unpackQcow2(ctx context.Context, from, to *os.File, size int64, checkSpace func(int64) error) error {
-	info, err := from.Stat()
+	img, err := openQcow2(from)
 	if err != nil {
 		return err
 	}
+	return copyImage(ctx, img, to, size, checkSpace)
+}
+
+// openQcow2 opens an image that recogniseImage has accepted. Only the file needs to be closed.
+func openQcow2(file *os.File) (image.Image, error) {
+	info, err := file.Stat()
+	if err != nil {
+		return nil, err
+	}
 
 	// A SectionReader hides the path, so the library cannot open neighbouring files.
-	img, err := qcow2.Open(io.NewSectionReader(from, 0, info.Size()), refuseBackingFile)
+	img, err := qcow2.Open(io.NewSectionReader(file, 0, info.Size()), refuseBackingFile)
 	if err != nil {
-		return unreadableImageError(err)
+		return nil, unreadableImageError(err)
 	}
-	defer img.Close()
-
 	if err := img.Readable(); err != nil {
-		return unreadableImageError(err)
+		return nil, unreadableImageError(err)
 	}
-	return copyImage(ctx, img, to, size, checkSpace)
+	return img, nil
+}
+
+// recoverImagePanic is deferred around calls of the library, which an untrusted image may make panic.
+func recoverImagePanic(err *error) {
+	if cause := recover(); cause != nil {
+		*err = unreadableImageError(fmt.Errorf("%v", cause))
+	}
 }
 
 func refuseBackingFile(io.ReaderAt, image.Type) (image.Image, error) { return nil, errBackingFile }
@@ -88,11 +107,7 @@ func unreadableImageError(cause error) error {
 
 // copyImage copies the non-zero extents of an image.
 func copyImage(ctx context.Context, img image.Image, to *os.File, size int64, checkSpace func(int64) error) (err error) {
-	defer func() {
-		if cause := recover(); cause != nil { // an untrusted image may make the library panic
-			err = fmt.Errorf("%w: read the qcow2 image: %v", diskimage.ErrRefused, cause)
-		}
-	}()
+	defer recoverImagePanic(&err)
 
 	// The first pass only counts the bytes.
 	var total int64

@@ -130,7 +130,7 @@ func sendContent(ctx context.Context, disk RawDisk, header *logv1.VolumeHeader, 
 
 // eachChunk calls yield with each non-zero chunk of a disk. Holes are not read.
 func eachChunk(ctx context.Context, disk RawDisk, size int64, yield func(*logv1.VolumeChunk) error) error {
-	buf := make([]byte, maxChunkBytes)
+	buf := make([]byte, min(size, maxChunkBytes))
 	for position := int64(0); position < size; {
 		offset, err := disk.SkipHole(position)
 		if err != nil {
@@ -169,7 +169,11 @@ func receiveChunks(file *os.File, size, limit uint64, next nextFunc) error {
 	if err := file.Truncate(int64(size)); err != nil {
 		return err
 	}
+	return writeChunks(file, limit, next)
+}
 
+// writeChunks is receiveChunks for a disk that has its size, and is all zeros. The writes ascend.
+func writeChunks(disk io.WriterAt, limit uint64, next nextFunc) error {
 	sum := newChunkSum()
 	previousEnd := uint64(0)
 	for {
@@ -189,7 +193,7 @@ func receiveChunks(file *os.File, size, limit uint64, next nextFunc) error {
 			}
 			sum.addChunk(chunk)
 			previousEnd = chunk.Offset + uint64(len(chunk.Data))
-			if _, err := file.WriteAt(chunk.Data, int64(chunk.Offset)); err != nil {
+			if _, err := disk.WriteAt(chunk.Data, int64(chunk.Offset)); err != nil {
 				return err
 			}
 

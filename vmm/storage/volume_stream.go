@@ -8,6 +8,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
@@ -65,7 +66,10 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (order *logv1.VolumeO
 
 // Receive atomically creates a volume from the messages that next returns. The cluster's order
 // for the volume must arrive within orderTimeout.
-func (v *Volumes) Receive(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) error {
+//
+// Raw data may be smaller than the volume, and can fill each format: a qcow2 image gets them as its disk, and for a
+// directory they are its archive. hypervisor is as in Archiver.
+func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User, next func() (*logv1.VolumeData, error)) error {
 	order, unreserve, err := v.reserve(ctx, uid)
 	if err != nil {
 		return err
@@ -78,17 +82,73 @@ func (v *Volumes) Receive(ctx context.Context, uid string, next func() (*logv1.V
 	}
 
 	header := first.GetHeader()
-	if header != nil && header.SizeMib != order.SizeMib {
+	if header == nil {
+		return fmt.Errorf("%w: the data have no header", ErrTransfer)
+	}
+	isRaw := formatOrRaw(header.Format) == rawFormat
+
+	switch {
+	case isRaw && order.Format == directoryFormat:
+		return v.install(order, v.fillFromArchive(ctx, header, hypervisor, next))
+	case isRaw:
+		return v.receiveRaw(order, header, next)
+	case header.Format != qcow2Format || header.SizeMib != order.SizeMib:
 		return mismatchError(header, order)
 	}
-	if order.Format == directoryFormat {
-		return fmt.Errorf("%w: the %s is a directory", ErrTransfer, describe(order))
-	}
+
 	if err := v.checkHeader(header, order); err != nil {
 		return err
 	}
-
 	return v.install(order, fillFromStream(header, next))
+}
+
+// receiveRaw creates a raw or qcow2 volume whose disk begins with the data that follow a header.
+func (v *Volumes) receiveRaw(order *logv1.VolumeOrder, header *logv1.VolumeHeader, next nextFunc) error {
+	size := orderedBytes(order)
+	if header.SizeMib > order.SizeMib {
+		return mismatchError(header, order)
+	}
+	if header.Bytes > uint64(size) {
+		return fmt.Errorf("%w: %d bytes are too many for a volume of %d MiB", ErrTransfer, header.Bytes, order.SizeMib)
+	}
+	if err := v.checkSpace(reservedBytes(order, size)); err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)
+	}
+
+	return v.install(order, fillFile(func(file *os.File) error {
+		if order.Format != qcow2Format {
+			return receiveChunks(file, uint64(size), header.Bytes, next)
+		}
+		image, err := qcow2.NewWriter(file, size)
+		if err != nil {
+			return err
+		}
+		return writeChunks(image, header.Bytes, next)
+	}))
+}
+
+// fillFromArchive returns the Fill of a directory whose archive follows a header.
+func (v *Volumes) fillFromArchive(ctx context.Context, header *logv1.VolumeHeader, hypervisor *shim.User, next nextFunc) Fill {
+	return func(path string) error {
+		archive, err := CreateScratch(v.root)
+		if err != nil {
+			return err
+		}
+		defer archive.Close()
+
+		measure := func() *logv1.DiskShortage { return MeasureShortage(v.root, nil) }
+		if err := receiveChunks(archive, header.Bytes, header.Bytes, untilShortage(next, measure)); err != nil {
+			return err
+		}
+		if err := v.checkSpace(AllocatedBytes(archive)); err != nil {
+			return fmt.Errorf("%w: %w", ErrDiskFull, err)
+		}
+
+		if err := FillDirectory(path); err != nil {
+			return err
+		}
+		return unpackArchive(ctx, archive, int64(header.Bytes), path, hypervisor)
+	}
 }
 
 // maxFileBytes limits the sizes in a header.

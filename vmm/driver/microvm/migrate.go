@@ -86,6 +86,7 @@ type qmpSession struct {
 	migrate.Migrator
 	migrate.Target
 	driver.Saver
+	driver.Capturer
 	qemu   *qemu.Session
 	plain  *socketSession // only for ClassifyExit
 	runner string
@@ -105,6 +106,7 @@ func (d *Driver) openQMPSession(dir driver.Dir, onState func(driver.State)) driv
 		Migrator: session,
 		Target:   session,
 		Saver:    session,
+		Capturer: session,
 		qemu:     session,
 		plain:    plain,
 		runner:   plain.bootedRunner(),

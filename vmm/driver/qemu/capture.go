@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
@@ -18,8 +17,8 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// scratchFile is in a VM's directory until QEMU has opened it.
-const scratchFile = "backup.tmp"
+// scratchFile is in Session.scratchDir until QEMU has opened it.
+const scratchFile = ".blixard-backup.tmp"
 
 // captureTimeout limits each step of a capture. QEMU flushes the disks in two of them.
 const captureTimeout = time.Minute
@@ -35,16 +34,17 @@ type captureSlot struct {
 type capture struct {
 	session *Session
 	abort   func(error)
-	disks   []qmp.Disk
+	disks   []qmp.CapturedDisk
+	tokens  map[string]string   // by the name of the disk
 	scratch map[string]*os.File // by the name of the disk
 }
 
 var _ driver.Capturer = (*Session)(nil)
 
-// PrepareCapture adds the block nodes to QEMU that a backup of the named disks needs. It fails during another
+// PrepareCapture adds the block nodes to QEMU that a backup of some disks needs. It fails during another
 // backup or a migration, and if the guest is not running.
-func (s *Session) PrepareCapture(ctx context.Context, names []string, abort func(error)) (driver.Capture, error) {
-	prepared := &capture{session: s, abort: abort, scratch: map[string]*os.File{}}
+func (s *Session) PrepareCapture(ctx context.Context, disks []driver.CaptureDisk, abort func(error)) (driver.Capture, error) {
+	prepared := &capture{session: s, abort: abort, tokens: map[string]string{}, scratch: map[string]*os.File{}}
 	err := s.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
 		if err := s.checkCanCapture(ctx, c); err != nil {
 			return err
@@ -55,7 +55,7 @@ func (s *Session) PrepareCapture(ctx context.Context, names []string, abort func
 
 		s.captures.active = prepared
 		s.captures.clean = false
-		return prepared.addNodes(ctx, c, names)
+		return prepared.addNodes(ctx, c, disks)
 	})
 	if err != nil {
 		prepared.Close()
@@ -100,19 +100,19 @@ func (s *Session) withCaptures(ctx context.Context, do func(context.Context, *qm
 	return do(ctx, c)
 }
 
-// addNodes adds the named disks to the capture, and prepares those that the guest can write.
-func (p *capture) addNodes(ctx context.Context, c *qmp.Client, names []string) error {
+// addNodes adds some disks to the capture, and prepares those that the guest can write.
+func (p *capture) addNodes(ctx context.Context, c *qmp.Client, disks []driver.CaptureDisk) error {
 	remaining, err := c.Disks(ctx)
 	if err != nil {
 		return err
 	}
 
-	for _, name := range names {
-		i := slices.IndexFunc(remaining, func(disk qmp.Disk) bool { return disk.Serial == name })
+	for _, wanted := range disks {
+		i := slices.IndexFunc(remaining, func(disk qmp.Disk) bool { return p.session.isDisk(disk, wanted) })
 		if i < 0 {
-			return fmt.Errorf("the running VM has no disk %.40q", name)
+			return fmt.Errorf("%w: %.40q", driver.ErrNoSuchDisk, wanted.Name)
 		}
-		disk := remaining[i]
+		disk := qmp.CapturedDisk{Disk: remaining[i], Name: wanted.Name, ParentToken: wanted.ParentToken}
 		remaining = slices.Delete(remaining, i, i+1)
 		p.disks = append(p.disks, disk)
 
@@ -126,38 +126,67 @@ func (p *capture) addNodes(ctx context.Context, c *qmp.Client, names []string) e
 	return nil
 }
 
+// isDisk reports whether a device shows the content of a volume.
+func (s *Session) isDisk(disk qmp.Disk, wanted driver.CaptureDisk) bool {
+	if !s.relativeSockets {
+		return disk.Serial == wanted.Name
+	}
+
+	// A Nix runner chooses serials and formats itself. Its volumes are the bytes of the files in its working directory.
+	isRaw := disk.Inserted.Format == "raw"
+	return isRaw && disk.Device != "" && filepath.Clean(disk.Inserted.File) == wanted.Name
+}
+
+// scratchDir returns a directory in which QEMU can open a file.
+func (s *Session) scratchDir() string {
+	if s.relativeSockets {
+		return s.dir.WorkDir()
+	}
+	return s.dir.State
+}
+
 // prepareWritable gives a disk a scratch file for the data that the guest overwrites. The file is unlinked at
 // once, so its space is released when QEMU and the daemon have closed it.
-func (p *capture) prepareWritable(ctx context.Context, c *qmp.Client, disk qmp.Disk) error {
-	path := filepath.Join(p.session.dir.State, scratchFile)
+func (p *capture) prepareWritable(ctx context.Context, c *qmp.Client, disk qmp.CapturedDisk) error {
+	path := filepath.Join(p.session.scratchDir(), scratchFile)
 	scratch, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return fmt.Errorf("create the scratch file of disk %s: %w", disk.Serial, err)
+		return fmt.Errorf("create the scratch file of disk %s: %w", disk.Name, err)
 	}
-	p.scratch[disk.Serial] = scratch
+	p.scratch[disk.Name] = scratch
 
 	attachErr := p.attachScratch(ctx, c, disk, scratch)
 	removeErr := os.Remove(path)
 	if err := errors.Join(attachErr, removeErr); err != nil {
-		return fmt.Errorf("disk %s: %w", disk.Serial, err)
+		return fmt.Errorf("disk %s: %w", disk.Name, err)
 	}
 	return nil
 }
 
-func (p *capture) attachScratch(ctx context.Context, c *qmp.Client, disk qmp.Disk, scratch *os.File) error {
+func (p *capture) attachScratch(ctx context.Context, c *qmp.Client, disk qmp.CapturedDisk, scratch *os.File) error {
 	if err := scratch.Truncate(disk.Inserted.Image.Bytes); err != nil {
 		return err
 	}
 	if err := p.session.dir.GrantFile(scratch.Name()); err != nil {
 		return err
 	}
-	return c.PrepareCapture(ctx, disk, scratch.Name())
+	return c.PrepareCapture(ctx, disk.Disk, p.session.socketArg(scratch.Name()))
 }
 
 func (p *capture) Take(ctx context.Context) error {
 	return p.session.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
 		if p.session.captures.active != p {
 			return errors.New("the backup was ended")
+		}
+
+		// The new bitmaps begin before the moment, and those of the parents are read after it. So a write near the moment
+		// may count for both backups, but never for neither.
+		for _, disk := range p.disks {
+			token, err := c.TrackChanges(ctx, disk.Disk, disk.ParentToken)
+			if err != nil {
+				return err
+			}
+			p.tokens[disk.Name] = token
 		}
 		if err := c.TakeCapture(ctx, p.disks); err != nil {
 			return err
@@ -170,6 +199,15 @@ func (p *capture) Dial(ctx context.Context) (net.Conn, error) {
 	return driver.DialHypervisor(ctx, filepath.Join(p.session.dir.Run, driver.DiskSocket))
 }
 
+func (p *capture) Changes(name string) (token, metaContext string) {
+	for _, disk := range p.disks {
+		if disk.Name == name && disk.Tracks(disk.ParentToken) {
+			metaContext = "qemu:dirty-bitmap:" + qmp.ChangesBitmap
+		}
+	}
+	return p.tokens[name], metaContext
+}
+
 func (p *capture) SavedData(disk string) storage.RawDisk {
 	if f := p.scratch[disk]; f != nil {
 		return storage.SparseFile{File: f}
@@ -178,12 +216,9 @@ func (p *capture) SavedData(disk string) storage.RawDisk {
 }
 
 func (p *capture) UsedBytes() int64 {
-	const blockBytes = 512 // the unit of st_blocks
 	var used int64
 	for _, file := range p.scratch {
-		if info, err := file.Stat(); err == nil {
-			used += info.Sys().(*syscall.Stat_t).Blocks * blockBytes
-		}
+		used += storage.AllocatedBytes(file)
 	}
 	return used
 }
@@ -210,7 +245,7 @@ func (s *Session) removeCapture(ctx context.Context, c *qmp.Client) error {
 
 	err := c.RemoveCapture(ctx)
 	if s.dir.State != "" {
-		err = errors.Join(err, hostfs.RemoveStale(s.dir.State, scratchFile))
+		err = errors.Join(err, hostfs.RemoveStale(s.scratchDir(), scratchFile))
 	}
 	s.captures.clean = err == nil
 	return err

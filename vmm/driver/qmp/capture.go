@@ -2,6 +2,7 @@ package qmp
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 )
@@ -32,12 +33,24 @@ type Disk struct {
 	Serial   string `json:"-"`
 	Device   string `json:"qdev"`
 	Inserted struct {
-		Node     string `json:"node-name"`
-		ReadOnly bool   `json:"ro"`
+		Node     string   `json:"node-name"`
+		File     string   `json:"file"`
+		Format   string   `json:"drv"`
+		ReadOnly bool     `json:"ro"`
+		Bitmaps  []Bitmap `json:"dirty-bitmaps"`
 		Image    struct {
 			Bytes int64 `json:"virtual-size"`
 		} `json:"image"`
 	} `json:"inserted"`
+}
+
+// CapturedDisk is a disk in a capture.
+type CapturedDisk struct {
+	Disk
+	// Name is that of the export.
+	Name string
+	// ParentToken is for Tracks. If that is true, the export has a ChangesBitmap.
+	ParentToken string
 }
 
 // captureNode returns the name of a node that belongs to a disk's own node. Only QEMU's own names may contain '#'.
@@ -56,7 +69,8 @@ func (c *Client) Disks(ctx context.Context) ([]Disk, error) {
 	}
 
 	for i, disk := range disks {
-		if err := c.Get(ctx, disk.Device, "serial", &disks[i].Serial); err != nil {
+		err := c.Get(ctx, disk.Device, "serial", &disks[i].Serial)
+		if _, hasNoSerial := errors.AsType[*Error](err); err != nil && !hasNoSerial { // a Nix runner may have any device
 			return nil, err
 		}
 	}
@@ -104,7 +118,7 @@ func (c *Client) PrepareCapture(ctx context.Context, disk Disk, scratch string) 
 }
 
 // TakeCapture fixes the content of prepared disks. QEMU holds back the requests to all of them meanwhile.
-func (c *Client) TakeCapture(ctx context.Context, disks []Disk) error {
+func (c *Client) TakeCapture(ctx context.Context, disks []CapturedDisk) error {
 	var tops []map[string]any
 	for _, disk := range disks {
 		if disk.Inserted.ReadOnly {
@@ -121,11 +135,11 @@ func (c *Client) TakeCapture(ctx context.Context, disks []Disk) error {
 	return c.Execute(ctx, "blockdev-reopen", map[string]any{"options": tops}, nil)
 }
 
-// ExportCapture serves the fixed content of disks on a unix socket. Each export has the serial of its disk as its name.
-func (c *Client) ExportCapture(ctx context.Context, socket string, disks []Disk) error {
+// ExportCapture serves the fixed content of disks on a unix socket.
+func (c *Client) ExportCapture(ctx context.Context, socket string, disks []CapturedDisk) error {
 	for i, disk := range disks {
 		view := captureNode(viewPrefix, disk.Inserted.Node)
-		if err := c.addNode(ctx, viewOptions(view, disk)); err != nil {
+		if err := c.addNode(ctx, viewOptions(view, disk.Disk)); err != nil {
 			return err
 		}
 
@@ -136,7 +150,13 @@ func (c *Client) ExportCapture(ctx context.Context, socket string, disks []Disk)
 			}
 		}
 
-		export := map[string]any{"type": "nbd", "id": view, "node-name": view, "name": disk.Serial}
+		export := map[string]any{"type": "nbd", "id": view, "node-name": view, "name": disk.Name}
+		if disk.Tracks(disk.ParentToken) {
+			if err := c.copyChanges(ctx, disk.Disk, view, disk.ParentToken); err != nil {
+				return err
+			}
+			export["bitmaps"] = []string{ChangesBitmap}
+		}
 		if err := c.Execute(ctx, "block-export-add", export, nil); err != nil {
 			return err
 		}

@@ -1,8 +1,3 @@
-// Package backup sends the content that the disks of a running VM have at one moment.
-//
-// The agent freezes the guest's file systems, the hypervisor fixes the content of all disks, and the
-// agent thaws them. Until the backup ends, the hypervisor saves the data that the guest overwrites. The
-// guest never waits for the receiver, and a failure ends only the backup.
 package backup
 
 import (
@@ -13,98 +8,156 @@ import (
 	"sync"
 	"time"
 
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
-const (
-	// pingTimeout is how long an agent may take to respond. After it, the guest counts as one without an agent.
-	pingTimeout = 10 * time.Second
-	// freezeTimeout includes the time in which the guest writes its cache.
-	freezeTimeout = 2 * time.Minute
-	// spaceInterval is how often the free space of the host is checked.
-	spaceInterval = 100 * time.Millisecond
-)
+// spaceInterval is how often the free space of the host is checked.
+const spaceInterval = 100 * time.Millisecond
 
-// stallTimeout is how long a receiver may take for one message.
-var stallTimeout = 2 * time.Minute
+// stallTimeout is how long a receiver may take for one message. It may be uploading the earlier ones.
+var stallTimeout = 2 * time.Hour
 
 var errNoSpace = errors.New("the disk of the host is nearly full, and the backup needs space for the data that the guest overwrites")
 
-type sendFunc = func(*logv1.VolumeData) error
+type sendFunc = func(*hostv1.CaptureDisksResponse) error
 
-// Source is a running VM.
+// Source is the volumes of one backup.
 type Source struct {
-	Session driver.Capturer
-	// Dir is the VM's directory.
-	Dir string
-	// Files has the raw file behind each disk that the hypervisor reaches through a block server, by the name of the disk.
-	// Only the file shows the holes of such a disk.
-	Files map[string]string
-	// WithAgent calls a function with the connection to the guest's agent.
-	WithAgent func(context.Context, func(*agent.Client) error) error
+	Volumes []Volume
+	// Guest is nil unless a live instance has some of the volumes open for writing.
+	Guest *Guest
+	// ReadAll is as in the request.
+	ReadAll bool
+
+	// ScratchDir is for storage.CreateScratch.
+	ScratchDir string
+	Servers    *blockserver.Supervisor
+	Archiver   storage.Archiver
+	// CheckSize returns an error if the file of a volume has shrunk. A hypervisor would read zeros for the lost part.
+	CheckSize func(uid string) error
 }
 
-// Send calls moment, and then send for each part of each disk. The argument of moment is why the file
-// systems were not frozen, or "". The data is valid only if Send returns nil.
-func (s Source) Send(ctx context.Context, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error) error {
+// Volume is a volume of this host.
+type Volume struct {
+	UID, ParentToken string
+	Path             string
+	Format           logv1.VolumeFormat
+	// Disk is the name under which the guest writes the volume, or "". Server is its block server, or "".
+	Disk, Server string
+}
+
+func (v Volume) wrap(err error) error {
+	if v.Disk != "" {
+		return fmt.Errorf("disk %s: %w", v.Disk, err)
+	}
+	return fmt.Errorf("volume %s: %w", v.UID, err)
+}
+
+// Guest is a live instance.
+type Guest struct {
+	Slot     *Slot
+	IsPaused bool
+	// Capturer is nil unless the hypervisor can fix the content of its disks.
+	Capturer driver.Capturer
+	// WithAgent calls a function with the connection to the guest's agent. It is nil for a plain process.
+	WithAgent func(context.Context, func(*agent.Client) error) error
+	// WhilePaused calls a function while the guest is paused. If ctx ends, the function may outlast the call.
+	WhilePaused func(context.Context, func(context.Context) error) error
+}
+
+// Slot admits one backup of a VM at a time. A new backup ends the previous one, whose receiver may be gone without notice.
+type Slot struct {
+	mu       sync.Mutex
+	abort    context.CancelCauseFunc // of the newest backup, or nil
+	released chan struct{}
+}
+
+func (s *Slot) acquire(abort context.CancelCauseFunc) (release func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.abort != nil {
+		s.abort(errors.New("another backup of the VM has begun"))
+		<-s.released
+	}
+
+	released := make(chan struct{})
+	s.abort = abort
+	s.released = released
+	return func() { close(released) }
+}
+
+// capture is one call of Send.
+type capture struct {
+	Source
+	views []view // one for each volume
+
+	// release frees what these fields refer to. They don't change after prepare.
+	hypervisor     driver.Capture // or nil
+	served         []*blockserver.Capture
+	files, scratch []*os.File
+	releaseSlot    func()
+}
+
+// Send calls send for the moment, each volume with its pieces, and the end. The data are valid only if Send returns nil.
+func (s Source) Send(ctx context.Context, send func(*hostv1.CaptureDisksResponse) error) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	var guard sync.WaitGroup
 	defer guard.Wait()
 	defer abort(nil)
 
-	capture, err := s.Session.PrepareCapture(ctx, disks, abort)
-	if err != nil {
+	c := &capture{Source: s, releaseSlot: func() {}}
+	if s.Guest != nil {
+		c.releaseSlot = s.Guest.Slot.acquire(abort)
+	}
+	if err := c.prepare(ctx, abort); err != nil {
+		c.release()
 		return err
 	}
 
 	// Another goroutine ends the capture, because send may block for longer than ctx lasts.
 	guard.Go(func() {
-		defer capture.Close()
-		abort(s.watchSpace(ctx, capture))
+		defer c.release()
+		abort(c.watchSpace(ctx))
 	})
 
-	err = s.takeAndSend(ctx, capture, disks, moment, abortIfStalled(send, abort))
+	err := c.takeAndSend(ctx, abortIfStalled(send, abort))
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx) // err is only the consequence
 	}
 	return err
 }
 
+func (c *capture) release() {
+	for _, served := range c.served {
+		served.Close()
+	}
+	if c.hypervisor != nil {
+		c.hypervisor.Close()
+	}
+	for _, file := range append(c.files, c.scratch...) {
+		_ = file.Close() // no data need to be kept
+	}
+	c.releaseSlot()
+}
+
 // abortIfStalled wraps send, so that a call that takes longer than stallTimeout aborts the backup.
 func abortIfStalled(send sendFunc, abort context.CancelCauseFunc) sendFunc {
-	return func(data *logv1.VolumeData) error {
+	return func(message *hostv1.CaptureDisksResponse) error {
 		timer := time.AfterFunc(stallTimeout, func() {
 			abort(fmt.Errorf("the receiver of the backup has read nothing for %s", stallTimeout))
 		})
 		defer timer.Stop()
-		return send(data)
+		return send(message)
 	}
-}
-
-func (s Source) takeAndSend(
-	ctx context.Context, capture driver.Capture, disks []string, moment func(unfrozen string) error, send sendFunc,
-) error {
-	unfrozen, err := s.takeFrozen(ctx, capture)
-	if err != nil {
-		return err
-	}
-	if err := moment(unfrozen); err != nil {
-		return err
-	}
-
-	for _, disk := range disks {
-		if err := sendDisk(ctx, capture, disk, s.Files[disk], send); err != nil {
-			return fmt.Errorf("disk %s: %w", disk, err)
-		}
-	}
-	return nil
 }
 
 // watchSpace returns when ctx ends, or with an error when the capture uses space that guests may need.
-func (s Source) watchSpace(ctx context.Context, capture driver.Capture) error {
+func (c *capture) watchSpace(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -114,68 +167,41 @@ func (s Source) watchSpace(ctx context.Context, capture driver.Capture) error {
 
 		// The limit for an existing shortage is higher than the one at which guests are paused, so the backup ends first.
 		existing := &logv1.DiskShortage{}
-		if capture.UsedBytes() > 0 && storage.MeasureShortage(s.Dir, existing) != nil {
+		if c.usedBytes() > 0 && storage.MeasureShortage(c.ScratchDir, existing) != nil {
 			return errNoSpace
 		}
 	}
 }
 
-// takeFrozen takes a capture while the file systems are frozen, or else returns why they were not.
-func (s Source) takeFrozen(ctx context.Context, capture driver.Capture) (unfrozen string, err error) {
-	// If the agent has called take, the last call below only returns that result.
-	take := sync.OnceValue(func() error { return capture.Take(ctx) })
-
-	if !s.hasAgent(ctx) {
-		return "the guest has no agent that responds", take()
+func (c *capture) usedBytes() (used int64) {
+	if c.hypervisor != nil {
+		used = c.hypervisor.UsedBytes()
 	}
-
-	freezing, cancel := context.WithTimeout(ctx, freezeTimeout)
-	defer cancel()
-	takeWhileFrozen := func(client *agent.Client) error { return client.WhileFrozen(freezing, take) }
-	if err := s.WithAgent(freezing, takeWhileFrozen); err != nil {
-		unfrozen = err.Error()
+	for _, file := range c.scratch {
+		used += storage.AllocatedBytes(file)
 	}
-	return unfrozen, take()
+	return used
 }
 
-// hasAgent reports whether the guest's agent responds within pingTimeout.
-func (s Source) hasAgent(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
-	defer cancel()
-
-	ping := func(client *agent.Client) error { return client.Ping(ctx) }
-	if err := s.WithAgent(ctx, ping); err == nil {
-		return true
-	}
-
-	// The first connection may have led to an earlier agent.
-	return s.WithAgent(ctx, ping) == nil
-}
-
-// sendDisk sends one disk of a capture. path is from Source.Files, or "".
-func sendDisk(ctx context.Context, capture driver.Capture, name, path string, send sendFunc) error {
-	conn, err := capture.Dial(ctx)
+func (c *capture) takeAndSend(ctx context.Context, send sendFunc) error {
+	moment, err := c.takeMoment(ctx)
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
-	stop := context.AfterFunc(ctx, func() { conn.Close() }) // ends a read that waits for the hypervisor
-	defer stop()
-
-	disk, err := openExport(conn, name)
-	if err != nil {
+	if err := send(&hostv1.CaptureDisksResponse{Part: &hostv1.CaptureDisksResponse_Moment{Moment: moment}}); err != nil {
 		return err
 	}
-	disk.saved = capture.SavedData(name)
 
-	if path != "" {
-		file, err := os.Open(path)
+	restorePriority := lowerDiskPriority()
+	defer restorePriority()
+
+	end := &hostv1.CaptureEnd{}
+	for i, volume := range c.Volumes {
+		read, err := c.sendVolume(ctx, volume, c.views[i], send)
 		if err != nil {
-			return err
+			return volume.wrap(err)
 		}
-		defer file.Close()
-		disk.file = storage.SparseFile{File: file}
+		end.ReadBytes += read
 	}
-
-	return storage.SendRaw(ctx, disk, disk.size, send)
+	return send(&hostv1.CaptureDisksResponse{Part: &hostv1.CaptureDisksResponse_End{End: end}})
 }

@@ -10,24 +10,23 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/drivertest"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 )
 
 // The disks of a machine. Only "fixed" is read-only.
 var (
-	writable = []string{"raw", "packed", "remote"}
+	writable = []string{"raw", "packed", "small"}
 	allDisks = append([]string{"fixed"}, writable...)
 )
 
@@ -38,7 +37,7 @@ type machine struct {
 	session *qemu.Session
 	guest   *qmp.Client
 	devices map[string]string
-	remote  string // the file of the disk with that name
+	slot Slot
 	graph   string // the result of describe before any backup
 }
 
@@ -56,26 +55,22 @@ func startMachine(t *testing.T) *machine {
 		if name == "packed" {
 			m.check(qcow2.Create(f, 5<<30))
 		} else {
-			m.check(f.Truncate(map[string]int64{"raw": 5 << 30, "remote": 64 << 20}[name]))
+			m.check(f.Truncate(map[string]int64{"raw": 5 << 30, "small": 64 << 20}[name]))
 		}
 		f.Close()
 	}
-	server := m.startQEMU(files, "server", "-M", "none", "-blockdev", "driver=file,node-name=r,filename=remote,discard=unmap")
-	m.check(server.Execute(t.Context(), "nbd-server-start", map[string]any{"addr": map[string]any{"type": "unix", "data": map[string]any{"path": "nbd"}}}, nil))
-	m.check(server.Execute(t.Context(), "block-export-add", map[string]any{"type": "nbd", "id": "r", "node-name": "r", "writable": true}, nil))
 	m.guest = m.startQEMU(files, "guest", "-M", "q35", "-m", "16", "-accel", "tcg", "-bios", "bios",
 		"-qmp", "unix:"+filepath.Join(m.dir.Run, driver.QMPSocket)+",server=on,wait=off",
 		"-drive", "id=d0,file=raw,if=none,format=raw,discard=unmap,throttling.iops-total=100000", "-device", "virtio-blk-pci,drive=d0,serial=raw",
 		"-drive", "id=d1,file=packed,if=none,format=qcow2,discard=unmap", "-device", "virtio-blk-pci,drive=d1,serial=packed",
 		"-drive", "id=d2,file=fixed,if=none,format=raw,read-only=on", "-device", "virtio-blk-pci,drive=d2,serial=fixed",
-		"-blockdev", "driver=nbd,node-name=d3,server.type=unix,server.path=nbd,export=r,discard=unmap", "-device", "virtio-blk-pci,drive=d3,serial=remote")
+		"-blockdev", "driver=file,node-name=d3,filename=small,discard=unmap", "-device", "virtio-blk-pci,drive=d3,serial=small")
 	disks, err := m.guest.Disks(t.Context())
 	m.check(err)
 	for _, d := range disks {
 		m.devices[d.Serial] = d.Device
 	}
 	m.graph = m.describe()
-	m.remote = filepath.Join(files, "remote")
 	m.openSession()
 	return m
 }
@@ -126,6 +121,9 @@ func (m *machine) describe() string {
 	disks, err := m.guest.Disks(m.Context())
 	m.check(errors.Join(err, m.guest.Execute(m.Context(), "query-named-block-nodes", map[string]bool{"flat": true}, &nodes),
 		m.guest.Execute(m.Context(), "query-block-exports", nil, &exports), m.guest.Execute(m.Context(), "query-jobs", nil, &jobs)))
+	for i := range disks {
+		disks[i].Inserted.Bitmaps = nil // they remain for the next backup
+	}
 	status, _ := m.guest.Status(m.Context())
 	run, _ := filepath.Glob(filepath.Join(m.dir.Run, driver.DiskSocket))
 	state, _ := os.ReadDir(m.dir.State)
@@ -151,28 +149,80 @@ func (m *machine) request(format string, args ...any) {
 	}
 }
 
-func (m *machine) source() Source {
+func (m *machine) source(disks []string) Source {
 	noAgent := func(context.Context, func(*agent.Client) error) error { return syscall.ENOENT }
-	return Source{m.session, m.dir.State, map[string]string{"remote": m.remote}, noAgent}
+	source := Source{
+		Guest:      &Guest{Slot: &m.slot, Capturer: m.session, WithAgent: noAgent},
+		ScratchDir: m.dir.State,
+		CheckSize:  func(string) error { return nil },
+	}
+	for _, disk := range disks {
+		source.Volumes = append(source.Volumes, Volume{UID: disk, Disk: disk})
+	}
+	return source
 }
 
-// backUp returns for each disk the first byte of each MiB that has data.
-func (m *machine) backUp(atMoment func()) map[string]map[uint64]byte {
+// received is a backup, by the name of the disk.
+type received struct {
+	// marks has the first byte of each MiB that was sent.
+	marks   map[string]map[uint64]byte
+	volumes map[string]*hostv1.CapturedVolume
+	readBytes uint64
+}
+
+func (m *machine) receive(source Source, atMoment func()) received {
 	m.Helper()
-	content := map[string]map[uint64]byte{}
-	i := -1
-	m.check(m.source().Send(m.Context(), allDisks, func(string) error { atMoment(); return nil }, func(d *logv1.VolumeData) error {
-		if d.GetHeader() != nil {
-			i++
-			content[allDisks[i]] = map[uint64]byte{}
-		}
-		if c := d.GetChunk(); c != nil && c.Offset%(1<<20) == 0 {
-			content[allDisks[i]][c.Offset>>20] = c.Data[0]
+	got := received{marks: map[string]map[uint64]byte{}, volumes: map[string]*hostv1.CapturedVolume{}}
+	var disk string
+	m.check(source.Send(m.Context(), func(message *hostv1.CaptureDisksResponse) error {
+		switch part := message.Part.(type) {
+		case *hostv1.CaptureDisksResponse_Moment:
+			atMoment()
+		case *hostv1.CaptureDisksResponse_Volume:
+			disk = part.Volume.Uid
+			got.volumes[disk] = part.Volume
+			got.marks[disk] = map[uint64]byte{}
+		case *hostv1.CaptureDisksResponse_Piece:
+			if offset := part.Piece.Index * hostv1.PieceBytes; offset%(1<<20) == 0 {
+				got.marks[disk][offset>>20] = part.Piece.Data[0]
+			}
+		case *hostv1.CaptureDisksResponse_End:
+			got.readBytes = part.End.ReadBytes
 		}
 		return nil
 	}))
 	m.awaitClean()
-	return content
+	return got
+}
+
+// backUp returns the marks of a backup without a parent.
+func (m *machine) backUp(atMoment func()) map[string]map[uint64]byte {
+	m.Helper()
+	return m.receive(m.source(allDisks), atMoment).marks
+}
+
+// after returns a source whose writable disks have a parent.
+func (m *machine) after(parent received) Source {
+	source := m.source(allDisks)
+	for i, volume := range source.Volumes {
+		if volume.Disk != "fixed" {
+			source.Volumes[i].ParentToken = parent.volumes[volume.Disk].Token
+		}
+	}
+	return source
+}
+
+func (m *machine) expectChanged(got received, pieces ...uint64) {
+	m.Helper()
+	var want hostv1.PieceSet
+	for _, piece := range pieces {
+		want.Add(piece)
+	}
+	for _, disk := range writable {
+		if volume := got.volumes[disk]; !volume.Tracked || !bytes.Equal(volume.Changed, want) {
+			m.Errorf("disk %s is %v, want the changed pieces %v", disk, volume, pieces)
+		}
+	}
 }
 
 func (m *machine) expect(got map[string]map[uint64]byte, want map[uint64]byte) {
@@ -223,7 +273,7 @@ func TestBackupHasOneMomentOfAllDisks(t *testing.T) {
 		got := m.backUp(func() {})
 		a := got["raw"][0]
 		b := got["packed"][0]
-		c := got["remote"][0]
+		c := got["small"][0]
 		if a-b > 1 || b-c > 1 || a-c > 1 {
 			t.Fatalf("the disks have the numbers %d, %d and %d", a, b, c)
 		}
@@ -257,12 +307,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 				m.Error("a mirror has started without a target")
 			}
 		}, err: "migrate"},
-		"second backup": {during: func(m *machine, cancel func()) {
-			if err := m.source().Send(m.Context(), allDisks, nil, nil); err == nil || !strings.Contains(err.Error(), "another backup") {
-				m.Error(err)
-			}
-			cancel()
-		}, err: "canceled"},
+		"second backup": {during: func(m *machine, _ func()) { m.backUp(func() {}) }, err: "another backup"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := startMachine(t)
@@ -272,8 +317,11 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 			m.request("write -q -P 1 0 8M")
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			err := m.source().Send(ctx, writable, func(string) error { return nil }, func(d *logv1.VolumeData) error {
-				if d.GetHeader() == nil {
+			err := m.source(writable).Send(ctx, func(message *hostv1.CaptureDisksResponse) error {
+				if message.GetMoment() != nil {
+					return nil
+				}
+				if message.GetVolume() == nil {
 					t.Fatal("the backup continues")
 				}
 				m.request("write -q -P 2 0 8M")
@@ -291,10 +339,45 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestBackupOfUnknownDiskLeavesNothing(t *testing.T) {
+func TestCaptureOfUnknownDiskLeavesNothing(t *testing.T) {
 	m := startMachine(t)
-	if err := m.source().Send(t.Context(), append(slices.Clone(writable), "raw"), nil, nil); err == nil || !strings.Contains(err.Error(), `no disk "raw"`) {
+	_, err := m.session.PrepareCapture(t.Context(), []driver.CaptureDisk{{Name: "raw"}, {Name: "unknown"}}, nil)
+	if !errors.Is(err, driver.ErrNoSuchDisk) {
 		t.Error(err)
 	}
 	m.awaitClean()
+}
+
+func TestQEMUTracksChangesSinceTheParent(t *testing.T) {
+	m := startMachine(t)
+	m.request("write -q -P 1 0 4M")
+	first := m.receive(m.source(allDisks), func() { m.request("write -q -P 2 1M 4k") })
+
+	// This backup never becomes complete, so the next one has the same parent. It also has another daemon.
+	m.request("discard -q 2M 512k")
+	lost := m.receive(m.after(first), func() {})
+	m.session.Close()
+	m.openSession()
+
+	m.request("write -q -P 3 9M 4k")
+	second := m.receive(m.after(first), func() {})
+	m.expectChanged(second, 2, 4, 18)
+	m.expect(second.marks, map[uint64]byte{1: 2, 9: 3})
+
+	unchanged := m.receive(m.after(second), func() {})
+	m.expectChanged(unchanged)
+	if unchanged.readBytes != 1<<20 {
+		t.Errorf("read %d bytes, want only the disk without a parent", unchanged.readBytes)
+	}
+
+	m.request("write -q -P 4 3M 4k")
+	everything := map[uint64]byte{0: 1, 1: 2, 3: 4, 9: 3}
+	source := m.after(unchanged)
+	source.ReadAll = true
+	monthly := m.receive(source, func() {})
+	m.expectChanged(monthly, 6)
+	m.expect(monthly.marks, everything)
+
+	// QEMU keeps only the bitmaps of the newest backup and its parent.
+	m.expect(m.receive(m.after(lost), func() {}).marks, everything)
 }

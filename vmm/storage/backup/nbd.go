@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
+	"time"
 
-	"github.com/blixard/blixard/vmm/storage"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 )
 
 // This file reads an export of QEMU's NBD server, with one request at a time. The libraries for Go can't
@@ -19,6 +21,15 @@ import (
 
 // clusterBytes is the smallest unit in which QEMU saves data.
 const clusterBytes = 64 << 10
+
+// allocationContext is the meta context that shows holes.
+const allocationContext = "base:allocation"
+
+// replyTimeout keeps a hypervisor that hangs from delaying the backups of other VMs.
+const replyTimeout = 2 * time.Minute
+
+// maxExportBytes is the size of the largest volume.
+const maxExportBytes = 1 << 46
 
 // The handshake.
 const (
@@ -52,8 +63,9 @@ const (
 	chunkStatus = 5 // context u32, length u32, state u32
 	chunkError  = 1 << 15
 
-	chunkDone = 1 // a flag of a chunk
-	stateZero = 2 // a flag of an extent
+	chunkDone  = 1 // a flag of a chunk
+	stateZero  = 2 // a flag of an extent in allocationContext
+	stateDirty = 1 // a flag of an extent in the context of a dirty bitmap
 
 	// replyHeadBytes is the same for the reply to an option and to a command. Both heads end with the length of the body.
 	replyHeadBytes = 20
@@ -68,19 +80,16 @@ var (
 
 // export is a raw disk that is read from a hypervisor. The hypervisor is not trusted.
 type export struct {
-	conn io.ReadWriter
+	conn net.Conn
 	size int64
 	// dataStart and dataEnd are the newest extent with data. Earlier positions that were not read yet are in holes.
 	dataStart, dataEnd int64
-	// saved is the capture's SavedData; nil for a read-only disk.
-	saved storage.RawDisk
-	// file is the present content of the disk, from Source.Files, or nil.
-	file storage.RawDisk
 }
 
-// openExport performs the handshake for the export with a name.
-func openExport(conn io.ReadWriter, name string) (*export, error) {
+// openExport performs the handshake for the export with a name. metaContext selects the meaning of its extents.
+func openExport(conn net.Conn, name, metaContext string) (*export, error) {
 	e := &export{conn: conn}
+	conn.SetDeadline(time.Now().Add(replyTimeout))
 	greeting, err := e.receive(greetingBytes)
 	if err != nil {
 		return nil, err
@@ -89,7 +98,7 @@ func openExport(conn io.ReadWriter, name string) (*export, error) {
 		return nil, errProtocol
 	}
 
-	if _, err := conn.Write(encodeOptions(name)); err != nil {
+	if _, err := conn.Write(encodeOptions(name, metaContext)); err != nil {
 		return nil, err
 	}
 
@@ -110,18 +119,18 @@ func openExport(conn io.ReadWriter, name string) (*export, error) {
 		return nil, err
 	}
 	e.size = int64(be.Uint64(description))
-	if e.size < 0 {
+	if e.size < 0 || e.size > maxExportBytes {
 		return nil, errProtocol
 	}
 	return e, nil
 }
 
-// encodeOptions returns all that the client sends in the handshake. It asks for structured replies, for the status of
-// holes, and for the export.
-func encodeOptions(name string) []byte {
+// encodeOptions returns all that the client sends in the handshake. It asks for structured replies, for a meta
+// context, and for the export.
+func encodeOptions(name, query string) []byte {
 	metaContext := appendWithLength(nil, []byte(name))
 	metaContext = be.AppendUint32(metaContext, 1) // the number of queries
-	metaContext = appendWithLength(metaContext, []byte("base:allocation"))
+	metaContext = appendWithLength(metaContext, []byte(query))
 
 	message := be.AppendUint32(nil, clientFlags)
 	message = appendOption(message, optStructuredReply, nil)
@@ -175,6 +184,7 @@ func (e *export) request(command uint32, offset int64, length uint32, wantKind u
 	message = be.AppendUint64(message, 0) // one request at a time needs no cookie
 	message = be.AppendUint64(message, uint64(offset))
 	message = be.AppendUint32(message, length)
+	e.conn.SetDeadline(time.Now().Add(replyTimeout))
 	if _, err := e.conn.Write(message); err != nil {
 		return nil, connectionError(err)
 	}
@@ -216,50 +226,62 @@ func (e *export) ReadAt(buf []byte, offset int64) (filled int, err error) {
 	return filled, nil
 }
 
-// SkipHole returns the first position from an offset on at which the present disk or the saved data have data.
-func (e *export) SkipHole(from int64) (int64, error) {
-	present, err := e.skipPresentHole(from)
-	if err != nil {
-		return present, err
-	}
-	if e.saved == nil || present == from {
-		return present, nil
-	}
-
-	// The saved data come last, because QEMU saves data before it overwrites them.
-	saved, err := e.saved.SkipHole(from)
-	return min(present, saved), err
+// check returns an error if QEMU has failed to save data. The holes may have been wrong since then, and each read fails.
+func (e *export) check() error {
+	const sectorBytes = 512
+	_, err := e.ReadAt(make([]byte, min(e.size, sectorBytes)), 0)
+	return err
 }
 
-func (e *export) skipPresentHole(from int64) (int64, error) {
-	if e.file != nil {
-		return e.file.SkipHole(from)
-	}
-	return e.skipByStatus(from)
-}
-
-// skipByStatus asks the hypervisor for one extent after another, until one has data.
-func (e *export) skipByStatus(offset int64) (int64, error) {
+// extent returns the length and the state of the extent that begins at an offset.
+func (e *export) extent(offset int64) (length int64, state uint32, _ error) {
 	const statusBytes = 4 + 4 + 4 // see chunkStatus
 
+	asked := min(e.size-offset, maxStatusRange)
+	body, err := e.request(cmdBlockStatus, offset, uint32(asked), chunkStatus, statusBytes)
+	if err != nil {
+		return 0, 0, err
+	}
+	length = int64(be.Uint32(body[4:]))
+	if length == 0 {
+		return 0, 0, errProtocol
+	}
+	return min(length, asked), be.Uint32(body[8:]), nil
+}
+
+// SkipHole asks for one extent of allocationContext after another, until one has data.
+func (e *export) SkipHole(offset int64) (int64, error) {
 	for offset >= e.dataEnd && offset < e.size {
-		asked := uint32(min(e.size-offset, maxStatusRange))
-		body, err := e.request(cmdBlockStatus, offset, asked, chunkStatus, statusBytes)
+		length, state, err := e.extent(offset)
 		if err != nil {
 			return 0, err
 		}
 
-		length := int64(be.Uint32(body[4:]))
-		state := be.Uint32(body[8:])
-		switch {
-		case length == 0:
-			return 0, errProtocol
-		case state&stateZero != 0:
+		if state&stateZero != 0 {
 			offset += length
-		default:
+		} else {
 			e.dataStart = offset
 			e.dataEnd = offset + length
 		}
 	}
 	return max(offset, e.dataStart), nil
+}
+
+// dirtyPieces returns the pieces that the dirty bitmap of the meta context marks.
+func (e *export) dirtyPieces() (dirty hostv1.PieceSet, _ error) {
+	for offset := int64(0); offset < e.size; {
+		length, state, err := e.extent(offset)
+		if err != nil {
+			return nil, err
+		}
+
+		end := offset + length
+		if state&stateDirty != 0 {
+			for piece := offset / hostv1.PieceBytes; piece*hostv1.PieceBytes < end; piece++ {
+				dirty.Add(uint64(piece))
+			}
+		}
+		offset = end
+	}
+	return dirty, nil
 }

@@ -4,7 +4,8 @@
 //	                   ▲                                                      ▲
 //	              Supervisor ◄───────── orders and proposals ──────────► Supervisor
 //
-// Other hypervisors get a file instead of NBD: see package fusedisk.
+// Other hypervisors get a file instead of NBD: see package fusedisk. A session also keeps the content of one moment for
+// a backup: see capture.go.
 //
 // Each process has one copy of one volume, and is the daemon's executable under the name blixard-disk.
 // The [Supervisor] passes the descriptors of the copy over a control socket. Locks on the disk and the label admit one process at a time.

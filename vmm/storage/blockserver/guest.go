@@ -218,7 +218,7 @@ func (s *session) write(request nbd.Request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.noticePause()
-	for !s.isOpen || !s.writer.CanWrite(uint64(len(request.Data))) {
+	for !s.isOpen || s.watched.holdsWrites() || !s.writer.CanWrite(uint64(len(request.Data))) {
 		s.changed.Wait()
 	}
 

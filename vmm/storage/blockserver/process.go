@@ -261,12 +261,18 @@ func (p *process) sendStatuses(conn *net.UnixConn, changed <-chan struct{}) {
 	}
 }
 
-// runCommand runs each part of a command. It closes the files, unless the role keeps them as its copy.
+// runCommand runs each part of a command. It closes the files, unless the role keeps them.
 func (p *process) runCommand(cmd command, files []*os.File) {
 	p.commands.Lock()
 	defer p.commands.Unlock()
 	before := p.currentStatus()
 	hasBegun := before.Begun
+
+	hasCapture := cmd.Capture && len(files) == 2
+	if session, isSession := p.role.(*session); isSession && hasCapture {
+		go session.serveCapture(files[0], files[1])
+		return
+	}
 
 	hasStream := cmd.Stream && len(files) == 1
 	if mirror, isMirror := p.role.(*receiver); isMirror && hasStream && hasBegun {

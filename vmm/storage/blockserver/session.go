@@ -40,6 +40,7 @@ type session struct {
 	changed sync.Cond       // the guest may be able to continue
 	size    uint64          // of the guest's disk, or without a guest of the file
 	writer  *replica.Writer // nil before begin
+	watched watchedFile     // the writer's access to file
 	peers   map[copyKey]*peer
 
 	pauses   *pauseMeter   // nil before begin
@@ -131,9 +132,10 @@ func (s *session) begin(_ command, files []*os.File) error {
 	config := replica.DefaultConfig(s.size)
 	config.HasGuest = s.hasGuest
 	s.file = file
+	s.watched.copyFile = file
 	s.pauses = startPauseMeter()
 	s.tickedAt = time.Now()
-	s.writer = replica.NewWriter(config, file, label, public, s, 0)
+	s.writer = replica.NewWriter(config, &s.watched, label, public, s, 0)
 
 	go s.syncLoop()
 	go s.tickLoop()
@@ -265,6 +267,7 @@ func (s *session) Fetched(id uint64, data []byte) {
 func (s *session) End(err error) {
 	s.isOpen = false
 	s.isEnded = true
+	s.watched.endCapture(s.watched.keeper, errSessionEnded)
 	if s.file != nil {
 		s.file.releaseLocks()
 	}

@@ -1,4 +1,4 @@
-// Package qcow2 creates and grows empty qcow2 disk images (version 3, clusters of 64 KiB). The caller syncs the files.
+// Package qcow2 creates, fills and grows qcow2 disk images (version 3, clusters of 64 KiB). The caller syncs the files.
 //
 // See https://www.qemu.org/docs/master/interop/qcow2.html.
 package qcow2

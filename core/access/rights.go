@@ -76,7 +76,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		return Join
 	case *logv1.Command_Login:
 		return Login
-	case *logv1.Command_SetAddress, *logv1.Command_Announce:
+	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_FillVolume:
 		return AsServer
 
 	// Backups and alerts.

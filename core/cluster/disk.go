@@ -47,6 +47,14 @@ func (s *State) OwnVolumes(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 	return list
 }
 
+// ShownVolumeName returns the name of a volume for users, which is VM/DISK for an own disk.
+func (s *State) ShownVolumeName(volume *logv1.ClusterVolume) string {
+	if vm := s.VMByUID(volume.Owner); vm != nil && !volume.Replaced {
+		return vm.Name + "/" + volume.Disk
+	}
+	return volume.Name
+}
+
 // HeldVolumes returns the named and own volumes of a VM's newest spec.
 func (s *State) HeldVolumes(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 	for _, hold := range vm.Volumes {

@@ -247,6 +247,8 @@ func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
 		return tx.restoreCluster(op.Restore), true
 	case *logv1.Command_AcceptVolumes:
 		return tx.acceptVolumes(op.AcceptVolumes), true
+	case *logv1.Command_FillVolume:
+		return tx.fillVolume(op.FillVolume), true
 	case *logv1.Command_ReviewAccess:
 		return tx.reviewAccess(), true
 	case *logv1.Command_Readmit:

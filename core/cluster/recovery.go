@@ -20,6 +20,12 @@ func (s *State) AwaitsConfirmation() bool {
 	return recovery != nil && !recovery.Confirmed
 }
 
+// IsBeingRestored reports whether a step of a restore remains, or a volume still waits for its data.
+func (s *State) IsBeingRestored() bool {
+	awaitsOperator := s.AwaitsReview() || s.AwaitsConfirmation()
+	return awaitsOperator || s.HasSearchedVolumes() || s.HasUnfilledVolumes()
+}
+
 // IsHeldBack reports whether a VM may still be alive on an old machine, or whether an unknown VM may have its
 // address on a bridge. In a routed network, the hosts that have rejoined accept no packet of an unknown VM.
 func (s *State) IsHeldBack(vm *logv1.VM) bool {
@@ -45,7 +51,7 @@ func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason vocab.VMReason, message s
 
 	volume := s.searchedVolumeOf(vm)
 	if volume == nil {
-		return "", ""
+		return s.whyFillBlocks(vm)
 	}
 	if volume.Owner != "" {
 		return vocab.DisksSearched, text.DiskSearched.With(volume.Disk, text.VolumeSearched.With())
@@ -64,6 +70,9 @@ func (s *State) checkRestoreAllows(vm *logv1.VM) *logv1.Response {
 	}
 	if v := s.searchedVolumeOf(vm); v != nil {
 		return refuse(code, text.VolumeStillSearched, v.Name)
+	}
+	if v := s.unfilledVolumeOf(vm); v != nil {
+		return refuse(code, text.VolumeStillUnfilled, v.Name)
 	}
 	return nil
 }

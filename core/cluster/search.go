@@ -19,6 +19,7 @@ import (
 //
 //	            ┌─ all machines have reported, and the labels agree ─► ready, with its newest file
 //	searched ───┼─ an operator accepts a file ───────────────────────► ready, with that file
+//	            ├─ an operator accepts a backup (fill.go) ───────────► waiting, with a new uid
 //	            └─ an operator accepts an empty volume ──────────────► waiting, with a new uid
 //
 // The hosts have no orders for their files, so their ordinary inventories list them as orphans. The search
@@ -264,6 +265,11 @@ func (tx *tx) acceptVolumes(op *logv1.AcceptVolumesOp) *logv1.Response {
 			tx.beginEmpty(volume, uid)
 			continue
 		}
+		if choice.Fill != nil {
+			uid := fmt.Sprintf("%s.backup-%d", tx.uidOfEntry(), i)
+			tx.beginFill(volume, uid, choice.Fill)
+			continue
+		}
 
 		edit := tx.copySite().Edit(volume)
 		edit.Accept(chosenFile(volume, choice))
@@ -289,6 +295,12 @@ func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 		}
 		seenNames[volume.Name] = true
 		if choice.Empty {
+			continue
+		}
+		if choice.Fill != nil {
+			if err := validateFill(volume, choice.Fill); err != nil {
+				return &logv1.Response{Error: err}
+			}
 			continue
 		}
 
@@ -329,7 +341,12 @@ func (tx *tx) storeFound(edit *copies.Edit) {
 		tx.putRecord(nodeKey(id), host)
 	}
 
-	// A clone that has a file has started since the backup, so its snapshot must not replace the file.
+	tx.dropCloneSnapshots(volume)
+	tx.retryPending() // the VMs of the backup come before new ones
+}
+
+// dropCloneSnapshots keeps the snapshot of a clone from replacing a volume. The volume has data, so the clone has started already.
+func (tx *tx) dropCloneSnapshots(volume *logv1.ClusterVolume) {
 	for _, vm := range tx.holdersOf(volume) {
 		if vm.Restore != nil {
 			vm = copyVM(vm)
@@ -337,7 +354,6 @@ func (tx *tx) storeFound(edit *copies.Edit) {
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
-	tx.retryPending() // the VMs of the backup come before new ones
 }
 
 // withoutRecorded returns those orphans of a host that have not become a volume or a mirror since they were reported.
@@ -352,12 +368,18 @@ func (s *State) withoutRecorded(node uint64, orphans []*logv1.VolumeReport) []*l
 	return slices.DeleteFunc(slices.Clone(orphans), isRecorded)
 }
 
-// beginEmpty makes a searched volume a new one. With its new uid, no file that appears later can pass for it.
-func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
+// withoutFiles returns a searched volume that has given up its files. With its new uid, no file that appears later can pass for it.
+func withoutFiles(old *logv1.ClusterVolume, uid string) *logv1.ClusterVolume {
 	volume := clone(old)
 	volume.Uid = uid
 	volume.Search = nil
 	volume.Epoch = nil
+	return volume
+}
+
+// beginEmpty makes a searched volume a new one.
+func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
+	volume := withoutFiles(old, uid)
 	volume.Status.Message = text.VolumeUnplaced.With()
 
 	// A host waits for the content of a written volume. The start of its owner or of a clone provides that content

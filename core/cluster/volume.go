@@ -314,6 +314,7 @@ func (tx *tx) deleteVolumeIfUnused(uid string) {
 func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume) *logv1.ClusterVolume {
 	volume := clone(old)
 	volume.Deleting = true
+	volume.Fill = nil
 	volume.OrderRevision = tx.index
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
 	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
@@ -1046,6 +1047,10 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 	if status.Made {
 		volume.TakeOver = ""
 	}
+	if status.Made && volume.Fill != nil {
+		volume.Fill = nil
+		tx.retryPending() // the VM must reserve its memory before the next volume gets a host
+	}
 	tx.recordArrival(volume, report)
 
 	// A file that was taken over may be larger than its spec. Reserve the space even if it exceeds the host's capacity.
@@ -1100,6 +1105,7 @@ func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string)
 	volume := clone(old)
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 	volume.Status.Message = why
+	volume.Fill = nil
 	volume.Status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
 	tx.putRecord(volumeKey(volume.Name), volume)
 

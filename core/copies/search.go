@@ -40,6 +40,7 @@ func (e *Edit) StartSearch(generation uint64) {
 	v.Copy = 0
 	v.Copies = nil
 	v.TakeOver = ""
+	v.Fill = nil
 	v.Search = &logv1.VolumeSearch{}
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeSearched.With()}
 }

@@ -23,6 +23,8 @@ const (
 	Listed Term = "*"
 	// Searching is a term of the volumes whose files are searched, and of the hosts that have not reported theirs.
 	Searching Term = "s"
+	// Unfilled is a term of the volumes that wait for the data of a backup.
+	Unfilled Term = "u"
 	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
 	CallsPeers Term = "c"
 	// HasOrphans is a term of the hosts with volumes that the state lacks.
@@ -191,6 +193,7 @@ func appendState(terms []Term, stored proto.Message) []Term {
 		terms = appendIf(terms, CallsPeers, isPlaced && needsPeers)
 		return appendNodes(terms, r.Runner.GetNodes())
 	case *logv1.ClusterVolume:
+		terms = appendIf(terms, Unfilled, r.Fill != nil)
 		return appendIf(terms, Searching, r.Search != nil)
 	case *logv1.Node:
 		terms = appendIf(terms, HadKeys, r.ServerSince != 0)

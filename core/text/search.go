@@ -42,3 +42,18 @@ var (
 	VolumeAccepted = define("VolumeAccepted", "an operator has accepted the file on %[2]s for the volume %[1]s", "")
 	VolumeEmptied  = define("VolumeEmptied", "an operator has accepted that the volume %[1]s begins again without its data", "")
 )
+
+// The volumes that get their data from a backup.
+var (
+	BackupAccepted = define("BackupAccepted", "an operator has accepted a backup for the volume %[1]s", "")
+	FillWaits      = define("FillWaits", "the data are in a backup, and wait for their turn and for a suitable host", "")
+	FillProgress   = define("FillProgress", "the data are being copied from the backup to %[1]s: %[2]s percent", "")
+	FillFailed     = define("FillFailed", "the copy from the backup has failed, and is tried again: %[1]s", "")
+
+	NotUnfilled = define("NotUnfilled", "no volume with the uid %[1]s waits for the data of a backup",
+		"'blixard cluster restore' lists the volumes that wait")
+	NoHostToFill = define("NoHostToFill", "no host is suitable for the volume %[1]s and its VM",
+		"add a host with 'blixard node invite'")
+	VolumeStillUnfilled = define("VolumeStillUnfilled", "the cluster was restored, and the volume %[1]s does not have the data of its backup yet",
+		"wait for the data; 'blixard cluster restore' shows the progress")
+)

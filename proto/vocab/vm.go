@@ -27,6 +27,7 @@ const (
 	ShareMissing       VMReason = "ShareMissing"       // the only host with a shared directory of the VM was removed
 	RestoreUnconfirmed VMReason = "RestoreUnconfirmed" // the cluster was restored, and machines of the old one may still run the VM
 	DisksSearched      VMReason = "DisksSearched"      // the cluster was restored, and the hosts are searched for the VM's disks
+	DisksRestoring     VMReason = "DisksRestoring"     // the cluster was restored, and the VM's disks wait for the data of their backup
 )
 
 // These reasons describe a problem of the VM's host.

@@ -109,7 +109,7 @@ func (s clusterService) describeRehearsal(ctx context.Context) string {
 	}
 
 	// VMs that wait for a restore have no host to lose, so a rehearsal would call them safe.
-	if view.AwaitsConfirmation() || view.HasSearchedVolumes() {
+	if view.IsBeingRestored() {
 		return ""
 	}
 	return describeSurvey(s.survey.Latest(ctx, view))

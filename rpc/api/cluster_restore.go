@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -96,6 +97,10 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 	for _, searched := range view.SearchedVolumes() {
 		out.WaitingVolumes = append(out.WaitingVolumes, describeWaiting(view, searched))
 	}
+	for volume := range view.UnfilledVolumes() {
+		unfilled := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(volume), Message: text.Sentence(volume.Status.Message)}
+		out.UnfilledVolumes = append(out.UnfilledVolumes, unfilled)
+	}
 	return out, nil
 }
 
@@ -103,11 +108,7 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 const diskIDFormat = "%d:%d:%s"
 
 func describeWaiting(view *cluster.State, searched cluster.SearchedVolume) *blixardv1.WaitingVolume {
-	volume := searched.Volume
-	out := &blixardv1.WaitingVolume{Name: volume.Name, Message: text.Sentence(searched.Why)}
-	if vm := view.VMByUID(volume.Owner); vm != nil && !volume.Replaced {
-		out.Name = vm.Name + "/" + volume.Disk
-	}
+	out := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(searched.Volume), Message: text.Sentence(searched.Why)}
 
 	files := searched.Others
 	if searched.Newest != nil {
@@ -135,8 +136,18 @@ func describeRestore(view *cluster.State) string {
 		return restored + "Its VMs wait until each old machine has rejoined or is off, and 'blixard cluster confirm-off' confirms that."
 	case view.HasSearchedVolumes():
 		return restored + "Some volumes wait for the choice of their data: 'blixard cluster accept-disks' lists them."
+	case view.HasUnfilledVolumes():
+		return restored + describeUnfilled(view)
 	}
 	return ""
+}
+
+// describeUnfilled returns sentences about the volumes that wait for the data of a backup. The state must have one.
+func describeUnfilled(view *cluster.State) string {
+	volumes := slices.Collect(view.UnfilledVolumes())
+	latest := slices.MaxFunc(volumes, func(a, b *logv1.ClusterVolume) int { return cmp.Compare(a.Revision, b.Revision) })
+	return fmt.Sprintf("Volumes that still lack their data: %d (%s: %s). 'blixard cluster restore' lists them.",
+		len(volumes), view.ShownVolumeName(latest), text.Sentence(latest.Status.Message))
 }
 
 func (s clusterService) ReviewAccess(

@@ -148,9 +148,6 @@ func diskParts[M any, P interface {
 	}
 }
 
-// volumeReportTimeout is how long a host may take to report an uploaded volume.
-const volumeReportTimeout = time.Minute
-
 // writeVolume creates a volume with the content that next returns, which begins with a header.
 func (s diskService) writeVolume(
 	ctx context.Context, opts *blixardv1.WriteVolumeOptions, vm *blixardv1.VMSpec, next func() (*logv1.VolumeData, error),
@@ -176,7 +173,7 @@ func (s diskService) writeVolume(
 	if err := s.sendToHost(ctx, volume, prependPart(first, next)); err != nil {
 		return nil, s.abortWrite(ctx, volume, err)
 	}
-	created, err := s.awaitCreated(ctx, volume)
+	created, err := s.store.AwaitVolume(ctx, volume.Uid)
 	if err != nil {
 		return nil, s.abortWrite(ctx, volume, err)
 	}
@@ -229,31 +226,4 @@ func (s diskService) sendToHost(ctx context.Context, v *logv1.ClusterVolume, nex
 	}
 	_, err = s.hosts.WriteDisk(ctx, host, &hostv1.Disk{VolumeUid: v.Uid}, next)
 	return err
-}
-
-// awaitCreated waits until the host's report that it has a volume is in the state.
-func (s diskService) awaitCreated(ctx context.Context, volume *logv1.ClusterVolume) (*logv1.ClusterVolume, error) {
-	const pollInterval = 50 * time.Millisecond
-
-	deadline := time.Now().Add(volumeReportTimeout)
-	for {
-		view, err := s.store.State(ctx, backend.Stale)
-		if err != nil {
-			return nil, err
-		}
-
-		current := view.VolumeByUID(volume.Uid)
-		if current.GetStatus().GetMade() {
-			return current, nil
-		}
-		if current == nil || time.Now().After(deadline) {
-			return nil, errors.New("the volume's host has not confirmed the upload")
-		}
-
-		select {
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		case <-time.After(pollInterval):
-		}
-	}
 }

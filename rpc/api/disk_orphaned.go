@@ -211,7 +211,7 @@ func (s diskService) AttachOrphanedDisk(ctx context.Context, req *blixardv1.Atta
 			"'blixard disk list --orphaned' shows it")
 	}
 
-	created, err := s.awaitCreated(ctx, volume)
+	created, err := s.store.AwaitVolume(ctx, volume.Uid)
 	if err != nil {
 		return nil, errMaybeAttached(req.Volume, err)
 	}

@@ -8,6 +8,7 @@ package backend
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"time"
 
@@ -261,6 +262,36 @@ func (s Store) Announce(ctx context.Context, op *logv1.AnnounceOp) (*logv1.Artif
 		case <-ctx.Done():
 			return nil, change.Err
 		case <-time.After(retryInterval):
+		}
+	}
+}
+
+// volumeReportTimeout is how long a host may take to report an uploaded volume.
+const volumeReportTimeout = time.Minute
+
+// AwaitVolume waits until the host's report that it has a volume is in the state.
+func (s Store) AwaitVolume(ctx context.Context, uid string) (*logv1.ClusterVolume, error) {
+	const pollInterval = 50 * time.Millisecond
+
+	deadline := time.Now().Add(volumeReportTimeout)
+	for {
+		view, err := s.State(ctx, Stale)
+		if err != nil {
+			return nil, err
+		}
+
+		current := view.VolumeByUID(uid)
+		if current.GetStatus().GetMade() {
+			return current, nil
+		}
+		if current == nil || time.Now().After(deadline) {
+			return nil, errors.New("the volume's host has not confirmed the upload")
+		}
+
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -31,6 +31,7 @@ var excludedOps = map[protoreflect.Name]string{
 	"remove_node":     "operators remove machines that can be spared",
 	"readmit":         "operators do, after a restore of the cluster",
 	"confirm_old_off": "the admin of a restore does, when it is true",
+	"fill_volume":     "a server does, after a restore",
 	"accept_volumes":  "the admin of a restore does",
 	"set_vote":        "operators do, and return each vote before the end",
 	"confirm_off":     "operators do, of machines that are off",

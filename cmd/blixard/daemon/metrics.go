@@ -216,14 +216,16 @@ func collectHosts(view *cluster.State, gauge gaugeFunc) {
 }
 
 func collectRestore(view *cluster.State, gauge gaugeFunc) {
-	isUnfinished := view.AwaitsReview() || view.AwaitsConfirmation() || view.HasSearchedVolumes()
+	isUnfinished := view.IsBeingRestored()
 	gauge(descRestore, oneIf(isUnfinished))
 }
 
 // collectVMs reports the VMs in a server's copy of the state.
 func collectVMs(view *cluster.State, gauge gaugeFunc) {
 	// Each phase and each of these reasons has a series, also if no VM has it.
-	waiting := map[vocab.VMReason]int{vocab.NoHostFits: 0, vocab.NoHostCan: 0, vocab.RestoreUnconfirmed: 0, vocab.DisksSearched: 0}
+	waiting := map[vocab.VMReason]int{
+		vocab.NoHostFits: 0, vocab.NoHostCan: 0, vocab.RestoreUnconfirmed: 0, vocab.DisksSearched: 0, vocab.DisksRestoring: 0,
+	}
 	phases := map[string]int{}
 	for _, name := range logv1.Phase_name {
 		if name != "PHASE_UNSPECIFIED" {

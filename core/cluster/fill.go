@@ -1,0 +1,211 @@
+package cluster
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// An operator can end the search for a volume (search.go) with a backup. The volume is then unfilled:
+//
+//	searched ──► waiting, with a new uid ──► making, on a host that fits its VM ──► ready
+//	         accept                  FillVolumeOp                        the host reports the file
+//
+// A server copies the data to the host, as for an upload. No VM is placed with an unfilled volume, so no start can
+// create an empty file in its place. An unplaced VM reserves no memory, though. If all volumes got their hosts at
+// once, they would all go to the first host that joins. So a volume gets its host only when its turn has come,
+// and the VMs before it are placed.
+
+// UnfilledVolumes yields the volumes that wait for the data of a backup, by name.
+func (s *State) UnfilledVolumes() iter.Seq[*logv1.ClusterVolume] {
+	return Find[*logv1.ClusterVolume](s, "", index.Unfilled)
+}
+
+// HasUnfilledVolumes reports whether a volume waits for the data of a backup.
+func (s *State) HasUnfilledVolumes() bool { return firstOf(s.UnfilledVolumes()) != nil }
+
+// FillableVolumes yields the unfilled volumes that have a responding host, or would get one. Those that have
+// their host come first, and then those of the VMs that should run, in the order of their placement.
+func (s *State) FillableVolumes(yield func(*logv1.ClusterVolume) bool) {
+	queue := slices.SortedStableFunc(s.UnfilledVolumes(), func(a, b *logv1.ClusterVolume) int {
+		return cmp.Compare(s.fillKey(a), s.fillKey(b))
+	})
+
+	for _, volume := range queue {
+		host := s.hostToFill(volume)
+		if host == nil || isUnresponsive(host) {
+			continue
+		}
+		if !yield(volume) {
+			return
+		}
+	}
+}
+
+// fillKey returns the key that sorts FillableVolumes.
+func (s *State) fillKey(volume *logv1.ClusterVolume) string {
+	vm := s.firstHolderOf(volume)
+	switch {
+	case volume.NodeId != 0:
+		return "1"
+	case vm == nil:
+		return "4"
+	case record.NeedsHost(vm):
+		return "2" + pendingKey(vm)
+	}
+	return "3"
+}
+
+// firstHolderOf returns a VM that holds a volume, preferably one that should run, or nil.
+func (s *State) firstHolderOf(volume *logv1.ClusterVolume) *logv1.VM {
+	holders := s.holdersOf(volume)
+	if i := slices.IndexFunc(holders, record.NeedsHost); i >= 0 {
+		return holders[i]
+	}
+	return firstOf(slices.Values(holders))
+}
+
+// hostToFill returns the host that an unfilled volume has, or would get now, or nil.
+func (s *State) hostToFill(volume *logv1.ClusterVolume) *logv1.Node {
+	if volume.NodeId != 0 {
+		return s.Node(volume.NodeId)
+	}
+	if vm := s.firstHolderOf(volume); vm != nil {
+		return s.hostForVolumesOf(vm)
+	}
+
+	// A rollback can use a dropped disk only on the host of its VM.
+	if owner := s.VMByUID(volume.Owner); owner != nil {
+		host := s.Node(s.hostOfVMOrItsData(owner))
+		if host != nil && placement.IsSchedulable(host) && s.checkDiskSpace(host, record.VolumeMiB(volume)) == nil {
+			return host
+		}
+	}
+	return s.hostForVolume(volume, nil)
+}
+
+// hostForVolumesOf returns a host that fits an unplaced VM with all its volumes, or nil.
+func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
+	// The file that an operator may still choose determines the host.
+	if s.searchedVolumeOf(vm) != nil {
+		return nil
+	}
+
+	const mayMove = false
+	need := s.instanceNeed(vm)
+	s.addVolumeNeeds(&need, vm, mayMove)
+	if id, _, fits := s.chooseHost(vm, need); fits {
+		return s.Node(id)
+	}
+	if record.NeedsHost(vm) {
+		return nil
+	}
+
+	// A stopped VM need not fit beside the running ones.
+	need.MilliCPU = 0
+	need.MemoryMiB = 0
+	need.Ports = nil
+	id, _, _ := s.chooseHost(vm, need)
+	return s.Node(id)
+}
+
+// unfilledVolumeOf returns the unfilled volume of a VM that has the latest news, or nil.
+func (s *State) unfilledVolumeOf(vm *logv1.VM) (latest *logv1.ClusterVolume) {
+	for _, hold := range vm.Volumes {
+		volume := s.Volume(hold.Volume)
+		if volume.GetFill() != nil && volume.Revision >= latest.GetRevision() {
+			latest = volume
+		}
+	}
+	return latest
+}
+
+// whyFillBlocks returns the status of a VM that holds an unfilled volume, or "".
+func (s *State) whyFillBlocks(vm *logv1.VM) (reason vocab.VMReason, message string) {
+	volume := s.unfilledVolumeOf(vm)
+	if volume == nil {
+		return "", ""
+	}
+	if volume.Owner != "" {
+		return vocab.DisksRestoring, text.DiskSearched.With(volume.Disk, volume.Status.Message)
+	}
+	return vocab.DisksRestoring, text.ItsVolumeNotReady.With(volume.Name, volume.Status.Message)
+}
+
+// validateFill returns an error if a volume can't grow to the size of its backup.
+func validateFill(volume *logv1.ClusterVolume, fill *logv1.VolumeFill) *logv1.Error {
+	if fill.SizeMib <= volume.Spec.SizeMib {
+		return nil
+	}
+
+	const anyValidName = "a" // no user could choose the name of an own disk
+	return vmspec.ValidateVolume(anyValidName, &logv1.VolumeSpec{SizeMib: fill.SizeMib, Copies: volume.Spec.Copies})
+}
+
+// beginFill lets a searched volume wait for the data of a backup.
+func (tx *tx) beginFill(old *logv1.ClusterVolume, uid string, fill *logv1.VolumeFill) {
+	volume := withoutFiles(old, uid)
+	volume.Fill = clone(fill)
+	volume.Written = true
+	volume.Spec.SizeMib = max(volume.Spec.SizeMib, fill.SizeMib) // the backup may be newer than the record
+	volume.Status.Message = text.FillWaits.With()
+
+	tx.passHoldsOn(old, volume)
+	tx.putRecord(volumeKey(volume.Name), volume)
+	tx.dropCloneSnapshots(volume)
+	tx.addEvent(vocab.EventVolumeAccepted, "", "", text.BackupAccepted.With(volume.Name))
+}
+
+// fillVolume records the progress or the failure of an attempt. The first progress gives the volume its host.
+func (tx *tx) fillVolume(op *logv1.FillVolumeOp) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	old := tx.VolumeByUID(op.Uid)
+	if old.GetFill() == nil {
+		return refuse(code, text.NotUnfilled, op.Uid)
+	}
+
+	hasFailed := op.Error != ""
+	if old.NodeId == 0 && !hasFailed {
+		host := tx.hostToFill(old)
+		if host == nil {
+			return refuse(code, text.NoHostToFill, old.Name)
+		}
+		tx.bindUnfilled(old, copyNode(host))
+	}
+
+	volume := clone(tx.Volume(old.Name))
+	volume.Status.Message = text.FillProgress.With(volume.Node, min(op.Percent, 100))
+	if hasFailed {
+		volume.Status.Message = text.FillFailed.With(op.Error)
+	}
+	tx.putRecord(volumeKey(volume.Name), volume)
+	return volumeResponse(volume)
+}
+
+// bindUnfilled binds a volume to a host, together with the other unfilled volumes of its VM. host must be a copy, and is stored.
+func (tx *tx) bindUnfilled(first *logv1.ClusterVolume, host *logv1.Node) {
+	volumes := []*logv1.ClusterVolume{first}
+	if vm := tx.firstHolderOf(first); vm != nil {
+		volumes = tx.HeldVolumes(vm)
+	}
+
+	for _, volume := range volumes {
+		if volume.Fill == nil || volume.NodeId != 0 {
+			continue
+		}
+
+		volume = clone(volume)
+		tx.bindVolume(volume, host)
+		volume.Status.Message = text.FillProgress.With(host.Name, 0)
+		tx.putRecord(volumeKey(volume.Name), volume)
+	}
+	tx.putRecord(nodeKey(host.Id), host)
+}

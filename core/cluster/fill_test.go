@@ -1,0 +1,96 @@
+package cluster
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// recovered returns the restored cluster, in which some volumes are to get their data from a backup.
+func (s *scene) recovered(volumes ...string) *scene {
+	s = s.rejoined()
+	s.confirmOld()
+	for _, name := range volumes {
+		fill := &logv1.VolumeFill{BackupId: "b1", SavedUid: s.Volume(name).Uid, SizeMib: 30}
+		s.accept(acceptOp(&logv1.VolumeChoice{Name: name, Fill: fill}))
+	}
+	return s
+}
+
+func (s *scene) fillOp(volume string) *logv1.FillVolumeOp {
+	return &logv1.FillVolumeOp{Uid: s.Volume(volume).Uid}
+}
+
+func TestVMStartsWhenAllItsVolumesAreFilled(t *testing.T) {
+	s := storeScene(t).recovered("store", "logs")
+	s.accept(s.fillOp("store"))
+	host := s.Volume("store").Node
+	wantEqual(t, s.Volume("logs").Node, host)
+
+	s.reportVolumes(host, s.writtenFile("store"))
+	s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.DisksRestoring})
+
+	s.reportVolumes(host, s.writtenFile("store"), s.writtenFile("logs"))
+	s.wantHost("web", host)
+	s.refuse(s.fillOp("store"), codePrecondition, text.NotUnfilled, s.Volume("store").Uid)
+}
+
+func TestSurvivingFileDoesNotPassForAnUnfilledVolume(t *testing.T) {
+	s := storeScene(t)
+	survivor := s.writtenFile("store")
+	s = s.recovered("store", "logs")
+	s.accept(s.fillOp("store"))
+
+	host := s.Volume("store").Node
+	s.reportVolumes(host, survivor)
+	wantFields(t, s.Volume("store"), fields{"Status.Made": false})
+	wantEqual(t, len(s.NodeByName(host).Host.OrphanVolumes), 1)
+}
+
+func TestFillWaitsForTheSearchedVolumesOfItsVM(t *testing.T) {
+	s := storeScene(t).recovered("store")
+	wantEqual(t, len(slices.Collect(s.FillableVolumes)), 0)
+	s.refuse(s.fillOp("store"), codePrecondition, text.NoHostToFill, "store")
+
+	s.reportVolumes("bee", s.writtenFile("logs"))
+	s.accept(acceptOp(ChoiceOf("logs", s.Volume("logs").Search.Found[0])))
+	s.accept(s.fillOp("store"))
+	wantEqual(t, s.Volume("store").Node, "bee")
+}
+
+func TestFailedFillChoosesNoHost(t *testing.T) {
+	s := storeScene(t).recovered("store", "logs")
+	s.accept(edited(s.fillOp("store"), fields{"Error": "no route"}))
+	wantFields(t, s.Volume("store"), fields{"Node": "", "Status.Message": text.FillFailed.With("no route")})
+}
+
+func TestVolumesOfUrgentVMsAreFilledFirst(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	for _, name := range []string{"archive", "logs", "store"} {
+		s.accept(volumeOp(name, 30, "ant"))
+	}
+	s.runVM("web", statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "logs"}}}))
+	s.runVM("db", statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}, "Priority": 5}))
+
+	var order []string
+	for volume := range s.recovered("archive", "logs", "store").FillableVolumes {
+		order = append(order, volume.Name)
+	}
+	if want := []string{"store", "logs", "archive"}; !slices.Equal(order, want) {
+		t.Errorf("the order is %v, want %v", order, want)
+	}
+}
+
+func TestPlacedVMCannotGetAnUnfilledVolume(t *testing.T) {
+	s := storeScene(t)
+	s.accept(volumeOp("archive", 30, "ant"))
+	s = s.recovered("archive")
+	s.runVM("new", statelessSpec())
+
+	spec := statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "archive"}}})
+	s.refuse(&logv1.UpdateVMOp{Name: "new", Spec: spec}, codePrecondition, text.VolumeStillUnfilled, "archive")
+}

@@ -1,0 +1,35 @@
+package backup
+
+import (
+	"fmt"
+	"time"
+	_ "time/tzdata" // each server must have the zone that one of them has accepted
+
+	corebackup "github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/rpc/apierr"
+)
+
+// CheckTimeZone returns an INVALID refusal unless name is empty, or a zone of the IANA database such as Europe/Berlin.
+func CheckTimeZone(name string) error {
+	dependsOnServer := name == "Local" || name == "localtime"
+	if _, err := time.LoadLocation(name); err != nil || dependsOnServer {
+		return apierr.Invalid("time_zone", fmt.Sprintf("%.80q is not a time zone", name), "use a name such as Europe/Berlin or UTC")
+	}
+	return nil
+}
+
+// ClockAt returns a moment in the time zone of the cluster's backups.
+func ClockAt(view *cluster.State, now time.Time) corebackup.Clock {
+	location, err := time.LoadLocation(view.BackupConfig().GetSettings().GetTimeZone())
+	if err != nil {
+		// The zone is newer than this program. A backup at the wrong hour is better than none.
+		location = time.UTC
+	}
+
+	zone := func(unix int64) int64 {
+		_, offset := time.Unix(unix, 0).In(location).Zone()
+		return int64(offset)
+	}
+	return corebackup.Clock{Now: now.Unix(), Zone: zone}
+}

@@ -1,0 +1,210 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	corebackup "github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+)
+
+const (
+	// pollInterval is the shortest pause between two looks for work, and the pause before a request is repeated.
+	pollInterval = time.Second
+	// pollRest is the pause after a look for work, in multiples of its duration. So a large cluster costs 1% of a core.
+	pollRest = 99
+	// maxPollInterval bounds that pause, because a look also takes long if the process was stopped meanwhile.
+	maxPollInterval = 30 * time.Second
+	// renewInterval is a quarter of the time for which a session lasts.
+	renewInterval = 5 * time.Second
+	// progressInterval is the pause between two log entries about a task that is under way.
+	progressInterval = 5 * time.Second
+	// unlockTimeout bounds the end of a session, for which the shutdown of the daemon waits.
+	unlockTimeout = 2 * time.Second
+)
+
+// RunTask saves the subject of a task as it is in view, or prunes. It must return soon after the end of ctx. Any
+// goroutine may call progress. If the error is a refusal or has a method Advice() string, users see that advice.
+type RunTask func(ctx context.Context, view *cluster.State, task corebackup.Task, progress func(readBytes uint64)) (*logv1.BackupResult, error)
+
+// Worker takes the backups that are due. Each server has one, and the lock of a session lets one of them work at a time.
+// A Worker stores nothing: whatever it does not record stays due.
+type Worker struct {
+	Store   backend.Store
+	RunTask RunTask
+	Log     *slog.Logger
+}
+
+// Run works until ctx ends. A task that is under way then is canceled, and does not count as a failure.
+func (w *Worker) Run(ctx context.Context) {
+	pause := pollInterval
+	for sleep(ctx, pause) {
+		view, err := w.Store.State(ctx, backend.Stale)
+		if err != nil || !corebackup.IsEnabled(view) {
+			continue
+		}
+
+		start := time.Now()
+		round := corebackup.NewRound(view, w.Store.Identity().Name, ClockAt(view, start))
+		pause = min(max(pollInterval, pollRest*time.Since(start)), maxPollInterval)
+		if round == nil {
+			continue
+		}
+
+		// Usually another server was first. Any lasting obstacle is reported, because the backups become overdue.
+		resp, err := w.submit(ctx, sessionCommand(&logv1.SessionOp{Lock: corebackup.Lock}))
+		if err != nil {
+			w.Log.Debug("the lock of the backups was not taken", "error", err)
+			continue
+		}
+		if err := w.runRound(ctx, resp.GetSession().GetId(), round); err != nil {
+			w.Log.Info("a round of backups was interrupted", "error", err)
+		}
+	}
+}
+
+// runRound runs the tasks of a round while its session lasts, and then ends the session.
+func (w *Worker) runRound(ctx context.Context, session uint64, round *corebackup.Round) error {
+	defer w.endSession(ctx, session)
+
+	// The work continues without a quorum, so an election does not waste a long upload.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stopRenewing := repeat(ctx, renewInterval, func(ctx context.Context) {
+		if _, err := w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: session})); hasLostSession(err) {
+			cancel(err)
+		}
+	})
+	defer stopRenewing()
+
+	for {
+		view, err := w.Store.State(ctx, backend.Linearizable)
+		if err != nil {
+			return fmt.Errorf("read the state: %w", err)
+		}
+		task, ok := round.Next(view, ClockAt(view, time.Now()))
+		if !ok {
+			return nil
+		}
+
+		if err := w.runAndRecord(ctx, session, view, task); err != nil {
+			return fmt.Errorf("%v: %w", task.Subject, err)
+		}
+	}
+}
+
+// runAndRecord returns nil once the state has the success or the failure of a task.
+func (w *Worker) runAndRecord(ctx context.Context, session uint64, view *cluster.State, task corebackup.Task) error {
+	// This entry also proves that the server still has the lock.
+	if err := w.record(ctx, session, task.Progress(0)); err != nil {
+		return err
+	}
+
+	var readBytes atomic.Uint64
+	stopReporting := repeat(ctx, progressInterval, func(ctx context.Context) {
+		_ = w.record(ctx, session, task.Progress(readBytes.Load())) // the renewal notices a lost session
+	})
+	result, err := w.RunTask(ctx, view, task, readBytes.Store)
+	stopReporting()
+
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err != nil:
+		w.Log.Warn("a task of the backups has failed", "subject", task.String(), "error", err)
+		result = failedResult(err)
+	default:
+		w.Log.Info("a task of the backups is done", "subject", task.String(), "read_bytes", result.ReadBytes, "stored_bytes", result.StoredBytes)
+	}
+	return w.record(ctx, session, task.Finish(result, time.Now().Unix()))
+}
+
+func failedResult(err error) *logv1.BackupResult {
+	refusal, _ := apierr.Refused(err)
+	advice := refusal.GetAdvice()
+
+	var advised interface{ Advice() string }
+	if errors.As(err, &advised) {
+		advice = advised.Advice()
+	}
+
+	// The text of a refusal ends with its advice.
+	return &logv1.BackupResult{Error: strings.TrimSuffix(err.Error(), "; "+advice), Advice: advice}
+}
+
+// record submits an operation until it is applied, the session is lost, or ctx ends.
+func (w *Worker) record(ctx context.Context, session uint64, op *logv1.RecordBackupOp) error {
+	for {
+		_, err := w.submit(ctx, &logv1.Command{IfSession: session, Op: &logv1.Command_RecordBackup{RecordBackup: op}})
+		if err == nil || hasLostSession(err) {
+			return err
+		}
+		if !sleep(ctx, pollInterval) {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// endSession releases the lock, also if ctx has ended.
+func (w *Worker) endSession(ctx context.Context, session uint64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
+	defer cancel()
+	_, _ = w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: session, End: true})) // otherwise the session expires
+}
+
+// submit executes a command with the rights of this server, so a removed server changes nothing.
+func (w *Worker) submit(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
+	self := gate.CallerOf(gate.AsServer(ctx, w.Store.Identity()))
+	cmd.Principal = self.Name
+	cmd.Credential = self.Credential
+
+	change := &backend.Change{Command: cmd}
+	w.Store.Execute(ctx, change)
+	return change.Response, change.Err
+}
+
+func sessionCommand(op *logv1.SessionOp) *logv1.Command {
+	return &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: op}}
+}
+
+func hasLostSession(err error) bool {
+	refusal, _ := apierr.Refused(err)
+	return refusal.GetReason() == text.SessionEnded.Name || apierr.IsDenial(err)
+}
+
+// repeat calls f after each interval in the background. stop cancels the context of f, and waits for its return.
+func repeat(ctx context.Context, interval time.Duration, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		for sleep(ctx, interval) {
+			f(ctx)
+		}
+	})
+
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// sleep waits, and reports whether ctx has lasted that long.
+func sleep(ctx context.Context, duration time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(duration):
+		return true
+	}
+}

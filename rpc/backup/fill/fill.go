@@ -1,0 +1,74 @@
+// Package fill copies data from a backup into the cluster: a volume to its host, or an image to this server.
+//
+// Each copy is atomic, and is verified before it counts. After a failure nothing has changed, so the caller can repeat it.
+package fill
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/blixard/blixard/core/vmspec"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup/repository"
+	"github.com/blixard/blixard/rpc/hostapi"
+)
+
+// Filler copies from one repository, which it only reads.
+type Filler struct {
+	Store      backend.Store
+	Hosts      *hostapi.Client
+	Artifacts  hostapi.Artifacts
+	Repository *repository.Repository
+}
+
+// Volume fills the volume with a uid, and returns when the state shows its file. The volume must wait for an upload on
+// its host, and must be at least as large as the saved one. progress is called for each chunk, with bytes of data.
+func (f Filler) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string, progress func(done, total uint64)) error {
+	view, err := f.Store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return err
+	}
+	host := view.Node(view.VolumeByUID(uid).GetNodeId())
+	if host == nil {
+		return errors.New("the volume or its host was removed")
+	}
+
+	reader := f.Repository.OpenVolume(ctx, saved)
+	defer reader.Close()
+	next := func() (*logv1.VolumeData, error) {
+		progress(reader.Progress(), saved.DataBytes)
+		return reader.Next()
+	}
+	if _, err := f.Hosts.WriteDisk(ctx, host, &hostv1.Disk{VolumeUid: uid}, next); err != nil {
+		return err
+	}
+
+	_, err = f.Store.AwaitVolume(ctx, uid)
+	return err
+}
+
+// Image stores an image on this server, unless it is there. It does not announce the image to the cluster.
+func (f Filler) Image(ctx context.Context, listing *repository.Listing, image *logv1.ArtifactRecord) error {
+	// The digest becomes the name of a file, and comes from the repository.
+	if err := apierr.From(vmspec.ValidateDigest("digest", image.Digest)); err != nil {
+		return err
+	}
+	if size, exists := f.Artifacts.Has(image.Digest); exists && size == image.Size {
+		return nil
+	}
+
+	content, err := f.Repository.OpenImage(ctx, listing, image.Digest)
+	if err != nil {
+		return fmt.Errorf("read the image %s: %w", image.Digest, err)
+	}
+	defer content.Close()
+
+	if err := f.Artifacts.Put(ctx, content, image.Digest, image.Size); err != nil {
+		return fmt.Errorf("copy the image %s: %w", image.Digest, err)
+	}
+	return nil
+}

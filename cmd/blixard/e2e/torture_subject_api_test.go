@@ -3,7 +3,9 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
 	"time"
 
 	"connectrpc.com/connect"
@@ -11,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // apiSubject is the state of the cluster. Its clients read and write a label of VMs that no host can run.
@@ -44,11 +47,10 @@ func (s apiSubject) remove() {
 	}
 }
 
-// clients returns one for each node, and one that changes between the nodes. That one only reads, because it is another
-// user at each socket. Request ids belong to a user, so a write that it repeats elsewhere would be executed again.
+// clients returns one for each node that stays there, and one that repeats its requests at other nodes.
 func (s apiSubject) clients() []subjectClient {
-	roaming := &apiClient{run: s.tortureRun, Client: s.dial(s.machines...)}
-	clients := []subjectClient{{service: "API", pause: apiPause, ask: roaming.readAny}}
+	roaming := &apiClient{run: s.tortureRun, Client: s.dialWithToken()}
+	clients := []subjectClient{{service: "API", pause: apiPause, ask: roaming.readAndWrite}}
 	for i, m := range s.machines {
 		local := &apiClient{run: s.tortureRun, Client: s.dial(m), number: i + 1}
 		clients = append(clients, subjectClient{pause: apiPause, ask: local.readAndWrite})
@@ -56,19 +58,64 @@ func (s apiSubject) clients() []subjectClient {
 	return clients
 }
 
+// dialWithToken returns a client that reaches all nodes through the switch. Request ids belong to a user, and only a
+// token is the same user at each node.
+func (s apiSubject) dialWithToken() *client.Client {
+	created := s.blixard(*torturePatience, "token", "create", "roaming", "--role", "admin")
+	token, err := mtls.ParseToken(created.out)
+	if err != nil {
+		s.t.Fatalf("%v: %v", err, created)
+	}
+
+	var relays []string
+	for _, m := range s.machines {
+		relays = append(relays, s.startRelay(m))
+	}
+	c := client.Dial(relays, token.TLS())
+	s.t.Cleanup(c.Close)
+	return c
+}
+
+// startRelay returns a local address whose connections lead from the client's machine to a node.
+func (s apiSubject) startRelay(m *tortureMachine) (address string) {
+	listener := orPanic(net.Listen("tcp", "127.0.0.1:0"))
+	s.t.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go s.relay(conn, m)
+		}
+	}()
+	return listener.Addr().String()
+}
+
+// relay breaks each connection in the middle of some answer, because few faults hit the moment after a commit.
+func (s apiSubject) relay(caller net.Conn, m *tortureMachine) {
+	const mostAnswerBytes = 64 << 10
+
+	defer s.failOnPanic()
+	defer caller.Close()
+	node, err := s.dialFrom(s.rig.client, m.Address)
+	if err != nil {
+		return
+	}
+
+	// The client notices the errors of both directions.
+	go func() {
+		defer node.Close()
+		_, _ = io.Copy(node, caller)
+	}()
+	_, _ = io.CopyN(caller, node, rand.Int64N(mostAnswerBytes))
+}
+
 type apiClient struct {
 	*client.Client
 	run    *tortureRun
 	number int
 	writes int
-}
-
-func (c *apiClient) readAny() error {
-	c.run.restoring.RLock()
-	defer c.run.restoring.RUnlock()
-
-	_, err := c.read(registerVMs[rand.IntN(len(registerVMs))])
-	return err
 }
 
 // readAndWrite reads a register, and may then change it. So a client whose node is down sends no writes.

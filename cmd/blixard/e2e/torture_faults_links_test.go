@@ -3,6 +3,7 @@ package e2e
 import (
 	"fmt"
 	"strings"
+	"time"
 )
 
 // drop makes the switch drop the frames that match any of some rules, while the fault lasts. Each fault has a table
@@ -93,4 +94,18 @@ func slowLink(s *strike) {
 	s.last()
 	_, _ = s.rig.lan.Try("tc qdisc delete dev %s root", m.port)
 	_, _ = network.Try("tc qdisc delete dev eth0 root")
+}
+
+// delayLink makes each round trip to a machine longer. The longest delay exceeds the time between two renewals of a lease.
+func delayLink(s *strike) {
+	delay := pick(s.random, []time.Duration{50 * time.Millisecond, 300 * time.Millisecond, 1200 * time.Millisecond})
+	undo, err := s.rig.lan.Delay(s.rig.indexOf(s.victim().Node), delay)
+	if err != nil {
+		s.say("%v", err) // the machine has a delay already, or is getting a new link
+		return
+	}
+	defer undo()
+
+	s.describe("the frames to %s take %v", s.victim().Name, delay)
+	s.last()
 }

@@ -54,6 +54,7 @@ var tortureFaults = []faultKind{
 	{"cut-outgoing", 40, overlaps, cutOutgoing},
 	{"cut-all-links", 15, overlaps, cutAllLinks},
 	{"slow-link", 40, overlaps, slowLink},
+	{"delay-link", 40, overlaps, delayLink},
 	{"lossy-link", 40, overlaps, lossyLink},
 
 	// Disks. Damage is alone, because another fault could make the damaged copy the last one that is in sync.

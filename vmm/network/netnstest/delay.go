@@ -1,0 +1,94 @@
+package netnstest
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// delayRules takes each frame that leaves a port (2) through a tap (1), once.
+const delayRules = `nft -f - <<END
+table netdev %[1]s {
+	chain to_tap {
+		type filter hook egress device %[2]s priority 0
+		meta mark != 1 fwd to %[1]s
+	}
+	chain from_tap {
+		type filter hook ingress device %[1]s priority 0
+		meta mark set 1 fwd to %[2]s
+	}
+}
+END`
+
+// Delay holds back each frame to a machine for a time, and keeps their order. It needs nft, and works without netem,
+// which many kernels lack. It fails if the machine has no link, or has a delay already. undo loses the frames that wait.
+func (l LAN) Delay(number int, delay time.Duration) (undo func(), err error) {
+	name := fmt.Sprint("delay", number)
+	tap, err := l.openTap(name)
+	if err != nil {
+		return nil, fmt.Errorf("create the tap %s: %w", name, err)
+	}
+	if _, err := l.Try("ip link set %[1]s addrgenmode none; ip link set %[1]s up\n"+delayRules, name, fmt.Sprint("port", number)); err != nil {
+		_ = tap.Close()
+		return nil, err
+	}
+
+	go echoLater(tap, delay)
+	return func() {
+		l.Run("nft delete table netdev %s", name)
+		_ = tap.Close()
+	}, nil
+}
+
+// openTap creates a tap that exists until it is closed.
+func (n *Namespace) openTap(name string) (tap *os.File, err error) {
+	request, err := unix.NewIfreq(name)
+	if err != nil {
+		return nil, err
+	}
+	request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI)
+
+	err = n.Do(func() error {
+		fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
+			_ = unix.Close(fd)
+			return err
+		}
+		tap = os.NewFile(uintptr(fd), name)
+		return nil
+	})
+	return tap, err
+}
+
+// echoLater writes each frame of a tap back to it, until the tap is closed.
+func echoLater(tap *os.File, delay time.Duration) {
+	const mostWaitingFrames = 10_000
+	type frame struct {
+		due  time.Time
+		data []byte
+	}
+
+	waiting := make(chan frame, mostWaitingFrames)
+	defer close(waiting)
+	go func() {
+		for f := range waiting {
+			time.Sleep(time.Until(f.due))
+			_, _ = tap.Write(f.data) // a link may lose frames
+		}
+	}()
+
+	buffer := make([]byte, 1<<16)
+	for {
+		size, err := tap.Read(buffer)
+		if err != nil {
+			return
+		}
+		waiting <- frame{time.Now().Add(delay), slices.Clone(buffer[:size])}
+	}
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/lan"
+	"github.com/blixard/blixard/sim/world/mirrors"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -31,6 +32,8 @@ func TestRegressionStories(t *testing.T) {
 		config sim.Config
 	}{
 		{name: "failAtClose", story: failAtClose, config: twoHosts},
+		{name: "shrinkBeforeOpening", story: shrinkBeforeOpening, config: twoHosts},
+		{name: "shrinkBeforeDrop", story: shrinkBeforeDrop, config: twoHosts},
 		{name: "loseAttachedVolume", story: loseAttachedVolume, config: twoHosts},
 		{name: "loseAttachedVolumeOfTiedVM", story: loseAttachedVolumeOfTiedVM, config: twoHosts},
 		{name: "isolateSuccessor", story: isolateSuccessor},
@@ -213,6 +216,37 @@ func failAtClose(s *sim.Story) {
 	s.ArmFailpoint(c.mirror, "CopyFails")
 	s.MustDo(client.Stop, "a", nil)
 	s.Wait(time.Minute)
+	c.finish()
+}
+
+// The writer's file shrinks while its session waits for a slow mirror (seed 1712134).
+func shrinkBeforeOpening(s *sim.Story) {
+	shrinkDuringStart(s, func(c copiedVM) { c.fileOn(c.mirror).Delay = 1500 * time.Millisecond })
+}
+
+// The same happens while the mirror is silent. A Drop would give up the only good copy.
+func shrinkBeforeDrop(s *sim.Story) { shrinkDuringStart(s, copiedVM.cutStreams) }
+
+func shrinkDuringStart(s *sim.Story, delayMirror func(copiedVM)) {
+	c := startCopiedVM(s)
+	c.awaitInSync()
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(10 * time.Second)
+
+	delayMirror(c)
+	writer := c.fileOn(c.writer)
+	lastSession := writer.Label.Session
+	s.MustDo(client.Start, "a", nil)
+	s.Until("the next session", time.Minute, func() bool { return !proto.Equal(writer.Label.Session, lastSession) })
+	s.Wait(time.Second)
+	for _, disk := range mirrors.Disks(s.World) {
+		if disk.Machine() == c.writer {
+			disk.Shrink(0)
+		}
+	}
+
+	s.Until("the mirror is the writer", time.Minute, func() bool { return c.volume().NodeId == c.mirror.ID })
+	c.fileOn(c.mirror).Delay = 0
 	c.finish()
 }
 

@@ -387,6 +387,23 @@ func TestTornLabelKeepsThePreviousOne(t *testing.T) {
 	}
 }
 
+// A file can shrink between the check of its size and the read. Zeros would then replace the data of the other copy.
+func TestRangeBeyondTheEndIsNotAHole(t *testing.T) {
+	disk, err := os.Create(filepath.Join(t.TempDir(), DiskFile))
+	check(t, err)
+	defer disk.Close()
+	check(t, disk.Truncate(8192))
+	file := &copyFile{disk: disk, fd: int(disk.Fd())}
+
+	_, err = file.Read(4096, 4096)
+	check(t, err)
+	for _, offset := range []uint64{6144, 8192} {
+		if _, err := file.Read(offset, 4096); err == nil {
+			t.Errorf("a file of 8192 bytes has 4096 bytes at the offset %d", offset)
+		}
+	}
+}
+
 func TestStatusOfAMirrorProposesNothing(t *testing.T) {
 	change := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, SessionKey: make([]byte, 32)}
 	progress := append([]*logv1.CopyProgress{nil, {Id: &logv1.CopyID{}, Percent: 101}}, slices.Repeat([]*logv1.CopyProgress{{Id: &logv1.CopyID{}}}, 99)...)

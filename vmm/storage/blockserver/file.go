@@ -75,10 +75,12 @@ func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
 
 func (f *copyFile) isHole(offset, length uint64) bool {
 	nextData, err := unix.Seek(f.fd, int64(offset), unix.SEEK_DATA)
-	if err != nil {
-		return err == unix.ENXIO // only a hole follows
+	if err == unix.ENXIO {
+		// No data follow, but that is also so beyond the end of a file that has just shrunk.
+		size, err := f.Size()
+		return err == nil && size >= offset+length
 	}
-	return uint64(nextData) >= offset+length
+	return err == nil && uint64(nextData) >= offset+length
 }
 
 func (f *copyFile) readAt(data []byte, offset uint64) error {

@@ -107,7 +107,11 @@ func (w *Writer) changeInSyncCopies() {
 		return
 	}
 
+	// A writer whose file has shrunk must not drop a mirror, which may be the only good copy.
 	next := w.nextProposal()
+	if next == nil || w.endIfShrunk() != nil {
+		return
+	}
 	if next.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD {
 		w.storeMembers() // a restored cluster must wait for each copy that could have been promoted
 	}

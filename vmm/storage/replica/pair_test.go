@@ -154,12 +154,17 @@ func (p *pair) End(err error) {
 // start begins a session, and returns when it has opened or ended.
 func (p *pair) start() {
 	p.t.Helper()
+	p.begin()
+	p.await("the start", func() bool { return p.isOpen || p.isEnded })
+}
+
+// begin is start without the wait.
+func (p *pair) begin() {
 	p.isOpen = false
 	p.isEnded = false
 	p.syncs = nil
 	p.writer = NewWriter(p.config, p.own, p.own.label, fmt.Append(nil, "key ", p.order.Version), p, p.now)
 	p.reorder()
-	p.await("the start", func() bool { return p.isOpen || p.isEnded })
 }
 
 func (p *pair) stop() {

@@ -384,6 +384,10 @@ func (w *Writer) step() {
 
 	w.changeInSyncCopies()
 	if w.phase == reconciling && w.mayOpen() {
+		// The file may have shrunk during the wait for the mirrors.
+		if w.endIfShrunk() != nil {
+			return
+		}
 		w.enter(open)
 		w.hasOpened = true
 		w.checkpoints.isNeeded = true // the file has writes after its checkpoint, if the last session has crashed

@@ -121,6 +121,28 @@ func TestShrunkWriterIsNotBelieved(t *testing.T) {
 		p.wantEnd(ErrShrunk)
 		p.wantChanges()
 	})
+	t.Run("while the start waits for the mirror", func(t *testing.T) {
+		p := newPair(t, smallConfig, old)
+		p.messageTime = second
+		p.begin()
+		p.run(second)
+		p.own.data = nil
+		p.run(Timeout)
+		p.wantEnd(ErrShrunk)
+		if p.isOpen {
+			t.Error("the guest may read the file")
+		}
+	})
+	t.Run("while the only good copy is silent", func(t *testing.T) {
+		p := newPair(t, smallConfig, old)
+		p.isCut = true
+		p.begin()
+		p.run(second)
+		p.own.data = nil
+		p.run(2 * Timeout)
+		p.wantEnd(ErrShrunk)
+		p.wantChanges("OPEN")
+	})
 	t.Run("under its guest", func(t *testing.T) {
 		p := startPair(t)
 		p.own.data = p.own.data[:4]

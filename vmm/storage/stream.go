@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"hash"
 	"io"
-	"math"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -88,12 +87,14 @@ type RawDisk interface {
 // SparseFile is a raw disk in a local file, whose holes a reader can skip.
 type SparseFile struct{ *os.File }
 
-// SkipHole returns the offset of the disk file's next data, or math.MaxInt64 if only a hole follows. It skips
+// SkipHole returns the offset of the disk file's next data, or of its end if only a hole follows. It skips
 // nothing if the file system can't find holes.
 func (f SparseFile) SkipHole(offset int64) (int64, error) {
 	dataOffset, err := f.Seek(offset, unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
-		return math.MaxInt64, nil
+		// If the file has shrunk, the caller's read at its end fails.
+		end, err := f.Seek(0, io.SeekEnd)
+		return max(offset, end), err
 	}
 	if err != nil {
 		return offset, nil

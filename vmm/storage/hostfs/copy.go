@@ -47,7 +47,8 @@ func CopyFile(ctx context.Context, from, to string) error {
 const blockSize = 64 << 10
 
 // EachBlock calls visit with every block of a file that begins before size and is not all zeros. Blocks are aligned,
-// have up to 64 KiB, and are valid until visit returns. Holes are not even read.
+// have up to 64 KiB, and are valid until visit returns. Holes are not even read. A file that is
+// smaller than size at the end is an error.
 func EachBlock(ctx context.Context, in *os.File, size int64, visit func(at int64, block []byte) error) error {
 	buf := make([]byte, blockSize)
 	for at := int64(0); at < size; {
@@ -58,7 +59,7 @@ func EachBlock(ctx context.Context, in *os.File, size int64, visit func(at int64
 		// A file system that can't find holes returns another error, and then each block is read.
 		dataOffset, err := unix.Seek(int(in.Fd()), at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
-			return nil // a hole up to the end
+			break // a hole up to the end
 		}
 		if err == nil {
 			blockStart := dataOffset - dataOffset%blockSize
@@ -77,6 +78,15 @@ func EachBlock(ctx context.Context, in *os.File, size int64, visit func(at int64
 		}
 
 		at += blockSize
+	}
+
+	// The part that a truncation has removed looks like a hole.
+	info, err := in.Stat()
+	if err != nil {
+		return err
+	}
+	if info.Size() < size {
+		return fmt.Errorf("%s has shrunk from %d to %d bytes while it was read", in.Name(), size, info.Size())
 	}
 	return nil
 }

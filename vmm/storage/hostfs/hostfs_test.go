@@ -20,6 +20,22 @@ func TestCopyFileKeepsHoles(t *testing.T) {
 	}
 }
 
+func TestLostEndOfFileIsNotAHole(t *testing.T) {
+	file, err := os.Create(filepath.Join(t.TempDir(), "disk"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	if _, err := file.Write(bytes.Repeat([]byte("x"), 2*blockSize)); err != nil {
+		t.Fatal(err)
+	}
+
+	err = EachBlock(t.Context(), file, 2*blockSize, func(int64, []byte) error { return file.Truncate(blockSize) })
+	if err == nil {
+		t.Error("half of the file has passed for all of it")
+	}
+}
+
 func TestSymlinksAreNotFollowed(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	link := filepath.Join(t.TempDir(), "link")

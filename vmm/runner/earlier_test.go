@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -36,6 +37,11 @@ func TestOnlyEarlierHostsOfTheDataDirectoryAreEnded(t *testing.T) {
 	guest := b.queryShim(b.i).VM
 	if err := EndEarlierHosts(t.Context(), successor); err != nil || vmdir.Alive(guest) {
 		t.Errorf("the successor has not ended the VM: %v", err)
+	}
+	for _, dir := range []string{run, b.h.paths.leasesDir(), b.h.paths.routerDir()} {
+		if _, err := os.Stat(dir); err == nil {
+			t.Errorf("%s is left over", dir)
+		}
 	}
 }
 

@@ -20,7 +20,7 @@ var directWrites = []string{"os.WriteFile", "os.Create", "os.Rename", "os.O_TRUN
 // mayWriteDirectly lists the files that may use directWrites, as patterns for matchesAny.
 var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/durable/*", "implements the one way"},
-	{"sim/* cmd/blixard-sim/* rpc/rpctest/* vmm/driver/fakevmm/* vmm/runner/hosttest/* vmm/testtier/*", "are tools and fakes for tests"},
+	{"sim/* cmd/blixard-sim/* rpc/rpctest/* rpc/backup/backuptest/* vmm/driver/fakevmm/* vmm/runner/hosttest/* vmm/testtier/*", "are tools and fakes for tests"},
 	{"cmd/blixard-guest/* cmd/blixard-testguest/* vmm/guest/container/* vmm/guest/pid1/*", "run in guests"},
 	{"vmm/runner/isolate/cgroup/* vmm/nix/keeper.go vmm/shim/shimproc/fork.go vmm/shim/vmdir/cgroup.go", "write to the kernel's control files"},
 	{"vmm/network/kernel/forwarding.go vmm/network/router/routerproc/main.go", "also write to the kernel's control files"},
@@ -34,6 +34,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/storage/disk_watch.go", "tests whether the disk responds, and keeps no data"},
 	{"cmd/blixard/cli/deploy/project/build.go", "writes a temporary Dockerfile"},
 	{"vmm/nix/files.go", "writes the input of one build, which the next start removes"},
+	{"rpc/backup/repository/* rpc/backup/restic/*", "write the input of one run of restic, which the next start removes"},
 }
 
 func TestFilesAreWrittenDurably(t *testing.T) {

@@ -1,0 +1,152 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/backup/repository"
+	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/hostkey"
+)
+
+// Hosts has the methods of [hostapi.Client] that a backup needs.
+type Hosts interface {
+	CaptureDisks(ctx context.Context, host *logv1.Node, req *hostv1.CaptureDisksRequest, receive func(*hostv1.CaptureDisksResponse) error) error
+	Retrieve(ctx context.Context, view *cluster.State, image *logv1.ArtifactRecord, holders ...uint64) error
+}
+
+// Keys decrypts the values of the state, as [hostapi.Keys] does.
+type Keys interface {
+	Open(ctx context.Context, label string, encrypted []byte) ([]byte, error)
+}
+
+// Saver writes backups to a repository, and prunes it. All fields are required.
+type Saver struct {
+	Repository *repository.Repository
+	Hosts      Hosts
+	Keys       Keys
+	// Artifacts and Keyring are those of this server.
+	Artifacts hostapi.Artifacts
+	Keyring   *hostkey.Keyring
+	// Server is the name of this server, and Version that of Blixard.
+	Server, Version string
+}
+
+// draft is a backup before its manifest is written.
+type draft struct {
+	*Saver
+	view     *cluster.State
+	listing  *repository.Listing
+	manifest *logv1.BackupManifest
+	summary  *logv1.BackupSummary // that of the manifest
+	progress func(readBytes uint64)
+
+	// state and keyring are the files of the cluster's backup.
+	state   bytes.Buffer
+	keyring []string
+
+	warnings     []string
+	missedChange bool
+	// lostImage is why the backup lacks an image, or nil.
+	lostImage error
+}
+
+// Save makes one backup, with the records of a state. It calls progress with the bytes that have arrived so far. The result
+// has the id, the sizes, read_all, missed_change and the warning.
+//
+// After an error no backup exists, with one exception: if the cluster can't provide an image, the rest is still saved.
+func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task, progress func(readBytes uint64)) (*logv1.BackupResult, error) {
+	start := time.Now()
+	summary := &logv1.BackupSummary{
+		Time:       timestamppb.New(start),
+		ClusterId:  view.Meta().ClusterId,
+		Generation: view.Meta().Generation,
+		Revision:   view.Revision(),
+		Server:     s.Server,
+	}
+	d := &draft{Saver: s, view: view, manifest: &logv1.BackupManifest{Summary: summary}, summary: summary, progress: progress}
+
+	// The records come first, because the keyring may lose a line that they need. The volumes are next, so that their
+	// moment is close to that of the records.
+	images, err := d.addRecords(ctx, task.Subject)
+	if err != nil {
+		return nil, err
+	}
+	d.listing, err = s.Repository.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.addVolumes(ctx, task.Volumes, task.ReadAll); err != nil {
+		return nil, err
+	}
+	if err := d.addImages(ctx, images); err != nil {
+		return nil, err
+	}
+
+	summary.Duration = durationpb.New(time.Since(start))
+	if err := d.commit(ctx); err != nil {
+		return nil, err
+	}
+	if d.lostImage != nil {
+		return nil, fmt.Errorf("the backup %.8s has all other data, but %w", summary.Id, d.lostImage)
+	}
+	return d.result(), nil
+}
+
+func (d *draft) commit(ctx context.Context) error {
+	if d.summary.Kind == logv1.SubjectKind_SUBJECT_KIND_CLUSTER {
+		return d.Repository.CommitCluster(ctx, d.manifest, d.state.Bytes(), d.keyring)
+	}
+	return d.Repository.Commit(ctx, d.manifest)
+}
+
+func (d *draft) warnf(format string, args ...any) {
+	d.warnings = append(d.warnings, fmt.Sprintf(format, args...))
+}
+
+func (d *draft) result() *logv1.BackupResult {
+	if why := d.summary.WhyLongPause; why != "" {
+		d.warnf("the VM was paused for %v: %s", time.Duration(d.summary.PausedMs)*time.Millisecond, why)
+	}
+	return &logv1.BackupResult{
+		BackupId:     d.summary.Id,
+		ReadBytes:    d.summary.ReadBytes,
+		StoredBytes:  d.summary.AddedBytes,
+		ReadAll:      d.summary.ReadAll,
+		MissedChange: d.missedChange,
+		Warning:      strings.Join(d.warnings, "; "),
+	}
+}
+
+// Prune checks the repository, and removes what the retention does not keep. The result has the fields of a pruning.
+func (s *Saver) Prune(ctx context.Context, view *cluster.State, clock backup.Clock) (*logv1.BackupResult, error) {
+	listing, err := s.Repository.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	remove, otherWriter := backup.Prune(view, listing.Backups, clock)
+	if otherWriter != nil {
+		return &logv1.BackupResult{OtherWriter: otherWriter}, nil
+	}
+
+	err = s.Repository.Prune(ctx, listing, remove, time.Unix(clock.Now, 0))
+	if errors.Is(err, restic.ErrAppendOnly) {
+		return &logv1.BackupResult{RefusesDeletions: true}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &logv1.BackupResult{Removed: uint32(len(remove))}, nil
+}

@@ -1,0 +1,64 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+var errLostImage = errors.New("no node provides the image")
+
+// addImages stores the images with these digests, unless the repository has them.
+func (d *draft) addImages(ctx context.Context, digests []string) error {
+	slices.Sort(digests)
+	for _, digest := range slices.Compact(digests) {
+		err := d.addImage(ctx, digest)
+
+		// An image can be uploaded again, so its loss must not cost the backup of data that can't.
+		if errors.Is(err, errLostImage) {
+			d.lostImage = err
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *draft) addImage(ctx context.Context, digest string) error {
+	image := d.view.Artifact(digest)
+	if image == nil {
+		return fmt.Errorf("%w %.12s", errLostImage, digest)
+	}
+
+	if !d.listing.HasImage(digest) {
+		file, err := d.openImage(ctx, image)
+		if err != nil {
+			return fmt.Errorf("%w %.12s: %w", errLostImage, digest, err)
+		}
+		defer file.Close()
+
+		addedBytes, err := d.Repository.WriteImage(ctx, digest, file)
+		if err != nil {
+			return err
+		}
+		d.summary.AddedBytes += addedBytes
+	}
+
+	d.summary.Images = append(d.summary.Images, digest)
+	d.manifest.Images = append(d.manifest.Images, image)
+	return nil
+}
+
+// openImage returns the verified file. Each server keeps all images, but a new one may not have arrived yet.
+func (d *draft) openImage(ctx context.Context, image *logv1.ArtifactRecord) (*os.File, error) {
+	if _, isLocal := d.Artifacts.Has(image.Digest); !isLocal {
+		if err := d.Hosts.Retrieve(ctx, d.view, image, image.Nodes...); err != nil {
+			return nil, err
+		}
+	}
+	return d.Artifacts.Open(ctx, image.Digest)
+}

@@ -1,0 +1,160 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/hostkey"
+)
+
+// addRecords copies what the state has about a subject, and returns the digests of the images that the subject needs.
+func (d *draft) addRecords(ctx context.Context, subject backup.Subject) (images []string, err error) {
+	switch subject.Kind {
+	case backup.KindCluster:
+		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_CLUSTER
+		return usedImages(d.view), d.addCluster(ctx)
+
+	case backup.KindVM:
+		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VM
+		d.addIdentity(subject, subject.VM.Tags)
+		for _, image := range record.InputArtifacts(subject.VM.Spec, subject.VM.Pins) {
+			images = append(images, image.Digest)
+		}
+		return images, d.addVM(ctx, subject.VM)
+
+	case backup.KindVolume:
+		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VOLUME
+		d.addIdentity(subject, subject.Volumes[0].Tags)
+		d.manifest.Volumes = subject.Volumes
+		return nil, nil
+	}
+	panic(fmt.Sprintf("%s is not the subject of a backup", subject))
+}
+
+// usedImages returns the images of all VMs with their earlier specs, of snapshots, of the guest kernels and of the pins.
+func usedImages(view *cluster.State) (digests []string) {
+	for image := range view.Artifacts {
+		if image.References > 0 {
+			digests = append(digests, image.Digest)
+		}
+	}
+	return digests
+}
+
+func projectOf(tags *logv1.Tags) string { return tags.GetAnnotations()[vmspec.ProjectAnnotation] }
+
+// addIdentity names a VM or a volume, its project, and the members of that project.
+func (d *draft) addIdentity(subject backup.Subject, tags *logv1.Tags) {
+	project := projectOf(tags)
+	d.summary.Name = subject.Name
+	d.summary.Uid = subject.UID
+	d.summary.Project = project
+	if project == "" {
+		return
+	}
+
+	for vm := range cluster.Find[*logv1.VM](d.view, "", index.OfProject(project)) {
+		if !vm.Deleting {
+			d.manifest.ProjectVms = append(d.manifest.ProjectVms, vm.Name)
+		}
+	}
+	for volume := range d.view.Volumes {
+		if projectOf(volume.Tags) == project && volume.Owner == "" && !volume.Deleting {
+			d.manifest.ProjectVolumes = append(d.manifest.ProjectVolumes, volume.Name)
+		}
+	}
+}
+
+func (d *draft) addVM(ctx context.Context, vm *logv1.VM) error {
+	d.manifest.Vm = vm
+	d.manifest.Volumes = d.view.HeldVolumes(vm)
+
+	for _, nic := range vm.Spec.Interfaces {
+		network := d.view.Network(nic.GetNetwork())
+		if network != nil && !slices.Contains(d.manifest.Networks, network) {
+			d.manifest.Networks = append(d.manifest.Networks, network)
+		}
+	}
+
+	for _, mount := range vm.Spec.Secrets {
+		if err := d.addSecret(ctx, mount.Secret); err != nil {
+			return err
+		}
+	}
+
+	key := d.view.HostKey(vm.Name)
+	if key == nil {
+		return nil
+	}
+	seed, _, err := d.openHostKey(ctx, key)
+	d.manifest.HostKey = seed
+	return err
+}
+
+func (d *draft) addSecret(ctx context.Context, name string) error {
+	secret := d.view.Secret(name)
+	isAdded := slices.ContainsFunc(d.manifest.Secrets, func(s *logv1.SavedSecret) bool { return s.Record.Name == name })
+	if secret == nil || isAdded {
+		return nil
+	}
+
+	value, ok, err := d.openSecret(ctx, secret)
+	if !ok {
+		return err
+	}
+	secret = proto.CloneOf(secret)
+	secret.Encrypted = nil
+	d.manifest.Secrets = append(d.manifest.Secrets, &logv1.SavedSecret{Record: secret, Value: value})
+	return nil
+}
+
+func (d *draft) addCluster(ctx context.Context) (err error) {
+	// Decrypting each value makes this server fetch the lines of the keyring that only other servers have.
+	for _, secret := range d.view.Secrets() {
+		if _, _, err := d.openSecret(ctx, secret); err != nil {
+			return err
+		}
+	}
+	for _, key := range d.view.HostKeys() {
+		if _, _, err := d.openHostKey(ctx, key); err != nil {
+			return err
+		}
+	}
+
+	d.keyring, err = d.Keyring.Secrets()
+	if err != nil {
+		return err
+	}
+	return d.view.WriteBackup(&d.state, &logv1.BackupHeader{CreateTime: d.summary.Time, Version: d.Version})
+}
+
+func (d *draft) openSecret(ctx context.Context, secret *logv1.Secret) (value []byte, ok bool, err error) {
+	return d.open(ctx, "the secret "+secret.Name, hostkey.SecretLabel(secret.Name), secret.Encrypted)
+}
+
+func (d *draft) openHostKey(ctx context.Context, key *logv1.HostKey) (seed []byte, ok bool, err error) {
+	return d.open(ctx, "the SSH host key of "+key.Vm, key.Vm, key.Encrypted)
+}
+
+// open decrypts a value. One that the cluster has already lost is only a warning, so that the rest is still saved.
+func (d *draft) open(ctx context.Context, what, label string, encrypted []byte) (value []byte, ok bool, err error) {
+	value, err = d.Keys.Open(ctx, label, encrypted)
+	if errors.Is(err, hostkey.ErrNoSecret) {
+		d.warnf("%s is not saved, because no server's %s can decrypt it", what, hostkey.KeyringFile)
+		return nil, false, nil
+	}
+	if err != nil {
+		return nil, false, fmt.Errorf("decrypt %s: %w", what, err)
+	}
+	return value, true, nil
+}

@@ -53,7 +53,7 @@ func (h *Host) backupSource(ctx context.Context, req *hostv1.CaptureDisksRequest
 		ReadAll:    req.ReadAll,
 		ScratchDir: h.volumes.Dir(),
 		Servers:    h.servers,
-		Archiver:   storage.Archiver{Omit: []string{nix.HostKeyImage, nix.AgentImage}, Hypervisor: h.nix.User},
+		Archiver:   storage.Archiver{Omit: []string{nix.HostKeyImage, nix.AgentImage}, Hypervisor: h.nixUser()},
 		CheckSize:  h.volumes.CheckSize,
 	}
 

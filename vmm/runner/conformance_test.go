@@ -85,6 +85,8 @@ var conformance = []scenario{
 	{"volumes of the cluster", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testVolumes},
 	{"copies", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_COPIES}, testCopies},
 	{"sync reaches the mirror", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_COPIES}, testSyncReachesMirror},
+	{"backup", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testBackup},
+	{"backup with copies", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_COPIES}, testBackupWithCopies},
 	{"power cut", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testPowerCut},
 	{"network", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_NETWORKS}, testNetwork},
 }
@@ -94,7 +96,9 @@ var q35Scenarios = []string{"power button", "how guests end", "pause and resume"
 
 // slowQEMUScenarios are left to scripts/test-slow, because each emulated boot uses seconds of CPU. The fakes still
 // run them, and the tests in cmd/blixard/e2e have real guests with a balloon, snapshots and copies.
-var slowQEMUScenarios = []string{"deaf guest and kill", "crash", "paused and stopped", "balloon", "snapshot and restore", "copies"}
+var slowQEMUScenarios = []string{
+	"deaf guest and kill", "crash", "paused and stopped", "balloon", "snapshot and restore", "copies", "backup", "backup with copies",
+}
 
 func TestConformance(t *testing.T) {
 	t.Parallel()

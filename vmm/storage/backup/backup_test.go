@@ -15,13 +15,13 @@ import (
 	"testing"
 	"time"
 
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/drivertest"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
-	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 )
 
 // The disks of a machine. Only "fixed" is read-only.
@@ -37,7 +37,7 @@ type machine struct {
 	session *qemu.Session
 	guest   *qmp.Client
 	devices map[string]string
-	slot Slot
+	slot    Slot
 	graph   string // the result of describe before any backup
 }
 
@@ -165,8 +165,8 @@ func (m *machine) source(disks []string) Source {
 // received is a backup, by the name of the disk.
 type received struct {
 	// marks has the first byte of each MiB that was sent.
-	marks   map[string]map[uint64]byte
-	volumes map[string]*hostv1.CapturedVolume
+	marks     map[string]map[uint64]byte
+	volumes   map[string]*hostv1.CapturedVolume
 	readBytes uint64
 }
 

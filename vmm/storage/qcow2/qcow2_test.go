@@ -1,6 +1,8 @@
 package qcow2
 
 import (
+	"bytes"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -40,5 +42,44 @@ func TestQEMUReadsGrownQcow2(t *testing.T) {
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), `"virtual-size": 5497558138880`) || strings.Contains(string(out), `"corrupt": true`) {
 		t.Fatalf("%v: %s", err, out)
+	}
+}
+
+// QEMU allocates clusters by their refcounts, so its own writes would destroy data that a Writer has not counted.
+func TestQEMUContinuesWrittenImage(t *testing.T) {
+	program, err := exec.LookPath("qemu-system-x86_64")
+	if err != nil {
+		t.Skip("no QEMU: run scripts/setup")
+	}
+	f, err := os.Create(filepath.Join(t.TempDir(), "image"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	w, err := NewWriter(f, 5<<30)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	commands := []string{"write -P 9 2G 1M"}
+	for i, offset := range []int64{1000, 101_000, 512<<20 - 7, 4 << 30} {
+		if i == 2 { // the next write needs a second block of refcounts
+			for w.clusters < refcountsPerBlock-1 {
+				w.appendCluster()
+			}
+		}
+		if _, err := w.WriteAt(bytes.Repeat([]byte{byte(i + 1)}, 100_000), offset); err != nil {
+			t.Fatal(err)
+		}
+		commands = append(commands, fmt.Sprintf("read -P %d %d 100000", i+1, offset))
+	}
+	commands = append(commands, "read -P 0 201000 1M", "read -P 9 2G 1M")
+
+	cmd := exec.Command(program, "-M", "none", "-display", "none", "-nodefaults", "-monitor", "stdio",
+		"-drive", "if=none,id=q,format=qcow2,file="+f.Name())
+	cmd.Stdin = strings.NewReader(`qemu-io q "` + strings.Join(commands, "\"\nqemu-io q \"") + "\"\nquit\n")
+	out, err := cmd.CombinedOutput()
+	if err != nil || bytes.Count(out, []byte("bytes at offset")) != len(commands) || bytes.Contains(out, []byte("failed")) {
+		t.Fatalf("%v: %q", err, out)
 	}
 }

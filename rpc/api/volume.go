@@ -42,6 +42,7 @@ func createVolumeCommand(req *blixardv1.CreateVolumeRequest) (*logv1.Command, er
 		SizeMib: sizeMiB,
 		Format:  logv1.VolumeFormat(req.GetSpec().GetFormat()),
 		Copies:  req.GetSpec().GetCopies(),
+		Backup:  req.GetSpec().GetBackup(),
 	}
 	if err := apierr.From(vmspec.ValidateVolume(req.Name, spec)); err != nil {
 		return nil, err
@@ -140,6 +141,7 @@ func orphanedVolumes(view *cluster.State) (list []*blixardv1.OrphanedVolume) {
 const (
 	sizeField   = "size_bytes"
 	copiesField = "copies"
+	backupField = "backup"
 )
 
 func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {
@@ -169,6 +171,11 @@ func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVo
 		}
 		copies := max(req.GetSpec().GetCopies(), 1)
 		cmd.Op = &logv1.Command_SetCopies{SetCopies: &logv1.SetCopiesOp{Name: req.Name, Copies: copies}}
+	case backupField:
+		if err := validateVolumeName(req.Name); err != nil {
+			return nil, err
+		}
+		cmd.Op = &logv1.Command_SetVolumeBackup{SetVolumeBackup: &logv1.SetVolumeBackupOp{Name: req.Name, Backup: req.GetSpec().GetBackup()}}
 	}
 	return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
 }
@@ -176,45 +183,55 @@ func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVo
 // changedField returns the field of the spec that an update changes, or "". fields are those of its mask.
 func (s volumeService) changedField(ctx context.Context, req *blixardv1.UpdateVolumeRequest, fields []string) (string, error) {
 	for _, field := range fields {
-		if field != sizeField && field != copiesField {
+		if field != sizeField && field != copiesField && field != backupField {
 			return "", apierr.Invalid("update_mask", "spec."+field+" of a volume can't be changed",
-				"change spec.size_bytes or spec.copies, or create another volume")
+				"change spec.size_bytes, spec.copies or spec.backup, or create another volume")
 		}
 	}
 
-	hasSize := slices.Contains(fields, sizeField)
-	hasCopies := slices.Contains(fields, copiesField)
 	if len(req.UpdateMask) == 0 {
-		hasSize = req.GetSpec().GetSizeBytes() != 0
-		hasCopies = req.GetSpec().GetCopies() != 0
+		fields = differingFields(req.Spec, nil)
 	}
-
-	switch {
-	case hasSize && hasCopies:
-		return s.differingField(ctx, req)
-	case hasSize:
-		return sizeField, nil
-	case hasCopies:
-		return copiesField, nil
+	switch len(fields) {
+	case 0:
+		return "", nil
+	case 1:
+		return fields[0], nil
 	}
-	return "", nil
+	return s.differingField(ctx, req, fields)
 }
 
-// differingField is changedField for a request with both fields. A client may return the whole spec that it has read,
+// differingField is changedField for a request with several fields. A client may return the whole spec that it has read,
 // with one change.
-func (s volumeService) differingField(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (string, error) {
+func (s volumeService) differingField(ctx context.Context, req *blixardv1.UpdateVolumeRequest, fields []string) (string, error) {
 	old, err := s.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: req.Name})
 	if err != nil {
 		return "", err
 	}
 
-	if old.Spec.Copies == max(req.GetSpec().GetCopies(), 1) {
-		return sizeField, nil
+	wanted := &blixardv1.VolumeSpec{SizeBytes: req.Spec.GetSizeBytes(), Copies: max(req.Spec.GetCopies(), 1), Backup: req.Spec.GetBackup()}
+	changed := slices.DeleteFunc(differingFields(wanted, old.Spec), func(field string) bool { return !slices.Contains(fields, field) })
+	switch len(changed) {
+	case 0:
+		return fields[0], nil
+	case 1:
+		return changed[0], nil
 	}
-	if old.Spec.SizeBytes != req.GetSpec().GetSizeBytes() {
-		return "", apierr.Invalid("spec.copies", "a request can't change both the size and the number of copies", "send two requests")
+	return "", apierr.Invalid("spec."+changed[1], "a request can't change both spec."+changed[0]+" and spec."+changed[1], "send two requests")
+}
+
+// differingFields returns the changeable fields in which two specs differ. Both may be nil.
+func differingFields(a, b *blixardv1.VolumeSpec) (fields []string) {
+	if a.GetSizeBytes() != b.GetSizeBytes() {
+		fields = append(fields, sizeField)
 	}
-	return copiesField, nil
+	if a.GetCopies() != b.GetCopies() {
+		fields = append(fields, copiesField)
+	}
+	if a.GetBackup() != b.GetBackup() {
+		fields = append(fields, backupField)
+	}
+	return fields
 }
 
 func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.RecoverVolumeRequest) (*blixardv1.Volume, error) {

@@ -120,7 +120,7 @@ func tallyOf(g *rollout.Group) (t tally) {
 		if c.Restart {
 			t.restarted = append(t.restarted, c)
 		}
-		if c.Restart || c.Update || c.Retag {
+		if c.Restart || c.Update || c.Amends() {
 			t.changed = append(t.changed, c)
 		}
 		if c.Down || c.Pending {

@@ -45,6 +45,7 @@ func ValidateResource(name string, labels, annotations map[string]string, spec a
 			SizeMib: spec.SizeBytes / mib,
 			Format:  logv1.VolumeFormat(spec.Format),
 			Copies:  spec.Copies,
+			Backup:  spec.Backup,
 		}
 		return fieldError(vmspec.ValidateVolume(name, volume))
 	case *blixardv1.NetworkSpec:

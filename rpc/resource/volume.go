@@ -24,6 +24,7 @@ func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 			SizeBytes: v.GetSpec().GetSizeMib() * mib,
 			Format:    blixardv1.VolumeFormat(v.GetSpec().GetFormat()),
 			Copies:    max(v.GetSpec().GetCopies(), 1),
+			Backup:    v.GetSpec().GetBackup(),
 		},
 		Status: &blixardv1.VolumeStatus{
 			Phase:       blixardv1.VolumePhase(st.GetPhase()),

@@ -139,6 +139,7 @@ var deployOptions = map[string]string{
 	"priority":      "",
 	"prebuild":      "",
 	"copies":        "",
+	"backup":        "",
 	"health":        "",
 	"secrets":       "",
 	"replicas":      "",
@@ -153,11 +154,11 @@ func setOption(vm *blixardv1.FlakeVM, name string, value any) error {
 	enumPrefix, known := deployOptions[name]
 	if !known {
 		return errors.New("unknown option; without Blixard's flake module, " +
-			"a VM has replicas, interfaces, require, priority, restartPolicy, onHostLoss, onLeaseEnd, copies, prebuild, secrets and health")
+			"a VM has replicas, interfaces, require, priority, restartPolicy, onHostLoss, onLeaseEnd, copies, backup, prebuild, secrets and health")
 	}
 
-	// A string is the value of an enum: "on-failure" becomes RESTART_POLICY_ON_FAILURE.
-	if word, ok := value.(string); ok {
+	// For an enum, "on-failure" becomes RESTART_POLICY_ON_FAILURE.
+	if word, ok := value.(string); ok && enumPrefix != "" {
 		value = enumPrefix + strings.ToUpper(strings.ReplaceAll(word, "-", "_"))
 	}
 	encoded, err := json.Marshal(map[string]any{name: value})

@@ -36,7 +36,7 @@ const (
 // Keys has all keys of the compose specification. Any other key is refused.
 var Keys = []KeyGroup{
 	{Keys: "name version include"},
-	{Parent: extension, Keys: "copies hypervisor on_host_loss on_lease_end size"},
+	{Parent: extension, Keys: "backup copies hypervisor on_host_loss on_lease_end size"},
 	{Parent: service, Keys: "image pull_policy platform command entrypoint environment env_file user group_add working_dir stdin_open tty init"},
 	{Parent: service, Keys: "hostname domainname container_name expose links network_mode mac_address extra_hosts dns dns_opt dns_search"},
 	{Parent: service, Keys: "healthcheck depends_on restart stop_signal stop_grace_period labels label_file annotations extends profiles scale"},
@@ -51,8 +51,8 @@ var Keys = []KeyGroup{
 		Keys: "mode replicas labels placement.constraints placement.preferences restart_policy.condition restart_policy.max_attempts"},
 	{Parent: service + ".deploy.resources", Keys: "limits.cpus limits.memory limits.pids reservations.cpus reservations.memory"},
 	{Parent: service + ".deploy.update_config", Keys: "parallelism delay monitor failure_action order"},
-	{Parent: service + "." + extension, Keys: "copies hypervisor on_host_loss on_lease_end size"},
-	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.per_replica"},
+	{Parent: service + "." + extension, Keys: "backup copies hypervisor on_host_loss on_lease_end size"},
+	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.backup x-blixard.per_replica"},
 	{Parent: "networks.*", Keys: "name external labels driver internal attachable enable_ipv4 enable_ipv6 ipam.driver ipam.config.subnet ipam.config.gateway"},
 	{Parent: "secrets.*", Keys: "name external labels file environment"},
 	{Parent: "configs.*", Keys: "name external file environment content"},

@@ -85,7 +85,7 @@ func (s scope) convertVolume(volume types.VolumeConfig) *specfile.Volume {
 	s.allow(s.at("driver"), volume.Driver, "remove the key: x-blixard.copies keeps a volume on several hosts", "local")
 
 	options := &blixardv1.VolumeDocument{Spec: &blixardv1.VolumeSpec{}}
-	s.readExtension(volume.Extensions, options, "size", "copies", "per_replica")
+	s.readExtension(volume.Extensions, options, "size", "copies", "backup", "per_replica")
 	if volume.External && volume.Extensions[extension] != nil {
 		s.refuse(s.at(extension), "a deploy does not change an external volume", removeKey)
 	}

@@ -59,6 +59,7 @@ var keysOfFields = map[string]string{
 	"memory":                  "mem_limit",
 	"vcpus":                   "cpus",
 	"require":                 "deploy",
+	"backup":                  extension,
 	"copies":                  extension,
 	"hypervisor":              extension,
 	"on_host_loss":            extension,
@@ -114,7 +115,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 
 // convertExtension applies the x-blixard of a scope.
 func (c converter) convertExtension(from scope, extensions types.Extensions) {
-	from.readExtension(extensions, c.spec, "copies", "hypervisor", "on_host_loss", "on_lease_end")
+	from.readExtension(extensions, c.spec, "backup", "copies", "hypervisor", "on_host_loss", "on_lease_end")
 	from.readExtension(extensions, c.image, "size")
 }
 

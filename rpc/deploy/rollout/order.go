@@ -146,7 +146,7 @@ func (p *Plan) schedulePreparation(s *schedule, all []*Change) {
 
 // scheduleCompletion adds the last tasks of a rollout. kept are the VMs that it does not delete.
 func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
-	needsRecord := func(c *Change) bool { return c.isInRelease() || c.Retag || c.hasNewRelease() }
+	needsRecord := func(c *Change) bool { return c.isInRelease() || c.Amends() || c.hasNewRelease() }
 	s.add(filter(kept, needsRecord), accept)
 
 	// The next deploy may need the name of a deleted volume.

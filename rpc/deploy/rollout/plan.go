@@ -55,6 +55,8 @@ type Change struct {
 	Build, NewImage bool
 	// Retag means that labels or annotations differ.
 	Retag bool
+	// Reschedule means that the spec differs only in the schedule of backups. That needs no generation, and no restart.
+	Reschedule bool
 	// Pending means that an earlier deploy has changed the VM, and has not accepted it.
 	Pending bool
 	// Down means that the VM should be up, and is not.
@@ -80,6 +82,9 @@ func (c *Change) stops() bool { return c.Restart || c.Delete }
 
 // isInRelease reports whether the deploy starts or updates the VM, or completes an earlier deploy of it.
 func (c *Change) isInRelease() bool { return c.Starts() || c.Update || c.Pending }
+
+// Amends reports whether the VM gets a change that its guest can't see. Such changes come last, and a rollback keeps them.
+func (c *Change) Amends() bool { return c.Retag || c.Reschedule }
 
 func (c *Change) hasNewRelease() bool {
 	return c.record.Number > RecordOf(c.Before.GetAnnotations()).Number
@@ -128,7 +133,7 @@ func (p *Plan) HasChanges() bool {
 	if len(p.Setup) > 0 || len(p.Cleanup) > 0 {
 		return true
 	}
-	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Retag })
+	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Amends() })
 }
 
 func (p *Plan) group(name string) *Group {
@@ -380,7 +385,8 @@ func (p *Plan) compare(c *Change) {
 		c.NewImage = p.isOtherImage(vm, reference)
 	}
 
-	c.Update = c.Build || c.NewImage || !proto.Equal(vm.Spec, c.Spec)
+	c.Update = c.Build || c.NewImage || !vmspec.EqualExceptBackup(vm.Spec, c.Spec)
+	c.Reschedule = !c.Update && vm.Spec.Backup != c.Spec.Backup
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
 	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.ProjectAnnotation] != p.Project.Name
@@ -517,7 +523,7 @@ func (p *Plan) planRemovals() error {
 	// One VM that a rollback would not delete must have the release. Otherwise that rollback would undo an earlier one.
 	kept := filter(all, func(c *Change) bool { return !c.Create && !c.Delete && c.group.Spec != nil })
 	isRecorded := slices.ContainsFunc(kept, (*Change).isInRelease)
-	changesOthers := slices.ContainsFunc(all, func(c *Change) bool { return c.Create || c.Delete || c.Retag })
+	changesOthers := slices.ContainsFunc(all, func(c *Change) bool { return c.Create || c.Delete || c.Amends() })
 	if changesOthers && !isRecorded && len(kept) > 0 {
 		kept[0].record.Release = release
 	}
@@ -642,6 +648,9 @@ func (p *Plan) Request(c *Change) proto.Message {
 	}
 	return req
 }
+
+// backupPath selects the schedule of a VM or a volume in an update mask.
+const backupPath = "spec.backup"
 
 func recordMask() []string {
 	return []string{"annotations." + vmspec.ProjectAnnotation, "annotations." + vmspec.RecordAnnotation}

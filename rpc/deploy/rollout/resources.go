@@ -207,6 +207,7 @@ func (p *Plan) createVolume(name string, wanted *blixardv1.CreateVolumeRequest) 
 		SizeBytes: cmp.Or(wanted.GetSpec().GetSizeBytes(), vmspec.DefaultSparseMiB*mib),
 		Format:    wanted.GetSpec().GetFormat(),
 		Copies:    wanted.GetSpec().GetCopies(),
+		Backup:    wanted.GetSpec().GetBackup(),
 	}
 	p.Setup = append(p.Setup, &blixardv1.CreateVolumeRequest{
 		Name:        name,
@@ -229,6 +230,11 @@ func (p *Plan) planVolumeChanges(old *blixardv1.Volume, wanted *blixardv1.Create
 	// The number of copies is only raised here. The number in the spec of the VM lowers it.
 	if copies := wanted.GetSpec().GetCopies(); copies > max(old.Spec.Copies, 1) {
 		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Copies: copies}})
+	}
+
+	// A source without a schedule selects the default, so that the removal of "backup: off" takes effect.
+	if backup := wanted.GetSpec().GetBackup(); backup != old.Spec.Backup {
+		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Backup: backup}, UpdateMask: []string{backupPath}})
 	}
 
 	if lacksLabels(old.Labels, wanted.GetLabels()) {

@@ -222,13 +222,18 @@ func (r *Rollout) request(t task) proto.Message {
 		keepsDisks := t.Spec.GetImage() == nil && !deletesData
 		return &blixardv1.DeleteVMRequest{Name: t.Name, Uid: uid, Revision: revision, KeepDisks: keepsDisks}
 	case accept:
-		return &blixardv1.UpdateVMRequest{
+		req := &blixardv1.UpdateVMRequest{
 			Name:        t.Name,
 			Uid:         uid,
 			UpdateMask:  append(recordMask(), t.tagMask()...),
 			Labels:      t.group.Labels,
 			Annotations: t.record.accepted().annotate(r.plan.Project.Name, t.group.Annotations),
 		}
+		if t.Reschedule {
+			req.Spec = &blixardv1.VMSpec{Backup: t.Spec.Backup}
+			req.UpdateMask = append(req.UpdateMask, backupPath)
+		}
+		return req
 	case inspect:
 		return &blixardv1.GetVMRequest{Name: t.Name}
 	case revert, unstage:

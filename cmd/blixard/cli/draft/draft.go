@@ -146,3 +146,20 @@ func EnumFlag[E interface {
 	*field = E(number)
 	return nil
 }
+
+// BackupFlag sets the schedule of a VM or a volume, if --backup is given. The value default clears it.
+func BackupFlag(field, value *string) error {
+	if value == nil {
+		return nil
+	}
+	if *value == "default" {
+		*field = ""
+		return nil
+	}
+
+	if err := vmspec.CheckBackup(*value); err != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "--backup: " + err.Message, Next: err.Advice}
+	}
+	*field = *value
+	return nil
+}

@@ -28,7 +28,7 @@ type VolumeCmd struct {
 	Get     volumeGetCmd     `cmd:"" help:"Show a volume, its copies, and the VMs that use it."`
 	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including orphaned volumes found on hosts."`
 	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
-	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume."`
+	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume, or the schedule of its backups."`
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
 	Verify  volumeVerifyCmd  `cmd:"" help:"Compare the copies of a volume. Fails if they differ."`
 	Repair  volumeRepairCmd  `cmd:"" help:"Keep the version of one host where the copies of a volume differ."`
@@ -44,6 +44,7 @@ type volumeCreateCmd struct {
 	Format string         `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
 	Host   string         `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
 	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
+	Backup *string        `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
 	Label  []string       `sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the volume. Repeatable."`
 }
 
@@ -80,6 +81,9 @@ func (c *volumeCreateCmd) newRequest() (*blixardv1.CreateVolumeRequest, error) {
 	if err := draft.CopiesFlag(&spec.Copies, "--copies", c.Copies); err != nil {
 		return nil, err
 	}
+	if err := draft.BackupFlag(&spec.Backup, c.Backup); err != nil {
+		return nil, err
+	}
 
 	request := &blixardv1.CreateVolumeRequest{Name: c.Name, Spec: spec, Node: c.Host}
 	if request.Name == "" {
@@ -107,6 +111,9 @@ func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.Creat
 	case c.Copies != nil && *c.Copies != copies:
 		update := fmt.Sprintf("blixard volume update %s --copies %d", c.Name, *c.Copies)
 		return refuse(fmt.Sprint("--copies differs from its copies, ", copies), update)
+	case c.Backup != nil && want.Spec.Backup != old.Spec.GetBackup():
+		update := fmt.Sprintf("blixard volume update %s --backup '%s'", c.Name, *c.Backup)
+		return refuse("--backup differs from its schedule, "+cmp.Or(old.Spec.GetBackup(), "default"), update)
 	case c.Format != "" && want.Spec.Format != format:
 		return refuse("--format differs from its format, "+output.KebabCase(format.String(), "VOLUME_FORMAT_"), rename)
 	case c.Host != "" && c.Host != host:
@@ -121,21 +128,37 @@ func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.Creat
 }
 
 type volumeUpdateCmd struct {
-	Name   string `arg:"" help:"Name of the volume." predictor:"volume"`
-	Copies uint32 `required:"" placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3."`
+	Name   string  `arg:"" help:"Name of the volume." predictor:"volume"`
+	Copies *uint32 `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3."`
+	Backup *string `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
 }
 
 func (c *volumeUpdateCmd) Run(s *session.Session) error {
-	spec := &blixardv1.VolumeSpec{}
-	if err := draft.CopiesFlag(&spec.Copies, "--copies", &c.Copies); err != nil {
+	if (c.Copies == nil) == (c.Backup == nil) {
+		return failure.Usagef("use either --copies or --backup")
+	}
+
+	request := &blixardv1.UpdateVolumeRequest{Name: c.Name, Spec: &blixardv1.VolumeSpec{}}
+	if err := draft.CopiesFlag(&request.Spec.Copies, "--copies", c.Copies); err != nil {
 		return err
 	}
+	if err := draft.BackupFlag(&request.Spec.Backup, c.Backup); err != nil {
+		return err
+	}
+	if c.Backup != nil {
+		request.UpdateMask = []string{"spec.backup"} // the value may be empty
+	}
+
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{RequestId: id, Name: c.Name, Spec: spec})
+		request.RequestId = id
+		volume, err := s.API.Volume.UpdateVolume(s.Context(), request)
 		if err != nil {
 			return err
 		}
-		return awaitCopiesAndShow(s, "update", r)
+		if c.Copies == nil {
+			return showVolume(s, volume)
+		}
+		return awaitCopiesAndShow(s, "update", volume)
 	})
 }
 
@@ -449,6 +472,9 @@ func volumeDetails(volume *blixardv1.Volume) output.Table {
 	table := volumeTable(nil, volume)
 	if message := volume.GetStatus().GetMessage(); message != "" {
 		table.Notes = append(table.Notes, message)
+	}
+	if backup := volume.GetSpec().GetBackup(); backup != "" {
+		table.Notes = append(table.Notes, "backups: "+backup)
 	}
 	replication := volume.GetStatus().GetReplication()
 	table.Notes = append(table.Notes, vmview.ReplicationNotes(volume.GetName(), replication)...)

@@ -11,7 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// PolicyFlags are the part of [SpecFlags] that decides when and where a VM runs.
+// PolicyFlags are the part of [SpecFlags] that decides when and where a VM runs, and when it is backed up.
 type PolicyFlags struct {
 	Restart     string            `placeholder:"POLICY" help:"Restart the VM after its end: no, on-failure[:COUNT] or always."`
 	Rm          *bool             `help:"Delete the VM when it ends or is stopped."`
@@ -22,6 +22,7 @@ type PolicyFlags struct {
 	OnLeaseEnd  string            `placeholder:"WHAT" help:"${spec_on_lease_end_help}"`
 	Require     map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Priority    *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
+	Backup      *string           `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
 }
 
 // stopTimeout is a duration. As in Docker, a number without a unit counts seconds.
@@ -50,6 +51,9 @@ func (f *SpecFlags) applyPolicies(d *draft.VM) error {
 	setDuration(&spec.Lease, f.Lease)
 	setDuration(&spec.StopGrace, (*time.Duration)(f.StopTimeout))
 
+	if err := draft.BackupFlag(&spec.Backup, f.Backup); err != nil {
+		return err
+	}
 	if err := f.applyRestart(spec); err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -32,6 +33,8 @@ type Config struct {
 	// Keyring encrypts SSH host keys and secrets.
 	Keyring *hostkey.Keyring
 	TLS     *mtls.TLS
+	// BackupDir is the directory for restic's cache and for staging.
+	BackupDir string
 	// Peers serves the channel between nodes.
 	Peers http.Handler
 	// Metrics serves the metrics of this node.
@@ -59,6 +62,8 @@ type Server struct {
 	Keys *hostapi.Keys
 	// Images stores images and kernels.
 	Images *api.Images
+	// Repositories opens the repository of the backups.
+	Repositories backup.Repositories
 
 	// stop ends the streams.
 	stop context.CancelFunc
@@ -82,6 +87,7 @@ func NewServer(cfg Config) *Server {
 	}
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
+	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 
 	s.Server = &http.Server{

@@ -121,11 +121,10 @@ func (t Task) Progress(readBytes uint64) *logv1.RecordBackupOp {
 	return &logv1.RecordBackupOp{Uid: t.UID, Activity: &logv1.BackupActivity{Server: t.server, StartTime: t.start, ReadBytes: readBytes}}
 }
 
-// Finish returns the operation that records a result. It sets the revision, the server, the times and ReadAll of the result.
+// Finish returns the operation that records a result. It sets the revision, the server and the times of the result.
 func (t Task) Finish(result *logv1.BackupResult, now int64) *logv1.RecordBackupOp {
 	result.Revision = t.revision
 	result.Server = t.server
-	result.ReadAll = t.ReadAll
 	result.StartTime = t.start
 	result.EndTime = &timestamppb.Timestamp{Seconds: now}
 	return &logv1.RecordBackupOp{Uid: t.UID, Volumes: t.VolumeUIDs(), Result: cleanResult(result)}

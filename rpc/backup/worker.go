@@ -32,6 +32,10 @@ const (
 	progressInterval = 5 * time.Second
 	// unlockTimeout bounds the end of a session, for which the shutdown of the daemon waits.
 	unlockTimeout = 2 * time.Second
+	// maxSaveStall is how long a backup may report no progress. The subjects that wait for it are not overdue by then.
+	maxSaveStall = 3 * time.Hour
+	// maxPruneTime bounds the pruning, which reports no progress.
+	maxPruneTime = 12 * time.Hour
 )
 
 // RunTask saves the subject of a task as it is in view, or prunes. It must return soon after the end of ctx. Any
@@ -111,13 +115,7 @@ func (w *Worker) runAndRecord(ctx context.Context, session uint64, view *cluster
 		return err
 	}
 
-	var readBytes atomic.Uint64
-	stopReporting := repeat(ctx, progressInterval, func(ctx context.Context) {
-		_ = w.record(ctx, session, task.Progress(readBytes.Load())) // the renewal notices a lost session
-	})
-	result, err := w.RunTask(ctx, view, task, readBytes.Store)
-	stopReporting()
-
+	result, err := w.runWatched(ctx, session, view, task)
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
@@ -128,6 +126,36 @@ func (w *Worker) runAndRecord(ctx context.Context, session uint64, view *cluster
 		w.Log.Info("a task of the backups is done", "subject", task.String(), "read_bytes", result.ReadBytes, "stored_bytes", result.StoredBytes)
 	}
 	return w.record(ctx, session, task.Finish(result, time.Now().Unix()))
+}
+
+// runWatched runs a task and records its progress. A task that hangs fails, so that the other subjects get their turn.
+func (w *Worker) runWatched(ctx context.Context, session uint64, view *cluster.State, task corebackup.Task) (*logv1.BackupResult, error) {
+	patience := maxSaveStall
+	if task.Kind == corebackup.KindPruning {
+		patience = maxPruneTime
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watchdog := time.AfterFunc(patience, func() {
+		message := fmt.Sprintf("the work has made no progress for %.0f hours", patience.Hours())
+		cancel(apierr.Unavailable(message, "check the target, and the disks of the host and the server"))
+	})
+	defer watchdog.Stop()
+
+	var readBytes atomic.Uint64
+	stopReporting := repeat(ctx, progressInterval, func(ctx context.Context) {
+		_ = w.record(ctx, session, task.Progress(readBytes.Load())) // the renewal notices a lost session
+	})
+	defer stopReporting()
+
+	result, err := w.RunTask(ctx, view, task, func(total uint64) {
+		readBytes.Store(total)
+		watchdog.Reset(patience)
+	})
+	if err != nil && ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	return result, err
 }
 
 func failedResult(err error) *logv1.BackupResult {

@@ -292,6 +292,7 @@ func (d *daemon) newServer() *rpc.Server {
 		GrantShare: host.grantShare,
 		Containers: d.containerConfig(),
 		Keyring:    d.keyring,
+		BackupDir:  filepath.Join(d.cfg.DataDir, backupDir),
 		TLS:        d.tls,
 		Peers:      d.peers,
 		Metrics:    d.metrics.handler,

@@ -1,0 +1,44 @@
+package daemon
+
+import (
+	"context"
+	"time"
+
+	corebackup "github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup"
+)
+
+// backupDir is the directory for restic's cache and for staging, in the data directory of a server.
+const backupDir = "backup"
+
+// takeBackups takes this server's part in the scheduled backups, until ctx ends.
+func (d *daemon) takeBackups(ctx context.Context) {
+	worker := &backup.Worker{Store: backend.Store{Node: d}, RunTask: d.runBackupTask, Log: d.log}
+	worker.Run(ctx)
+}
+
+// runBackupTask implements [backup.RunTask].
+func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task corebackup.Task, progress func(uint64)) (*logv1.BackupResult, error) {
+	repository, err := d.server.Repositories.Open(ctx, view.BackupConfig())
+	if err != nil {
+		return nil, err
+	}
+	defer repository.Close()
+
+	saver := &backup.Saver{
+		Repository: repository,
+		Hosts:      d.server.Hosts,
+		Keys:       d.server.Keys,
+		Artifacts:  d.store,
+		Keyring:    d.keyring,
+		Server:     d.Status().Identity.Name,
+		Version:    d.cfg.Version,
+	}
+	if task.Kind == corebackup.KindPruning {
+		return saver.Prune(ctx, view, backup.ClockAt(view, time.Now()))
+	}
+	return saver.Save(ctx, view, task, progress)
+}

@@ -72,6 +72,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 
 	// A request passes these wrappers from the last to the first.
 	handler := nameServers(store, mux)
+	handler = forwardToRepository(store, s.Gate, cfg.TLS, cfg.Log, handler)
 	handler = forwardToServer(store, s.Gate, cfg.TLS, cfg.Log, handler)
 	return rejectOversized(handler)
 }
@@ -86,6 +87,8 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 
 	clusterService := api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey, s.Keys)
 	add(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
+	add(blixardv1connect.NewAlertServiceHandler(api.NewAlertService(store, changes, s.Keys), opts))
+	add(blixardv1connect.NewBackupServiceHandler(api.NewBackupService(store, changes, s.Repositories), opts))
 	add(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
 	add(blixardv1connect.NewDiskServiceHandler(api.NewDiskService(store, changes, s.Hosts), opts))
 	add(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))

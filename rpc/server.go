@@ -8,6 +8,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/alert"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -64,6 +65,8 @@ type Server struct {
 	Images *api.Images
 	// Repositories opens the repository of the backups.
 	Repositories backup.Repositories
+	// Notifier sends alerts to the webhook. The daemon runs it on a server.
+	Notifier alert.Notifier
 
 	// stop ends the streams.
 	stop context.CancelFunc
@@ -88,6 +91,7 @@ func NewServer(cfg Config) *Server {
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
+	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 
 	s.Server = &http.Server{

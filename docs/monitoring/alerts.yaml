@@ -158,6 +158,13 @@ groups:
         annotations:
           summary: "The copy of {{ $labels.volume }} on {{ $labels.node }} differs from the writer"
           description: "One of the two hosts has damaged data. Check their disks, and then keep one version with 'blixard volume repair {{ $labels.volume }} --from HOST'."
+      - alert: BlixardBackupProblem
+        expr: max by (type, subject) (blixard_backup_problem) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.type }}: {{ $labels.subject }}"
+          description: "'blixard backup status' shows the cause, the next step, and the age of the last good backup."
       - alert: BlixardCriticalNodes
         # A cluster with one host can't survive its loss.
         expr: max by (effect) (blixard_critical_nodes) > 0 and on () max(sum by (instance) (blixard_nodes)) > 1

@@ -94,6 +94,9 @@ func TestAlertsFire(t *testing.T) {
 		{"a copy differs", func(w scraped) {
 			w.setOnAllNodes(`blixard_volume_differing_bytes{node="n2",volume="data"}`, "4096x120")
 		}, []string{"BlixardCopiesDiffer"}},
+		{"a backup fails", func(w scraped) {
+			w.setOnAllNodes(`blixard_backup_problem{subject="vm/db",type="BackupFailed"}`, "1x120")
+		}, []string{"BlixardBackupProblem"}},
 	} {
 		w := scraped{}
 		for series, values := range map[string]string{

@@ -97,6 +97,7 @@ func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetCluste
 	hasCurrentState := out.Status.Quorum && out.Revision != 0
 	if req.Rehearse && hasCurrentState {
 		out.Status.Rehearsal = s.describeRehearsal(ctx)
+		out.Status.Backups, out.Status.BackupAlerts = summarizeBackups(s.localState(ctx))
 	}
 	return out, nil
 }

@@ -21,6 +21,8 @@ type API struct {
 	Volume   blixardv1connect.VolumeServiceClient
 	Network  blixardv1connect.NetworkServiceClient
 	Address  blixardv1connect.AddressServiceClient
+	Alert    blixardv1connect.AlertServiceClient
+	Backup   blixardv1connect.BackupServiceClient
 	Secret   blixardv1connect.SecretServiceClient
 	Snapshot blixardv1connect.SnapshotServiceClient
 	Image    blixardv1connect.ImageServiceClient
@@ -42,6 +44,8 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Volume:   blixardv1connect.NewVolumeServiceClient(h, base, opts),
 		Network:  blixardv1connect.NewNetworkServiceClient(h, base, opts),
 		Address:  blixardv1connect.NewAddressServiceClient(h, base, opts),
+		Alert:    blixardv1connect.NewAlertServiceClient(h, base, opts),
+		Backup:   blixardv1connect.NewBackupServiceClient(h, base, opts),
 		Secret:   blixardv1connect.NewSecretServiceClient(h, base, opts),
 		Snapshot: blixardv1connect.NewSnapshotServiceClient(h, base, opts),
 		Image:    blixardv1connect.NewImageServiceClient(h, base, opts),

@@ -157,7 +157,7 @@ func (a *attempts) markUnexecuted(err error) error {
 // remains for the others.
 func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest) (connect.AnyResponse, error) {
 	attemptCtx := ctx
-	hasOwnTimeout := len(c.servers.get()) > 1 && !nodeSpecific[req.Spec().Procedure]
+	hasOwnTimeout := len(c.servers.get()) > 1 && !waitsForOneServer[req.Spec().Procedure]
 	if hasOwnTimeout {
 		var cancel context.CancelFunc
 		attemptCtx, cancel = context.WithTimeout(ctx, c.ResponseTimeout)
@@ -204,9 +204,14 @@ func (e *NoAnswerError) Error() string {
 
 func (c *Client) noAnswer() error { return &NoAnswerError{Servers: slices.Clone(c.servers.get())} }
 
-// nodeSpecific lists the calls that change the called node itself, and have no request id for a
-// retry.
-var nodeSpecific = map[string]bool{
+// waitsForOneServer lists the calls for which a late answer is no reason to try another server.
+var waitsForOneServer = map[string]bool{
+	// These wait for a service outside of the cluster.
+	blixardv1connect.BackupServiceEnableBackupsProcedure: true,
+	blixardv1connect.BackupServiceListBackupsProcedure:   true,
+	blixardv1connect.AlertServiceSetWebhookProcedure:     true,
+
+	// These change the called node itself, and have no request id for a retry.
 	blixardv1connect.ClusterServiceCreateClusterProcedure: true,
 	blixardv1connect.ClusterServiceJoinClusterProcedure:   true,
 	blixardv1connect.ClusterServiceRejoinClusterProcedure: true,

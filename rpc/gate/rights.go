@@ -39,12 +39,12 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
-		"GetSecret", "ListSecrets",
+		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {
 		"StartVM", "StopVM", "RestartVM", "PauseVM", "ResumeVM", "MigrateVM", "CancelVMMigration",
-		"CordonNode", "UncordonNode", "DrainNode", "CreateSession", "RenewSession", "DeleteSession",
+		"CordonNode", "UncordonNode", "DrainNode", "CreateSession", "RenewSession", "DeleteSession", "StartBackups",
 	},
 	access.Edit: {
 		"CreateVM", "BatchCreateVMs", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
@@ -61,6 +61,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
+		"EnableBackups", "DisableBackups", "GetRecoverySheet", "SetWebhook",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
 	},
 })

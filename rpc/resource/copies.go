@@ -303,3 +303,19 @@ func drainCopy(view *cluster.State, node *logv1.Node, volume *logv1.ClusterVolum
 	}
 	return out
 }
+
+// MissingCopies returns how many in-sync copies a volume with data lacks. replication is the result of Replication.
+func MissingCopies(volume *logv1.ClusterVolume, replication *blixardv1.Replication) int {
+	hasData := volume.Status.GetMade() || replication.GetRestartVm() != ""
+	if !hasData || volume.Deleting {
+		return 0
+	}
+
+	missing := int(replication.GetWantedCopies())
+	for _, c := range replication.GetCopies() {
+		if c.InSync && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
+			missing--
+		}
+	}
+	return max(missing, 0)
+}

@@ -3,6 +3,7 @@ package cli
 import (
 	"strings"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -83,6 +84,8 @@ type rootCmd struct {
 	Down     downCmd             `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
 	Doctor   doctorCmd           `cmd:"" group:"Clusters:" help:"Check whether this machine has what VMs need, and show the remedies."`
 	Cluster  clusterCmd          `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
+	Backup   backup.Cmd          `cmd:"" group:"Clusters:" help:"Back up the cluster and all volumes on a schedule, and restore them."`
+	Alert    cluster.AlertCmd    `cmd:"" group:"Clusters:" help:"Show the problems that need a person, and send them to a webhook."`
 	Rehearse cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
 	Debug    cluster.DebugCmd    `cmd:"" group:"Clusters:" help:"Find out where the daemon of a node spends its time and memory."`
 

@@ -58,6 +58,9 @@ var printed = map[string]proto.Message{
 	"images": &blixardv1.ListImagesResponse{}, "pull": &blixardv1.Image{}, "tag": &blixardv1.Image{}, "rmi": &blixardv1.Image{}, "volume prune": &blixardv1.Volume{},
 	"volume get": &blixardv1.Volume{}, "volume create": &blixardv1.Volume{}, "volume grow": &blixardv1.Volume{},
 	"volume list": &blixardv1.ListVolumesResponse{}, "volume update": &blixardv1.Volume{}, "volume recover": &blixardv1.Volume{},
+	"backup enable": &blixardv1.BackupStatus{}, "backup disable": &blixardv1.BackupStatus{}, "backup status": &blixardv1.BackupStatus{},
+	"backup run": &blixardv1.BackupStatus{}, "backup list": &blixardv1.ListBackupsResponse{}, "backup sheet": &blixardv1.RecoverySheet{},
+	"alert list": &blixardv1.ListAlertsResponse{}, "alert webhook": &blixardv1.SetWebhookResponse{},
 	"volume verify": &blixardv1.Volume{}, "volume repair": &blixardv1.Volume{},
 }
 

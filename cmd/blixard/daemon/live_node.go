@@ -168,6 +168,7 @@ func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Ident
 
 	live.working.Go(func() { d.server.Keys.Sync(ctx) })
 	live.working.Go(func() { d.takeBackups(ctx) })
+	live.working.Go(func() { d.server.Notifier.Run(ctx) })
 	if wasRestored := id.Generation > 1; wasRestored {
 		live.working.Go(func() { hostapi.CallOldMachines(ctx, d, d.tls) })
 	}

@@ -169,6 +169,7 @@ func (m *metrics) Collect(series chan<- prometheus.Metric) {
 			collectRestore(view, out.gauge)
 			collectVMs(view, out.gauge)
 			collectCopies(view, out.gauge)
+			collectBackups(view, out.gauge)
 			collectSurvey(m.survey.Latest(ctx, view), out.gauge)
 		}
 	}

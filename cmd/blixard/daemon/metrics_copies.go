@@ -79,23 +79,15 @@ func collectVolumes(view *cluster.State, gauge gaugeFunc) {
 	states := map[blixardv1.CopyState]float64{}
 	for volume := range view.Volumes {
 		replication := resource.Replication(view, volume)
-		missing := float64(replication.GetWantedCopies())
 		for _, c := range replication.GetCopies() {
 			states[c.State]++
-			if c.InSync && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
-				missing--
-			}
 			if differing := resource.DifferingBytes(c); differing > 0 {
 				gauge(descDiffers, float64(differing), volume.Name, c.Node)
 			}
 		}
 
-		if missing <= 0 || volume.Deleting {
-			continue
-		}
-		hasData := volume.Status.GetMade() || replication.RestartVm != ""
-		if hasData {
-			gauge(descMissing, missing, volume.Name)
+		if missing := resource.MissingCopies(volume, replication); missing > 0 {
+			gauge(descMissing, float64(missing), volume.Name)
 		}
 	}
 

@@ -85,7 +85,7 @@ func (c *Cluster) joinPlainHost() *Node {
 	return host
 }
 
-func (c *Cluster) backUp() (file string) {
+func (c *Cluster) backUpState() (file string) {
 	c.t.Helper()
 	file = filepath.Join(c.dir, "backup")
 	c.Must("cluster", "backup", "-y", file)
@@ -100,7 +100,7 @@ func TestRestoreIsCold(t *testing.T) {
 	onServer := c.startDiarist(server, "here")
 	onHost := c.startDiarist(host, "there")
 
-	file := c.backUp()
+	file := c.backUpState()
 	c.Must(server.atSocket("cluster", "restore", "-y", file)...)
 	checkEnded(t, onServer)
 
@@ -144,7 +144,7 @@ func TestBackupAndRestoreRefuseMistakes(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 2)
-	file := c.backUp()
+	file := c.backUpState()
 	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "backup", file)
 	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.backup")}, "cluster", "backup", c.dir)
 	c.Fails(failure.ExitError, []string{"cannot write ", "name a file in a directory"}, "cluster", "backup", filepath.Join(c.dir, "no", "where"))
@@ -207,7 +207,7 @@ func TestLaterHostRejoinsWithInvitationAndDisks(t *testing.T) {
 	server := c.Node(1)
 	c.Must("node", "cordon", server.Name)
 	c.Must(append([]string{"--no-wait"}, createDiarist("known")...)...)
-	file := c.backUp()
+	file := c.backUpState()
 
 	late := c.joinPlainHost()
 	c.awaitDiary("known", "diary: start.")
@@ -235,7 +235,7 @@ func TestOldMachineEndsItsVMsAtTheProof(t *testing.T) {
 	checkForgedProofIsRejected(t, host)
 
 	host.Kill()
-	c.restoreOn(server, c.backUp())
+	c.restoreOn(server, c.backUpState())
 	c.env = append(c.env, "BLIXARD_TOKEN=", "BLIXARD_SERVER="+server.Socket())
 	c.Must("cluster", "ca", "replace", "-y") // the host has only the old CA
 	c.finishRestore()
@@ -302,7 +302,7 @@ func TestProcessWithoutShimPreventsRestoreAndRejoin(t *testing.T) {
 	host := c.joinPlainHost()
 	c.startDiarist(server, "here")
 	c.startDiarist(host, "there")
-	file := c.backUp()
+	file := c.backUpState()
 	refusal := []string{"may still run on this machine", "reboot"}
 
 	child := server.outliveShim()
@@ -328,7 +328,7 @@ func TestNodeEvictedInReviewReturnsOnlyAsNewNode(t *testing.T) {
 	processes := c.startDiarist(host, "db")
 
 	c.env = append(c.env, "BLIXARD_TOKEN=", "BLIXARD_SERVER="+server.Socket())
-	c.Must("cluster", "restore", "-y", c.backUp())
+	c.Must("cluster", "restore", "-y", c.backUpState())
 	c.Must("cluster", "remove", "-y", "--evict", host.Name)
 	c.Must("cluster", "review-access", "-y")
 
@@ -357,7 +357,7 @@ func TestRestoreDialogueCorrectsAccessAndChoosesDisks(t *testing.T) {
 
 	host.Lose()
 	c.env = append(c.env, "BLIXARD_TOKEN=", "BLIXARD_SERVER="+server.Socket())
-	c.Must("cluster", "restore", "-y", c.backUp())
+	c.Must("cluster", "restore", "-y", c.backUpState())
 
 	dialogue := c.openScreen("cluster", "restore")
 	dialogue.expect("", `Type 'reviewed'`)

@@ -90,6 +90,10 @@ func printSummary(s *session.Session, cluster *blixardv1.Cluster) {
 	if status.GetRehearsal() != "" {
 		fmt.Fprintln(s.Out, output.OneLine(status.Rehearsal))
 	}
+	if status.GetBackups() != "" {
+		fmt.Fprintln(s.Out, output.OneLine(status.Backups))
+		PrintAlerts(s.Out, status.BackupAlerts)
+	}
 	fmt.Fprintln(s.Out, openEvictions(s, cluster))
 }
 

@@ -1,0 +1,73 @@
+// Package backup has the commands of 'blixard backup'. The servers do the work: see package rpc/backup.
+package backup
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Cmd is 'blixard backup'.
+type Cmd struct {
+	Enable  enableCmd  `cmd:"" help:"Back up the cluster and all volumes each night, or change the settings."`
+	Status  statusCmd  `cmd:"" help:"Show the newest backup of each VM and volume, and what is not covered."`
+	List    listCmd    `cmd:"" aliases:"ls" help:"List the backups in the repository."`
+	Run     runCmd     `cmd:"" help:"Make backups now."`
+	Sheet   sheetCmd   `cmd:"" help:"Write the recovery sheet again."`
+	Disable disableCmd `cmd:"" help:"Make no more backups. The existing ones can still be restored."`
+}
+
+// repositoryTimeout is the time limit of a call that opens the repository. restic retries for minutes before it fails.
+const repositoryTimeout = 6 * time.Minute
+
+func kindName(kind blixardv1.BackupKind) string {
+	return output.KebabCase(kind.String(), "BACKUP_KIND_")
+}
+
+type listCmd struct {
+	Name string `arg:"" optional:"" help:"Show only the backups of this project, VM or volume." predictor:"vm"`
+}
+
+func (c *listCmd) Run(s *session.Session) error {
+	s.ExtendTimeout(repositoryTimeout)
+	list, err := s.API.Backup.ListBackups(s.Context(), &blixardv1.ListBackupsRequest{Name: c.Name})
+	if err != nil {
+		return err
+	}
+
+	table := output.Table{
+		Head: []string{"ID", "TIME", "KIND", "NAME", "PROJECT", "DATA", "ADDED"},
+		Wide: []string{"READ", "VOLUMES", "CLUSTER", "NOTES"},
+	}
+	for _, backup := range list.Backups {
+		id := fmt.Sprintf("%.8s", backup.Id)
+		table.AddRow(id,
+			id, output.Date(backup.Time), kindName(backup.Kind), backup.Name, backup.Project, output.Bytes(backup.DataBytes), output.Bytes(backup.AddedBytes),
+			output.Bytes(backup.ReadBytes), strings.Join(backup.Volumes, ","), backup.ClusterId, strings.Join(backup.Notes, "; "))
+	}
+	return s.Print(list, table)
+}
+
+type disableCmd struct{}
+
+func (*disableCmd) Run(s *session.Session) error {
+	if err := s.Confirm("Make no more backups?"); err != nil {
+		return err
+	}
+
+	return s.RunChange(func(id string) error {
+		status, err := s.API.Backup.DisableBackups(s.Context(), &blixardv1.DisableBackupsRequest{RequestId: id})
+		if err != nil {
+			return err
+		}
+		return s.PrintText(status, "", describeSettings(status))
+	})
+}
+
+// nameOf returns the name of a VM or a volume, or "cluster".
+func nameOf(subject *blixardv1.BackupSubject) string { return cmp.Or(subject.Name, "cluster") }

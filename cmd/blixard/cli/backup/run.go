@@ -1,0 +1,136 @@
+package backup
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type runCmd struct {
+	Names   []string `arg:"" optional:"" name:"name" help:"Projects, VMs or volumes (default: all)." predictor:"vm"`
+	ReadAll bool     `help:"Read all data, also those that are known to be unchanged."`
+}
+
+func (c *runCmd) Run(s *session.Session) error {
+	var status *blixardv1.BackupStatus
+	err := s.RunChange(func(id string) (err error) {
+		status, err = s.API.Backup.StartBackups(s.Context(), &blixardv1.StartBackupsRequest{RequestId: id, Names: c.Names, ReadAll: c.ReadAll})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return awaitBackups(s, status)
+}
+
+// awaitBackups waits for the backups that a change has requested, and prints their results. answer is that of the change.
+func awaitBackups(s *session.Session, answer *blixardv1.BackupStatus) error {
+	request := newRequest(answer)
+	if !s.Flags.Wait {
+		return s.Print(answer, subjectTable(request.subjectsIn(answer)))
+	}
+
+	// A first backup can take hours.
+	resume := s.SuspendTimeout()
+	defer resume()
+	get := func() (*blixardv1.BackupStatus, error) {
+		return s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{})
+	}
+	status, err := session.NewWait("back up", "'blixard backup status' shows the progress", get, request.progress).Await(s)
+	if err != nil {
+		return err
+	}
+
+	subjects := request.subjectsIn(status)
+	if err := s.Print(status, subjectTable(subjects)); err != nil {
+		return err
+	}
+	return explainFailures(subjects)
+}
+
+// request is the backups that a command waits for.
+type request struct {
+	revision uint64
+	subjects map[subjectKey]bool
+}
+
+type subjectKey struct {
+	kind blixardv1.BackupKind
+	name string
+}
+
+func newRequest(answer *blixardv1.BackupStatus) request {
+	r := request{revision: answer.Revision, subjects: map[subjectKey]bool{}}
+	for _, subject := range answer.Subjects {
+		// The cluster is saved after each other subject, because a recovery brings back only what its state has.
+		isCluster := subject.Kind == blixardv1.BackupKind_BACKUP_KIND_CLUSTER
+		if isCluster || subject.Requested || r.isAnswered(subject) {
+			r.subjects[subjectKey{subject.Kind, subject.Name}] = true
+		}
+	}
+	return r
+}
+
+// isAnswered reports whether an attempt has begun after the request, and has ended.
+func (r request) isAnswered(subject *blixardv1.BackupSubject) bool {
+	return max(subject.Saved.GetRevision(), subject.Failed.GetRevision()) >= r.revision
+}
+
+func (r request) subjectsIn(status *blixardv1.BackupStatus) (subjects []*blixardv1.BackupSubject) {
+	for _, subject := range status.Subjects {
+		if r.subjects[subjectKey{subject.Kind, subject.Name}] {
+			subjects = append(subjects, subject)
+		}
+	}
+	return subjects
+}
+
+func (r request) progress(status *blixardv1.BackupStatus) (state string, ended bool, _ error) {
+	if !status.GetEnabled() {
+		return "", true, &failure.Failure{Code: failure.ExitConflict, What: "backups were disabled meanwhile", Next: "blixard backup enable"}
+	}
+
+	subjects := r.subjectsIn(status)
+	done := 0
+	for _, subject := range subjects {
+		if !subject.Requested {
+			done++
+		}
+	}
+
+	activity := "waiting for " + cmp.Or(status.Settings.GetServer(), "a server")
+	for _, subject := range status.Subjects {
+		if subject.Running != nil {
+			activity = nameOf(subject) + ": " + stateOf(subject)
+		}
+	}
+	return fmt.Sprintf("%d of %d done; %s", done, len(subjects), activity), done == len(subjects), nil
+}
+
+// explainFailures returns an error with the first cause, if the newest attempt for any subject has failed.
+func explainFailures(subjects []*blixardv1.BackupSubject) error {
+	var names []string
+	var first *blixardv1.BackupAttempt
+	for _, subject := range subjects {
+		if subject.Failed != nil {
+			names = append(names, nameOf(subject))
+			first = cmp.Or(first, subject.Failed)
+		}
+	}
+	if first == nil {
+		return nil
+	}
+
+	const maxNamesLength = 200
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "can't back up " + output.Shorten(strings.Join(names, ", "), maxNamesLength) + "; the cluster tries again",
+		Why:  output.OneLine(first.Message),
+		Next: cmp.Or(output.OneLine(first.Advice), "'blixard backup status' shows each cause"),
+	}
+}

@@ -1,0 +1,86 @@
+package backup
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backup/sheet"
+)
+
+const standardOutput = "-"
+
+type sheetCmd struct {
+	File string `arg:"" optional:"" default:"recovery-sheet.txt" help:"File to write, or - for standard output (default recovery-sheet.txt)."`
+}
+
+func (c *sheetCmd) Run(s *session.Session) error { return writeSheet(s, c.File) }
+
+// checkSheetPath returns an error if writeSheet could not create a file.
+func checkSheetPath(path string) error {
+	if path == standardOutput {
+		return nil
+	}
+	file, err := backupfile.Create(path)
+	if err != nil {
+		return err
+	}
+	return file.Close()
+}
+
+func writeSheet(s *session.Session, path string) error {
+	content, err := s.API.Backup.GetRecoverySheet(s.Context(), &blixardv1.GetRecoverySheetRequest{})
+	if err != nil {
+		return err
+	}
+	if path == standardOutput {
+		return s.PrintText(content, "", string(sheet.Format(content)))
+	}
+
+	path = choosePath(path, content)
+	file, err := backupfile.Create(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close() // Commit syncs the file, and without it the file is discarded
+	if _, err := file.Write(sheet.Format(content)); err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	if err := file.Commit(); err != nil {
+		return err
+	}
+
+	fmt.Fprintf(s.Err, "Store %s away from these machines. Nobody can read the backups without it.\n", path)
+	return nil
+}
+
+// choosePath returns wanted, or else a numbered path beside it. An existing file may have the only password of older backups.
+func choosePath(wanted string, content *blixardv1.RecoverySheet) string {
+	extension := filepath.Ext(wanted)
+	path := wanted
+	for number := 2; !mayReplace(path, content); number++ {
+		path = fmt.Sprintf("%s-%d%s", strings.TrimSuffix(wanted, extension), number, extension)
+	}
+	return path
+}
+
+func mayReplace(path string, content *blixardv1.RecoverySheet) bool {
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+		return true // the write reports any real problem
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return false
+	}
+	old, err := sheet.Parse(text)
+	if err != nil {
+		return false
+	}
+
+	isSamePlace := old.ClusterId == content.ClusterId && old.Target == content.Target
+	return isSamePlace && old.Credentials.Password == content.Credentials.GetPassword()
+}

@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/core/backup/calendar"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type statusCmd struct {
+	Stale bool `help:"Read the local state of the server. Works without a quorum."`
+}
+
+func (c *statusCmd) Run(s *session.Session) error {
+	status, err := s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{Stale: c.Stale})
+	if err != nil {
+		return err
+	}
+
+	if s.Format.IsTable() {
+		fmt.Fprint(s.Out, describeSettings(status))
+		if status.Settings == nil {
+			return nil
+		}
+		printGaps(s.Out, status)
+		cluster.PrintAlerts(s.Out, status.Alerts)
+		fmt.Fprintln(s.Out)
+	}
+	return s.Print(status, subjectTable(status.Subjects))
+}
+
+// describeSettings returns some lines about when and where backups are made.
+func describeSettings(status *blixardv1.BackupStatus) string {
+	settings := status.Settings
+	if settings == nil {
+		return "Backups are off: see 'blixard backup enable --help'.\n"
+	}
+
+	place := fmt.Sprintf("The backups are in %s.\n", output.OneLine(settings.Target))
+	if settings.Server != "" {
+		place = fmt.Sprintf("The backups are in the directory %s of the server %s. They stop while %[2]s is down, and are lost with its disk.\n",
+			output.OneLine(settings.Target), settings.Server)
+	}
+	if !status.Enabled {
+		return "No more backups are made, until 'blixard backup enable'.\n" + place
+	}
+
+	when := settings.Schedule
+	if schedule, ok := calendar.Parse(settings.Schedule); ok {
+		phrase := schedule.String()
+		when = strings.ToUpper(phrase[:1]) + phrase[1:]
+	}
+
+	keep := settings.Retention
+	kept := fmt.Sprintf("Keeps %d daily, %d weekly and %d monthly backups, and all of the last %s.",
+		keep.GetDaily(), keep.GetWeekly(), keep.GetMonthly(), output.Count(int(keep.GetHours()), "hour"))
+	if status.RefusesDeletions {
+		kept = "Keeps all backups, because the repository refuses deletions."
+	}
+	return fmt.Sprintf("%s (%s): the cluster and all volumes. %s\n%s", when, settings.TimeZone, kept, place)
+}
+
+// printGaps prints what a user might wrongly rely on.
+func printGaps(to io.Writer, status *blixardv1.BackupStatus) {
+	for _, gap := range status.Uncovered {
+		fmt.Fprintf(to, "Not covered: %s.\n", output.OneLine(gap))
+	}
+	if !status.HasWebhook {
+		fmt.Fprintln(to, cluster.NoWebhookNote)
+	}
+}
+
+func subjectTable(subjects []*blixardv1.BackupSubject) output.Table {
+	table := output.Table{
+		Head: []string{"KIND", "NAME", "STATE", "BACKUP", "AGE", "READ", "ADDED", "NEXT"},
+		Wide: []string{"SCHEDULE", "VOLUMES"},
+	}
+	for _, subject := range subjects {
+		var id, age, read, added, next string
+		if saved := subject.Saved; saved != nil {
+			id = fmt.Sprintf("%.8s", saved.BackupId)
+			age = output.Age(saved.StartTime)
+			read = output.Bytes(saved.ReadBytes)
+			added = output.Bytes(saved.AddedBytes)
+		}
+		if subject.DueTime != nil {
+			next = output.Date(subject.DueTime)
+		}
+		table.AddRow(nameOf(subject),
+			kindName(subject.Kind), subject.Name, stateOf(subject), id, age, read, added, next,
+			subject.Schedule, strings.Join(subject.Volumes, ","))
+
+		if warning := subject.Saved.GetMessage(); warning != "" {
+			table.Notes = append(table.Notes, nameOf(subject)+": "+output.OneLine(warning))
+		}
+	}
+	return table
+}
+
+func stateOf(subject *blixardv1.BackupSubject) string {
+	switch {
+	case subject.Running != nil:
+		return fmt.Sprintf("saving on %s, %s read", subject.Running.Server, output.Bytes(subject.Running.ReadBytes))
+	case subject.Requested:
+		return "waiting"
+	case subject.Failed != nil:
+		return "failed"
+	case subject.Saved == nil:
+		return "no backup yet"
+	}
+	return "saved"
+}

@@ -1,0 +1,147 @@
+package alert
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	corebackup "github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backup"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// The types of alerts. Each kind of problem in package core/backup is a type too, with the prefix Backup.
+const (
+	noQuorum    = "NoQuorum"
+	hostLost    = "HostLost"
+	copyMissing = "CopyMissing"
+	copyDiffers = "CopyDiffers"
+	vmDown      = "VMDown"
+)
+
+// patience is how long a problem must last before it is sent, because restarts and failovers cause it for a while.
+// The other types are sent at once.
+var patience = map[string]time.Duration{
+	noQuorum:    time.Minute,
+	hostLost:    time.Minute,
+	vmDown:      5 * time.Minute,
+	copyMissing: 15 * time.Minute, // by default, an absent copy is replaced after 10 minutes
+}
+
+// Collect returns all problems in a state, however new they are. It reads each node, VM and volume.
+func Collect(view *cluster.State, now time.Time) []*blixardv1.Alert {
+	return slices.Concat(ofNodes(view), ofVMs(view), ofCopies(view), OfBackups(view, now))
+}
+
+// OfBackups returns the part of Collect that is about backups.
+func OfBackups(view *cluster.State, now time.Time) (alerts []*blixardv1.Alert) {
+	for _, problem := range corebackup.Problems(view, backup.ClockAt(view, now)) {
+		alerts = append(alerts, &blixardv1.Alert{
+			Type:    "Backup" + string(problem.Kind),
+			Subject: nameSubject(problem.Subject),
+			Message: problem.Message,
+			Advice:  problem.Advice,
+		})
+	}
+	return alerts
+}
+
+func nameSubject(subject corebackup.Subject) string {
+	switch subject.Kind {
+	case corebackup.KindVM, corebackup.KindVolume:
+		return string(subject.Kind) + "/" + subject.Name
+	case corebackup.KindCluster:
+		return "cluster"
+	}
+	return "repository"
+}
+
+func ofNodes(view *cluster.State) (alerts []*blixardv1.Alert) {
+	for node := range view.Nodes {
+		wasRemoved := node.Lost
+		if wasRemoved || record.Responds(node) {
+			continue
+		}
+		alerts = append(alerts, &blixardv1.Alert{
+			Type:    hostLost,
+			Subject: "node/" + node.Name,
+			Message: node.Name + " does not respond",
+			Advice:  "check the machine and its network; 'blixard vm list' shows the VMs that wait for it",
+		})
+	}
+	return alerts
+}
+
+func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
+	view.VMs("", func(vm *logv1.VM) bool {
+		vm = view.Shown(vm)
+		if !isDown(vm) {
+			return true
+		}
+
+		message := "the VM " + vm.Name + " does not run"
+		if why := text.Sentence(vm.Status.GetMessage()); why != "" {
+			message += ": " + why
+		}
+		alerts = append(alerts, &blixardv1.Alert{
+			Type:    vmDown,
+			Subject: "vm/" + vm.Name,
+			Message: message,
+			Advice:  fmt.Sprintf("see 'blixard vm explain %[1]s' and 'blixard logs %[1]s'", vm.Name),
+		})
+		return true
+	})
+	return alerts
+}
+
+// isDown reports whether a VM does not run although its user expects that.
+func isDown(vm *logv1.VM) bool {
+	phase := vm.Status.GetPhase()
+	if !vm.Run || vm.Deleting || phase == logv1.Phase_PHASE_RUNNING {
+		return false
+	}
+	if vm.Paused && phase == logv1.Phase_PHASE_PAUSED {
+		return false
+	}
+	if !record.HasFinished(vm) {
+		return true
+	}
+
+	// The user of 'blixard run' has seen the exit code, but nobody watches the services of a project.
+	isInProject := vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation] != ""
+	isOneOff := vm.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER && !isInProject
+	return phase == logv1.Phase_PHASE_FAILED && !isOneOff
+}
+
+func ofCopies(view *cluster.State) (alerts []*blixardv1.Alert) {
+	for volume := range view.Volumes {
+		replication := resource.Replication(view, volume)
+		if missing := resource.MissingCopies(volume, replication); missing > 0 {
+			alerts = append(alerts, &blixardv1.Alert{
+				Type:    copyMissing,
+				Subject: "volume/" + volume.Name,
+				Message: fmt.Sprintf("the volume %s lacks %d of its %d in-sync copies", volume.Name, missing, replication.WantedCopies),
+				Advice:  "'blixard volume get " + volume.Name + "' shows each copy",
+			})
+		}
+
+		for _, mirror := range replication.GetCopies() {
+			if resource.DifferingBytes(mirror) == 0 {
+				continue
+			}
+			alerts = append(alerts, &blixardv1.Alert{
+				Type:    copyDiffers,
+				Subject: "volume/" + volume.Name + "/" + mirror.Node,
+				Message: fmt.Sprintf("the copy of the volume %s on %s differs from the writer", volume.Name, mirror.Node),
+				Advice:  "check the disks of both hosts, and keep one version with 'blixard volume repair " + volume.Name + " --from HOST'",
+			})
+		}
+	}
+	return alerts
+}

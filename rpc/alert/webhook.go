@@ -1,0 +1,88 @@
+package alert
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+const maxURLBytes = 4096
+
+var webhookClient = &http.Client{
+	Timeout: 10 * time.Second,
+	// A redirect turns the POST into a GET, which would succeed without the message.
+	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+}
+
+// IsWebhookURL reports whether Post can use an address.
+func IsWebhookURL(address string) bool {
+	parsed, err := url.Parse(address)
+	if err != nil || len(address) > maxURLBytes || parsed.Hostname() == "" {
+		return false
+	}
+	return parsed.Scheme == "http" || parsed.Scheme == "https"
+}
+
+// Post sends a message as JSON, and returns nil if the receiver responds with a status of 2xx within 10 s. An error has
+// neither the path nor the user of the address, because those are often secret.
+func Post(ctx context.Context, address string, message *blixardv1.WebhookMessage) error {
+	body, err := protojson.Marshal(message)
+	if err != nil {
+		return fmt.Errorf("encode the message: %w", err)
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, address, bytes.NewReader(body))
+	if err != nil {
+		return withoutURL(err)
+	}
+	request.Header.Set("Content-Type", "application/json")
+
+	response, err := webhookClient.Do(request)
+	if err != nil {
+		return withoutURL(err)
+	}
+	defer response.Body.Close()
+	if response.StatusCode/100 != 2 {
+		return fmt.Errorf("the response has the status %d %s", response.StatusCode, http.StatusText(response.StatusCode))
+	}
+	return nil
+}
+
+func withoutURL(err error) error {
+	if withURL, ok := errors.AsType[*url.Error](err); ok {
+		return withURL.Err
+	}
+	return err
+}
+
+// maxTextBytes leaves room for the last line below the 2,000 characters that some chat services accept.
+const maxTextBytes = 1900
+
+// describe returns the text of a message, with a line for each alert that fits.
+func describe(news *blixardv1.WebhookMessage) string {
+	var lines []string
+	for _, alert := range news.Firing {
+		lines = append(lines, fmt.Sprintf("%s: %.200s. Next: %.200s.", alert.Type, alert.Message, alert.Advice))
+	}
+	for _, alert := range news.Resolved {
+		lines = append(lines, fmt.Sprintf("Resolved: %s of %s.", alert.Type, alert.Subject))
+	}
+
+	text := "Blixard cluster " + news.ClusterId
+	for i, line := range lines {
+		if len(text)+len(line) > maxTextBytes {
+			return fmt.Sprintf("%s\nAnd %d more: see 'blixard alert list'.", text, len(lines)-i)
+		}
+		// A guest can influence a message, and must not add a line of its own.
+		text += "\n" + strings.Join(strings.Fields(line), " ")
+	}
+	return text
+}

@@ -17,6 +17,9 @@ import (
 // All volumes that a VM writes have the same number of copies: the highest among them and the VM's spec. Only a request
 // that names a lower number takes a copy away. A stopped VM may share a volume with another one, so it adapts when it starts.
 
+// HostCount returns the number of hosts, which limits the number of copies.
+func (s *State) HostCount() int { return s.hostCount }
+
 // checkCopyCount refuses more copies than the cluster has hosts.
 func (s *State) checkCopyCount(count uint32) *logv1.Response {
 	if count > 1 && int(count) > s.hostCount {
@@ -316,6 +319,8 @@ func (s *State) changeableVolume(name string) (*logv1.ClusterVolume, *logv1.Resp
 		return nil, noVolume(name)
 	case volume.Deleting:
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, name)
+	case volume.Staged:
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeStaged, name)
 	case volume.Owner != "": // an own disk follows the spec of its VM
 		owner := s.VMByUID(volume.Owner)
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, name, owner.GetName())

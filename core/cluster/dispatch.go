@@ -156,6 +156,10 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 		// Each entry ends with repairCopies for the touched volumes, so touching them is all that this op does.
 		tx.touchedVolumes = slices.Clone(op.RepairCopies.GetVolumes())
 		return nil, true
+	case *logv1.Command_StageVolumes:
+		return tx.stageVolumes(op.StageVolumes), true
+	case *logv1.Command_RestoreBackup:
+		return tx.restoreBackup(op.RestoreBackup), true
 	case *logv1.Command_GrowVolume:
 		return tx.growVolume(op.GrowVolume), true
 	case *logv1.Command_DeleteVolume:

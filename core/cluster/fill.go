@@ -89,7 +89,7 @@ func (s *State) hostToFill(volume *logv1.ClusterVolume) *logv1.Node {
 			return host
 		}
 	}
-	return s.hostForVolume(volume, nil)
+	return s.hostForVolumes(record.VolumeMiB(volume), nil)
 }
 
 // hostForVolumesOf returns a host that fits an unplaced VM with all its volumes, or nil.

@@ -134,6 +134,10 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 	switch op := cmd.GetOp().(type) {
 	case *logv1.Command_Restore, *logv1.Command_SessionOp, *logv1.Command_Collect, *logv1.Command_RestoreSnapshot:
 		return ""
+	case *logv1.Command_RestoreBackup:
+		if slices.ContainsFunc(op.RestoreBackup.GetVms(), func(vm *logv1.RestoredVM) bool { return vm.Uid == is.Uid }) {
+			return ""
+		}
 	case *logv1.Command_RemoveNode:
 		if op.RemoveNode.Lost {
 			return ""

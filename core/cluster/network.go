@@ -65,6 +65,7 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 		CreateTime: tx.wallTime(),
 	}
 	tx.putRecord(networkKey(created.Name), created)
+	tx.addSessionItem(&logv1.SessionItem{Network: created.Name, Uid: created.Uid})
 	tx.addEvent(vocab.EventNetworkCreated, "", "", text.NetworkCreated.With(created.Name, cmp.Or(spec.Cidr, spec.Bridge)))
 	return networkResponse(created)
 }

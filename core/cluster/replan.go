@@ -47,13 +47,16 @@ func (s *State) NeedsReplan(cursor []byte) (isNeeded bool, next []byte) {
 
 // newTrial returns the tx of a PlaceOp in a copy of the state.
 func (s *State) newTrial() *tx {
+	return s.forkedTx(s.meta.Applied+1, &logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
+}
+
+// forkedTx returns the tx of the entry at an index in a copy of the state.
+func (s *State) forkedTx(index uint64, cmd *logv1.Command) *tx {
 	fork := s.Freeze()
 	fork.trackChanges = true
 	fork.meta = logv1.Shallow(s.meta)
-	fork.meta.Applied++
-
-	cmd := &logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}}
-	return &tx{State: fork, index: fork.meta.Applied, term: fork.meta.AppliedTerm, cmd: cmd}
+	fork.meta.Applied = index
+	return &tx{State: fork, index: index, term: fork.meta.AppliedTerm, cmd: cmd}
 }
 
 // hasWaitingWork reports whether a VM needs a host, or a host is being emptied.

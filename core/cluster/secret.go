@@ -58,6 +58,7 @@ func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
 
 	switch {
 	case old == nil:
+		tx.addSessionItem(&logv1.SessionItem{Secret: next.Name, Uid: next.Uid})
 		tx.addEvent(vocab.EventSecretCreated, "", "", text.SecretCreated.With(op.Name))
 	case !bytes.Equal(old.Encrypted, next.Encrypted):
 		tx.addEvent(vocab.EventSecretReplaced, "", "", text.SecretReplaced.With(op.Name))

@@ -11,9 +11,9 @@ import (
 
 // A session owns the temporary results of a client's multi-step operation, as its items:
 //
-//	a paused VM   is resumed when the session ends
-//	a snapshot    is deleted
-//	a volume      is deleted, unless a VM uses it by then
+//	a paused VM                      is resumed when the session ends
+//	a temporary VM, a snapshot       is deleted
+//	a volume, a network, a secret    is deleted, unless a VM uses it by then
 //
 // A session ends on request, or after sessionTTL of logged time without a renewal. A killed client
 // therefore leaves nothing behind. If an item can't be removed yet, the session's record stays and
@@ -155,9 +155,12 @@ func (s *State) expiredSession(loggedTime uint64) *logv1.Session {
 func (tx *tx) endSession(old *logv1.Session) {
 	session := clone(old)
 
+	// The temporary VMs use the other items, which would therefore count as permanent.
+	areVMsGone := tx.deleteTemporaryVMs(session)
+
 	var remaining []*logv1.SessionItem
 	for _, item := range slices.Backward(session.Items) {
-		isDone := tx.removeItem(session.Id, item)
+		isDone := areVMsGone && tx.removeItem(session.Id, item)
 		if !isDone {
 			remaining = append(remaining, item)
 		}
@@ -173,6 +176,21 @@ func (tx *tx) endSession(old *logv1.Session) {
 	session.Ended = true
 	session.Deadline = tx.meta.LoggedTime + sessionRetry
 	tx.putRecord(sessionKey(session.Id), session)
+}
+
+// deleteTemporaryVMs orders the deletion of the temporary VMs of a session, and reports whether all are gone.
+func (tx *tx) deleteTemporaryVMs(session *logv1.Session) (areGone bool) {
+	areGone = true
+	for _, item := range session.Items {
+		if !item.Temporary {
+			continue
+		}
+
+		// The data are deleted too, so the guest needs no time to shut down.
+		tx.deleteVM(&logv1.DeleteVMOp{Name: item.Vm, Uid: item.Uid, StopGraceMs: new(uint32(0))})
+		areGone = areGone && tx.VMByUID(item.Uid) == nil
+	}
+	return areGone
 }
 
 // removeItem cleans up an item, and reports whether it is done.
@@ -197,6 +215,12 @@ func (tx *tx) removeItem(session uint64, item *logv1.SessionItem) bool {
 
 	case item.Volume != "":
 		tx.deleteVolumeIfUnused(item.Uid)
+
+	// These deletions are refused if a VM uses the item, which then stays.
+	case item.Network != "" && tx.Network(item.Network).GetUid() == item.Uid:
+		tx.deleteNetwork(&logv1.DeleteNetworkOp{Name: item.Network})
+	case item.Secret != "" && tx.Secret(item.Secret).GetUid() == item.Uid:
+		tx.deleteSecret(item.Secret)
 	}
 	return true
 }

@@ -234,13 +234,14 @@ type change struct {
 	event        vocab.EventType
 	validateOnly bool                   // return the result, and store nothing
 	fresh        bool                   // build again, even if the same inputs were built before
+	otherRunner  bool                   // the next generation has another runner, even if its spec is the same
 	restart      bool                   // restart the VM as soon as the next spec is built
 	volumes      []*logv1.ClusterVolume // of the next spec, and not stored yet
 	restore      *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
 }
 
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
-// identical spec creates no generation, unless the VM gets another runner with options.fresh or options.restore.
+// identical spec creates no generation, unless the VM gets another runner.
 func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change) *logv1.Response {
 	// A spec without a number of copies inherits the VM's, but that number may not suit the new spec.
 	spec := logv1.Shallow(next.Spec)
@@ -257,7 +258,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	}
 
 	isIdentical := vmspec.EqualExceptBackup(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins)
-	getsOtherRunner := options.fresh || options.restore != nil
+	getsOtherRunner := options.fresh || options.otherRunner || options.restore != nil
 	if isIdentical && !getsOtherRunner {
 		return tx.keepSpec(old, next, options)
 	}

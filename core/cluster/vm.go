@@ -55,6 +55,12 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if volumes.takeOverHost != nil {
 		tx.bindVolumesTo(vm, volumes.takeOverHost.Id)
 	}
+	tx.keepVolumes(vm)
+
+	vm.Pins = tx.pinsFor(vm.Spec)
+	if from != nil {
+		inheritBuild(vm, tx.Snapshot(from.Name))
+	}
 	tx.storeNewVM(vm)
 	return vmResponse(vm)
 }
@@ -148,13 +154,7 @@ func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, takeOver *logv1.TakeOver) (volume
 // storeNewVM stores a VM whose volumes are stored already, and places it if it is to run.
 func (tx *tx) storeNewVM(vm *logv1.VM) {
 	tx.subjectVM = vm
-
-	vm.Pins = tx.pinsFor(vm.Spec)
-	if vm.Restore != nil {
-		inheritBuild(vm, tx.Snapshot(vm.Restore.Name))
-	}
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
-	tx.keepVolumes(vm)
 
 	if vm.Run {
 		tx.placeVM(vm)

@@ -136,47 +136,53 @@ func (s *State) checkCreateVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 
 // firstHostOfVolume returns the host of a new volume, or a refusal. Both are nil if the volume waits for its first VM.
 func (s *State) firstHostOfVolume(volume *logv1.ClusterVolume, op *logv1.CreateVolumeOp) (*logv1.Node, *logv1.Response) {
-	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-
+	mib := record.VolumeMiB(volume)
 	if op.Host != "" {
-		node := s.NodeByName(op.Host)
-		if node == nil {
-			return nil, noNode(op.Host)
-		}
-		if node.Host.GetFacts() == nil {
-			return nil, refuse(code, text.VolumeHostUnready, op.Host)
-		}
-		if resp := s.checkDiskSpace(node, record.VolumeMiB(volume)); resp != nil {
-			return nil, resp
-		}
-		return node, nil
+		return s.namedHostForVolumes(op.Host, mib)
+	}
+	if !op.Written {
+		return nil, nil
 	}
 
 	// A client will upload the content, so the volume needs a host at once.
-	if op.Written {
-		node := s.hostForVolume(volume, op.Beside)
-		if node == nil {
-			return nil, refuse(code, text.NoRoomForVolume, record.VolumeMiB(volume))
-		}
-		return node, nil
-	}
-	return nil, nil
-}
-
-// hostForVolume returns the emptiest host that fits a volume and, if beside is not nil, a VM with
-// that spec. The result is nil if none does.
-func (s *State) hostForVolume(volume *logv1.ClusterVolume, beside *blixardv1.VMSpec) *logv1.Node {
-	need := schedule.Need{}
+	beside := op.Beside
 	if beside != nil {
 		// If the image can't be resolved, the spec as it is written serves as an estimate.
 		if resolved, resp := s.resolveContainer(beside, nil); resp == nil {
 			beside = resolved
 		}
 		beside = s.withDefaults(beside)
-		need = s.specNeed(beside)
-		need.DiskMiB += s.ownDisksMiB(beside)
 	}
-	need.DiskMiB += record.VolumeMiB(volume)
+	node := s.hostForVolumes(mib+s.ownDisksMiB(beside), beside)
+	if node == nil {
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, mib)
+	}
+	return node, nil
+}
+
+// namedHostForVolumes returns the host with a name if it can take volumes that reserve mib, and otherwise a refusal.
+func (s *State) namedHostForVolumes(name string, mib uint64) (*logv1.Node, *logv1.Response) {
+	node := s.NodeByName(name)
+	if node == nil {
+		return nil, noNode(name)
+	}
+	if node.Host.GetFacts() == nil {
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeHostUnready, name)
+	}
+	if resp := s.checkDiskSpace(node, mib); resp != nil {
+		return nil, resp
+	}
+	return node, nil
+}
+
+// hostForVolumes returns the emptiest host that fits volumes which reserve mib and, if beside is not nil, an instance
+// with that effective spec. The result is nil if none does.
+func (s *State) hostForVolumes(mib uint64, beside *blixardv1.VMSpec) *logv1.Node {
+	need := schedule.Need{}
+	if beside != nil {
+		need = s.specNeed(beside)
+	}
+	need.DiskMiB += mib
 
 	fits := func(host *schedule.Host) bool {
 		if beside == nil { // a volume alone needs only space
@@ -352,14 +358,14 @@ func (tx *tx) dropVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 // forgetVolume drops the record of a volume whose files are deleted.
 func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
 	tx.deleteVolumeRecord(v)
-	if v.Owner == "" {
+	if isWatched(v) {
 		tx.addEvent(vocab.EventVolumeDeleted, "", v.Node, text.VolumeDeleted.With(v.Name))
 	}
 }
 
 func (tx *tx) deleteVolumeRecord(v *logv1.ClusterVolume) {
 	tx.deleteRecord(volumeKey(v.Name))
-	if v.Owner == "" {
+	if isWatched(v) {
 		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
 	}
 }
@@ -1093,7 +1099,7 @@ func (tx *tx) announceStatus(old, volume *logv1.ClusterVolume) {
 	case isFoundAgain && isPlainDisk(volume):
 		owner := tx.VMByUID(volume.Owner)
 		tx.addEvent(vocab.EventDiskFound, owner.GetName(), volume.Node, text.DiskFound.With(volume.Disk))
-	case isNewlyMade && volume.Owner == "":
+	case isNewlyMade && isWatched(volume):
 		tx.addEvent(vocab.EventVolumeMade, "", volume.Node, text.VolumeNamed.With(volume.Name))
 	case hasOtherPhase && status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY:
 		tx.addEvent(vocab.EventVolumeFailed, "", volume.Node, text.VolumeNote.With(volume.Name, status.Message))

@@ -66,7 +66,7 @@ func (n *News) Add(s *State, r Resource) {
 	case *logv1.Node:
 		n.Nodes = append(n.Nodes, m)
 	case *logv1.ClusterVolume:
-		if m.Owner == "" { // an own volume is a part of its VM, and leaves no tombstone
+		if isWatched(m) {
 			n.Volumes = append(n.Volumes, m)
 		}
 	case *logv1.ClusterNetwork:
@@ -77,6 +77,9 @@ func (n *News) Add(s *State, r Resource) {
 		n.Images = append(n.Images, m)
 	}
 }
+
+// isWatched reports whether watchers see a volume. An own volume is a part of its VM, and a staged one has no name yet.
+func isWatched(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && !volume.Staged }
 
 // appendVMsOfHost appends the otherwise unchanged VMs of a host that started or stopped responding,
 // because Shown depends on that. Standby placements are skipped.

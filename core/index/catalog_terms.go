@@ -126,7 +126,7 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 	case *logv1.Node:
 		terms = appendNodeConfig(terms, r)
 	case *logv1.ClusterVolume:
-		terms = appendIf(terms, Listed, r.Owner == "")
+		terms = appendIf(terms, Listed, r.Owner == "" && !r.Staged)
 	case *logv1.ClusterNetwork:
 		terms = append(terms, Listed)
 		terms = appendIf(terms, ReachesHosts, len(r.Spec.GetHostPorts()) > 0)

@@ -218,22 +218,22 @@ func checkProbeAddress(s *blixardv1.VMSpec, field, host string, port uint32) *lo
 		return nil
 	}
 	isOfHost := address.IsLoopback() || address.IsUnspecified()
-	if isOfHost && !isForwardedHostPort(s, address, port) {
+	if _, isForwarded := ForwardedPort(s, address, port); isOfHost && !isForwarded {
 		return text.Invalid(field+".host", text.ProbeReachesHost, host, port)
 	}
 	return nil
 }
 
-// isForwardedHostPort reports whether a TCP port at an address of the host is forwarded to the guest.
-func isForwardedHostPort(s *blixardv1.VMSpec, address netip.Addr, port uint32) bool {
+// ForwardedPort returns the port of the guest to which a TCP port at an address of the host is forwarded, if any.
+func ForwardedPort(s *blixardv1.VMSpec, address netip.Addr, port uint32) (guestPort uint32, ok bool) {
 	for _, iface := range s.NetworkInterfaces() {
 		for _, forward := range iface.GetPorts() {
 			if forwardsTCP(forward, address.Unmap(), port) {
-				return true
+				return forward.GuestPort + port - forward.HostPort, true
 			}
 		}
 	}
-	return false
+	return 0, false
 }
 
 // forwardsTCP reports whether a forward takes the TCP connections to a port at an address.

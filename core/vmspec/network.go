@@ -20,8 +20,10 @@ const (
 	NoNetwork = "none"
 )
 
+// MaxAliases is the number of further names that a VM can have at one interface.
+const MaxAliases = 16
+
 const (
-	maxAliases    = 16 // per interface
 	maxHostPorts  = 64
 	maxInterfaces = 8
 	maxForwards   = 32 // per interface
@@ -303,8 +305,8 @@ func checkAttached(field string, iface *blixardv1.Interface) *logv1.Error {
 		return text.Invalid(field, text.NoneIsAlone)
 	}
 
-	if len(iface.Aliases) > maxAliases {
-		return text.Invalid(field+".aliases", text.TooMany, len(iface.Aliases), maxAliases)
+	if len(iface.Aliases) > MaxAliases {
+		return text.Invalid(field+".aliases", text.TooMany, len(iface.Aliases), MaxAliases)
 	}
 	for i, alias := range iface.Aliases {
 		if err := ValidateName(alias); err != nil {

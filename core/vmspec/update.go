@@ -51,8 +51,7 @@ func EqualExceptBackup(a, b *blixardv1.VMSpec) bool {
 // CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a disk. A
 // disk is created once, and can only grow. Mounted files can change, and a container image can change with its writable layer.
 func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
-	sameKind := fmt.Sprintf("%T", old.Source) == fmt.Sprintf("%T", next.Source)
-	if !sameKind {
+	if !hasSameKind(old, next) {
 		return text.Invalid("spec", text.KindChanged)
 	}
 

@@ -65,7 +65,8 @@ const (
 	EventSnapshotFailed  EventType = "SnapshotFailed"
 	EventSnapshotDeleted EventType = "SnapshotDeleted"
 	EventRestoreOrdered  EventType = "RestoreOrdered"
-	EventRestoreLost     EventType = "RestoreLost" // the VM starts without the snapshot that it should resume from
+	EventRestoreLost     EventType = "RestoreLost"    // the VM starts without the snapshot that it should resume from
+	EventBackupRestored  EventType = "BackupRestored" // a VM or a volume has the data of a backup
 	EventVMRestored      EventType = "VMRestored"
 )
 

@@ -39,6 +39,8 @@ var excludedOps = map[protoreflect.Name]string{
 	"drain":           "operators undo it before the end",
 	"set_settings":    "the fault Settle does, and extends the limits of the checkers",
 	"add_snapshot":    "clients bring backups, with their files",
+	"stage_volumes":   "one client restores from backups, in a session",
+	"restore_backup":  "as stage_volumes",
 	"create_token":    "intruders and their admin do",
 	"delete_token":    "intruders and their admin do",
 	"login":           "intruders and their admin do",

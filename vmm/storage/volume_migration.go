@@ -79,11 +79,20 @@ func (v *Volumes) claim(order *logv1.VolumeOrder) error {
 		}
 	}
 
-	if !record.Arriving {
+	claimed := record
+	claimed.Arriving = false
+
+	// A volume from a backup gets its name and its owner after its data. Users and a restored cluster find the file by them.
+	if record.Owner == "" {
+		claimed.Name = order.Name
+		claimed.Owner = order.Owner
+		claimed.Disk = order.Disk
+	}
+
+	if claimed == record {
 		return nil
 	}
-	record.Arriving = false
-	return vmdir.WriteJSON(v.dirOf(order.Uid), volumeFile, record)
+	return vmdir.WriteJSON(v.dirOf(order.Uid), volumeFile, claimed)
 }
 
 // Claim labels the volumes of a moving VM with the epochs of their orders, and clears their arriving marks. The source

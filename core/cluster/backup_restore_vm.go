@@ -1,0 +1,170 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// The disks of a backup fit the guest that has written them. So a restored VM gets the effective spec of its backup,
+// with the image, the kernel and the writable layer of that time. No name of an image is looked up again.
+
+// restoreSavedVM gives a stopped VM the spec and the disks of a backup, or creates a stopped VM with them.
+func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
+	saved, refusal := tx.checkedGeneration(restored)
+	if refusal != nil {
+		return refusal
+	}
+
+	if restored.Uid == "" {
+		refusal = tx.createSavedVM(restored, saved)
+	} else {
+		refusal = tx.revertToSavedVM(restored, saved)
+	}
+	if refusal != nil {
+		return refusal
+	}
+
+	vm := copyVM(tx.VM(restored.Name))
+	vm.ChangeRevision = tx.index
+	vm.Tags, refusal = tx.restoredTags(vm.Tags, restored.Tags)
+	if refusal != nil {
+		return refusal
+	}
+	tx.storeWithRestoredData(vm)
+
+	// Each staged volume had one copy. The others are ordered now, because the VM may stay stopped for long.
+	edits, refusal := tx.planStartCopies(vm)
+	if refusal != nil {
+		return refusal
+	}
+	tx.storeCopyCounts(edits)
+	tx.addEvent(vocab.EventBackupRestored, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
+	return nil
+}
+
+// checkedGeneration returns a copy of the generation of a restored VM, or a refusal. A repository is not trusted.
+func (s *State) checkedGeneration(restored *logv1.RestoredVM) (*logv1.Generation, *logv1.Response) {
+	saved := restored.Generation
+	if err := vmspec.ValidateSaved(restored.Name, saved); err != nil {
+		return nil, &logv1.Response{Error: err}
+	}
+	if refusal := s.checkArtifacts(record.InputArtifacts(saved.Spec, saved.Pins)); refusal != nil {
+		return nil, refusal
+	}
+	if refusal := s.checkLeaseLength(saved.Spec); refusal != nil {
+		return nil, refusal
+	}
+
+	return &logv1.Generation{
+		Spec:        s.withDefaults(vmspec.AsRequest(saved.Spec)),
+		WrittenSpec: saved.WrittenSpec,
+		Pins:        saved.Pins,
+		Runner:      saved.Runner,
+	}, nil
+}
+
+// createSavedVM creates a stopped VM with the disks of its backup.
+func (tx *tx) createSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation) *logv1.Response {
+	op := &logv1.CreateVMOp{Name: restored.Name, Spec: vmspec.AsRequest(saved.Spec), Stopped: true}
+	if refusal := tx.checkCreateVM(op); refusal != nil {
+		return refusal
+	}
+
+	vm := tx.newVMRecord(op, op.Spec, nil)
+	vm.WrittenSpec = saved.WrittenSpec
+	vm.SpecRevision = tx.index
+	vm.Pins = saved.Pins
+	vm.Runner = saved.Runner
+	if refusal := tx.restoreOwnDisks(vm, saved, restored.Disks); refusal != nil {
+		return refusal
+	}
+
+	empty := tx.newOwnVolumes(vm, nil)
+	if refusal := tx.claimResources(vm, empty); refusal != nil {
+		return refusal
+	}
+	edits, refusal := tx.planVolumeCopies(vm, nil, empty)
+	if refusal != nil {
+		return refusal
+	}
+	tx.storeVolumeCopies(vm, edits, empty)
+
+	if tx.isTemporaryRestore() {
+		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid, Temporary: true})
+	} else {
+		tx.keepVolumes(vm)
+	}
+	tx.storeNewVM(vm)
+	return nil
+}
+
+// revertToSavedVM changes a stopped VM, which keeps its uid, its host, its addresses and its history.
+func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation) *logv1.Response {
+	old := tx.VM(restored.Name)
+	if old.GetUid() != restored.Uid {
+		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RestoreOutdated, restored.Name)
+	}
+	if !vmspec.MayRevert(old.Spec, saved.Spec) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreOfOtherVM, old.Name)
+	}
+
+	tx.orphanAddedDisks(old, saved)
+	if refusal := tx.restoreOwnDisks(old, saved, restored.Disks); refusal != nil {
+		return refusal
+	}
+	tx.settleReservations() // a writable layer is idle, so the space for the next spec does not include it
+
+	hasOtherRunner := saved.Runner != nil && saved.Runner.StorePath != old.Runner.GetStorePath()
+	resp := tx.replaceSpec(tx.VM(old.Name), saved, change{event: vocab.EventVMRolledBack, otherRunner: hasOtherRunner})
+	if resp.Error != nil {
+		return resp
+	}
+	return nil
+}
+
+// orphanAddedDisks orphans the own disks that a VM has got after its backup.
+func (tx *tx) orphanAddedDisks(old *logv1.VM, saved *logv1.Generation) {
+	vm := clone(old)
+	for _, disk := range tx.disksOf(old) {
+		if !bootspec.HasOwnDisk(saved.Spec, disk.Disk) {
+			vm.Volumes = slices.DeleteFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool { return hold.Uid == disk.Uid })
+			tx.orphanVolume(disk)
+		}
+	}
+	tx.putRecord(vmKey(vm.Name), vm)
+}
+
+// restoreOwnDisks turns staged volumes into the own disks of a VM, which need not be stored yet.
+func (tx *tx) restoreOwnDisks(vm *logv1.VM, saved *logv1.Generation, disks []*logv1.RestoredVolume) *logv1.Response {
+	for _, restored := range disks {
+		volume, refusal := tx.takeStaged(restored.StagedUid, vmspec.OwnVolumeName(vm, restored.Name))
+		if refusal != nil {
+			return refusal
+		}
+
+		fitsVolume := func(disk vmspec.OwnDisk) bool {
+			return disk.Name == restored.Name && disk.Format == volume.Spec.Format && disk.SizeMiB <= volume.Spec.SizeMib
+		}
+		if !slices.ContainsFunc(vmspec.OwnDisks(saved.Spec), fitsVolume) {
+			return &logv1.Response{Error: text.Invalid("vms.disks", text.RestoreMalformed)}
+		}
+
+		// A disk from a lost host is deleted once the guest has run with its successor. The backup may be older than that disk.
+		for _, earlier := range tx.OwnVolumes(vm) {
+			if isKeptAside(earlier) && earlier.Disk == restored.Name {
+				tx.orphanVolume(earlier)
+			}
+		}
+
+		volume.Owner = vm.Uid
+		volume.Disk = restored.Name
+		tx.putInPlace(volume)
+	}
+	return nil
+}

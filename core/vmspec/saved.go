@@ -1,0 +1,61 @@
+package vmspec
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// ValidateSaved checks the specs and the pins that a backup has for a VM. The generation may be nil.
+func ValidateSaved(name string, saved *logv1.Generation) *logv1.Error {
+	for _, spec := range []*blixardv1.VMSpec{saved.GetSpec(), saved.GetWrittenSpec()} {
+		if err := ValidateVM(name, spec); err != nil {
+			return err
+		}
+	}
+
+	// The effective spec of a container has its files and its program in place of the image's name.
+	isResolved := hasSameKind(saved.Spec, saved.WrittenSpec)
+	if saved.WrittenSpec.GetImage() != nil {
+		isResolved = saved.Spec.GetBoot().GetProgram() != nil
+	}
+	hasStrayRunner := saved.Runner != nil && !NixBuilt(saved.Spec)
+	if !isResolved || hasStrayRunner {
+		return text.Invalid("spec", text.RestoreMalformed)
+	}
+
+	if saved.Pins == nil {
+		return nil
+	}
+	return ValidatePins(saved.Pins)
+}
+
+// MayRevert reports whether a VM can get the effective spec of a backup, together with its writable disks. That is
+// always so for a backup of the same VM, but the backup may be of an earlier VM with the same name.
+func MayRevert(present, saved *blixardv1.VMSpec) bool {
+	isContainer := func(spec *blixardv1.VMSpec) bool { return spec.GetBoot().GetProgram() != nil }
+	if !hasSameKind(present, saved) || isContainer(present) != isContainer(saved) {
+		return false
+	}
+
+	// The host keeps such a disk under its name, and would not notice another source.
+	for _, disk := range saved.GetBoot().GetDisks() {
+		isKeptByName := disk.ReadOnly && !slices.Contains(bootspec.SharedDisks(saved.GetBoot()), disk)
+		differs := func(other *blixardv1.Disk) bool {
+			return other.Name == disk.Name && other.Source.GetDigest() != disk.Source.GetDigest()
+		}
+		if isKeptByName && slices.ContainsFunc(present.GetBoot().GetDisks(), differs) {
+			return false
+		}
+	}
+	return true
+}
+
+// hasSameKind reports whether two specs have the same kind of source.
+func hasSameKind(a, b *blixardv1.VMSpec) bool {
+	return fmt.Sprintf("%T", a.Source) == fmt.Sprintf("%T", b.Source)
+}

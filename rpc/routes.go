@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup/restore"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
@@ -86,6 +87,15 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	}
 
 	clusterService := api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey, s.Keys)
+	restoreService := restore.Service{
+		Store:        store,
+		Changes:      changes,
+		Hosts:        s.Hosts,
+		Keys:         s.Keys,
+		Artifacts:    cfg.Host.Artifacts,
+		Repositories: s.Repositories,
+	}
+
 	add(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
 	add(blixardv1connect.NewAlertServiceHandler(api.NewAlertService(store, changes, s.Keys), opts))
 	add(blixardv1connect.NewBackupServiceHandler(api.NewBackupService(store, changes, s.Repositories), opts))
@@ -98,6 +108,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))
 	add(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))
 	add(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes, s.Hosts), opts))
+	add(blixardv1connect.NewRestoreServiceHandler(restoreService, opts))
 	add(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
 	add(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
 	add(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes, s.Hosts), opts))

@@ -23,6 +23,7 @@ type API struct {
 	Address  blixardv1connect.AddressServiceClient
 	Alert    blixardv1connect.AlertServiceClient
 	Backup   blixardv1connect.BackupServiceClient
+	Restore  blixardv1connect.RestoreServiceClient
 	Secret   blixardv1connect.SecretServiceClient
 	Snapshot blixardv1connect.SnapshotServiceClient
 	Image    blixardv1connect.ImageServiceClient
@@ -46,6 +47,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Address:  blixardv1connect.NewAddressServiceClient(h, base, opts),
 		Alert:    blixardv1connect.NewAlertServiceClient(h, base, opts),
 		Backup:   blixardv1connect.NewBackupServiceClient(h, base, opts),
+		Restore:  blixardv1connect.NewRestoreServiceClient(h, base, opts),
 		Secret:   blixardv1connect.NewSecretServiceClient(h, base, opts),
 		Snapshot: blixardv1connect.NewSnapshotServiceClient(h, base, opts),
 		Image:    blixardv1connect.NewImageServiceClient(h, base, opts),

@@ -61,7 +61,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
-		"EnableBackups", "DisableBackups", "GetRecoverySheet", "SetWebhook",
+		"EnableBackups", "DisableBackups", "GetRecoverySheet", "RestoreBackup", "SetWebhook",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
 	},
 })

@@ -64,7 +64,7 @@ func (k *Keys) Ensure(ctx context.Context, vm, replaces string) (*logv1.HostKey,
 			return stored, nil
 		}
 
-		if err := k.createHostKey(ctx, view, vm, replaces); err != nil {
+		if err := k.storeHostKey(ctx, view, vm, hostkey.Generate(), replaces); err != nil {
 			return nil, err
 		}
 	}
@@ -78,8 +78,17 @@ func mayHaveHostKey(vm *logv1.VM) bool {
 	return vmspec.NixBuilt(vm.Spec) && !vm.Deleting
 }
 
-// createHostKey submits a new key for a VM, in place of the one with the public key replaces.
-func (k *Keys) createHostKey(ctx context.Context, view *cluster.State, vm, replaces string) error {
+// ReplaceHostKey gives a VM a key, such as that of its backup, in place of any other. The caller needs the right access.ReachHost.
+func (k *Keys) ReplaceHostKey(ctx context.Context, vm string, key hostkey.Key) error {
+	view, err := k.store.State(ctx, linearizableRead)
+	if err != nil {
+		return err
+	}
+	return k.storeHostKey(ctx, view, vm, key, view.HostKey(vm).GetPublicKey())
+}
+
+// storeHostKey submits a key for a VM, in place of the one with the public key replaces.
+func (k *Keys) storeHostKey(ctx context.Context, view *cluster.State, vm string, key hostkey.Key, replaces string) error {
 	if err := gate.Require(ctx, access.ReachHost); err != nil {
 		return err
 	}
@@ -87,7 +96,6 @@ func (k *Keys) createHostKey(ctx context.Context, view *cluster.State, vm, repla
 		return err
 	}
 
-	key := hostkey.Generate()
 	encrypted, err := k.keyring.Encrypt(vm, key)
 	if err != nil {
 		return err

@@ -71,7 +71,24 @@ func (r Record) annotate(project string, own map[string]string) map[string]strin
 	return all
 }
 
-// IsMember reports whether a deploy of a project has created a VM. A VM restored from its backup has the annotations, but another name.
+// AfterRestore returns the annotations for a VM that is restored from a backup with the annotations saved. present are
+// those of the VM that it replaces, or nil. The generations in a saved record belong to another history, so the VM
+// counts as accepted, and no rollback of a deploy changes it.
+func AfterRestore(saved, present map[string]string) map[string]string {
+	if _, isDeployed := saved[vmspec.RecordAnnotation]; !isDeployed {
+		return saved
+	}
+
+	record := RecordOf(saved).accepted()
+	newest := record.Release
+	if other := RecordOf(present).Release; other.Number > 0 {
+		newest = other
+	}
+	record.Release = Release{Owner: newest.Owner, Number: newest.Number}
+	return record.annotate(saved[vmspec.ProjectAnnotation], saved)
+}
+
+// IsMember reports whether a deploy of a project has created a VM. Another VM may have a copy of the annotations.
 func IsMember(vm *blixardv1.VM, project string) bool {
 	record := RecordOf(vm.Annotations)
 	if vm.Annotations[vmspec.ProjectAnnotation] != project || record.Replica <= 0 {

@@ -18,6 +18,8 @@ type Cmd struct {
 	Status  statusCmd  `cmd:"" help:"Show the newest backup of each VM and volume, and what is not covered."`
 	List    listCmd    `cmd:"" aliases:"ls" help:"List the backups in the repository."`
 	Run     runCmd     `cmd:"" help:"Make backups now."`
+	Restore restoreCmd `cmd:"" help:"Bring back a project, a VM or a volume, in place or under another name."`
+	Verify  verifyCmd  `cmd:"" help:"Boot a backup in isolation, and run its health checks."`
 	Sheet   sheetCmd   `cmd:"" help:"Write the recovery sheet again."`
 	Disable disableCmd `cmd:"" help:"Make no more backups. The existing ones can still be restored."`
 }

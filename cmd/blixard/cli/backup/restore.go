@@ -1,0 +1,284 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+// choice has the arguments with which restore and verify choose their backups.
+type choice struct {
+	What string `arg:"" name:"name" help:"Project, VM or volume, also a deleted one. Write project/NAME, vm/NAME or volume/NAME if several have the name." predictor:"vm"`
+	At   string `placeholder:"WHEN" help:"Use the last backup until yesterday, 3d, 2026-05-01 or '2026-05-01 14:30', or that with an id (default: the newest)."`
+	Host string `placeholder:"NODE" help:"Host for the data, unless their VM is on another one (default: any with room)." predictor:"node"`
+}
+
+const restoreKindPrefix = "RESTORE_KIND_"
+
+func (c choice) request(s *session.Session) (*blixardv1.RestoreBackupRequest, error) {
+	if s.Flags.RequestID != "" {
+		return nil, failure.Usagef("--request-id can't be used, because a restore has several requests")
+	}
+
+	req := &blixardv1.RestoreBackupRequest{Name: c.What, Node: c.Host}
+	if kind, name, hasKind := strings.Cut(c.What, "/"); hasKind {
+		req.Name = name
+		req.Kind = blixardv1.RestoreKind(blixardv1.RestoreKind_value[restoreKindPrefix+strings.ToUpper(kind)])
+		if req.Kind == blixardv1.RestoreKind_RESTORE_KIND_UNSPECIFIED {
+			return nil, failure.Usagef("%q is not NAME, project/NAME, vm/NAME or volume/NAME", c.What)
+		}
+	}
+
+	latest, id, err := ParseAt(c.At, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	if id != "" {
+		req.BackupIds = []string{id}
+	}
+	if !latest.IsZero() {
+		req.Time = timestamppb.New(latest)
+	}
+	return req, nil
+}
+
+type restoreCmd struct {
+	Choice choice `embed:""`
+	Name   string `placeholder:"NAME" help:"Restore beside the original, under this name. Such VMs stay stopped."`
+	DryRun bool   `help:"Show the plan, and change nothing."`
+}
+
+// Help returns the details for --help.
+func (*restoreCmd) Help() string {
+	return `The data are first copied to new disks, while the VMs keep running. The VMs are then stopped, get these disks and the specs of their backups, and start again. The replaced data stay as orphaned disks.
+
+Examples:
+  blixard backup restore db --at yesterday
+  blixard backup restore volume/uploads --name old-uploads    # for single files, with 'blixard run -v'`
+}
+
+func (c *restoreCmd) Run(s *session.Session) error {
+	req, err := c.Choice.request(s)
+	if err != nil {
+		return err
+	}
+	req.NewName = c.Name
+
+	if c.DryRun {
+		req.ValidateOnly = true
+		plan, err := callRestore(s, req, printPlan)
+		if err != nil {
+			return err
+		}
+		return printData(s, plan)
+	}
+
+	showPlan := printPlan
+	if s.IsInteractive() && !s.Yes {
+		if err := confirmPlan(s, req); err != nil {
+			return err
+		}
+		showPlan = func(*session.Session, *blixardv1.RestorePlan) error { return nil }
+	}
+
+	var plan *blixardv1.RestorePlan
+	err = s.WithLock("", func(_ context.Context, id uint64) error {
+		req.Session = id
+		plan, err = callRestore(s, req, showPlan)
+		return err
+	})
+	if err != nil {
+		return explainInterruption(s, plan, err)
+	}
+	return finishRestore(s, plan)
+}
+
+// confirmPlan shows the plan of a request, and asks the user. The request then names the backups of that plan, because
+// newer ones may be written meanwhile.
+func confirmPlan(s *session.Session, req *blixardv1.RestoreBackupRequest) error {
+	req.ValidateOnly = true
+	plan, err := callRestore(s, req, printPlan)
+	if err != nil {
+		return err
+	}
+
+	req.ValidateOnly = false
+	req.Kind = plan.Kind
+	req.Time = nil
+	req.BackupIds = nil
+	for _, item := range plan.Items {
+		req.BackupIds = append(req.BackupIds, item.BackupId)
+	}
+	return s.Confirm("Restore?")
+}
+
+// callRestore sends a request, and shows its plan and its progress. The plan is also returned with a later error.
+func callRestore(
+	s *session.Session, req *blixardv1.RestoreBackupRequest, showPlan func(*session.Session, *blixardv1.RestorePlan) error,
+) (plan *blixardv1.RestorePlan, _ error) {
+	resume := s.SuspendTimeout()
+	defer resume()
+	line := s.NewProgress()
+	defer line.Clear()
+
+	line.Set("reading the repository")
+	stream, err := s.API.Restore.RestoreBackup(s.Context(), req)
+	if err != nil {
+		return nil, err
+	}
+	defer stream.Close()
+
+	var throttle output.Throttle
+	for stream.Receive() {
+		if received := stream.Msg().GetPlan(); received != nil {
+			plan = received
+			line.Clear()
+			if err := showPlan(s, plan); err != nil {
+				return plan, err
+			}
+			continue
+		}
+
+		progress := stream.Msg().GetProgress()
+		if line.IsVisible() {
+			line.Set("%s", describeProgress(progress))
+		} else if throttle.ShouldPrint(progress.GetStep(), time.Now()) {
+			fmt.Fprintln(s.Err, describeProgress(progress))
+		}
+	}
+	return plan, stream.Err()
+}
+
+func describeProgress(progress *blixardv1.RestoreProgress) string {
+	step := output.OneLine(progress.GetStep())
+	if progress.GetTotalBytes() == 0 {
+		return step
+	}
+	return fmt.Sprintf("%s: %s of %s", step, output.Bytes(progress.DoneBytes), output.Bytes(progress.TotalBytes))
+}
+
+// printPlan shows a plan to people. With a format for programs, it uses standard error.
+func printPlan(s *session.Session, plan *blixardv1.RestorePlan) error {
+	const wide = false
+	if s.Format.IsTable() {
+		return planTable(plan).Print(s.Out, wide)
+	}
+	return planTable(plan).Print(s.Err, wide)
+}
+
+// printData prints a plan in a format for programs, if the user has chosen one.
+func printData(s *session.Session, plan *blixardv1.RestorePlan) error {
+	if s.Format.IsTable() {
+		return nil
+	}
+	return s.Print(plan, planTable(plan))
+}
+
+func planTable(plan *blixardv1.RestorePlan) output.Table {
+	table := output.Table{Head: []string{"KIND", "NAME", "BACKUP", "TIME", "AGE", "HOST", "RESULT"}}
+	for _, item := range plan.GetItems() {
+		result := "created again"
+		if item.Replaces {
+			result = "replaced"
+		} else if item.Name != item.OriginalName {
+			result = "created as " + item.Name
+		}
+
+		table.AddRow(item.Name,
+			output.KebabCase(item.Kind.String(), restoreKindPrefix),
+			item.OriginalName,
+			fmt.Sprintf("%.8s", item.BackupId),
+			output.Date(item.BackupTime),
+			output.Age(item.BackupTime),
+			item.Node,
+			result,
+		)
+	}
+
+	if vms := plan.GetRestartedVms(); len(vms) > 0 {
+		table.Notes = append(table.Notes, "Restarted once the data are copied: "+strings.Join(vms, ", "))
+	}
+	if networks := plan.GetNetworks(); len(networks) > 0 {
+		table.Notes = append(table.Notes, "New networks: "+strings.Join(networks, ", "))
+	}
+	for _, note := range plan.GetNotes() {
+		table.Notes = append(table.Notes, output.OneLine(note))
+	}
+	return table
+}
+
+// explainInterruption returns the error for a restore that has ended without the server's verdict. plan is nil if it had not begun.
+func explainInterruption(s *session.Session, plan *blixardv1.RestorePlan, err error) error {
+	hasVerdict := client.ErrorDetail(err) != nil && failure.AsFailure(err).Code == failure.ExitConflict
+	if plan == nil || hasVerdict {
+		return err
+	}
+
+	cause := failure.AsFailure(err)
+	interrupted := &failure.Failure{
+		Code: cause.Code,
+		What: "the restore was interrupted; the data are as before, unless 'blixard events' shows BackupRestored",
+		Why:  cause.What,
+		Next: "run the command again",
+	}
+	if s.CommandContext().Err() != nil {
+		interrupted.Code = failure.ExitInterrupted
+		interrupted.Why = ""
+	}
+	if vms := plan.RestartedVms; len(vms) > 0 {
+		interrupted.Next = "run 'blixard start " + strings.Join(vms, " ") + "' in case of a stop, and then the command again"
+	}
+	return interrupted
+}
+
+// finishRestore reports a complete restore, and waits for the VMs that it has started.
+func finishRestore(s *session.Session, plan *blixardv1.RestorePlan) error {
+	started := slices.Clone(plan.GetRestartedVms())
+	var stopped []string
+	hasOrphans := false
+	for _, item := range plan.GetItems() {
+		hasOrphans = hasOrphans || (item.Replaces && item.Node != "")
+		switch {
+		case item.Kind != blixardv1.RestoreKind_RESTORE_KIND_VM:
+		case !item.Starts:
+			stopped = append(stopped, item.Name)
+		case !item.Replaces:
+			started = append(started, item.Name)
+		}
+	}
+
+	fmt.Fprintln(s.Err, "Restored.")
+	if hasOrphans {
+		fmt.Fprintln(s.Err, "The replaced data stay until you delete them: blixard disk list --orphaned")
+	}
+	if len(stopped) > 0 {
+		fmt.Fprintln(s.Err, "These VMs stay stopped until you start them: blixard start "+strings.Join(stopped, " "))
+	}
+	if err := printData(s, plan); err != nil {
+		return err
+	}
+
+	if !s.Flags.Wait {
+		return nil
+	}
+	for _, name := range started {
+		vm, err := s.GetVM(name)
+		if err != nil {
+			return err
+		}
+		if _, err := s.AwaitVM("start", vm, session.VMStarted); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,18 @@
+// Package restore brings projects, VMs and volumes back from backups into a running cluster. It runs on a server.
+//
+//	choose.go     finds the backups for a name and a time
+//	plan.go       decides what each VM and volume becomes; duplicate.go adapts those that get another name
+//	rehearse.go   tries the plan on a fork of the state, which also chooses the hosts
+//	run.go        fills staged volumes, stops the VMs, puts the volumes in place, and starts the VMs
+//
+// Only the last step changes the cluster, so most refusals come before any data are read. The staged volumes belong to
+// the caller's session. A restore that ends early therefore leaves the VMs and the volumes as they were.
+//
+// A restore has one of three modes:
+//
+//	in place   keeps all names, and replaces the VMs and volumes that have them
+//	beside     creates stopped duplicates, without anything that their originals may still use
+//	isolated   creates duplicates in new internal networks, and all of it ends with the session
+//
+// A repository is not trusted. Each record from it enters the state through a command, which checks it.
+package restore

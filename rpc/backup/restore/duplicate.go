@@ -1,0 +1,262 @@
+package restore
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// A duplicate is a VM or a volume that is restored beside its original, or in isolation. Its old data must reach no
+// client of the original, and it must write nothing that the original uses.
+
+// nameFor returns the name that something of a backup has after the restore. With the new name "old" for the
+// project shop, its volume shop_data becomes old-data.
+func (p *plan) nameFor(saved string) string {
+	var name string
+	switch {
+	case p.isInPlace():
+		return saved
+	case p.req.Isolated:
+		name = fmt.Sprintf("verify%d-%s", p.req.Session, saved)
+	case saved == p.req.Name:
+		return p.req.NewName
+	case strings.HasPrefix(saved, p.req.Name+"-"), strings.HasPrefix(saved, p.req.Name+"_"):
+		name = p.req.NewName + "-" + saved[len(p.req.Name)+1:]
+	default:
+		name = p.req.NewName + "-" + saved
+	}
+
+	if len(name) <= vmspec.MaxName {
+		return name
+	}
+	hash := fmt.Sprintf("-%.4x", sha256.Sum256([]byte(name)))
+	return name[:vmspec.MaxName-len(hash)] + hash
+}
+
+// tagsFor returns the labels and annotations with which a resource is restored. saved may be nil.
+func (p *plan) tagsFor(saved *logv1.Tags) *logv1.Tags {
+	// A program that selects by labels must not find a VM that exists only for a check.
+	if p.req.Isolated {
+		return &logv1.Tags{}
+	}
+
+	// The next deploy of the original project would delete a duplicate.
+	tags := &logv1.Tags{Labels: saved.GetLabels(), Annotations: maps.Clone(saved.GetAnnotations())}
+	if !p.isInPlace() {
+		delete(tags.Annotations, vmspec.ProjectAnnotation)
+		delete(tags.Annotations, vmspec.RecordAnnotation)
+	}
+	return tags
+}
+
+// hasOwnNetworks reports whether the duplicates get new networks. There the VMs of a project find each other under their
+// old names, which in the old networks lead to the originals.
+func (p *plan) hasOwnNetworks() bool {
+	return p.req.Isolated || (p.kind == kindProject && !p.isInPlace())
+}
+
+// adaptDuplicate takes from a VM all that its original may still use, or returns why that is impossible.
+func (p *plan) adaptDuplicate(vm *plannedVM) error {
+	original := vm.saved.Vm
+	if why := p.whyInseparable(original); why != "" {
+		advice := "restore it in place"
+		if disks := vmspec.OwnDisks(original.Spec); len(disks) > 0 && disks[0].Name != vmspec.Directory {
+			advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore volume/%s.%s --name NAME'", original.Name, disks[0].Name)
+		}
+		return apierr.FailedPrecondition("the VM "+original.Name+" can't be kept apart from its original, because "+why, advice)
+	}
+
+	vm.starts = p.req.Isolated && (p.kind == kindVM || shouldRun(original))
+	p.dropShares(vm, func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) })
+	p.noteDropped(vm)
+
+	for _, spec := range vm.specs() {
+		p.adaptInterfaces(spec, original)
+		p.adaptMounts(spec)
+		keepOldName(spec, original.Name)
+		spec.Service = ""
+		spec.Devices = nil
+		spec.DeleteAfterEnd = false
+
+		if !redirectProbe(spec.Health, original) {
+			p.note("%s does not get the health check, which calls an address that is not its own.", vm.op.Name)
+			spec.Health = nil
+		}
+		if p.req.Isolated {
+			spec.Backup = calendar.Off
+			spec.Prebuild = 0
+		}
+	}
+	return nil
+}
+
+// whyInseparable returns what a duplicate of a VM would share with the original or with its host, or "". A flake
+// declares such things in its own files, which a restore can't change.
+func (p *plan) whyInseparable(vm *logv1.VM) string {
+	config := vm.Spec.GetFlake().GetConfig()
+	withoutShares := logv1.Shallow(vm.Spec)
+	withoutShares.Shares = nil
+
+	paths := bootspec.HostPaths(withoutShares)
+	if vm.Spec.GetFlake() != nil {
+		paths = append(paths, vmspec.DataPaths(withoutShares, vm.Runner)...)
+	}
+
+	switch {
+	case len(paths) > 0:
+		return "it uses " + paths[0] + " on its host"
+	case len(config.GetPciDevices()) > 0:
+		return "its flake uses a device of the host"
+	case len(config.GetPorts()) > 0:
+		return "its flake forwards ports of the host"
+	case len(config.GetHostInterfaces()) > 0 || len(config.GetHostLinks()) > 0:
+		return "its flake uses network interfaces of the host"
+	case !p.req.Isolated:
+		return ""
+	case vm.Spec.GetProcess() != nil:
+		return "it is a process of its host"
+	case vm.Spec.GetFlake() != nil && config == nil:
+		return "the interfaces and shares of its runner are not known"
+	case config.GetHasInterfaces():
+		return "its flake declares its own network interfaces"
+	case !redirectProbe(logv1.Clone(vm.Spec).Health, vm):
+		return "its health check calls an address that is not its own"
+	}
+	return ""
+}
+
+// noteDropped tells the user which devices, ports and service a duplicate does not get.
+func (p *plan) noteDropped(vm *plannedVM) {
+	spec := vm.saved.Vm.Spec
+	if len(spec.Devices) > 0 {
+		p.note("%s does not get the devices of its original.", vm.op.Name)
+	}
+	if p.req.Isolated { // nobody expects to reach such a VM
+		return
+	}
+
+	if slices.ContainsFunc(spec.Interfaces, func(nic *blixardv1.Interface) bool { return len(nic.Ports) > 0 }) {
+		p.note("%s does not get the published ports of its original.", vm.op.Name)
+	}
+	if spec.Service != "" {
+		p.note("%s does not join the service %s.", vm.op.Name, spec.Service)
+	}
+}
+
+// adaptInterfaces gives a spec the interfaces of the original's effective spec, without their addresses and ports.
+func (p *plan) adaptInterfaces(spec *blixardv1.VMSpec, original *logv1.VM) {
+	spec.Interfaces = nil
+	for _, old := range original.Spec.Interfaces {
+		nic := logv1.Clone(old)
+		nic.Address = ""
+		nic.Mac = ""
+		nic.Ports = nil
+		nic.Aliases = nil
+
+		isOnNetwork := nic.GetNetwork() != ""
+		switch {
+		case isOnNetwork && p.hasOwnNetworks():
+			nic.Kind = blixardv1.OnNetwork(p.nameFor(old.GetNetwork()))
+			nic.Aliases = namesOf(original, old)
+		case p.req.Isolated: // the other kinds lead out of the cluster's networks
+			continue
+		case nic.GetTap() != nil:
+			nic.GetTap().Name = ""
+		}
+		spec.Interfaces = append(spec.Interfaces, nic)
+	}
+
+	// A spec without any interface would join the default network.
+	spec.Interfaces = vmspec.AsRequest(spec).Interfaces
+}
+
+// namesOf returns the names under which other VMs have found a VM at one of its interfaces.
+func namesOf(vm *logv1.VM, nic *blixardv1.Interface) (names []string) {
+	service := path.Base(cmp.Or(vm.Spec.Service, vm.Name))
+	for _, name := range slices.Concat([]string{service, vm.Name}, nic.Aliases) {
+		if !slices.Contains(names, name) && len(names) < vmspec.MaxAliases {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// adaptMounts renames the volumes of a spec, and in isolation also its secrets. The guest finds both as before.
+func (p *plan) adaptMounts(spec *blixardv1.VMSpec) {
+	for _, mount := range spec.Volumes {
+		mount.Disk = vmspec.DiskOf(mount)
+		mount.Volume = p.nameFor(mount.Volume)
+	}
+	if !p.req.Isolated {
+		return
+	}
+
+	for _, mount := range spec.Secrets {
+		if mount.Variable == "" {
+			mount.Path = cmp.Or(mount.Path, mount.Secret)
+		}
+		mount.Secret = p.nameFor(mount.Secret)
+	}
+}
+
+// keepOldName sets the fields of a spec that default to the VM's name. Programs such as RabbitMQ store their data under the host name.
+func keepOldName(spec *blixardv1.VMSpec, name string) {
+	if flake := spec.GetFlake(); flake != nil {
+		flake.Attribute = cmp.Or(flake.Attribute, name)
+	}
+	if !bootspec.IsHostName(name) {
+		return
+	}
+
+	withHostname := func(options *blixardv1.GuestOptions) *blixardv1.GuestOptions {
+		options = cmp.Or(options, &blixardv1.GuestOptions{})
+		options.Hostname = cmp.Or(options.Hostname, name)
+		return options
+	}
+	if image := spec.GetImage(); image != nil {
+		image.Guest = withHostname(image.Guest)
+	}
+	if program := spec.GetBoot().GetProgram(); program != nil {
+		program.Guest = withHostname(program.Guest)
+	}
+}
+
+// redirectProbe lets a health check, which may be nil, call the duplicate in place of the original. It reports whether that is possible.
+func redirectProbe(health *blixardv1.Health, original *logv1.VM) (ok bool) {
+	ok = true
+	if tcp := health.GetTcp(); tcp != nil {
+		tcp.Port, ok = guestPortAt(original, tcp.Host, tcp.Port)
+		tcp.Host = ""
+	}
+	if http := health.GetHttp(); http != nil {
+		http.Port, ok = guestPortAt(original, http.Host, http.Port)
+		http.Host = ""
+	}
+	return ok
+}
+
+// guestPortAt returns the port of a guest at which a connection to an address arrives. ok is false if it may arrive elsewhere.
+func guestPortAt(vm *logv1.VM, host string, port uint32) (guestPort uint32, ok bool) {
+	hasAddress := func(a *logv1.Attachment) bool { return a.Address == host || a.Address6 == host }
+	if host == "" || slices.ContainsFunc(vm.Attachments, hasAddress) {
+		return port, true
+	}
+
+	address, err := netip.ParseAddr(host)
+	if err != nil || !address.IsLoopback() {
+		return 0, false
+	}
+	return vmspec.ForwardedPort(vm.Spec, address, port)
+}

@@ -1,0 +1,303 @@
+package restore
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+)
+
+// plan is all that one restore changes.
+type plan struct {
+	sources
+	req     *blixardv1.RestoreBackupRequest
+	kind    blixardv1.RestoreKind
+	backups candidates
+
+	group
+	needs
+	// groups divides the VMs and the volumes by the hosts that they need. The rehearsal sets it.
+	groups []*group
+	notes  []string
+}
+
+// sources are the inputs of a plan.
+type sources struct {
+	state *cluster.State
+	// server is the id of this node.
+	server uint64
+	// listing has the backups of all clusters, the oldest first.
+	listing       []*logv1.BackupSummary
+	readManifest  func(id string) (*logv1.BackupManifest, error)
+	secretDiffers func(present *logv1.Secret, value []byte) bool
+}
+
+// plannedVolume is a named volume or an own disk that gets the data of a backup.
+type plannedVolume struct {
+	content
+	// record is the volume as the backup has it.
+	record *logv1.ClusterVolume
+	// op gets its staged_uid in the rehearsal, and again in the real restore.
+	op   *logv1.RestoredVolume
+	host string
+}
+
+// newPlan returns the rehearsed plan for a request, or a refusal.
+func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
+	subject, parts, err := candidatesFor(req, from.state.Meta().GetClusterId(), from.listing)
+	if err != nil {
+		return nil, err
+	}
+	kind, err := subject.kindOf(req)
+	if err != nil {
+		return nil, err
+	}
+
+	p := &plan{sources: from, req: req, kind: kind, backups: parts}
+	vms, volumes, err := p.members()
+	if err != nil {
+		return nil, err
+	}
+
+	// The data in a VM's backup are from one moment, so they take precedence over other backups of the same volumes.
+	for _, name := range vms {
+		if err := p.addVM(name); err != nil {
+			return nil, err
+		}
+	}
+	for _, name := range volumes {
+		if err := p.addNamedVolume(name); err != nil {
+			return nil, err
+		}
+	}
+	for _, vm := range p.vms {
+		if err := p.addOtherMounts(vm); err != nil {
+			return nil, err
+		}
+	}
+
+	slices.SortStableFunc(p.vms, func(a, b *plannedVM) int { return cmp.Compare(startOrder(a.saved.Vm), startOrder(b.saved.Vm)) })
+	return p, p.rehearse()
+}
+
+// startOrder returns the place of a VM among the dependencies of its project.
+func startOrder(vm *logv1.VM) int { return rollout.RecordOf(vm.Tags.GetAnnotations()).Order }
+
+func (p *plan) isInPlace() bool { return p.req.NewName == "" && !p.req.Isolated }
+
+func (p *plan) note(format string, args ...any) {
+	if note := fmt.Sprintf(format, args...); !slices.Contains(p.notes, note) {
+		p.notes = append(p.notes, note)
+	}
+}
+
+// members returns the names of the VMs and the volumes that the request stands for.
+func (p *plan) members() (vms, volumes []string, _ error) {
+	switch p.kind {
+	case kindVM:
+		return []string{p.req.Name}, nil, nil
+	case kindVolume:
+		return nil, []string{p.req.Name}, nil
+	}
+
+	// The repository also has the last backups of VMs that the project had removed by then.
+	newest, err := p.readManifest(p.backups.find(kindProject, p.req.Name).Id)
+	if err != nil {
+		return nil, nil, err
+	}
+	for vm := range cluster.Find[*logv1.VM](p.state, "", index.OfProject(p.req.Name)) {
+		if p.isInPlace() && !slices.Contains(newest.ProjectVms, vm.Name) {
+			p.note("The VM %s was added to the project after the backup, and stays.", vm.Name)
+		}
+	}
+	if len(newest.ProjectVms) == 0 {
+		p.note("The project had only volumes at this backup. An earlier one may have its VMs: choose it with --at.")
+	}
+	return newest.ProjectVms, newest.ProjectVolumes, nil
+}
+
+// addNamedVolume plans a volume from its preferred backup, unless the backup of a planned VM has it.
+func (p *plan) addNamedVolume(name string) error {
+	if p.hasVolume(name) {
+		return nil
+	}
+	backup := p.backups.find(kindVolume, name)
+	if backup == nil {
+		p.note("The volume %s has no backup, and is not restored.", name)
+		return nil
+	}
+
+	manifest, err := p.readManifest(backup.Id)
+	if err != nil {
+		return err
+	}
+	saved := volumeNamed(backup, name)
+	position := slices.IndexFunc(manifest.Volumes, func(v *logv1.ClusterVolume) bool { return v.Uid == saved.Uid })
+	if position < 0 {
+		return errIncomplete(backup)
+	}
+
+	volume := logv1.Clone(manifest.Volumes[position])
+	if volume.Spec.GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY {
+		return apierr.FailedPrecondition(name+" is a directory, and can't become a volume", "restore its VM: vm/"+backup.Name)
+	}
+	if volume.Owner != "" && p.isInPlace() {
+		return apierr.FailedPrecondition(name+" is a disk of the VM "+backup.Name, "restore that VM, or turn the disk into a volume with --name")
+	}
+	volume.Name = name
+	return p.addVolume(volume, content{backup, saved})
+}
+
+func errIncomplete(backup *logv1.BackupSummary) error {
+	return apierr.FailedPrecondition(fmt.Sprintf("the backup %.8s lacks a record of what it contains", backup.Id), "choose another backup with --at")
+}
+
+// hasVolume reports whether the volume that had a name at its backup is planned.
+func (p *plan) hasVolume(name string) bool {
+	return slices.ContainsFunc(p.volumes, func(v *plannedVolume) bool { return v.record.Name == name })
+}
+
+// addVolume plans a named volume with its record and its data from a backup.
+func (p *plan) addVolume(saved *logv1.ClusterVolume, data content) error {
+	if p.hasVolume(saved.Name) {
+		return nil
+	}
+
+	op := &logv1.RestoredVolume{Name: p.nameFor(saved.Name), Spec: p.volumeSpecFor(saved), Tags: p.tagsFor(saved.Tags)}
+	if present := p.state.Volume(op.Name); present != nil && p.isInPlace() {
+		if err := checkSameProject("volume "+op.Name, present, saved); err != nil {
+			return err
+		}
+		op.ReplacesUid = present.Uid
+
+		// Older data are no reason for less protection.
+		op.Spec.Copies = max(op.Spec.Copies, present.Spec.Copies)
+		op.Spec.Backup = present.Spec.Backup
+	}
+	p.volumes = append(p.volumes, &plannedVolume{content: data, record: saved, op: op})
+	return nil
+}
+
+// checkSameProject refuses to replace a resource that has only the name in common with that of a backup.
+func checkSameProject(what string, present, saved cluster.Resource) error {
+	projectOf := func(r cluster.Resource) string { return r.GetTags().GetAnnotations()[vmspec.ProjectAnnotation] }
+	if cluster.UIDOf(present) == cluster.UIDOf(saved) || projectOf(present) == projectOf(saved) {
+		return nil
+	}
+	return apierr.FailedPrecondition("the present "+what+" is not that of the backup, and they are not in the same project",
+		"restore beside it with --name, or delete it first")
+}
+
+// volumeSpecFor returns the spec with which a named volume is restored.
+func (p *plan) volumeSpecFor(saved *logv1.ClusterVolume) *logv1.VolumeSpec {
+	spec := &logv1.VolumeSpec{
+		SizeMib: saved.Spec.GetSizeMib(),
+		Format:  saved.Spec.GetFormat(),
+		Copies:  p.copiesFor(saved.Spec.GetCopies()),
+		Backup:  saved.Spec.GetBackup(),
+	}
+	if p.req.Isolated {
+		spec.Backup = calendar.Off
+	}
+	return spec
+}
+
+// copiesFor returns the number of copies for data that had a number at their backup.
+func (p *plan) copiesFor(saved uint32) uint32 {
+	if p.req.Isolated {
+		return min(saved, 1)
+	}
+
+	hosts := uint32(max(p.state.HostCount(), 1))
+	if saved > hosts {
+		p.note("Data that had %d copies get %d, one for each host of the cluster.", saved, hosts)
+	}
+	return min(saved, hosts)
+}
+
+// addOtherMounts plans the named volumes of a VM whose data are not in its own backup.
+func (p *plan) addOtherMounts(vm *plannedVM) error {
+	for _, mount := range vm.saved.Vm.Spec.Volumes {
+		if p.hasVolume(mount.Volume) {
+			continue
+		}
+
+		position := slices.IndexFunc(vm.saved.Volumes, func(v *logv1.ClusterVolume) bool { return v.Name == mount.Volume })
+		if position < 0 {
+			return errIncomplete(vm.backup)
+		}
+		if err := p.addOtherMount(vm.saved.Volumes[position], mount.ReadOnly); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addOtherMount plans a volume that its VM only reads, that has opted out, or that has a schedule of its own.
+func (p *plan) addOtherMount(saved *logv1.ClusterVolume, isReadOnly bool) error {
+	// A backup from before the volume opted out may be arbitrarily old.
+	data := p.backups.contentOf(saved.Uid)
+	hasBackup := data.saved != nil && saved.Spec.GetBackup() != calendar.Off
+	exists := p.isInPlace() && p.state.Volume(saved.Name) != nil
+
+	switch {
+	case exists && isReadOnly:
+		p.note("The volume %s is only read, and keeps its present data.", saved.Name)
+	case hasBackup:
+		return p.addVolume(saved, data)
+	case exists:
+		p.note("The volume %s has no backup, and is not restored.", saved.Name)
+	case p.isInPlace() && saved.Status.GetMade(): // an empty disk never replaces a missing one unless the user asks for that
+		return apierr.FailedPrecondition("the volume "+saved.Name+" no longer exists, and has no backup",
+			fmt.Sprintf("create an empty one with 'blixard volume create %s --size %d', and restore again", saved.Name, saved.Spec.GetSizeMib()))
+	default:
+		p.needEmptyVolume(saved)
+	}
+	return nil
+}
+
+// shouldRun reports whether a VM, which may be nil, is started and has not finished.
+func shouldRun(vm *logv1.VM) bool { return vm.GetRun() && !record.HasFinished(vm) }
+
+// public returns the plan for the caller.
+func (p *plan) public() *blixardv1.RestorePlan {
+	out := &blixardv1.RestorePlan{Kind: p.kind, Notes: p.notes}
+	for _, vm := range p.vms {
+		out.Items = append(out.Items, &blixardv1.RestoreItem{
+			Kind:         kindVM,
+			Name:         vm.op.Name,
+			OriginalName: vm.saved.Vm.Name,
+			BackupId:     vm.backup.Id,
+			BackupTime:   vm.backup.Time,
+			Replaces:     vm.op.Uid != "",
+			Node:         vm.host,
+			Starts:       vm.starts,
+		})
+	}
+	for _, volume := range p.volumes {
+		out.Items = append(out.Items, &blixardv1.RestoreItem{
+			Kind:         kindVolume,
+			Name:         volume.op.Name,
+			OriginalName: volume.record.Name,
+			BackupId:     volume.backup.Id,
+			BackupTime:   volume.backup.Time,
+			Replaces:     volume.op.ReplacesUid != "",
+			Node:         volume.host,
+		})
+	}
+
+	out.RestartedVms = namesOfVMs(p.runningVMs(p.state))
+	for _, network := range p.networks {
+		out.Networks = append(out.Networks, network.Name)
+	}
+	return out
+}

@@ -1,0 +1,331 @@
+package restore
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+var kernelDigest = strings.Repeat("a", 64)
+
+// parse reads a message in the text format. KERNEL stands for the field with the only image.
+func parse[M proto.Message](t *testing.T, m M, text string) M {
+	t.Helper()
+	text = strings.ReplaceAll(text, "KERNEL", fmt.Sprintf("kernel { digest: %q size_bytes: 9 }", kernelDigest))
+	if err := prototext.Unmarshal([]byte(text), m); err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+// site is a real state with the hosts n1 and n2, and the manifests of a repository.
+type site struct {
+	t       *testing.T
+	state   *cluster.State
+	backups []*logv1.BackupManifest
+}
+
+func newSite(t *testing.T) *site {
+	s := &site{t: t, state: cluster.New()}
+	s.do(`init { cluster_id: "ours" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true host: true level: %d } }`,
+		record.DefaultSettings(), cluster.Level)
+	s.do(`add_node { name: "n2" address: "n2:1" host: true level: %d }`, cluster.Level)
+	for _, name := range []string{"n1", "n2"} {
+		s.do(`host_boot { node_id: %d boot_id: %q facts { capacity { vcpus: 8 memory_mib: 4096 disk_mib: 1000 }
+			hypervisors { hypervisor: HYPERVISOR_QEMU } nix: true shares: true allow_paths: "/srv" } }`, s.state.NodeByName(name).Id, name)
+	}
+	s.do(`announce { digest: %q size: 9 node_id: %d }`, kernelDigest, cluster.FirstID)
+	return s
+}
+
+func (s *site) do(format string, args ...any) {
+	s.t.Helper()
+	cmd := parse(s.t, &logv1.Command{}, fmt.Sprintf(format, args...))
+	if cmd.Tags != nil {
+		cmd.RequestId = fmt.Sprintf("%d-%032[1]d", s.state.Revision())
+	}
+	if resp := s.state.Apply(s.state.Revision()+1, 1, cmd); resp.Error != nil {
+		s.t.Fatal(resp.Error)
+	}
+}
+
+// addVM creates a stopped VM. A name such as shop-db makes it a member of the project shop.
+func (s *site) addVM(name, spec string) {
+	s.t.Helper()
+	tags := ""
+	if project, _, isMember := strings.Cut(name, "-"); isMember {
+		tags = fmt.Sprintf(`tags { annotations { key: %q value: %q } }`, vmspec.ProjectAnnotation, project)
+	}
+	s.do(`%s create_vm { name: %q stopped: true spec { %s } }`, tags, name, spec)
+}
+
+func projectOf(vm *logv1.VM) string { return vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation] }
+
+// backUp saves a VM as if it ran. The Nth backup has the id 0000000N, and is from the second N.
+func (s *site) backUp(name string) *logv1.BackupManifest {
+	vm := logv1.Clone(s.state.VM(name))
+	vm.Run = true
+	number := len(s.backups) + 1
+	summary := &logv1.BackupSummary{
+		Id: fmt.Sprintf("%08d", number), Time: &timestamppb.Timestamp{Seconds: int64(number)}, ClusterId: "ours",
+		Kind: logv1.SubjectKind_SUBJECT_KIND_VM, Name: name, Project: projectOf(vm), Images: []string{kernelDigest},
+	}
+	manifest := &logv1.BackupManifest{Summary: summary, Vm: vm}
+
+	for _, volume := range s.state.HeldVolumes(vm) {
+		volume = logv1.Clone(volume)
+		volume.Status.Made = true
+		manifest.Volumes = append(manifest.Volumes, volume)
+		if volume.Spec.Backup != "off" {
+			summary.Volumes = append(summary.Volumes, &logv1.SavedVolume{Uid: volume.Uid, Name: volume.Name, Disk: volume.Disk})
+		}
+	}
+	for _, nic := range vm.Spec.NetworkInterfaces() {
+		manifest.Networks = append(manifest.Networks, s.state.Network(nic.GetNetwork()))
+	}
+	for _, mount := range vm.Spec.Secrets {
+		manifest.Secrets = append(manifest.Secrets, &logv1.SavedSecret{Record: s.state.Secret(mount.Secret), Value: []byte("old")})
+	}
+	s.state.VMs("", func(other *logv1.VM) bool {
+		if projectOf(other) == projectOf(vm) {
+			manifest.ProjectVms = append(manifest.ProjectVms, other.Name)
+		}
+		return true
+	})
+
+	s.backups = append(s.backups, manifest)
+	return manifest
+}
+
+func (s *site) tryPlan(request string) (*plan, error) {
+	manifests := map[string]*logv1.BackupManifest{}
+	from := sources{
+		state:         s.state.Freeze(),
+		server:        cluster.FirstID,
+		readManifest:  func(id string) (*logv1.BackupManifest, error) { return manifests[id], nil },
+		secretDiffers: func(present *logv1.Secret, value []byte) bool { return string(present.Encrypted) != string(value) },
+	}
+	for _, manifest := range s.backups {
+		from.listing = append(from.listing, manifest.Summary)
+		manifests[manifest.Summary.Id] = manifest
+	}
+	return newPlan(from, parse(s.t, &blixardv1.RestoreBackupRequest{}, request))
+}
+
+// wantPlan checks the items of a plan, each as NAME@NUMBER with the number of its backup.
+func (s *site) wantPlan(request string, want ...string) *plan {
+	s.t.Helper()
+	p, err := s.tryPlan(request)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	var got []string
+	for _, item := range p.public().Items {
+		got = append(got, fmt.Sprint(item.Name, "@", item.BackupTime.Seconds))
+	}
+	if !slices.Equal(got, want) {
+		s.t.Fatalf("{%s} restores %v, want %v", request, got, want)
+	}
+	return p
+}
+
+func (s *site) wantRefusal(request, words string) {
+	s.t.Helper()
+	if _, err := s.tryPlan(request); err == nil || !strings.Contains(err.Error(), words) {
+		s.t.Errorf("{%s} returns %v, want %q", request, err, words)
+	}
+}
+
+func wantNote(t *testing.T, p *plan, words string) {
+	t.Helper()
+	if !strings.Contains(strings.Join(p.notes, "\n"), words) {
+		t.Errorf("the notes are %q, want %q", p.notes, words)
+	}
+}
+
+const withDisk = `boot { KERNEL disks { name: "data" size_bytes: 0x1000000 } } `
+
+func TestPlanChoosesBackupByTimeOrID(t *testing.T) {
+	s := newSite(t)
+	s.addVM("db", withDisk)
+	s.backUp("db")
+	s.backUp("db")
+	s.backUp("db").Summary.ClusterId = "theirs"
+
+	s.wantPlan(`name: "db"`, "db@2")
+	s.wantPlan(`name: "db" time { seconds: 1 }`, "db@1")
+	s.wantPlan(`name: "db" backup_ids: "00000003"`, "db@3")
+	s.wantRefusal(`name: "db" time { }`, "or earlier")
+	s.wantRefusal(`name: "db" backup_ids: "0000"`, "more digits")
+	s.wantRefusal(`name: "web" backup_ids: "00000001"`, "does not contain")
+}
+
+func TestPlanDoesNotGuessTheKind(t *testing.T) {
+	s := newSite(t)
+	s.do(`create_volume { name: "db" spec { size_mib: 8 } }`)
+	s.addVM("db", withDisk+`volumes { volume: "db" }`)
+	s.backUp("db")
+
+	s.wantRefusal(`name: "db"`, "write vm/db or volume/db")
+	s.wantPlan(`name: "db" kind: RESTORE_KIND_VOLUME`, "db@1")
+	s.wantPlan(`name: "db.data" new_name: "files"`, "files@1")
+	s.wantRefusal(`name: "db.data"`, "is a disk of the VM db")
+}
+
+func TestProjectHasTheMembersOfItsTime(t *testing.T) {
+	s := newSite(t)
+	s.addVM("shop-db", withDisk)
+	s.addVM("shop-old", withDisk)
+	s.backUp("shop-old")
+	s.backUp("shop-db")
+	s.do(`delete_vm { name: "shop-old" }`)
+	s.backUp("shop-db")
+	s.addVM("shop-new", withDisk)
+
+	wantNote(t, s.wantPlan(`name: "shop"`, "shop-db@3"), "shop-new was added")
+	s.wantPlan(`name: "shop" backup_ids: "00000002"`, "shop-db@2", "shop-old@1")
+}
+
+func TestDataGoWhereTheirVMsCanRun(t *testing.T) {
+	s := newSite(t)
+	const threeGiB = `memory_bytes: 0xC0000000 interfaces { network: "none" }`
+	s.addVM("shop-a", withDisk+threeGiB)
+	s.addVM("shop-b", withDisk+threeGiB)
+	s.backUp("shop-a")
+	s.backUp("shop-b")
+	s.do(`delete_vm { name: "shop-a" }`)
+	s.do(`delete_vm { name: "shop-b" }`)
+	s.do(`create_volume { name: "ballast" host: "n2" spec { size_mib: 900 } }`)
+
+	if p := s.wantPlan(`name: "shop"`, "shop-a@1", "shop-b@2"); p.vms[0].host == p.vms[1].host {
+		t.Errorf("both VMs get %s, which can run only one", p.vms[0].host)
+	}
+}
+
+func TestDuplicateGetsNothingThatItsOriginalUses(t *testing.T) {
+	s := newSite(t)
+	s.do(`create_volume { name: "shop_files" spec { size_mib: 8 } }`)
+	s.do(`put_secret { name: "password" encrypted: "new" }`)
+	s.addVM("shop-db", withDisk+`service: "shop/db" volumes { volume: "shop_files" disk: "files" } secrets { secret: "password" }
+		interfaces { mac: "02:00:00:00:00:07" aliases: "sql" ports { host_port: 8080 guest_port: 80 } }
+		shares { tag: "srv" source: "/srv" } devices { kind: "gpu" } health { tcp { host: "127.0.0.1" port: 8080 } }`)
+	s.backUp("shop-db")
+
+	tests := []struct{ name, request, vm, volume, rest string }{
+		{"a VM stays in its network", `name: "shop-db" new_name: "old"`, "old", "old-shop_files",
+			`interfaces { network: "default" } secrets { secret: "password" }`},
+		{"a project gets networks of its own", `name: "shop" new_name: "old"`, "old-db", "old-files",
+			`interfaces { network: "old-default" aliases: ["db", "shop-db", "sql"] } secrets { secret: "password" }`},
+		{"isolation also has its own secrets", `name: "shop" isolated: true session: 7`, "verify7-shop-db", "verify7-shop_files",
+			`interfaces { network: "verify7-default" aliases: ["db", "shop-db", "sql"] }
+			secrets { secret: "verify7-password" path: "password" } backup: "off"`},
+	}
+	for _, test := range tests {
+		p := s.wantPlan(test.request, test.vm+"@1", test.volume+"@1")
+		vm := p.vms[0]
+		common := fmt.Sprintf(`volumes { volume: %q disk: "files" } health { tcp { port: 80 } } `, test.volume)
+		if want := parse(t, &blixardv1.VMSpec{}, withDisk+common+test.rest); !proto.Equal(vm.op.Generation.WrittenSpec, want) {
+			t.Errorf("%s:\n got %v\nwant %v", test.name, vm.op.Generation.WrittenSpec, want)
+		}
+		if vm.starts != p.req.Isolated || len(vm.op.Tags.Annotations) > 0 {
+			t.Errorf("%s: starts: %t, with the tags %v", test.name, vm.starts, vm.op.Tags)
+		}
+		if p.req.Isolated && !p.networks[0].Spec.Internal {
+			t.Errorf("%s: the network has a way out", test.name)
+		}
+	}
+}
+
+func TestIsolationRefusesWhatReachesOutside(t *testing.T) {
+	flake := func(config string) string {
+		return `flake { ref: "github:me/infra" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x10000000 ` + config + ` } }`
+	}
+	for why, spec := range map[string]string{
+		"a process of its host":       `process { argv: "/bin/true" }`,
+		"are not known":               `flake { ref: "github:me/infra" }`,
+		"its own network interfaces":  flake(`has_interfaces: true`),
+		"forwards ports":              flake(`ports { host_port: 8080 guest_port: 80 }`),
+		"uses /srv/data on its host":  flake(`host_paths: "/srv/data"`),
+		"uses /srv/a.img on its host": `nixos { disks { path: "/srv/a.img" } }`,
+		"is not its own":              withDisk + `health { tcp { host: "192.0.2.1" port: 80 } }`,
+	} {
+		s := newSite(t)
+		s.addVM("db", spec)
+		s.backUp("db")
+		s.wantRefusal(`name: "db" isolated: true`, why)
+	}
+}
+
+func TestVolumeWithoutBackupIsNeverEmptiedInPlace(t *testing.T) {
+	s := newSite(t)
+	s.do(`create_volume { name: "cache" host: "n2" spec { size_mib: 8 backup: "off" } }`)
+	s.addVM("db", withDisk+`volumes { volume: "cache" }`)
+	s.backUp("db")
+	if p := s.wantPlan(`name: "db"`, "db@1"); p.vms[0].host != "n2" {
+		t.Errorf("the disk goes to %s, and the volume is on n2", p.vms[0].host)
+	}
+
+	empty := newSite(t)
+	empty.backups = s.backups
+	empty.wantRefusal(`name: "db"`, "blixard volume create cache --size 8")
+	wantNote(t, empty.wantPlan(`name: "db" new_name: "old"`, "old@1"), "old-cache has no data in a backup")
+}
+
+func TestBackupOfAStrangerGetsNothingUnnoticed(t *testing.T) {
+	s := newSite(t)
+	s.do(`put_secret { name: "password" encrypted: "new" }`)
+	s.addVM("db", withDisk+`secrets { secret: "password" } shares { tag: "srv" source: "/srv" }`)
+	forged := s.backUp("db")
+	forged.Summary.ClusterId = "theirs"
+	forged.Vm.Spec.Shares = append(forged.Vm.Spec.Shares, &blixardv1.Share{Tag: "home", Source: "/home/admin", User: "1000"})
+	s.do(`delete_vm { name: "db" }`)
+
+	p := s.wantPlan(`name: "db" backup_ids: "00000001"`, "db@1")
+	wantNote(t, p, "gets the secret password of this cluster")
+	wantNote(t, p, "is from another cluster")
+	wantNote(t, p, "does not get the share of /home/admin")
+	if len(p.secrets) > 0 || len(p.vms[0].op.Generation.Spec.Shares) != 1 {
+		t.Errorf("the restore stores the secrets %v, and the spec %v", p.secrets, p.vms[0].op.Generation.Spec)
+	}
+}
+
+func TestBrokenManifestIsRefused(t *testing.T) {
+	for words, damage := range map[string]func(*logv1.BackupManifest){
+		"lacks a record":      func(m *logv1.BackupManifest) { m.Vm = nil },
+		"lacks its disk data": func(m *logv1.BackupManifest) { m.Summary.Volumes = nil },
+		"size_bytes":          func(m *logv1.BackupManifest) { m.Volumes[0].Spec = nil },
+		"vcpus":               func(m *logv1.BackupManifest) { m.Vm.Spec.Vcpus = 9999 },
+		"digest":              func(m *logv1.BackupManifest) { m.Images = []*logv1.ArtifactRecord{{Digest: "../../etc/passwd"}} },
+	} {
+		s := newSite(t)
+		s.addVM("db", withDisk)
+		damage(s.backUp("db"))
+		s.wantRefusal(`name: "db"`, words)
+	}
+}
+
+func TestNixosVMIsBuiltFromTheInputsOfItsBackup(t *testing.T) {
+	s := newSite(t)
+	s.addVM("db", `hypervisor: HYPERVISOR_QEMU nixos { disks { path: "a.img" size_bytes: 0x1000000 } }`)
+	s.backUp("db").Vm.Runner = &logv1.Runner{StorePath: "/nix/store/old", Locked: "{the lock}"}
+	if same := s.wantPlan(`name: "db"`, "db@1").vms[0].op.Generation; same.Runner.GetStorePath() != "/nix/store/old" {
+		t.Errorf("in place, the VM gets %v", same)
+	}
+
+	p := s.wantPlan(`name: "db" new_name: "old"`, "old@1")
+	if other := p.vms[0].op.Generation; other.Runner != nil || p.lockFiles[other.Pins.GetLock().GetDigest()] != "{the lock}" {
+		t.Errorf("a duplicate gets %v", other)
+	}
+}

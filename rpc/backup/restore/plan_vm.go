@@ -1,0 +1,223 @@
+package restore
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/hostkey"
+)
+
+// plannedVM is a VM that gets the spec and the own disks of a backup.
+type plannedVM struct {
+	backup *logv1.BackupSummary
+	saved  *logv1.BackupManifest
+	// present is the VM that is restored in place, or nil.
+	present *logv1.VM
+
+	// op lacks its disks.
+	op    *logv1.RestoredVM
+	disks []*plannedVolume
+	// hostKey is nil if the VM keeps its SSH host key, or has none.
+	hostKey *hostkey.Key
+	// shareHost still has the directories that the VM used at its backup; empty: no such host.
+	shareHost string
+	host      string
+	starts    bool
+}
+
+// specs returns the effective and the written spec of the restored VM. Most changes apply to both.
+func (vm *plannedVM) specs() []*blixardv1.VMSpec {
+	return []*blixardv1.VMSpec{vm.op.Generation.Spec, vm.op.Generation.WrittenSpec}
+}
+
+// addVM plans a VM, with the volumes that its backup has.
+func (p *plan) addVM(name string) error {
+	backup := p.backups.find(kindVM, name)
+	if backup == nil {
+		p.note("The VM %s has no backup, and is not restored.", name)
+		return nil
+	}
+	vm, err := p.readVM(backup)
+	if err != nil {
+		return err
+	}
+	p.vms = append(p.vms, vm)
+
+	if p.isInPlace() {
+		err = p.adaptInPlace(vm)
+	} else {
+		err = p.adaptDuplicate(vm)
+	}
+	if err != nil {
+		return err
+	}
+
+	for _, spec := range vm.specs() {
+		spec.Copies = p.copiesFor(spec.Copies)
+	}
+	p.adaptBuild(vm)
+	p.chooseHostKey(vm)
+	p.noteForeignAccess(vm)
+	p.addNeedsOf(vm)
+	return p.addDataOf(vm)
+}
+
+// readVM returns a VM as its backup has it, under its next name.
+func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
+	manifest, err := p.readManifest(backup.Id)
+	if err != nil {
+		return nil, err
+	}
+	saved := manifest.Vm
+	if saved.GetName() != backup.Name || saved.GetSpec() == nil {
+		return nil, errIncomplete(backup)
+	}
+
+	// A restore can use an image that only the cluster has, but such a backup must not pass its check.
+	for _, image := range record.InputArtifacts(saved.Spec, saved.Pins) {
+		if p.req.Isolated && !slices.Contains(backup.Images, image.Digest) {
+			return nil, apierr.FailedPrecondition(fmt.Sprintf("the backup of %s lacks the image %.12s", saved.Name, image.Digest),
+				"make a new one: 'blixard backup run "+saved.Name+"'")
+		}
+	}
+
+	generation := &logv1.Generation{Spec: saved.Spec, WrittenSpec: record.WrittenSpec(saved), Pins: saved.Pins, Runner: saved.Runner}
+	op := &logv1.RestoredVM{Name: p.nameFor(saved.Name), Generation: logv1.Clone(generation), Tags: p.tagsFor(saved.Tags)}
+	return &plannedVM{backup: backup, saved: manifest, op: op}, nil
+}
+
+// adaptInPlace prepares a VM that keeps its name.
+func (p *plan) adaptInPlace(vm *plannedVM) error {
+	vm.present = p.state.VM(vm.op.Name)
+	vm.starts = shouldRun(vm.saved.Vm)
+	if vm.present != nil {
+		if err := checkSameProject("VM "+vm.op.Name, vm.present, vm.saved.Vm); err != nil {
+			return err
+		}
+		vm.op.Uid = vm.present.Uid
+		vm.starts = shouldRun(vm.present)
+	}
+	vm.op.Tags.Annotations = rollout.AfterRestore(vm.op.Tags.Annotations, vm.present.GetTags().GetAnnotations())
+
+	// With such a share, the author of a backup would get any file of a user.
+	isNewShareOfUser := func(share *blixardv1.Share) bool {
+		isSame := func(other *blixardv1.Share) bool { return logv1.Equal(share, other) }
+		return share.User != "" && !slices.ContainsFunc(vm.present.GetSpec().GetShares(), isSame)
+	}
+	p.dropShares(vm, isNewShareOfUser)
+
+	if p.isFromThisCluster(vm) && record.IsTiedByShare(vm.saved.Vm) {
+		vm.shareHost = p.state.Node(vm.saved.Vm.ShareNodeId).GetName()
+	}
+
+	generation := vm.op.Generation
+	if paths := vmspec.DataPaths(generation.Spec, generation.Runner); len(paths) > 0 {
+		p.note("%s uses %s on its host, which no backup contains.", vm.op.Name, strings.Join(paths, ", "))
+	}
+	if vm.present != nil && !logv1.Equal(vm.present.Spec, generation.Spec) {
+		p.note("%s also gets the spec of its backup. 'blixard vm history %[1]s' keeps the present one.", vm.op.Name)
+	}
+	return nil
+}
+
+// dropShares removes some shares from a VM, with a note for each.
+func (p *plan) dropShares(vm *plannedVM, isDropped func(*blixardv1.Share) bool) {
+	for _, spec := range vm.specs() {
+		for _, share := range spec.Shares {
+			if isDropped(share) {
+				p.note("%s does not get the share of %s.", vm.op.Name, share.Source)
+			}
+		}
+		spec.Shares = slices.DeleteFunc(spec.Shares, isDropped)
+	}
+}
+
+func (p *plan) isFromThisCluster(vm *plannedVM) bool {
+	return vm.backup.ClusterId == p.state.Meta().GetClusterId()
+}
+
+// keepsIdentity reports whether the restored VM has the uid of its backup.
+func (p *plan) keepsIdentity(vm *plannedVM) bool {
+	return p.isFromThisCluster(vm) && vm.present != nil && vm.present.Uid == vm.saved.Vm.Uid
+}
+
+// adaptBuild lets a VM that Nix builds run the system that has written its disks.
+func (p *plan) adaptBuild(vm *plannedVM) {
+	generation := vm.op.Generation
+	runner := generation.Runner
+	if runner == nil {
+		return
+	}
+	if !p.isFromThisCluster(vm) {
+		runner.Nodes = nil
+	}
+	if generation.Spec.GetNixos() == nil || p.keepsIdentity(vm) {
+		return
+	}
+
+	// The runner of a NixOS spec contains the VM's name, machine id and addresses. So another VM needs a new build, from the same inputs.
+	generation.Runner = nil
+	if runner.Locked == "" {
+		return
+	}
+	if generation.Pins == nil {
+		generation.Pins = &logv1.Pins{}
+	}
+	generation.Pins.Lock = p.needLockFile(runner.Locked)
+}
+
+// chooseHostKey gives a VM the SSH host key of its backup, for which the secrets in its system may be encrypted.
+func (p *plan) chooseHostKey(vm *plannedVM) {
+	if len(vm.saved.HostKey) != len(hostkey.Key{}) {
+		return
+	}
+
+	saved := hostkey.Key(vm.saved.HostKey)
+	present := p.state.HostKey(vm.op.Name)
+	switch {
+	case present == nil:
+		vm.hostKey = &saved
+	case present.PublicKey == saved.Public():
+	case p.keepsIdentity(vm): // the old key may have been stolen
+		p.note("%s keeps its SSH host key, which was replaced after the backup.", vm.op.Name)
+	default:
+		p.note("%s gets the SSH host key of its backup in place of the present one.", vm.op.Name)
+		vm.hostKey = &saved
+	}
+}
+
+// noteForeignAccess warns of a VM that no admin of this cluster has allowed to reach a host.
+func (p *plan) noteForeignAccess(vm *plannedVM) {
+	if !p.isFromThisCluster(vm) && vmspec.ReachesHost(vm.op.Generation.Spec) {
+		p.note("%s is from another cluster, and runs programs on its host or uses files or devices there.", vm.op.Name)
+	}
+}
+
+// addDataOf plans the own disks and the named volumes that the backup of a VM has.
+func (p *plan) addDataOf(vm *plannedVM) error {
+	for _, saved := range vm.saved.Volumes {
+		data := candidates{vm.backup}.contentOf(saved.Uid)
+		isOwnDisk := saved.Owner != ""
+
+		switch {
+		case isOwnDisk && data.saved != nil:
+			vm.disks = append(vm.disks, &plannedVolume{content: data, record: saved, op: &logv1.RestoredVolume{Name: saved.Disk}})
+		case isOwnDisk && saved.Status.GetMade():
+			return apierr.FailedPrecondition("the backup of "+vm.backup.Name+" lacks its disk "+saved.Disk, "choose another backup with --at")
+		case isOwnDisk:
+			p.note("The disk %s of %s had no data at the backup, and is not restored.", saved.Disk, vm.op.Name)
+		case data.saved != nil:
+			if err := p.addVolume(saved, data); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

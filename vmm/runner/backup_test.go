@@ -130,6 +130,9 @@ func (r rig) checkBackups(t *testing.T, order *logv1.VolumeOrder) {
 		if !bytes.Contains(saved.content, []byte("1-")) || !bytes.Equal(saved.content, r.contentOf(r.h.volumes.DiskPath(order.Uid))) {
 			t.Fatalf("%s: the backup lacks the guest's mark, or differs from the disk", state)
 		}
+		if saved.readBytes > 1<<20 {
+			t.Errorf("%s: holes are among the %d bytes that were read", state, saved.readBytes)
+		}
 	}
 	backUp("running", func() { r.awaitTicks(i.UID, r.lastTick(i.UID)+3) })
 
@@ -156,7 +159,11 @@ func (b *diskBench) backUpBusyFile() *hostv1.CaptureMoment {
 	data := bytes.Repeat([]byte("old!"), 8<<20)
 	b.overwrite(b.diskFile("data"), 0, data)
 
-	saved := b.backUp(b.order().Uid, savedVolume{}, func() { b.overwrite(b.diskFile("data"), 5<<20, []byte("new!")) })
+	b.reopenHost()
+	saved := b.backUp(b.order().Uid, savedVolume{}, func() {
+		const write = `echo new | dd bs=1M seek=5 conv=notrunc of="$0" && fallocate --punch-hole -o 9M -l 2M "$0"`
+		b.check(exec.Command("sh", "-c", write, b.diskFile("data")).Run())
+	})
 	if !bytes.Equal(saved.content, data) {
 		b.t.Error("the backup does not have the data of its moment")
 	}
@@ -183,8 +190,24 @@ func TestBackupReportsItsPauseForACopy(t *testing.T) {
 	// Without space for the copy, only the backup fails.
 	b.check(os.WriteFile(filepath.Join(b.h.volumes.Dir(), "filler.new"), make([]byte, 50<<20), 0o600))
 	_, err := b.tryBackUp(b.order().Uid, savedVolume{}, nil)
-	wantErrorWith(t, err, "a temporary copy needs 32 MiB")
+	wantErrorWith(t, err, "a temporary copy needs 30 MiB")
 	b.awaitTicks(b.i.UID, b.lastTick(b.i.UID)+3)
+}
+
+func TestBackupCopiesNothingWithAWatch(t *testing.T) {
+	t.Parallel()
+	for name, newRig := range map[string]func(*testing.T) rig{"cloud-hypervisor": cloudRig, "jailed Firecracker": jailedRig} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t)
+			if err := r.h.fileMarker.Mark(writeScript(t, "")); err != nil {
+				t.Skipf("needs root, Linux 6.14 and ext4: %v", err)
+			}
+			b := &diskBench{rig: r, t: t, i: newInstance("1-5", 0), a: r.vm("1-5", "")}
+			if why := b.backUpBusyFile().WhyLongPause; why != "" {
+				t.Error(why)
+			}
+		})
+	}
 }
 
 func TestBackupCopiesNothingWithReflinks(t *testing.T) {
@@ -298,8 +321,8 @@ func TestBackupOfNixRunner(t *testing.T) {
 		driveOptions string
 		isTracked    bool
 	}{
-		"QEMU captures its drive":                      {"cache=none,discard=unmap", true},
-		"a file that differs from its drive is copied": {"offset=4096", false},
+		"QEMU captures its drive":                              {"cache=none,discard=unmap", true},
+		"the host captures a file that differs from its drive": {"offset=4096", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, fake := nixBench(t)

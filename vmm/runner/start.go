@@ -321,6 +321,8 @@ func (v *vm) spawnShim(ctx context.Context, action vmm.Action, command driver.Co
 		return v.abortStart(vocab.StartFailed, err)
 	}
 
+	v.markFilesForBackup()
+
 	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
 	conn, err := v.spawnUnlessAbandoned(ctx, action, start)

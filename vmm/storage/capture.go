@@ -53,7 +53,7 @@ func AppendFile(ctx context.Context, to *os.File, offset int64, from *os.File) (
 	if err != nil {
 		return 0, err
 	}
-	if shareBlocks(to, offset, from) {
+	if ShareBlocks(to, offset, from) {
 		return 0, nil
 	}
 
@@ -67,8 +67,8 @@ func AppendFile(ctx context.Context, to *os.File, offset int64, from *os.File) (
 	return copyContent(ctx, to, offset, SparseFile{from}, info.Size())
 }
 
-// shareBlocks reports whether it has made a reflink of a whole file at an offset of another one.
-func shareBlocks(to *os.File, offset int64, from *os.File) (isShared bool) {
+// ShareBlocks reports whether it has made a reflink of a whole file at an offset of another one.
+func ShareBlocks(to *os.File, offset int64, from *os.File) (isShared bool) {
 	withDescriptor(to, func(target int) {
 		withDescriptor(from, func(source int) {
 			isShared = unix.IoctlFileCloneRange(target, &unix.FileCloneRange{Src_fd: int64(source), Dest_offset: uint64(offset)}) == nil

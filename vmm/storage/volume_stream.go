@@ -85,14 +85,16 @@ func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User
 	if header == nil {
 		return fmt.Errorf("%w: the data have no header", ErrTransfer)
 	}
-	isRaw := formatOrRaw(header.Format) == rawFormat
+
+	// Only a header that names its format is converted. Otherwise, the file of an image could be taken for its disk.
+	isRaw := header.Format == rawFormat
 
 	switch {
 	case isRaw && order.Format == directoryFormat:
 		return v.install(order, v.fillFromArchive(ctx, header, hypervisor, next))
 	case isRaw:
 		return v.receiveRaw(order, header, next)
-	case header.Format != qcow2Format || header.SizeMib != order.SizeMib:
+	case order.Format == directoryFormat || header.SizeMib != order.SizeMib:
 		return mismatchError(header, order)
 	}
 
@@ -108,8 +110,8 @@ func (v *Volumes) receiveRaw(order *logv1.VolumeOrder, header *logv1.VolumeHeade
 	if header.SizeMib > order.SizeMib {
 		return mismatchError(header, order)
 	}
-	if header.Bytes > uint64(size) {
-		return fmt.Errorf("%w: %d bytes are too many for a volume of %d MiB", ErrTransfer, header.Bytes, order.SizeMib)
+	if header.Bytes > header.SizeMib<<20 {
+		return fmt.Errorf("%w: %d bytes are too many for a volume of %d MiB", ErrTransfer, header.Bytes, header.SizeMib)
 	}
 	if err := v.checkSpace(reservedBytes(order, size)); err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)

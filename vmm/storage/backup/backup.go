@@ -22,7 +22,7 @@ const spaceInterval = 100 * time.Millisecond
 // stallTimeout is how long a receiver may take for one message. It may be uploading the earlier ones.
 var stallTimeout = 2 * time.Hour
 
-var errNoSpace = errors.New("the disk of the host is nearly full, and the backup needs space for the data that the guest overwrites")
+var errNoSpace = errors.New("the disk of the host is nearly full, and the backup needs space for temporary data")
 
 type sendFunc = func(*hostv1.CaptureDisksResponse) error
 
@@ -61,6 +61,7 @@ func (v Volume) wrap(err error) error {
 // Guest is a live instance.
 type Guest struct {
 	Slot     *Slot
+	RunDir   string
 	IsPaused bool
 	// Capturer is nil unless the hypervisor can fix the content of its disks.
 	Capturer driver.Capturer
@@ -94,7 +95,8 @@ func (s *Slot) acquire(abort context.CancelCauseFunc) (release func()) {
 // capture is one call of Send.
 type capture struct {
 	Source
-	views []view // one for each volume
+	views        []view // one for each volume
+	whyLongPause string
 
 	// release frees what these fields refer to. They don't change after prepare.
 	hypervisor     driver.Capture // or nil

@@ -9,8 +9,8 @@
 //	none              nothing: a write fails the backup            none, if the file is untouched
 //	a block server    saving each block before it is overwritten   from its session
 //	QEMU              the same, in QEMU                            from a dirty bitmap
-//	any other         a reflink while the guest is paused          unknown
+//	any other         a reflink, or else an overwrite.Watch        unknown
 //
-// A directory is treated like the last row. Without reflinks, that pause lasts for a local copy, because Linux does not
-// report which blocks of a file another process writes. The moment then has the remedy.
+// The last row needs a short pause of the guest. If the host has neither, the pause lasts for a local copy, and the moment
+// has the remedy. A directory is archived during such a pause, with reflinks for its large files.
 package backup

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
@@ -47,7 +48,7 @@ func (c *capture) takeMoment(ctx context.Context) (*hostv1.CaptureMoment, error)
 		return nil, err
 	}
 
-	moment.WhyLongPause = c.whyLongPause()
+	moment.WhyLongPause = c.whyLongPause
 	return moment, nil
 }
 
@@ -55,7 +56,7 @@ func (c *capture) takeMoment(ctx context.Context) (*hostv1.CaptureMoment, error)
 // and so do block servers.
 func (c *capture) needsPause() bool {
 	for _, view := range c.views {
-		if _, isCopy := view.(*copyView); isCopy {
+		if _, needsPause := view.(pausedView); needsPause {
 			return true
 		}
 	}
@@ -70,8 +71,8 @@ func (c *capture) fixAll(ctx context.Context) error {
 		}
 	}
 	for i, view := range c.views {
-		if copied, isCopy := view.(*copyView); isCopy {
-			if err := copied.take(ctx); err != nil {
+		if paused, needsPause := view.(pausedView); needsPause {
+			if err := c.take(ctx, c.Volumes[i], paused); err != nil {
 				return c.Volumes[i].wrap(err)
 			}
 		}
@@ -80,7 +81,7 @@ func (c *capture) fixAll(ctx context.Context) error {
 	// Block servers come last, because each holds back the guest's writes until its first check, and only briefly.
 	for i, view := range c.views {
 		if served, isServed := view.(*servedView); isServed {
-			if err := served.take(); err != nil {
+			if err := served.hold(); err != nil {
 				return c.Volumes[i].wrap(err)
 			}
 		}
@@ -93,19 +94,17 @@ func (c *capture) fixAll(ctx context.Context) error {
 	return nil
 }
 
-// whyLongPause describes the largest copy that was made during the pause, or returns "".
-func (c *capture) whyLongPause() string {
-	largest := &copyView{}
-	for _, view := range c.views {
-		if copied, isCopy := view.(*copyView); isCopy && copied.copiedBytes > largest.copiedBytes {
-			largest = copied
-		}
+// take takes one view, and explains a long copy.
+func (c *capture) take(ctx context.Context, volume Volume, view pausedView) error {
+	copied, err := view.take(ctx)
+	if errors.Is(err, syscall.ENOSPC) {
+		return fmt.Errorf("%w; %s", err, view.remedy())
 	}
-	if largest.copiedBytes < longCopyBytes {
-		return ""
+
+	if copied >= longCopyBytes && c.whyLongPause == "" {
+		c.whyLongPause = fmt.Sprintf("the VM was paused while its host copied %d MiB of the disk %s; %s", copied>>20, volume.Disk, view.remedy())
 	}
-	return fmt.Sprintf("the VM was paused while its host copied %d MiB of the disk %s; %s",
-		largest.copiedBytes>>20, largest.volume.Disk, largest.remedy())
+	return err
 }
 
 // whileFrozen calls do while the file systems are frozen, or else returns why they were not. A plain process has none,

@@ -22,6 +22,15 @@ type view interface {
 	open(ctx context.Context) (content, error)
 }
 
+// pausedView is a view that is taken while the guest is paused. Requests that the guest has begun may still complete
+// meanwhile. The guest has not seen their results, so the content may have any part of them.
+type pausedView interface {
+	// take fixes the content, and returns how many bytes it had to copy for that.
+	take(ctx context.Context) (copied int64, _ error)
+	// remedy returns how a user can avoid that copy.
+	remedy() string
+}
+
 // content is a volume at the moment.
 type content struct {
 	description *hostv1.CapturedVolume
@@ -44,7 +53,7 @@ func (c *capture) prepare(ctx context.Context, abort func(error)) error {
 		return err
 	}
 	for _, volume := range c.Volumes {
-		view, err := c.newView(volume)
+		view, err := c.newView(ctx, volume)
 		if err != nil {
 			return volume.wrap(err)
 		}
@@ -73,10 +82,10 @@ func (c *capture) prepareHypervisor(ctx context.Context, abort func(error)) erro
 	return err
 }
 
-func (c *capture) newView(volume Volume) (view, error) {
+func (c *capture) newView(ctx context.Context, volume Volume) (view, error) {
 	if volume.isDirectory() {
-		scratch, err := c.createScratch()
-		return &copyView{volume: volume, archiver: c.Archiver, scratch: scratch}, err
+		scratch, err := c.createScratch(0)
+		return &directoryView{volume: volume, archiver: c.Archiver, scratch: scratch}, err
 	}
 	if c.isWrittenByHypervisor(volume) && c.hypervisor != nil {
 		return hypervisorView{capture: c.hypervisor, disk: volume.Disk}, nil
@@ -87,28 +96,28 @@ func (c *capture) newView(volume Volume) (view, error) {
 		return nil, err
 	}
 	c.files = append(c.files, file)
+	info, err := file.Stat()
+	if err != nil {
+		return nil, err
+	}
 
 	switch {
 	case volume.Server != "":
-		return c.newServedView(volume, file)
+		return c.newServedView(volume, file, info.Size())
 	case c.isWrittenByHypervisor(volume):
-		scratch, err := c.createScratch()
-		if err != nil {
-			return nil, err
-		}
-		// A reflink first writes the cached data, which should not happen during the pause.
-		return &copyView{volume: volume, file: file, scratch: scratch}, file.Sync()
+		return c.newFileView(ctx, volume, file, info.Size())
 	}
-	return newIdleView(volume, file)
+	return newIdleView(volume, file, info), nil
 }
 
-func (c *capture) createScratch() (*os.File, error) {
+// createScratch returns a file with a hole of some bytes.
+func (c *capture) createScratch(size int64) (*os.File, error) {
 	file, err := storage.CreateScratch(c.ScratchDir)
 	if err != nil {
 		return nil, fmt.Errorf("create a scratch file: %w", err)
 	}
 	c.scratch = append(c.scratch, file)
-	return file, nil
+	return file, file.Truncate(size)
 }
 
 // overwrittenDisk is the content of a disk whose writer saves old data before it overwrites them.
@@ -136,8 +145,8 @@ type servedView struct {
 	content     content
 }
 
-func (c *capture) newServedView(volume Volume, file *os.File) (view, error) {
-	scratch, err := c.createScratch()
+func (c *capture) newServedView(volume Volume, file *os.File, size int64) (view, error) {
+	scratch, err := c.createScratch(size)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +160,8 @@ func (c *capture) newServedView(volume Volume, file *os.File) (view, error) {
 	return &servedView{capture: served, parentToken: volume.ParentToken, content: content{disk: disk, check: served.Check}}, nil
 }
 
-func (v *servedView) take() (err error) {
+// hold fixes the content. The writes of the guest wait until the first check.
+func (v *servedView) hold() (err error) {
 	v.content.description, err = v.capture.Take(v.parentToken)
 	return err
 }

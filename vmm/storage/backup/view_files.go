@@ -10,7 +10,10 @@ import (
 	"time"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/overwrite"
 )
 
 // This file has the views that need no help from the writer.
@@ -22,12 +25,7 @@ type idleView struct {
 	before os.FileInfo
 }
 
-func newIdleView(volume Volume, file *os.File) (view, error) {
-	info, err := file.Stat()
-	if err != nil {
-		return nil, err
-	}
-
+func newIdleView(volume Volume, file *os.File, info os.FileInfo) view {
 	// A write shows in the times of a file only after their clock has advanced. Some file systems store whole seconds.
 	changedAt := changeTime(info)
 	tick := 20 * time.Millisecond
@@ -35,7 +33,7 @@ func newIdleView(volume Volume, file *os.File) (view, error) {
 		tick += time.Second
 	}
 	time.Sleep(min(tick, tick-time.Since(changedAt)))
-	return idleView{volume: volume, file: file, before: info}, nil
+	return idleView{volume: volume, file: file, before: info}
 }
 
 // changeTime returns the time of the last change, which unlike that of the modification no program can set.
@@ -72,32 +70,83 @@ func (v idleView) check() error {
 	return nil
 }
 
-// copyView is a temporary copy of a file, or the archive of a directory.
-type copyView struct {
-	volume      Volume
-	file        *os.File // nil for a directory
-	archiver    storage.Archiver
-	scratch     *os.File
-	copiedBytes int64 // without those that a reflink shares
+// fileView is a file whose hypervisor can't keep its content.
+type fileView struct {
+	volume        Volume
+	file, scratch *os.File
+	size          int64
+
+	startWatch func() (*overwrite.Watch, error)
+	watch      *overwrite.Watch // nil if scratch is a copy of the file
+	whyNoWatch error
 }
 
-// take makes the copy. Requests that the guest began before its pause may still complete meanwhile. The guest has not
-// seen their results, so the copy may have any part of them.
-func (v *copyView) take(ctx context.Context) (err error) {
-	if v.volume.isDirectory() {
-		v.copiedBytes, err = v.archive(ctx)
-	} else {
-		v.copiedBytes, err = storage.AppendFile(ctx, v.scratch, 0, v.file)
+func (c *capture) newFileView(ctx context.Context, volume Volume, file *os.File, size int64) (view, error) {
+	scratch, err := c.createScratch(0)
+	if err != nil {
+		return nil, err
 	}
 
-	if errors.Is(err, syscall.ENOSPC) {
-		return fmt.Errorf("%w; %s", err, v.remedy())
+	// The watch lasts for the whole backup, and so has another context than the pause.
+	startWatch := func() (*overwrite.Watch, error) {
+		if volume.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+			return nil, errors.New("the volume is a qcow2 image") // which is not read in ascending order
+		}
+		tree, err := driver.ReadProcessTree(c.Guest.RunDir)
+		if err := errors.Join(err, scratch.Truncate(size)); err != nil {
+			return nil, err
+		}
+		return overwrite.StartWatch(ctx, file, scratch, tree.PIDs())
 	}
-	return err
+
+	// A reflink first writes the cached data, which should not happen during the pause.
+	return &fileView{volume: volume, file: file, scratch: scratch, size: size, startWatch: startWatch}, file.Sync()
 }
 
-// archive tries again after a change, because an archive can't have a part of a rename.
-func (v *copyView) archive(ctx context.Context) (int64, error) {
+func (v *fileView) take(ctx context.Context) (int64, error) {
+	// A reflink comes first, because with a watch the guest depends on the daemon.
+	if storage.ShareBlocks(v.scratch, 0, v.file) {
+		return 0, nil
+	}
+	v.watch, v.whyNoWatch = v.startWatch()
+	if v.watch != nil {
+		return 0, nil
+	}
+
+	if err := v.scratch.Truncate(0); err != nil {
+		return 0, err
+	}
+	return storage.AppendFile(ctx, v.scratch, 0, v.file)
+}
+
+func (v *fileView) remedy() string {
+	return fmt.Sprintf("to avoid the copy, give the VM two copies, run it with QEMU, put the host's data directory on XFS or Btrfs, "+
+		"or start the VM as root on Linux 6.14 or newer (here: %.200v)", v.whyNoWatch)
+}
+
+func (v *fileView) open(context.Context) (content, error) {
+	if v.watch == nil {
+		return openCopy(v.scratch, v.volume.Format)
+	}
+	disk := overwrittenDisk{ReaderAt: v.watch, present: storage.SparseFile{File: v.file}, saved: storage.SparseFile{File: v.scratch}}
+	return content{description: &hostv1.CapturedVolume{Bytes: uint64(v.size)}, disk: disk, check: v.watch.Check}, nil
+}
+
+func openCopy(file *os.File, format logv1.VolumeFormat) (content, error) {
+	disk, size, err := storage.OpenContent(file, format)
+	alwaysValid := func() error { return nil }
+	return content{description: &hostv1.CapturedVolume{Bytes: uint64(size)}, disk: disk, check: alwaysValid}, err
+}
+
+// directoryView is the archive of a directory, in a scratch file.
+type directoryView struct {
+	volume   Volume
+	archiver storage.Archiver
+	scratch  *os.File
+}
+
+// take tries again after a change, because an archive must not have a part of a rename.
+func (v *directoryView) take(ctx context.Context) (int64, error) {
 	const attempts = 3
 	for attempt := 1; ; attempt++ {
 		copied, err := v.archiver.Write(ctx, v.volume.Path, v.scratch)
@@ -107,15 +156,10 @@ func (v *copyView) archive(ctx context.Context) (int64, error) {
 	}
 }
 
-func (v *copyView) remedy() string {
-	if v.volume.isDirectory() {
-		return "to avoid the copy, keep these data in a volume of their own; for large files, a data directory on XFS or Btrfs also helps"
-	}
-	return "to avoid the copy, give the VM two copies, run it with QEMU, or put the host's data directory on XFS or Btrfs"
+func (v *directoryView) remedy() string {
+	return "to avoid the copy, keep these data in a volume of their own; for large files, a data directory on XFS or Btrfs also helps"
 }
 
-func (v *copyView) open(context.Context) (content, error) {
-	disk, size, err := storage.OpenContent(v.scratch, v.volume.Format)
-	alwaysValid := func() error { return nil }
-	return content{description: &hostv1.CapturedVolume{Bytes: uint64(size)}, disk: disk, check: alwaysValid}, err
+func (v *directoryView) open(context.Context) (content, error) {
+	return openCopy(v.scratch, v.volume.Format)
 }

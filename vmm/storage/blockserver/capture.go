@@ -11,18 +11,14 @@ import (
 	"time"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	"github.com/blixard/blixard/vmm/storage/overwrite"
 )
 
-// For a backup, a session keeps the content that its disk has at one moment. Before it first overwrites a block, it saves
-// the block in a scratch file, and then marks it there. The daemon reads both files itself: see Capture.
-//
-//	scratch file:  the saved blocks, at their offsets in the disk | one byte for each block, which is 1 if it is saved
+// For a backup, a session keeps the content that its disk has at one moment in a scratch file: see package overwrite.
 //
 // command.Capture passes that file and a socket. The first request on the socket fixes the content, and holds back the
 // guest's writes until the second request. So the daemon can fix all disks of a VM at one moment. Each later request
 // asks whether the capture is still valid. The capture ends with the socket, and so with the daemon.
-
-const savedBlockBytes = 64 << 10
 
 // maxHold is how long a guest waits for a daemon that has stalled between the first two requests.
 const maxHold = 5 * time.Second
@@ -52,11 +48,16 @@ func (f *watchedFile) Write(offset, length uint64, data []byte) error {
 		f.changes.record(offset, length)
 	}
 	if f.keeper != nil {
-		if err := f.keeper.save(f.copyFile, offset, length); err != nil {
-			f.endCapture(f.keeper, fmt.Errorf("save the data that the guest overwrites: %w", err)) // the guest continues
+		if err := f.save(offset, length); err != nil {
+			f.endCapture(f.keeper, err) // the guest continues
 		}
 	}
 	return f.copyFile.Write(offset, length, data)
+}
+
+func (f *watchedFile) save(offset, length uint64) error {
+	defer diskWatchdog.end(diskWatchdog.begin())
+	return f.keeper.Save(f.disk, int64(offset), int64(length))
 }
 
 // endCapture makes a capture invalid, unless it is nil or has ended already.
@@ -64,7 +65,7 @@ func (f *watchedFile) endCapture(k *keeper, why error) {
 	if k != nil && f.keeper == k {
 		f.keeper = nil
 		k.err = why
-		_ = k.scratch.Truncate(0) // the guest's next write may need the space
+		_ = k.Scratch.Truncate(0) // the guest's next write may need the space
 	}
 }
 
@@ -72,35 +73,9 @@ func (f *watchedFile) holdsWrites() bool { return f.keeper != nil && f.keeper.is
 
 // keeper is a session's side of one capture.
 type keeper struct {
-	scratch   *os.File
-	size      uint64          // of the disk
-	saved     hostv1.PieceSet // the blocks with a mark
+	overwrite.Saver
 	isHolding bool
 	err       error // why the capture has ended
-}
-
-// save copies the blocks of a range to the scratch file, unless they are there.
-func (k *keeper) save(disk *copyFile, offset, length uint64) error {
-	end := min(offset+length, k.size)
-	for block := offset / savedBlockBytes; block*savedBlockBytes < end; block++ {
-		if k.saved.Has(block) {
-			continue
-		}
-
-		start := block * savedBlockBytes
-		old, err := disk.Read(start, min(savedBlockBytes, k.size-start)) // nil for a hole, which stays one
-		if err != nil {
-			return err
-		}
-		if _, err := k.scratch.WriteAt(old, int64(start)); err != nil {
-			return err
-		}
-		if _, err := k.scratch.WriteAt([]byte{1}, int64(k.size+block)); err != nil {
-			return err
-		}
-		k.saved.Add(block)
-	}
-	return nil
 }
 
 // changeLog records which pieces were written since each capture of a session. A token is the id and the number of a
@@ -149,7 +124,7 @@ var errSessionEnded = errors.New("the VM has stopped, or has moved to another ho
 
 // serveCapture answers the requests of one capture, and closes both files.
 func (s *session) serveCapture(socket, scratch *os.File) {
-	k := &keeper{scratch: scratch}
+	k := &keeper{Saver: overwrite.Saver{Scratch: scratch}}
 	defer socket.Close()
 	defer scratch.Close()
 	defer s.with(func() { s.watched.endCapture(k, os.ErrClosed) })
@@ -188,7 +163,7 @@ func (s *session) beginCapture(k *keeper, parentToken string) captureReply {
 	file := &s.watched
 	file.endCapture(file.keeper, errors.New("another backup has begun"))
 	file.keeper = k
-	k.size = s.size
+	k.Size = int64(s.size)
 	time.AfterFunc(maxHold, func() {
 		s.with(func() {
 			if k.isHolding {

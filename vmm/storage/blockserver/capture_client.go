@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	"github.com/blixard/blixard/vmm/storage/overwrite"
 )
 
 const (
@@ -22,12 +23,12 @@ const (
 
 // Capture is the content that the disk of a guest has at one moment: see capture.go. Only Close may overlap with other calls.
 type Capture struct {
-	socket, disk, scratch *os.File
-	size                  int64
+	overwrite.Reader
+	socket *os.File
 }
 
 // PrepareCapture connects to the block server with a name from NewGuestName. disk is the file of its copy, and scratch
-// is an empty file. The caller closes both after the capture.
+// is all holes. The caller closes both after the capture.
 func (s *Supervisor) PrepareCapture(guest string, disk, scratch *os.File) (*Capture, error) {
 	control, err := dialControl(filepath.Join(s.cfg.Dir, guest))
 	if err != nil {
@@ -40,7 +41,7 @@ func (s *Supervisor) PrepareCapture(guest string, disk, scratch *os.File) (*Capt
 		return nil, os.NewSyscallError("socketpair", err)
 	}
 	defer unix.Close(pair[1])
-	capture := &Capture{socket: os.NewFile(uintptr(pair[0]), "the block server"), disk: disk, scratch: scratch}
+	capture := &Capture{socket: os.NewFile(uintptr(pair[0]), "the block server"), Reader: overwrite.Reader{File: disk, Scratch: scratch}}
 
 	// The server drops the commands of a connection that has ended, so this one lasts until the server has ended it.
 	sendErr := sendPacket(control, command{Capture: true}, pair[1], int(scratch.Fd()))
@@ -61,14 +62,14 @@ func (c *Capture) Take(parentToken string) (*hostv1.CapturedVolume, error) {
 		return nil, err
 	}
 
-	info, err := c.disk.Stat()
+	info, err := c.File.Stat()
 	if err != nil {
 		return nil, err
 	}
 	if reply.Bytes > uint64(info.Size()) {
 		return nil, fmt.Errorf("the guest's disk has %d bytes, and its file only %d", reply.Bytes, info.Size())
 	}
-	c.size = int64(reply.Bytes)
+	c.Size = int64(reply.Bytes)
 	return &hostv1.CapturedVolume{Bytes: reply.Bytes, Token: reply.Token, Tracked: reply.Tracked, Changed: reply.Changed}, nil
 }
 
@@ -92,30 +93,6 @@ func (c *Capture) ask(request captureRequest) (reply captureReply, _ error) {
 		return reply, fmt.Errorf("%.*s", maxErrorBytes, reply.Error)
 	}
 	return reply, nil
-}
-
-// ReadAt reads the fixed content. The offset must be that of a piece.
-func (c *Capture) ReadAt(buf []byte, offset int64) (int, error) {
-	// The disk comes first. If a block has no mark afterwards, the session had not begun to overwrite it.
-	if _, err := c.disk.ReadAt(buf, offset); err != nil {
-		return 0, err
-	}
-	marks := make([]byte, (len(buf)+savedBlockBytes-1)/savedBlockBytes)
-	if _, err := c.scratch.ReadAt(marks, c.size+offset/savedBlockBytes); err != nil && err != io.EOF {
-		return 0, err
-	}
-
-	for i, mark := range marks {
-		if mark == 0 {
-			continue
-		}
-		start := i * savedBlockBytes
-		block := buf[start:min(start+savedBlockBytes, len(buf))]
-		if _, err := c.scratch.ReadAt(block, offset+int64(start)); err != nil {
-			return 0, err
-		}
-	}
-	return len(buf), nil
 }
 
 // Close ends the capture.

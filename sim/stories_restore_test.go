@@ -12,6 +12,7 @@ func TestRestoreStories(t *testing.T) {
 		"ProcessOutlivesBackup": ProcessOutlivesBackup,
 		"DiskOnAbsentHost":      DiskOnAbsentHost,
 		"MoveAfterBackup":       MoveAfterBackup,
+		"DisksFromBackups":      DisksFromBackups,
 		"ForgottenMachine":      ForgottenMachine,
 	} {
 		t.Run(name, func(t *testing.T) { story(newStory(t, RestoreConfig()).Story) })

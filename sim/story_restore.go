@@ -163,6 +163,22 @@ func MoveAfterBackup(s *Story) {
 	s.wantRunningOn("a", target)
 }
 
+// DisksFromBackups is a story in which the only host with the disks of a VM is lost with the cluster. The VM starts on
+// another host, with the data of its backup.
+func DisksFromBackups(s *Story) {
+	s.UploadImage()
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Create, "a", diskVM())
+	_, lost := s.AwaitRunning("a")
+	s.TakeBackup()
+	lost.PowerOff()
+
+	s.Restore()
+	s.MustDo(client.Uncordon, "n1", nil)
+	s.Clients.FinishRestore(client.RestoreHabits{IsImpatient: true, HasBackups: true})
+	s.wantRunningOn("a", s.Machines[0])
+}
+
 // EndsOldVMs is the promise of ForgottenMachine.
 const EndsOldVMs = "an old machine that responds after the confirmation ends its VMs"
 

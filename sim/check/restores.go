@@ -14,7 +14,7 @@ import (
 
 // restoresChecker checks the steps after the restore of a cluster (docs/backup.md):
 //   - The restore leaves no VM and no volume on a host. Only a request confirms the old machines.
-//   - No VM is placed before the confirmation if it is old or has a bridge, and none with a searched volume.
+//   - No VM is placed before the confirmation if it is old or has a bridge, and none with a searched or unfilled volume.
 //   - A search ends as an operator has chosen. It ends by itself only after the confirmation, if no machine's report is missing.
 //   - If a host that has reported has the newest bytes, the operator is offered those as the newest.
 //
@@ -63,7 +63,7 @@ func isUnconfirmed(meta *logv1.Meta) bool {
 func (w *env) awaitsRestore(vm *logv1.VM) bool {
 	latest := &w.Newest
 	for _, hold := range vm.Volumes {
-		if latest.Volumes[hold.Volume].GetSearch() != nil {
+		if volume := latest.Volumes[hold.Volume]; volume.GetSearch() != nil || volume.GetFill() != nil {
 			return true
 		}
 	}
@@ -170,7 +170,7 @@ func (ck *restoresChecker) onSearchEnd(w *env, old, volume *logv1.ClusterVolume,
 
 	got := &logv1.VolumeChoice{Name: volume.Name, NodeId: volume.NodeId, Uid: volume.Uid, Copy: volume.Copy}
 	if volume.NodeId == 0 && volume.Uid != old.Uid {
-		got = &logv1.VolumeChoice{Name: volume.Name, Empty: true}
+		got = &logv1.VolumeChoice{Name: volume.Name, Empty: volume.Fill == nil, Fill: volume.Fill}
 	}
 	if !logv1.Equal(got, choices[i]) || len(volume.Copies) > 0 {
 		w.FailRun(NeverGuesses, "index %d: the operator has chosen {%v}, and the volume is {%v}", latest.Index, choices[i], volume)
@@ -238,6 +238,10 @@ func acceptChoice(w *env, volume *logv1.ClusterVolume) {
 	key := diskKey(volume.Uid, volume.Owner, volume.Disk)
 	delete(w.volumes.newest, key)
 	delete(w.volumes.replaced, key)
+	if volume.Fill != nil {
+		w.CountEvent("BackupAccepted")
+		return
+	}
 	if volume.NodeId == 0 {
 		w.CountEvent("EmptyVolumeAccepted")
 		return

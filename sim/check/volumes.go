@@ -315,7 +315,7 @@ func (ck *volumesChecker) onCreation(w *env, machine *world.Machine, order *logv
 		return
 	}
 
-	isUploaded := record.Written && record.Owner == ""
+	isUploaded := (record.Written && record.Owner == "") || world.IsVolumeFromBackup(order.Uid)
 	if isUploaded || w.VanishedVolumes[order.Uid] != nil {
 		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", machine.Name, order.Name, order.Uid)
 	}

@@ -48,6 +48,11 @@ func (w *env) volumeMismatches(state *cluster.State) (why []string) {
 			why = append(why, "volume "+volume.Name+" on "+volume.Node+" "+mismatch)
 		}
 	}
+	for volume := range state.FillableVolumes {
+		if volume.NodeId == 0 && w.isFullyHealed() {
+			why = append(why, "volume "+volume.Name+" still waits for its backup, although a host is suitable")
+		}
+	}
 
 	for _, machine := range w.Machines {
 		if state.Node(machine.ID) == nil || !machine.IsMember || w.isStillBroken(machine) {
@@ -83,6 +88,8 @@ func (w *env) volumeMismatch(state *cluster.State, volume *logv1.ClusterVolume) 
 	switch {
 	case volume.Deleting:
 		return "is still being deleted"
+	case volume.Fill != nil:
+		return "has not got the data of its backup"
 	case w.lacksData(volume):
 		return ""
 	case volume.Replaced && w.runsWithSuccessor(volume):

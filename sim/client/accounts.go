@@ -64,7 +64,7 @@ func (c *client) addCredential(cmd *logv1.Command) {
 		return
 	}
 	isFromNode := cmd.GetAnnounce() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
-	if isFromNode {
+	if isFromNode || cmd.GetFillVolume() != nil {
 		return
 	}
 

@@ -91,6 +91,8 @@ type RestoreHabits struct {
 	IsImpatient bool
 	// IsErratic accepts only some volumes at a time, and sometimes an older file or an empty disk.
 	IsErratic bool
+	// HasBackups accepts a backup of a volume in place of an empty one.
+	HasBackups bool
 }
 
 // FinishRestore confirms the old machines as soon as that is true, and then accepts disks until no volume is searched.
@@ -117,6 +119,10 @@ func (p *Pool) FinishRestore(habits RestoreHabits) {
 		}
 	}
 	p.w.RunLater(pause, step)
+
+	if habits.HasBackups {
+		p.fillVolumes()
+	}
 }
 
 // IsRestoreFinished reports whether no VM or volume waits for a step of a restore.
@@ -152,6 +158,9 @@ func (p *Pool) nextRestoreStep(state *cluster.State, habits RestoreHabits) *Oper
 		choice := &logv1.VolumeChoice{Name: searched.Volume.Name, Empty: true}
 		if file != nil && copies.IsComplete(file) {
 			choice = cluster.ChoiceOf(searched.Volume.Name, file)
+		} else if habits.HasBackups {
+			choice.Empty = false
+			choice.Fill = &logv1.VolumeFill{BackupId: "nightly", SavedUid: searched.Volume.Uid, SizeMib: searched.Volume.Spec.SizeMib}
 		}
 		op.Choices = append(op.Choices, choice)
 	}

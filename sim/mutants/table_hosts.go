@@ -121,6 +121,10 @@ var hostBugs = []Mutant{
 		Caught: []string{check.NeverGuesses}, Story: sim.DiskOnAbsentHost, Config: sim.RestoreConfig(),
 	},
 	{
+		Name: "UnfilledVolumeUsed", What: "a VM is placed before its disk has the data of its backup, so its start creates an empty one",
+		Caught: []string{check.NeverGuesses}, Story: sim.DisksFromBackups, Config: sim.RestoreConfig(),
+	},
+	{
 		Name: "SearchEndsUnconfirmed", What: "a volume is ready while an old machine may still write it",
 		Caught: []string{check.NeverGuesses}, Story: sim.ProcessOutlivesBackup, Config: sim.RestoreConfig(),
 	},

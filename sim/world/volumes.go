@@ -3,6 +3,7 @@ package world
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -188,10 +189,41 @@ func (m *Machine) isIdleDisk(o *logv1.VolumeOrder) bool {
 
 // awaitsUpload reports whether a client provides the file of an order.
 func (m *Machine) awaitsUpload(o *logv1.VolumeOrder) bool {
+	isFilledByStart := o.Owner != "" || IsVolumeOfClone(o.Uid)
+	return m.awaitsContent(o) && !isFilledByStart && !IsVolumeFromBackup(o.Uid)
+}
+
+// awaitsContent reports whether a machine accepts a stream with the file of an order.
+func (m *Machine) awaitsContent(o *logv1.VolumeOrder) bool {
 	isWriter := !o.Arriving && (o.Replication == nil || o.Replication.Writer)
 	isNew := !o.Made && !o.Remove && m.Volumes[o.Uid] == nil
-	isFilledByStart := o.Owner != "" || IsVolumeOfClone(o.Uid)
-	return o.Written && !isFilledByStart && isWriter && isNew
+	return o.Written && isWriter && isNew
+}
+
+// IsVolumeFromBackup reports whether a uid is that of a volume for which the operator of a restore has accepted a backup.
+func IsVolumeFromBackup(uid string) bool { return strings.Contains(uid, ".backup-") }
+
+// FillVolume gives a volume the data of its backup, if the daemon has its order.
+func (d *Daemon) FillVolume(uid string) {
+	m := d.Machine
+	for _, o := range d.appliedVolumes.Volumes {
+		if o.Uid != uid || !m.awaitsContent(o) || m.Busy {
+			continue
+		}
+
+		m.receiveVolume(o)
+		m.w.CountEvent("VolumeFilled")
+		d.ReportVolumes()
+		d.ScheduleReconcile(int64(time.Millisecond))
+	}
+}
+
+// receiveVolume creates the file of an order from a complete stream.
+func (m *Machine) receiveVolume(o *logv1.VolumeOrder) {
+	m.Volumes[o.Uid] = NewVolume(o)
+	m.confirmCopy(o)
+	m.WriteVolume(m.Volumes[o.Uid], chance.Scramble(uint64(m.w.Now)))
+	m.w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is uploaded")
 }
 
 // importVolume begins the upload of a volume that is created with content. A client uploads only once.
@@ -206,10 +238,7 @@ func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 	d.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, 10*time.Second), func() {
 		delete(d.Importing, o.Uid)
 		if _, breaks := w.DrawFailpoint("ImportBreaks", m.Place(), w.Rates.VolumeFull, 0, 0); !breaks && !m.Busy {
-			m.Volumes[o.Uid] = NewVolume(o)
-			m.confirmCopy(o)
-			m.WriteVolume(m.Volumes[o.Uid], chance.Scramble(uint64(w.Now)))
-			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is uploaded")
+			m.receiveVolume(o)
 			w.CountEvent("VolumeImported")
 		}
 		d.ReportVolumes()

@@ -38,6 +38,8 @@ func (p *prediction) nodeOp(op proto.Message) {
 		p.must(text.MachineNotListed, slices.ContainsFunc(p.Meta().Recovery.GetOldMachines(), isUnlisted))
 	case *logv1.AcceptVolumesOp:
 		p.acceptance(op)
+	case *logv1.FillVolumeOp:
+		p.filling(op)
 	case *logv1.AddNodeOp:
 		p.newNode(op)
 	case *logv1.ReadmitOp:

@@ -26,8 +26,16 @@ func (p *prediction) acceptance(op *logv1.AcceptVolumesOp) {
 
 		search := p.Volume(choice.Name).GetSearch()
 		p.must(text.AcceptNotSearched, search == nil)
-		p.must(text.AcceptNotFound, !choice.Empty && !slices.ContainsFunc(search.GetFound(), isChosen))
+		namesFile := !choice.Empty && choice.Fill == nil
+		p.must(text.AcceptNotFound, namesFile && !slices.ContainsFunc(search.GetFound(), isChosen))
 	}
+}
+
+func (p *prediction) filling(op *logv1.FillVolumeOp) {
+	isUnfilled := func(v *logv1.ClusterVolume) bool { return v.Uid == op.Uid && v.Fill != nil }
+	needsHost := func(v *logv1.ClusterVolume) bool { return isUnfilled(v) && v.NodeId == 0 }
+	p.must(text.NotUnfilled, !p.anyVolume(isUnfilled))
+	p.may(text.NoHostToFill, op.Error == "" && p.anyVolume(needsHost))
 }
 
 // mayHaveSearchedFile reports whether a search has a file on a node, or waits for its report.
@@ -38,10 +46,10 @@ func (p *prediction) mayHaveSearchedFile(n *logv1.Node) bool {
 	})
 }
 
-// needsSearchedVolume reports whether a spec names a searched volume, or its VM owns one.
-func (p *prediction) needsSearchedVolume(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
+// needsVolume reports whether a spec names a volume that matches, or its VM owns one.
+func (p *prediction) needsVolume(vm *logv1.VM, spec *blixardv1.VMSpec, matches func(*logv1.ClusterVolume) bool) bool {
 	return p.anyVolume(func(v *logv1.ClusterVolume) bool {
 		isMounted := slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return m.Volume == v.Name })
-		return v.Search != nil && (isMounted || v.Owner == vm.Uid)
+		return matches(v) && (isMounted || v.Owner == vm.Uid)
 	})
 }

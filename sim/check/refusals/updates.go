@@ -146,7 +146,8 @@ func (p *prediction) specOnHost(vm *logv1.VM, spec *blixardv1.VMSpec) {
 
 	isPlaced := vm.Placement != nil
 	p.may(text.NetworkBeforeConfirmation, isPlaced && p.isUnconfirmed() && len(spec.NetworkInterfaces()) > 0)
-	p.may(text.VolumeStillSearched, isPlaced && p.needsSearchedVolume(vm, spec))
+	p.may(text.VolumeStillSearched, isPlaced && p.needsVolume(vm, spec, func(v *logv1.ClusterVolume) bool { return v.Search != nil }))
+	p.may(text.VolumeStillUnfilled, isPlaced && p.needsVolume(vm, spec, func(v *logv1.ClusterVolume) bool { return v.Fill != nil }))
 }
 
 // takenAway has the refusal for a spec that lacks a disk or a secret of a running VM. The checker of updates requires it.
@@ -168,7 +169,8 @@ func (p *prediction) takenAway(vm *logv1.VM, spec *blixardv1.VMSpec) {
 func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	wouldBeHidden := func(v *logv1.ClusterVolume) bool {
 		isInUse := v.Owner == vm.Uid && !v.Deleting && !v.Replaced
-		return isInUse && v.Status.GetMade() && vmspec.MayKeepInDirectory(spec, v.Disk)
+		hasData := v.Status.GetMade() || v.Fill != nil
+		return isInUse && hasData && vmspec.MayKeepInDirectory(spec, v.Disk)
 	}
 	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && p.anyVolume(wouldBeHidden))
 

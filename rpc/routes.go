@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup/recovery"
 	"github.com/blixard/blixard/rpc/backup/restore"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/client"
@@ -115,6 +116,18 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, s.Keys, cfg.CheckVM), opts))
 	add(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))
 	add(blixardv1connect.NewWatchServiceHandler(api.NewWatchService(store), opts))
+
+	recoveryService := &recovery.Service{
+		Store:     store,
+		Changes:   changes,
+		Restore:   cfg.Membership.Restore,
+		Cluster:   clusterService,
+		Artifacts: cfg.Host.Artifacts,
+		Keys:      s.Keys,
+		Keyring:   cfg.Keyring,
+		Dir:       cfg.BackupDir,
+	}
+	add(blixardv1connect.NewRecoveryServiceHandler(recoveryService, opts))
 	return names
 }
 

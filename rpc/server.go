@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
+	"github.com/blixard/blixard/rpc/backup/recovery"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -65,6 +66,8 @@ type Server struct {
 	Images *api.Images
 	// Repositories opens the repository of the backups.
 	Repositories backup.Repositories
+	// Recovery fills the volumes of a restored cluster.
+	Recovery *recovery.Worker
 	// Notifier sends alerts to the webhook. The daemon runs it on a server.
 	Notifier alert.Notifier
 
@@ -91,6 +94,7 @@ func NewServer(cfg Config) *Server {
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
+	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
 	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 

@@ -1055,7 +1055,8 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 	}
 	if status.Made && volume.Fill != nil {
 		volume.Fill = nil
-		tx.retryPending() // the VM must reserve its memory before the next volume gets a host
+		tx.orderBackup(volume.Uid) // no backup has the new uid
+		tx.retryPending()          // the VM must reserve its memory before the next volume gets a host
 	}
 	tx.recordArrival(volume, report)
 

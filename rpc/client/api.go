@@ -31,6 +31,7 @@ type API struct {
 	Event    blixardv1connect.EventServiceClient
 	Watch    blixardv1connect.WatchServiceClient
 	Cluster  blixardv1connect.ClusterServiceClient
+	Recovery blixardv1connect.RecoveryServiceClient
 	Disk     blixardv1connect.DiskServiceClient
 	Access   blixardv1connect.AccessServiceClient
 	Session  blixardv1connect.SessionServiceClient
@@ -55,6 +56,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Event:    blixardv1connect.NewEventServiceClient(h, base, opts),
 		Watch:    blixardv1connect.NewWatchServiceClient(h, base, opts),
 		Cluster:  blixardv1connect.NewClusterServiceClient(h, base, opts),
+		Recovery: blixardv1connect.NewRecoveryServiceClient(h, base, opts),
 		Disk:     blixardv1connect.NewDiskServiceClient(h, base, opts),
 		Access:   blixardv1connect.NewAccessServiceClient(h, base, opts),
 		Session:  blixardv1connect.NewSessionServiceClient(h, base, opts),

@@ -58,7 +58,7 @@ var methodRights = invertRights(map[access.Right][]string{
 	access.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
 	access.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster",
-		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks",
+		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks", "PlanRecovery", "RecoverCluster",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
 		"EnableBackups", "DisableBackups", "GetRecoverySheet", "RestoreBackup", "SetWebhook",
@@ -124,6 +124,9 @@ var localProcedures = map[string]bool{
 	blixardv1connect.ClusterServiceJoinClusterProcedure:    true,
 	blixardv1connect.ClusterServiceRejoinClusterProcedure:  true,
 	blixardv1connect.ClusterServiceRestoreClusterProcedure: true,
+
+	blixardv1connect.RecoveryServicePlanRecoveryProcedure:   true,
+	blixardv1connect.RecoveryServiceRecoverClusterProcedure: true,
 }
 
 // NeedsServer reports whether a host must forward the requests for a path to a server.

@@ -133,3 +133,20 @@ func RepositoryCredentials(c *blixardv1.BackupCredentials) *logv1.RepositoryCred
 		CaCertificates:    c.GetCaCertificates(),
 	}
 }
+
+// ClusterBackup returns the summary of a file with the state of a cluster.
+func ClusterBackup(header *logv1.BackupHeader) *blixardv1.ClusterBackup {
+	var nodes []string
+	for _, node := range header.GetNodes() {
+		nodes = append(nodes, node.GetName())
+	}
+	return &blixardv1.ClusterBackup{
+		ClusterId:  header.GetClusterId(),
+		Generation: header.GetGeneration(),
+		Revision:   header.GetRevision(),
+		CreateTime: header.GetCreateTime(),
+		Version:    header.GetVersion(),
+		Nodes:      nodes,
+		VmCount:    header.GetVms(),
+	}
+}

@@ -43,7 +43,7 @@ type clusterCmd struct {
 	Init initCmd `cmd:"" help:"Create a cluster with this node as its first member."`
 	Join joinCmd `cmd:"" help:"Add this node to an existing cluster."`
 	cluster.Cmd
-	Restore restoreCmd `cmd:"" help:"Restore a cluster after permanent loss of quorum, or continue a restore."`
+	Restore restoreCmd `cmd:"" help:"Restore a lost cluster from its recovery sheet or a file, or continue a restore."`
 	Rejoin  rejoinCmd  `cmd:"" help:"Shut down this node's guests, and add it to the restored cluster."`
 }
 

@@ -171,6 +171,7 @@ func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Ident
 	live.working.Go(func() { d.server.Notifier.Run(ctx) })
 	if wasRestored := id.Generation > 1; wasRestored {
 		live.working.Go(func() { hostapi.CallOldMachines(ctx, d, d.tls) })
+		live.working.Go(func() { d.server.Recovery.Run(ctx) })
 	}
 	if live.host != nil {
 		live.working.Go(func() { d.sweepGrants(ctx, live.host.ShareGrants()) })

@@ -20,8 +20,10 @@ func GetRestore(s *session.Session) (*blixardv1.Restore, error) {
 }
 
 // IsComplete reports whether no step of a restore remains.
-func IsComplete(r *blixardv1.Restore) bool {
-	return r.Reviewed && r.Confirmed && len(r.WaitingVolumes) == 0
+func IsComplete(r *blixardv1.Restore) bool { return !needsUser(r) && len(r.UnfilledVolumes) == 0 }
+
+func needsUser(r *blixardv1.Restore) bool {
+	return !r.Reviewed || !r.Confirmed || len(r.WaitingVolumes) > 0
 }
 
 // ContinueRestore leads the user through the remaining steps of a restore. Without a user, it only prints their
@@ -100,6 +102,13 @@ func printProgress(s *session.Session) error {
 	if IsComplete(restore) {
 		fmt.Fprintln(s.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup.")
 		printRemovals(s.Out, restore)
+		return nil
+	}
+
+	if len(restore.UnfilledVolumes) > 0 {
+		printUnfilled(s.Out, restore.UnfilledVolumes)
+	}
+	if !needsUser(restore) {
 		return nil
 	}
 

@@ -5,8 +5,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -15,12 +19,16 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backup/sheet"
 )
 
 // RestoreCmd is 'blixard cluster restore'.
 type RestoreCmd struct {
-	File     string `arg:"" optional:"" help:"File written by 'blixard cluster backup' (default: continue the last restore)." predictor:"file"`
+	File     string `arg:"" optional:"" help:"Recovery sheet, or file of 'blixard cluster backup' (default: continue the last restore)." predictor:"file"`
 	OwnState bool   `help:"Restore from the state of this server, which has lost its quorum."`
+
+	At           string `placeholder:"TIME" help:"With a sheet, use the last backups up to this time, such as yesterday."`
+	ReviewAccess bool   `help:"With a sheet, review the users and tokens before they get access again."`
 }
 
 func (c *RestoreCmd) LocalNode() session.Demand {
@@ -33,6 +41,13 @@ func (c *RestoreCmd) LocalNode() session.Demand {
 func (c *RestoreCmd) Run(s *session.Session) error {
 	if c.File != "" && c.OwnState {
 		return failure.Usagef("use either a file or --own-state")
+	}
+
+	if text := readSheet(c.File); text != "" {
+		return c.restoreSheet(s, text)
+	}
+	if c.At != "" || c.ReviewAccess {
+		return failure.Usagef("--at and --review-access need a readable recovery sheet")
 	}
 
 	present, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
@@ -50,13 +65,44 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 		err = &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "this node has no restore to continue",
-			Next: "name a backup file, or use --own-state on a surviving server",
+			Next: "name a recovery sheet or a backup file, or use --own-state on a surviving server",
 		}
 	}
 	if err != nil {
 		return err
 	}
 	return cluster.ContinueRestore(s)
+}
+
+// readSheet returns the text of a recovery sheet, or "" for any other file. restoreFile reports one that can't be read.
+func readSheet(path string) string {
+	f, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+
+	text, err := io.ReadAll(io.LimitReader(f, sheet.MaxBytes+1))
+	if err != nil || !sheet.Is(text) {
+		return ""
+	}
+	return strings.ToValidUTF8(string(text), "?") // a comment may have been added in another encoding
+}
+
+func (c *RestoreCmd) restoreSheet(s *session.Session, text string) error {
+	at, id, err := backup.ParseAt(c.At, time.Now())
+	if err != nil {
+		return err
+	}
+	if id != "" {
+		return failure.Usagef("--at needs a time, because a cluster is restored from many backups")
+	}
+
+	req := &blixardv1.PlanRecoveryRequest{Sheet: text}
+	if !at.IsZero() {
+		req.BeforeTime = timestamppb.New(at)
+	}
+	return cluster.RestoreFromSheet(s, req, c.ReviewAccess)
 }
 
 // wasRestored reports whether a restore has given a cluster a new generation. present may be nil.
@@ -86,7 +132,7 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 			Code: failure.ExitUsage,
 			What: "cannot read the backup",
 			Why:  err.Error(),
-			Next: "use a file written by 'blixard cluster backup'",
+			Next: "use the recovery sheet, or a file written by 'blixard cluster backup'",
 		}
 	}
 	defer f.Close()
@@ -97,7 +143,7 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 			Code: failure.ExitUsage,
 			What: "cannot restore " + c.File,
 			Why:  err.Error(),
-			Next: "use a complete file written by 'blixard cluster backup'",
+			Next: "use the recovery sheet, or a complete file written by 'blixard cluster backup'",
 		}
 	}
 

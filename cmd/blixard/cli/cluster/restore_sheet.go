@@ -1,0 +1,144 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// RestoreFromSheet shows the backups that a recovery sheet leads to, and restores the cluster after one question. With
+// reviewsLater, that question does not cover the users and tokens.
+func RestoreFromSheet(s *session.Session, req *blixardv1.PlanRecoveryRequest, reviewsLater bool) error {
+	plan, err := planRecovery(s, req)
+	if err != nil {
+		return err
+	}
+	if err := printRecoveryPlan(s.Err, plan, reviewsLater); err != nil {
+		return err
+	}
+
+	if !s.CanConfirm() {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "a restore needs a confirmation",
+			Why:  "Blixard can't check that the old machines stay off",
+			Next: "repeat the command in a terminal, or with -y",
+		}
+	}
+	if err := s.Confirm("Are the old machines off, and shall these data be used?"); err != nil {
+		return err
+	}
+
+	if err := recoverCluster(s, &blixardv1.RecoverClusterRequest{Sheet: req.Sheet, BackupIds: plan.BackupIds}); err != nil {
+		return err
+	}
+	if reviewsLater {
+		return ContinueRestore(s)
+	}
+
+	restore, err := GetRestore(s)
+	if err != nil {
+		return err
+	}
+	if !restore.Reviewed {
+		if err := reviewAccess(s); err != nil {
+			return err
+		}
+	}
+	return printProgress(s)
+}
+
+func planRecovery(s *session.Session, req *blixardv1.PlanRecoveryRequest) (*blixardv1.RecoveryPlan, error) {
+	defer s.SuspendTimeout()()
+	progress := s.NewProgress()
+	defer progress.Clear()
+
+	progress.Set("reading the repository")
+	return s.API.Recovery.PlanRecovery(s.Context(), req)
+}
+
+func recoverCluster(s *session.Session, req *blixardv1.RecoverClusterRequest) error {
+	defer s.SuspendTimeout()()
+	progress := s.NewProgress()
+	defer progress.Clear()
+
+	stream, err := s.API.Recovery.RecoverCluster(s.Context(), req)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+
+	for stream.Receive() {
+		if warning := stream.Msg().GetWarning(); warning != "" {
+			progress.Clear()
+			fmt.Fprintf(s.Err, "Warning: %s.\n", output.OneLine(warning))
+		} else {
+			progress.Set("%s", stream.Msg().GetStep())
+		}
+	}
+
+	// The stream of a daemon that has ended carries no advice.
+	if err := stream.Err(); err != nil && !connect.IsWireError(err) {
+		return &failure.Failure{Code: failure.ExitError, What: "the restore was interrupted", Why: err.Error(), Next: "repeat the command to continue"}
+	}
+	return stream.Err()
+}
+
+func printRecoveryPlan(w io.Writer, plan *blixardv1.RecoveryPlan, reviewsLater bool) error {
+	table := output.Table{Head: []string{"DATA", "SIZE", "AGE", "BACKUP"}}
+	if saved := plan.Cluster; saved != nil {
+		fmt.Fprintf(w, "The repository has cluster %s: %s.\n\n", output.OneLine(saved.ClusterId), output.OneLine(DescribeContents(saved)))
+		table.AddRow("", "the cluster's state", "-", output.Age(saved.CreateTime), output.Date(saved.CreateTime))
+	} else {
+		fmt.Fprint(w, "The cluster's state is restored already, so this command continues with the target and the keys of the sheet.\n\n")
+	}
+
+	for _, volume := range plan.Volumes {
+		table.AddRow(volume.Name, volume.Name, output.Size(volume.SizeBytes), cmp.Or(output.Age(volume.BackupTime), "-"), describeSource(volume))
+	}
+	if plan.Cluster != nil || len(plan.Volumes) > 0 {
+		if err := table.Print(w, narrowTable); err != nil {
+			return err
+		}
+		fmt.Fprint(w, "\nAll changes after these backups are lost.\n")
+	}
+
+	if !reviewsLater && len(plan.Users)+len(plan.Tokens) > 0 {
+		fmt.Fprintf(w, "These get access again, even if it was revoked later; with --review-access you can correct that first:\n"+
+			"  users: %s\n  tokens: %s\n", joinOrNone(plan.Users), joinOrNone(plan.Tokens))
+	}
+	fmt.Fprintf(w, "The old machines must be off, and must never start their old daemons again: %s, and any that joined later.\n",
+		joinOrNone(session.Names(plan.OldMachines)))
+	return nil
+}
+
+func describeSource(volume *blixardv1.RecoveredVolume) string {
+	switch {
+	case volume.BackupTime != nil:
+		return output.Date(volume.BackupTime)
+	case volume.Empty:
+		return "none: it was never used, and begins empty"
+	}
+	return "none: it waits for 'blixard cluster accept-disks'"
+}
+
+func joinOrNone(names []string) string {
+	return cmp.Or(output.OneLine(strings.Join(names, ", ")), "none")
+}
+
+// printUnfilled lists the volumes that are still to get their data from a backup. A table would cut off the advice after a failure.
+func printUnfilled(w io.Writer, volumes []*blixardv1.WaitingVolume) {
+	fmt.Fprintln(w, "The cluster is running. Each VM starts as soon as a suitable host has its data:")
+	for _, volume := range volumes {
+		fmt.Fprintln(w, " ", output.OneLine(volume.Name+": "+volume.Message))
+	}
+	fmt.Fprintln(w, "'blixard node invite' adds a machine, and 'blixard cluster restore' shows this list again.")
+}

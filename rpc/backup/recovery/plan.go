@@ -1,0 +1,142 @@
+package recovery
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// plan is the data with which a cluster continues.
+type plan struct {
+	// state is that of saved, or else the present one of an unfinished restore.
+	state *cluster.State
+	// saved is nil if this node has restored a state already.
+	saved   *savedCluster
+	volumes []volumePlan
+}
+
+// savedCluster is the backup of a cluster's state.
+type savedCluster struct {
+	id      string
+	header  *logv1.BackupHeader
+	keyring []string
+}
+
+// volumePlan is the source of one volume.
+type volumePlan struct {
+	volume *logv1.ClusterVolume
+	// choice is nil if the volume is left to 'cluster accept-disks'.
+	choice *logv1.VolumeChoice
+	// backup is set with choice.Fill.
+	backup *logv1.BackupSummary
+}
+
+// planVolumes chooses among the backups of the cluster, which are sorted with the oldest first.
+func (p *plan) planVolumes(backups []*logv1.BackupSummary) {
+	byName := map[string][]savedVersion{}
+	for _, backup := range backups {
+		for _, saved := range backup.Volumes {
+			byName[saved.Name] = append(byName[saved.Name], savedVersion{backup, saved})
+		}
+	}
+
+	for volume := range p.state.Volumes {
+		isDropped := volume.Deleting || volume.Replaced || volume.Staged
+		isDecided := p.saved == nil && volume.Search == nil
+		if isDropped || isDecided {
+			continue
+		}
+
+		// A file that has survived on a host is probably newer than any backup.
+		versions := byName[volume.Name]
+		if p.saved == nil && copies.Newest(volume) != nil {
+			versions = nil
+		}
+		p.volumes = append(p.volumes, planVolume(volume, p.state.Meta().GetGeneration(), versions))
+	}
+}
+
+// savedVersion is a volume in one backup.
+type savedVersion struct {
+	backup *logv1.BackupSummary
+	saved  *logv1.SavedVolume
+}
+
+func planVolume(volume *logv1.ClusterVolume, generation uint64, versions []savedVersion) volumePlan {
+	for _, version := range slices.Backward(versions) {
+		if version.isOf(volume, generation) {
+			fill := &logv1.VolumeFill{BackupId: version.backup.Id, SavedUid: version.saved.Uid, SizeMib: version.saved.SizeMib}
+			return volumePlan{volume: volume, choice: &logv1.VolumeChoice{Name: volume.Name, Fill: fill}, backup: version.backup}
+		}
+	}
+
+	if !mayHaveData(volume) {
+		return volumePlan{volume: volume, choice: &logv1.VolumeChoice{Name: volume.Name, Empty: true}}
+	}
+	return volumePlan{volume: volume}
+}
+
+// isOf reports whether a version with the name of a volume has its data. generation is that of the volume's state.
+func (v savedVersion) isOf(volume *logv1.ClusterVolume, generation uint64) bool {
+	if v.saved.Uid == volume.Uid {
+		return true
+	}
+
+	// An earlier recovery has changed the uid, and the cluster may have been lost again before the volume's next
+	// backup. A backup from before the creation is that of a deleted namesake.
+	isAfterCreation := v.backup.Time.AsTime().After(volume.CreateTime.AsTime())
+	return v.backup.Generation < generation && isAfterCreation
+}
+
+// mayHaveData reports whether a volume has had a file, or was about to get one with content.
+func mayHaveData(volume *logv1.ClusterVolume) bool {
+	if volume.Search != nil || volume.Fill != nil {
+		return true
+	}
+
+	// The report of a first start may have been under way.
+	return volume.NodeId != 0 || volume.Status.GetMade()
+}
+
+// describe returns the plan for the user.
+func (p *plan) describe() *blixardv1.RecoveryPlan {
+	out := &blixardv1.RecoveryPlan{}
+	machines := p.state.Meta().GetRecovery().GetOldMachines()
+	if p.saved != nil {
+		out.Cluster = resource.ClusterBackup(p.saved.header)
+		out.BackupIds = append(out.BackupIds, p.saved.id)
+		machines = slices.Collect(p.state.Nodes)
+	}
+	for _, node := range machines {
+		out.OldMachines = append(out.OldMachines, &blixardv1.OldMachine{Uid: cluster.UIDOf(node), Name: node.Name, Address: node.Address})
+	}
+
+	for _, planned := range p.volumes {
+		out.Volumes = append(out.Volumes, &blixardv1.RecoveredVolume{
+			Name:       p.state.ShownVolumeName(planned.volume),
+			SizeBytes:  planned.volume.Spec.GetSizeMib() << 20,
+			BackupTime: planned.backup.GetTime(),
+			Empty:      planned.choice.GetEmpty(),
+		})
+		if planned.backup != nil {
+			out.BackupIds = append(out.BackupIds, planned.backup.Id)
+		}
+	}
+
+	// Local users end with their nodes, and invitations with the restore.
+	for _, user := range p.state.Users() {
+		if user.Key != "" {
+			out.Users = append(out.Users, user.Name)
+		}
+	}
+	for _, token := range p.state.Tokens() {
+		if token.Kind == logv1.TokenKind_TOKEN_KIND_API {
+			out.Tokens = append(out.Tokens, token.Name)
+		}
+	}
+	return out
+}

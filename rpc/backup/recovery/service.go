@@ -1,0 +1,212 @@
+// Package recovery brings a cluster back on new machines, from the repository that its recovery sheet names.
+//
+//	PlanRecovery     reads the newest state, and chooses a backup for each volume          plan.go
+//	RecoverCluster   copies the images and secrets.key to this node, and then takes the    steps.go
+//	                 steps of an ordinary restore, with the backups as the chosen disks
+//	Worker           fills one volume after the other, as hosts with enough space join     worker.go
+//
+// The package stores nothing of its own. The cluster's state shows which steps are done, and which volumes still wait.
+// So a repeated call continues an interrupted one, and any server can continue the work of another.
+package recovery
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup/repository"
+	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/rpc/backup/sheet"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/hostkey"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// Service is RecoveryService of the public API.
+type Service struct {
+	Store   backend.Store
+	Changes *gate.Submitter
+	// Restore starts the next generation of a cluster on this node, and takes ownership of the state.
+	Restore func(ctx context.Context, state *cluster.State, localUser string) error
+	// Cluster has the steps that follow each restore.
+	Cluster   blixardv1connect.ClusterServiceHandler
+	Artifacts hostapi.Artifacts
+	Keys      *hostapi.Keys
+	Keyring   *hostkey.Keyring
+	// Dir is repository.Config.Dir.
+	Dir string
+}
+
+func (s *Service) PlanRecovery(ctx context.Context, req *blixardv1.PlanRecoveryRequest) (*blixardv1.RecoveryPlan, error) {
+	from, err := s.openSource(ctx, req.Sheet)
+	if err != nil {
+		return nil, withAdvice(err)
+	}
+	defer from.repository.Close()
+
+	planned, err := s.makePlan(ctx, from, func(backup *logv1.BackupSummary) bool {
+		return req.BeforeTime == nil || !backup.Time.AsTime().After(req.BeforeTime.AsTime())
+	})
+	if err != nil {
+		return nil, withAdvice(err)
+	}
+	return planned.describe(), nil
+}
+
+func (s *Service) RecoverCluster(
+	ctx context.Context, req *blixardv1.RecoverClusterRequest, stream *connect.ServerStream[blixardv1.RecoverClusterResponse],
+) error {
+	run := &run{Service: s, send: stream.Send}
+	run.announce("reading the repository")
+	from, err := s.openSource(ctx, req.Sheet)
+	if err != nil {
+		return withAdvice(err)
+	}
+	defer from.repository.Close()
+
+	isConfirmed := map[string]bool{}
+	for _, id := range req.BackupIds {
+		isConfirmed[id] = true
+	}
+	run.source = from
+	run.plan, err = s.makePlan(ctx, from, func(backup *logv1.BackupSummary) bool { return isConfirmed[backup.Id] })
+	if err != nil {
+		return withAdvice(err)
+	}
+	return withAdvice(run.takeSteps(ctx))
+}
+
+// source is the open repository of a sheet.
+type source struct {
+	sheet       *blixardv1.RecoverySheet
+	credentials *logv1.RepositoryCredentials
+	repository  *repository.Repository
+	listing     *repository.Listing
+}
+
+func (s *Service) openSource(ctx context.Context, text string) (*source, error) {
+	// The steps act with the key of this node, which its owner can read anyway.
+	if caller := gate.CallerOf(ctx); !caller.Local || !caller.Owner {
+		return nil, apierr.FailedPrecondition("a cluster can be restored from a sheet only by the owner of a node, at its Unix socket",
+			"run the command on that machine as root or as the user of its daemon, without --server")
+	}
+
+	const advice = "compare the file with the sheet that 'blixard backup enable' has written"
+	parsed, err := sheet.Parse([]byte(text))
+	if err != nil {
+		return nil, apierr.Invalid("sheet", err.Error(), advice)
+	}
+
+	from := &source{sheet: parsed, credentials: resource.RepositoryCredentials(parsed.Credentials)}
+	from.repository, err = repository.Open(repository.Config{Target: parsed.Target, Credentials: from.credentials, Dir: s.Dir})
+	if err != nil {
+		return nil, err
+	}
+	from.listing, err = from.repository.List(ctx)
+	if err != nil {
+		from.repository.Close()
+		return nil, err
+	}
+	return from, nil
+}
+
+// makePlan chooses the newest of the allowed backups.
+func (s *Service) makePlan(ctx context.Context, from *source, isAllowed func(*logv1.BackupSummary) bool) (*plan, error) {
+	backups := slices.DeleteFunc(slices.Clone(from.listing.Backups), func(backup *logv1.BackupSummary) bool {
+		return backup.ClusterId != from.sheet.ClusterId || !isAllowed(backup)
+	})
+
+	state, err := s.unfinishedRestore(ctx, from.sheet.ClusterId)
+	if err != nil {
+		return nil, err
+	}
+	planned := &plan{state: state}
+	if state == nil {
+		planned.state, planned.saved, err = from.readNewestState(ctx, backups)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	planned.planVolumes(backups)
+	return planned, nil
+}
+
+// unfinishedRestore returns the state of a restore that this node can continue, or nil if it is to begin one.
+func (s *Service) unfinishedRestore(ctx context.Context, clusterID string) (*cluster.State, error) {
+	self := s.Store.Identity()
+	if self.ClusterID != clusterID || !self.Server {
+		return nil, nil
+	}
+
+	// A daemon that has just started has no quorum yet, so the status would not tell.
+	waiting, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
+	defer cancel()
+	view, _ := s.Store.State(waiting, backend.Linearizable)
+	if view == nil { // this server has survived the loss of its quorum
+		return nil, ctx.Err()
+	}
+
+	if !view.IsBeingRestored() {
+		return nil, apierr.FailedPrecondition("the cluster of the sheet is running, and needs no restore",
+			"'blixard backup restore NAME' restores a project, a VM or a volume")
+	}
+	return view, nil
+}
+
+func (from *source) readNewestState(ctx context.Context, backups []*logv1.BackupSummary) (*cluster.State, *savedCluster, error) {
+	for _, backup := range slices.Backward(backups) {
+		if backup.Kind != logv1.SubjectKind_SUBJECT_KIND_CLUSTER {
+			continue
+		}
+
+		encoded, keyring, err := from.repository.ReadCluster(ctx, backup.Id)
+		if err != nil {
+			return nil, nil, err
+		}
+		header, state, err := cluster.ReadBackup(bytes.NewReader(encoded))
+		if err != nil {
+			return nil, nil, apierr.FailedPrecondition(fmt.Sprintf("can't read the state in the backup %.8s: %v", backup.Id, err), tryEarlier)
+		}
+		return state, &savedCluster{id: backup.Id, header: header, keyring: keyring}, nil
+	}
+
+	return nil, nil, apierr.NotFound("the repository has no backup of the state of the cluster "+from.sheet.ClusterId+" for that time",
+		"check the cluster and the target in the sheet, and the time of --at")
+}
+
+const tryEarlier = "choose earlier backups with --at"
+
+// withAdvice gives an error the next step. The usual advice for a repository names commands that need a cluster.
+func withAdvice(err error) error {
+	var refusal *apierr.Refusal
+	if err == nil || errors.As(err, &refusal) {
+		return err
+	}
+
+	advice := "correct the cause, and repeat the command"
+	switch {
+	case errors.Is(err, restic.ErrNotInstalled):
+		advice = restic.Advice(err)
+	case errors.Is(err, restic.ErrWrongPassword):
+		advice = "correct the password in the sheet"
+	case errors.Is(err, restic.ErrDenied):
+		advice = "correct the keys in the sheet"
+	case errors.Is(err, restic.ErrNoRepository), errors.Is(err, restic.ErrUnreachable):
+		advice = "make the target available on this machine; if the repository has moved, correct the target in the sheet"
+	case errors.Is(err, restic.ErrDamaged):
+		advice = tryEarlier + "; 'restic check --read-data' lists the damage"
+	}
+	return apierr.FailedPrecondition(err.Error(), advice)
+}

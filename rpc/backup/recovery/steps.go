@@ -1,0 +1,184 @@
+package recovery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	corebackup "github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup/fill"
+	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/rpc/gate"
+)
+
+// run is one call of RecoverCluster.
+type run struct {
+	*Service
+	source *source
+	plan   *plan
+	// send fails only if the client has left, which also ends the context.
+	send func(*blixardv1.RecoverClusterResponse) error
+}
+
+func (r *run) announce(step string) {
+	_ = r.send(&blixardv1.RecoverClusterResponse{News: &blixardv1.RecoverClusterResponse_Step{Step: step}})
+}
+
+func (r *run) warn(warning string) {
+	_ = r.send(&blixardv1.RecoverClusterResponse{News: &blixardv1.RecoverClusterResponse_Warning{Warning: warning}})
+}
+
+// takeSteps takes the steps that are not done yet.
+func (r *run) takeSteps(ctx context.Context) error {
+	// The images come first, because a VM without volumes starts right after the confirmation.
+	if err := r.copyImages(ctx); err != nil {
+		return err
+	}
+
+	if saved := r.plan.saved; saved != nil {
+		r.announce("restoring the state")
+		if err := r.Keyring.AddSecrets(saved.keyring); err != nil {
+			return err
+		}
+		if err := r.Restore(ctx, r.plan.state, gate.CallerOf(ctx).Credential.LocalUser); err != nil {
+			return err
+		}
+	}
+
+	// The cluster begins to write backups with the confirmation, so it must have the sheet's target before.
+	ctx = gate.AsServer(ctx, r.Store.Identity())
+	for _, step := range []func(context.Context, *cluster.State) error{r.adoptTarget, r.confirmOff, r.removeOldNodes, r.acceptBackups} {
+		view, err := r.Store.State(ctx, backend.Linearizable)
+		if err != nil {
+			return err
+		}
+		if err := step(ctx, view); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyImages stores the images on this node. Its replicator announces them, and other nodes fetch them from here.
+func (r *run) copyImages(ctx context.Context) error {
+	filler := fill.Filler{Artifacts: r.Artifacts, Repository: r.source.repository}
+	images := slices.Collect(r.plan.state.Artifacts)
+	for i, image := range images {
+		if !r.source.listing.HasImage(image.Digest) {
+			if name := nameOf(image); name != image.Digest || image.References > 0 {
+				r.warn("the image " + name + " has no backup: push or pull it again before a VM needs it")
+			}
+			continue
+		}
+
+		r.announce(fmt.Sprintf("copying the image %d of %d (%d MiB)", i+1, len(images), image.Size>>20))
+		err := filler.Image(ctx, r.source.listing, image)
+		if errors.Is(err, restic.ErrDamaged) { // one image must not keep all other VMs down
+			r.warn(fmt.Sprintf("push or pull the image %s again: %v", nameOf(image), err))
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// nameOf returns a name of an image, or else its digest.
+func nameOf(image *logv1.ArtifactRecord) string {
+	if references := image.Container.GetReferences(); len(references) > 0 {
+		return references[0]
+	}
+	return cmp.Or(image.Name, image.Digest)
+}
+
+// adoptTarget stores the target and the credentials of the sheet, which may have been corrected since the backup.
+func (r *run) adoptTarget(ctx context.Context, view *cluster.State) error {
+	settings := proto.CloneOf(view.BackupConfig().GetSettings())
+	if settings == nil { // the state is from a file that is older than the repository
+		settings = &logv1.BackupSettings{Schedule: calendar.Default, Retention: corebackup.DefaultRetention()}
+	}
+
+	target, err := restic.ParseTarget(r.source.sheet.Target)
+	if err != nil {
+		return err
+	}
+	settings.Target = target.String()
+	settings.Server = ""
+	if target.Kind == restic.Directory {
+		settings.Server = r.Store.Identity().Name
+	}
+	settings.RepositoryId, err = r.source.repository.ID(ctx)
+	if err != nil {
+		return err
+	}
+
+	sealed, err := r.Keys.SealBackupCredentials(ctx, logv1.Encode(r.source.credentials))
+	if err != nil {
+		return err
+	}
+	op := &logv1.EnableBackupsOp{Settings: settings, EncryptedCredentials: sealed}
+	_, err = r.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_EnableBackups{EnableBackups: op}})
+	return err
+}
+
+// confirmOff passes the user's confirmation on. It is refused while an old machine responds.
+func (r *run) confirmOff(ctx context.Context, view *cluster.State) error {
+	if !view.AwaitsConfirmation() {
+		return nil
+	}
+
+	r.announce("checking that no old machine responds")
+	req := &blixardv1.ConfirmClusterOffRequest{}
+	for _, machine := range view.Meta().Recovery.OldMachines {
+		req.NodeUids = append(req.NodeUids, cluster.UIDOf(machine))
+	}
+	_, err := r.Cluster.ConfirmClusterOff(ctx, req)
+	return err
+}
+
+// removeOldNodes frees the names of the old machines for new ones.
+func (r *run) removeOldNodes(ctx context.Context, view *cluster.State) error {
+	for _, machine := range view.Meta().Recovery.OldMachines {
+		node := view.Node(machine.Id)
+		if node == nil || node.Lost {
+			continue
+		}
+
+		req := &blixardv1.RemoveNodeRequest{Name: node.Name, Uid: cluster.UIDOf(node), Lost: true}
+		if _, err := r.Cluster.RemoveNode(ctx, req); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// choicesPerEntry keeps the entries of a large cluster small.
+const choicesPerEntry = 256
+
+// acceptBackups ends the searches as planned.
+func (r *run) acceptBackups(ctx context.Context, view *cluster.State) error {
+	var choices []*logv1.VolumeChoice
+	for _, planned := range r.plan.volumes {
+		// The restore has dropped temporary volumes, and those of VMs that were being deleted.
+		isSearched := view.VolumeByUID(planned.volume.Uid).GetSearch() != nil
+		if isSearched && planned.choice != nil {
+			choices = append(choices, planned.choice)
+		}
+	}
+
+	for part := range slices.Chunk(choices, choicesPerEntry) {
+		op := &logv1.AcceptVolumesOp{Choices: part}
+		if _, err := r.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AcceptVolumes{AcceptVolumes: op}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup"
+	"github.com/blixard/blixard/rpc/backup/fill"
+	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
+)
+
+const (
+	pollInterval = time.Second
+	// reportInterval is the least time between two entries with the progress of a volume.
+	reportInterval = 5 * time.Second
+	// The delay after each failure of a volume doubles from firstRetryDelay to maxRetryDelay.
+	firstRetryDelay = 5 * time.Second
+	maxRetryDelay   = 5 * time.Minute
+)
+
+// Worker fills the volumes that wait for the data of a backup. Each server of a restored cluster runs one.
+//
+// Only the leader begins a copy, or the server that has the repository in a directory. That needs no lock, because
+// a host accepts one stream for a volume at a time, and none once the file exists.
+type Worker struct {
+	Store        backend.Store
+	Changes      *gate.Submitter
+	Hosts        *hostapi.Client
+	Repositories backup.Repositories
+	Log          *slog.Logger
+
+	failures map[string]failure // by the uid of a volume
+}
+
+// failure lets other volumes pass one that has failed.
+type failure struct {
+	at    time.Time
+	delay time.Duration
+}
+
+// Run works until ctx ends.
+func (w *Worker) Run(ctx context.Context) {
+	w.failures = map[string]failure{}
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+			w.fillNext(gate.AsServer(ctx, w.Store.Identity()))
+		}
+	}
+}
+
+// fillNext makes one attempt for the first volume that can proceed.
+func (w *Worker) fillNext(ctx context.Context) {
+	view, err := w.Store.State(ctx, backend.Stale)
+	if err != nil || view == nil || !w.isInCharge(view) {
+		return
+	}
+
+	for volume := range view.FillableVolumes {
+		last := w.failures[volume.Uid]
+		if time.Since(last.at) < last.delay {
+			continue
+		}
+
+		err := w.fillVolume(ctx, view, volume)
+		if err != nil && ctx.Err() == nil {
+			w.recordFailure(ctx, view, volume, err)
+		}
+		return
+	}
+}
+
+func (w *Worker) isInCharge(view *cluster.State) bool {
+	status := w.Store.Status()
+	if server := view.BackupConfig().GetSettings().GetServer(); server != "" {
+		return server == status.Identity.Name
+	}
+	return status.Leading
+}
+
+func (w *Worker) fillVolume(ctx context.Context, view *cluster.State, volume *logv1.ClusterVolume) error {
+	repo, err := w.Repositories.Open(ctx, view.BackupConfig())
+	if err != nil {
+		return err
+	}
+	defer repo.Close()
+
+	// The volume gets its host only once the repository answers. During an outage, all would get the same host.
+	manifest, err := repo.Manifest(ctx, volume.Fill.BackupId)
+	if err != nil {
+		return err
+	}
+	saved := manifest.GetSummary().GetVolumes()
+	i := slices.IndexFunc(saved, func(v *logv1.SavedVolume) bool { return v.Uid == volume.Fill.SavedUid })
+	if i < 0 {
+		return fmt.Errorf("%w: the backup %.8s lacks the volume", restic.ErrDamaged, volume.Fill.BackupId)
+	}
+	if err := w.report(ctx, &logv1.FillVolumeOp{Uid: volume.Uid}); err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	reportedAt := time.Now()
+	filler := fill.Filler{Store: w.Store, Hosts: w.Hosts, Repository: repo}
+	return filler.Volume(ctx, saved[i], volume.Uid, func(done, total uint64) {
+		if time.Since(reportedAt) < reportInterval {
+			return
+		}
+
+		// The copy continues during an election, but not for a volume that was deleted.
+		err := w.report(ctx, &logv1.FillVolumeOp{Uid: volume.Uid, Percent: uint32(100 * done / max(total, 1))})
+		if apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION {
+			cancel()
+		}
+		reportedAt = time.Now()
+	})
+}
+
+func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume *logv1.ClusterVolume, cause error) {
+	delay := min(max(2*w.failures[volume.Uid].delay, firstRetryDelay), maxRetryDelay)
+	w.failures[volume.Uid] = failure{at: time.Now(), delay: delay}
+	w.Log.Warn("failed to fill a volume from its backup; trying again", "volume", volume.Name, "after", delay, "error", cause)
+
+	message := fmt.Sprintf("%.500s", cause)
+	if errors.Is(cause, restic.ErrDamaged) {
+		subject := "volume/" + volume.Name
+		if owner := view.VMByUID(volume.Owner); owner != nil {
+			subject = "vm/" + owner.Name
+		}
+		message += "; 'blixard backup restore " + subject + " --at TIME' uses another backup"
+	}
+	_ = w.report(ctx, &logv1.FillVolumeOp{Uid: volume.Uid, Error: strings.ToValidUTF8(message, "?")}) // the next attempt reports again
+}
+
+func (w *Worker) report(ctx context.Context, op *logv1.FillVolumeOp) error {
+	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
+	defer cancel()
+	_, err := w.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_FillVolume{FillVolume: op}})
+	return err
+}

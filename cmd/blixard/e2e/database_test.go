@@ -82,17 +82,21 @@ func newDatabaseHosts(t testing.TB, count int) *database {
 func (d *database) startWithAdmins(settings *logv1.Settings, images ...string) {
 	t := d.t
 	d.startForImages(settings, images...)
-	t.Cleanup(func() {
-		if t.Failed() {
-			for _, command := range []string{"vm explain db", "volume list", "events", "logs -n 40 db"} {
-				t.Logf("blixard %s: %v", command, d.Run(strings.Fields("--timeout 10s "+command)...))
-			}
-		}
-	})
+	t.Cleanup(d.explainFailure)
 	for _, n := range d.nodes[1:] {
 		orPanic(d.Node(1).Local().API.Access.SetUserRole(testContext(t), &blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN}))
 	}
 	d.third = d.Node(1)
+}
+
+// explainFailure logs the state of the VM db after a failure, unless all machines are off.
+func (d *database) explainFailure() {
+	if !d.t.Failed() || d.serverList() == "" {
+		return
+	}
+	for _, command := range []string{"vm explain db", "volume list", "events", "logs -n 40 db"} {
+		d.t.Logf("blixard %s: %v", command, d.Run(strings.Fields("--timeout 10s "+command)...))
+	}
 }
 
 func startDatabase(t *testing.T) *database {

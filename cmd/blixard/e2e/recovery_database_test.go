@@ -1,0 +1,283 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/core/backup"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backup/backuptest"
+	"github.com/blixard/blixard/rpc/backup/sheet"
+	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+const (
+	recoveryProject = "testdata/recovery/compose.yaml"
+	// backupTimeout covers a failed attempt, the delay before the next one, and a whole round on a busy machine.
+	backupTimeout = 20 * time.Minute
+)
+
+// PostgreSQL commits rows on three hosts, beside the VM of a flake. Machines lose their power during the backups to an S3
+// server. Then only that server and the recovery sheet remain.
+func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	target := backuptest.S3(t)
+	sheetFile := filepath.Join(t.TempDir(), "recovery-sheet.txt")
+	nix, configureNix := newNixCluster(t)
+
+	old := newSite(t, target, configureNix)
+	nix.Cluster = old.Cluster
+	old.startWithAdmins(patientLease(), "postgres:17")
+	stopClients := old.deployDatabase()
+
+	old.say("the writer's host loses its power while it sends its disks")
+	old.Must("backup", "enable", old.location, "--sheet", sheetFile, "--no-wait")
+	old.awaitStagedPieces()
+	old.cutPower(old.writer)
+	old.awaitFailover()
+	old.powerOn(old.writer)
+	old.awaitRest()
+	old.awaitBackupsSince(time.Time{})
+
+	old.say("deploying the flake")
+	flake := nix.projectFlake(nixOSProject, append(bootingLines(t), "disk=4096", `append="$append `+nixOSKernelArgs+`"`)...)
+	old.Must("network", "create", nixOSVM, nixOSNetwork)
+	old.Must("deploy", "--yes", flake)
+	old.askLedger("put 7 kept", "ok")
+	hostKey := old.Must("vm", "key", nixOSVM)
+
+	old.say("the leader loses its power during an upload")
+	saved := old.commits()
+	requested := time.Now()
+	leader := old.Leader()
+	old.duringUpload(func() { old.cutPower(leader) })
+	old.powerOn(leader)
+	old.awaitRest()
+	old.awaitBackupsSince(requested)
+	old.checkCommits()
+
+	old.say("all machines are deleted, with the Nix store and the flake")
+	old.deleteMachines()
+	stopClients()
+	orPanic(0, os.Rename(flake, flake+".away"))
+	for _, dir := range []string{"store", "state", "home"} {
+		orPanic(0, os.RemoveAll(filepath.Join(nix.world, dir)))
+	}
+
+	next := newSite(t, target, configureNix)
+	next.restoreFrom(sheetFile)
+	next.confirmed = saved
+	next.say(fmt.Sprintf("all %d commits from before the last backup are there", next.checkCommits()))
+	next.Must("exec", "-u", "postgres", "db", "pg_amcheck", "--install-missing", "--heapallindexed", "--parent-check", "postgres")
+	next.expectOutput(`^paid$`, "exec", "db", "cat", "/run/secrets/licence")
+	next.askLedger("get 7", "kept")
+	if got := next.Must("vm", "key", nixOSVM); got != hostKey {
+		t.Errorf("the host key is %q, want %q", got, hostKey)
+	}
+
+	next.say("the projects have their shape, their copies and their backups again")
+	orPanic(0, os.Rename(flake+".away", flake))
+	next.mustPrint([]string{"Nothing to change."}, "deploy", "--yes", flake)
+	next.mustPrint([]string{"Nothing to change."}, "deploy", "--yes", "-f", recoveryProject)
+	next.awaitStatus("two in-sync copies", (*blixardv1.VMStatus).GetSurvivesHostLoss)
+	next.awaitBackupsSince(next.created)
+
+	// The power cuts may have left locks.
+	next.deleteMachines()
+	target.Credentials.Password = orPanic(sheet.Parse(orPanic(os.ReadFile(sheetFile)))).Credentials.Password
+	target.Restic(t, "check", "--read-data", "--no-lock")
+}
+
+// site is three machines with Nix, in a LAN of their own that has a proxy for an S3 server.
+type site struct {
+	*database
+	created  time.Time
+	location string // of the repository, for the machines
+	// onUpload, if set, is called once before the proxy passes on a file with data.
+	onUpload atomic.Pointer[func()]
+}
+
+func newSite(t *testing.T, target backuptest.Target, configureNix func(*options)) *site {
+	s := &site{database: newDatabaseHosts(t, len(threeHosts)), created: time.Now()}
+	s.env = append(s.env, "AWS_ACCESS_KEY_ID="+target.Credentials.S3AccessKeyId, "AWS_SECRET_ACCESS_KEY="+target.Credentials.S3SecretAccessKey)
+
+	kernel, _ := guestFiles(t)
+	var nix options
+	configureNix(&nix)
+	for i, n := range s.nodes {
+		n.Flags = append(n.Flags, nix.flags(i+1)...)
+		nix.change(i+1, n)
+		n.Env = append(n.Env, "BLIXARD_CACHE="+filepath.Dir(kernel)) // which the HOME for Nix would hide
+	}
+
+	s.startProxy(orPanic(url.Parse(strings.TrimPrefix(target.Location, "s3:"))))
+	return s
+}
+
+func (s *site) startProxy(bucket *url.URL) {
+	address := net.JoinHostPort(netnstest.Address(overlayClient), "8333")
+	s.location = "s3:http://" + address + bucket.Path
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: bucket.Scheme, Host: bucket.Host})
+
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/data/") {
+			if hook := s.onUpload.Swap(nil); hook != nil {
+				(*hook)()
+			}
+		}
+		proxy.ServeHTTP(w, r)
+	})}
+	listener, _ := s.client.Listen(address)
+	go server.Serve(listener)
+	s.t.Cleanup(func() { server.Close() })
+}
+
+func (s *site) say(what string) {
+	s.t.Helper()
+	s.t.Log(time.Now().Format(time.TimeOnly), what)
+}
+
+// deployDatabase starts PostgreSQL, and a client on each host.
+func (s *site) deployDatabase() (stopClients func()) {
+	s.say("deploying PostgreSQL")
+	if r := s.RunInput("paid", "secret", "create", "licence"); r.code != 0 {
+		s.t.Fatal(r)
+	}
+	s.Must("deploy", "--yes", "-f", recoveryProject)
+	s.query("create table if not exists records (id bigint primary key, body text unique)")
+
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var clients sync.WaitGroup
+	s.t.Cleanup(clients.Wait)
+	for _, n := range s.nodes {
+		clients.Go(func() { s.commitRows(ctx, n) })
+	}
+	s.awaitRest()
+	return cancel
+}
+
+// awaitStagedPieces returns as soon as a server has the first piece of a disk.
+func (s *site) awaitStagedPieces() {
+	s.t.Helper()
+	isStaged := false
+	visit := func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() && strings.Contains(path, "/volume-") && hostfs.Usage(path) > 0 {
+			isStaged = true
+		}
+		return nil
+	}
+
+	for deadline := time.Now().Add(backupTimeout); !isStaged; time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			s.t.Fatalf("no server gets the disks: %v", s.Run("backup", "status"))
+		}
+		for _, n := range s.nodes {
+			orPanic(0, filepath.WalkDir(filepath.Join(n.DataDir, "backup", "tmp"), visit))
+		}
+	}
+}
+
+// duringUpload requests backups, and calls fault while their first upload waits.
+func (s *site) duringUpload(fault func()) {
+	s.t.Helper()
+	begun := make(chan struct{})
+	release := make(chan struct{})
+	defer close(release)
+	hold := func() {
+		close(begun)
+		<-release
+	}
+	s.onUpload.Store(&hold)
+
+	s.Must("backup", "run", "--no-wait")
+	select {
+	case <-begun:
+		s.say(s.Run("backup", "status").out)
+		fault()
+	case <-time.After(backupTimeout):
+		s.t.Fatalf("no upload begins: %v", s.Run("backup", "status"))
+	}
+}
+
+// awaitBackupsSince waits until each VM has a backup that began after a time, and the cluster a later one. It requests none.
+func (s *site) awaitBackupsSince(since time.Time) {
+	s.t.Helper()
+	client := s.third.Local()
+	s.Eventually(backupTimeout, "all backups are done", func() error {
+		time.Sleep(2 * time.Second)
+		state, err := stateOf(testContext(s.t), client)
+		if err != nil {
+			return err
+		}
+
+		ofCluster := state.BackupStatus(backup.ClusterUID)
+		state.VMs("", func(vm *logv1.VM) bool {
+			status := state.BackupStatus(vm.Uid)
+			isNew := status.GetSaved() != nil && status.Saved.StartTime.Seconds >= since.Unix()
+			if !isNew || status.Saved.Revision > ofCluster.GetSaved().GetRevision() {
+				err = fmt.Errorf("%s has {%v}, and the cluster {%v}", vm.Name, status, ofCluster)
+			}
+			return true
+		})
+		return err
+	})
+	s.say(s.Run("backup", "status").out)
+}
+
+// askLedger repeats a request until the guest of the flake answers, and checks the answer.
+func (s *site) askLedger(request, want string) {
+	s.t.Helper()
+	dial := func(port string) (net.Conn, error) {
+		return s.client.Dial("tcp", nil, net.JoinHostPort(netnstest.Address(1), port), requestTimeout)
+	}
+
+	var answers []string
+	s.poll(request, func() error {
+		conn, err := connectToRecords(dial)
+		if err != nil {
+			return err
+		}
+		answers, err = conn.exchange(request)
+		return errors.Join(err, conn.Close())
+	})
+	if !slices.Equal(answers, []string{want}) {
+		s.t.Errorf("the answer to %q is %q, want %q", request, answers, want)
+	}
+}
+
+// restoreFrom restores the cluster on the first machine, and lets the others join under the names of the old ones.
+func (s *site) restoreFrom(sheetFile string) {
+	s.t.Helper()
+	s.third = s.Node(1)
+	s.env = []string{"BLIXARD_TIMEOUT=" + bootTimeout.String(), "BLIXARD_SERVER=" + s.third.Socket()}
+	for _, n := range s.nodes {
+		n.Flags = append(n.Flags, "--disk", "102400")
+		n.Start().Await()
+	}
+	s.t.Cleanup(s.explainFailure)
+
+	s.say(s.Fails(0, nil, "cluster", "restore", "-y", sheetFile).String())
+	for _, n := range s.nodes[1:] {
+		n.Join(s.Node(1))
+	}
+	s.AwaitReady()
+	s.awaitRestored()
+	s.say("all volumes are filled")
+}

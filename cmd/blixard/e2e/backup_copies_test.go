@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -14,7 +13,7 @@ import (
 
 // The own disk of a VM with copies is in a volume, which QEMU reaches through the block server.
 // The disk has the size of a container's writable layer, and is nearly all holes.
-func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
+func TestBackupHasOwnDiskWithCopies(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
@@ -22,11 +21,12 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 	c.Must(pushGuest(c)("web", "--copies", "2", "--disk", "name=own,size=20GiB", "--cmdline", "blixard.note=own")...)
 	c.awaitTick("web", 1)
 	vm, _ := c.VM("web")
+	c.enableBackups()
 	for _, state := range []string{"running", "stopped"} {
-		file := filepath.Join(t.TempDir(), "backup")
-		c.expectOutput(`with 1 disk\.`, "vm", "backup", "web", file)
+		c.backUp("web")
 		c.Must("vm", "stop", "web")
-		c.Must("--timeout", "120s", "vm", "restore", file, "--name", state)
+		c.Must("backup", "restore", "-y", "web", "--name", state)
+		c.Must("vm", "start", state)
 		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 20<<30, "uid="+vm.GetUid()+" attempt=1"), "logs", state)
 	}
 }
@@ -35,14 +35,14 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 func TestRestoredVMGetsItsCopies(t *testing.T) {
 	c := startSlowCluster(t)
 	source := filepath.Join(t.TempDir(), "source")
-	file := filepath.Join(t.TempDir(), "backup")
 	putFile(t, source, "content")
 	c.Must("image", "push", source, "source")
 	c.Must("volume", "create", "data", "--size", "8", "--copies", "3")
 	c.Must(pushGuest(c)("web", "--volume", "data", "--disk", "name=fixed,source=source,ro", "--cmdline", "blixard.note=data")...)
 	c.awaitTick("web", 1)
-	c.Must("vm", "backup", "web", file)
-	c.Must("--timeout", "120s", "vm", "restore", file, "--name", "again")
+	_, sheet := c.enableBackups()
+	c.Must("backup", "restore", "-y", "web", "--name", "again")
+	c.Must("vm", "start", "again")
 	c.Await("again", 120*time.Second, "has three copies", func(v *logv1.VM, _ string) bool {
 		return len(v.GetCopyNodes()) == 2 && v.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	})
@@ -57,7 +57,7 @@ func TestRestoredVMGetsItsCopies(t *testing.T) {
 		return nil
 	})
 
-	if r := startCluster(t, 1).Run("--timeout", "120s", "vm", "restore", file); r.code != 0 || !strings.Contains(r.err, "asks for 3 copies") {
-		t.Errorf("on one machine: %v", r)
-	}
+	single := startCluster(t, 1)
+	single.restoreFrom(c, sheet, "web")
+	single.awaitTick("web", 1)
 }

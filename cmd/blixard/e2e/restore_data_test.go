@@ -9,7 +9,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/rpc/backup/sheet"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -47,7 +47,7 @@ func TestRestoreOnNewMachineUsesWhatHostsHave(t *testing.T) {
 	n3.AwaitRunning("web", "n2")
 	n3.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+first+" attempt=1"), "logs", "web")
 	n3.AwaitRunning("old", "n2")
-	n3.Must("vm", "backup", "old", "old.backup")
+	n3.enableBackups() // which requires the images
 
 	// The new server has the images, and a file that was lost can be pushed again.
 	n2.PowerOff()
@@ -63,48 +63,36 @@ func (m *docMachine) uidOf(vm string) string {
 	return uid
 }
 
-func TestRestoredVMKeepsItsNames(t *testing.T) {
+func TestVMIsRestoredInAnotherCluster(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/var/mail/": {}}}))
 	c := upForImages(t, 1)
-	other := upForImages(t, 1)
-	file := filepath.Join(t.TempDir(), "db.backup")
 	c.Must("network", "create", "shop")
 	c.Must("run", "-d", "--name", "db", "--network", "shop", "-v", "dbdata:/srv", image)
-	c.Must("exec", "db", "sh", "-c", "echo content >/srv/file; sync")
-	c.Must("vm", "backup", "db", file)
+	c.Must("exec", "db", "sh", "-c", "echo content >/srv/file")
+	_, sheet := c.enableBackups()
 	c.Must("stop", "db")
 
-	// The start of the file is enough for each refusal.
-	start := string(orPanic(os.ReadFile(file))[:64<<10])
-	refused := func(c *Cluster, code int, words string, flags ...string) {
-		t.Helper()
-		if r := c.RunInput(start, append([]string{"vm", "restore", "-"}, flags...)...); r.code != code || !strings.Contains(r.err, words) {
-			t.Errorf("%v: want exit %d with %q, got %v", flags, code, words, r)
-		}
-	}
-	refused(c, failure.ExitConflict, "--name")
-	refused(other, failure.ExitConflict, "shop")
-	other.Must("network", "create", "shop")
-	refused(other, failure.ExitUsage, "a b", "--name", "a b")
-	refused(other, failure.ExitNotFound, "nowhere", "--host", "nowhere")
-	refused(other, failure.ExitUsage, "dbdata", "--volume", "typo=new")
-	other.Must("volume", "create", "dbdata", "--size", "8")
-	refused(other, failure.ExitConflict, "--volume dbdata=")
-	other.Must("volume", "delete", "-y", "dbdata")
-
-	other.Must("vm", "restore", file)
+	other := upForImages(t, 1)
+	other.restoreFrom(c, sheet, "db")
 	other.expectOutput(`^content\n$`, "exec", "db", "cat", "/srv/file")
-	other.expectOutput(`^db-image-volume-0\ndb-writable-layer\ndbdata\n$`, "volume", "list", "-o", "name")
+	if got, want := other.Must("volume", "list", "-o", "name"), c.Must("volume", "list", "-o", "name"); got != want {
+		t.Errorf("the volumes are %q, want %q", got, want)
+	}
 	other.expectOutput(`^`+image+`\n$`, "ps", "--format", "{{.Image}}")
 	other.expectOutput(`^ran\n$`, "run", "--rm", "--pull", "never", image, "echo", "ran")
+	other.AwaitOutput("also writes to the repository", "backup", "status")
+}
 
-	// A backup of the restored VM has the names, too. A copy beside the original gets its own volumes.
-	other.Must("vm", "backup", "db", file)
-	other.Must("stop", "db")
-	other.Must("vm", "restore", file, "--name", "db2")
-	other.Must("vm", "restore", file, "--name", "db3", "--volume", "dbdata=third")
-	other.expectOutput(`(?s)db2-dbdata\ndb2-image-volume-0\ndb2-writable-layer\ndb3-image-volume-0\ndb3-writable-layer\ndbdata\nthird\n$`, "volume", "list", "-o", "name")
-	other.expectOutput(`^(`+image+`\n){2}$`, "ps", "--format", "{{.Image}}")
+// restoreFrom uses the repository of another cluster, and restores the only backup of a VM there.
+func (c *Cluster) restoreFrom(origin *Cluster, sheetPath, vm string) {
+	c.t.Helper()
+	access := orPanic(sheet.Parse(orPanic(os.ReadFile(sheetPath))))
+	password := filepath.Join(c.t.TempDir(), "password")
+	putFile(c.t, password, access.Credentials.Password)
+	c.Must("backup", "enable", access.Target, "--password-file", password, "--sheet", sheetPath)
+
+	id := strings.TrimSpace(origin.Must("backup", "list", vm, "-o", "name"))
+	c.Must("backup", "restore", "-y", vm, "--at", id)
 }

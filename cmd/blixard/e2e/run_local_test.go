@@ -136,10 +136,10 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	}
 	c.Must("restart", "-t", "0", "live")
 	must(as(nobody, "exec", "live", "touch", "/kept/file"))
-	c.Must("vm", "backup", "live", dir+"/backup")
-	if r := as(0, "vm", "restore", dir+"/backup", "--name", "restored"); must(r) == "" || !strings.Contains(r.err, "is not restored") {
-		t.Errorf("a restore: %v", r)
-	}
+	c.enableBackups()
+	c.Prints([]string{"Not covered", dir + "/kept"}, "backup", "status")
+	must(as(0, "backup", "restore", "-y", "live", "--name", "restored"))
+	must(as(0, "start", "restored"))
 	must(as(0, "exec", "restored", "test", "!", "-e", "/kept/file"))
 	must(as(0, "vm", "update", "restored", "--now", "--set", fmt.Sprintf("shares=[{tag: a, source: %s/kept, mount_point: /kept, user: '0'}]", dir)))
 	must(as(0, "exec", "restored", "test", "-e", "/kept/file"))
@@ -189,8 +189,9 @@ func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 	// A spec file has such uploads, too, and a backup contains them.
 	putFile(t, dir+"/vm.yaml", fmt.Sprintf("name: a\nimage: {reference: %q, args: [sleep, '1000'], files: [{source: ./data, mount_point: /srv}]}\n", image))
 	c.Must("vm", "create", "-f", dir+"/vm.yaml")
-	c.Must("vm", "backup", "a", dir+"/a.backup")
-	c.Must("vm", "restore", dir+"/a.backup", "--name", "b")
+	c.enableBackups()
+	c.Must("backup", "restore", "-y", "a", "--name", "b")
+	c.Must("start", "b")
 	c.expectOutput(`^later\n$`, "exec", "b", "cat", "/srv/log")
 }
 
@@ -217,9 +218,7 @@ func TestLocalFilesAndModulesFollowTheirVM(t *testing.T) {
 	c.Must("exec", "a", "sh", "-c", "echo later >/steps; sync")
 	c.Must("-y", "snapshot", "restore", "saved")
 	check("a")
-	backups := t.TempDir()
-	c.Must("vm", "backup", "a", backups+"/disks")
-	c.Must("vm", "backup", "a", backups+"/memory", "--memory")
+	c.enableBackups()
 	for _, args := range [][]string{{"clone", "saved", "b"}, {"clone", "saved", "b", "--memory"}} {
 		c.Must(append([]string{"vm"}, args...)...)
 		check("b")
@@ -227,9 +226,6 @@ func TestLocalFilesAndModulesFollowTheirVM(t *testing.T) {
 	}
 	c.Must("snapshot", "delete", "saved")
 	c.Must("rm", "-f", "a")
-	for _, file := range []string{"/disks", "/memory"} {
-		c.Must("vm", "restore", backups+file)
-		check("a")
-		c.Must("rm", "-f", "a")
-	}
+	c.Must("backup", "restore", "-y", "a")
+	check("a")
 }

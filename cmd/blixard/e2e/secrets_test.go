@@ -117,8 +117,7 @@ func TestSecretReachesOnlyItsGuest(t *testing.T) {
 	})
 	expect(second)
 
-	backup := filepath.Join(c.dir, "db.backup")
-	c.Must("vm", "backup", "db", backup)
+	c.enableBackups()
 	c.Must("cluster", "backup", filepath.Join(c.dir, "cluster.backup"))
 	putFile(t, filepath.Join(c.dir, "output"), c.Must("events")+c.Must("logs", "db")+c.Must("exec", "db", "cat", "/proc/cmdline")+c.Must("inspect", "db"))
 	if found := append(c.findCopies(first), c.findCopies(second)...); len(found) > 0 {
@@ -130,10 +129,8 @@ func TestSecretReachesOnlyItsGuest(t *testing.T) {
 
 	c.Must("rm", "-f", "db")
 	c.Must("secret", "delete", "pw")
-	c.Fails(failure.ExitConflict, []string{"does not have", "pw", "secret create"}, "vm", "restore", backup)
-	c.putSecret("pw", first)
-	c.Must("vm", "restore", backup)
-	expect(first)
+	c.Must("backup", "restore", "-y", "db")
+	expect(second)
 }
 
 func TestSecretSurvivesFailoverAndRestore(t *testing.T) {

@@ -67,14 +67,14 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 1)
 	host := filepath.Join(c.Node(1).DataDir, "host")
-	backup := filepath.Join(t.TempDir(), "backup")
+	c.enableBackups()
 
 	// A volume.
 	c.Must("run", "-d", "--name", "db", "-v", "data:/data", image)
 	c.Must("exec", "db", "sh", "-c", "echo volume >/data/file; echo layer >/srv/file; sync")
 	c.Must("stop", "db")
 	_, putBack := shortenFile(t, c.Node(1).findVolumeFiles("")[0])
-	wantFailure(c, cause, "vm", "backup", "db", backup)
+	wantFailure(c, cause, "backup", "run", "db")
 	wantFailure(c, cause, "start", "db")
 	c.AwaitOutput("lost", "volume", "list")
 	c.AwaitOutput(cause, "events")
@@ -88,7 +88,7 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	c.Must("stop", "db")
 	c.Must("vm", "update", "db", "--detach-volume", "data")
 	_, putBack = shortenFile(t, layer)
-	wantFailure(c, cause, "vm", "backup", "db", backup)
+	wantFailure(c, cause, "backup", "run", "db")
 	wantFailure(c, cause, "start", "db")
 	c.AwaitOutput("DiskMissing", "events")
 	putBack()
@@ -99,7 +99,6 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	// A snapshot.
 	c.Must("snapshot", "create", "db", "saved")
 	shortenFile(t, host, "snapshots", "*", "disks", "writable-layer.raw")
-	wantFailure(c, "the snapshot is damaged", "vm", "backup", "db", backup, "--snapshot", "saved")
 	wantFailure(c, "the snapshot is damaged", "vm", "clone", "saved", "clone")
 	c.Must("rm", "-f", "clone")
 

@@ -149,9 +149,10 @@ func (r *tortureRun) inventory() (entries []string) {
 
 // mayRemain matches the entries that belong to no VM, and that the machines may have gained since their start.
 var mayRemain = regexp.MustCompile(strings.Join([]string{
-	`^data artifacts/`,           // images stay until 'image prune'
-	`^data (images|host/saved)$`, // only the empty directories
-	`^run HOST/leases/`,          // a page for each epoch of the present boot
+	`^data artifacts/`,              // images stay until 'image prune'
+	`^data (images|host/saved)$`,    // only the empty directories
+	`^data backup(/tmp|/cache.*)?$`, // restic's cache, but no staged piece
+	`^run HOST/leases/`,             // a page for each epoch of the present boot
 	`^run HOST/router/attachments.json$`,
 	`^data (invitation|superseded|tls/endorsements|secrets\.key\.[0-9a-f.]+)$`, // a join and a restore store these on purpose
 	`^run HOST(/boot|/host.lock)?$`,                                            // the lock of an earlier identity stays until the next boot

@@ -130,9 +130,12 @@ func (s *nixOSSubject) newCommitter(dial dialer) func() error {
 	}
 }
 
-func (s *nixOSSubject) examine() {
-	ledger := s.readLedger("the NixOS VM", &s.commits, s.readRecords)
-	s.note(func(record *torture.Record) { record.Ledgers = append(record.Ledgers, ledger) })
+func (s *nixOSSubject) log() *commitLog { return &s.commits }
+
+func (s *nixOSSubject) examine() { s.addLedger(s.readBack()) }
+
+func (s *nixOSSubject) readBack() torture.Ledger {
+	return s.readLedger("the NixOS VM", &s.commits, s.readRecords)
 }
 
 // readRecords returns the confirmed records that have the right content.

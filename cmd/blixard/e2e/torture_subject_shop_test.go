@@ -122,12 +122,16 @@ func (s *shopSubject) query(sql string) ([]string, error) {
 	return conn.query(sql)
 }
 
-func (s *shopSubject) examine() {
+func (s *shopSubject) log() *commitLog { return &s.commits }
+
+func (s *shopSubject) examine() { s.addLedger(s.readBack()) }
+
+func (s *shopSubject) readBack() torture.Ledger {
 	ledger := s.readLedger("PostgreSQL", &s.commits, s.readRows)
 	if ledger.Unreadable == "" {
 		ledger.Damage = s.findDamage()
 	}
-	s.note(func(record *torture.Record) { record.Ledgers = append(record.Ledgers, ledger) })
+	return ledger
 }
 
 // readRows returns the rows that have the right content.

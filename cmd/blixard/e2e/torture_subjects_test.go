@@ -24,6 +24,7 @@ var tortureSubjects = []struct {
 	{"shop", newShopSubject},
 	{"nixos", newNixOSSubject},
 	{"api", newAPISubject},
+	{"backups", newBackupsSubject}, // the last one, because it restores the others
 }
 
 // prepareSubjects prepares those that --subjects selects.
@@ -32,7 +33,7 @@ func (r *tortureRun) prepareSubjects() {
 	for _, s := range tortureSubjects {
 		all = append(all, s.name)
 	}
-	for _, i := range chooseByName(r.t, all, *tortureOnly) {
+	for _, i := range slices.Sorted(slices.Values(chooseByName(r.t, all, *tortureOnly))) {
 		r.subjects = append(r.subjects, tortureSubjects[i].prepare(r))
 	}
 	if len(r.vmNames()) == 0 {
@@ -205,6 +206,7 @@ type commitLog struct {
 	mu        sync.Mutex
 	last      int64
 	confirmed []int64
+	times     []time.Time // of each confirmation
 }
 
 // commit calls a function with a new number. The commit is confirmed if the function succeeds.
@@ -221,6 +223,7 @@ func (l *commitLog) commit(store func(id int64) error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.confirmed = append(l.confirmed, id)
+	l.times = append(l.times, time.Now())
 	return nil
 }
 
@@ -228,6 +231,17 @@ func (l *commitLog) confirmedIDs() []int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clip(l.confirmed)
+}
+
+func (l *commitLog) confirmedBefore(moment time.Time) []int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	count, _ := slices.BinarySearchFunc(l.times, moment, time.Time.Compare)
+	return slices.Clip(l.confirmed[:count])
+}
+
+func (r *tortureRun) addLedger(ledger torture.Ledger) {
+	r.note(func(record *torture.Record) { record.Ledgers = append(record.Ledgers, ledger) })
 }
 
 // committers returns a client at the floating address, and a slower one on each host. newAsk returns the request of one.

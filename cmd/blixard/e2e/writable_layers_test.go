@@ -78,15 +78,15 @@ func TestWritableLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	}
 	checkAndAppend("db", "stopped")
 
-	backup := filepath.Join(t.TempDir(), "backup")
 	c.Must("stop", "db")
-	c.Must("vm", "backup", "db", backup)
+	c.enableBackups()
 	c.Must("rm", "db")
 	if left := append(source.findWritableLayers(), target.findWritableLayers()...); len(left) > 0 {
 		t.Errorf("writable layers outlive their VM: %v", left)
 	}
 	c.expectOutput(`^db-\S+\n$`, "volume", "list", "-o", "name")
-	c.Must("vm", "restore", backup)
+	c.Must("backup", "restore", "-y", "db")
+	c.Must("start", "db")
 	checkAndAppend("db", "restored")
 }
 

@@ -13,6 +13,8 @@ type Ledger struct {
 	Unreadable string
 	// Damage has the complaints of checks such as pg_amcheck.
 	Damage []string
+	// IsRestored is set for a subject after the restore of a backup. Confirmed then ends at the start of that backup.
+	IsRestored bool
 }
 
 // maxListedCommits limits the numbers in a violation.
@@ -24,8 +26,14 @@ func judgeCommits(ledgers []Ledger) Verdict {
 	verdict := Verdict{Judge: CommitsJudge}
 	confirmed := 0
 	lost := 0
+	restored := 0
 	for _, ledger := range ledgers {
-		confirmed += len(ledger.Confirmed)
+		if ledger.IsRestored {
+			restored++
+		} else {
+			confirmed += len(ledger.Confirmed)
+		}
+
 		for _, damage := range ledger.Damage {
 			verdict.addViolation("%s is damaged: %s", ledger.Subject, damage)
 		}
@@ -52,6 +60,9 @@ func judgeCommits(ledgers []Ledger) Verdict {
 		verdict.Phrase += "NOT SHOWN TO BE INTACT"
 	default:
 		verdict.Phrase += "0 lost"
+	}
+	if restored > 0 {
+		verdict.Phrase += fmt.Sprintf("; restored backups: %d", restored)
 	}
 	return verdict
 }

@@ -1,86 +1,93 @@
 package e2e
 
 import (
-	"os"
-	"path/filepath"
-	"regexp"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/rpc/backup/backuptest"
+	"github.com/blixard/blixard/vmm/network/netnstest"
 )
 
-// createCounter returns the command that creates a process VM which counts its starts in its directory.
-func createCounter(name string) []string {
-	return []string{"vm", "create", name, "--process", "--memory", "64", "--",
-		"/bin/sh", "-c", `echo >>starts; echo "start $(wc -l <starts)"; exec sleep 1000000`}
+// publishS3 starts an S3 server on loopback, and makes it available at the machine with a number in its LAN. It returns
+// the target, and the variables with its keys.
+func publishS3(t testing.TB, machine *netnstest.Namespace, number int) (target string, keys []string) {
+	s3 := backuptest.S3(t)
+	bucket := orPanic(url.Parse(strings.TrimPrefix(s3.Location, "s3:")))
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: bucket.Scheme, Host: bucket.Host})
+	proxy.ErrorLog = log.New(io.Discard, "", 0) // faults break connections
+
+	address := netnstest.Address(number) + ":9000"
+	listener, _ := machine.Listen(address)
+	server := &http.Server{Handler: proxy}
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(func() { server.Close() })
+
+	keys = []string{"AWS_ACCESS_KEY_ID=" + s3.Credentials.S3AccessKeyId, "AWS_SECRET_ACCESS_KEY=" + s3.Credentials.S3SecretAccessKey}
+	return "s3:http://" + address + bucket.Path, keys
 }
 
-// loseCluster creates three servers with the VM db on n2, and switches them off. n4 gets the file last.backup.
-func (p *page) loseCluster() (n4 *docMachine) {
-	n1 := p.startCluster(3)
-	n1.createOn("n2", createCounter("db")...)
+// startWithS3 returns a cluster of one machine with the VM db, and a target whose keys are in the machine's environment.
+func (p *page) startWithS3() (n1 *docMachine, target string) {
+	const vault = 90
+
+	n1 = p.startCluster(1)
+	n1.Must(createCounter("db")...)
 	n1.AwaitOutput("start 1", "logs", "db")
-	n1.Must("token", "create", "revoked-later")
-	n1.Must("cluster", "backup", "last.backup")
-	for _, m := range p.machines {
-		m.PowerOff()
-	}
-	n1.CopyTo(p.On("n4"), "last.backup")
-	return p.On("n4")
+
+	target, keys := publishS3(p.T, p.lan.Add(vault), vault)
+	n1.env = append(n1.env, keys...)
+	return n1, target
 }
 
-var _ = documented("backup.md", "Back up and restore a cluster", func(p *page) {
-	n1 := p.startCluster(3)
-	n1.Must(createTicker("web")...)
-	p.Run("blixard.backup", "1 VM on 3 nodes")
-	p.On("n2").PowerOff()
-	p.On("n3").PowerOff()
-	n1.AwaitOutput("no quorum", "cluster", "status")
-	n1.Fails(failure.ExitNoQuorum, nil, "--timeout", "3s", "cluster", "backup", "none.backup")
-	p.Run("--stale", "1 VM on 3 nodes")
-	for _, file := range []string{"blixard.backup", "last.backup"} {
-		f := orPanic(os.Open(filepath.Join(n1.home, file)))
-		orPanic(backupfile.VerifyCluster(f))
-		f.Close()
-	}
+var _ = documented("backup.md", "Enable them", func(p *page) {
+	n1, target := p.startWithS3()
+	n1.Must("volume", "create", "cache", "--size", "8", "--host", "n1")
+
+	p.Fill("s3:https://s3.example.org/blixard", target)
+	p.Run("enable s3:", "Each day at 03:00", "Keeps 7 daily, 4 weekly and 6 monthly", "Store recovery-sheet.txt away")
+	p.RunRest()
+	n1.Prints([]string{"Not covered: the volume cache"}, "backup", "status")
+	n1.expectOutput(`^\w{8}\n$`, "backup", "list", "cache", "-o", "name")
 })
 
-var _ = documented("backup.md", "Restore", func(p *page) {
-	n4 := p.loseCluster()
-	_, command := p.Take("restore last.backup")
-	dialogue := n4.openScreenOf(n4.Shell(command))
-	dialogue.expect("", `Restore it\?`)
-	token := dialogue.expect("y\n", `revoked-later .* id (\d+)`)[1]
-	dialogue.expect("revoke "+token+"\n", `is revoked`)
-	p.Fill("ADDRESS", dialogue.expect("reviewed\n", `cluster rejoin (\S+)\s`)[1])
-	dialogue.expectExit("quit\n", failure.ExitError)
-	n4.expectOutput(`^$`, "token", "list", "-o", "name")
+var _ = documented("backup.md", "Get something back", func(p *page) {
+	n1 := p.startCluster(1)
+	n1.Must("cluster", "settings", "set", "--disk-overcommit", "100")
+	n1.importImage("debian")
+	n1.Must("run", "-d", "--name", "db", "--init", "-v", "data:/data", "--health-cmd", "test -s /data/notes.txt", "--health-interval", "5s",
+		"debian", "sleep", "10000")
+	n1.Must("exec", "db", "sh", "-c", "echo important >/data/notes.txt")
+	n1.enableBackups()
+	n1.Must("exec", "db", "rm", "/data/notes.txt")
 
-	p.Run("cluster rejoin")
-	_, command = p.Take("cluster restore")
-	dialogue = n4.openScreenOf(n4.Shell(command))
-	dialogue.expect("", `n1 \(\S+\s+n3 \(`)
-	dialogue.expect("of\n", `(?s)not one of the answers`)
-	dialogue.expect("\noff\n", `Type 'none'`)
-	dialogue.expect("none\n", `db/directory +n2 +\d+[sm] `)
-	dialogue.expect("all\n", `Continue with these\?`)
-	dialogue.expect("y\n", `(?s)restore is complete.*remove --lost n1`)
-	dialogue.expectExit("", 0)
-
-	n4.AwaitOutput("start 2", "logs", "db")
-	p.Run("remove --lost")
+	p.Run("backup list", "db")
+	n1.Fails(failure.ExitNotFound, nil, "backup", "restore", "-y", "db", "--at", "2d")
+	p.Fill("yesterday", "today")
+	p.Run("restore db --at")
+	n1.expectOutput(`^important\n$`, "exec", "db", "cat", "/data/notes.txt")
+	p.Run("--name db-old")
+	p.Run("backup verify")
+	p.Run("--name old-data")
+	p.Run("cat /old/notes.txt", "important")
 })
 
-var _ = documented("backup.md", "In a script", func(p *page) {
-	n4 := p.loseCluster()
-	p.Fill("ADDRESS", regexp.MustCompile(`cluster rejoin (\S+)`).FindStringSubmatch(p.Run("cluster restore"))[1])
-	p.Run("review-access", "revoked-later")
-	p.Run("cluster rejoin")
-	p.Run("confirm-off", "n1", "n3")
-	p.Run("accept-disks", "db/directory")
-	n4.AwaitOutput("accept-disks", "vm", "explain", "db")
-	n4.AwaitOutput("accept-disks", "cluster", "status")
+var _ = documented("backup.md", "When all machines are lost", func(p *page) {
+	n1, target := p.startWithS3()
+	n1.Must("backup", "enable", target)
+	n1.PowerOff()
 
-	p.Run("accept-disks --all", "restore is complete")
-	n4.AwaitOutput("start 2", "logs", "db")
+	new1 := p.On("new1")
+	n1.CopyTo(new1, "recovery-sheet.txt")
+	p.Run("recovery-sheet.txt", "db/directory")
+	p.Run("node invite")
+	p.Fill("TOKEN", new1.invite())
+	p.Run("cluster join")
+	new1.AwaitOutput("start 2", "logs", "db")
+	p.Run("cluster restore", "restore is complete")
 })

@@ -67,8 +67,13 @@ var _ = documented("certificates.md", "Evict a server", func(p *page) {
 		p.On(name).Must("login", strings.TrimSpace(n1.Must("user", "invite", name, "--role", "admin", "-o", "name")))
 	}
 	host.PowerOff()
-	p.Run("remove --evict", "n3 is evicted", "blixard cluster backup")
+	n1.enableBackups()
+	p.Run("remove --evict", "n3 is evicted", "need a new repository")
 	p.On("n3").PowerOff()
+	n1.AwaitOutput("a new repository is needed", "cluster", "status")
+	n1.enableBackups()
+	n1.AwaitOutput("Backups are on schedule", "cluster", "status")
+
 	p.Fill("FINGERPRINT", strings.TrimSpace(p.On("laptop").Must("cluster", "ca", "fingerprint")))
 	p.On("laptop2").Fails(failure.ExitDenied, []string{"blixard context trust"}, "vm", "list")
 	p.Run("context trust")

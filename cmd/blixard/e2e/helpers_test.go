@@ -57,7 +57,7 @@ func orPanic[T any](v T, err error) T {
 	return v
 }
 
-func putFile(t *testing.T, path, content string) {
+func putFile(t testing.TB, path, content string) {
 	t.Helper()
 	if err := durable.WriteFileWithParents(path, []byte(content), 0o755); err != nil {
 		t.Fatal(err)

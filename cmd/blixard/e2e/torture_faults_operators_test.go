@@ -132,7 +132,7 @@ func replaceMember(s *strike) {
 	}
 }
 
-// restoreCluster returns the cluster to a backup of some seconds ago, with the steps of docs/backup.md.
+// restoreCluster returns the cluster to a backup of some seconds ago, with the steps of docs/restore.md.
 func restoreCluster(s *strike) {
 	file := filepath.Join(s.t.TempDir(), "backup")
 	s.describe("on %s", s.victim().Name)

@@ -3,11 +3,6 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"io"
-	"log"
-	"net/http"
-	"net/http/httputil"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,15 +10,12 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/backup/backuptest"
-	"github.com/blixard/blixard/vmm/network/netnstest"
 )
 
 // backupsSubject saves the other subjects on a schedule. The S3 server is on the client's machine, so the faults of links hit
 // its connections. At the end, each VM with data returns to a backup from among the faults.
 type backupsSubject struct {
 	*tortureRun
-	target backuptest.Target
 	// saved has the backups that the cluster has reported, by the name of the VM, oldest first.
 	saved map[string][]*blixardv1.BackupAttempt
 }
@@ -37,7 +29,7 @@ type committer interface {
 }
 
 func newBackupsSubject(r *tortureRun) subject {
-	return &backupsSubject{tortureRun: r, target: backuptest.S3(r.t), saved: map[string][]*blixardv1.BackupAttempt{}}
+	return &backupsSubject{tortureRun: r, saved: map[string][]*blixardv1.BackupAttempt{}}
 }
 
 func (s *backupsSubject) vms() []string { return nil }
@@ -47,28 +39,14 @@ func (s *backupsSubject) create() {
 	if tortureLength() < 15*time.Minute {
 		schedule = "every 1m"
 	}
-	args := []string{"backup", "enable", s.publishTarget(), "--schedule", schedule, "--sheet", filepath.Join(s.t.TempDir(), "sheet")}
+	target, keys := publishS3(s.t, s.rig.client, overlayClient)
+	args := []string{"backup", "enable", target, "--schedule", schedule, "--sheet", filepath.Join(s.t.TempDir(), "sheet")}
 
 	s.await("the first backups", func() error {
-		keys := s.target.Credentials
 		enable := s.command(s.machines, *torturePatience/2, args...)
-		enable.Env = append(enable.Env, "AWS_ACCESS_KEY_ID="+keys.S3AccessKeyId, "AWS_SECRET_ACCESS_KEY="+keys.S3SecretAccessKey)
+		enable.Env = append(enable.Env, keys...)
 		return s.runCommand(enable).asError()
 	})
-}
-
-// publishTarget returns the target as the machines reach it, because the server itself listens only on loopback.
-func (s *backupsSubject) publishTarget() string {
-	address := netnstest.Address(overlayClient) + ":9000"
-	bucket := orPanic(url.Parse(strings.TrimPrefix(s.target.Location, "s3:")))
-	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: bucket.Scheme, Host: bucket.Host})
-	proxy.ErrorLog = log.New(io.Discard, "", 0) // the faults break connections
-
-	listener, _ := s.rig.client.Listen(address)
-	server := &http.Server{Handler: proxy}
-	go func() { _ = server.Serve(listener) }()
-	s.t.Cleanup(func() { server.Close() })
-	return "s3:http://" + address + bucket.Path
 }
 
 func (s *backupsSubject) clients() []subjectClient {

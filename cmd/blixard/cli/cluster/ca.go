@@ -92,11 +92,23 @@ func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, forme
 	if err != nil {
 		return "", err
 	}
+	backups, err := s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{})
+	if err != nil {
+		return "", err
+	}
 
 	var steps strings.Builder
 	fmt.Fprintf(&steps, "\nSwitch the machine of %s off, if it still runs.\n", formerServer)
-	writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+formerServer+":",
-		"blixard cluster backup FILE")
+	if backups.Settings != nil {
+		writeStep(&steps, "The backups need a new repository. Its password and the keys of its target were known to "+formerServer+", so revoke those keys too:",
+			"blixard backup enable NEW-TARGET")
+	} else {
+		writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+formerServer+":",
+			"blixard cluster backup FILE")
+	}
+	if backups.HasWebhook {
+		writeStep(&steps, "Replace the URL of the webhook, if it contains a token:", "blixard alert webhook NEW-URL")
+	}
 	writeStep(&steps, "Send each other user this command. Programs need a new token, and the new certificate of the CA:",
 		"blixard context trust "+authority.Fingerprint)
 	writeStep(&steps, "Change these secrets, and the passwords in the specs of VMs. They were known to "+formerServer+":",

@@ -37,6 +37,8 @@ type Config struct {
 	TLS     *mtls.TLS
 	// BackupDir is the directory for restic's cache and for staging.
 	BackupDir string
+	// Background returns the cgroup for programs that yield to the VMs, or "". It may be nil.
+	Background func() string
 	// Peers serves the channel between nodes.
 	Peers http.Handler
 	// Metrics serves the metrics of this node.
@@ -93,7 +95,7 @@ func NewServer(cfg Config) *Server {
 	}
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
-	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
+	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir, Cgroup: cfg.Background}
 	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
 	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)

@@ -16,6 +16,8 @@ type Repositories struct {
 	Keys *hostapi.Keys
 	// Dir is the server's directory for restic's cache and for staging.
 	Dir string
+	// Cgroup is as in [repository.Config].
+	Cgroup func() string
 }
 
 // Credentials returns the decrypted credentials of a config, which must not be nil.
@@ -39,5 +41,5 @@ func (r Repositories) Open(ctx context.Context, config *logv1.BackupConfig) (*re
 	if err != nil {
 		return nil, err
 	}
-	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir})
+	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir, Cgroup: r.Cgroup})
 }

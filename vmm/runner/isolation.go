@@ -59,6 +59,14 @@ func (h *Host) openCgroups() (why string, err error) {
 	return "", nil
 }
 
+// BackgroundCgroup returns the directory of the cgroup for programs that yield to the VMs, or "" on a host without cgroups.
+func (h *Host) BackgroundCgroup() string {
+	if h.cgroups == nil {
+		return ""
+	}
+	return h.cgroups.Background()
+}
+
 // prepareCgroup creates the VM's cgroup and returns the path for this attempt, or "" on a host
 // without cgroups.
 func (v *vm) prepareCgroup(action vmm.Action) (string, error) {

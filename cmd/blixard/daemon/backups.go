@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
+	"github.com/blixard/blixard/rpc/backup/repository"
 )
 
 // backupDir is the directory for restic's cache and for staging, in the data directory of a server.
@@ -16,20 +17,25 @@ const backupDir = "backup"
 
 // takeBackups takes this server's part in the scheduled backups, until ctx ends.
 func (d *daemon) takeBackups(ctx context.Context) {
+	// After a crash, another server may take over the backups, so no later task would free this space.
+	if err := repository.RemoveLeftovers(d.server.Repositories.Dir); err != nil {
+		d.log.Warn("the temporary files of an interrupted backup were not removed", "error", err)
+	}
+
 	worker := &backup.Worker{Store: backend.Store{Node: d}, RunTask: d.runBackupTask, Log: d.log}
 	worker.Run(ctx)
 }
 
 // runBackupTask implements [backup.RunTask].
 func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task corebackup.Task, progress func(uint64)) (*logv1.BackupResult, error) {
-	repository, err := d.server.Repositories.Open(ctx, view.BackupConfig())
+	repo, err := d.server.Repositories.Open(ctx, view.BackupConfig())
 	if err != nil {
 		return nil, err
 	}
-	defer repository.Close()
+	defer repo.Close()
 
 	saver := &backup.Saver{
-		Repository: repository,
+		Repository: repo,
 		Hosts:      d.server.Hosts,
 		Keys:       d.server.Keys,
 		Artifacts:  d.store,

@@ -26,6 +26,8 @@ type Config struct {
 	// Dir is a local directory for restic's cache and for temporary files. Open creates it. Several repositories and
 	// processes may share it.
 	Dir string
+	// Cgroup returns the directory of the cgroup for restic, or "" for that of this process. It may be nil.
+	Cgroup func() string
 }
 
 // Repository is an open repository. It is safe for concurrent use. A fault of the target or of its data is a
@@ -53,6 +55,9 @@ func Open(config Config) (*Repository, error) {
 	client, err := restic.NewClient(target, config.Credentials, scratch.path, filepath.Join(dir, "cache"))
 	if err != nil {
 		return nil, errors.Join(err, scratch.remove())
+	}
+	if config.Cgroup != nil {
+		client.Cgroup = config.Cgroup()
 	}
 	return &Repository{restic: client, scratch: scratch}, nil
 }

@@ -14,9 +14,14 @@ import (
 // Client runs restic's commands for one repository. It is safe for concurrent use. The error of a command is an
 // [*Error], or the cause of its context.
 type Client struct {
-	options []string
-	env     []string
-	redact  *strings.Replacer
+	// Cgroup is the directory of the cgroup for restic, or "" for that of this process.
+	Cgroup string
+
+	target     Target
+	privateDir string
+	options    []string
+	env        []string
+	redact     *strings.Replacer
 	// patience is how long restic may transfer nothing.
 	patience time.Duration
 }
@@ -35,7 +40,9 @@ func NewClient(target Target, credentials *logv1.RepositoryCredentials, privateD
 	}
 
 	c := &Client{
-		options: []string{"--cache-dir", cacheDir, "--cleanup-cache", "--quiet"},
+		target:     target,
+		privateDir: privateDir,
+		options:    []string{"--cache-dir", cacheDir, "--cleanup-cache", "--quiet"},
 		env: []string{
 			"RESTIC_REPOSITORY=" + location(target, credentials),
 			"RESTIC_PASSWORD=" + credentials.Password,
@@ -61,11 +68,10 @@ func NewClient(target Target, credentials *logv1.RepositoryCredentials, privateD
 	case SFTP:
 		files["ssh_key"] = credentials.SshPrivateKey
 		files["known_hosts"] = credentials.SshKnownHosts
-		c.options = append(c.options, "--option", "sftp.command="+sshCommand(target))
 	}
 	if credentials.CaCertificates != "" {
 		files["ca.pem"] = credentials.CaCertificates
-		c.options = append(c.options, "--cacert", filepath.Join(privateDir, "ca.pem"))
+		c.options = append(c.options, "--cacert="+quoteCSV(filepath.Join(privateDir, "ca.pem")))
 	}
 
 	for name, content := range files {
@@ -86,17 +92,21 @@ func location(target Target, credentials *logv1.RepositoryCredentials) string {
 	return strings.Replace(target.String(), "://", "://"+login.String()+"@", 1)
 }
 
-// sshCommand returns a command that uses only the credentials, and none of the machine's keys or settings. ssh itself
-// expands ${HOME}, so the path needs no quotes.
-func sshCommand(target Target) string {
-	return strings.Join([]string{
-		"ssh -F /dev/null -oBatchMode=yes -oLogLevel=ERROR",
+// sshOption makes restic run ssh with only the credentials, and none of the machine's keys or settings. ssh itself expands
+// ${HOME}, and appends its errors to the file log.
+func sshOption(target Target, log string) string {
+	ssh := strings.Join([]string{
+		"ssh -F /dev/null -oBatchMode=yes -oLogLevel=ERROR -E '" + log + "'",
 		"-oIdentitiesOnly=yes -oIdentityFile=${HOME}/ssh_key",
 		"-oStrictHostKeyChecking=yes -oUserKnownHostsFile=${HOME}/known_hosts -oGlobalKnownHostsFile=/dev/null",
 		"-oConnectTimeout=30 -oServerAliveInterval=30 -oServerAliveCountMax=10",
 		"-l", target.User, "-p", target.Port, "-s", target.Host, "sftp",
 	}, " ")
+	return "--option=" + quoteCSV("sftp.command="+ssh)
 }
+
+// quoteCSV quotes the value of a flag that restic splits at commas.
+func quoteCSV(value string) string { return `"` + strings.ReplaceAll(value, `"`, `""`) + `"` }
 
 // redactor hides the credentials that restic sends to the target, which may repeat them in an error. The repository's
 // password is not among them. restic never prints it, and hiding a password such as "wrong" would hide the cause too.

@@ -1,7 +1,8 @@
 package restic
 
 import (
-	"bytes"
+	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -40,17 +42,20 @@ type Snapshot struct {
 	Tags []string
 }
 
-// Snapshots returns the snapshots whose ids begin with the prefixes, or all, in no order.
+// Snapshots returns the snapshots whose ids begin with the prefixes, or all, in no order. With ErrDamaged, it also returns
+// those that are readable.
 func (c *Client) Snapshots(ctx context.Context, prefixes ...string) ([]Snapshot, error) {
-	// restic 0.14 ends the list at a damaged snapshot. With a part of the list, the pruning would remove needed data.
+	// restic only warns if it can't load some or all snapshots. With a part of the list, the pruning would remove needed data.
 	args := append([]string{"snapshots", "--no-lock", "--json", "--"}, prefixes...)
 	out, err := c.output(ctx, command{args: args, warning: "load snapshot"})
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrDamaged) {
 		return nil, err
 	}
 
 	var list []Snapshot
-	err = decode(out, &list)
+	if decodeErr := decode(out, &list); decodeErr != nil {
+		return nil, cmp.Or(err, decodeErr)
+	}
 	return list, err
 }
 
@@ -97,6 +102,11 @@ func (c *Client) Check(ctx context.Context) error {
 	return c.run(ctx, command{args: []string{"check", "--no-lock"}})
 }
 
+// CheckData is Check, and also reads one of several parts of the data, counted from 1. A file is always in the same part.
+func (c *Client) CheckData(ctx context.Context, part, parts int64) error {
+	return c.run(ctx, command{args: []string{"check", "--no-lock", fmt.Sprintf("--read-data-subset=%d/%d", part, parts)}})
+}
+
 // Stored describes a new snapshot.
 type Stored struct {
 	// ShortID begins the id. restic 0.14 prints only 8 digits, which a later snapshot may share.
@@ -116,7 +126,14 @@ func (c *Client) StoreDir(ctx context.Context, dir, parent string, tags ...strin
 	if parent != "" {
 		args = []string{"--parent=" + parent, "--ignore-inode", "--ignore-ctime", "."}
 	}
-	return c.backup(ctx, command{args: args, dir: dir}, tags)
+	stored, err := c.backup(ctx, command{args: args, dir: dir}, tags)
+
+	// restic reports a file whose data the parent has lost as unreadable, and version 0.14 drops the reason.
+	failure, ok := errors.AsType[*Error](err)
+	if ok && parent != "" && strings.Contains(failure.Detail, "source file could not be read") {
+		return Stored{}, Damagedf("restic can't reuse the data of the snapshot %.8s", parent)
+	}
+	return stored, err
 }
 
 // StoreFile stores a file as a snapshot, from its current offset on. It takes no io.Reader, because restic would store a
@@ -125,32 +142,52 @@ func (c *Client) StoreFile(ctx context.Context, file *os.File, name string, tags
 	return c.backup(ctx, command{args: []string{"--force", "--stdin", "--stdin-filename=" + name}, stdin: file}, tags)
 }
 
-func (c *Client) backup(ctx context.Context, cmd command, tags []string) (Stored, error) {
+func (c *Client) backup(ctx context.Context, cmd command, tags []string) (stored Stored, err error) {
 	args := []string{"backup", "--json", "--host=blixard"}
 	for _, tag := range tags {
 		args = append(args, "--tag="+tag)
 	}
 	cmd.args = append(args, cmd.args...)
 
-	out, err := c.outputWithLock(ctx, cmd)
-	if err != nil {
+	err = c.withLock(ctx, func() (err error) {
+		stored, err = c.awaitSnapshot(ctx, cmd)
+		return err
+	})
+	return stored, err
+}
+
+// awaitSnapshot runs 'restic backup', and returns its summary.
+func (c *Client) awaitSnapshot(ctx context.Context, cmd command) (Stored, error) {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	stdout := c.start(ctx, cmd)
+	defer stdout.Close()
+
+	var stored Stored
+	lines := bufio.NewScanner(stdout)
+	for stored.ShortID == "" && lines.Scan() {
+		_ = json.Unmarshal(lines.Bytes(), &stored) // only the summary counts
+	}
+	if stored.ShortID == "" {
+		return Stored{}, cmp.Or[error](lines.Err(), &Error{Cause: ErrFailed, Detail: "'restic backup' has reported no snapshot"})
+	}
+
+	// The snapshot is stored, and only the lock remains. If the target refuses all deletions, restic tries for minutes.
+	errLockStays := errors.New("the lock was not removed")
+	timer := time.AfterFunc(3*time.Second, func() { stop(errLockStays) })
+	defer timer.Stop()
+	if _, err := io.Copy(io.Discard, stdout); err != nil && err != errLockStays {
 		return Stored{}, err
 	}
-	for line := range bytes.Lines(out) {
-		var stored Stored
-		if json.Unmarshal(line, &stored) == nil && stored.ShortID != "" {
-			return stored, nil
-		}
-	}
-	return Stored{}, &Error{Cause: ErrFailed, Detail: "'restic backup' has reported no snapshot"}
+	return stored, nil
 }
 
 // Forget removes snapshots. Their data stay until Prune.
 func (c *Client) Forget(ctx context.Context, snapshots []string) error {
 	const idsPerCommand = 1000
 	for ids := range slices.Chunk(snapshots, idsPerCommand) {
-		args := append([]string{"forget", "--"}, ids...)
-		if _, err := c.outputWithLock(ctx, command{args: args, warning: "unable to remove"}); err != nil {
+		forget := command{args: append([]string{"forget", "--"}, ids...), warning: "unable to remove"}
+		if err := c.withLock(ctx, func() error { return c.run(ctx, forget) }); err != nil {
 			return err
 		}
 	}
@@ -159,22 +196,20 @@ func (c *Client) Forget(ctx context.Context, snapshots []string) error {
 
 // Prune frees the space of the data that no snapshot has.
 func (c *Client) Prune(ctx context.Context) error {
-	_, err := c.outputWithLock(ctx, command{args: []string{"prune"}})
-	return err
+	return c.withLock(ctx, func() error { return c.run(ctx, command{args: []string{"prune"}}) })
 }
 
-// outputWithLock runs a command that locks the repository. A killed process leaves its lock behind. Only
+// withLock runs a command that locks the repository. A killed process leaves its lock behind. Only
 // 'restic unlock' decides whether a lock is stale, because the removal of a live one can lose data.
-func (c *Client) outputWithLock(ctx context.Context, cmd command) ([]byte, error) {
-	out, err := c.output(ctx, cmd)
-	if !errors.Is(err, ErrLocked) {
-		return out, err
+func (c *Client) withLock(ctx context.Context, run func() error) error {
+	if err := run(); !errors.Is(err, ErrLocked) {
+		return err
 	}
 
 	if err := c.run(ctx, command{args: []string{"unlock"}}); err != nil {
-		return nil, err
+		return err
 	}
-	return c.output(ctx, cmd)
+	return run()
 }
 
 func decode(out []byte, value any) error {

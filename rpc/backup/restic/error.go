@@ -87,7 +87,7 @@ var symptoms = []struct {
 		`timed out|timeout|broken pipe|service unavailable|bad gateway|unable to start the sftp session|ssh command exited`},
 	{ErrNoRepository, `(unable to open config file|<config/).*` + absent},
 	{ErrDamaged, `Load\(<(data|index)/.*(` + absent + `|EOF|too short)|ciphertext verification failed|invalid data returned|` +
-		`not found in (the )?(repository|index|snapshot)|no matching ID found|failed to (find|load) snapshot|could not load snapshot|` +
+		`not found in (the )?(repository|index|snapshot)|no matching ID found|failed to (find|load) snapshot|could not load snapshot |` +
 		`repository contains errors|hash does not match|is damaged`},
 }
 

@@ -2,7 +2,10 @@ package restic
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
+	"io"
+	"os"
 	"strings"
 	"unicode"
 )
@@ -39,12 +42,23 @@ func (m *messages) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-func (m *messages) endLine() {
-	text := string(m.partial)
-	var fatal struct{ Message string } // the form of newer versions with --json
-	if json.Unmarshal(m.partial, &fatal) == nil && fatal.Message != "" {
-		text = fatal.Message
+// takeFile adds the lines of a file if it exists, and removes it. The lines only explain a failure, so errors are ignored.
+func (m *messages) takeFile(path string) {
+	if file, err := os.Open(path); err == nil {
+		defer file.Close()
+		_, _ = io.CopyN(m, file, maxLineBytes)
+		_ = os.Remove(path)
 	}
+}
+
+func (m *messages) endLine() {
+	// With --json, newer versions print their errors in one of these forms. Other lines leave the fields empty.
+	var wrapped struct {
+		Message string
+		Error   struct{ Message string }
+	}
+	_ = json.Unmarshal(m.partial, &wrapped)
+	text := cmp.Or(wrapped.Message, wrapped.Error.Message, string(m.partial))
 	m.partial = nil
 
 	for line := range strings.Lines(m.redact.Replace(text)) {
@@ -85,8 +99,9 @@ func (m *messages) countRetry(line string) {
 		return
 	}
 
-	// A backup succeeds although its lock can't be removed.
-	if strings.HasPrefix(line, "Remove(<lock/") {
+	// A command succeeds although it can't remove its lock, or read that of another process. A listing continues after a
+	// damaged snapshot.
+	if strings.HasPrefix(line, "Remove(<lock/") || strings.HasPrefix(line, "Load(<lock/") || strings.HasPrefix(line, "Load(<snapshot/") {
 		return
 	}
 

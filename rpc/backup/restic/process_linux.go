@@ -2,11 +2,13 @@ package restic
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"syscall"
@@ -27,6 +29,13 @@ type command struct {
 
 // Command returns a process of restic with the credentials of the client. Tests use it to examine a repository.
 func (c *Client) Command(ctx context.Context, args ...string) *exec.Cmd {
+	return c.newProcess(ctx, "/dev/stderr", args)
+}
+
+func (c *Client) newProcess(ctx context.Context, sshLog string, args []string) *exec.Cmd {
+	if c.target.Kind == SFTP {
+		args = append([]string{sshOption(c.target, sshLog)}, args...)
+	}
 	process := exec.CommandContext(ctx, "restic", slices.Concat(c.options, args)...)
 	process.Env = c.env
 	return process
@@ -37,8 +46,10 @@ func (c *Client) run(ctx context.Context, cmd command) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
+	// restic often exits before it has passed on the reason of ssh, so ssh writes to a file.
+	sshLog := filepath.Join(c.privateDir, "ssh-"+rand.Text())
 	stderr := &messages{redact: c.redact, stop: stop}
-	process := c.Command(ctx, cmd.args...)
+	process := c.newProcess(ctx, sshLog, cmd.args)
 	process.Dir = cmd.dir
 	process.Stdout = cmd.stdout
 	process.Stderr = stderr
@@ -53,8 +64,13 @@ func (c *Client) run(ctx context.Context, cmd command) error {
 	process.Cancel = func() error { return process.Process.Signal(os.Interrupt) }
 	process.WaitDelay = 5 * time.Second
 
-	exit := runAtLowPriority(process, func(pid int) { c.watch(ctx, pid, stop) })
+	exit := runOnThread(process, func(pid int) {
+		c.lowerPriority(pid)
+		go c.watch(ctx, pid, stop)
+	})
 	stderr.endLine()
+	stderr.takeFile(sshLog)
+
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
@@ -68,24 +84,21 @@ func (c *Client) run(ctx context.Context, cmd command) error {
 	return nil
 }
 
-// runAtLowPriority runs a process, and calls watch in another goroutine once the process has started.
-func runAtLowPriority(process *exec.Cmd, watch func(pid int)) error {
-	// Pdeathsig fires when the thread that has started the process ends.
+// runOnThread runs a process, and keeps the thread meanwhile, because Pdeathsig fires when that thread ends.
+func runOnThread(process *exec.Cmd, started func(pid int)) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
 	if err := process.Start(); err != nil {
 		return err
 	}
-	pid := process.Process.Pid
-	lowerPriority(pid)
-	go watch(pid)
+	started(process.Process.Pid)
 	return process.Wait()
 }
 
 // lowerPriority makes the leader of a process group yield to the VMs and the daemon, with all its threads. A backup at
 // the normal priority is better than none, so errors are ignored.
-func lowerPriority(pid int) {
+func (c *Client) lowerPriority(pid int) {
 	const (
 		lowestNice     = 19
 		ioProcessGroup = 2       // IOPRIO_WHO_PGRP
@@ -93,6 +106,13 @@ func lowerPriority(pid int) {
 	)
 	_ = unix.Setpriority(unix.PRIO_PGRP, pid, lowestNice)
 	_, _, _ = unix.Syscall(unix.SYS_IOPRIO_SET, ioProcessGroup, uintptr(pid), ioIdleClass)
+
+	// The kernel divides the CPU among cgroups first, or else among sessions, and a nice value counts only within them.
+	// The daemon's cgroup has a higher weight than all VMs. The session gets the default weight of one guest.
+	if c.Cgroup != "" {
+		_ = os.WriteFile(filepath.Join(c.Cgroup, "cgroup.procs"), fmt.Append(nil, pid), 0)
+	}
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", pid), []byte("5"), 0)
 
 	// The process has inherited the daemon's protection against the OOM killer.
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)

@@ -6,6 +6,7 @@
 //	    blixard.<daemon>/     of one daemon identity
 //	        lock/             empty; the daemon holds its flock while it runs
 //	        shims/            the shims, which survive a kill of the daemon's own cgroup
+//	        background/       the daemon's programs that yield to the VMs, such as restic
 //	        vms/              all VMs, which together compete with the shims
 //	            <VM>/         its bounds: memory.max, cpu.max, cpu.weight, pids.max
 //	                <attempt>/    made by the shim, fresh for every start, and removed by it
@@ -210,14 +211,16 @@ const (
 	daemonWeight = "400"
 	// shimsWeight competes with the 100 of all VMs. The router and the receivers of copies share this cgroup.
 	shimsWeight = "10000"
+	// backgroundWeight also competes with the 100 of all VMs. It lets a backup finish on a host that is always busy.
+	backgroundWeight = "20"
 )
 
-// preferDaemon sets the weight of the shims, and of the daemon's cgroup if that is next to the tree.
+// preferDaemon sets the weights of the shims and the background, and of the daemon's cgroup if that is next to the tree.
 func (s system) preferDaemon(t *Tree) error {
 	if dir := s.ownCgroupBelow(t.base); dir != "" {
 		_ = writeControl(dir, "cpu.weight", daemonWeight) // in the slice, the service manager may own the file
 	}
-	return writeControl(t.Shims(), "cpu.weight", shimsWeight)
+	return errors.Join(writeControl(t.Shims(), "cpu.weight", shimsWeight), writeControl(t.Background(), "cpu.weight", backgroundWeight))
 }
 
 // ownCgroupBelow returns the directory of this process's cgroup if that is a child of base, and otherwise "".
@@ -282,7 +285,7 @@ func (t *Tree) createLocked() error {
 		}
 
 		t.lockFD = fd
-		return errors.Join(mkdir(t.Shims()), mkdir(t.vms()))
+		return errors.Join(mkdir(t.Shims()), mkdir(t.Background()), mkdir(t.vms()))
 	}
 }
 
@@ -529,6 +532,9 @@ func writeControl(dir, file, text string) error {
 // Shims returns the cgroup of the shims.
 func (t *Tree) Shims() string { return filepath.Join(t.own, "shims") }
 
+// Background returns the cgroup for programs that yield to the VMs.
+func (t *Tree) Background() string { return filepath.Join(t.own, "background") }
+
 func (t *Tree) vms() string { return filepath.Join(t.own, "vms") }
 
 func (t *Tree) vmDir(uid string) string {
@@ -725,7 +731,7 @@ func (t *Tree) Close() {
 		return // VMs are left; other daemons need the lock directory to sweep the tree later
 	}
 
-	for _, dir := range []string{t.Shims(), filepath.Join(t.own, lockName), t.own} {
+	for _, dir := range []string{t.Shims(), t.Background(), filepath.Join(t.own, lockName), t.own} {
 		if unix.Rmdir(dir) != nil {
 			return
 		}

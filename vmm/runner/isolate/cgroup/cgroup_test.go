@@ -252,7 +252,7 @@ func TestBounds(t *testing.T) {
 		output = bounds()
 	} else {
 		output = boundsInAGuest(t)
-		if !strings.Contains(output, "weights [400] [100] [10000]\n") {
+		if !strings.Contains(output, "weights [400] [100] [10000] [20]\n") {
 			t.Error("the daemon and the shims don't get CPU time first")
 		}
 	}

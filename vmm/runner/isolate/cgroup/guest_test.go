@@ -124,7 +124,7 @@ func bounds() string {
 	return out.String()
 }
 
-// weights moves this process to a delegated cgroup, and returns the CPU weights of the daemon, its tree and the shims.
+// weights moves this process to a delegated cgroup, and returns the CPU weights of the daemon, its tree, the shims and the background.
 func weights() string {
 	const (
 		root = "/sys/fs/cgroup"
@@ -138,7 +138,8 @@ func weights() string {
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprint("weights ", readFields(own+"/cpu.weight"), readFields(tree.own+"/cpu.weight"), readFields(tree.Shims()+"/cpu.weight"))
+	return fmt.Sprint("weights ", readFields(own+"/cpu.weight"), readFields(tree.own+"/cpu.weight"),
+		readFields(tree.Shims()+"/cpu.weight"), readFields(tree.Background()+"/cpu.weight"))
 }
 
 // guestMain is the guest's init.

@@ -34,10 +34,11 @@ overrides:
       - systemd
       # Guests boot a kernel of their host. The generic kernel is first, because the host may boot it too.
       - linux-image-amd64 | linux-image-cloud-amd64 | linux-image-generic | linux-image
-    recommends: [libpam-systemd]
+    recommends: [libpam-systemd, restic, openssh-client]
     suggests: [virtiofsd, nix-bin]
   rpm:
     depends: [ca-certificates, /usr/bin/qemu-system-x86_64, systemd, kernel]
+    recommends: [restic, openssh-clients]
     suggests: [virtiofsd]
 
 deb:

@@ -41,6 +41,7 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	add("agent", checkAgent())
 	add("kernel", d.checkKernel())
 	add("nix", d.checkNix())
+	add("restic", checkRestic())
 	add("cgroups", d.checkCgroups())
 	add("freezer", d.checkFreezer(ctx))
 	add("network", d.checkNetwork(ctx))

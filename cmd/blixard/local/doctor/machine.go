@@ -128,6 +128,14 @@ func (d doctor) checkNix() *check {
 	return ok("%s", path)
 }
 
+func checkRestic() *check {
+	path, err := exec.LookPath("restic")
+	if err != nil {
+		return ok("not installed; only servers need it, for backups")
+	}
+	return ok("%s", path)
+}
+
 func (d doctor) checkCgroups() *check {
 	const unlimited = ", so VMs have no limits"
 	configured := d.Setting("BLIXARD_CGROUP", d.Config.Cgroup)

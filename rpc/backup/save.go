@@ -3,7 +3,6 @@ package backup
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -16,7 +15,6 @@ import (
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/repository"
-	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
 )
@@ -91,7 +89,10 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 	if err := d.addVolumes(ctx, task.Volumes, task.ReadAll); err != nil {
 		return nil, err
 	}
-	if err := d.addImages(ctx, images); err != nil {
+
+	// The cluster's backup has all images, so only this one repairs them. Its first one has nothing to repair.
+	repairsImages := task.Kind == backup.KindCluster && task.ReadAll && d.listing.HasCluster(summary.ClusterId)
+	if err := d.addImages(ctx, images, repairsImages); err != nil {
 		return nil, err
 	}
 
@@ -128,25 +129,4 @@ func (d *draft) result() *logv1.BackupResult {
 		MissedChange: d.missedChange,
 		Warning:      strings.Join(d.warnings, "; "),
 	}
-}
-
-// Prune checks the repository, and removes what the retention does not keep. The result has the fields of a pruning.
-func (s *Saver) Prune(ctx context.Context, view *cluster.State, clock backup.Clock) (*logv1.BackupResult, error) {
-	listing, err := s.Repository.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	remove, otherWriter := backup.Prune(view, listing.Backups, clock)
-	if otherWriter != nil {
-		return &logv1.BackupResult{OtherWriter: otherWriter}, nil
-	}
-
-	err = s.Repository.Prune(ctx, listing, remove, time.Unix(clock.Now, 0))
-	if errors.Is(err, restic.ErrAppendOnly) {
-		return &logv1.BackupResult{RefusesDeletions: true}, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &logv1.BackupResult{Removed: uint32(len(remove))}, nil
 }

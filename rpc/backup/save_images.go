@@ -12,11 +12,12 @@ import (
 
 var errLostImage = errors.New("no node provides the image")
 
-// addImages stores the images with these digests, unless the repository has them.
-func (d *draft) addImages(ctx context.Context, digests []string) error {
+// addImages stores the images with these digests, unless the repository has them. With repair, restic gets each image, and
+// stores the parts that the repository has lost.
+func (d *draft) addImages(ctx context.Context, digests []string, repair bool) error {
 	slices.Sort(digests)
 	for _, digest := range slices.Compact(digests) {
-		err := d.addImage(ctx, digest)
+		err := d.addImage(ctx, digest, repair)
 
 		// An image can be uploaded again, so its loss must not cost the backup of data that can't.
 		if errors.Is(err, errLostImage) {
@@ -28,13 +29,13 @@ func (d *draft) addImages(ctx context.Context, digests []string) error {
 	return nil
 }
 
-func (d *draft) addImage(ctx context.Context, digest string) error {
+func (d *draft) addImage(ctx context.Context, digest string, repair bool) error {
 	image := d.view.Artifact(digest)
 	if image == nil {
 		return fmt.Errorf("%w %.12s", errLostImage, digest)
 	}
 
-	if !d.listing.HasImage(digest) {
+	if repair || !d.listing.HasImage(digest) {
 		file, err := d.openImage(ctx, image)
 		if err != nil {
 			return fmt.Errorf("%w %.12s: %w", errLostImage, digest, err)

@@ -1,4 +1,4 @@
-// Package backuptest gives tests real targets for backups: a directory, OpenSSH's server, and SeaweedFS for S3.
+// Package backuptest gives tests real targets for backups: a directory, OpenSSH's server, SeaweedFS for S3, and rclone for REST.
 //
 // The servers listen on loopback, and end with the test. A test is skipped if scripts/setup has not installed a program.
 package backuptest

@@ -13,28 +13,29 @@ import (
 type Listing struct {
 	// Backups has the backups of all clusters and generations, oldest first.
 	Backups []*logv1.BackupSummary
+	// Unreadable is the error of a damaged snapshot, or nil. Backups may then lack the newest one.
+	Unreadable error
 
 	// data has the time of each snapshot with pieces or with an image, by its id.
 	data map[string]time.Time
 	// images has the newest snapshot of each digest.
 	images map[string]string
-	// unreadable is the error of a backup that is missing from Backups, or nil.
-	unreadable error
 }
 
 // List returns all backups. It runs restic once, and writes nothing.
 func (r *Repository) List(ctx context.Context) (*Listing, error) {
+	// One damaged file must not prevent each restore and each new backup.
 	snapshots, err := r.restic.Snapshots(ctx)
-	if err != nil {
+	if err != nil && len(snapshots) == 0 {
 		return nil, err
 	}
-	return newListing(snapshots), nil
+	return newListing(snapshots, err), nil
 }
 
-func newListing(snapshots []restic.Snapshot) *Listing {
+func newListing(snapshots []restic.Snapshot, unreadable error) *Listing {
 	slices.SortFunc(snapshots, func(a, b restic.Snapshot) int { return a.Time.Compare(b.Time) })
 
-	l := &Listing{data: map[string]time.Time{}, images: map[string]string{}}
+	l := &Listing{Unreadable: unreadable, data: map[string]time.Time{}, images: map[string]string{}}
 	for _, snapshot := range snapshots {
 		if len(snapshot.Tags) == 0 {
 			continue
@@ -49,7 +50,7 @@ func newListing(snapshots []restic.Snapshot) *Listing {
 		case backupTag:
 			summary, err := summaryOf(snapshot)
 			if err != nil {
-				l.unreadable = err
+				l.Unreadable = err
 				continue
 			}
 			l.Backups = append(l.Backups, summary)
@@ -62,6 +63,13 @@ func newListing(snapshots []restic.Snapshot) *Listing {
 
 // HasImage reports whether the repository has the image with a digest.
 func (l *Listing) HasImage(digest string) bool { return l.images[digest] != "" }
+
+// HasCluster reports whether the repository has a backup of a cluster's state.
+func (l *Listing) HasCluster(id string) bool {
+	return slices.ContainsFunc(l.Backups, func(b *logv1.BackupSummary) bool {
+		return b.Kind == logv1.SubjectKind_SUBJECT_KIND_CLUSTER && b.ClusterId == id
+	})
+}
 
 // NewestVolume returns the newest content of a cluster's volume, or nil.
 func (l *Listing) NewestVolume(clusterID, uid string) *logv1.SavedVolume {
@@ -97,5 +105,5 @@ func (l *Listing) check() error {
 			}
 		}
 	}
-	return l.unreadable
+	return l.Unreadable
 }

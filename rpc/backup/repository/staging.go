@@ -99,8 +99,8 @@ func (s *staging) store(ctx context.Context, all []piece, tags ...string) error 
 	// restic reads a placeholder if the repository has lost its data, and the snapshot then has zeros in their place.
 	placeholders := len(all) - len(s.fresh)
 	if stored.SkippedFiles != placeholders || stored.NewFiles != len(s.fresh) {
-		return restic.Damagedf("restic has found %d of %d unchanged pieces in the snapshot %.8s, and stored %d of %d new ones",
-			stored.SkippedFiles, placeholders, s.parent, stored.NewFiles, len(s.fresh))
+		return restic.Damagedf("restic has found %d of %d unchanged pieces in the previous backup, and stored %d of %d new ones",
+			stored.SkippedFiles, placeholders, stored.NewFiles, len(s.fresh))
 	}
 	s.parent = stored.ShortID
 	s.addedBytes += stored.AddedBytes

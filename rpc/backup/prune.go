@@ -1,0 +1,54 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/backup/restic"
+)
+
+// Prune checks the repository, and removes what the retention does not keep. The result has the fields of a pruning.
+func (s *Saver) Prune(ctx context.Context, view *cluster.State, clock backup.Clock) (*logv1.BackupResult, error) {
+	listing, err := s.Repository.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	remove, otherWriter := backup.Prune(view, listing.Backups, clock)
+	if otherWriter != nil {
+		return &logv1.BackupResult{OtherWriter: otherWriter}, nil
+	}
+
+	// Each attempt continues from the last success, so damage is reported until it is repaired.
+	now := time.Unix(clock.Now, 0)
+	scrubbed := cmp.Or(view.BackupStatus(backup.PruningUID).GetSaved().GetStartTime(), view.BackupConfig().GetChangeTime())
+	if err := s.Repository.Scrub(ctx, scrubbed.AsTime(), now); err != nil {
+		return nil, err
+	}
+
+	err = s.Repository.Prune(ctx, listing, remove, now)
+	switch {
+	case err == nil:
+		return &logv1.BackupResult{Removed: uint32(len(remove))}, nil
+	case errors.Is(err, restic.ErrAppendOnly):
+		return &logv1.BackupResult{RefusesDeletions: true}, nil
+	case errors.Is(err, restic.ErrLocked) && !isPruningLate(view, listing.Backups, clock):
+		// A server that was lost during a backup has left its lock. That lock expires, and needs no person.
+		return &logv1.BackupResult{Warning: "old backups stay until the next pruning, because " + err.Error()}, nil
+	}
+	return nil, err
+}
+
+// isPruningLate reports whether a pruning two days ago would already have removed one of the backups.
+func isPruningLate(view *cluster.State, backups []*logv1.BackupSummary, clock backup.Clock) bool {
+	clock.Now -= 2 * calendar.Day
+	isLater := func(b *logv1.BackupSummary) bool { return b.Time.GetSeconds() > clock.Now }
+	remove, _ := backup.Prune(view, slices.DeleteFunc(slices.Clone(backups), isLater), clock)
+	return len(remove) > 0
+}

@@ -8,6 +8,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/repository"
+	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/hostapi"
 )
 
@@ -16,8 +17,8 @@ type Repositories struct {
 	Keys *hostapi.Keys
 	// Dir is the server's directory for restic's cache and for staging.
 	Dir string
-	// Cgroup is as in [repository.Config].
-	Cgroup func() string
+	// Priority is as in [repository.Config].
+	Priority func() restic.Priority
 }
 
 // Credentials returns the decrypted credentials of a config, which must not be nil.
@@ -41,5 +42,5 @@ func (r Repositories) Open(ctx context.Context, config *logv1.BackupConfig) (*re
 	if err != nil {
 		return nil, err
 	}
-	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir, Cgroup: r.Cgroup})
+	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir, Priority: r.Priority})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/backup/repository"
+	"github.com/blixard/blixard/rpc/backup/restic"
 )
 
 // backupDir is the directory for restic's cache and for staging, in the data directory of a server.
@@ -24,6 +25,15 @@ func (d *daemon) takeBackups(ctx context.Context) {
 
 	worker := &backup.Worker{Store: backend.Store{Node: d}, RunTask: d.runBackupTask, Log: d.log}
 	worker.Run(ctx)
+}
+
+// backupPriority puts restic behind the VMs. Without cgroups it counts as one guest, because a lower priority would starve it.
+func (d *daemon) backupPriority() restic.Priority {
+	priority := restic.Priority{SessionNice: d.cfg.guestNice()}
+	if host, err := (localHost{d}).runner(); err == nil {
+		priority.Cgroup = host.BackgroundCgroup()
+	}
+	return priority
 }
 
 // runBackupTask implements [backup.RunTask].

@@ -98,14 +98,6 @@ func (l localHost) runner() (*runner.Host, error) {
 	return nil, errNoHost
 }
 
-func (l localHost) backgroundCgroup() string {
-	host, err := l.runner()
-	if err != nil {
-		return ""
-	}
-	return host.BackgroundCgroup()
-}
-
 // ReachedHosts returns the ids of the hosts that answer this node through WireGuard, or nil if the node has no runner.
 func (d *daemon) ReachedHosts() []uint64 {
 	host, err := localHost{d}.runner()

@@ -26,8 +26,8 @@ type Config struct {
 	// Dir is a local directory for restic's cache and for temporary files. Open creates it. Several repositories and
 	// processes may share it.
 	Dir string
-	// Cgroup returns the directory of the cgroup for restic, or "" for that of this process. It may be nil.
-	Cgroup func() string
+	// Priority returns the priority of restic. It may be nil.
+	Priority func() restic.Priority
 }
 
 // Repository is an open repository. It is safe for concurrent use. A fault of the target or of its data is a
@@ -56,8 +56,8 @@ func Open(config Config) (*Repository, error) {
 	if err != nil {
 		return nil, errors.Join(err, scratch.remove())
 	}
-	if config.Cgroup != nil {
-		client.Cgroup = config.Cgroup()
+	if config.Priority != nil {
+		client.Priority = config.Priority()
 	}
 	return &Repository{restic: client, scratch: scratch}, nil
 }

@@ -41,7 +41,11 @@ func (r *Repository) newStaging(parent string) (*staging, error) {
 	}
 
 	// The log and the VMs of this machine may use the same disk, so a round takes only a small share of it.
-	const share, leastBytes, mostBytes = 16, 8 << 20, 2 << 30
+	const (
+		share      = 16
+		leastBytes = 8 << 20
+		mostBytes  = 2 << 30
+	)
 	roundBytes := min(max(disk.Bavail*uint64(disk.Bsize)/share, leastBytes), mostBytes)
 	return &staging{restic: r.restic, dir: dir, parent: parent, maxFresh: int(roundBytes / PieceBytes)}, nil
 }

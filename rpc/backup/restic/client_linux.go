@@ -14,8 +14,8 @@ import (
 // Client runs restic's commands for one repository. It is safe for concurrent use. The error of a command is an
 // [*Error], or the cause of its context.
 type Client struct {
-	// Cgroup is the directory of the cgroup for restic, or "" for that of this process.
-	Cgroup string
+	// Priority may be set before the first command.
+	Priority Priority
 
 	target     Target
 	privateDir string

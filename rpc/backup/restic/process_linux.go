@@ -65,7 +65,7 @@ func (c *Client) run(ctx context.Context, cmd command) error {
 	process.WaitDelay = 5 * time.Second
 
 	exit := runOnThread(process, func(pid int) {
-		c.lowerPriority(pid)
+		c.Priority.apply(pid)
 		go c.watch(ctx, pid, stop)
 	})
 	stderr.endLine()
@@ -96,9 +96,18 @@ func runOnThread(process *exec.Cmd, started func(pid int)) error {
 	return process.Wait()
 }
 
-// lowerPriority makes the leader of a process group yield to the VMs and the daemon, with all its threads. A backup at
+// Priority is restic's share of the CPU. The kernel divides the CPU among cgroups first, or else among sessions, so
+// the nice value of the process is not enough.
+type Priority struct {
+	// Cgroup is the directory of a cgroup, or "" for that of this process.
+	Cgroup string
+	// SessionNice is the nice value of restic's session (autogroup), from 0 to 19.
+	SessionNice int
+}
+
+// apply makes the leader of a process group yield to the VMs and the daemon, with all its threads. A backup at
 // the normal priority is better than none, so errors are ignored.
-func (c *Client) lowerPriority(pid int) {
+func (p Priority) apply(pid int) {
 	const (
 		lowestNice     = 19
 		ioProcessGroup = 2       // IOPRIO_WHO_PGRP
@@ -107,12 +116,10 @@ func (c *Client) lowerPriority(pid int) {
 	_ = unix.Setpriority(unix.PRIO_PGRP, pid, lowestNice)
 	_, _, _ = unix.Syscall(unix.SYS_IOPRIO_SET, ioProcessGroup, uintptr(pid), ioIdleClass)
 
-	// The kernel divides the CPU among cgroups first, or else among sessions, and a nice value counts only within them.
-	// The daemon's cgroup has a higher weight than all VMs. The session gets the default weight of one guest.
-	if c.Cgroup != "" {
-		_ = os.WriteFile(filepath.Join(c.Cgroup, "cgroup.procs"), fmt.Append(nil, pid), 0)
+	if p.Cgroup != "" {
+		_ = os.WriteFile(filepath.Join(p.Cgroup, "cgroup.procs"), fmt.Append(nil, pid), 0)
 	}
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", pid), []byte("5"), 0)
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", pid), fmt.Append(nil, p.SessionNice), 0)
 
 	// The process has inherited the daemon's protection against the OOM killer.
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)

@@ -144,6 +144,16 @@ func subjectOfVolume(s State, volume *logv1.ClusterVolume) (Subject, bool) {
 	return Subject{Kind: KindVolume, Name: volume.Name, UID: volume.Uid, VM: writer, Volumes: volumes, Schedule: schedule}, true
 }
 
+// Covers reports whether backups are made of a volume while a VM writes it. The volume need not have data yet.
+func Covers(s State, vm *logv1.VM, volume *logv1.ClusterVolume) bool {
+	endsWithVM := volume.Owner != "" && isTemporary(vm)
+	if !IsEnabled(s) || endsWithVM {
+		return false
+	}
+	_, hasSchedule := scheduleOf(s, vm, volume)
+	return hasSchedule
+}
+
 // scheduleOf returns the schedule of a volume that a VM writes, and reports whether it has one. Both may be nil.
 func scheduleOf(s State, vm *logv1.VM, volume *logv1.ClusterVolume) (calendar.Schedule, bool) {
 	ofCluster := s.BackupConfig().GetSettings().GetSchedule()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
@@ -677,6 +678,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMS
 			Disk:     mount.Disk,
 			ReadOnly: mount.ReadOnly,
 			Limit:    mount.Limit,
+			BackedUp: backup.Covers(s, vm, volume),
 		})
 	}
 
@@ -692,6 +694,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMS
 			Volume:    s.orderOn(volume, node),
 			Disk:      hold.OwnDisk,
 			Directory: s.directoryBefore(vm, volume),
+			BackedUp:  backup.Covers(s, vm, volume),
 		})
 	}
 	return list

@@ -32,7 +32,7 @@ func StepFailure(e shim.Exit, output string) *vmm.Exit {
 		exit.Message = Excerpt(output)
 	case strings.HasPrefix(report, shim.StepSays+blockserver.Name):
 		exit.Reason = vocab.Crashed
-		exit.Message = "the block server of a disk with copies has ended: " + LastLines(serverError+report, 2, excerptBytes)
+		exit.Message = "the block server of a disk has ended: " + LastLines(serverError+report, 2, excerptBytes)
 	default:
 		exit.Reason = vocab.ShareLost
 		cause := strings.TrimPrefix(report, shim.StepSays)

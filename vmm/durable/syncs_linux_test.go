@@ -63,6 +63,7 @@ var guardedSyncs = []guardedSync{
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestFlushedWriteSurvivesPowerCut/mirror"},
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestClosedCopySurvivesPowerCut/writer"},
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestClosedCopySurvivesPowerCut/mirror"},
+	{dir: blockserver, function: "proxy.serveWriteOrFlush", code: "p.file.Sync()", test: "TestSyncThroughProxySurvivesPowerCut"},
 	{dir: blockserver, function: "copyFile.Save", code: "syncFile(f.saved)", test: "TestSavedRegionSurvivesPowerCut"},
 	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestActivityLogSurvivesPowerCut/writer"},
 	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestActivityLogSurvivesPowerCut/mirror"},

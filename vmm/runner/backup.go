@@ -100,16 +100,16 @@ func (v *vm) addToBackup(source *backup.Source) error {
 		for i := range source.Volumes {
 			if volume := &source.Volumes[i]; volume.UID == open.Volume && open.Writes {
 				volume.Disk = open.Disk
-				volume.Server = open.Server
+				volume.Server = v.blockServerOf(open)
 			}
 		}
 		if open.Disk != bootspec.DirectoryDisk { // the working directory has links to the other volumes
-			source.Archiver.Omit = append(source.Archiver.Omit, open.Disk)
+			source.Archiver.Omit = append(source.Archiver.Omit, open.Disk, proxyPrefix+open.Disk)
 		}
 	}
 
 	sessionID := v.sessionID
-	guest := &backup.Guest{Slot: &v.backups, RunDir: v.paths.Run, IsPaused: v.paused}
+	guest := &backup.Guest{Slot: &v.backups, IsPaused: v.paused}
 	guest.Capturer, _ = v.session.(driver.Capturer)
 	guest.WhilePaused = func(ctx context.Context, do func(context.Context) error) error {
 		return v.q.call(ctx, ErrNotRunning, func() error { return v.pauseForBackup(ctx, sessionID, do) })
@@ -161,17 +161,4 @@ func (v *vm) pauseForBackup(ctx context.Context, sessionID uint64, do func(conte
 		v.resyncAfterPause()
 	}
 	return markIfSuperseded(ctx, err)
-}
-
-// markFilesForBackup lets a later backup watch the files that the hypervisor is about to open. A QEMU that Blixard
-// configures needs no watch.
-func (v *vm) markFilesForBackup() {
-	if v.rec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU && v.rec.Nix == nil {
-		return
-	}
-	for _, open := range v.rec.Volumes {
-		if open.Writes && open.Server == "" {
-			_ = v.h.fileMarker.Mark(v.h.volumes.DiskPath(open.Volume)) // many hosts can't, which each backup then reports
-		}
-	}
 }

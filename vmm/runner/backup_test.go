@@ -100,6 +100,8 @@ func (b *bench) restoreVolume(order *logv1.VolumeOrder, content []byte) {
 	b.check(b.h.WriteVolume(b.t.Context(), order.Uid, streamOf(parts)))
 }
 
+func (b *bench) hasProxies() bool { return b.h.canMountDisks() && !b.h.volumes.HasReflinks() }
+
 func testBackup(t *testing.T, r rig) { r.checkBackups(t, volumeOrder("9-1", 16, rawFormat)) }
 
 func testBackupWithCopies(t *testing.T, r rig) {
@@ -117,6 +119,7 @@ func (r rig) checkBackups(t *testing.T, order *logv1.VolumeOrder) {
 	a := r.vm(i.UID, "")
 	a.Spec.GetBoot().Cmdline += " blixard.note=data"
 	a.Volumes = volumeMount(order, false)
+	a.Volumes[0].BackedUp = true
 	r.must(vmm.Start, i, a)
 	if order.Replication != nil {
 		r.grant(order, openChange)
@@ -138,7 +141,7 @@ func (r rig) checkBackups(t *testing.T, order *logv1.VolumeOrder) {
 
 	r.reopenHost()
 	backUp("under the next daemon", nil)
-	wantTracked := order.Replication != nil || r.kind.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
+	wantTracked := order.Replication != nil || r.hasProxies() || r.kind.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
 	if saved.Tracked != wantTracked || (wantTracked && saved.readBytes > 0) {
 		t.Errorf("read %d bytes of the unchanged volume %v", saved.readBytes, saved.CapturedVolume)
 	}
@@ -159,7 +162,6 @@ func (b *diskBench) backUpBusyFile() *hostv1.CaptureMoment {
 	data := bytes.Repeat([]byte("old!"), 8<<20)
 	b.overwrite(b.diskFile("data"), 0, data)
 
-	b.reopenHost()
 	saved := b.backUp(b.order().Uid, savedVolume{}, func() {
 		const write = `echo new | dd bs=1M seek=5 conv=notrunc of="$0" && fallocate --punch-hole -o 9M -l 2M "$0"`
 		b.check(exec.Command("sh", "-c", write, b.diskFile("data")).Run())
@@ -194,22 +196,6 @@ func TestBackupReportsItsPauseForACopy(t *testing.T) {
 	b.awaitTicks(b.i.UID, b.lastTick(b.i.UID)+3)
 }
 
-func TestBackupCopiesNothingWithAWatch(t *testing.T) {
-	t.Parallel()
-	for name, newRig := range map[string]func(*testing.T) rig{"cloud-hypervisor": cloudRig, "jailed Firecracker": jailedRig} {
-		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			if err := r.h.fileMarker.Mark(writeScript(t, "")); err != nil {
-				t.Skipf("needs root, Linux 6.14 and ext4: %v", err)
-			}
-			b := &diskBench{rig: r, t: t, i: newInstance("1-5", 0), a: r.vm("1-5", "")}
-			if why := b.backUpBusyFile().WhyLongPause; why != "" {
-				t.Error(why)
-			}
-		})
-	}
-}
-
 func TestBackupCopiesNothingWithReflinks(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
@@ -219,6 +205,9 @@ func TestBackupCopiesNothingWithReflinks(t *testing.T) {
 	}
 	b := newDiskBench(t)
 	b.moveVolumesTo("-o", "loop", medium)
+	if b.hasProxies() {
+		t.Error("the host would slow its disks down with proxies")
+	}
 	if why := b.backUpBusyFile().WhyLongPause; why != "" {
 		t.Error(why)
 	}
@@ -363,5 +352,84 @@ exec qemu-system-x86_64 -M q35 -m 16 -accel tcg -bios bios -nodefaults -display 
 				t.Error("the archive of the directory lacks its file, or has an image that is not part of it")
 			}
 		})
+	}
+}
+
+// The runner writes each number first to a.img, and then to b.img. Like crosvm, it can't be paused.
+func TestProxiesHaveOneMomentWithoutAPause(t *testing.T) {
+	t.Parallel()
+	b, fake := nixBench(t)
+	if !b.hasProxies() {
+		t.Skip("this host uses no proxies")
+	}
+	config := &blixardv1.MicrovmConfig{}
+	req := &hostv1.CaptureDisksRequest{}
+	var script string
+	for _, image := range []string{"a.img", "b.img"} {
+		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: 1 << 20})
+		req.Volumes = append(req.Volumes, &hostv1.CaptureVolume{Uid: "1-1." + image})
+		script += fmt.Sprintf("if [ ! -e '%s' ]; then\n  echo 0 >%[1]s\nfi\n", image)
+	}
+	fake.script = map[string]string{"microvm-run": script + `n=0; while :; do n=$((n+1)); echo $n 1<>a.img; echo $n 1<>b.img; done`}
+	a := backedUp(flakeWith(config))
+	i := newInstance("1-1", 1)
+	b.buildRunner(i, a)
+	b.must(vmm.Start, i, a)
+
+	for moments := map[int]bool{}; len(moments) < 20; {
+		var numbers []int
+		b.check(b.h.CaptureDisks(t.Context(), req, func(message *hostv1.CaptureDisksResponse) error {
+			var number int
+			if _, err := fmt.Sscan(string(message.GetPiece().GetData()), &number); err == nil {
+				numbers = append(numbers, number)
+			}
+			return nil
+		}))
+		if lead := numbers[0] - numbers[1]; lead < 0 || lead > 1 {
+			t.Fatalf("the disks have the numbers %v", numbers)
+		}
+		moments[numbers[0]] = true
+	}
+}
+
+func backedUp(a *logv1.Assignment) *logv1.Assignment {
+	for _, mount := range a.Volumes {
+		mount.BackedUp = true
+	}
+	return a
+}
+
+func TestRunnerMayReplaceAnImageWithAProxy(t *testing.T) {
+	t.Parallel()
+	r := newMarkingRunner(t, `[ -L var.img ] || exit; [ $BLIXARD_ATTEMPT != 2 ] || rm var.img`, "var.img")
+	if !r.hasProxies() {
+		t.Skip("this host uses no proxies")
+	}
+	for _, marks := range []string{"1", "2", "23"} {
+		r.wantMarks(backedUp(flakeWith(listedImage())), r.ownDisk("1-1", "var.img"), marks)
+	}
+
+	images, _ := filepath.Glob(r.workFile("*var.img"))
+	sockets, _ := os.ReadDir(r.h.paths.serversDir())
+	if len(images)+len(sockets) > 0 {
+		t.Errorf("the proxies have left %v and %v", images, sockets)
+	}
+}
+
+// Backups may be enabled or disabled between a snapshot and its revert.
+func TestSnapshotDoesNotDependOnAProxy(t *testing.T) {
+	t.Parallel()
+	b := startWithMarkedDisk(t)
+	for uid, hasProxy := range []bool{b.hasProxies(), false} {
+		b.check(b.saveSnapshot(fmt.Sprint("2-", uid)))
+		b.killVM()
+		b.a = withOwnVolumes(b.a)
+		b.a.Volumes[0].BackedUp = hasProxy
+		b.check(b.restoreSnapshot(fmt.Sprint("2-", uid)))
+
+		saved := b.backUp(b.order().Uid, savedVolume{}, nil)
+		if isTracked := saved.Token != ""; isTracked != hasProxy || !hasMark(t, b.diskFile("data")) {
+			t.Errorf("with a proxy %t: the mark is lost, or the backup is %v", hasProxy, saved.CapturedVolume)
+		}
 	}
 }

@@ -159,6 +159,7 @@ func (v *vm) releaseResources() {
 	// These steps use the volumes, so they precede the release.
 	v.h.warnIfError("failed to record the shares and images of a VM", v.recordRunnerPaths(keepSizes))
 	v.h.warnIfError("failed to remove the links to the images of a VM", v.unlinkImages())
+	v.h.warnIfError("failed to remove the files of the proxies of a VM", v.removeProxyFiles())
 	v.h.warnIfError("failed to put back the disks from before a restore", v.resolveRestore())
 
 	if v.h.volumes.Release(v.uid) {

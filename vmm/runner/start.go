@@ -244,6 +244,9 @@ func (v *vm) bootCommand(ctx context.Context, drv driver.Driver, action vmm.Acti
 	if err != nil {
 		return driver.Command{}, err
 	}
+	if err := v.addProxies(&boot); err != nil {
+		return driver.Command{}, err
+	}
 
 	v.template = v.openTemplate(ctx, drv, action, boot)
 	if v.template != nil {
@@ -320,8 +323,6 @@ func (v *vm) spawnShim(ctx context.Context, action vmm.Action, command driver.Co
 	if err != nil {
 		return v.abortStart(vocab.StartFailed, err)
 	}
-
-	v.markFilesForBackup()
 
 	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()

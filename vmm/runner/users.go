@@ -211,7 +211,7 @@ func (v *vm) listPrivateFiles(command driver.Command) ([]string, error) {
 	files = append(files, command.ConfigFiles...)
 
 	for _, open := range v.rec.Volumes {
-		if open.Writes && open.Server == "" { // a block server gets descriptors
+		if open.Writes && open.Server == "" && open.Proxy == "" { // the hypervisor must not bypass a block server
 			files = append(files, v.h.volumes.DiskPath(open.Volume))
 		}
 	}

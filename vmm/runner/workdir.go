@@ -25,7 +25,7 @@ import (
 //
 // While an instance lives, each image has its usual name there. An image with one copy is a hard link to the file of
 // its volume, so the hypervisor's user needs no access to the directories of volumes. An image with several copies is
-// a FUSE file of its block server.
+// a FUSE file of its block server. backup_proxy.go has a third case.
 //
 // The links are removed before the volumes are released. So nothing replaces, moves or orphans a file with two names.
 
@@ -274,7 +274,7 @@ func (v *vm) followReplacedImages() error {
 			continue
 		}
 		file := filepath.Join(v.paths.WorkDir(), open.Disk)
-		if inode := inodeOf(file); inode == 0 || inode == linkedInode {
+		if inode := v.imageInode(open.Disk); inode == 0 || inode == linkedInode {
 			continue
 		}
 
@@ -293,7 +293,7 @@ func (v *vm) followReplacedImages() error {
 func (v *vm) replacedImage() string {
 	for _, open := range v.rec.Volumes {
 		linkedInode, isLinked := v.rec.Links[open.Disk]
-		if isLinked && inodeOf(filepath.Join(v.paths.WorkDir(), open.Disk)) != linkedInode {
+		if isLinked && v.imageInode(open.Disk) != linkedInode {
 			return open.Disk
 		}
 	}

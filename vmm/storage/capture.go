@@ -53,7 +53,7 @@ func AppendFile(ctx context.Context, to *os.File, offset int64, from *os.File) (
 	if err != nil {
 		return 0, err
 	}
-	if ShareBlocks(to, offset, from) {
+	if shareBlocks(to, offset, from) {
 		return 0, nil
 	}
 
@@ -67,8 +67,24 @@ func AppendFile(ctx context.Context, to *os.File, offset int64, from *os.File) (
 	return copyContent(ctx, to, offset, SparseFile{from}, info.Size())
 }
 
-// ShareBlocks reports whether it has made a reflink of a whole file at an offset of another one.
-func ShareBlocks(to *os.File, offset int64, from *os.File) (isShared bool) {
+// HasReflinks reports whether AppendFile can share the blocks of volumes.
+func (v *Volumes) HasReflinks() bool {
+	var files [2]*os.File
+	for i := range files {
+		file, err := CreateScratch(v.root)
+		if err != nil {
+			return false
+		}
+		defer file.Close()
+		files[i] = file
+	}
+
+	_, err := files[0].WriteString("data") // some file systems accept an empty file in any case
+	return err == nil && shareBlocks(files[1], 0, files[0])
+}
+
+// shareBlocks reports whether it has made a reflink of a whole file at an offset of another one.
+func shareBlocks(to *os.File, offset int64, from *os.File) (isShared bool) {
 	withDescriptor(to, func(target int) {
 		withDescriptor(from, func(source int) {
 			isShared = unix.IoctlFileCloneRange(target, &unix.FileCloneRange{Src_fd: int64(source), Dest_offset: uint64(offset)}) == nil

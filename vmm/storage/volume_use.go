@@ -20,6 +20,8 @@ type OpenVolume struct {
 	Made bool `json:"made,omitempty"`
 	// Server is Disk.Server.
 	Server string `json:"server,omitempty"`
+	// Proxy is the name of a block server that exists only for backups, or "".
+	Proxy string `json:"proxy,omitempty"`
 }
 
 // VolumesOf returns the volumes that an assignment opens.

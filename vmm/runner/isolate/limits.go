@@ -13,7 +13,7 @@ import (
 const (
 	overheadMiB  = 256  // for the hypervisor and its helpers
 	emulatedMiB  = 1024 // for QEMU's translation cache, without KVM
-	serverMiB    = 64   // for the block server of each replicated volume
+	serverMiB    = 64   // for the block server that a volume with copies or backups may have
 	overheadCPU  = 50   // hundredths of a CPU, for threads other than vCPUs
 	vmTasks      = 1024 // threads and processes, besides the vcpus
 	programTasks = 4096 // threads and processes of a plain program
@@ -57,7 +57,7 @@ func memoryLimitMiB(a *logv1.Assignment, emulates bool) uint64 {
 		memory += emulatedMiB
 	}
 	for _, mount := range a.GetVolumes() {
-		if mount.GetVolume().GetReplication() != nil {
+		if mount.GetVolume().GetReplication() != nil || mount.BackedUp {
 			memory += serverMiB
 		}
 	}

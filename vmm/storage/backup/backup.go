@@ -61,7 +61,6 @@ func (v Volume) wrap(err error) error {
 // Guest is a live instance.
 type Guest struct {
 	Slot     *Slot
-	RunDir   string
 	IsPaused bool
 	// Capturer is nil unless the hypervisor can fix the content of its disks.
 	Capturer driver.Capturer

@@ -7,10 +7,10 @@
 //
 //	writer            the content is fixed by                      changes since the parent
 //	none              nothing: a write fails the backup            none, if the file is untouched
-//	a block server    saving each block before it is overwritten   from its session
+//	a block server    saving each block before it is overwritten   from that process
 //	QEMU              the same, in QEMU                            from a dirty bitmap
-//	any other         a reflink, or else an overwrite.Watch        unknown
+//	any other         a reflink while the guest is paused          unknown
 //
-// The last row needs a short pause of the guest. If the host has neither, the pause lasts for a local copy, and the moment
-// has the remedy. A directory is archived during such a pause, with reflinks for its large files.
+// Without reflinks, that pause lasts for a local copy, and the moment has the remedy. So the runner gives such a file a block
+// server at the start of its VM, if it can. A directory is always archived during a pause, with reflinks for its large files.
 package backup

@@ -53,7 +53,7 @@ func (c *capture) prepare(ctx context.Context, abort func(error)) error {
 		return err
 	}
 	for _, volume := range c.Volumes {
-		view, err := c.newView(ctx, volume)
+		view, err := c.newView(volume)
 		if err != nil {
 			return volume.wrap(err)
 		}
@@ -82,7 +82,7 @@ func (c *capture) prepareHypervisor(ctx context.Context, abort func(error)) erro
 	return err
 }
 
-func (c *capture) newView(ctx context.Context, volume Volume) (view, error) {
+func (c *capture) newView(volume Volume) (view, error) {
 	if volume.isDirectory() {
 		scratch, err := c.createScratch(0)
 		return &directoryView{volume: volume, archiver: c.Archiver, scratch: scratch}, err
@@ -105,7 +105,7 @@ func (c *capture) newView(ctx context.Context, volume Volume) (view, error) {
 	case volume.Server != "":
 		return c.newServedView(volume, file, info.Size())
 	case c.isWrittenByHypervisor(volume):
-		return c.newFileView(ctx, volume, file, info.Size())
+		return c.newFileView(volume, file)
 	}
 	return newIdleView(volume, file, info), nil
 }
@@ -138,7 +138,7 @@ func (d overwrittenDisk) SkipHole(from int64) (int64, error) {
 	return min(present, saved), err
 }
 
-// servedView is a volume with copies, whose block server keeps the content.
+// servedView is a volume whose block server keeps the content.
 type servedView struct {
 	capture     *blockserver.Capture
 	parentToken string

@@ -11,9 +11,7 @@ import (
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/overwrite"
 )
 
 // This file has the views that need no help from the writer.
@@ -70,67 +68,35 @@ func (v idleView) check() error {
 	return nil
 }
 
-// fileView is a file whose hypervisor can't keep its content.
+// fileView is a reflink or a copy of a file whose writer can't keep its content.
 type fileView struct {
-	volume        Volume
+	format        logv1.VolumeFormat
 	file, scratch *os.File
-	size          int64
-
-	startWatch func() (*overwrite.Watch, error)
-	watch      *overwrite.Watch // nil if scratch is a copy of the file
-	whyNoWatch error
 }
 
-func (c *capture) newFileView(ctx context.Context, volume Volume, file *os.File, size int64) (view, error) {
+func (c *capture) newFileView(volume Volume, file *os.File) (view, error) {
 	scratch, err := c.createScratch(0)
 	if err != nil {
 		return nil, err
 	}
 
-	// The watch lasts for the whole backup, and so has another context than the pause.
-	startWatch := func() (*overwrite.Watch, error) {
-		if volume.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			return nil, errors.New("the volume is a qcow2 image") // which is not read in ascending order
-		}
-		tree, err := driver.ReadProcessTree(c.Guest.RunDir)
-		if err := errors.Join(err, scratch.Truncate(size)); err != nil {
-			return nil, err
-		}
-		return overwrite.StartWatch(ctx, file, scratch, tree.PIDs())
-	}
-
 	// A reflink first writes the cached data, which should not happen during the pause.
-	return &fileView{volume: volume, file: file, scratch: scratch, size: size, startWatch: startWatch}, file.Sync()
+	return fileView{format: volume.Format, file: file, scratch: scratch}, file.Sync()
 }
 
-func (v *fileView) take(ctx context.Context) (int64, error) {
-	// A reflink comes first, because with a watch the guest depends on the daemon.
-	if storage.ShareBlocks(v.scratch, 0, v.file) {
-		return 0, nil
-	}
-	v.watch, v.whyNoWatch = v.startWatch()
-	if v.watch != nil {
-		return 0, nil
-	}
-
-	if err := v.scratch.Truncate(0); err != nil {
-		return 0, err
-	}
+func (v fileView) take(ctx context.Context) (int64, error) {
 	return storage.AppendFile(ctx, v.scratch, 0, v.file)
 }
 
-func (v *fileView) remedy() string {
-	return fmt.Sprintf("to avoid the copy, give the VM two copies, run it with QEMU, put the host's data directory on XFS or Btrfs, "+
-		"or start the VM as root on Linux 6.14 or newer (here: %.200v)", v.whyNoWatch)
+func (v fileView) remedy() string {
+	const general = "run it with QEMU, or put the host's data directory on XFS or Btrfs"
+	if v.format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+		return "to avoid the copy, give the VM a raw volume, " + general
+	}
+	return "to avoid the copy, restart the VM once while backups cover it (that needs a daemon as root, and /dev/fuse), " + general
 }
 
-func (v *fileView) open(context.Context) (content, error) {
-	if v.watch == nil {
-		return openCopy(v.scratch, v.volume.Format)
-	}
-	disk := overwrittenDisk{ReaderAt: v.watch, present: storage.SparseFile{File: v.file}, saved: storage.SparseFile{File: v.scratch}}
-	return content{description: &hostv1.CapturedVolume{Bytes: uint64(v.size)}, disk: disk, check: v.watch.Check}, nil
-}
+func (v fileView) open(context.Context) (content, error) { return openCopy(v.scratch, v.format) }
 
 func openCopy(file *os.File, format logv1.VolumeFormat) (content, error) {
 	disk, size, err := storage.OpenContent(file, format)

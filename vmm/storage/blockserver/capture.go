@@ -11,12 +11,11 @@ import (
 	"time"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
-	"github.com/blixard/blixard/vmm/storage/overwrite"
 )
 
-// For a backup, a session keeps the content that its disk has at one moment in a scratch file: see package overwrite.
+// For a backup, a block server keeps the content that its disk has at one moment: see capture_scratch.go.
 //
-// command.Capture passes that file and a socket. The first request on the socket fixes the content, and holds back the
+// command.Capture passes a scratch file and a socket. The first request on the socket fixes the content, and holds back the
 // guest's writes until the second request. So the daemon can fix all disks of a VM at one moment. Each later request
 // asks whether the capture is still valid. The capture ends with the socket, and so with the daemon.
 
@@ -36,11 +35,19 @@ type captureReply struct {
 	Changed hostv1.PieceSet `json:"changed,omitempty"`
 }
 
-// watchedFile is the copy of a session. All writes pass through it, including repairs. session.mu guards it.
+// guestRole is a session or a proxy.
+type guestRole interface {
+	// withFile calls a function between two writes, and then lets the guest continue if it may.
+	withFile(func(*watchedFile))
+}
+
+// watchedFile is the file of a guestRole. All writes pass through it, including repairs.
 type watchedFile struct {
-	*copyFile
-	changes *changeLog // nil before the first capture
-	keeper  *keeper    // nil without a valid capture
+	*copyFile             // nil before a session has begun
+	size       uint64     // of the guest's disk
+	isReleased bool       // another process may write to the file
+	changes    *changeLog // nil before the first capture
+	keeper     *keeper    // nil without a valid capture
 }
 
 func (f *watchedFile) Write(offset, length uint64, data []byte) error {
@@ -48,16 +55,11 @@ func (f *watchedFile) Write(offset, length uint64, data []byte) error {
 		f.changes.record(offset, length)
 	}
 	if f.keeper != nil {
-		if err := f.save(offset, length); err != nil {
+		if err := f.keeper.save(f, offset, length); err != nil {
 			f.endCapture(f.keeper, err) // the guest continues
 		}
 	}
 	return f.copyFile.Write(offset, length, data)
-}
-
-func (f *watchedFile) save(offset, length uint64) error {
-	defer diskWatchdog.end(diskWatchdog.begin())
-	return f.keeper.Save(f.disk, int64(offset), int64(length))
 }
 
 // endCapture makes a capture invalid, unless it is nil or has ended already.
@@ -65,21 +67,14 @@ func (f *watchedFile) endCapture(k *keeper, why error) {
 	if k != nil && f.keeper == k {
 		f.keeper = nil
 		k.err = why
-		_ = k.Scratch.Truncate(0) // the guest's next write may need the space
+		_ = k.scratch.Truncate(0) // the guest's next write may need the space
 	}
 }
 
 func (f *watchedFile) holdsWrites() bool { return f.keeper != nil && f.keeper.isHolding }
 
-// keeper is a session's side of one capture.
-type keeper struct {
-	overwrite.Saver
-	isHolding bool
-	err       error // why the capture has ended
-}
-
-// changeLog records which pieces were written since each capture of a session. A token is the id and the number of a
-// capture, so it means nothing to any other session.
+// changeLog records which pieces were written since each capture of a process. A token is the id and the number of a
+// capture, so it means nothing to any other process.
 type changeLog struct {
 	id       string
 	captures uint32
@@ -104,7 +99,7 @@ func (l *changeLog) newToken() string {
 	return fmt.Sprint(l.id, l.captures)
 }
 
-// since returns the pieces that were written after the capture with a token, if that was one of this session.
+// since returns the pieces that were written after the capture with a token, if that was one of this process.
 func (l *changeLog) since(token string) (changed hostv1.PieceSet, isTracked bool) {
 	digits, isOwn := strings.CutPrefix(token, l.id)
 	capture, err := strconv.ParseUint(digits, 10, 32)
@@ -123,11 +118,17 @@ func (l *changeLog) since(token string) (changed hostv1.PieceSet, isTracked bool
 var errSessionEnded = errors.New("the VM has stopped, or has moved to another host")
 
 // serveCapture answers the requests of one capture, and closes both files.
-func (s *session) serveCapture(socket, scratch *os.File) {
-	k := &keeper{Saver: overwrite.Saver{Scratch: scratch}}
+func serveCapture(role guestRole, socket, scratch *os.File) {
+	k := &keeper{scratch: scratch}
 	defer socket.Close()
 	defer scratch.Close()
-	defer s.with(func() { s.watched.endCapture(k, os.ErrClosed) })
+	defer role.withFile(func(file *watchedFile) { file.endCapture(k, os.ErrClosed) })
+
+	endHold := func(file *watchedFile) {
+		if k.isHolding {
+			file.endCapture(k, fmt.Errorf("the other disks of the VM were not ready within %s", maxHold))
+		}
+	}
 
 	requests := json.NewDecoder(socket)
 	for isFirst := true; ; isFirst = false {
@@ -137,14 +138,12 @@ func (s *session) serveCapture(socket, scratch *os.File) {
 		}
 
 		var reply captureReply
-		s.with(func() {
+		role.withFile(func(file *watchedFile) {
 			k.isHolding = isFirst
-			switch {
-			case s.isEnded: // another process may write to the file from now on
-				reply.Error = errSessionEnded.Error()
-			case isFirst:
-				reply = s.beginCapture(k, request.ParentToken)
-			case k.err != nil:
+			if isFirst {
+				reply = file.beginCapture(k, request.ParentToken)
+				time.AfterFunc(maxHold, func() { role.withFile(endHold) })
+			} else if k.err != nil {
 				reply.Error = k.err.Error()
 			}
 		})
@@ -154,27 +153,26 @@ func (s *session) serveCapture(socket, scratch *os.File) {
 	}
 }
 
-// beginCapture makes the present the moment of a capture. The caller holds mu.
-func (s *session) beginCapture(k *keeper, parentToken string) captureReply {
-	if s.writer == nil {
+// beginCapture makes the present the moment of a capture.
+func (f *watchedFile) beginCapture(k *keeper, parentToken string) captureReply {
+	if f.isReleased {
+		return captureReply{Error: errSessionEnded.Error()}
+	}
+	if f.copyFile == nil {
 		return captureReply{Error: "the VM is still starting"}
 	}
 
-	file := &s.watched
-	file.endCapture(file.keeper, errors.New("another backup has begun"))
-	file.keeper = k
-	k.Size = int64(s.size)
-	time.AfterFunc(maxHold, func() {
-		s.with(func() {
-			if k.isHolding {
-				file.endCapture(k, fmt.Errorf("the other disks of the VM were not ready within %s", maxHold))
-			}
-		})
-	})
-
-	if file.changes == nil {
-		file.changes = newChangeLog(s.size)
+	f.endCapture(f.keeper, errors.New("another backup has begun"))
+	f.keeper = k
+	if f.changes == nil {
+		f.changes = newChangeLog(f.size)
 	}
-	changed, isTracked := file.changes.since(parentToken)
-	return captureReply{Bytes: s.size, Token: file.changes.newToken(), Tracked: isTracked, Changed: changed}
+	changed, isTracked := f.changes.since(parentToken)
+	return captureReply{Bytes: f.size, Token: f.changes.newToken(), Tracked: isTracked, Changed: changed}
+}
+
+// release ends all captures, before another process may write to the file.
+func (f *watchedFile) release() {
+	f.isReleased = true
+	f.endCapture(f.keeper, errSessionEnded)
 }

@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
-	"github.com/blixard/blixard/vmm/storage/overwrite"
 )
 
 const (
@@ -23,11 +22,11 @@ const (
 
 // Capture is the content that the disk of a guest has at one moment: see capture.go. Only Close may overlap with other calls.
 type Capture struct {
-	overwrite.Reader
-	socket *os.File
+	socket, disk, scratch *os.File
+	size                  int64
 }
 
-// PrepareCapture connects to the block server with a name from NewGuestName. disk is the file of its copy, and scratch
+// PrepareCapture connects to the block server with a name from NewGuestName. disk is the file that it writes, and scratch
 // is all holes. The caller closes both after the capture.
 func (s *Supervisor) PrepareCapture(guest string, disk, scratch *os.File) (*Capture, error) {
 	control, err := dialControl(filepath.Join(s.cfg.Dir, guest))
@@ -41,7 +40,7 @@ func (s *Supervisor) PrepareCapture(guest string, disk, scratch *os.File) (*Capt
 		return nil, os.NewSyscallError("socketpair", err)
 	}
 	defer unix.Close(pair[1])
-	capture := &Capture{socket: os.NewFile(uintptr(pair[0]), "the block server"), Reader: overwrite.Reader{File: disk, Scratch: scratch}}
+	capture := &Capture{socket: os.NewFile(uintptr(pair[0]), "the block server"), disk: disk, scratch: scratch}
 
 	// The server drops the commands of a connection that has ended, so this one lasts until the server has ended it.
 	sendErr := sendPacket(control, command{Capture: true}, pair[1], int(scratch.Fd()))
@@ -62,14 +61,14 @@ func (c *Capture) Take(parentToken string) (*hostv1.CapturedVolume, error) {
 		return nil, err
 	}
 
-	info, err := c.File.Stat()
+	info, err := c.disk.Stat()
 	if err != nil {
 		return nil, err
 	}
 	if reply.Bytes > uint64(info.Size()) {
 		return nil, fmt.Errorf("the guest's disk has %d bytes, and its file only %d", reply.Bytes, info.Size())
 	}
-	c.Size = int64(reply.Bytes)
+	c.size = int64(reply.Bytes)
 	return &hostv1.CapturedVolume{Bytes: reply.Bytes, Token: reply.Token, Tracked: reply.Tracked, Changed: reply.Changed}, nil
 }
 

@@ -33,7 +33,7 @@ type command struct {
 	MaxSize uint64                  `json:"maxSize,omitempty"`
 	// Stream passes a connection to a receiver.
 	Stream bool `json:"stream,omitempty"`
-	// Capture passes a socket and a scratch file to a session: see capture.go.
+	// Capture passes a socket and a scratch file to a session or a proxy: see capture.go.
 	Capture bool `json:"capture,omitempty"`
 	// Close ends a session cleanly, or a receiver.
 	Close bool `json:"close,omitempty"`

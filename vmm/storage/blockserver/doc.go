@@ -5,13 +5,14 @@
 //	              Supervisor ◄───────── orders and proposals ──────────► Supervisor
 //
 // Other hypervisors get a file instead of NBD: see package fusedisk. A session also keeps the content of one moment for
-// a backup: see capture.go.
+// a backup: see capture.go. A proxy does only that, for a volume without copies.
 //
 // Each process has one copy of one volume, and is the daemon's executable under the name blixard-disk.
 // The [Supervisor] passes the descriptors of the copy over a control socket. Locks on the disk and the label admit one process at a time.
 //
 //	role                     started by       user                ends
 //	session for a guest      the VM's shim    the VM's            with the VM, and the VM with it
+//	proxy                    the VM's shim    the VM's            with the VM, and the VM with it
 //	session without a guest  the Supervisor   an unprivileged one when it is not needed, or the daemon ends
 //	receiver                 the Supervisor   an unprivileged one when it is not needed, or has neither a daemon nor a stream
 //

@@ -262,8 +262,14 @@ func (s *session) resultOf(err error) nbd.Errno {
 
 	s.with(func() { s.failIfMovable(err) })
 	s.awaitOpen()
+	return errnoOf(err)
+}
 
-	if isFull(err) {
+func errnoOf(err error) nbd.Errno {
+	switch {
+	case err == nil:
+		return nbd.OK
+	case isFull(err):
 		return nbd.ENOSPC // QEMU pauses the guest
 	}
 	return nbd.EIO

@@ -30,6 +30,8 @@ type options struct {
 	IsFile bool       `json:"file,omitempty"`
 	Size   uint64     `json:"size,omitempty"`
 	User   *shim.User `json:"user,omitempty"` // nil: the daemon's, or see overflowID
+	// Source is the file of a proxy.
+	Source string `json:"source,omitempty"`
 }
 
 func (o options) String() string {
@@ -37,7 +39,7 @@ func (o options) String() string {
 	return string(text)
 }
 
-// role is a session or a receiver. One goroutine at a time calls the methods.
+// role is a session, a receiver or a proxy. One goroutine at a time calls the methods.
 type role interface {
 	// begin takes the files of the copy. After an error, the process exits.
 	begin(command, []*os.File) error
@@ -88,6 +90,11 @@ func run(argument string) error {
 	terminated := make(chan os.Signal, 1)
 	ossignal.Notify(terminated, unix.SIGTERM)
 
+	source, err := openSource(opts)
+	if err != nil {
+		return err
+	}
+
 	// The device comes first, because the shim starts the hypervisor as soon as the control socket exists.
 	hypervisor, err := openDevice(opts)
 	if err != nil {
@@ -102,9 +109,12 @@ func run(argument string) error {
 	}
 
 	p := &process{exit: make(chan error, 1), daemons: map[*net.UnixConn]chan struct{}{}}
-	if opts.IsMirror {
+	switch {
+	case opts.IsMirror:
 		p.role = &receiver{process: p}
-	} else {
+	case source != nil:
+		p.role = newProxy(p, source, opts.Size, hypervisor)
+	default:
 		p.role = newSession(p, opts.Size, hypervisor)
 	}
 
@@ -269,8 +279,8 @@ func (p *process) runCommand(cmd command, files []*os.File) {
 	hasBegun := before.Begun
 
 	hasCapture := cmd.Capture && len(files) == 2
-	if session, isSession := p.role.(*session); isSession && hasCapture {
-		go session.serveCapture(files[0], files[1])
+	if role, servesGuest := p.role.(guestRole); servesGuest && hasCapture {
+		go serveCapture(role, files[0], files[1])
 		return
 	}
 

@@ -45,6 +45,7 @@ const (
 type rig struct {
 	t              testing.TB
 	writer, mirror *host
+	proxied        string // the source of startServer
 
 	mu       sync.Mutex
 	order    *logv1.ReplicationOrder // the writer's
@@ -261,7 +262,7 @@ func (r *rig) startServer(isFile bool) (g *guest, path string) {
 	g = &guest{t: r.t, name: NewGuestName()}
 	path = filepath.Join(r.writer.run, "disk")
 	var steps shim.Steps
-	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user}))
+	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user, r.proxied}))
 	g.server = &exec.Cmd{Path: "/proc/self/exe", Args: steps.Beside[0]}
 	g.server.Stderr = os.Stderr
 	if steps.PrivateMounts {

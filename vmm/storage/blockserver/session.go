@@ -91,6 +91,8 @@ func (s *session) with(f func()) {
 	s.changed.Broadcast()
 }
 
+func (s *session) withFile(use func(*watchedFile)) { s.with(func() { use(&s.watched) }) }
+
 func (s *session) reportHealed() {
 	if s.writer == nil || len(s.writer.Healed()) == s.healed {
 		return
@@ -132,7 +134,7 @@ func (s *session) begin(_ command, files []*os.File) error {
 	config := replica.DefaultConfig(s.size)
 	config.HasGuest = s.hasGuest
 	s.file = file
-	s.watched.copyFile = file
+	s.watched = watchedFile{copyFile: file, size: s.size}
 	s.pauses = startPauseMeter()
 	s.tickedAt = time.Now()
 	s.writer = replica.NewWriter(config, &s.watched, label, public, s, 0)
@@ -267,7 +269,7 @@ func (s *session) Fetched(id uint64, data []byte) {
 func (s *session) End(err error) {
 	s.isOpen = false
 	s.isEnded = true
-	s.watched.endCapture(s.watched.keeper, errSessionEnded)
+	s.watched.release()
 	if s.file != nil {
 		s.file.releaseLocks()
 	}

@@ -129,6 +129,8 @@ type GuestDisk struct {
 	IsFile bool
 	Size   uint64     // in bytes
 	User   *shim.User // the hypervisor's, or nil
+	// Source is the file of a volume without copies, or "". With it, the process is a proxy, and needs no Want.
+	Source string
 }
 
 // AddStep adds the block server of a disk to the steps of a shim.
@@ -149,6 +151,7 @@ func (s *Supervisor) AddStep(steps *shim.Steps, disk GuestDisk) error {
 		IsFile:  disk.IsFile,
 		Size:    disk.Size,
 		User:    disk.User,
+		Source:  disk.Source,
 	}
 	program := "/" + Name
 	steps.Programs = map[string]shim.Process{program: vmdir.Identify(pid)} // the executable of this daemon

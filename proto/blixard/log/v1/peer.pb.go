@@ -1566,7 +1566,9 @@ type VolumeConfig struct {
 	ReadOnly bool          `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	Limit    *v1.DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	// For an image of a flake: the VM's directory volume, if it has or had one. A new image may be a file there.
-	Directory     *VolumeOrder `protobuf:"bytes,30,opt,name=directory,proto3" json:"directory,omitempty"`
+	Directory *VolumeOrder `protobuf:"bytes,30,opt,name=directory,proto3" json:"directory,omitempty"`
+	// Backups are made of the volume. Only a start uses this, so a change does not raise the revision of the assignment.
+	BackedUp      bool `protobuf:"varint,785,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1634,6 +1636,13 @@ func (x *VolumeConfig) GetDirectory() *VolumeOrder {
 		return x.Directory
 	}
 	return nil
+}
+
+func (x *VolumeConfig) GetBackedUp() bool {
+	if x != nil {
+		return x.BackedUp
+	}
+	return false
 }
 
 // InterfaceConfig describes one network interface to the host.
@@ -1952,13 +1961,14 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04send\x18\x06 \x01(\bR\x04send\x12\x19\n" +
-	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xdd\x01\n" +
+	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xfb\x01\n" +
 	"\fVolumeConfig\x123\n" +
 	"\x06volume\x18\x01 \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\x06volume\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12,\n" +
 	"\x05limit\x18\x96\x01 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\x129\n" +
-	"\tdirectory\x18\x1e \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\tdirectory\"\xfa\x01\n" +
+	"\tdirectory\x18\x1e \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\tdirectory\x12\x1c\n" +
+	"\tbacked_up\x18\x91\x06 \x01(\bR\bbackedUp\"\xfa\x01\n" +
 	"\x0fInterfaceConfig\x12\x10\n" +
 	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x16\n" +

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5746) + uint(5746-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5776) + uint(5776-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
@@ -2267,6 +2267,9 @@ func (x *VolumeConfig) SizeWire() (n int) {
 	if x.Limit != nil {
 		n += 2 + protowire.SizeBytes(x.Limit.SizeWire())
 	}
+	if x.BackedUp {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2276,6 +2279,10 @@ func (x *VolumeConfig) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.BackedUp {
+		i = wire.PutBool(b, i, x.BackedUp)
+		i = wire.PutVarint(b, i, 6280)
+	}
 	if x.Limit != nil {
 		{
 			end := i
@@ -2327,6 +2334,8 @@ func (x *VolumeConfig) ReadWire(r wire.Reader) {
 		case 242:
 			r.Require(x.Directory == nil)
 			x.Directory = wire.ReadInto(new(VolumeOrder), r.Nested())
+		case 6280:
+			x.BackedUp = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -2343,6 +2352,7 @@ func (x *VolumeConfig) ShallowCopy() *VolumeConfig {
 		ReadOnly:      x.ReadOnly,
 		Directory:     x.Directory,
 		Limit:         x.Limit,
+		BackedUp:      x.BackedUp,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -2366,6 +2376,7 @@ func (x *VolumeConfig) EqualTo(y *VolumeConfig) bool {
 		x.ReadOnly == y.ReadOnly &&
 		x.Directory.EqualTo(y.Directory) &&
 		x.Limit.EqualTo(y.Limit) &&
+		x.BackedUp == y.BackedUp &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

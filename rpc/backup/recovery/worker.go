@@ -144,7 +144,9 @@ func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume 
 		if owner := view.VMByUID(volume.Owner); owner != nil {
 			subject = "vm/" + owner.Name
 		}
-		message += "; 'blixard backup restore " + subject + " --at TIME' uses another backup"
+
+		// The state cuts a long message, so the advice takes the place of restic's details, which are in the log.
+		message = fmt.Sprintf("the backup %.8s is damaged; 'blixard backup restore %s --at TIME' uses another one", volume.Fill.BackupId, subject)
 	}
 	_ = w.report(ctx, &logv1.FillVolumeOp{Uid: volume.Uid, Error: strings.ToValidUTF8(message, "?")}) // the next attempt reports again
 }

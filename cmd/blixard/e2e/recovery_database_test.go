@@ -52,6 +52,7 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 	old.awaitStagedPieces()
 	old.cutPower(old.writer)
 	old.awaitFailover()
+	old.say(old.Run("backup", "status").out)
 	old.powerOn(old.writer)
 	old.awaitRest()
 	old.awaitBackupsSince(time.Time{})
@@ -63,12 +64,12 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 	old.askLedger("put 7 kept", "ok")
 	hostKey := old.Must("vm", "key", nixOSVM)
 
-	old.say("the leader loses its power during an upload")
+	old.say("the leader and the server that runs restic lose their power during an upload")
 	saved := old.commits()
 	requested := time.Now()
-	leader := old.Leader()
-	old.duringUpload(func() { old.cutPower(leader) })
-	old.powerOn(leader)
+	for _, n := range old.cutPowerDuringUpload() {
+		old.powerOn(n)
+	}
 	old.awaitRest()
 	old.awaitBackupsSince(requested)
 	old.checkCommits()
@@ -110,8 +111,8 @@ type site struct {
 	*database
 	created  time.Time
 	location string // of the repository, for the machines
-	// onUpload, if set, is called once before the proxy passes on a file with data.
-	onUpload atomic.Pointer[func()]
+	// onUpload, if set, is called once before the proxy passes on a file with data from an IP address.
+	onUpload atomic.Pointer[func(from string)]
 }
 
 func newSite(t *testing.T, target backuptest.Target, configureNix func(*options)) *site {
@@ -139,7 +140,8 @@ func (s *site) startProxy(bucket *url.URL) {
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/data/") {
 			if hook := s.onUpload.Swap(nil); hook != nil {
-				(*hook)()
+				from, _, _ := net.SplitHostPort(r.RemoteAddr)
+				(*hook)(from)
 			}
 		}
 		proxy.ServeHTTP(w, r)
@@ -194,26 +196,31 @@ func (s *site) awaitStagedPieces() {
 	}
 }
 
-// duringUpload requests backups, and calls fault while their first upload waits.
-func (s *site) duringUpload(fault func()) {
+// cutPowerDuringUpload requests backups, and holds their first upload until its sender and the leader are off.
+func (s *site) cutPowerDuringUpload() (victims []*Node) {
 	s.t.Helper()
-	begun := make(chan struct{})
+	begun := make(chan string, 1)
 	release := make(chan struct{})
 	defer close(release)
-	hold := func() {
-		close(begun)
+	hold := func(from string) {
+		begun <- from
 		<-release
 	}
 	s.onUpload.Store(&hold)
 
 	s.Must("backup", "run", "--no-wait")
 	select {
-	case <-begun:
+	case sender := <-begun:
 		s.say(s.Run("backup", "status").out)
-		fault()
+		leader := s.Leader()
+		victims = slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool {
+			return n != leader && netnstest.Address(s.indexOf(n)) != sender
+		})
+		s.cutPower(victims...)
 	case <-time.After(backupTimeout):
 		s.t.Fatalf("no upload begins: %v", s.Run("backup", "status"))
 	}
+	return victims
 }
 
 // awaitBackupsSince waits until each VM has a backup that began after a time, and the cluster a later one. It requests none.
@@ -262,7 +269,8 @@ func (s *site) askLedger(request, want string) {
 	}
 }
 
-// restoreFrom restores the cluster on the first machine, and lets the others join under the names of the old ones.
+// restoreFrom restores the cluster on the first machine, which loses its power while it fills a volume. The others
+// then join under the names of the old ones.
 func (s *site) restoreFrom(sheetFile string) {
 	s.t.Helper()
 	s.third = s.Node(1)
@@ -274,6 +282,10 @@ func (s *site) restoreFrom(sheetFile string) {
 	s.t.Cleanup(s.explainFailure)
 
 	s.say(s.Fails(0, nil, "cluster", "restore", "-y", sheetFile).String())
+	s.AwaitOutput("being copied from the backup", "cluster", "restore")
+	s.cutPower(s.Node(1))
+	s.powerOn(s.Node(1))
+
 	for _, n := range s.nodes[1:] {
 		n.Join(s.Node(1))
 	}

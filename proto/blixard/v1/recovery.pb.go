@@ -27,7 +27,11 @@ type PlanRecoveryRequest struct {
 	// The text of the recovery sheet.
 	Sheet string `protobuf:"bytes,1,opt,name=sheet,proto3" json:"sheet,omitempty"`
 	// Ignore the backups after this time; unset: none.
-	BeforeTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=before_time,json=beforeTime,proto3" json:"before_time,omitempty"`
+	BeforeTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=before_time,json=beforeTime,proto3" json:"before_time,omitempty"`
+	// Use a state of this generation; 0: of the one that has saved its state last.
+	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
+	// As in RecoverClusterRequest.
+	StateOnly     bool `protobuf:"varint,4,opt,name=state_only,json=stateOnly,proto3" json:"state_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -76,6 +80,20 @@ func (x *PlanRecoveryRequest) GetBeforeTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *PlanRecoveryRequest) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *PlanRecoveryRequest) GetStateOnly() bool {
+	if x != nil {
+		return x.StateOnly
+	}
+	return false
+}
+
 // RecoveryPlan lists the data that a recovery uses.
 type RecoveryPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -89,7 +107,9 @@ type RecoveryPlan struct {
 	Users  []string `protobuf:"bytes,4,rep,name=users,proto3" json:"users,omitempty"`
 	Tokens []string `protobuf:"bytes,5,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	// The ids of all backups that the plan uses.
-	BackupIds     []string `protobuf:"bytes,6,rep,name=backup_ids,json=backupIds,proto3" json:"backup_ids,omitempty"`
+	BackupIds []string `protobuf:"bytes,6,rep,name=backup_ids,json=backupIds,proto3" json:"backup_ids,omitempty"`
+	// What the user must know before the confirmation, as clauses for people.
+	Warnings      []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -162,6 +182,13 @@ func (x *RecoveryPlan) GetTokens() []string {
 func (x *RecoveryPlan) GetBackupIds() []string {
 	if x != nil {
 		return x.BackupIds
+	}
+	return nil
+}
+
+func (x *RecoveryPlan) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -243,7 +270,10 @@ type RecoverClusterRequest struct {
 	// As in PlanRecoveryRequest.
 	Sheet string `protobuf:"bytes,1,opt,name=sheet,proto3" json:"sheet,omitempty"`
 	// RecoveryPlan.backup_ids. No other backup is used.
-	BackupIds     []string `protobuf:"bytes,2,rep,name=backup_ids,json=backupIds,proto3" json:"backup_ids,omitempty"`
+	BackupIds []string `protobuf:"bytes,2,rep,name=backup_ids,json=backupIds,proto3" json:"backup_ids,omitempty"`
+	// Restore only the state, the images and secrets.key, and confirm nothing. The steps after
+	// ClusterService.RestoreCluster remain, so surviving hosts can rejoin with their disks.
+	StateOnly     bool `protobuf:"varint,3,opt,name=state_only,json=stateOnly,proto3" json:"state_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,6 +320,13 @@ func (x *RecoverClusterRequest) GetBackupIds() []string {
 		return x.BackupIds
 	}
 	return nil
+}
+
+func (x *RecoverClusterRequest) GetStateOnly() bool {
+	if x != nil {
+		return x.StateOnly
+	}
+	return false
 }
 
 // RecoverClusterResponse has a sentence for people.
@@ -382,11 +419,16 @@ var File_blixard_v1_recovery_proto protoreflect.FileDescriptor
 const file_blixard_v1_recovery_proto_rawDesc = "" +
 	"\n" +
 	"\x19blixard/v1/recovery.proto\x12\n" +
-	"blixard.v1\x1a\x18blixard/v1/cluster.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"h\n" +
+	"blixard.v1\x1a\x18blixard/v1/cluster.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa7\x01\n" +
 	"\x13PlanRecoveryRequest\x12\x14\n" +
 	"\x05sheet\x18\x01 \x01(\tR\x05sheet\x12;\n" +
 	"\vbefore_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"beforeTime\"\x82\x02\n" +
+	"beforeTime\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\x12\x1d\n" +
+	"\n" +
+	"state_only\x18\x04 \x01(\bR\tstateOnly\"\x9e\x02\n" +
 	"\fRecoveryPlan\x123\n" +
 	"\acluster\x18\x01 \x01(\v2\x19.blixard.v1.ClusterBackupR\acluster\x125\n" +
 	"\avolumes\x18\x02 \x03(\v2\x1b.blixard.v1.RecoveredVolumeR\avolumes\x129\n" +
@@ -394,18 +436,21 @@ const file_blixard_v1_recovery_proto_rawDesc = "" +
 	"\x05users\x18\x04 \x03(\tR\x05users\x12\x16\n" +
 	"\x06tokens\x18\x05 \x03(\tR\x06tokens\x12\x1d\n" +
 	"\n" +
-	"backup_ids\x18\x06 \x03(\tR\tbackupIds\"\x97\x01\n" +
+	"backup_ids\x18\x06 \x03(\tR\tbackupIds\x12\x1a\n" +
+	"\bwarnings\x18\a \x03(\tR\bwarnings\"\x97\x01\n" +
 	"\x0fRecoveredVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12;\n" +
 	"\vbackup_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"backupTime\x12\x14\n" +
-	"\x05empty\x18\x04 \x01(\bR\x05empty\"L\n" +
+	"\x05empty\x18\x04 \x01(\bR\x05empty\"k\n" +
 	"\x15RecoverClusterRequest\x12\x14\n" +
 	"\x05sheet\x18\x01 \x01(\tR\x05sheet\x12\x1d\n" +
 	"\n" +
-	"backup_ids\x18\x02 \x03(\tR\tbackupIds\"R\n" +
+	"backup_ids\x18\x02 \x03(\tR\tbackupIds\x12\x1d\n" +
+	"\n" +
+	"state_only\x18\x03 \x01(\bR\tstateOnly\"R\n" +
 	"\x16RecoverClusterResponse\x12\x14\n" +
 	"\x04step\x18\x01 \x01(\tH\x00R\x04step\x12\x1a\n" +
 	"\awarning\x18\x02 \x01(\tH\x00R\awarningB\x06\n" +

@@ -58,7 +58,7 @@ type Clock struct {
 }
 
 // maxClockLead is how far the clock of another server may be ahead.
-const maxClockLead = calendar.Day
+const maxClockLead = calendar.Hour
 
 // past returns a stored time, or 0 if it is unset or far in the future. Otherwise a clock that was once
 // set to the wrong year would end all backups and all reports.

@@ -19,13 +19,19 @@ const (
 // Round is the work of a server in one session. It tries each subject at most once, so a subject that fails, or that is
 // always due, can't keep the others waiting.
 type Round struct {
-	server string
+	server Server
 	queue  []Subject
 }
 
-// NewRound returns the work for the server with a name, or nil if nothing is due or another session has the lock.
+// Server is the server that looks for work.
+type Server struct {
+	Name     string
+	IsLeader bool
+}
+
+// NewRound returns the work for a server, or nil if nothing is due or another session has the lock.
 // The state may be stale. The cost grows with the number of VMs and volumes.
-func NewRound(s State, server string, clock Clock) *Round {
+func NewRound(s State, server Server, clock Clock) *Round {
 	r := &Round{server: server}
 	if !r.mayWork(s) || isLocked(s) {
 		return nil
@@ -64,7 +70,7 @@ func (r *Round) Next(s State, clock Clock) (Task, bool) {
 		return Task{
 			Subject:  subject,
 			ReadAll:  mustReadAll(s, subject, clock),
-			server:   r.server,
+			server:   r.server.Name,
 			revision: s.Meta().GetApplied(),
 			start:    &timestamppb.Timestamp{Seconds: clock.Now},
 		}, true
@@ -74,26 +80,36 @@ func (r *Round) Next(s State, clock Clock) (Task, bool) {
 
 func (r *Round) mayWork(s State) bool {
 	only := s.BackupConfig().GetSettings().GetServer()
-	return IsEnabled(s) && (only == "" || only == r.server)
+	return IsEnabled(s) && (only == "" || only == r.server.Name)
 }
 
+// isReady reports whether the round's server should try a subject now.
+//
+// One server is in charge: the one with the directory, or else the leader. If each server took what is due by its own
+// clock, two servers with different clocks would repeat each other's backups without end.
 func (r *Round) isReady(s State, subject Subject, clock Clock) bool {
-	next := DueAt(s, subject, clock)
-	if status := s.BackupStatus(subject.UID); status.GetFailed() != nil && !isUnanswered(s, subject) {
-		next = clock.past(status.Failed.EndTime) + r.retryPause(status, subject.Schedule)
+	isInCharge := r.server.IsLeader || s.BackupConfig().Settings.Server != ""
+	status := s.BackupStatus(subject.UID)
+	failed := status.GetFailed()
+	waited := clock.Now - clock.past(failed.GetEndTime())
+
+	var isTime bool
+	switch {
+	case failed == nil:
+		isTime = isInCharge && DueAt(s, subject, clock) <= clock.Now
+	case isInCharge:
+		isTime = waited >= retryPause(status.Failures, subject.Schedule) || isUnanswered(s, subject)
+	case status.Failures%2 == 1 && failed.Server != r.server.Name:
+		// The cause may be a fault of that server, such as a missing restic, so another one gets each second attempt.
+		// A failure that looks old means that the clocks differ, because the leader would have tried again.
+		isTime = waited >= retryPause(status.Failures, subject.Schedule)/2 && waited <= maxRetry
 	}
-	return next <= clock.Now && !AwaitsRestore(s, subject)
+	return isTime && !AwaitsRestore(s, subject)
 }
 
-func (r *Round) retryPause(status *logv1.BackupStatus, schedule calendar.Schedule) int64 {
+func retryPause(failures uint32, schedule calendar.Schedule) int64 {
 	const maxDoublings = 16 // prevents an overflow
-	pause := min(int64(minRetry)<<min(status.Failures-1, maxDoublings), maxRetry, schedule.Period())
-
-	// The cause may be a fault of the server, such as a missing restic, so the other servers try first.
-	if status.Failed.Server != r.server {
-		return pause / 2
-	}
-	return pause
+	return min(int64(minRetry)<<min(failures-1, maxDoublings), maxRetry, schedule.Period())
 }
 
 func isLocked(s State) bool {

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"fmt"
+	"sync/atomic"
 	"time"
 	_ "time/tzdata" // each server must have the zone that one of them has accepted
 
@@ -21,15 +22,27 @@ func CheckTimeZone(name string) error {
 
 // ClockAt returns a moment in the time zone of the cluster's backups.
 func ClockAt(view *cluster.State, now time.Time) corebackup.Clock {
-	location, err := time.LoadLocation(view.BackupConfig().GetSettings().GetTimeZone())
-	if err != nil {
-		// The zone is newer than this program. A backup at the wrong hour is better than none.
-		location = time.UTC
-	}
-
+	location := loadZone(view.BackupConfig().GetSettings().GetTimeZone())
 	zone := func(unix int64) int64 {
 		_, offset := time.Unix(unix, 0).In(location).Zone()
 		return int64(offset)
 	}
 	return corebackup.Clock{Now: now.Unix(), Zone: zone}
+}
+
+// lastZone saves the worker from reading a file each second.
+var lastZone atomic.Pointer[time.Location]
+
+func loadZone(name string) *time.Location {
+	if last := lastZone.Load(); last != nil && last.String() == name {
+		return last
+	}
+
+	location, err := time.LoadLocation(name)
+	if err != nil {
+		// The zone is newer than this program. A backup at the wrong hour is better than none.
+		return time.UTC
+	}
+	lastZone.Store(location)
+	return location
 }

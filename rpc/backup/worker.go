@@ -59,8 +59,10 @@ func (w *Worker) Run(ctx context.Context) {
 			continue
 		}
 
+		status := w.Store.Status()
+		self := corebackup.Server{Name: status.Identity.Name, IsLeader: status.Leader == status.Identity.ID}
 		start := time.Now()
-		round := corebackup.NewRound(view, w.Store.Identity().Name, ClockAt(view, start))
+		round := corebackup.NewRound(view, self, ClockAt(view, start))
 		pause = min(max(pollInterval, pollRest*time.Since(start)), maxPollInterval)
 		if round == nil {
 			continue

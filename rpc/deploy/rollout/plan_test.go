@@ -3,6 +3,7 @@ package rollout
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -36,7 +37,10 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 		line = "+" + name
 	case *blixardv1.UpdateVMRequest:
 		vm.Annotations = req.Annotations
-		if req.Spec != nil {
+		if slices.Contains(req.UpdateMask, backupPath) {
+			vm.Spec.Backup = req.Spec.Backup
+			line = "reschedule:" + name
+		} else if req.Spec != nil {
 			if takesAway(vm.Spec, req.Spec) && !req.Restart {
 				c.t.Errorf("the update of %s would be refused without a restart", name)
 			}
@@ -426,4 +430,14 @@ func TestNixVMLosesADiskOnlyInItsTurn(t *testing.T) {
 	if plan.Submissions()[0].isStaged() {
 		t.Error("the VM restarts before its turn")
 	}
+}
+
+func TestScheduleOfBackupsChangesWithoutRestart(t *testing.T) {
+	c := newFake(t, 1)
+	c.expect(shop(service("web", "w:1")), Options{}, "+data +web up:web")
+
+	web := service("web", "w:1")
+	web.Spec.Backup = "off"
+	c.expect(shop(web), Options{}, "reschedule:web")
+	c.expect(shop(web), Options{}, "")
 }

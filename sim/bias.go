@@ -535,6 +535,17 @@ func Containers(c *Config) {
 	c.Mix.BuildFails = 0.1 // a host fails to fetch the image
 }
 
+// ScheduledBackups takes backups of VMs with volumes. A quarter of the seeds restore the cluster meanwhile.
+func ScheduledBackups(c *Config) {
+	mix := c.Mix
+	mix.ScheduledBackups = true
+	mix.Files = max(mix.Files, 1)
+	mix.Explorers = max(mix.Explorers, 1)
+	if chance.Stream(c.Seed, "restore among backups").IntN(4) == 0 {
+		Resuming(c)
+	}
+}
+
 // Deploys has two users deploy one project among faults. Some deploys are killed, and some lose their lock.
 func Deploys(c *Config) {
 	c.useImageVMs()

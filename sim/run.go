@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/client/backups"
 	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
@@ -117,6 +118,7 @@ func (s *Simulation) runSafetyPhase() {
 
 	s.Clients.Start()
 	s.resumeDeploys = deployer.Start(s.World, s.Clients)
+	backups.Start(s.World, s.Clients)
 	s.Checkers.StartWatcher()
 	s.Faults.Start()
 

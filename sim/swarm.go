@@ -20,6 +20,7 @@ import (
 
 // profiles has the functions that derive a Config from a seed, by name.
 var profiles = map[string]func(seed uint64) Config{
+	"backups":    backupsProfile,
 	"base":       baseProfile,
 	"calm":       calmProfile,
 	"containers": containersProfile,
@@ -114,6 +115,7 @@ func Swarm(seed uint64) Config {
 	mix.Frugal = habits.IntN(2) == 0
 	mix.Ambush = chance.Pick(habits, 0, 0, 0, 0.1)
 	mix.NixShares = seed%50 == 0
+	mix.ScheduledBackups = chance.Stream(seed, "has backups").IntN(10) == 0
 	if habits.IntN(4) == 0 {
 		SmallLimits(&c)
 	}
@@ -326,6 +328,14 @@ func deploysProfile(seed uint64) Config {
 	return c
 }
 
+// backupsProfile is a swarm with scheduled backups. An explorer adds VMs with schedules of their own.
+func backupsProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "backups"
+	ScheduledBackups(&c)
+	return c
+}
+
 // relocatingProfile returns a world in which servers are moved and copied all the time.
 func relocatingProfile(seed uint64) Config {
 	c := Swarm(seed)
@@ -401,6 +411,7 @@ func intrudedProfile(seed uint64) Config {
 func (c *Config) scaleUp(vms int) {
 	mix := c.Mix
 	mix.VMs = vms
+	mix.ScheduledBackups = false // no server saves so many VMs within seconds
 	mix.Names = vms + vms/10
 	mix.Clients = 16
 	mix.Think = 100 * time.Millisecond

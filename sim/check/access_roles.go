@@ -30,7 +30,7 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 		role = logv1.Role_ROLE_OPERATOR
 		session := records.Session(op.Id)
 		reach.certain = session != nil && session.Owner != cmd.Principal
-	case *logv1.PauseOp, *logv1.MigrateVMOp, *logv1.CancelMigrationOp, *logv1.CordonOp, *logv1.DrainOp:
+	case *logv1.PauseOp, *logv1.MigrateVMOp, *logv1.CancelMigrationOp, *logv1.CordonOp, *logv1.DrainOp, *logv1.RequestBackupsOp:
 		role = logv1.Role_ROLE_OPERATOR
 	case *logv1.CreateVMOp:
 		reach.addNewVM(op.Name, op.Spec)
@@ -55,7 +55,7 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 	case *logv1.CreateSnapshotOp:
 		reach.addResource(logv1.Kind_KIND_VM, op.Vm)
 	case *logv1.DeleteVMOp, *logv1.DeleteSnapshotOp, *logv1.TagOnlyOp, *logv1.TagOp, *logv1.AddContainerOp, *logv1.DeleteImageOp,
-		*logv1.GrowVolumeOp, *logv1.DeleteVolumeOp, *logv1.SetCopiesOp, *logv1.RecoverVolumeOp, *logv1.RepairVolumeOp:
+		*logv1.GrowVolumeOp, *logv1.DeleteVolumeOp, *logv1.SetCopiesOp, *logv1.RecoverVolumeOp, *logv1.RepairVolumeOp, *logv1.SetVolumeBackupOp:
 		reach.addResource(kind, name)
 	case *logv1.PutSecretOp:
 		reach.possible = newest.Any(records, reach.hasReached)

@@ -26,6 +26,7 @@ type env struct {
 	patience time.Duration
 
 	access      accessChecker
+	backups     backupsChecker
 	requests    requestsChecker
 	scrubs      scrubsChecker
 	volumes     volumesChecker
@@ -43,7 +44,7 @@ type checker interface{ subscribe(*env) }
 
 // Names lists all checkers.
 var Names = []string{
-	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence",
+	"access", "acknowledged", "addresses", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
 	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "fences", "floating", "grace",
 	"histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
 	"migrations", "orders", "placed", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
@@ -94,7 +95,7 @@ func (w *env) checkersInOrder() []checker {
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
-		&promptChecker{}, &servicesChecker{}, &fencesChecker{},
+		&promptChecker{}, &servicesChecker{}, &fencesChecker{}, &w.backups,
 	}
 }
 

@@ -59,6 +59,7 @@ const placementLimit = time.Minute
 func (w *env) checkConvergence() {
 	w.checks["convergence"]++
 	if w.checkWrite("healed") {
+		w.backups.checkHealed(w)
 		w.awaitConvergence("desired equals observed", "healing")
 	}
 }

@@ -211,6 +211,8 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 			volume.OvercommitMilli >= 1000
 	case *logv1.SetCopiesOp:
 		return max(volume.Spec.Copies, 1) == max(op.Copies, 1) // 0 means one copy
+	case *logv1.SetVolumeBackupOp:
+		return volume.Spec.Backup == op.Backup
 	case *logv1.GrowVolumeOp:
 		return volume.Spec.SizeMib == op.SizeMib
 

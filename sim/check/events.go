@@ -132,6 +132,7 @@ var requestEvents = map[string]vocab.EventType{
 	"delete_token":            vocab.EventTokenRevoked,
 	"delete_user":             vocab.EventUserRemoved,
 	"set_pins":                vocab.EventPinsSet,
+	"enable_backups":          vocab.EventBackupsEnabled,
 	"create_network":          vocab.EventNetworkCreated,
 	"delete_network":          vocab.EventNetworkDeleted,
 	"create_volume":           vocab.EventVolumeCreated,

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -172,6 +173,12 @@ func (e ordersEntry) wrongInSession(old, now *logv1.Session) string {
 		if !op.End && now.GetDeadline() != loggedTime+sessionLife {
 			return "the renewal"
 		}
+		return ""
+	}
+
+	// New settings end the round of backups that is under way.
+	changesBackups := e.cmd.GetEnableBackups() != nil || e.cmd.GetDisableBackups() != nil
+	if changesBackups && old.Lock == backup.Lock {
 		return ""
 	}
 

@@ -79,6 +79,9 @@ func (ck *rolloutsChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
 	}
 
 	session := cmd.GetIfSession()
+	if cmd.GetRecordBackup() != nil { // this session is not that of a deploy
+		session = 0
+	}
 	if session != 0 && session < ck.session {
 		w.FailRun(NoMix, "index %d: the deploy %d changes the project after the deploy %d has done so", w.Newest.Index, session, ck.session)
 	}

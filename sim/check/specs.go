@@ -102,7 +102,7 @@ func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
 	}
 }
 
-// sameSpec compares specs without Prebuild, which changes without a new generation, and
+// sameSpec compares specs without Prebuild and Backup, which change without a new generation, and
 // without disks: a rollback keeps those that were added.
 func sameSpec(a, b *blixardv1.VMSpec) bool {
 	if a.GetBoot() != nil && b.GetBoot() != nil {
@@ -117,7 +117,15 @@ func sameSpec(a, b *blixardv1.VMSpec) bool {
 		a.Prebuild = 0
 		b.Prebuild = 0
 	}
-	return logv1.Equal(a, b)
+	return logv1.Equal(withoutBackup(a), withoutBackup(b))
+}
+
+func withoutBackup(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	if spec.GetBackup() != "" {
+		spec = logv1.Shallow(spec)
+		spec.Backup = ""
+	}
+	return spec
 }
 
 func (ck *specsChecker) onGuestStart(w *env, guest *world.Guest) {

@@ -186,9 +186,9 @@ func (ck *updatesChecker) checkGeneration(request *specRequest) {
 	old := request.old
 	vm := request.now
 
-	// A build changes at most Prebuild, which needs no new generation.
+	// A build changes at most Prebuild, which needs no new generation. Nor does the schedule of backups.
 	_, isBuild := request.op.(*logv1.BuildVMOp)
-	isEqual := isBuild || (logv1.Equal(old.Spec, vm.Spec) && logv1.Equal(old.Pins, vm.Pins))
+	isEqual := isBuild || (logv1.Equal(withoutBackup(old.Spec), withoutBackup(vm.Spec)) && logv1.Equal(old.Pins, vm.Pins))
 	if isEqual && !request.rebuilds {
 		request.require(vm.SpecGeneration == old.SpecGeneration, asWritten, "an equal spec has a new number")
 		return

@@ -64,7 +64,8 @@ func (c *client) addCredential(cmd *logv1.Command) {
 		return
 	}
 	isFromNode := cmd.GetAnnounce() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
-	if isFromNode || cmd.GetFillVolume() != nil {
+	isFromServer := cmd.GetSetDeliveredAlerts() != nil || cmd.GetResealSetting() != nil || cmd.GetFillVolume() != nil
+	if isFromNode || isFromServer {
 		return
 	}
 

@@ -48,6 +48,10 @@ var excludedOps = map[protoreflect.Name]string{
 	"delete_user":     "intruders and their admin do",
 	"set_authority":   "intruders and their admin do",
 	"set_address":     "a leader does, for the fault Readdress",
+	"enable_backups":  "the admin of package backups does",
+	"disable_backups": "the admin of package backups does",
+	"request_backups": "the admin of package backups does",
+	"record_backup":   "the workers of package backups do",
 	"snapshot_added":  "hosts report it",
 }
 
@@ -69,6 +73,9 @@ const (
 
 // generatedPrefix starts the names that the cluster generates for the VMs of explorers.
 const generatedPrefix = "job-"
+
+// BackupPolicies are the values that clients give to the field backup of VMs and volumes.
+var BackupPolicies = []string{"", "off", "every 10s", "every 20s"}
 
 // vocabulary has valid values for string fields with a format, by the full or short name of the
 // field.
@@ -120,6 +127,9 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.v1.ContainerImage.volumes":              {"/mnt/a", "/cache"},
 	"blixard.v1.SecretMount.mode":                    {"0400"},
 	"service":                                        {"shop/web", "db"},
+	"blixard.v1.VMSpec.backup":                       BackupPolicies,
+	"blixard.log.v1.VolumeSpec.backup":               BackupPolicies,
+	"blixard.log.v1.SetVolumeBackupOp.backup":        BackupPolicies,
 	"working_dir":                                    {"/srv", "/tmp"},
 }
 

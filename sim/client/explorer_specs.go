@@ -31,6 +31,9 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 	if spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
 		spec.MaxRestarts = uint32(d.IntN(3))
 	}
+	if d.c.workload.ScheduledBackups {
+		spec.Backup = chance.Pick(d.Rand, BackupPolicies...)
+	}
 	if spec.GetNixos() != nil && d.IntN(2) == 0 {
 		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
 		spec.MemoryBytes = 500 * blixardv1.MiB

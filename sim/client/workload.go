@@ -30,6 +30,8 @@ type Workload struct {
 	Maintenance float64
 	// Deployers is the number of users who deploy one project: see package deployer. They need Files.
 	Deployers int
+	// ScheduledBackups adds an admin who enables backups, and the workers of the servers: see package backups.
+	ScheduledBackups bool
 	// Sessions adds a client that uses sessions, and abandons some.
 	Sessions bool
 	// Accounts gives each client a key. With Intruders, the roles of these users change while they work.

@@ -77,14 +77,14 @@ func (w *env) deleteNetworksAndSecrets(leader *core.Node) {
 
 // lastingRecords has the key prefixes of the records that belong to no VM, snapshot, volume or network.
 // SSH host keys are among them, because a key can be created before its VM.
-var lastingRecords = []string{"a", "ca", "d", "e", "f", "i", "k", "m", "n", "r", "token", "user"}
+var lastingRecords = []string{"a", "backups", "ca", "d", "e", "f", "i", "k", "m", "n", "r", "token", "user", "webhook"}
 
 // checkNoRecords fails the run if a record of a deleted resource remains.
 func (w *env) checkNoRecords(state *cluster.State) {
-	const defaultNetworkKey = "w/" + vmspec.DefaultNetwork
+	lastingKeys := []string{"w/" + vmspec.DefaultNetwork, "backup/cluster", "backup/pruning"}
 	state.Records(func(key string, _ []byte) {
 		prefix, _, _ := strings.Cut(key, "/")
-		if !slices.Contains(lastingRecords, prefix) && key != defaultNetworkKey {
+		if !slices.Contains(lastingRecords, prefix) && !slices.Contains(lastingKeys, key) {
 			w.FailRun(noLeftovers, "the state still has the record %q", key)
 		}
 	})

@@ -86,6 +86,7 @@ func predict(before newest.Records, cmd *logv1.Command) *prediction {
 	p.nodeOp(op)
 	p.networkOp(op)
 	p.clusterOp(op)
+	p.scheduleOp(op)
 	return p
 }
 

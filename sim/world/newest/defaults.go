@@ -29,7 +29,7 @@ func HasDefaults(written, spec *blixardv1.VMSpec) bool {
 	return spec.Vcpus == cmp.Or(written.Vcpus, flake.GetVcpus(), 1) && spec.MemoryMiB() == memory &&
 		spec.RestartPolicy == cmp.Or(written.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
 		spec.OnUpdate == cmp.Or(written.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START) &&
-		spec.StopGraceMs() == cmp.Or(written.StopGraceMs(), grace) && spec.Prebuild == written.Prebuild &&
+		spec.StopGraceMs() == cmp.Or(written.StopGraceMs(), grace) && spec.Prebuild == written.Prebuild && spec.Backup == written.Backup &&
 		(h == nil || (full.IntervalMs() == cmp.Or(h.IntervalMs(), interval) && full.StartPeriodMs() == cmp.Or(h.StartPeriodMs(), startPeriod) &&
 			full.HealthyThreshold == cmp.Or(h.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(h.UnhealthyThreshold, 3)))
 }

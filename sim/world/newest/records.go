@@ -85,6 +85,10 @@ func kindOf[M proto.Message]() string {
 		return "m"
 	case *logv1.Authority:
 		return "ca"
+	case *logv1.BackupConfig:
+		return "backups"
+	case *logv1.AlertWebhook:
+		return "webhook"
 	case *logv1.Token:
 		return "token"
 	case *logv1.User:

@@ -1,0 +1,77 @@
+package check
+
+import (
+	"cmp"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client/backups"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// The promises about the content of a repository.
+const (
+	LastBackupKept    = "the last backup of a volume is kept"
+	PrunesAlone       = "pruning stops exactly for another living writer"
+	RestoreComesFirst = "backups wait for the restore of the cluster"
+)
+
+func (ck *backupsChecker) onPruned(w *env, e backups.Pruned) {
+	w.checks["backups"]++
+	if e.State.AwaitsConfirmation() || slices.ContainsFunc(slices.Collect(e.State.Volumes), awaitsData) {
+		w.FailRun(RestoreComesFirst, "the repository is pruned during the restore of the cluster")
+	}
+
+	for _, removed := range e.Removed {
+		if removed.Generation == backups.RivalGeneration {
+			w.FailRun(PrunesAlone, "the backup %s of another generation is removed", removed.Id)
+		}
+		for _, uid := range savedUIDs(removed) {
+			if mustKeepLast(e, removed, uid) && !hasSuccessor(e.Left, removed, uid) {
+				w.FailRun(LastBackupKept, "no backup of %s is as new as the removed one: %v", uid, removed)
+			}
+		}
+	}
+
+	// Only clocks can tell which of two writers was later.
+	ck.readClocks(w)
+	if len(ck.wallOffsets) == 1 {
+		checkOtherWriter(w, e)
+	}
+}
+
+func awaitsData(volume *logv1.ClusterVolume) bool {
+	return !volume.Deleting && (volume.Search != nil || volume.Fill != nil)
+}
+
+// mustKeepLast reports whether a uid of a backup is anything but a deleted VM or its writable layer.
+func mustKeepLast(e backups.Pruned, b *logv1.BackupSummary, uid string) bool {
+	for _, volume := range b.Volumes {
+		if volume.Uid == uid {
+			return volume.Disk != bootspec.WritableLayerDisk || e.State.VolumeByUID(uid) != nil
+		}
+	}
+	return b.Kind == logv1.SubjectKind_SUBJECT_KIND_CLUSTER || e.State.VMByUID(uid) != nil
+}
+
+func hasSuccessor(left []*logv1.BackupSummary, removed *logv1.BackupSummary, uid string) bool {
+	return slices.ContainsFunc(left, func(b *logv1.BackupSummary) bool {
+		isAsNew := cmp.Or(cmp.Compare(b.Generation, removed.Generation), cmp.Compare(b.Revision, removed.Revision)) >= 0
+		return isAsNew && b.Generation != backups.RivalGeneration && slices.Contains(savedUIDs(b), uid)
+	})
+}
+
+// checkOtherWriter requires the alarm exactly if a backup of another generation is as new as one of this generation.
+func checkOtherWriter(w *env, e backups.Pruned) {
+	generation := e.State.Meta().Generation
+	isShared := slices.ContainsFunc(e.Listed, func(other *logv1.BackupSummary) bool {
+		precedes := func(b *logv1.BackupSummary) bool {
+			return b.Generation == generation && b.Time.Seconds <= other.Time.Seconds
+		}
+		return other.Generation != generation && slices.ContainsFunc(e.Listed, precedes)
+	})
+
+	if isShared != (e.OtherWriter != nil) || (isShared && len(e.Removed) > 0) {
+		w.FailRun(PrunesAlone, "another writer lives: %v; the pruning has found %v, and removed %d backups", isShared, e.OtherWriter, len(e.Removed))
+	}
+}

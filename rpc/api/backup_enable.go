@@ -104,9 +104,11 @@ func (s backupService) addRepository(ctx context.Context, view *cluster.State, o
 			"run the command on that machine; to change only the schedule or the retention, leave the directory out")
 	}
 
+	config := view.BackupConfig()
+	isPresentTarget := op.Settings.Target == config.GetSettings().GetTarget()
 	present := s.presentCredentials(ctx, view)
 	credentials := &logv1.RepositoryCredentials{}
-	if op.Settings.Target == view.BackupConfig().GetSettings().GetTarget() {
+	if isPresentTarget {
 		proto.Merge(credentials, present)
 	}
 	proto.Merge(credentials, given)
@@ -115,19 +117,25 @@ func (s backupService) addRepository(ctx context.Context, view *cluster.State, o
 	credentials.Password = cmp.Or(given.Password, present.GetPassword(), restic.NewPassword())
 	id, err := s.findRepository(ctx, op.Settings.Target, credentials)
 	if errors.Is(err, restic.ErrNoRepository) {
+		// A new repository would end the alert about an unmounted disk, and the stored sheet would not open it.
+		if isPresentTarget && op.Settings.Server == config.Settings.Server && !config.Disabled {
+			return apierr.FailedPrecondition("the repository at "+op.Settings.Target+" has disappeared",
+				"mount its disk again; to begin an empty one there with a new recovery sheet, first run 'blixard backup disable'")
+		}
+
 		// A new repository does not inherit the password, because an evicted server may have it.
 		credentials.Password = cmp.Or(given.Password, restic.NewPassword())
 		id, err = s.createRepository(ctx, op.Settings.Target, credentials)
 	}
 	if errors.Is(err, restic.ErrWrongPassword) {
 		return apierr.FailedPrecondition("the target has a repository with another password",
-			"give that password with --password-file, or choose an empty place; 'blixard cluster restore SHEET' restores a lost cluster")
+			"give that password with --password-file, or choose an empty place, also if a failed attempt has created that repository; "+
+				"'blixard cluster restore SHEET' restores a lost cluster")
 	}
 	if err != nil {
 		return s.explainRestic(err)
 	}
 
-	config := view.BackupConfig()
 	reusesExposed := config.GetExposedTo() != "" && credentials.Password == present.GetPassword()
 	if reusesExposed && id != config.Settings.RepositoryId {
 		return apierr.FailedPrecondition("the evicted server "+config.ExposedTo+" has had this password",

@@ -34,7 +34,7 @@ func backupStatus(view *cluster.State) *blixardv1.BackupStatus {
 	subjects, gaps := corebackup.Coverage(view)
 	for _, subject := range subjects {
 		out := resource.BackupSubject(view, subject)
-		if status.Enabled {
+		if status.Enabled && !corebackup.AwaitsRestore(view, subject) {
 			out.Requested = isRequested[subject.UID]
 			out.DueTime = &timestamppb.Timestamp{Seconds: max(clock.Now, corebackup.DueAt(view, subject, clock))}
 		}

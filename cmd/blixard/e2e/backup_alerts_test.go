@@ -152,6 +152,10 @@ func TestEnableKeepsEarlierSheet(t *testing.T) {
 	c.Must("backup", "enable", "--keep-daily", "0")
 	c.Prints([]string{"Keeps 0 daily, 4 weekly", first}, "backup", "enable", "--schedule", "every 6h")
 
+	orPanic(0, os.Rename(first, first+".away"))
+	c.Fails(failure.ExitConflict, []string{"has disappeared"}, "backup", "enable", first, "--sheet", sheet)
+	orPanic(0, os.Rename(first+".away", first))
+
 	c.Must("backup", "enable", backuptest.Directory(t).Location, "--sheet", sheet)
 	second := string(orPanic(os.ReadFile(strings.TrimSuffix(sheet, ".txt") + "-2.txt")))
 	if string(orPanic(os.ReadFile(sheet))) != text || second != c.Must("backup", "sheet", "-") {

@@ -25,7 +25,29 @@ func (c *runCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return awaitBackups(s, status)
+
+	if err := awaitBackups(s, status); err != nil {
+		return err
+	}
+	if len(c.Names) > 0 { // the cluster has refused a name that it would skip
+		return nil
+	}
+	return checkNoneSkipped(status)
+}
+
+// checkNoneSkipped returns an error if a request for all backups has left a subject out.
+func checkNoneSkipped(status *blixardv1.BackupStatus) error {
+	for _, subject := range status.Subjects {
+		if subject.DueTime == nil {
+			return &failure.Failure{
+				Code: failure.ExitConflict,
+				What: "can't back up " + nameOf(subject),
+				Why:  "some of its data are not restored yet",
+				Next: "'blixard cluster restore' shows what is missing",
+			}
+		}
+	}
+	return nil
 }
 
 // awaitBackups waits for the backups that a change has requested, and prints their results. answer is that of the change.

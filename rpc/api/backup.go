@@ -133,6 +133,9 @@ func (s backupService) ListBackups(ctx context.Context, req *blixardv1.ListBacku
 	}
 
 	response := &blixardv1.ListBackupsResponse{}
+	if listing.Unreadable != nil {
+		response.Damage = listing.Unreadable.Error()
+	}
 	for _, summary := range listing.Backups {
 		out := resource.Backup(summary)
 		names := append([]string{out.Name, out.Project}, out.Volumes...)

@@ -535,7 +535,7 @@ type BackupSubject struct {
 	Volumes []string `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// For people, such as "each day at 03:00".
 	Schedule string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
-	// When the next backup begins at the earliest.
+	// When the next backup begins at the earliest. Unset: backups are off, or the subject waits for its restore.
 	DueTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=due_time,json=dueTime,proto3" json:"due_time,omitempty"`
 	// A backup was requested, and no attempt at it has ended yet.
 	Requested bool `protobuf:"varint,6,opt,name=requested,proto3" json:"requested,omitempty"`
@@ -1150,8 +1150,10 @@ func (x *ListBackupsRequest) GetName() string {
 }
 
 type ListBackupsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Backups       []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Backups []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	// Why a part of the repository can't be read, so that backups may be missing; empty: the list is complete.
+	Damage        string `protobuf:"bytes,2,opt,name=damage,proto3" json:"damage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1191,6 +1193,13 @@ func (x *ListBackupsResponse) GetBackups() []*Backup {
 		return x.Backups
 	}
 	return nil
+}
+
+func (x *ListBackupsResponse) GetDamage() string {
+	if x != nil {
+		return x.Damage
+	}
+	return ""
 }
 
 type GetRecoverySheetRequest struct {
@@ -1333,9 +1342,10 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x16GetBackupStatusRequest\x12\x14\n" +
 	"\x05stale\x18\x01 \x01(\bR\x05stale\"(\n" +
 	"\x12ListBackupsRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"C\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"[\n" +
 	"\x13ListBackupsResponse\x12,\n" +
-	"\abackups\x18\x01 \x03(\v2\x12.blixard.v1.BackupR\abackups\"\x19\n" +
+	"\abackups\x18\x01 \x03(\v2\x12.blixard.v1.BackupR\abackups\x12\x16\n" +
+	"\x06damage\x18\x02 \x01(\tR\x06damage\"\x19\n" +
 	"\x17GetRecoverySheetRequest*n\n" +
 	"\n" +
 	"BackupKind\x12\x1b\n" +

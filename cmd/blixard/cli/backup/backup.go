@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -52,7 +53,19 @@ func (c *listCmd) Run(s *session.Session) error {
 			id, output.Date(backup.Time), kindName(backup.Kind), backup.Name, backup.Project, output.Bytes(backup.DataBytes), output.Bytes(backup.AddedBytes),
 			output.Bytes(backup.ReadBytes), strings.Join(backup.Volumes, ","), backup.ClusterId, strings.Join(backup.Notes, "; "))
 	}
-	return s.Print(list, table)
+	if err := s.Print(list, table); err != nil {
+		return err
+	}
+
+	if list.Damage != "" {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "the list may lack backups",
+			Why:  output.OneLine(list.Damage),
+			Next: "'restic check' shows the damage, with the values of the recovery sheet",
+		}
+	}
+	return nil
 }
 
 type disableCmd struct{}

@@ -128,7 +128,8 @@ func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, order *logv1.Repli
 	case logv1.FileFault_FILE_FAULT_SHRUNK:
 		err = fmt.Errorf("%w: %s has %d of %d bytes", err, v.DiskPath(uid), info.Size(), label.SizeBytes)
 	case logv1.FileFault_FILE_FAULT_OUTDATED:
-		err = fmt.Errorf("%w: was %s put back from a snapshot or a backup?", err, v.dirOf(uid))
+		// The receiver of a mirror that has shrunk erases its checkpoint.
+		err = fmt.Errorf("%w: was %s truncated, or put back from a snapshot or a backup?", err, v.dirOf(uid))
 	}
 	return fault, err
 }

@@ -138,15 +138,19 @@ func (r *tortureRun) startClient(c subjectClient) (stop func()) {
 		})
 	}
 
-	hasAnswered := false
+	var lastAnswer time.Duration // 0 during the first boot, which is not an outage
 	return r.repeat(c.pause, func() {
 		began := r.now()
 		err := c.ask()
 		request := torture.Request{Span: torture.Span{From: began, To: r.now()}, Failed: err != nil}
 
-		// The first boot is not an outage.
-		hasAnswered = hasAnswered || err == nil
-		if lane >= 0 && hasAnswered {
+		if lane >= 0 && err == nil {
+			if outage := request.To - lastAnswer; lastAnswer != 0 && outage > silenceTimeout {
+				r.say("%s answers again, after %.1f s", c.service, outage.Seconds())
+			}
+			lastAnswer = request.To
+		}
+		if lastAnswer != 0 {
 			r.note(func(record *torture.Record) {
 				record.Services[lane].Requests = append(record.Services[lane].Requests, request)
 			})

@@ -14,9 +14,10 @@ import (
 // time. Later requests wait for the next round, so no round is older than a request that it serves.
 type rounds struct {
 	seed      uint64
-	count     uint64
-	waiting   ask // for the next round
-	inFlight  ask // in the current round
+	count     uint64 // of the attempts of all rounds
+	first     uint64 // the first attempt of the current round
+	waiting   ask    // for the next round
+	inFlight  ask    // in the current round
 	startedAt int64
 	done      []confirmed // confirmed, and waiting until their index is applied
 }
@@ -42,11 +43,24 @@ func (r *rounds) init(seed uint64) { r.seed = seed }
 
 func (r *rounds) queueRead(q read) { r.waiting.reads = append(r.waiting.reads, q) }
 
-// requestContext returns the id of the current round. Ids are unique even across restarts, because a
+// requestContext returns the id of the newest attempt. Ids are unique even across restarts, because a
 // late answer to an old round proves nothing (etcd#20418).
 func (r *rounds) requestContext() []byte {
 	b := binary.BigEndian.AppendUint64(nil, r.seed)
 	return binary.BigEndian.AppendUint64(b, r.count)
+}
+
+// isOfCurrentRound reports whether an id is that of any attempt of the round in flight. All of them began after its
+// requests had arrived. If only the newest one counted, a round trip of more than roundRetry would let no round end.
+func (r *rounds) isOfCurrentRound(id []byte) bool {
+	const numberBytes = 8
+
+	if r.inFlight.isEmpty() || len(id) != 2*numberBytes {
+		return false
+	}
+	seed := binary.BigEndian.Uint64(id)
+	attempt := binary.BigEndian.Uint64(id[numberBytes:])
+	return seed == r.seed && r.first <= attempt && attempt <= r.count
 }
 
 // maybeStart starts a round for the waiting requests, unless one is in flight.
@@ -60,6 +74,7 @@ func (r *rounds) maybeStart(s *server) {
 
 	r.inFlight = r.waiting
 	r.waiting = ask{}
+	r.first = r.count + 1
 	r.sendReadIndex(s)
 }
 
@@ -109,7 +124,7 @@ func (a *ask) expireReads(s *server) {
 
 // handleReadState marks the current round as confirmed, if st belongs to it.
 func (r *rounds) handleReadState(st raft.ReadState) {
-	if string(st.RequestCtx) != string(r.requestContext()) || r.inFlight.isEmpty() {
+	if !r.isOfCurrentRound(st.RequestCtx) {
 		return
 	}
 	r.done = append(r.done, confirmed{ask: r.inFlight, index: st.Index})

@@ -37,6 +37,17 @@ func TestReadWaitsForLaterRoundAndItsIndex(t *testing.T) {
 	r.expectNone(r.wait(roundRetry).tick().sent(raftpb.MsgReadIndex))
 }
 
+// Otherwise no round would end while a round trip takes longer than roundRetry.
+func TestLateAnswerConfirmsRepeatedRound(t *testing.T) {
+	r := newRig(t).follow()
+	first := r.step(Request{ID: 31}).askedRound()
+	repeated := r.wait(roundRetry).tick().askedRound()
+	r.step(Request{ID: 32})
+
+	r.expect(r.confirmRound(first, diskRevision).answered(), 31)
+	r.expectNone(r.confirmRound(repeated, diskRevision).answered()) // it is older than the second read
+}
+
 func TestLostRoundIsRepeated(t *testing.T) {
 	r := newRig(t).follow().step(Request{ID: 31})
 	for range 2 {

@@ -123,6 +123,25 @@ func (f Clog) inject(w *target) bool {
 	return f.From != f.To
 }
 
+// Lag makes each message to the daemon of a machine take longer, as behind a distant or congested link.
+type Lag struct {
+	Node    world.Number
+	By, For time.Duration
+}
+
+func (Lag) draw(d drawer) Fault {
+	return Lag{d.drawNode(), d.drawBetween(50*time.Millisecond, 1500*time.Millisecond), d.drawDuration()}
+}
+
+func (f Lag) inject(w *target) bool {
+	if w.MachineAt(f.Node) == nil || w.Net.Lag[int(f.Node)] != 0 {
+		return false
+	}
+	w.Net.Lag[int(f.Node)] = f.By
+	w.undoAfter(f, f.For, func() { delete(w.Net.Lag, int(f.Node)) })
+	return true
+}
+
 // Capacity limits the outgoing bandwidth of a machine, in KiB per second.
 type Capacity struct {
 	Node world.Number

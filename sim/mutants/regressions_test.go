@@ -43,6 +43,7 @@ func TestRegressionStories(t *testing.T) {
 		{name: "rebootWithLongGrace", story: rebootWithLongGrace, config: deafVMs},
 		{name: "cancelWhileIsolated", story: cancelWhileIsolated},
 		{name: "cancelBeforeReportArrives", story: cancelBeforeReportArrives},
+		{name: "distantLeader", story: distantLeader},
 		{name: "oldLeaderReads", story: oldLeaderReads},
 		{name: "singleServerRestarts", story: singleServerRestarts, config: sim.Config{Servers: 1}},
 		{name: "unknownLeader", story: unknownLeader, config: aSpareServer},
@@ -119,6 +120,23 @@ func restartAtOnceThenReboot(s *sim.Story) {
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.Reboot{Node: host.Number(), For: time.Second})
 	s.Until("it is off", 2*time.Minute, func() bool { return !host.On })
+}
+
+// Each round trip to the leader takes longer than the leader waits before it repeats a round (scripts/torture, seed 910105).
+func distantLeader(s *sim.Story) {
+	host := s.Another(s.Leader())
+	createOn(s, host, "a", sim.ReplaceVM())
+	s.Wait(10 * time.Second)
+	guest := host.Guests[0]
+
+	s.Inject(fault.Lag{Node: s.Leader().Number(), By: 700 * time.Millisecond, For: time.Minute})
+	s.Wait(30 * time.Second)
+	if guest.Suspended || guest.Suspensions > 0 {
+		s.Fail(storyContinues, "%s was suspended, although all messages arrive", guest.Instance)
+	}
+	s.MustDo(client.Get, "a", nil)
+	s.Heal()
+	s.CheckEnd()
 }
 
 // A leader is paused and partitioned while a new one accepts writes. The old leader then resumes,

@@ -19,6 +19,8 @@ import (
 type Network struct {
 	Cut  map[Link]int   // directed: >0 means that nothing passes
 	Clog map[Link]int64 // nothing arrives before this time
+	// Lag has the additional delay of the messages to a machine, by its index.
+	Lag map[int]time.Duration
 	// Throttled has the bandwidth limits, by machine index.
 	Throttled map[int]*Pipe
 	// Echo has the delay after which the messages of a machine are repeated, by its index.
@@ -37,7 +39,14 @@ type Link struct{ From, To int }
 
 // newNetwork returns a network without faults.
 func newNetwork() *Network {
-	return &Network{Cut: map[Link]int{}, Clog: map[Link]int64{}, Throttled: map[int]*Pipe{}, Echo: map[int]time.Duration{}, Caches: lan.Caches{}}
+	return &Network{
+		Cut:       map[Link]int{},
+		Clog:      map[Link]int64{},
+		Lag:       map[int]time.Duration{},
+		Throttled: map[int]*Pipe{},
+		Echo:      map[int]time.Duration{},
+		Caches:    lan.Caches{},
+	}
 }
 
 // IsCut reports whether nothing passes from one machine to another.

@@ -74,7 +74,7 @@ func (w *World) transmitPacket(from, to *Machine, p *Packet) bool {
 		if late, ok := w.DrawFailpoint("Late", way, mix.Late, 100*time.Millisecond, mix.Lateness); ok {
 			at += int64(late)
 		}
-		at = max(at, w.Net.Clog[l])
+		at = max(at+int64(w.Net.Lag[to.Index]), w.Net.Clog[l])
 		Emit(w, PacketSent{from, to, p, at, ""})
 		w.push(queued{at: at, kind: evArrive, m: to, n: uint64(from.Index), ref: p})
 		later := w.Net.EchoDelay(l, p)

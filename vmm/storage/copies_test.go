@@ -76,6 +76,34 @@ func TestLostMirrorIsCreatedOnlyWithANewID(t *testing.T) {
 	}
 }
 
+func TestEmptyArchiveEndsWithItsCopy(t *testing.T) {
+	endings := map[string]func(copyHost){
+		"deleted as an orphaned disk": func(h copyHost) {
+			orphans := NewOrphans(h.state, h.state, h.log, h.Volumes, NewSnapshots(h.state, h.state, h.log, nil))
+			h.check(orphans.Recover())
+			h.keep()
+			h.check(orphans.Delete("1-1"))
+		},
+		"vanished": func(h copyHost) {
+			h.check(os.RemoveAll(h.dirOf("1-1")))
+			h.keep()
+		},
+	}
+	for name, end := range endings {
+		t.Run(name, func(t *testing.T) {
+			h := newCopyHost(t, t.TempDir())
+			h.keep(copyOrder(7, false))
+			h.check(os.MkdirAll(h.savedDir(), 0o700))
+			h.check(os.WriteFile(h.savedPath("1-1"), nil, 0o600))
+
+			end(h)
+			if _, err := os.Stat(h.savedPath("1-1")); err == nil {
+				t.Error("the archive is left over")
+			}
+		})
+	}
+}
+
 func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	state := t.TempDir()
 	before := newCopyHost(t, state).keep(copyOrder(7, false))

@@ -109,6 +109,11 @@ func (v *Volumes) reread(uids ...string) {
 			v.listed[uid] = listedVolume{report: v.reportAbsent(v.orders[uid]), fileBytes: missingFile}
 		default:
 			delete(v.listed, uid)
+
+			// The copy may have vanished or been an orphaned disk. With an order, a block server may have the archive open.
+			if v.orders[uid] == nil && CheckUID(uid) == nil {
+				v.removeEmptySaved(uid)
+			}
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -99,21 +100,47 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 		return nil
 	}
 
+	// Such a VM waits until its user restarts it without the old directories. Its volumes must be ready for that.
+	hasLostShare := s.hasLostShare(vm)
+	if hasLostShare {
+		vm = copyVM(vm)
+		vm.ShareNodeId = 0
+	}
+
 	const mayMove = false
 	need := s.instanceNeed(vm)
 	s.addVolumeNeeds(&need, vm, mayMove)
-	if id, _, fits := s.chooseHost(vm, need); fits {
-		return s.Node(id)
+	if host := s.chooseHostToFill(need); host != nil {
+		return host
 	}
-	if record.NeedsHost(vm) {
+	if record.NeedsHost(vm) && !hasLostShare {
 		return nil
 	}
 
-	// A stopped VM need not fit beside the running ones.
+	// A VM that does not start yet need not fit beside the running ones, and its directories can be provided later.
+	need.Shares = false
+	need.Directories = nil
 	need.MilliCPU = 0
 	need.MemoryMiB = 0
 	need.Ports = nil
-	id, _, _ := s.chooseHost(vm, need)
+	return s.chooseHostToFill(need)
+}
+
+// chooseHostToFill returns the best host for a need, or nil. It spares the hosts that may have the file of a searched
+// volume, because the VM of that file can run nowhere else, and has not reserved its memory yet.
+func (s *State) chooseHostToFill(need schedule.Need) *logv1.Node {
+	candidates := func(yield func(*schedule.Host) bool) {
+		for host := range s.emptiestFirst(need) {
+			if !s.mayHaveSearchedFile(s.Node(host.ID)) && !yield(host) {
+				return
+			}
+		}
+	}
+
+	id, _, fits := schedule.Choose(candidates, need)
+	if !fits {
+		return nil
+	}
 	return s.Node(id)
 }
 

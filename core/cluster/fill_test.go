@@ -13,7 +13,7 @@ import (
 // recovered returns the restored cluster, in which some volumes are to get their data from a backup.
 func (s *scene) recovered(volumes ...string) *scene {
 	s = s.rejoined()
-	s.confirmOld()
+	s.confirmOld(fields{"NoOtherMachines": false})
 	for _, name := range volumes {
 		fill := &logv1.VolumeFill{BackupId: "b1", SavedUid: s.Volume(name).Uid, SizeMib: 30}
 		s.accept(acceptOp(&logv1.VolumeChoice{Name: name, Fill: fill}))
@@ -62,6 +62,19 @@ func TestFillWaitsForTheSearchedVolumesOfItsVM(t *testing.T) {
 	wantEqual(t, s.Volume("store").Node, "bee")
 }
 
+func TestFillSparesTheHostOfASurvivingFile(t *testing.T) {
+	for survivor, other := range map[string]string{"ant": "bee", "bee": "ant"} {
+		s := storeScene(t)
+		s.accept(volumeOp("archive", 30, survivor))
+		s = s.recovered("store", "logs")
+		s.reportVolumes(survivor, s.writtenFile("archive"))
+		s.reportVolumes(other)
+
+		s.accept(s.fillOp("store"))
+		wantEqual(t, s.Volume("store").Node, other)
+	}
+}
+
 func TestFailedFillChoosesNoHost(t *testing.T) {
 	s := storeScene(t).recovered("store", "logs")
 	s.accept(edited(s.fillOp("store"), fields{"Error": "no route"}))
@@ -93,4 +106,28 @@ func TestPlacedVMCannotGetAnUnfilledVolume(t *testing.T) {
 
 	spec := statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "archive"}}})
 	s.refuse(&logv1.UpdateVMOp{Name: "new", Spec: spec}, codePrecondition, text.VolumeStillUnfilled, "archive")
+}
+
+func TestVolumeIsFilledAlthoughItsVMHasLostAShare(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	allowShares := func(host string) {
+		facts := edited(clone(s.node(host).Host.Facts), fields{"Shares": true, "AllowPaths": []string{"/srv"}})
+		s.reportFrom(host, &logv1.HostReportOp{Facts: facts})
+	}
+	allowShares("ant")
+	s.accept(volumeOp("store", 30, "ant"))
+	s.runVM("web", statelessSpec(fields{
+		"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}},
+		"Shares":  []*blixardv1.Share{{Tag: "www", Source: "/srv/www"}},
+	}))
+
+	s = s.recovered("store")
+	s.loseHost("ant")
+	s.accept(s.fillOp("store"))
+	s.reportVolumes("bee", s.writtenFile("store"))
+	s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.ShareMissing})
+
+	allowShares("bee")
+	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
+	s.wantHost("web", "bee")
 }

@@ -25,12 +25,7 @@ func Prune(s State, stored []*logv1.BackupSummary, clock Clock) (remove []string
 		return nil, other
 	}
 
-	// The log orders the backups, so a wrong clock can't make an older one the last.
-	own := slices.DeleteFunc(slices.Clone(stored), func(b *logv1.BackupSummary) bool { return !isOfLineage(meta, b) })
-	slices.SortFunc(own, func(a, b *logv1.BackupSummary) int {
-		return cmp.Or(cmp.Compare(b.Generation, a.Generation), cmp.Compare(b.Revision, a.Revision), cmp.Compare(b.Id, a.Id))
-	})
-
+	own := Lineage(meta, stored)
 	kept := map[string]bool{}
 	// any order: each series only adds to the set
 	for _, series := range seriesOf(s, own) {
@@ -43,6 +38,16 @@ func Prune(s State, stored []*logv1.BackupSummary, clock Clock) (remove []string
 		}
 	}
 	return remove, nil
+}
+
+// Lineage returns the backups of a cluster's generation and of its ancestors, the newest first. The log orders them, so a
+// wrong clock can't make an older one the newest.
+func Lineage(meta *logv1.Meta, stored []*logv1.BackupSummary) []*logv1.BackupSummary {
+	own := slices.DeleteFunc(slices.Clone(stored), func(b *logv1.BackupSummary) bool { return !isOfLineage(meta, b) })
+	slices.SortFunc(own, func(a, b *logv1.BackupSummary) int {
+		return cmp.Or(cmp.Compare(b.Generation, a.Generation), cmp.Compare(b.Revision, a.Revision), cmp.Compare(b.Id, a.Id))
+	})
+	return own
 }
 
 func isOfGeneration(meta *logv1.Meta, b *logv1.BackupSummary) bool {

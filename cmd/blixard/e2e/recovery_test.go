@@ -90,8 +90,10 @@ func TestRestoreFromSheetLosesNothingToFaults(t *testing.T) {
 	c.deleteMachines()
 
 	third := startEmptyMachine(t)
-	third.mustPrint([]string{"review-access"}, "cluster", "restore", "-y", "--review-access", sheet)
-	third.Must("cluster", "review-access", "-y")
+	third.Fails(failure.ExitUsage, []string{"use --generation 1,"}, "cluster", "restore", sheet)
+	putFile(t, filepath.Join(moved, "snapshots", strings.Repeat("0", 64)), strings.Repeat("damaged", 20))
+	third.Fails(failure.ExitConflict, []string{"may be the newest one"}, "cluster", "restore", "-y", sheet)
+	third.Fails(0, []string{"may be newer than these"}, "cluster", "restore", "-y", "--at", "today", sheet)
 	third.awaitRestored()
 	third.checkVolumeContent("archive", archive)
 	third.checkVolumeContent("later", later)
@@ -147,29 +149,28 @@ func TestEarlierBackupReplacesDamagedOneInRestoredCluster(t *testing.T) {
 	c.AwaitOutput("<boot boot>", "logs", "web")
 }
 
-// A host is lost. The server has a newer state and a newer disk than the backups.
+// The only server is lost with its VM. A host has a newer disk than the backups.
 func TestSheetFillsOnlyVolumesThatHaveNotSurvived(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 1)
-	c.createBootCounter("survivor")
-	host := c.joinPlainHost()
-	c.createBootCounter("lost")
-	_, sheet := c.enableBackups()
-	c.Must("vm", "restart", "survivor")
-	c.AwaitOutput("<boot boot>", "logs", "survivor")
-	state := c.backUpState()
-	host.Lose()
+	old := startCluster(t, 1)
+	old.createBootCounter("lost")
+	host := old.joinPlainHost()
+	old.createBootCounter("survivor")
+	_, sheet := old.enableBackups()
+	old.Must("vm", "restart", "survivor")
+	old.AwaitOutput("<boot boot>", "logs", "survivor")
+	old.Node(1).Lose()
 
-	c.env = []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TOKEN="}
-	c.Must("cluster", "restore", "-y", state)
-	c.AwaitOutput("n1", "cluster", "accept-disks")
-	c.Must("cluster", "restore", "-y", sheet)
-	c.AwaitOutput("<boot boot>", "logs", "lost")
-
-	c.Must("vm", "stop", "lost")
+	c := startEmptyMachine(t)
+	c.Fails(failure.ExitConflict, []string{"--state-only"}, host.atSocket("cluster", "restore", "-y", sheet)...)
+	c.Must("cluster", "restore", "-y", "--state-only", sheet)
+	c.Must("cluster", "review-access", "-y")
+	c.Must(host.atSocket("cluster", "rejoin", c.Node(1).Address)...)
+	c.Fails(0, []string{"still has a disk of survivor/"}, "cluster", "restore", "-y", sheet)
 	c.Must("cluster", "accept-disks", "--all", "-y")
 	c.AwaitOutput("<boot boot boot>", "logs", "survivor")
+	c.AwaitOutput("<boot boot>", "logs", "lost")
 }
 
 // createBootCounter creates a process that fills a host, and prints the word boot for each start that its disk has seen.

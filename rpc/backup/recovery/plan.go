@@ -1,10 +1,13 @@
 package recovery
 
 import (
+	"fmt"
 	"slices"
 
+	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
@@ -17,6 +20,8 @@ type plan struct {
 	// saved is nil if this node has restored a state already.
 	saved   *savedCluster
 	volumes []volumePlan
+	// warnings are for RecoveryPlan.warnings.
+	warnings []string
 }
 
 // savedCluster is the backup of a cluster's state.
@@ -35,10 +40,10 @@ type volumePlan struct {
 	backup *logv1.BackupSummary
 }
 
-// planVolumes chooses among the backups of the cluster, which are sorted with the oldest first.
+// planVolumes chooses among those of the backups that belong to the history of the state.
 func (p *plan) planVolumes(backups []*logv1.BackupSummary) {
 	byName := map[string][]savedVersion{}
-	for _, backup := range backups {
+	for _, backup := range corebackup.Lineage(p.state.Meta(), backups) {
 		for _, saved := range backup.Volumes {
 			byName[saved.Name] = append(byName[saved.Name], savedVersion{backup, saved})
 		}
@@ -55,9 +60,33 @@ func (p *plan) planVolumes(backups []*logv1.BackupSummary) {
 		versions := byName[volume.Name]
 		if p.saved == nil && copies.Newest(volume) != nil {
 			versions = nil
+			p.warnings = append(p.warnings, survivorWarning(p.state, volume))
 		}
 		p.volumes = append(p.volumes, planVolume(volume, p.state.Meta().GetGeneration(), versions))
 	}
+}
+
+func survivorWarning(state *cluster.State, volume *logv1.ClusterVolume) string {
+	return "a host still has a disk of " + state.ShownVolumeName(volume) + ", so no backup is used: 'blixard cluster accept-disks' shows the disk"
+}
+
+// warnOfShares names the VMs that have used directories of an old machine.
+func (p *plan) warnOfShares() {
+	p.state.VMs("", func(vm *logv1.VM) bool {
+		hasRejoined := p.saved == nil && !slices.ContainsFunc(p.oldMachines(), func(n *logv1.Node) bool { return n.Id == vm.ShareNodeId })
+		if record.IsTiedByShare(vm) && !hasRejoined {
+			p.warnings = append(p.warnings, fmt.Sprintf("%s has used directories of its host, which no backup has. "+
+				"It waits until you provide them, and run 'blixard vm restart %[1]s'", vm.Name))
+		}
+		return true
+	})
+}
+
+func (p *plan) oldMachines() []*logv1.Node {
+	if p.saved != nil {
+		return slices.Collect(p.state.Nodes)
+	}
+	return p.state.Meta().GetRecovery().GetOldMachines()
 }
 
 // savedVersion is a volume in one backup.
@@ -66,8 +95,9 @@ type savedVersion struct {
 	saved  *logv1.SavedVolume
 }
 
+// planVolume chooses among the versions with the name of a volume, of which the newest is the first.
 func planVolume(volume *logv1.ClusterVolume, generation uint64, versions []savedVersion) volumePlan {
-	for _, version := range slices.Backward(versions) {
+	for _, version := range versions {
 		if version.isOf(volume, generation) {
 			fill := &logv1.VolumeFill{BackupId: version.backup.Id, SavedUid: version.saved.Uid, SizeMib: version.saved.SizeMib}
 			return volumePlan{volume: volume, choice: &logv1.VolumeChoice{Name: volume.Name, Fill: fill}, backup: version.backup}
@@ -104,14 +134,12 @@ func mayHaveData(volume *logv1.ClusterVolume) bool {
 
 // describe returns the plan for the user.
 func (p *plan) describe() *blixardv1.RecoveryPlan {
-	out := &blixardv1.RecoveryPlan{}
-	machines := p.state.Meta().GetRecovery().GetOldMachines()
+	out := &blixardv1.RecoveryPlan{Warnings: p.warnings}
 	if p.saved != nil {
 		out.Cluster = resource.ClusterBackup(p.saved.header)
 		out.BackupIds = append(out.BackupIds, p.saved.id)
-		machines = slices.Collect(p.state.Nodes)
 	}
-	for _, node := range machines {
+	for _, node := range p.oldMachines() {
 		out.OldMachines = append(out.OldMachines, &blixardv1.OldMachine{Uid: cluster.UIDOf(node), Name: node.Name, Address: node.Address})
 	}
 

@@ -24,7 +24,7 @@ func TestChoiceOfBackup(t *testing.T) {
 		wantEmpty  bool
 	}{
 		"the newest backup counts": {
-			volume: used, versions: []savedVersion{version("old", "2-5", 2, 200), version("new", "2-5", 2, 300)}, wantBackup: "new",
+			volume: used, versions: []savedVersion{version("new", "2-5", 2, 300), version("old", "2-5", 2, 200)}, wantBackup: "new",
 		},
 		"the backup from before an earlier recovery counts": {
 			volume: used, versions: []savedVersion{version("first", "1-9", 1, 200)}, wantBackup: "first",
@@ -40,6 +40,35 @@ func TestChoiceOfBackup(t *testing.T) {
 			choice := planVolume(test.volume, generation, test.versions).choice
 			if choice.GetFill().GetBackupId() != test.wantBackup || choice.GetEmpty() != test.wantEmpty {
 				t.Errorf("the choice is {%v}, want the backup %q and empty %t", choice, test.wantBackup, test.wantEmpty)
+			}
+		})
+	}
+}
+
+func TestChoiceOfState(t *testing.T) {
+	state := func(id string, generation, revision uint64, seconds int64) *logv1.BackupSummary {
+		return &logv1.BackupSummary{
+			Id: id, Kind: logv1.SubjectKind_SUBJECT_KIND_CLUSTER, Generation: generation, Revision: revision, Time: &timestamppb.Timestamp{Seconds: seconds},
+		}
+	}
+	original := state("real", 1, 20, 200)
+
+	for name, test := range map[string]struct {
+		other        *logv1.BackupSummary
+		generation   uint64
+		want         string
+		wantWarnings int
+	}{
+		"a clock was ahead":              {other: state("older", 1, 10, 900), want: "real"},
+		"a trial has ended earlier":      {other: state("trial", 7, 50, 100), want: "real", wantWarnings: 1},
+		"a restore has written later":    {other: state("next", 7, 50, 300), want: "next", wantWarnings: 1},
+		"the user names the generation":  {other: state("trial", 7, 50, 300), generation: 1, want: "real"},
+		"that generation does not exist": {other: state("trial", 7, 50, 300), generation: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			chosen, warnings := chooseState([]*logv1.BackupSummary{original, test.other}, test.generation)
+			if chosen.GetId() != test.want || len(warnings) != test.wantWarnings {
+				t.Errorf("got %q with the warnings %q, want %q with %d", chosen.GetId(), warnings, test.want, test.wantWarnings)
 			}
 		})
 	}

@@ -55,9 +55,16 @@ func (s *Service) PlanRecovery(ctx context.Context, req *blixardv1.PlanRecoveryR
 	}
 	defer from.repository.Close()
 
-	planned, err := s.makePlan(ctx, from, func(backup *logv1.BackupSummary) bool {
+	// The damaged backup may be the newest one, and older data are used only on request.
+	if damage := from.listing.Unreadable; damage != nil && req.BeforeTime == nil {
+		return nil, apierr.FailedPrecondition("a backup can't be read, and may be the newest one: "+damage.Error(),
+			"repeat the command with '--at today' to see the newest readable backups")
+	}
+
+	isInTime := func(backup *logv1.BackupSummary) bool {
 		return req.BeforeTime == nil || !backup.Time.AsTime().After(req.BeforeTime.AsTime())
-	})
+	}
+	planned, err := s.makePlan(ctx, from, selection{allows: isInTime, generation: req.Generation, isStateOnly: req.StateOnly})
 	if err != nil {
 		return nil, withAdvice(err)
 	}
@@ -67,7 +74,7 @@ func (s *Service) PlanRecovery(ctx context.Context, req *blixardv1.PlanRecoveryR
 func (s *Service) RecoverCluster(
 	ctx context.Context, req *blixardv1.RecoverClusterRequest, stream *connect.ServerStream[blixardv1.RecoverClusterResponse],
 ) error {
-	run := &run{Service: s, send: stream.Send}
+	run := &run{Service: s, send: stream.Send, isStateOnly: req.StateOnly}
 	run.announce("reading the repository")
 	from, err := s.openSource(ctx, req.Sheet)
 	if err != nil {
@@ -79,8 +86,9 @@ func (s *Service) RecoverCluster(
 	for _, id := range req.BackupIds {
 		isConfirmed[id] = true
 	}
+	allows := func(backup *logv1.BackupSummary) bool { return isConfirmed[backup.Id] }
 	run.source = from
-	run.plan, err = s.makePlan(ctx, from, func(backup *logv1.BackupSummary) bool { return isConfirmed[backup.Id] })
+	run.plan, err = s.makePlan(ctx, from, selection{allows: allows, isStateOnly: req.StateOnly})
 	if err != nil {
 		return withAdvice(err)
 	}
@@ -121,25 +129,44 @@ func (s *Service) openSource(ctx context.Context, text string) (*source, error) 
 	return from, nil
 }
 
-// makePlan chooses the newest of the allowed backups.
-func (s *Service) makePlan(ctx context.Context, from *source, isAllowed func(*logv1.BackupSummary) bool) (*plan, error) {
+// selection limits a plan. See PlanRecoveryRequest.
+type selection struct {
+	allows      func(*logv1.BackupSummary) bool
+	generation  uint64
+	isStateOnly bool
+}
+
+// makePlan chooses the newest of the selected backups.
+func (s *Service) makePlan(ctx context.Context, from *source, selected selection) (*plan, error) {
 	backups := slices.DeleteFunc(slices.Clone(from.listing.Backups), func(backup *logv1.BackupSummary) bool {
-		return backup.ClusterId != from.sheet.ClusterId || !isAllowed(backup)
+		return backup.ClusterId != from.sheet.ClusterId || !selected.allows(backup)
 	})
 
 	state, err := s.unfinishedRestore(ctx, from.sheet.ClusterId)
 	if err != nil {
 		return nil, err
 	}
+	hasSurvived := state == nil && s.Store.Identity().ClusterID == from.sheet.ClusterId
+	if hasSurvived && !selected.isStateOnly {
+		return nil, apierr.FailedPrecondition("this machine is a node of the old cluster, so it may have newer data than the backups",
+			"on a surviving server, begin with 'blixard cluster restore --own-state'; otherwise use the sheet with --state-only")
+	}
+
 	planned := &plan{state: state}
 	if state == nil {
-		planned.state, planned.saved, err = from.readNewestState(ctx, backups)
+		planned, err = from.planState(ctx, backups, selected.generation)
 		if err != nil {
 			return nil, err
 		}
 	}
 
-	planned.planVolumes(backups)
+	if damage := from.listing.Unreadable; damage != nil {
+		planned.warnings = append(planned.warnings, "a backup can't be read, and may be newer than these: "+damage.Error())
+	}
+	if !selected.isStateOnly {
+		planned.planVolumes(backups)
+		planned.warnOfShares()
+	}
 	return planned, nil
 }
 
@@ -165,25 +192,23 @@ func (s *Service) unfinishedRestore(ctx context.Context, clusterID string) (*clu
 	return view, nil
 }
 
-func (from *source) readNewestState(ctx context.Context, backups []*logv1.BackupSummary) (*cluster.State, *savedCluster, error) {
-	for _, backup := range slices.Backward(backups) {
-		if backup.Kind != logv1.SubjectKind_SUBJECT_KIND_CLUSTER {
-			continue
-		}
-
-		encoded, keyring, err := from.repository.ReadCluster(ctx, backup.Id)
-		if err != nil {
-			return nil, nil, err
-		}
-		header, state, err := cluster.ReadBackup(bytes.NewReader(encoded))
-		if err != nil {
-			return nil, nil, apierr.FailedPrecondition(fmt.Sprintf("can't read the state in the backup %.8s: %v", backup.Id, err), tryEarlier)
-		}
-		return state, &savedCluster{id: backup.Id, header: header, keyring: keyring}, nil
+// planState returns a plan with a saved state, and without volumes.
+func (from *source) planState(ctx context.Context, backups []*logv1.BackupSummary, generation uint64) (*plan, error) {
+	backup, warnings := chooseState(backups, generation)
+	if backup == nil {
+		return nil, apierr.NotFound("found no backup of the state of the cluster "+from.sheet.ClusterId,
+			"check the cluster and the target in the sheet, and the values of --at and --generation")
 	}
 
-	return nil, nil, apierr.NotFound("the repository has no backup of the state of the cluster "+from.sheet.ClusterId+" for that time",
-		"check the cluster and the target in the sheet, and the time of --at")
+	encoded, keyring, err := from.repository.ReadCluster(ctx, backup.Id)
+	if err != nil {
+		return nil, err
+	}
+	header, state, err := cluster.ReadBackup(bytes.NewReader(encoded))
+	if err != nil {
+		return nil, apierr.FailedPrecondition(fmt.Sprintf("can't read the state in the backup %.8s: %v", backup.Id, err), tryEarlier)
+	}
+	return &plan{state: state, saved: &savedCluster{id: backup.Id, header: header, keyring: keyring}, warnings: warnings}, nil
 }
 
 const tryEarlier = "choose earlier backups with --at"

@@ -6,14 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup/fill"
 	"github.com/blixard/blixard/rpc/backup/restic"
@@ -23,8 +26,9 @@ import (
 // run is one call of RecoverCluster.
 type run struct {
 	*Service
-	source *source
-	plan   *plan
+	source      *source
+	plan        *plan
+	isStateOnly bool
 	// send fails only if the client has left, which also ends the context.
 	send func(*blixardv1.RecoverClusterResponse) error
 }
@@ -55,8 +59,13 @@ func (r *run) takeSteps(ctx context.Context) error {
 	}
 
 	// The cluster begins to write backups with the confirmation, so it must have the sheet's target before.
+	steps := []func(context.Context, *cluster.State) error{r.adoptTarget}
+	if !r.isStateOnly {
+		steps = append(steps, r.confirmOff, r.removeOldNodes, r.awaitReports, r.acceptBackups)
+	}
+
 	ctx = gate.AsServer(ctx, r.Store.Identity())
-	for _, step := range []func(context.Context, *cluster.State) error{r.adoptTarget, r.confirmOff, r.removeOldNodes, r.acceptBackups} {
+	for _, step := range steps {
 		view, err := r.Store.State(ctx, backend.Linearizable)
 		if err != nil {
 			return err
@@ -160,6 +169,31 @@ func (r *run) removeOldNodes(ctx context.Context, view *cluster.State) error {
 	return nil
 }
 
+// reportTimeout is how long the hosts of the restored cluster may take to list their disks.
+const reportTimeout = time.Minute
+
+// awaitReports waits until the searches have the files of all remaining hosts.
+func (r *run) awaitReports(ctx context.Context, view *cluster.State) error {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+
+	for {
+		hosts := view.UnreportedHosts()
+		if len(hosts) == 0 || !view.HasSearchedVolumes() {
+			return nil
+		}
+
+		name := hosts[0].Name
+		r.announce("waiting for the list of the disks on " + name)
+		next, err := r.Store.Await(ctx, view.Revision())
+		if err != nil || next.Revision() == view.Revision() {
+			return apierr.FailedPrecondition("the host "+name+" has not reported its disks, which may be newer than the backups",
+				"start its daemon, or run 'blixard cluster remove --lost "+name+"'; then repeat the command")
+		}
+		view = next
+	}
+}
+
 // choicesPerEntry keeps the entries of a large cluster small.
 const choicesPerEntry = 256
 
@@ -168,10 +202,16 @@ func (r *run) acceptBackups(ctx context.Context, view *cluster.State) error {
 	var choices []*logv1.VolumeChoice
 	for _, planned := range r.plan.volumes {
 		// The restore has dropped temporary volumes, and those of VMs that were being deleted.
-		isSearched := view.VolumeByUID(planned.volume.Uid).GetSearch() != nil
-		if isSearched && planned.choice != nil {
-			choices = append(choices, planned.choice)
+		volume := view.VolumeByUID(planned.volume.Uid)
+		if volume.GetSearch() == nil || planned.choice == nil {
+			continue
 		}
+
+		if copies.Newest(volume) != nil { // a host has reported since the plan
+			r.warn(survivorWarning(view, volume))
+			continue
+		}
+		choices = append(choices, planned.choice)
 	}
 
 	for part := range slices.Chunk(choices, choicesPerEntry) {

@@ -165,7 +165,8 @@ func (c *acceptDisksCmd) choose(waiting []*blixardv1.WaitingVolume) (choices []*
 			return nil, nil, &failure.Failure{
 				Code: failure.ExitConflict,
 				What: "no complete disk of " + volume.Name + " was found",
-				Next: "let its host rejoin, or give up its data with 'blixard cluster accept-disks --empty " + volume.Name + "'",
+				Next: "let its host rejoin, use its backup with 'blixard cluster restore SHEET', " +
+					"or give up its data with 'blixard cluster accept-disks --empty " + volume.Name + "'",
 			}
 		}
 	}

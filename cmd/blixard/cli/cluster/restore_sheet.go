@@ -15,32 +15,37 @@ import (
 )
 
 // RestoreFromSheet shows the backups that a recovery sheet leads to, and restores the cluster after one question. With
-// reviewsLater, that question does not cover the users and tokens.
-func RestoreFromSheet(s *session.Session, req *blixardv1.PlanRecoveryRequest, reviewsLater bool) error {
+// StateOnly, the dialogue of an ordinary restore follows.
+func RestoreFromSheet(s *session.Session, req *blixardv1.PlanRecoveryRequest) error {
 	plan, err := planRecovery(s, req)
 	if err != nil {
 		return err
 	}
-	if err := printRecoveryPlan(s.Err, plan, reviewsLater); err != nil {
+	if err := printRecoveryPlan(s.Err, plan); err != nil {
 		return err
+	}
+	question := "Shut down the guests of this machine, and restore this state?"
+	if !req.StateOnly {
+		printConfirmedFacts(s.Err, plan)
+		question = "Are the old machines off, and shall these data be used?"
 	}
 
 	if !s.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "a restore needs a confirmation",
-			Why:  "Blixard can't check that the old machines stay off",
+			Why:  "it discards the changes after the backups",
 			Next: "repeat the command in a terminal, or with -y",
 		}
 	}
-	if err := s.Confirm("Are the old machines off, and shall these data be used?"); err != nil {
+	if err := s.Confirm(question); err != nil {
 		return err
 	}
 
-	if err := recoverCluster(s, &blixardv1.RecoverClusterRequest{Sheet: req.Sheet, BackupIds: plan.BackupIds}); err != nil {
+	if err := recoverCluster(s, &blixardv1.RecoverClusterRequest{Sheet: req.Sheet, BackupIds: plan.BackupIds, StateOnly: req.StateOnly}); err != nil {
 		return err
 	}
-	if reviewsLater {
+	if req.StateOnly {
 		return ContinueRestore(s)
 	}
 
@@ -92,7 +97,7 @@ func recoverCluster(s *session.Session, req *blixardv1.RecoverClusterRequest) er
 	return stream.Err()
 }
 
-func printRecoveryPlan(w io.Writer, plan *blixardv1.RecoveryPlan, reviewsLater bool) error {
+func printRecoveryPlan(w io.Writer, plan *blixardv1.RecoveryPlan) error {
 	table := output.Table{Head: []string{"DATA", "SIZE", "AGE", "BACKUP"}}
 	if saved := plan.Cluster; saved != nil {
 		fmt.Fprintf(w, "The repository has cluster %s: %s.\n\n", output.OneLine(saved.ClusterId), output.OneLine(DescribeContents(saved)))
@@ -111,13 +116,23 @@ func printRecoveryPlan(w io.Writer, plan *blixardv1.RecoveryPlan, reviewsLater b
 		fmt.Fprint(w, "\nAll changes after these backups are lost.\n")
 	}
 
-	if !reviewsLater && len(plan.Users)+len(plan.Tokens) > 0 {
-		fmt.Fprintf(w, "These get access again, even if it was revoked later; with --review-access you can correct that first:\n"+
-			"  users: %s\n  tokens: %s\n", joinOrNone(plan.Users), joinOrNone(plan.Tokens))
+	for _, warning := range plan.Warnings {
+		fmt.Fprintf(w, "Warning: %s.\n", output.OneLine(warning))
+	}
+	return nil
+}
+
+// printConfirmedFacts prints what the one answer also covers.
+func printConfirmedFacts(w io.Writer, plan *blixardv1.RecoveryPlan) {
+	if len(plan.Users)+len(plan.Tokens) > 0 {
+		fmt.Fprintf(w, "These get access again, even if it was revoked later:\n  users: %s\n  tokens: %s\n",
+			joinOrNone(plan.Users), joinOrNone(plan.Tokens))
 	}
 	fmt.Fprintf(w, "The old machines must be off, and must never start their old daemons again: %s, and any that joined later.\n",
 		joinOrNone(session.Names(plan.OldMachines)))
-	return nil
+	if plan.Cluster != nil {
+		fmt.Fprintln(w, "If a host has survived with its disks, or to correct the access first, begin with --state-only.")
+	}
 }
 
 func describeSource(volume *blixardv1.RecoveredVolume) string {

@@ -27,8 +27,9 @@ type RestoreCmd struct {
 	File     string `arg:"" optional:"" help:"Recovery sheet, or file of 'blixard cluster backup' (default: continue the last restore)." predictor:"file"`
 	OwnState bool   `help:"Restore from the state of this server, which has lost its quorum."`
 
-	At           string `placeholder:"TIME" help:"With a sheet, use the last backups up to this time, such as yesterday."`
-	ReviewAccess bool   `help:"With a sheet, review the users and tokens before they get access again."`
+	At         string `placeholder:"TIME" help:"With a sheet, use the last backups up to this time, such as yesterday."`
+	Generation uint64 `placeholder:"N" help:"With a sheet, use this generation of a cluster that was restored before."`
+	StateOnly  bool   `help:"With a sheet, restore only the state, so that surviving hosts can rejoin."`
 }
 
 func (c *RestoreCmd) LocalNode() session.Demand {
@@ -46,8 +47,8 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 	if text := readSheet(c.File); text != "" {
 		return c.restoreSheet(s, text)
 	}
-	if c.At != "" || c.ReviewAccess {
-		return failure.Usagef("--at and --review-access need a readable recovery sheet")
+	if c.At != "" || c.Generation != 0 || c.StateOnly {
+		return failure.Usagef("--at, --generation and --state-only need a readable recovery sheet")
 	}
 
 	present, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
@@ -98,11 +99,11 @@ func (c *RestoreCmd) restoreSheet(s *session.Session, text string) error {
 		return failure.Usagef("--at needs a time, because a cluster is restored from many backups")
 	}
 
-	req := &blixardv1.PlanRecoveryRequest{Sheet: text}
+	req := &blixardv1.PlanRecoveryRequest{Sheet: text, Generation: c.Generation, StateOnly: c.StateOnly}
 	if !at.IsZero() {
 		req.BeforeTime = timestamppb.New(at)
 	}
-	return cluster.RestoreFromSheet(s, req, c.ReviewAccess)
+	return cluster.RestoreFromSheet(s, req)
 }
 
 // wasRestored reports whether a restore has given a cluster a new generation. present may be nil.

@@ -1,0 +1,38 @@
+package recovery
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Each restore begins a generation, which writes to the same repository. Usually one follows the other. But a trial of the
+// sheet begins one too, beside the real cluster, and nothing in the repository shows which of them is the real one.
+
+// chooseState returns the last state of a generation among the backups of one cluster, or nil. With generation 0, that is
+// the generation which has saved its state last, and each other one gets a warning.
+func chooseState(backups []*logv1.BackupSummary, generation uint64) (chosen *logv1.BackupSummary, warnings []string) {
+	// The log orders the states of one generation, so a wrong clock can't make an older one the last.
+	last := map[uint64]*logv1.BackupSummary{}
+	for _, backup := range backups {
+		isState := backup.Kind == logv1.SubjectKind_SUBJECT_KIND_CLUSTER
+		if isState && backup.Revision >= last[backup.Generation].GetRevision() {
+			last[backup.Generation] = backup
+		}
+	}
+	if generation != 0 || len(last) == 0 {
+		return last[generation], nil
+	}
+
+	newestFirst := slices.SortedFunc(maps.Values(last), func(a, b *logv1.BackupSummary) int { return b.Time.AsTime().Compare(a.Time.AsTime()) })
+	chosen = newestFirst[0]
+	for _, other := range newestFirst[1:] {
+		warnings = append(warnings, fmt.Sprintf("the cluster was restored before, and these data are from its generation %d. "+
+			"If that was only a trial, use --generation %d, which %s has last saved at %s UTC",
+			chosen.Generation, other.Generation, other.Server, other.Time.AsTime().Format(time.DateTime)))
+	}
+	return chosen, warnings
+}

@@ -32,8 +32,10 @@ const (
 	progressInterval = 5 * time.Second
 	// unlockTimeout bounds the end of a session, for which the shutdown of the daemon waits.
 	unlockTimeout = 2 * time.Second
-	// maxSaveStall is how long a backup may report no progress. The subjects that wait for it are not overdue by then.
+	// maxSaveStall is how long a backup may take for minProgressBytes. The subjects that wait for it are not overdue by then.
 	maxSaveStall = 3 * time.Hour
+	// minProgressBytes requires 50 kB/s. Otherwise a host could keep the lock with one piece in an hour.
+	minProgressBytes = 512 << 20
 	// maxPruneTime bounds the pruning, which reports no progress.
 	maxPruneTime = 12 * time.Hour
 )
@@ -139,7 +141,7 @@ func (w *Worker) runWatched(ctx context.Context, session uint64, view *cluster.S
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	watchdog := time.AfterFunc(patience, func() {
-		message := fmt.Sprintf("the work has made no progress for %.0f hours", patience.Hours())
+		message := fmt.Sprintf("the work has made almost no progress for %.0f hours", patience.Hours())
 		cancel(apierr.Unavailable(message, "check the target, and the disks of the host and the server"))
 	})
 	defer watchdog.Stop()
@@ -151,8 +153,10 @@ func (w *Worker) runWatched(ctx context.Context, session uint64, view *cluster.S
 	defer stopReporting()
 
 	result, err := w.RunTask(ctx, view, task, func(total uint64) {
-		readBytes.Store(total)
-		watchdog.Reset(patience)
+		before := readBytes.Swap(total)
+		if total/minProgressBytes > before/minProgressBytes {
+			watchdog.Reset(patience)
+		}
 	})
 	if err != nil && ctx.Err() != nil {
 		return nil, context.Cause(ctx)

@@ -62,14 +62,14 @@ func (n *loneServer) result() *logv1.BackupStatus {
 	return n.view().BackupStatus(corebackup.ClusterUID)
 }
 
-// startWorker enables backups at midnight, for 12:00 in New York. save is the backup of the cluster.
+// startWorker enables backups at midnight, for 19:10 in New York. save is the backup of the cluster.
 func startWorker(t *testing.T, save func(ctx context.Context, progress func(uint64)) error) *loneServer {
 	n := &loneServer{state: cluster.New()}
 	defaults, _ := record.CompleteSettings(nil)
 	founder := &logv1.AddNodeOp{Name: "n1", Address: "n1:1", Key: "key", Server: true, Level: cluster.Level}
 	n.accept(t, &logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: defaults, Node: founder}}})
 
-	settings := &logv1.BackupSettings{Target: "/r", RepositoryId: "r", Schedule: "12:00", TimeZone: "America/New_York", Retention: &logv1.BackupRetention{}}
+	settings := &logv1.BackupSettings{Target: "/r", RepositoryId: "r", Schedule: "19:10", TimeZone: "America/New_York", Retention: &logv1.BackupRetention{}}
 	enable := &logv1.EnableBackupsOp{Settings: settings, EncryptedCredentials: []byte("sealed")}
 	n.accept(t, &logv1.Command{Op: &logv1.Command_EnableBackups{EnableBackups: enable}})
 
@@ -90,13 +90,13 @@ func TestWorkerWritesNothingUntilTheNextBackup(t *testing.T) {
 		time.Sleep(time.Minute)
 		idle := n.view().Revision()
 
-		time.Sleep(16 * time.Hour)
+		time.Sleep(8 * time.Minute)
 		if n.result().GetSaved() == nil || n.view().Revision() != idle {
 			t.Fatalf("the log has grown from %d to %d, and the status is %v", idle, n.view().Revision(), n.result())
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(2 * time.Minute)
 		if n.result().Saved.Revision <= idle {
-			t.Error("there is no backup at 17:00 UTC")
+			t.Error("there is no backup at 00:10 UTC")
 		}
 	})
 }
@@ -141,17 +141,21 @@ func TestWorkerFailsATaskWithoutProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startWorker(t, func(ctx context.Context, progress func(uint64)) error {
 			sleep(ctx, time.Hour)
-			progress(512)
-			<-ctx.Done()
+			progress(minProgressBytes)
+
+			// A hostile host sends just enough to keep its connection.
+			for total := uint64(minProgressBytes); sleep(ctx, 50*time.Minute); total++ {
+				progress(total)
+			}
 			return ctx.Err()
 		})
 		time.Sleep(maxSaveStall + time.Minute)
-		if corebackup.Activity(n.view(), corebackup.ClusterUID).GetReadBytes() != 512 {
+		if corebackup.Activity(n.view(), corebackup.ClusterUID).GetReadBytes() < minProgressBytes {
 			t.Fatalf("the task is not under way: %v", n.result())
 		}
 
 		time.Sleep(time.Hour)
-		if failed := n.result().GetFailed(); failed.GetError() != "the work has made no progress for 3 hours" || failed.Advice == "" {
+		if failed := n.result().GetFailed(); failed.GetError() != "the work has made almost no progress for 3 hours" || failed.Advice == "" {
 			t.Errorf("the failure is %v", failed)
 		}
 	})

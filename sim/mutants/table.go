@@ -109,7 +109,7 @@ const (
 
 // All lists the planted bugs, grouped by subject.
 var All = slices.Concat(
-	consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs,
+	consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, scheduleBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs,
 	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs, suspensionBugs,
 )
 

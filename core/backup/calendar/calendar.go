@@ -33,7 +33,8 @@ func (z Zone) Week(unix int64) int64 { return floorDiv(unix+z.offset(unix)-first
 // Month is like Day, for months.
 func (z Zone) Month(unix int64) int64 {
 	// The calendar repeats after 400 years, which bounds the loop.
-	const cycleDays, cycleMonths = 146097, 400 * 12
+	const cycleDays = 146097
+	const cycleMonths = 400 * 12
 	day := z.Day(unix)
 	cycles := floorDiv(day, cycleDays)
 	day -= cycles * cycleDays

@@ -143,6 +143,31 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 	}
 }
 
+func TestContainerGetsTheImageOfItsBackup(t *testing.T) {
+	base := containerScene(t)
+	s := staging{base, base.openSession()}
+	publish := func(digit string) {
+		s.addImage(digit, &logv1.ContainerConfig{References: []string{"base:latest"}, Command: []string{"/app"}})
+	}
+	create := &logv1.CreateVMOp{Name: "box", Spec: referenceSpec("base"), Stopped: true}
+	publish("2")
+	saved := s.accept(create).GetVm()
+	restore := func() *logv1.Command {
+		vm := &logv1.RestoredVM{Name: "box", Uid: s.VM("box").Uid, Generation: &logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec}}
+		return s.inSession(&logv1.RestoreBackupOp{Vms: []*logv1.RestoredVM{vm}})
+	}
+
+	publish("3")
+	s.accept(&logv1.UpdateVMOp{Name: "box", Spec: create.Spec, ResolveImage: true})
+	s.accept(restore())
+	wantProto(t, s.VM("box").Spec, saved.Spec)
+
+	// A new VM has the same number for its writable layer, so its rollback would put the restored layer over another image.
+	s.accept(&logv1.DeleteVMOp{Name: "box"})
+	s.accept(create)
+	s.refuse(restore(), codePrecondition, text.RestoreOfOtherVM, "box")
+}
+
 func TestStagedVolumeEndsWithItsSession(t *testing.T) {
 	s := stagingScene(t)
 	staged := s.VolumeByUID(s.stage("ant", "files", 30).StagedUid)
@@ -194,7 +219,7 @@ func TestTemporaryRestoreEndsWithItsSession(t *testing.T) {
 	s.accept(&logv1.PowerOp{Name: "check", Run: true})
 
 	s.expireSessions()
-	s.wantVM("check", fields{"Deleting": true})
+	s.wantVM("check", fields{"Deleting": true, "DeletedBy": "alice"})
 	s.observe("check", asRemoved)
 	s.expireSessions()
 	s.executeOrders("bee")

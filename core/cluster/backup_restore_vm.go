@@ -110,7 +110,10 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 	if old.GetUid() != restored.Uid {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RestoreOutdated, restored.Name)
 	}
-	if !vmspec.MayRevert(old.Spec, saved.Spec) {
+
+	// The earlier specs count too, because a rollback would give them the restored disks.
+	conflicts := func(earlier *logv1.Generation) bool { return !vmspec.MayRevert(earlier.Spec, saved.Spec) }
+	if !vmspec.MayRevert(old.Spec, saved.Spec) || slices.ContainsFunc(tx.History(old.Name), conflicts) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreOfOtherVM, old.Name)
 	}
 

@@ -187,7 +187,7 @@ func (tx *tx) deleteTemporaryVMs(session *logv1.Session) (areGone bool) {
 		}
 
 		// The data are deleted too, so the guest needs no time to shut down.
-		tx.deleteVM(&logv1.DeleteVMOp{Name: item.Vm, Uid: item.Uid, StopGraceMs: new(uint32(0))})
+		tx.deleteVMAs(session.Owner, &logv1.DeleteVMOp{Name: item.Vm, Uid: item.Uid, StopGraceMs: new(uint32(0))})
 		areGone = areGone && tx.VMByUID(item.Uid) == nil
 	}
 	return areGone

@@ -219,6 +219,11 @@ func noVM(name string) *logv1.Response {
 
 // deleteVM orders the removal of a VM. The record stays as long as an instance may run.
 func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
+	return tx.deleteVMAs(tx.cmd.GetPrincipal(), op)
+}
+
+// deleteVMAs is deleteVM for a principal that need not be that of the entry.
+func (tx *tx) deleteVMAs(principal string, op *logv1.DeleteVMOp) *logv1.Response {
 	vm := tx.VM(op.Name)
 	if vm == nil {
 		return noVM(op.Name)
@@ -238,6 +243,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	}
 
 	vm = copyVM(vm)
+	vm.DeletedBy = principal
 	tx.markVMDeleting(vm, op)
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
@@ -276,7 +282,6 @@ func (tx *tx) markVMDeleting(vm *logv1.VM, op *logv1.DeleteVMOp) {
 	vm.DeleteVolumes = op.Volumes
 	vm.KeepDisks = op.KeepDisks
 	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, awaitClient)
-	vm.DeletedBy = tx.cmd.GetPrincipal()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, vocab.Deleting, text.DeletedByUser.With())
 }
 

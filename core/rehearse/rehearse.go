@@ -50,7 +50,7 @@ func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
 	if vm == nil || !record.NeedsHost(vm) {
 		return Outcome{Node: vm.GetPlacement().GetNode()}
 	}
-	return Outcome{NoHost: r.whyNoHost(vm), HostLacksDiskFiles: r.hasObstacle(vm, schedule.DiskFiles)}
+	return Outcome{NoHost: WhyNoHost(r.state, vm), HostLacksDiskFiles: r.hasObstacle(vm, schedule.DiskFiles)}
 }
 
 // hasObstacle reports whether an obstacle of a kind keeps an unplaced VM off any host.
@@ -66,14 +66,14 @@ func (r *Rehearsal) hasObstacle(vm *logv1.VM, kind schedule.Kind) bool {
 // maxHosts is the number of hosts whose obstacles an Outcome lists.
 const maxHosts = 3
 
-// whyNoHost returns the obstacles of the first hosts, or the VM's status if that has the reason.
-func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
+// WhyNoHost returns the obstacles of the first hosts for an unplaced VM, or its status if that has the reason.
+func WhyNoHost(state *cluster.State, vm *logv1.VM) string {
 	status := text.Sentence(vm.GetStatus().GetMessage())
 	if vocab.ReasonOf(vm.GetStatus()) != vocab.NoHostFits {
 		return status
 	}
 
-	explanation, _ := r.state.Explain(vm.Name, maxHosts+1) // the VM exists
+	explanation, _ := state.Explain(vm.Name, maxHosts+1) // the VM exists
 	var hosts []string
 	for _, v := range explanation.Verdicts {
 		if !v.Fits {

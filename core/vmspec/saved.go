@@ -42,6 +42,17 @@ func MayRevert(present, saved *blixardv1.VMSpec) bool {
 		return false
 	}
 
+	// A container never changes its kernel, and each of its writable layers belongs to one image.
+	if isContainer(saved) {
+		now := present.GetBoot()
+		then := saved.GetBoot()
+		hasOtherImage := !logv1.Equal(bootspec.RootOf(now).GetSource(), bootspec.RootOf(then).GetSource())
+		confusesLayers := hasOtherImage && now.Program.WritableLayer == then.Program.WritableLayer
+		if confusesLayers || !logv1.Equal(bootspec.KernelOf(now), bootspec.KernelOf(then)) {
+			return false
+		}
+	}
+
 	// The host keeps such a disk under its name, and would not notice another source.
 	for _, disk := range saved.GetBoot().GetDisks() {
 		isKeptByName := disk.ReadOnly && !slices.Contains(bootspec.SharedDisks(saved.GetBoot()), disk)

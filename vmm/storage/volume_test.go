@@ -272,3 +272,13 @@ func TestCheckReadableExplainsReservation(t *testing.T) {
 		t.Fatalf("got %q, want %q", err, want)
 	}
 }
+
+func TestStagedVolumeTakesItsNameAndOwnerFromItsOrder(t *testing.T) {
+	h := newCopyHost(t, t.TempDir())
+	h.keep(&logv1.VolumeOrder{Uid: "1-1", Name: "restore.0.1-1", Format: rawFormat, SizeMib: 2})
+	h.keep(&logv1.VolumeOrder{Uid: "1-1", Name: "db.data.1-2", Owner: "1-2", Disk: "data", Format: rawFormat, SizeMib: 2})
+
+	if orphan := h.orphanOf("1-1", ""); orphan.VM != "db" || orphan.Disk != "data" {
+		t.Errorf("as an orphaned disk, the file would be %+v", orphan)
+	}
+}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -63,14 +62,16 @@ func (d *draft) addIdentity(subject backup.Subject, tags *logv1.Tags) {
 		return
 	}
 
-	for vm := range cluster.Find[*logv1.VM](d.view, "", index.OfProject(project)) {
-		if !vm.Deleting {
-			d.manifest.ProjectVms = append(d.manifest.ProjectVms, vm.Name)
+	// A member that has opted out keeps its last backup, which a restore of the project must not put over its data.
+	subjects, _ := backup.Coverage(d.view)
+	for _, covered := range subjects {
+		if covered.Kind == backup.KindVM && projectOf(covered.VM.Tags) == project {
+			d.manifest.ProjectVms = append(d.manifest.ProjectVms, covered.Name)
 		}
-	}
-	for volume := range d.view.Volumes {
-		if projectOf(volume.Tags) == project && volume.Owner == "" && !volume.Deleting {
-			d.manifest.ProjectVolumes = append(d.manifest.ProjectVolumes, volume.Name)
+		for _, volume := range covered.Volumes {
+			if projectOf(volume.Tags) == project && volume.Owner == "" {
+				d.manifest.ProjectVolumes = append(d.manifest.ProjectVolumes, volume.Name)
+			}
 		}
 	}
 }

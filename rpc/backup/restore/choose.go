@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -27,29 +28,28 @@ type candidates []*logv1.BackupSummary
 
 // candidatesFor returns the backups that may have the subject of a request, and those that may have its parts. The
 // two differ if the request has ids: a part that these backups lack comes from the newest backup before them.
-func candidatesFor(req *blixardv1.RestoreBackupRequest, clusterID string, oldestFirst []*logv1.BackupSummary) (subject, parts candidates, _ error) {
-	all := candidates(slices.Clone(oldestFirst))
-	slices.Reverse(all)
+func candidatesFor(req *blixardv1.RestoreBackupRequest, meta *logv1.Meta, all candidates) (subject, parts candidates, _ error) {
+	// Another cluster, or a trial recovery of this one, may use the same repository and the same names.
+	lineage := candidates(corebackup.Lineage(meta, all))
+	if len(req.BackupIds) == 0 {
+		earlier := lineage.where(func(b *logv1.BackupSummary) bool { return req.Time == nil || !b.Time.AsTime().After(req.Time.AsTime()) })
+		return earlier, earlier, nil
+	}
 
 	named, err := all.withIDs(req.BackupIds)
 	if err != nil {
 		return nil, nil, err
 	}
-	limit := req.Time
-	if len(named) > 0 {
-		clusterID = named[0].ClusterId
-		limit = named[0].Time
+	if first := named[0]; !slices.Contains(lineage, first) {
+		lineage = corebackup.Lineage(&logv1.Meta{ClusterId: first.ClusterId, Generation: first.Generation}, all)
 	}
 
-	// Another cluster may use the same repository and the same names.
-	earlier := all.where(func(backup *logv1.BackupSummary) bool {
-		isTooNew := limit != nil && backup.Time.AsTime().After(limit.AsTime())
-		return backup.ClusterId == clusterID && !isTooNew
-	})
-	if len(named) == 0 {
-		return earlier, earlier, nil
+	subject = lineage.where(func(b *logv1.BackupSummary) bool { return slices.Contains(named, b) })
+	if len(subject) < len(named) {
+		return nil, nil, apierr.Invalid("backup_ids", "the backups are from different clusters", "restore them one by one")
 	}
-	return named, slices.Concat(named, earlier), nil
+	newest := slices.Index(lineage, subject[0])
+	return subject, slices.Concat(subject, lineage[newest:]), nil
 }
 
 func (c candidates) where(matches func(*logv1.BackupSummary) bool) (matching candidates) {
@@ -92,10 +92,10 @@ func (c candidates) find(kind blixardv1.RestoreKind, name string) *logv1.BackupS
 	return nil
 }
 
-// volumeNamed returns a volume of a backup, or nil. The own disk of a VM has the name VM.DISK.
+// volumeNamed returns a volume of a backup, or nil. The own disk of a VM has the name VM/DISK.
 func volumeNamed(backup *logv1.BackupSummary, name string) *logv1.SavedVolume {
 	for _, saved := range backup.Volumes {
-		isThatDisk := vmspec.IsOwnVolumeName(saved.Name) && name == backup.Name+"."+saved.Disk
+		isThatDisk := vmspec.IsOwnVolumeName(saved.Name) && name == backup.Name+"/"+saved.Disk
 		if saved.Name == name || isThatDisk {
 			return saved
 		}

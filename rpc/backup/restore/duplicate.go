@@ -29,7 +29,7 @@ func (p *plan) nameFor(saved string) string {
 	case p.isInPlace():
 		return saved
 	case p.req.Isolated:
-		name = fmt.Sprintf("verify%d-%s", p.req.Session, saved)
+		name = fmt.Sprintf("verify%d-%s", p.req.Session, strings.ReplaceAll(saved, "/", "-"))
 	case saved == p.req.Name:
 		return p.req.NewName
 	case strings.HasPrefix(saved, p.req.Name+"-"), strings.HasPrefix(saved, p.req.Name+"_"):
@@ -73,7 +73,7 @@ func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	if why := p.whyInseparable(original); why != "" {
 		advice := "restore it in place"
 		if disks := vmspec.OwnDisks(original.Spec); len(disks) > 0 && disks[0].Name != vmspec.Directory {
-			advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore volume/%s.%s --name NAME'", original.Name, disks[0].Name)
+			advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore %s/%s --name NAME'", original.Name, disks[0].Name)
 		}
 		return apierr.FailedPrecondition("the VM "+original.Name+" can't be kept apart from its original, because "+why, advice)
 	}

@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backup/repository"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
@@ -34,9 +35,8 @@ type plan struct {
 type sources struct {
 	state *cluster.State
 	// server is the id of this node.
-	server uint64
-	// listing has the backups of all clusters, the oldest first.
-	listing       []*logv1.BackupSummary
+	server        uint64
+	listing       *repository.Listing
 	readManifest  func(id string) (*logv1.BackupManifest, error)
 	secretDiffers func(present *logv1.Secret, value []byte) bool
 }
@@ -53,7 +53,13 @@ type plannedVolume struct {
 
 // newPlan returns the rehearsed plan for a request, or a refusal.
 func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
-	subject, parts, err := candidatesFor(req, from.state.Meta().GetClusterId(), from.listing)
+	// The damaged backup may be the one that the user means.
+	if damage := from.listing.Unreadable; damage != nil && len(req.BackupIds) == 0 {
+		return nil, apierr.FailedPrecondition("a backup can't be read, and may be the newest one: "+damage.Error(),
+			"choose one from 'blixard backup list', and pass its id to --at")
+	}
+
+	subject, parts, err := candidatesFor(req, from.state.Meta(), from.listing.Backups)
 	if err != nil {
 		return nil, err
 	}
@@ -109,14 +115,14 @@ func (p *plan) members() (vms, volumes []string, _ error) {
 		return nil, []string{p.req.Name}, nil
 	}
 
-	// The repository also has the last backups of VMs that the project had removed by then.
+	// The repository also has the last backups of VMs that had left the project by then, or had opted out.
 	newest, err := p.readManifest(p.backups.find(kindProject, p.req.Name).Id)
 	if err != nil {
 		return nil, nil, err
 	}
 	for vm := range cluster.Find[*logv1.VM](p.state, "", index.OfProject(p.req.Name)) {
 		if p.isInPlace() && !slices.Contains(newest.ProjectVms, vm.Name) {
-			p.note("The VM %s was added to the project after the backup, and stays.", vm.Name)
+			p.note("The VM %s is newer than the backup or has opted out, and stays as it is.", vm.Name)
 		}
 	}
 	if len(newest.ProjectVms) == 0 {
@@ -125,15 +131,48 @@ func (p *plan) members() (vms, volumes []string, _ error) {
 	return newest.ProjectVms, newest.ProjectVolumes, nil
 }
 
+// backupOfMember returns the preferred backup of a VM or a volume that the request stands for, or nil.
+func (p *plan) backupOfMember(kind blixardv1.RestoreKind, name string) *logv1.BackupSummary {
+	backup := p.backups.find(kind, name)
+	if backup == nil || p.kind != kindProject {
+		return backup
+	}
+
+	savedUID := backup.Uid
+	presentUID := p.state.VM(name).GetUid()
+	if kind == kindVolume {
+		savedUID = volumeNamed(backup, name).Uid
+		presentUID = p.state.Volume(name).GetUid()
+	}
+
+	// If the present resource was the member at the project's backup, a backup with another uid is that of a deleted namesake.
+	project := p.backups.find(kindProject, p.req.Name)
+	moment := &logv1.Incarnation{Generation: project.Generation, Index: project.Revision}
+	wasMember := presentUID != "" && project.ClusterId == p.state.Meta().ClusterId && !record.IsNewer(record.OriginOf(presentUID), moment)
+	if wasMember && savedUID != presentUID {
+		return nil
+	}
+	return backup
+}
+
+// lacksBackup handles a VM or a volume that should have a backup. A restore continues without it, but a check must not pass.
+func (p *plan) lacksBackup(kind, name string) error {
+	if p.req.Isolated {
+		return apierr.FailedPrecondition("the "+kind+" "+name+" has no backup from that time, although it has not opted out",
+			"'blixard backup status' shows why, and 'blixard backup run' makes one")
+	}
+	p.note("The %s %s has no backup, and is not restored.", kind, name)
+	return nil
+}
+
 // addNamedVolume plans a volume from its preferred backup, unless the backup of a planned VM has it.
 func (p *plan) addNamedVolume(name string) error {
 	if p.hasVolume(name) {
 		return nil
 	}
-	backup := p.backups.find(kindVolume, name)
+	backup := p.backupOfMember(kindVolume, name)
 	if backup == nil {
-		p.note("The volume %s has no backup, and is not restored.", name)
-		return nil
+		return p.lacksBackup("volume", name)
 	}
 
 	manifest, err := p.readManifest(backup.Id)
@@ -148,10 +187,11 @@ func (p *plan) addNamedVolume(name string) error {
 
 	volume := logv1.Clone(manifest.Volumes[position])
 	if volume.Spec.GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY {
-		return apierr.FailedPrecondition(name+" is a directory, and can't become a volume", "restore its VM: vm/"+backup.Name)
+		return apierr.FailedPrecondition(name+" is a directory, and can't become a volume",
+			"restore its VM from a backup in which it used the directory, or read the files with restic: see docs/backup.md")
 	}
 	if volume.Owner != "" && p.isInPlace() {
-		return apierr.FailedPrecondition(name+" is a disk of the VM "+backup.Name, "restore that VM, or turn the disk into a volume with --name")
+		return apierr.FailedPrecondition(name+" is an own disk of a VM", "restore that VM, or turn the disk into a volume with --name")
 	}
 	volume.Name = name
 	return p.addVolume(volume, content{backup, saved})
@@ -246,7 +286,9 @@ func (p *plan) addOtherMounts(vm *plannedVM) error {
 func (p *plan) addOtherMount(saved *logv1.ClusterVolume, isReadOnly bool) error {
 	// A backup from before the volume opted out may be arbitrarily old.
 	data := p.backups.contentOf(saved.Uid)
-	hasBackup := data.saved != nil && saved.Spec.GetBackup() != calendar.Off
+	hasOptedOut := saved.Spec.GetBackup() == calendar.Off
+	hasBackup := data.saved != nil && !hasOptedOut
+	hadData := saved.Status.GetMade()
 	exists := p.isInPlace() && p.state.Volume(saved.Name) != nil
 
 	switch {
@@ -254,9 +296,9 @@ func (p *plan) addOtherMount(saved *logv1.ClusterVolume, isReadOnly bool) error 
 		p.note("The volume %s is only read, and keeps its present data.", saved.Name)
 	case hasBackup:
 		return p.addVolume(saved, data)
-	case exists:
-		p.note("The volume %s has no backup, and is not restored.", saved.Name)
-	case p.isInPlace() && saved.Status.GetMade(): // an empty disk never replaces a missing one unless the user asks for that
+	case exists, p.req.Isolated && hadData && !hasOptedOut:
+		return p.lacksBackup("volume", saved.Name)
+	case p.isInPlace() && hadData: // an empty disk never replaces a missing one unless the user asks for that
 		return apierr.FailedPrecondition("the volume "+saved.Name+" no longer exists, and has no backup",
 			fmt.Sprintf("create an empty one with 'blixard volume create %s --size %d', and restore again", saved.Name, saved.Spec.GetSizeMib()))
 	default:

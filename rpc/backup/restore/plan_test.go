@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backup/repository"
 )
 
 var kernelDigest = strings.Repeat("a", 64)
@@ -31,9 +33,10 @@ func parse[M proto.Message](t *testing.T, m M, text string) M {
 
 // site is a real state with the hosts n1 and n2, and the manifests of a repository.
 type site struct {
-	t       *testing.T
-	state   *cluster.State
-	backups []*logv1.BackupManifest
+	t          *testing.T
+	state      *cluster.State
+	backups    []*logv1.BackupManifest
+	unreadable error
 }
 
 func newSite(t *testing.T) *site {
@@ -44,6 +47,8 @@ func newSite(t *testing.T) *site {
 	for _, name := range []string{"n1", "n2"} {
 		s.do(`host_boot { node_id: %d boot_id: %q facts { capacity { vcpus: 8 memory_mib: 4096 disk_mib: 1000 }
 			hypervisors { hypervisor: HYPERVISOR_QEMU } nix: true shares: true allow_paths: "/srv" } }`, s.state.NodeByName(name).Id, name)
+		s.do(`host_report { node_id: %d boot_id: %q epoch: 1 network { mode: NETWORK_MODE_ROOT public_key: "%32[2]s" port: 1 } }`,
+			s.state.NodeByName(name).Id, name)
 	}
 	s.do(`announce { digest: %q size: 9 node_id: %d }`, kernelDigest, cluster.FirstID)
 	return s
@@ -79,6 +84,7 @@ func (s *site) backUp(name string) *logv1.BackupManifest {
 	number := len(s.backups) + 1
 	summary := &logv1.BackupSummary{
 		Id: fmt.Sprintf("%08d", number), Time: &timestamppb.Timestamp{Seconds: int64(number)}, ClusterId: "ours",
+		Generation: 1, Revision: s.state.Revision(), Uid: vm.Uid,
 		Kind: logv1.SubjectKind_SUBJECT_KIND_VM, Name: name, Project: projectOf(vm), Images: []string{kernelDigest},
 	}
 	manifest := &logv1.BackupManifest{Summary: summary, Vm: vm}
@@ -113,11 +119,12 @@ func (s *site) tryPlan(request string) (*plan, error) {
 	from := sources{
 		state:         s.state.Freeze(),
 		server:        cluster.FirstID,
+		listing:       &repository.Listing{Unreadable: s.unreadable},
 		readManifest:  func(id string) (*logv1.BackupManifest, error) { return manifests[id], nil },
 		secretDiffers: func(present *logv1.Secret, value []byte) bool { return string(present.Encrypted) != string(value) },
 	}
 	for _, manifest := range s.backups {
-		from.listing = append(from.listing, manifest.Summary)
+		from.listing.Backups = append(from.listing.Backups, manifest.Summary)
 		manifests[manifest.Summary.Id] = manifest
 	}
 	return newPlan(from, parse(s.t, &blixardv1.RestoreBackupRequest{}, request))
@@ -172,6 +179,46 @@ func TestPlanChoosesBackupByTimeOrID(t *testing.T) {
 	s.wantRefusal(`name: "web" backup_ids: "00000001"`, "does not contain")
 }
 
+func TestNewestBackupFollowsTheLog(t *testing.T) {
+	s := newSite(t)
+	s.addVM("db", withDisk)
+	s.backUp("db").Summary.Time.Seconds = 1e9 // by a wrong clock
+	s.backUp("db")
+	s.backUp("db").Summary.Generation = 2 // of a trial recovery
+	s.wantPlan(`name: "db"`, "db@2")
+}
+
+func TestUnreadableBackupIsNotSkippedSilently(t *testing.T) {
+	s := newSite(t)
+	s.addVM("db", withDisk)
+	s.backUp("db")
+	s.unreadable = errors.New("a snapshot is damaged")
+
+	s.wantRefusal(`name: "db"`, "may be the newest one")
+	s.wantPlan(`name: "db" backup_ids: "00000001"`, "db@1")
+}
+
+func TestMemberDoesNotGetTheBackupOfANamesake(t *testing.T) {
+	s := newSite(t)
+	s.addVM("shop-db", withDisk)
+	s.addVM("shop-web", withDisk)
+	s.backUp("shop-db")
+	s.do(`delete_vm { name: "shop-db" }`)
+	s.addVM("shop-db", withDisk)
+	s.backUp("shop-web")
+
+	wantNote(t, s.wantPlan(`name: "shop"`, "shop-web@2"), "shop-db has no backup")
+	s.wantRefusal(`name: "shop" isolated: true`, "shop-db has no backup")
+}
+
+func TestCheckFailsIfAVolumeLacksItsBackup(t *testing.T) {
+	s := newSite(t)
+	s.do(`create_volume { name: "files" spec { size_mib: 8 backup: "weekly" } }`)
+	s.addVM("db", `boot { KERNEL } volumes { volume: "files" }`)
+	s.backUp("db").Summary.Volumes = nil
+	s.wantRefusal(`name: "db" isolated: true`, "files has no backup")
+}
+
 func TestPlanDoesNotGuessTheKind(t *testing.T) {
 	s := newSite(t)
 	s.do(`create_volume { name: "db" spec { size_mib: 8 } }`)
@@ -180,8 +227,8 @@ func TestPlanDoesNotGuessTheKind(t *testing.T) {
 
 	s.wantRefusal(`name: "db"`, "write vm/db or volume/db")
 	s.wantPlan(`name: "db" kind: RESTORE_KIND_VOLUME`, "db@1")
-	s.wantPlan(`name: "db.data" new_name: "files"`, "files@1")
-	s.wantRefusal(`name: "db.data"`, "is a disk of the VM db")
+	s.wantPlan(`name: "db/data" new_name: "files"`, "files@1")
+	s.wantRefusal(`name: "db/data"`, "is an own disk")
 }
 
 func TestProjectHasTheMembersOfItsTime(t *testing.T) {
@@ -194,7 +241,7 @@ func TestProjectHasTheMembersOfItsTime(t *testing.T) {
 	s.backUp("shop-db")
 	s.addVM("shop-new", withDisk)
 
-	wantNote(t, s.wantPlan(`name: "shop"`, "shop-db@3"), "shop-new was added")
+	wantNote(t, s.wantPlan(`name: "shop"`, "shop-db@3"), "shop-new is newer")
 	s.wantPlan(`name: "shop" backup_ids: "00000002"`, "shop-db@2", "shop-old@1")
 }
 
@@ -212,6 +259,16 @@ func TestDataGoWhereTheirVMsCanRun(t *testing.T) {
 	if p := s.wantPlan(`name: "shop"`, "shop-a@1", "shop-b@2"); p.vms[0].host == p.vms[1].host {
 		t.Errorf("both VMs get %s, which can run only one", p.vms[0].host)
 	}
+}
+
+func TestDataReturnEvenIfNoHostCanRunTheirVM(t *testing.T) {
+	s := newSite(t)
+	s.addVM("db", withDisk+`memory_bytes: 0x400000000`)
+	s.backUp("db")
+	s.do(`delete_vm { name: "db" }`)
+
+	wantNote(t, s.wantPlan(`name: "db"`, "db@1"), "db will not start yet: ")
+	s.wantRefusal(`name: "db" isolated: true`, "memory")
 }
 
 func TestDuplicateGetsNothingThatItsOriginalUses(t *testing.T) {

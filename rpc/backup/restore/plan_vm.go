@@ -39,10 +39,9 @@ func (vm *plannedVM) specs() []*blixardv1.VMSpec {
 
 // addVM plans a VM, with the volumes that its backup has.
 func (p *plan) addVM(name string) error {
-	backup := p.backups.find(kindVM, name)
+	backup := p.backupOfMember(kindVM, name)
 	if backup == nil {
-		p.note("The VM %s has no backup, and is not restored.", name)
-		return nil
+		return p.lacksBackup("VM", name)
 	}
 	vm, err := p.readVM(backup)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -107,11 +108,26 @@ func (p *plan) rehearseGroup(g *group, fork *cluster.State, to target) error {
 
 	// The data are worth restoring even if their VM can't start, for example because another VM has taken its port.
 	for _, name := range g.namesToStart(running) {
-		if _, err := to.submit(startCommand(name)); err != nil {
-			p.note("%s will not start: %s.", name, detailOf(err).Message)
+		why := tryStart(name, fork, to)
+		if why != "" && p.req.Isolated {
+			return apierr.FailedPrecondition("the check can't start "+name+": "+why, "stop other VMs, or add a host")
+		}
+		if why != "" {
+			p.note("%s will not start yet: %s.", name, why)
 		}
 	}
 	return nil
+}
+
+// tryStart starts a VM in a fork, and returns why it is refused or gets no host, or "".
+func tryStart(name string, fork *cluster.State, to target) string {
+	if _, err := to.submit(startCommand(name)); err != nil {
+		return detailOf(err).Message
+	}
+	if vm := fork.VM(name); record.NeedsHost(vm) {
+		return rehearse.WhyNoHost(fork, vm)
+	}
+	return ""
 }
 
 // chooseHost stages the volumes of a group in a fork, and records the host that they get there.
@@ -132,8 +148,13 @@ func (p *plan) chooseHost(g *group, fork *cluster.State, to target) error {
 	} else if users := g.affectedVMs(fork); len(users) > 0 {
 		beside = users[0].Spec
 	}
-	if err := g.stage(to, cmp.Or(tied, p.req.Node), beside); err != nil {
-		return err
+
+	// A host that can run the VM now is preferred, but space is enough.
+	wanted := cmp.Or(tied, p.req.Node)
+	if err := g.stage(to, wanted, beside); err != nil {
+		if err := g.stage(to, wanted, nil); err != nil {
+			return err
+		}
 	}
 
 	host := fork.VolumeByUID(volumes[0].op.StagedUid).Node

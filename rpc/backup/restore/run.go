@@ -15,7 +15,6 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup/fill"
-	"github.com/blixard/blixard/rpc/backup/repository"
 	"github.com/blixard/blixard/rpc/client"
 )
 
@@ -30,9 +29,8 @@ const (
 // run carries out one plan.
 type run struct {
 	Service
-	plan    *plan
-	filler  fill.Filler
-	listing *repository.Listing
+	plan   *plan
+	filler fill.Filler
 
 	progress atomic.Pointer[blixardv1.RestoreProgress]
 	// stopped are the VMs that the restore has ordered to stop, in the order of their starts.
@@ -158,7 +156,7 @@ func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord) error 
 	case isStored && r.plan.req.Isolated: // the check of a backup must not rely on what the cluster still has
 		err = r.checkImage(ctx, image.Digest)
 	default:
-		err = r.filler.Image(ctx, r.listing, image)
+		err = r.filler.Image(ctx, r.plan.listing, image)
 	}
 	if err != nil {
 		return err
@@ -172,7 +170,7 @@ func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord) error 
 
 // checkImage reads an image from the repository, which compares its digest.
 func (r *run) checkImage(ctx context.Context, digest string) error {
-	content, err := r.filler.Repository.OpenImage(ctx, r.listing, digest)
+	content, err := r.filler.Repository.OpenImage(ctx, r.plan.listing, digest)
 	if err != nil {
 		return err
 	}

@@ -100,7 +100,7 @@ func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupReques
 	planned, err := newPlan(sources{
 		state:         view,
 		server:        s.Store.Identity().ID,
-		listing:       listing.Backups,
+		listing:       listing,
 		readManifest:  manifestReader(ctx, repo),
 		secretDiffers: s.Keys.SecretDiffers,
 	}, req)
@@ -112,7 +112,7 @@ func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupReques
 	}
 
 	filler := fill.Filler{Store: s.Store, Hosts: s.Hosts, Artifacts: s.Artifacts, Repository: repo}
-	return &run{Service: s, plan: planned, filler: filler, listing: listing}, nil
+	return &run{Service: s, plan: planned, filler: filler}, nil
 }
 
 // manifestReader returns a function that reads each manifest only once, because each read starts restic.

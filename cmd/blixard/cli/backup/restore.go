@@ -30,13 +30,12 @@ func (c choice) request(s *session.Session) (*blixardv1.RestoreBackupRequest, er
 		return nil, failure.Usagef("--request-id can't be used, because a restore has several requests")
 	}
 
+	// Any other name with a slash is VM/DISK.
 	req := &blixardv1.RestoreBackupRequest{Name: c.What, Node: c.Host}
-	if kind, name, hasKind := strings.Cut(c.What, "/"); hasKind {
+	prefix, name, hasSlash := strings.Cut(c.What, "/")
+	if kind := blixardv1.RestoreKind_value[restoreKindPrefix+strings.ToUpper(prefix)]; hasSlash && kind != 0 {
+		req.Kind = blixardv1.RestoreKind(kind)
 		req.Name = name
-		req.Kind = blixardv1.RestoreKind(blixardv1.RestoreKind_value[restoreKindPrefix+strings.ToUpper(kind)])
-		if req.Kind == blixardv1.RestoreKind_RESTORE_KIND_UNSPECIFIED {
-			return nil, failure.Usagef("%q is not NAME, project/NAME, vm/NAME or volume/NAME", c.What)
-		}
 	}
 
 	latest, id, err := ParseAt(c.At, time.Now())
@@ -64,7 +63,8 @@ func (*restoreCmd) Help() string {
 
 Examples:
   blixard backup restore db --at yesterday
-  blixard backup restore volume/uploads --name old-uploads    # for single files, with 'blixard run -v'`
+  blixard backup restore volume/uploads --name old-uploads    # for single files, with 'blixard run -v'
+  blixard backup restore db/data --name old-data              # the same for the disk data of the VM db`
 }
 
 func (c *restoreCmd) Run(s *session.Session) error {

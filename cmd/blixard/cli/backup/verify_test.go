@@ -1,0 +1,49 @@
+package backup
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/prototext"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func TestBootWatch(t *testing.T) {
+	const (
+		running   = "phase: VM_PHASE_RUNNING "
+		withCheck = "effective_spec { health { agent {} } } "
+	)
+	tests := []struct {
+		name, spec, status string
+		// success and problem are parts of the verdict after an hour. Without both, the watch continues.
+		success, problem string
+	}{
+		{"a healthy VM passes", withCheck, running + "health: HEALTH_STATE_HEALTHY", "is healthy", ""},
+		{"a check without a result is no success", withCheck, running, "", ""},
+		{"a VM without a check passes with a caveat", "", running, "no health check", ""},
+		{"a guest that still boots has not passed", "", running + "boot { state: BOOT_STATE_BOOTING }", "", ""},
+		{"a crash counts although the VM runs again", "", running + `last_failure { message: "exit code 3" }`, "", "exit code 3"},
+		{"a failed unit counts", "", running + `boot { state: BOOT_STATE_BOOTED failed_units: "postgresql.service" }`, "", "postgresql"},
+		{"a job may end", "", "phase: VM_PHASE_STOPPED finished: true", "has ended", ""},
+		{"a server may not", withCheck, "phase: VM_PHASE_STOPPED finished: true", "", "before its health check"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			vm := &blixardv1.VM{}
+			text := "desired_state: DESIRED_STATE_RUNNING " + test.spec + "status { " + test.status + " }"
+			if err := prototext.Unmarshal([]byte(text), vm); err != nil {
+				t.Fatal(err)
+			}
+
+			var watch bootWatch
+			start := time.Unix(1, 0)
+			hasEnded := watch.observe(vm, start) || watch.observe(vm, start.Add(time.Hour))
+			hasVerdict := strings.Contains(watch.success, test.success) && strings.Contains(watch.problem, test.problem)
+			if !hasVerdict || hasEnded != (test.success+test.problem != "") {
+				t.Errorf("ended: %t, with %+v", hasEnded, watch)
+			}
+		})
+	}
+}

@@ -24,6 +24,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"base":       baseProfile,
 	"calm":       calmProfile,
 	"containers": containersProfile,
+	"returning":  returningProfile,
 	"copies":     copiesProfile,
 	"deploys":    deploysProfile,
 	"disks":      disksProfile,
@@ -312,6 +313,18 @@ func copiesProfile(seed uint64) Config {
 	return c
 }
 
+// returningProfile is a swarm in which containers, or VMs with copies, return from backups all the time.
+func returningProfile(seed uint64) Config {
+	c := copiesProfile(seed)
+	if seed%2 == 0 {
+		c = containersProfile(seed)
+	}
+	c.Profile = "returning"
+	c.Mix.BackupRestores = true
+	c.Mix.Think = max(c.Mix.Think, 4*time.Second) // faster users would start most VMs again before their restores
+	return c
+}
+
 // disksProfile is a swarm in which the disks under the copies of volumes misbehave.
 func disksProfile(seed uint64) Config {
 	c := Swarm(seed)
@@ -557,6 +570,7 @@ func (m *Mix) drawWorkload(seed uint64) {
 	m.Snapshots = drawRate(stream("snapshots"), 0.4)
 	m.Backups = drawRate(stream("backups"), 0.5)
 	m.Sessions = stream("errands").IntN(2) == 0
+	m.BackupRestores = stream("backup restores").IntN(3) == 0
 	m.Intruders = stream("intruders").IntN(3) == 0
 	m.Conditional = int(drawRate(stream("careful"), 50))
 	m.Migrations = drawRate(stream("moves"), 0.6)

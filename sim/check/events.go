@@ -141,6 +141,7 @@ var requestEvents = map[string]vocab.EventType{
 	"delete_floating_address": vocab.EventAddressDeleted,
 	"create_snapshot":         vocab.EventSnapshotOrdered,
 	"restore_snapshot":        vocab.EventRestoreOrdered,
+	"restore_backup":          vocab.EventBackupRestored,
 	"migrate_vm":              vocab.EventVMMigrating,
 }
 

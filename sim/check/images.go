@@ -70,7 +70,9 @@ func (ck *imagesChecker) onEntry(w *env, latest *newest.State, changes []cluster
 	}
 
 	for _, change := range latest.ChangedVMs {
-		if change.New.GetWrittenSpec().GetImage() != nil {
+		// A VM that is created from a backup has the image of that backup, as updatesChecker checks.
+		isFromBackup := change.Old == nil && restoreOf(w.access.acceptedCommand(changes), change.Name) != nil
+		if change.New.GetWrittenSpec().GetImage() != nil && !isFromBackup {
 			ck.checkVM(w, latest, change)
 		}
 	}

@@ -214,10 +214,16 @@ func isSessionItem(records newest.Records, uid string) bool {
 	})
 }
 
+// endsTemporaryVM reports whether a VM is from a temporary restore whose session is over.
+func (e ordersEntry) endsTemporaryVM(vm *logv1.VM) bool {
+	isVM := func(item *logv1.SessionItem) bool { return item.Temporary && item.Uid == vm.Uid }
+	return newest.Any(e.before, func(s *logv1.Session) bool { return slices.ContainsFunc(s.Items, isVM) && mayEnd(s, e.after, e.cmd) })
+}
+
 // opAboutVM returns the operation that the entry has accepted for a VM, or nil.
 func (e ordersEntry) opAboutVM(vm *logv1.VM) proto.Message {
 	restored := e.before.Snapshot(e.cmd.GetRestoreSnapshot().GetName())
-	if e.isAbout(logv1.Kind_KIND_VM, vm.Name) || restored.GetVmUid() == vm.Uid {
+	if e.isAbout(logv1.Kind_KIND_VM, vm.Name) || restored.GetVmUid() == vm.Uid || restoreOf(e.cmd, vm.Name) != nil {
 		return e.op
 	}
 	return nil
@@ -232,6 +238,8 @@ func (e ordersEntry) wrongInVM(old, now *logv1.VM) string {
 
 	switch {
 	case isDeleted && !mustBeDeleted && old.Spec.DeleteAfterEnd: // the cluster deletes such a VM by itself
+		return ""
+	case isDeleted && !mustBeDeleted && e.endsTemporaryVM(old):
 		return ""
 	case isDeleted != mustBeDeleted:
 		return "the deletion"
@@ -263,7 +271,7 @@ func (e ordersEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) stri
 		return ""
 	case *logv1.PauseOp, *logv1.DeleteVMOp, *logv1.RestoreSnapshotOp: // these may change the run and the pause
 		return ""
-	case *logv1.UpdateVMOp, *logv1.RollbackVMOp, *logv1.BuildVMOp: // updatesChecker checks the new spec
+	case *logv1.UpdateVMOp, *logv1.RollbackVMOp, *logv1.BuildVMOp, *logv1.RestoreBackupOp: // updatesChecker checks the new spec
 	default:
 		if now.SpecGeneration != old.SpecGeneration || !isSameMessage(now.WrittenSpec, old.WrittenSpec) {
 			return "the spec"
@@ -353,6 +361,9 @@ func (e ordersEntry) wrongTags(before, after proto.Message) string {
 	}
 
 	oldTags := old.GetTags()
+	if vm, isVM := now.(*logv1.VM); isVM && restoreOf(e.cmd, vm.Name) != nil {
+		oldTags = restoreOf(e.cmd, vm.Name).Tags
+	}
 	tags := now.GetTags()
 	change := e.cmd.GetTags()
 	switch {

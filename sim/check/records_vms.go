@@ -183,6 +183,9 @@ func (e *recordsEntry) checkDisks(old, vm *logv1.VM) {
 		if !isReplaced || volume.Search != nil { // restoresChecker checks the end of a search
 			continue
 		}
+		if restoresVolume(e.accepted, hold.Uid) {
+			continue
+		}
 
 		mayBeDropped := e.meta.EventFloor == e.meta.Applied // a small limit may drop the event at once
 		e.require("the replacement of a disk", mayBeDropped || slices.ContainsFunc(e.events, isEvent))

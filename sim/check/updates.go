@@ -84,6 +84,9 @@ func (r *specRequest) image() imageChange {
 
 func (ck *updatesChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
 	cmd, resp := w.requestOf(entry)
+	if op := cmd.GetRestoreBackup(); op != nil && resp.Error == nil {
+		ck.checkSavedSpecs(w, op)
+	}
 	vm := resp.GetVm()
 	if cmd == nil || vm == nil || isDryRun(cmd) {
 		return
@@ -243,6 +246,24 @@ func (ck *updatesChecker) checkRevert(request *specRequest, snapshot *logv1.VMSn
 	}
 	ck.replaceSpec(old, request.restored)
 	request.image().CheckKeptWritableLayers(ck.history[old.Uid])
+}
+
+// checkSavedSpecs checks that a restore has given each VM the specs and the pins of its backup.
+func (ck *updatesChecker) checkSavedSpecs(w *env, op *logv1.RestoreBackupOp) {
+	for _, restored := range op.Vms {
+		w.checks["updates"]++
+		saved := restored.Generation
+		old := w.before.VM(restored.Name)
+		vm := w.Newest.VMs[restored.Name]
+
+		request := &specRequest{w: w, op: op, old: old, now: vm}
+		hasSpecs := logv1.Equal(vm.Spec, withCopies(saved.Spec, old.GetSpec().GetCopies())) && logv1.Equal(vm.WrittenSpec, saved.WrittenSpec)
+		request.require(hasSpecs && logv1.Equal(vm.Pins, saved.Pins), RestoresData, "the VM has another spec")
+		request.require(isAsRequested(vm.Uid, restored.Uid), RestoresData, "the VM has another uid")
+		if old != nil && vm.SpecGeneration != old.SpecGeneration {
+			ck.replaceSpec(old, -1)
+		}
+	}
 }
 
 // reportedSpec returns the spec that the host of a VM has started last, or nil.

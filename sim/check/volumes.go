@@ -32,6 +32,7 @@ type volumesChecker struct {
 	gaveUp       map[string]bool   // its owner has let it go, so its files may be orphaned
 	superseded   map[string]bool   // it was left on a lost host, and its VM has started on another
 	destroyed    map[string]bool   // a fault has taken a file
+	sessionOf    map[string]uint64 // of a staged or temporary volume
 	firstUID     map[string]string // the uid before the choice of an operator in a restored cluster
 
 	withVolumes map[string]bool        // uids of VMs that were deleted with --volumes
@@ -84,6 +85,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 		gaveUp:       map[string]bool{},
 		superseded:   map[string]bool{},
 		destroyed:    map[string]bool{},
+		sessionOf:    map[string]uint64{},
 		firstUID:     map[string]string{},
 		withVolumes:  map[string]bool{},
 		ran:          map[shim.Instance]bool{},

@@ -22,6 +22,7 @@ import (
 //   - A VM with on_host_loss wait loses its host only if an operator removes that host as lost. The VM then stays stopped.
 
 func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.Command) {
+	ck.followRestores(w, latest, accepted)
 	ck.recordDeletions(w, latest, accepted)
 
 	for _, change := range latest.ChangedVolumes {
@@ -42,7 +43,7 @@ func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.
 			ck.checkGuestHolds(w, guest)
 		}
 		if change.New.GetUid() == change.Old.Uid {
-			checkSpecKeepsDisks(w, change)
+			checkSpecKeepsDisks(w, change, accepted)
 			ck.checkKeepsHost(w, change.Old, change.New)
 		}
 	}
@@ -142,7 +143,7 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	power := accepted.GetPower()
 	isNamed := power.GetName() == vm.Name && slices.Contains(power.NewDisks, volume.Disk)
 	hasNewestBytes := ck.newest[key].uid == volume.Uid
-	if isNamed || !hasNewestBytes {
+	if isNamed || !hasNewestBytes || isAddedAfterBackup(accepted, vm.Name, volume.Disk) {
 		return
 	}
 
@@ -166,9 +167,10 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	}
 }
 
-// checkSpecKeepsDisks checks that a new spec has each disk of the old one, with at least its size.
-func checkSpecKeepsDisks(w *env, change newest.VMChange) {
-	if change.Old.Spec == change.New.Spec {
+// checkSpecKeepsDisks checks that a new spec has each disk of the old one, with at least its size. A restore
+// from a backup orphans the old disks instead.
+func checkSpecKeepsDisks(w *env, change newest.VMChange, accepted *logv1.Command) {
+	if change.Old.Spec == change.New.Spec || restoreOf(accepted, change.Name) != nil {
 		return
 	}
 

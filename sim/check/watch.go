@@ -329,7 +329,7 @@ func (x *watcher) findDifference(state *cluster.State) (why string) {
 		return why == ""
 	}
 	state.Volumes(func(volume *logv1.ClusterVolume) bool {
-		if volume.Owner != "" { // own disks are not listed
+		if !isListedVolume(volume) {
 			return true
 		}
 		return compare(logv1.Kind_KIND_VOLUME, volume)

@@ -26,8 +26,7 @@ func (x *watcher) checkFilters(state *cluster.State) {
 	checkFilter(x, state, vms, matchesAll[*logv1.VM])
 	checkFilter(x, state, slices.Collect(state.Networks), matchesAll[*logv1.ClusterNetwork], index.Listed)
 
-	isNoOwnDisk := func(volume *logv1.ClusterVolume) bool { return volume.Owner == "" }
-	checkFilter(x, state, slices.Collect(state.Volumes), isNoOwnDisk, index.Listed)
+	checkFilter(x, state, slices.Collect(state.Volumes), isListedVolume, index.Listed)
 
 	hasNix := func(node *logv1.Node) bool { return node.Host.GetFacts().GetNix() }
 	checkFilter(x, state, slices.Collect(state.Nodes), hasNix, index.Listed, index.HasNix)
@@ -110,3 +109,6 @@ func labelsOf(r listedRecord) map[string]string {
 	maps.Copy(labels, r.GetTags().GetLabels())
 	return labels
 }
+
+// isListedVolume reports whether lists and watches show a volume. They leave out own disks and staged volumes.
+func isListedVolume(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && !volume.Staged }

@@ -30,7 +30,8 @@ func (ck *writableLayersChecker) onEntry(w *env, latest *newest.State) {
 		checkLayer(w, volume)
 
 		isNew := change.Old == nil && volume != nil && w.before.Volume(change.Name) == nil
-		if !isNew || !isWritableLayer(latest, volume) {
+		wasStaged := isNew && newest.Any(w.before, func(v *logv1.ClusterVolume) bool { return v.Staged && v.Uid == volume.Uid })
+		if !isNew || wasStaged || !isWritableLayer(latest, volume) {
 			continue
 		}
 

@@ -79,6 +79,7 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 			IfUid:      op.Command.IfUid,
 			IfRevision: op.Command.IfRevision,
 			IfSession:  op.Command.IfSession,
+			Session:    op.Command.Session,
 		}
 	case Access:
 		return &logv1.Command{Op: op.Command.Op, Credential: op.Command.Credential, Principal: op.Command.Principal}

@@ -113,6 +113,7 @@ type Operation struct {
 	Snapshot *logv1.VMSnapshot
 	VMs      []*logv1.VM // of a List
 	Revision uint64
+	items    []*logv1.SessionItem // of the session in the response
 }
 
 func (op *Operation) String() string {
@@ -165,6 +166,7 @@ func (op *Operation) recordResult(reply *core.Reply) {
 		op.VM = reply.Response.GetVm()
 		op.Node = reply.Response.GetNode()
 		op.Snapshot = reply.Response.GetSnapshot()
+		op.items = reply.Response.GetSession().GetItems()
 		if op.session == 0 {
 			op.session = reply.Response.GetSession().GetId()
 		}

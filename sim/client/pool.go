@@ -51,6 +51,7 @@ const (
 	cleanerOffset        = 1000
 	restorerOffset       = 1500
 	sessionsOffset       = 2000
+	backupRestoresOffset = 2500
 	adminOffset          = 3000
 	firstIntruderOffset  = 3002
 	secondIntruderOffset = 3004
@@ -204,6 +205,10 @@ func (p *Pool) Resume() {
 func (p *Pool) startNamedClients() {
 	if p.Workload.Sessions {
 		p.specialClient(sessionsOffset, "errands").runSessions()
+	}
+	if p.Workload.BackupRestores {
+		restores := &backupRestore{client: p.specialClient(backupRestoresOffset, "backup restores")}
+		restores.next()
 	}
 	if p.Workload.Intruders {
 		p.startIntruders()

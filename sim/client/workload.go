@@ -34,6 +34,8 @@ type Workload struct {
 	ScheduledBackups bool
 	// Sessions adds a client that uses sessions, and abandons some.
 	Sessions bool
+	// BackupRestores adds a client that restores the VMs and volumes of Explorers, Containers and Copies from backups.
+	BackupRestores bool
 	// Accounts gives each client a key. With Intruders, the roles of these users change while they work.
 	Accounts bool
 	// Intruders makes machines join with invitations, and adds users who exceed their rights.

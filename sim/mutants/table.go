@@ -110,7 +110,7 @@ const (
 // All lists the planted bugs, grouped by subject.
 var All = slices.Concat(
 	consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, scheduleBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs,
-	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs, suspensionBugs,
+	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs, suspensionBugs, backupRestoreBugs,
 )
 
 // drilled returns a change of worlds that ends each run with the named drill.

@@ -419,6 +419,11 @@ func (m *Machine) confirmCopy(o *logv1.VolumeOrder) string {
 		return err
 	}
 
+	if file.Owner == "" { // a staged volume gets its name and its owner after its data
+		file.Name = o.Name
+		file.Owner = o.Owner
+		file.Disk = o.Disk
+	}
 	if file.Arriving {
 		file.Arriving = false
 		m.w.TraceText(m, fmt.Sprintf("volume %s (%s) has come by migration %d", file.Name, file.UID, file.Copy))

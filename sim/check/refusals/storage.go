@@ -18,6 +18,10 @@ func (p *prediction) volumeOp(op proto.Message) {
 	switch op := op.(type) {
 	case *logv1.CreateVolumeOp:
 		p.createVolume(op)
+	case *logv1.StageVolumesOp:
+		p.stageVolumes(op)
+	case *logv1.RestoreBackupOp:
+		p.restoreBackup(op)
 	case *logv1.GrowVolumeOp:
 		p.growVolume(op)
 	case *logv1.SetCopiesOp:
@@ -203,6 +207,7 @@ func (p *prediction) changedVolume(name string) *logv1.ClusterVolume {
 	v := p.Volume(name)
 	p.must(text.VolumeNotFound, v == nil)
 	p.must(text.VolumeDeleting, v.GetDeleting())
+	p.must(text.VolumeStaged, v.GetStaged())
 	p.must(text.CopiesOfOwnDisk, v.GetOwner() != "")
 	return v
 }

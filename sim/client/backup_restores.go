@@ -1,0 +1,223 @@
+package client
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// One client brings VMs and volumes of other clients back from backups, with the commands of package rpc/backup/restore.
+// It is less careful than that package: it doesn't rehearse, may choose a wrong host, doesn't always wait for the data
+// or for a stop, and abandons some restores. The state must refuse what would lose data.
+
+// savedVM is a backup. The world gives each staged volume new content, so the records are enough.
+type savedVM struct {
+	vm      *logv1.VM
+	volumes []*logv1.ClusterVolume
+}
+
+// backupRestore is one restore, and the backups for the next ones.
+type backupRestore struct {
+	*client
+	backups []savedVM
+
+	session uint64
+	stage   *logv1.StageVolumesOp
+	op      *logv1.RestoreBackupOp
+	// staged are the volumes of op, in the order of stage.
+	staged []*logv1.RestoredVolume
+}
+
+// next takes a backup and begins a restore, until the world is healed.
+func (r *backupRestore) next() {
+	r.afterThinking(func() {
+		r.takeBackup()
+		if len(r.backups) == 0 {
+			r.next()
+			return
+		}
+
+		r.beginOp(&Operation{Verb: BeginSession}, func(op *Operation) {
+			r.session = op.session
+			r.plan(chance.Pick(r.choice, r.backups...))
+			r.send(r.stage, r.onStaged)
+		})
+	})
+}
+
+func (r *backupRestore) takeBackup() {
+	const keptBackups = 6
+
+	// The VMs of the ordinary clients follow a sequential model, which has no restores.
+	vms := slices.DeleteFunc(world.SortedValues(r.w.Newest.VMs), func(vm *logv1.VM) bool { return !IsExplored(vm.Name) })
+	if len(vms) == 0 {
+		return
+	}
+
+	saved := savedVM{vm: chance.Pick(r.choice, vms...)}
+	for _, hold := range saved.vm.Volumes {
+		if volume := r.w.Newest.Volumes[hold.Volume]; !hold.Leaving && volume.Status.GetMade() {
+			saved.volumes = append(saved.volumes, volume)
+		}
+	}
+	r.backups = append(r.backups, saved)
+	r.backups = r.backups[max(0, len(r.backups)-keptBackups):]
+}
+
+// plan draws the restore of a VM in place, of only its named volumes, or of a temporary duplicate.
+func (r *backupRestore) plan(saved savedVM) {
+	mode := r.choice.IntN(5)
+	r.op = &logv1.RestoreBackupOp{Temporary: mode == 0}
+	isOnlyVolumes := mode == 1 && slices.ContainsFunc(saved.volumes, func(v *logv1.ClusterVolume) bool { return v.Owner == "" })
+
+	vm := r.restoredVM(saved.vm)
+	if !isOnlyVolumes {
+		r.op.Vms = append(r.op.Vms, vm)
+	}
+	r.stage = &logv1.StageVolumesOp{Host: r.w.Newest.VMs[vm.Name].GetPlacement().GetNode(), Beside: vm.Generation.Spec}
+	if r.choice.IntN(10) == 0 {
+		r.stage.Host = chance.Pick(r.choice, r.w.Machines...).NodeName
+	}
+
+	r.staged = nil
+	for _, volume := range saved.volumes {
+		restored := &logv1.RestoredVolume{Name: volume.Disk}
+		if volume.Owner != "" {
+			vm.Disks = append(vm.Disks, restored)
+		} else {
+			restored = &logv1.RestoredVolume{Name: r.volumeName(volume.Name), Spec: volume.Spec, Tags: volume.Tags}
+			restored.ReplacesUid = r.w.Newest.Volumes[restored.Name].GetUid()
+			r.op.Volumes = append(r.op.Volumes, restored)
+		}
+
+		r.staged = append(r.staged, restored)
+		wanted := &logv1.StagedVolume{SizeMib: volume.Spec.SizeMib, Format: volume.Spec.Format, Sparse: volume.OvercommitMilli != 0}
+		r.stage.Volumes = append(r.stage.Volumes, wanted)
+	}
+}
+
+// restoredVM returns a saved VM without its disks.
+func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
+	generation := logv1.Clone(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
+	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Tags: saved.Tags}
+	if r.op.Temporary {
+		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)
+	}
+
+	vm.Uid = r.w.Newest.VMs[vm.Name].GetUid()
+	if vm.Uid == saved.Uid {
+		generation.Runner = saved.Runner
+	}
+	if r.op.Temporary {
+		for _, mount := range slices.Concat(generation.Spec.Volumes, generation.WrittenSpec.Volumes) {
+			mount.Disk = vmspec.DiskOf(mount)
+			mount.Volume = r.volumeName(mount.Volume)
+		}
+	}
+	return vm
+}
+
+func (r *backupRestore) volumeName(saved string) string {
+	if r.op.Temporary {
+		return fmt.Sprint(saved, "-", r.session)
+	}
+	return saved
+}
+
+// send submits an operation in the session.
+func (r *backupRestore) send(op proto.Message, done func(*Operation)) {
+	if r.w.Phase != world.Safety {
+		return
+	}
+	cmd := logv1.Clone(commandOf(op))
+	cmd.Session = r.session
+	r.beginOp(&Operation{Verb: Explore, Name: OpName(cmd), Command: cmd}, done)
+}
+
+func (r *backupRestore) onStaged(op *Operation) {
+	if op.Error != nil || op.Unknown {
+		r.end()
+		return
+	}
+	for i, volume := range r.staged {
+		volume.StagedUid = op.items[i].Uid
+	}
+
+	r.await(r.isFilled, func() {
+		running := slices.DeleteFunc(r.affectedVMs(), func(vm *logv1.VM) bool { return !vm.Run || record.HasFinished(vm) })
+		r.power(running, false, func() {
+			r.await(r.areStopped, r.putInPlace)
+		})
+	})
+}
+
+func (r *backupRestore) putInPlace() {
+	r.send(r.op, func(*Operation) {
+		r.power(r.affectedVMs(), true, func() {
+			r.await(func() bool { return r.choice.IntN(10) == 0 }, r.end) // the guests run for a while
+		})
+	})
+}
+
+func (r *backupRestore) isFilled() bool {
+	return !slices.ContainsFunc(world.SortedValues(r.w.Newest.Volumes), func(v *logv1.ClusterVolume) bool {
+		isOurs := slices.ContainsFunc(r.staged, func(staged *logv1.RestoredVolume) bool { return staged.StagedUid == v.Uid })
+		return isOurs && !v.Status.GetMade()
+	})
+}
+
+func (r *backupRestore) areStopped() bool {
+	return !slices.ContainsFunc(r.affectedVMs(), func(vm *logv1.VM) bool { return !vm.Deallocated })
+}
+
+// affectedVMs returns the VMs that have the name of the restored one, or hold a volume with a restored name.
+func (r *backupRestore) affectedVMs() []*logv1.VM {
+	isRestored := func(hold *logv1.VolumeHold) bool {
+		return slices.ContainsFunc(r.op.Volumes, func(v *logv1.RestoredVolume) bool { return v.Name == hold.Volume })
+	}
+	return slices.DeleteFunc(world.SortedValues(r.w.Newest.VMs), func(vm *logv1.VM) bool {
+		isNamed := len(r.op.Vms) > 0 && r.op.Vms[0].Name == vm.Name
+		isAffected := isNamed || slices.ContainsFunc(vm.Volumes, isRestored)
+		return !isAffected || !IsExplored(vm.Name)
+	})
+}
+
+// power starts or stops some VMs, one after the other.
+func (r *backupRestore) power(vms []*logv1.VM, run bool, then func()) {
+	if len(vms) == 0 {
+		then()
+		return
+	}
+	r.send(&logv1.PowerOp{Name: vms[0].Name, Run: run}, func(*Operation) { r.power(vms[1:], run, then) })
+}
+
+// await renews the session until a condition holds, or until the client loses its patience.
+func (r *backupRestore) await(holds func() bool, then func()) {
+	if holds() || r.choice.IntN(25) == 0 {
+		then()
+		return
+	}
+
+	r.w.RunLater(int64(time.Second), func() {
+		if r.w.Phase == world.Safety && !r.w.IsOver() {
+			r.beginOp(&Operation{Verb: RenewSession, session: r.session}, func(*Operation) { r.await(holds, then) })
+		}
+	})
+}
+
+// end ends or abandons the session, and continues with the next restore.
+func (r *backupRestore) end() {
+	if r.session == 0 || r.choice.IntN(3) == 0 {
+		r.next()
+		return
+	}
+	r.beginOp(&Operation{Verb: EndSession, session: r.session}, func(*Operation) { r.next() })
+}

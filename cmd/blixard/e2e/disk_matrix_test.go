@@ -55,9 +55,10 @@ var storages = []storage{
 //
 //	=  unchanged: all marks are there
 //	<  reverted to the marks of the snapshot
+//	b  restored to the marks of the backup
 //	-  deleted, as requested
 //	.  not applicable
-const cellKinds = "=<-."
+const cellKinds = "=<b-."
 
 // row is some commands or an event, with the expected effect on each storage.
 type row struct {
@@ -84,7 +85,7 @@ var calmRows = []row{
 	{"node drain, node cordon, node uncordon", "==========", (*matrix).drainAll, false},
 	{"snapshot create, snapshot restore, snapshot delete", "<<<<====<<", (*matrix).revertToSnapshot, false},
 	{"vm clone", "==========", (*matrix).cloneAll, false},
-	{"vm backup, vm restore", "==========", (*matrix).backUp, true},
+	{"backup restore", "bbbb=bb=bb", (*matrix).restoreFromBackups, true},
 	{"volume create, volume grow, volume delete", "==========", (*matrix).growVolumes, true},
 	{"volume update", "==========", (*matrix).changeCopies, true},
 	{"daemons killed", "==========", func(m *matrix) {
@@ -132,6 +133,9 @@ var harmless = map[string]string{
 	"user invite": "is about access", "user list": "is about access", "user set-role": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
+	"backup verify": "writes only volumes of its own: see TestBackupRestoreAndVerifyOfAComposeProject",
+	"backup enable": "reads: see backup restore", "backup run": "as backup enable", "backup disable": "has no disks", "backup status": "reads", "backup list": "reads", "backup sheet": "reads",
+	"alert list": "reads", "alert webhook": "has no disks",
 	"web":           "passes on the calls of other commands",
 	"secret create": "has no disks", "secret list": "reads", "secret delete": "has no disks",
 	"vm unshare": "only reads a share, and creates a volume: see TestComposeGrowsFromOneMachineToThree",
@@ -166,7 +170,7 @@ var specFields = map[string][]string{
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "on_lease_end", "require", "lease", "stop_grace", "priority",
-	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service",
+	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service", "backup",
 }
 
 func TestDiskMatrix(t *testing.T) {
@@ -242,7 +246,7 @@ type matrix struct {
 	real          bool                // guests are real
 	copied        []string            // the VMs with copies; none if the fake hypervisor can't get them
 	marked        map[string][]string // the marks printed last, by VM/disk
-	snapshotMarks map[string][]string // the marks at the time of the snapshot
+	snapshotMarks map[string][]string // the marks at the time of the snapshot or the backup
 	faults        []error             // the failures of the current row
 }
 
@@ -417,7 +421,8 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 		cell = '='
 	}
 	want := m.marked[key]
-	if cell == '<' {
+	isOlder := cell == '<' || cell == 'b'
+	if isOlder {
 		want = m.snapshotMarks[key]
 	}
 	if v, _ := m.VM(vm); v == nil {
@@ -436,8 +441,8 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 	if len(got) < len(want) || !slices.Equal(got[:len(want)], want) {
 		return fmt.Errorf("%s of VM %s was lost, or is old:\nit had %v\nnow has %v", s.disk, vm, want, got)
 	}
-	if cell == '<' && slices.Contains(got, m.marked[key][len(m.marked[key])-1]) {
-		return fmt.Errorf("%s of VM %s has marks from after the snapshot: %v", s.disk, vm, got)
+	if isOlder && slices.Contains(got, m.marked[key][len(m.marked[key])-1]) {
+		return fmt.Errorf("%s of VM %s has marks from after the snapshot or the backup: %v", s.disk, vm, got)
 	}
 	return nil
 }
@@ -684,23 +689,51 @@ func (m *matrix) cloneAll() {
 	}
 }
 
-// backUp restores a backup of each VM as a copy, checks its marks, and deletes it with its volumes.
-func (m *matrix) backUp() {
-	for _, vm := range m.imageVMs() {
-		file := filepath.Join(m.t.(*testing.T).TempDir(), vm)
-		m.Must("--timeout", "120s", "vm", "backup", "--pause", vm, file)
-		m.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
+// restoreFromBackups restores each VM beside itself, and then in place. Each replaced file must become an orphaned disk.
+func (m *matrix) restoreFromBackups() {
+	maps.Copy(m.snapshotMarks, m.marked)
+	m.Must("--timeout", "60s", "vm", "stop", "flake") // its runner can't pause
+	m.enableBackups()
+	m.Must("-y", "backup", "disable")
+	m.runOnAll("vm", "restart")
+	m.recordMarks(m.t.(*testing.T))
+
+	for _, vm := range m.existingVMs() {
+		m.Must("backup", "restore", "vm/"+vm, "--name", "twin")
+		m.Must("--timeout", "120s", "vm", "start", "twin")
 		for _, s := range storages {
-			if s.vm != vm {
-				continue
-			}
-			got, err := m.marksOn("copy", s.disk)
-			if want := m.marked[vm+"/"+s.disk]; err != nil || len(got) < len(want) || !slices.Equal(got[:len(want)], want) {
-				m.recordFault("the backup of VM %s has not what is on %s: %v, %v, %v", vm, s.disk, got, want, err)
+			if s.vm == vm {
+				m.checkMarks("twin", s.disk, m.snapshotMarks[vm+"/"+s.disk])
 			}
 		}
-		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "copy")
+		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "twin")
+
+		replaced := m.writtenFiles(vm)
+		m.Must("backup", "restore", "vm/"+vm)
+		for _, file := range replaced {
+			m.mustEventually("-y", "disk", "delete", file)
+		}
+		if slices.Contains(m.copied, vm) {
+			m.awaitCopies(vm, 2)
+		}
 	}
+}
+
+// writtenFiles returns each copy of the volumes that a VM writes, as HOST/UID.
+func (m *matrix) writtenFiles(vm string) (files []string) {
+	state := orPanic(stateOf(testContext(m.t), m.Client()))
+	for _, hold := range state.VM(vm).Volumes {
+		if hold.ReadOnly {
+			continue
+		}
+
+		volume := state.VolumeByUID(hold.Uid)
+		files = append(files, volume.Node+"/"+volume.Uid)
+		for _, other := range volume.Copies {
+			files = append(files, state.Node(other.NodeId).Name+"/"+volume.Uid)
+		}
+	}
+	return files
 }
 
 func (m *matrix) growVolumes() {

@@ -218,7 +218,9 @@ func TestBackupCopiesNothingWithReflinks(t *testing.T) {
 	archive, err := storage.CreateScratch(b.h.volumes.Dir())
 	b.check(err)
 	defer archive.Close()
-	if copied, err := (storage.Archiver{}).Write(t.Context(), dir, archive); err != nil || copied > hostv1.PieceBytes {
+	directory := storage.DirectoryCopy{Dir: dir, Scratch: archive}
+	directory.Prepare(t.Context())
+	if copied, err := directory.Finish(t.Context()); err != nil || copied > 0 {
 		t.Errorf("the archive of a directory has copied %d bytes: %v", copied, err)
 	}
 }

@@ -4,16 +4,17 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
-	"io/fs"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"sort"
 	"strings"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -33,177 +34,106 @@ const (
 	hypervisorName = "blixard-hypervisor"
 )
 
-// Archiver writes the archive of a directory volume. It keeps what SendDirectory keeps.
-type Archiver struct {
-	// Omit has names at the top of the directory that are not part of the volume.
-	Omit []string
-	// Hypervisor is the user of Nix runners, or nil.
-	Hypervisor *shim.User
+// tarKinds has the type of file for each type of entry.
+var tarKinds = map[byte]uint32{
+	tar.TypeReg: unix.S_IFREG, tar.TypeDir: unix.S_IFDIR, tar.TypeSymlink: unix.S_IFLNK, tar.TypeChar: unix.S_IFCHR, tar.TypeBlock: unix.S_IFBLK,
 }
 
-// listedEntry is a file, a directory or a link, with its path in the volume.
-type listedEntry struct {
-	name string
-	info fs.FileInfo
-}
-
-// Write replaces the content of a file with the archive of dir. The number is as for AppendFile. The error is ErrWritten
-// if the directory has changed meanwhile.
-func (a Archiver) Write(ctx context.Context, dir string, archive *os.File) (copied int64, _ error) {
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		return 0, err
-	}
-	defer root.Close()
-
-	before, err := a.list(ctx, root, ".")
-	if err != nil {
-		return 0, err
-	}
-	copied, writeErr := a.writeEntries(ctx, root, before, archive)
-
-	// A change may also be the cause of writeErr.
-	after, err := a.list(ctx, root, ".")
-	if err != nil {
-		return 0, err
-	}
-	isSame := func(x, y listedEntry) bool { return x.name == y.name && IsUntouched(x.info, y.info) }
-	if !slices.EqualFunc(before, after, isSame) {
-		return 0, ErrWritten
-	}
-	return copied, writeErr
-}
-
-// list returns all that is below a directory, sorted and with parents first. Unlike fs.WalkDir, it accepts names that
-// are not UTF-8.
-func (a Archiver) list(ctx context.Context, root *os.Root, dir string) (entries []listedEntry, _ error) {
-	opened, err := root.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
-	if err != nil {
-		return nil, err
-	}
-	names, err := opened.Readdirnames(0)
-	if err := errors.Join(err, opened.Close(), ctx.Err()); err != nil {
-		return nil, err
-	}
-	slices.Sort(names)
-
-	for _, base := range names {
-		name := filepath.Join(dir, base)
-		info, err := root.Lstat(name)
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil, ErrWritten
-		}
-		if err != nil {
-			return nil, err
-		}
-		hasNoData := info.Mode()&(fs.ModeSocket|fs.ModeNamedPipe) != 0
-		if hasNoData || slices.Contains(a.Omit, name) {
-			continue
-		}
-
-		entries = append(entries, listedEntry{name, info})
-		if info.IsDir() {
-			children, err := a.list(ctx, root, name)
-			if err != nil {
-				return nil, err
-			}
-			entries = append(entries, children...)
-		}
-	}
-	return entries, nil
-}
-
-func (a Archiver) writeEntries(ctx context.Context, root *os.Root, entries []listedEntry, archive *os.File) (copied int64, _ error) {
-	if err := archive.Truncate(0); err != nil {
-		return 0, err
-	}
-
-	writer := archiveWriter{file: archive}
-	for _, entry := range entries {
-		if err := a.writeEntry(ctx, root, entry, &writer); err != nil {
-			return 0, fmt.Errorf("%.200q: %w", entry.name, err)
-		}
-	}
-	return writer.copied, archive.Truncate(writer.end + 2*tarBlockBytes) // two empty blocks end an archive
-}
-
-func (a Archiver) writeEntry(ctx context.Context, root *os.Root, entry listedEntry, writer *archiveWriter) error {
-	attributes := entryHeader(entry.name, entry.info).Attributes
+// newHeader returns the header of an entry, without the target of a link and extended attributes.
+func (a Archiver) newHeader(entry *copiedEntry) *tar.Header {
+	stat := entry.info.Sys().(*syscall.Stat_t)
 	header := &tar.Header{
 		Format:     tar.FormatPAX,
 		Name:       entry.name,
-		Mode:       int64(attributes.Mode & 0o7777),
-		Uid:        int(attributes.Uid),
-		Gid:        int(attributes.Gid),
+		Mode:       int64(stat.Mode & 0o7777),
+		Uid:        int(stat.Uid),
+		Gid:        int(stat.Gid),
 		ModTime:    entry.info.ModTime(),
+		Devmajor:   int64(unix.Major(stat.Rdev)),
+		Devminor:   int64(unix.Minor(stat.Rdev)),
 		PAXRecords: map[string]string{},
 	}
-
-	switch entry.info.Mode().Type() {
-	case fs.ModeSymlink:
-		target, err := root.Readlink(entry.name)
-		if err != nil {
-			return err
+	for flag, kind := range tarKinds {
+		if stat.Mode&unix.S_IFMT == kind {
+			header.Typeflag = flag
 		}
-		header.Typeflag = tar.TypeSymlink
-		header.Linkname = target
-		return writer.add(ctx, header, nil)
-	case fs.ModeDir:
-		header.Typeflag = tar.TypeDir
-	case 0:
-		header.Typeflag = tar.TypeReg
-		header.Size = entry.info.Size()
+	}
+
+	if header.Typeflag == tar.TypeReg {
+		header.Size = stat.Size
 		isAtTop := filepath.Dir(entry.name) == "."
-		if isAtTop && a.Hypervisor != nil && attributes.Uid == a.Hypervisor.UID {
+		if isAtTop && a.Hypervisor != nil && stat.Uid == a.Hypervisor.UID {
 			header.Uname = hypervisorName
 		}
-	default:
-		return errors.New("a device can't be copied")
 	}
-
-	file, err := root.OpenFile(entry.name, os.O_RDONLY|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-
-	extended, err := readExtendedAttributes(file)
-	if err != nil {
-		return fmt.Errorf("read the extended attributes: %w", err)
-	}
-	for _, attribute := range extended {
-		header.PAXRecords[attributePrefix+attribute.Name] = string(attribute.Value)
-	}
-	return writer.add(ctx, header, file)
+	return header
 }
 
-// archiveWriter is like a tar.Writer, but keeps holes and shares blocks.
-type archiveWriter struct {
-	file        *os.File
-	end, copied int64
+// archiveDisk shows a DirectoryCopy as an archive, without writing its data again.
+type archiveDisk struct {
+	scratch SparseFile
+	members []member
 }
 
-func (w *archiveWriter) add(ctx context.Context, header *tar.Header, content *os.File) error {
-	encoded, err := encodeTarHeader(header)
-	if beginsPiece(header) {
-		encoded, err = padTarHeader(header, w.end)
-	}
-	if err != nil {
-		return err
-	}
-	if _, err := w.file.WriteAt(encoded, w.end); err != nil {
-		return err
-	}
-	w.end += int64(len(encoded))
-	w.copied += int64(len(encoded))
-	if header.Size == 0 {
-		return nil
-	}
+// member is an entry with its offsets in the archive.
+type member struct {
+	*copiedEntry
+	headerAt, dataAt, end int64
+}
 
-	copied, err := AppendFile(ctx, w.file, w.end, content)
-	w.copied += copied
-	w.end += header.Size + gapTo(tarBlockBytes, header.Size)
-	return err
+// Archive returns the archive of a finished copy, and its size.
+func (c *DirectoryCopy) Archive() (_ RawDisk, size int64, _ error) {
+	disk := archiveDisk{scratch: SparseFile{c.Scratch}}
+	for _, entry := range c.entries {
+		header, err := encodeHeaderAt(entry.header, size)
+		if err != nil {
+			return nil, 0, fmt.Errorf("%.200q: %w", entry.name, err)
+		}
+		dataAt := size + int64(len(header))
+		end := dataAt + entry.header.Size
+		disk.members = append(disk.members, member{copiedEntry: entry, headerAt: size, dataAt: dataAt, end: end})
+		size = end + gapTo(tarBlockBytes, end)
+	}
+	return disk, size + 2*tarBlockBytes, nil // two empty blocks end an archive
+}
+
+// membersFrom returns the members that end after an offset.
+func (d archiveDisk) membersFrom(offset int64) []member {
+	return d.members[sort.Search(len(d.members), func(i int) bool { return d.members[i].end > offset }):]
+}
+
+func (d archiveDisk) ReadAt(buf []byte, offset int64) (int, error) {
+	clear(buf)
+	end := offset + int64(len(buf))
+	for _, m := range d.membersFrom(offset) {
+		if m.headerAt >= end {
+			break
+		}
+
+		if from := max(offset, m.headerAt); from < m.dataAt {
+			header, err := encodeHeaderAt(m.header, m.headerAt)
+			if err != nil {
+				return 0, err
+			}
+			copy(buf[from-offset:], header[from-m.headerAt:])
+		}
+		if from := max(offset, m.dataAt); from < end {
+			if _, err := d.scratch.ReadAt(buf[from-offset:min(end, m.end)-offset], m.scratchAt+from-m.dataAt); err != nil {
+				return 0, err
+			}
+		}
+	}
+	return len(buf), nil
+}
+
+func (d archiveDisk) SkipHole(offset int64) (int64, error) {
+	members := d.membersFrom(offset)
+	if len(members) == 0 || offset < members[0].dataAt {
+		return offset, nil
+	}
+	m := members[0]
+	data, err := shiftedDisk{d.scratch, m.scratchAt - m.dataAt}.SkipHole(offset)
+	return min(data, m.end), err
 }
 
 // beginsPiece reports whether the data of an entry are aligned. That is true of each large file, and of about one in each
@@ -223,8 +153,13 @@ func encodeTarHeader(header *tar.Header) ([]byte, error) {
 	return encoded.Bytes(), err
 }
 
-// padTarHeader encodes a header for an offset, with a comment that makes it end with a piece.
-func padTarHeader(header *tar.Header, offset int64) ([]byte, error) {
+// encodeHeaderAt encodes a header for an offset of the archive, if necessary with a comment that makes it end with a piece.
+func encodeHeaderAt(header *tar.Header, offset int64) ([]byte, error) {
+	if !beginsPiece(header) {
+		return encodeTarHeader(header)
+	}
+	defer delete(header.PAXRecords, "comment")
+
 	// The length of the comment is encoded too, so each step stays half a block short of the gap.
 	for length := int64(1); ; {
 		header.PAXRecords["comment"] = strings.Repeat(" ", int(length))
@@ -238,12 +173,12 @@ func padTarHeader(header *tar.Header, offset int64) ([]byte, error) {
 }
 
 // unpackArchive fills an empty directory from the untrusted archive in a file. hypervisor is as in Archiver.
-func unpackArchive(ctx context.Context, archive *os.File, size int64, dir string, hypervisor *shim.User) error {
+func unpackArchive(ctx context.Context, archive *os.File, size int64, dir string, hypervisor *shim.User, log *slog.Logger) error {
 	position := io.NewSectionReader(archive, 0, size) // lets the reader skip the data, which would fill their holes
 	reader := tar.NewReader(position)
 
 	return createEntries(dir, func() (*logv1.VolumeHeader, func(*os.File) error, error) {
-		header, err := reader.Next()
+		header, err := nextExceptDevices(reader, log)
 		if err == io.EOF {
 			return nil, nil, nil
 		}
@@ -260,7 +195,16 @@ func unpackArchive(ctx context.Context, archive *os.File, size int64, dir string
 	})
 }
 
-var tarKinds = map[byte]uint32{tar.TypeReg: unix.S_IFREG, tar.TypeDir: unix.S_IFDIR, tar.TypeSymlink: unix.S_IFLNK}
+// nextExceptDevices skips devices, because they would give a guest access to the host.
+func nextExceptDevices(reader *tar.Reader, log *slog.Logger) (*tar.Header, error) {
+	for {
+		header, err := reader.Next()
+		if err != nil || (header.Typeflag != tar.TypeChar && header.Typeflag != tar.TypeBlock) {
+			return header, err
+		}
+		log.Warn("a device in the backup of a directory is not restored", "name", fmt.Sprintf("%.200s", header.Name))
+	}
+}
 
 func entryOfArchive(header *tar.Header, hypervisor *shim.User) *logv1.VolumeHeader {
 	attributes := &logv1.FileAttributes{

@@ -5,12 +5,14 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -40,16 +42,31 @@ func newArchiveFile(t *testing.T) *os.File {
 }
 
 func archiveDirectory(t *testing.T, archiver Archiver, dir string) *os.File {
-	archive := newArchiveFile(t)
-	if _, err := archiver.Write(t.Context(), dir, archive); err != nil {
+	directory := &DirectoryCopy{Archiver: archiver, Dir: dir, Scratch: newArchiveFile(t)}
+	directory.Prepare(t.Context())
+	archive, _ := finishArchive(t, directory)
+	return archive
+}
+
+func finishArchive(t *testing.T, directory *DirectoryCopy) (archive *os.File, copied int64) {
+	copied, err := directory.Finish(t.Context())
+	if err != nil {
 		t.Fatal(err)
 	}
-	return archive
+	disk, size, err := directory.Archive()
+	if err != nil {
+		t.Fatal(err)
+	}
+	archive = newArchiveFile(t)
+	if _, err := copyContent(t.Context(), archive, 0, disk, size); err != nil {
+		t.Fatal(err)
+	}
+	return archive, copied
 }
 
 func unpackDirectory(t *testing.T, archive *os.File, hypervisor *shim.User) (string, error) {
 	dir := t.TempDir()
-	return dir, unpackArchive(t.Context(), archive, fileSize(archive.Name()), dir, hypervisor)
+	return dir, unpackArchive(t.Context(), archive, fileSize(archive.Name()), dir, hypervisor, slog.Default())
 }
 
 func TestArchiveIsReadByTarAndByTheHost(t *testing.T) {
@@ -119,7 +136,6 @@ func TestHostileArchiveIsRefused(t *testing.T) {
 	for name, headers := range map[string][]*tar.Header{
 		"parent directory": {{Name: "../" + filepath.Base(outside) + "/file"}},
 		"through a link":   {{Name: "link", Typeflag: tar.TypeSymlink, Linkname: outside}, {Name: "link/file"}},
-		"device":           {{Name: "disk", Typeflag: tar.TypeBlock, Devmajor: 8}},
 		"hard link":        {{Name: "link", Typeflag: tar.TypeLink, Linkname: "/etc/passwd"}},
 		"missing data":     {{Name: "file", Size: 1 << 20}},
 	} {
@@ -134,4 +150,50 @@ func TestHostileArchiveIsRefused(t *testing.T) {
 			t.Errorf("%s: the error is %v, or a file was created outside", name, err)
 		}
 	}
+}
+
+func TestDeviceIsArchivedButNotRestored(t *testing.T) {
+	source := t.TempDir()
+	if err := unix.Mknod(filepath.Join(source, "device"), unix.S_IFBLK, int(unix.Mkdev(8, 1))); err != nil {
+		t.Skip(err)
+	}
+	shellIn(t, source, "touch file")
+
+	archive := archiveDirectory(t, Archiver{}, source)
+	restored, err := unpackDirectory(t, archive, nil)
+	if got := shellIn(t, restored, "echo $(tar tf "+archive.Name()+"); ls"); err != nil || got != "device file\nfile\n" {
+		t.Errorf("the archive and the restored directory have %q: %v", got, err)
+	}
+}
+
+func TestPauseCopiesOnlyTheChangedFilesOfDirectory(t *testing.T) {
+	was := settleTime
+	settleTime = 20 * time.Millisecond
+	defer func() { settleTime = was }()
+
+	source := t.TempDir()
+	shellIn(t, source, "yes | head -c 5000000 >large; for name in deleted backdated mapped renamed; do echo old >$name; done; touch -d 2020-01-01 *")
+	file, _ := os.OpenFile(filepath.Join(source, "mapped"), os.O_RDWR, 0)
+	defer file.Close()
+	mapped, err := unix.Mmap(int(file.Fd()), 0, 4, unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Munmap(mapped)
+	copy(mapped, "dry")
+	time.Sleep(2 * settleTime)
+
+	directory := &DirectoryCopy{Dir: source, Scratch: newArchiveFile(t)}
+	directory.Prepare(t.Context())
+	if isInMemory(source) {
+		t.Skip("tmpfs does not show each write")
+	}
+	copy(mapped, "new")
+	shellIn(t, source, "rm deleted; echo new >backdated; touch -d 2020-01-01 backdated; mv renamed moved; echo new >added")
+
+	archive, copied := finishArchive(t, directory)
+	if copied != 16 {
+		t.Errorf("copied %d bytes, want those of the four small files", copied)
+	}
+	shellIn(t, t.TempDir(), "tar xf "+archive.Name()+"; diff -r . "+source)
 }

@@ -149,7 +149,7 @@ func (v *Volumes) fillFromArchive(ctx context.Context, header *logv1.VolumeHeade
 		if err := FillDirectory(path); err != nil {
 			return err
 		}
-		return unpackArchive(ctx, archive, int64(header.Bytes), path, hypervisor)
+		return unpackArchive(ctx, archive, int64(header.Bytes), path, hypervisor, v.log)
 	}
 }
 

@@ -185,6 +185,14 @@ func (c *capture) usedBytes() (used int64) {
 }
 
 func (c *capture) takeAndSend(ctx context.Context, send sendFunc) error {
+	restorePriority := lowerDiskPriority()
+	defer restorePriority()
+	for _, view := range c.views {
+		if directory, isDirectory := view.(directoryView); isDirectory {
+			directory.Prepare(ctx)
+		}
+	}
+
 	moment, err := c.takeMoment(ctx)
 	if err != nil {
 		return err
@@ -192,9 +200,6 @@ func (c *capture) takeAndSend(ctx context.Context, send sendFunc) error {
 	if err := send(&hostv1.CaptureDisksResponse{Part: &hostv1.CaptureDisksResponse_Moment{Moment: moment}}); err != nil {
 		return err
 	}
-
-	restorePriority := lowerDiskPriority()
-	defer restorePriority()
 
 	end := &hostv1.CaptureEnd{}
 	for i, volume := range c.Volumes {

@@ -12,5 +12,5 @@
 //	any other         a reflink while the guest is paused          unknown
 //
 // Without reflinks, that pause lasts for a local copy, and the moment has the remedy. So the runner gives such a file a block
-// server at the start of its VM, if it can. A directory is always archived during a pause, with reflinks for its large files.
+// server at the start of its VM, if it can. A directory is copied beforehand, and its changed files again during a pause.
 package backup

@@ -47,7 +47,7 @@ func (c *capture) isWrittenByHypervisor(volume Volume) bool {
 	return isWritten && volume.Server == "" && !volume.isDirectory()
 }
 
-// prepare gives each volume a view. It does all that can be done before the guest has to wait.
+// prepare gives each volume a view.
 func (c *capture) prepare(ctx context.Context, abort func(error)) error {
 	if err := c.prepareHypervisor(ctx, abort); err != nil {
 		return err
@@ -85,7 +85,7 @@ func (c *capture) prepareHypervisor(ctx context.Context, abort func(error)) erro
 func (c *capture) newView(volume Volume) (view, error) {
 	if volume.isDirectory() {
 		scratch, err := c.createScratch(0)
-		return &directoryView{volume: volume, archiver: c.Archiver, scratch: scratch}, err
+		return directoryView{&storage.DirectoryCopy{Archiver: c.Archiver, Dir: volume.Path, Scratch: scratch}}, err
 	}
 	if c.isWrittenByHypervisor(volume) && c.hypervisor != nil {
 		return hypervisorView{capture: c.hypervisor, disk: volume.Disk}, nil

@@ -25,18 +25,13 @@ type idleView struct {
 
 func newIdleView(volume Volume, file *os.File, info os.FileInfo) view {
 	// A write shows in the times of a file only after their clock has advanced. Some file systems store whole seconds.
-	changedAt := changeTime(info)
+	changedAt := storage.ChangeTime(info)
 	tick := 20 * time.Millisecond
 	if changedAt.Nanosecond() == 0 {
 		tick += time.Second
 	}
 	time.Sleep(min(tick, tick-time.Since(changedAt)))
 	return idleView{volume: volume, file: file, before: info}
-}
-
-// changeTime returns the time of the last change, which unlike that of the modification no program can set.
-func changeTime(info os.FileInfo) time.Time {
-	return time.Unix(info.Sys().(*syscall.Stat_t).Ctim.Unix())
 }
 
 func (v idleView) open(context.Context) (content, error) {
@@ -96,36 +91,36 @@ func (v fileView) remedy() string {
 	return "to avoid the copy, restart the VM once while backups cover it (that needs a daemon as root, and /dev/fuse), " + general
 }
 
-func (v fileView) open(context.Context) (content, error) { return openCopy(v.scratch, v.format) }
+func (v fileView) open(context.Context) (content, error) {
+	disk, size, err := storage.OpenContent(v.scratch, v.format)
+	return copiedContent(disk, size), err
+}
 
-func openCopy(file *os.File, format logv1.VolumeFormat) (content, error) {
-	disk, size, err := storage.OpenContent(file, format)
+func copiedContent(disk storage.RawDisk, size int64) content {
 	alwaysValid := func() error { return nil }
-	return content{description: &hostv1.CapturedVolume{Bytes: uint64(size)}, disk: disk, check: alwaysValid}, err
+	return content{description: &hostv1.CapturedVolume{Bytes: uint64(size)}, disk: disk, check: alwaysValid}
 }
 
-// directoryView is the archive of a directory, in a scratch file.
-type directoryView struct {
-	volume   Volume
-	archiver storage.Archiver
-	scratch  *os.File
-}
+// directoryView is the archive of a temporary copy.
+type directoryView struct{ *storage.DirectoryCopy }
 
 // take tries again after a change, because an archive must not have a part of a rename.
-func (v *directoryView) take(ctx context.Context) (int64, error) {
+func (v directoryView) take(ctx context.Context) (total int64, _ error) {
 	const attempts = 3
 	for attempt := 1; ; attempt++ {
-		copied, err := v.archiver.Write(ctx, v.volume.Path, v.scratch)
+		copied, err := v.Finish(ctx)
+		total += copied
 		if !errors.Is(err, storage.ErrWritten) || attempt == attempts {
-			return copied, err
+			return total, err
 		}
 	}
 }
 
-func (v *directoryView) remedy() string {
-	return "to avoid the copy, keep these data in a volume of their own; for large files, a data directory on XFS or Btrfs also helps"
+func (v directoryView) remedy() string {
+	return "to avoid the copy, keep large files that change often in a volume, or put the host's data directory on XFS or Btrfs"
 }
 
-func (v *directoryView) open(context.Context) (content, error) {
-	return openCopy(v.scratch, v.volume.Format)
+func (v directoryView) open(context.Context) (content, error) {
+	disk, size, err := v.Archive()
+	return copiedContent(disk, size), err
 }

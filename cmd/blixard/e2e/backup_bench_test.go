@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protojson"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -103,7 +101,6 @@ func BenchmarkBackup(b *testing.B) {
 
 func (c *Cluster) newestBackup(name string) *blixardv1.Backup {
 	c.t.Helper()
-	var list blixardv1.ListBackupsResponse
-	orPanic(0, protojson.Unmarshal([]byte(c.Must("backup", "list", name, "-o", "json")), &list))
+	list := orPanic(c.Client().API.Backup.ListBackups(c.t.Context(), &blixardv1.ListBackupsRequest{Name: name}))
 	return slices.MaxFunc(list.Backups, func(a, b *blixardv1.Backup) int { return a.Time.AsTime().Compare(b.Time.AsTime()) })
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/backup/recovery"
-	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -38,8 +37,6 @@ type Config struct {
 	TLS     *mtls.TLS
 	// BackupDir is the directory for restic's cache and for staging.
 	BackupDir string
-	// Background returns the priority of restic. It may be nil.
-	Background func() restic.Priority
 	// Peers serves the channel between nodes.
 	Peers http.Handler
 	// Metrics serves the metrics of this node.
@@ -96,7 +93,7 @@ func NewServer(cfg Config) *Server {
 	}
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
-	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir, Priority: cfg.Background}
+	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
 	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
 	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)

@@ -8,7 +8,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/repository"
-	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/hostapi"
 )
 
@@ -17,8 +16,6 @@ type Repositories struct {
 	Keys *hostapi.Keys
 	// Dir is the server's directory for restic's cache and for staging.
 	Dir string
-	// Priority is as in [repository.Config].
-	Priority func() restic.Priority
 }
 
 // Credentials returns the decrypted credentials of a config, which must not be nil.
@@ -42,5 +39,5 @@ func (r Repositories) Open(ctx context.Context, config *logv1.BackupConfig) (*re
 	if err != nil {
 		return nil, err
 	}
-	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir, Priority: r.Priority})
+	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir})
 }

@@ -43,6 +43,7 @@ func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task co
 		return nil, err
 	}
 	defer repo.Close()
+	repo.LowerPriority(d.backupPriority())
 
 	saver := &backup.Saver{
 		Repository: repo,

@@ -293,7 +293,6 @@ func (d *daemon) newServer() *rpc.Server {
 		Containers: d.containerConfig(),
 		Keyring:    d.keyring,
 		BackupDir:  filepath.Join(d.cfg.DataDir, backupDir),
-		Background: d.backupPriority,
 		TLS:        d.tls,
 		Peers:      d.peers,
 		Metrics:    d.metrics.handler,

@@ -26,8 +26,6 @@ type Config struct {
 	// Dir is a local directory for restic's cache and for temporary files. Open creates it. Several repositories and
 	// processes may share it.
 	Dir string
-	// Priority returns the priority of restic. It may be nil.
-	Priority func() restic.Priority
 }
 
 // Repository is an open repository. It is safe for concurrent use. A fault of the target or of its data is a
@@ -56,11 +54,11 @@ func Open(config Config) (*Repository, error) {
 	if err != nil {
 		return nil, errors.Join(err, scratch.remove())
 	}
-	if config.Priority != nil {
-		client.Priority = config.Priority()
-	}
 	return &Repository{restic: client, scratch: scratch}, nil
 }
+
+// LowerPriority makes restic yield to other programs, for work that no person waits for. It must precede all other calls.
+func (r *Repository) LowerPriority(priority restic.Priority) { r.restic.Priority = &priority }
 
 // Close removes the temporary files. All readers and writers must be closed before.
 func (r *Repository) Close() error { return r.scratch.remove() }

@@ -14,8 +14,8 @@ import (
 // Client runs restic's commands for one repository. It is safe for concurrent use. The error of a command is an
 // [*Error], or the cause of its context.
 type Client struct {
-	// Priority may be set before the first command.
-	Priority Priority
+	// Priority may be set before the first command. Nil: that of this process.
+	Priority *Priority
 
 	target     Target
 	privateDir string

@@ -65,7 +65,12 @@ func (c *Client) run(ctx context.Context, cmd command) error {
 	process.WaitDelay = 5 * time.Second
 
 	exit := runOnThread(process, func(pid int) {
-		c.Priority.apply(pid)
+		if c.Priority != nil {
+			c.Priority.apply(pid)
+		}
+
+		// The process has inherited the daemon's protection against the OOM killer.
+		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)
 		go c.watch(ctx, pid, stop)
 	})
 	stderr.endLine()
@@ -109,20 +114,17 @@ type Priority struct {
 // the normal priority is better than none, so errors are ignored.
 func (p Priority) apply(pid int) {
 	const (
-		lowestNice     = 19
+		nice           = 10
 		ioProcessGroup = 2       // IOPRIO_WHO_PGRP
 		ioIdleClass    = 3 << 13 // IOPRIO_CLASS_IDLE
 	)
-	_ = unix.Setpriority(unix.PRIO_PGRP, pid, lowestNice)
+	_ = unix.Setpriority(unix.PRIO_PGRP, pid, nice)
 	_, _, _ = unix.Syscall(unix.SYS_IOPRIO_SET, ioProcessGroup, uintptr(pid), ioIdleClass)
 
 	if p.Cgroup != "" {
 		_ = os.WriteFile(filepath.Join(p.Cgroup, "cgroup.procs"), fmt.Append(nil, pid), 0)
 	}
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", pid), fmt.Append(nil, p.SessionNice), 0)
-
-	// The process has inherited the daemon's protection against the OOM killer.
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)
 }
 
 // watch calls stop if a process transfers next to nothing for too long. restic 0.14 waits without a limit for a target

@@ -45,8 +45,10 @@ func TestProcessYieldsAndGetsNoSettingsOfTheDaemon(t *testing.T) {
 	replaceRestic(t, `until grep -q 1000 /proc/$$/oom_score_adj; do sleep 0.01; done
 		echo "$(nice) $(ionice) ${RESTIC_PASSWORD_COMMAND-unset} $*"`)
 
-	out, err := newTestClient(t, "rest:http://127.0.0.1/").ReadFile(t.Context(), "id", "/file")
-	if err != nil || !strings.HasPrefix(string(out), "19 idle unset ") {
+	client := newTestClient(t, "rest:http://127.0.0.1/")
+	client.Priority = &Priority{}
+	out, err := client.ReadFile(t.Context(), "id", "/file")
+	if err != nil || !strings.HasPrefix(string(out), "10 idle unset ") {
 		t.Errorf("got %q, %v", out, err)
 	}
 	if strings.Contains(string(out), "hunter") {

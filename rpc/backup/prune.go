@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -25,24 +26,41 @@ func (s *Saver) Prune(ctx context.Context, view *cluster.State, clock backup.Clo
 		return &logv1.BackupResult{OtherWriter: otherWriter}, nil
 	}
 
-	// Each attempt continues from the last success, so damage is reported until it is repaired.
 	now := time.Unix(clock.Now, 0)
-	scrubbed := cmp.Or(view.BackupStatus(backup.PruningUID).GetSaved().GetStartTime(), view.BackupConfig().GetChangeTime())
-	if err := s.Repository.Scrub(ctx, scrubbed.AsTime(), now); err != nil {
+	warning, err := s.scrub(ctx, view, now)
+	if err != nil {
 		return nil, err
 	}
 
 	err = s.Repository.Prune(ctx, listing, remove, now)
 	switch {
 	case err == nil:
-		return &logv1.BackupResult{Removed: uint32(len(remove))}, nil
+		return &logv1.BackupResult{Removed: uint32(len(remove)), Warning: warning}, nil
 	case errors.Is(err, restic.ErrAppendOnly):
-		return &logv1.BackupResult{RefusesDeletions: true}, nil
+		return &logv1.BackupResult{RefusesDeletions: true, Warning: warning}, nil
 	case errors.Is(err, restic.ErrLocked) && !isPruningLate(view, listing.Backups, clock):
 		// A server that was lost during a backup has left its lock. That lock expires, and needs no person.
 		return &logv1.BackupResult{Warning: "old backups stay until the next pruning, because " + err.Error()}, nil
 	}
 	return nil, err
+}
+
+// maxScrubHours limits the reading of old data, because no backup runs meanwhile.
+const maxScrubHours = 2
+
+// scrub reads the parts of the data that are due. Each attempt continues from the last successful pruning, so damage is
+// reported until it is repaired.
+func (s *Saver) scrub(ctx context.Context, view *cluster.State, now time.Time) (warning string, err error) {
+	errSlow := fmt.Errorf("the check of old data was ended after %d hours; run 'restic check --read-data' from time to time", maxScrubHours)
+	ctx, cancel := context.WithTimeoutCause(ctx, maxScrubHours*time.Hour, errSlow)
+	defer cancel()
+
+	since := cmp.Or(view.BackupStatus(backup.PruningUID).GetSaved().GetStartTime(), view.BackupConfig().GetChangeTime())
+	err = s.Repository.Scrub(ctx, since.AsTime(), now)
+	if errors.Is(err, errSlow) {
+		return err.Error(), nil
+	}
+	return "", err
 }
 
 // isPruningLate reports whether a pruning two days ago would already have removed one of the backups.

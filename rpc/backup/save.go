@@ -57,14 +57,15 @@ type draft struct {
 
 	warnings     []string
 	missedChange bool
-	// lostImage is why the backup lacks an image, or nil.
-	lostImage error
+	// gap is why the backup lacks an image, a secret or a host key, or nil.
+	gap error
 }
 
 // Save makes one backup, with the records of a state. It calls progress with the bytes that have arrived so far. The result
 // has the id, the sizes, read_all, missed_change and the warning.
 //
-// After an error no backup exists, with one exception: if the cluster can't provide an image, the rest is still saved.
+// After an error no backup exists, with one exception: if the cluster can't provide an image, a secret or a host key,
+// the rest is still saved.
 func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task, progress func(readBytes uint64)) (*logv1.BackupResult, error) {
 	start := time.Now()
 	summary := &logv1.BackupSummary{
@@ -100,8 +101,8 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 	if err := d.commit(ctx); err != nil {
 		return nil, err
 	}
-	if d.lostImage != nil {
-		return nil, fmt.Errorf("the backup %.8s has all other data, but %w", summary.Id, d.lostImage)
+	if d.gap != nil {
+		return nil, fmt.Errorf("the backup %.8s has all other data, but %w", summary.Id, d.gap)
 	}
 	return d.result(), nil
 }

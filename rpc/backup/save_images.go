@@ -21,7 +21,7 @@ func (d *draft) addImages(ctx context.Context, digests []string, repair bool) er
 
 		// An image can be uploaded again, so its loss must not cost the backup of data that can't.
 		if errors.Is(err, errLostImage) {
-			d.lostImage = err
+			d.gap = err
 		} else if err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/hostkey"
 )
 
@@ -140,18 +141,21 @@ func (d *draft) addCluster(ctx context.Context) (err error) {
 }
 
 func (d *draft) openSecret(ctx context.Context, secret *logv1.Secret) (value []byte, ok bool, err error) {
-	return d.open(ctx, "the secret "+secret.Name, hostkey.SecretLabel(secret.Name), secret.Encrypted)
+	replace := "blixard secret create --replace " + secret.Name + " FILE"
+	return d.open(ctx, "the secret "+secret.Name, replace, hostkey.SecretLabel(secret.Name), secret.Encrypted)
 }
 
 func (d *draft) openHostKey(ctx context.Context, key *logv1.HostKey) (seed []byte, ok bool, err error) {
-	return d.open(ctx, "the SSH host key of "+key.Vm, key.Vm, key.Encrypted)
+	return d.open(ctx, "the SSH host key of "+key.Vm, "blixard vm key --replace "+key.Vm, key.Vm, key.Encrypted)
 }
 
-// open decrypts a value. One that the cluster has already lost is only a warning, so that the rest is still saved.
-func (d *draft) open(ctx context.Context, what, label string, encrypted []byte) (value []byte, ok bool, err error) {
+// open decrypts a value. One that the cluster has already lost becomes a gap, so that the rest is still saved. replace
+// is the command that stores a new value.
+func (d *draft) open(ctx context.Context, what, replace, label string, encrypted []byte) (value []byte, ok bool, err error) {
 	value, err = d.Keys.Open(ctx, label, encrypted)
 	if errors.Is(err, hostkey.ErrNoSecret) {
-		d.warnf("%s is not saved, because no server's %s can decrypt it", what, hostkey.KeyringFile)
+		d.gap = apierr.FailedPrecondition("no server can decrypt "+what,
+			"restore the file "+hostkey.KeyringFile+" on a server, or run '"+replace+"'")
 		return nil, false, nil
 	}
 	if err != nil {

@@ -195,6 +195,31 @@ func TestBackupDoesNotBuildOnDamagedParent(t *testing.T) {
 	s.wantNewest("abcd")
 }
 
+func TestHostCannotSendMoreThanTheVolume(t *testing.T) {
+	s := newSaveScene(t)
+	s.host.content = "abcdefgh"
+	if _, err := s.trySave(s.volumeTask()); err == nil || !strings.Contains(err.Error(), "has only 2 MiB") {
+		t.Errorf("the backup of 4 MiB returns %v", err)
+	}
+}
+
+func TestUndecryptableSecretFailsTheBackup(t *testing.T) {
+	s := newSaveScene(t)
+	lostKeyring := hostkey.NewKeyring(t.TempDir())
+	s.must(lostKeyring.EnsureSecret())
+	sealed, err := lostKeyring.Seal(hostkey.SecretLabel("password"), []byte("hunter2"))
+	s.must(err)
+	s.apply(&logv1.Command{Op: &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: "password", Encrypted: sealed}}})
+
+	_, err = s.trySave(corebackup.Task{Subject: corebackup.Subject{Kind: corebackup.KindCluster}})
+	if err == nil || !strings.Contains(err.Error(), "secret create --replace password") {
+		t.Errorf("the backup returns %v", err)
+	}
+	if listing, err := s.Repository.List(t.Context()); err != nil || !listing.HasCluster("test") {
+		t.Errorf("the rest of the state is not saved: %v", err)
+	}
+}
+
 func TestLockedPruningFailsOnlyIfItLasts(t *testing.T) {
 	s := newSaveScene(t)
 	s.save(s.volumeTask())

@@ -125,7 +125,14 @@ func (c *capture) receive(ctx context.Context, message *hostv1.CaptureDisksRespo
 }
 
 func (c *capture) beginVolume(volume *hostv1.CapturedVolume) (err error) {
-	content := repository.Content{Name: c.view.VolumeByUID(volume.Uid).Name, Bytes: volume.Bytes}
+	// A host must not be able to fill the repository. The state rounds the size of a file down.
+	record := c.view.VolumeByUID(volume.Uid)
+	sizeMiB := max(record.Spec.GetSizeMib(), record.Status.GetSizeMib())
+	hasSize := record.Spec.GetFormat() != logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
+	if hasSize && volume.Bytes>>20 > sizeMiB {
+		return fmt.Errorf("the host offers %d MiB, but the volume %s has only %d MiB", volume.Bytes>>20, record.Name, sizeMiB)
+	}
+	content := repository.Content{Name: record.Name, Bytes: volume.Bytes}
 
 	// Without a parent, restic gets each piece, and so stores again those that the repository has lost.
 	if !c.readAll {

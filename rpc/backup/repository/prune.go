@@ -10,18 +10,19 @@ import (
 // attempt does not have to upload them again.
 const unfinishedFor = 24 * time.Hour
 
-// scrubDays is the number of days in which Scrub reads all data once.
-const scrubDays = 32
+const (
+	// scrubDays is the number of days in which Scrub reads all data once.
+	scrubDays = 32
+	// maxScrubParts is enough for a weekly schedule. The parts of a longer backlog wait for their next turn.
+	maxScrubParts = 8
+)
 
 // Scrub reads one part of the data for each day that has begun between two times, and returns restic.ErrDamaged if bits
 // have changed. All backups of a volume share its unchanged pieces, so no new backup would find or replace a rotten one.
 func (r *Repository) Scrub(ctx context.Context, since, now time.Time) error {
 	const secondsPerDay = 24 * 60 * 60
 	first := since.Unix()/secondsPerDay + 1
-	last := now.Unix() / secondsPerDay
-	if last-first+1 >= scrubDays {
-		return r.restic.CheckData(ctx, 1, 1)
-	}
+	last := min(now.Unix()/secondsPerDay, first+maxScrubParts-1)
 
 	for day := first; day <= last; day++ {
 		if err := r.restic.CheckData(ctx, day%scrubDays+1, scrubDays); err != nil {

@@ -130,7 +130,7 @@ func TestDamagedVolumeHasNoEnd(t *testing.T) {
 	noon := time.Date(1970, time.January, 1+scrubDays+int(day), 12, 0, 0, 0, time.UTC)
 	must(t, f.Scrub(t.Context(), noon, noon.AddDate(0, 0, 1)))
 	wantCause(t, f.Scrub(t.Context(), noon.AddDate(0, 0, -2), noon.AddDate(0, 0, 1)), restic.ErrDamaged)
-	wantCause(t, f.Scrub(t.Context(), noon, noon.AddDate(1, 0, 0)), restic.ErrDamaged)
+	must(t, f.Scrub(t.Context(), noon, noon.AddDate(1, 0, 0))) // a backlog is not read at once
 
 	t.Log("the snapshot is missing")
 	f.target.Restic(t, "forget", holed.Snapshot)

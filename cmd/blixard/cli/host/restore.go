@@ -2,12 +2,14 @@ package host
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backup"
@@ -18,6 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backup/sheet"
 )
@@ -51,7 +54,7 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 		return failure.Usagef("--at, --generation and --state-only need a readable recovery sheet")
 	}
 
-	present, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
+	present, err := getSettledCluster(s.Context(), s.API.Cluster)
 	mayReplace := c.File != "" && apierr.IsBehind(err)
 	if err != nil && !mayReplace {
 		return err
@@ -73,6 +76,27 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 		return err
 	}
 	return cluster.ContinueRestore(s)
+}
+
+// getSettledCluster returns the cluster, with a quorum only if that has just confirmed a read. A server still reports
+// one for a moment after the other servers have stopped, which is the step before a restore.
+func getSettledCluster(ctx context.Context, api blixardv1connect.ClusterServiceClient) (*blixardv1.Cluster, error) {
+	const readTimeout = 5 * time.Second
+
+	for {
+		present, err := api.GetCluster(ctx, &blixardv1.GetClusterRequest{Brief: true})
+		if err != nil || !present.GetStatus().GetQuorum() {
+			return present, err
+		}
+
+		// Any answer will do, also that the cluster was never restored.
+		readCtx, cancel := context.WithTimeout(ctx, readTimeout)
+		_, err = api.GetRestore(readCtx, &blixardv1.GetRestoreRequest{})
+		cancel()
+		if code := connect.CodeOf(err); code != connect.CodeUnavailable && code != connect.CodeDeadlineExceeded {
+			return present, nil
+		}
+	}
 }
 
 // readSheet returns the text of a recovery sheet, or "" for any other file. restoreFile reports one that can't be read.

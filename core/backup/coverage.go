@@ -26,6 +26,7 @@ const (
 	Temporary      GapReason = "Temporary"
 	HostPath       GapReason = "HostPath" // the path of the share or the disk
 	Device         GapReason = "Device"   // its kind or address
+	FlakeSource    GapReason = "FlakeSource"
 	Snapshot       GapReason = "Snapshot"
 	OrphanedDisk   GapReason = "OrphanedDisk" // its name or uid
 )
@@ -53,6 +54,8 @@ func (g Gap) String() string {
 		return fmt.Sprintf("the path %q that %s uses on its host", g.Detail, thing)
 	case Device:
 		return fmt.Sprintf("the device %s of %s", g.Detail, thing)
+	case FlakeSource:
+		return "the source of " + thing + ", whose flake is fetched by its reference"
 	case OrphanedDisk:
 		return fmt.Sprintf("the orphaned disk %q on %s", g.Detail, thing)
 	}
@@ -95,6 +98,10 @@ func gapsOfVM(vm *logv1.VM) (gaps []Gap) {
 	}
 	if isTemporary(vm) {
 		add(Temporary, "")
+	}
+
+	if vm.Spec.GetFlake().GetRef() != "" {
+		add(FlakeSource, "")
 	}
 
 	paths := vmspec.DataPaths(vm.Spec, vm.Runner)

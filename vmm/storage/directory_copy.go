@@ -97,7 +97,7 @@ func writeBack(root *os.Root, entry *copiedEntry) error {
 		return err
 	}
 	defer file.Close()
-	return unix.Fdatasync(int(file.Fd()))
+	return file.Sync()
 }
 
 // Finish makes the copy equal to the directory. The number is as for AppendFile. After ErrWritten, the directory has

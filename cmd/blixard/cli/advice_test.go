@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/clitest"
+	"github.com/blixard/blixard/core/cluster"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
@@ -96,7 +97,7 @@ func TestAdviceNamesRealCommands(t *testing.T) {
 				return true
 			}
 			text, ok := textOf(e)
-			if !ok {
+			if !ok || text == cluster.BackupMagic { // which only looks like a command
 				return true
 			}
 			if strings.Contains(text, " ") && !strings.HasPrefix(text, "--why=") && (strings.Contains(text, "blixard ") || strings.Contains(text, "--")) {

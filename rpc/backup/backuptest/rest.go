@@ -19,7 +19,7 @@ func AppendOnlyREST(t testing.TB, deletesLocks bool) Target {
 	credentials.RestUser = "blixard"
 	credentials.RestPassword = "needs/@escapes"
 	if _, err := exec.LookPath("rclone"); err != nil {
-		t.Skip("rclone is not installed: run scripts/setup --slow")
+		t.Skip("rclone is not installed: run scripts/test-slow")
 	}
 
 	port := freePorts(t, 1)[0]

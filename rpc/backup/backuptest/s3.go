@@ -14,7 +14,7 @@ func S3(t testing.TB) Target {
 	credentials := newCredentials(t)
 	credentials.S3AccessKeyId = "blixard"
 	credentials.S3SecretAccessKey = rand.Text()
-	weed := installed(t, "seaweedfs-4.18/bin/weed", "scripts/setup --slow")
+	weed := installed(t, "seaweedfs-4.18/bin/weed", "scripts/test-slow")
 
 	dir := t.TempDir()
 	config := filepath.Join(dir, "s3.json")

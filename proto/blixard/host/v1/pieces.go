@@ -1,3 +1,4 @@
+// Package hostv1 has the messages of the calls between nodes. It is not part of the public API.
 package hostv1
 
 // PieceBytes is the size of each piece of a volume, except the last one.

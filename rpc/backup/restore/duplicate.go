@@ -71,11 +71,7 @@ func (p *plan) hasOwnNetworks() bool {
 func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	original := vm.saved.Vm
 	if why := p.whyInseparable(original); why != "" {
-		advice := "restore it in place"
-		if disks := vmspec.OwnDisks(original.Spec); len(disks) > 0 && disks[0].Name != vmspec.Directory {
-			advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore %s/%s --name NAME'", original.Name, disks[0].Name)
-		}
-		return apierr.FailedPrecondition("the VM "+original.Name+" can't be kept apart from its original, because "+why, advice)
+		return apierr.FailedPrecondition("the VM "+original.Name+" can't be kept apart from its original, because "+why, p.adviseOnInseparable(original))
 	}
 
 	vm.starts = p.req.Isolated && (p.kind == kindVM || shouldRun(original))
@@ -100,6 +96,18 @@ func (p *plan) adaptDuplicate(vm *plannedVM) error {
 		}
 	}
 	return nil
+}
+
+// adviseOnInseparable never sends a user who only wants a check to a command that replaces data.
+func (p *plan) adviseOnInseparable(vm *logv1.VM) string {
+	advice := "restore it in place"
+	if p.req.Isolated {
+		advice = "check its data with 'restic check' and the values of the recovery sheet"
+	}
+	if disks := vmspec.OwnDisks(vm.Spec); len(disks) > 0 && disks[0].Name != vmspec.Directory {
+		advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore volume/%s.%s --name NAME'", vm.Name, disks[0].Name)
+	}
+	return advice
 }
 
 // whyInseparable returns what a duplicate of a VM would share with the original or with its host, or "". A flake

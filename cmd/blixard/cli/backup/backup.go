@@ -53,6 +53,9 @@ func (c *listCmd) Run(s *session.Session) error {
 			id, output.Date(backup.Time), kindName(backup.Kind), backup.Name, backup.Project, output.Bytes(backup.DataBytes), output.Bytes(backup.AddedBytes),
 			output.Bytes(backup.ReadBytes), strings.Join(backup.Volumes, ","), backup.ClusterId, strings.Join(backup.Notes, "; "))
 	}
+	if len(list.Backups) == 0 && c.Name != "" {
+		table.Notes = append(table.Notes, fmt.Sprintf("No backup has a project, a VM or a volume named %q.", c.Name))
+	}
 	if err := s.Print(list, table); err != nil {
 		return err
 	}

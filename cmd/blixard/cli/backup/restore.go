@@ -80,6 +80,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		fmt.Fprintln(s.Err, "This is only the plan. Nothing was changed.")
 		return printData(s, plan)
 	}
 

@@ -110,6 +110,8 @@ func stateOf(subject *blixardv1.BackupSubject) string {
 		return "waiting"
 	case subject.Failed != nil:
 		return "failed"
+	case subject.Saved == nil && subject.DueTime == nil: // backups are off, or the data are still being restored
+		return "not scheduled"
 	case subject.Saved == nil:
 		return "no backup yet"
 	}

@@ -100,7 +100,7 @@ func printProgress(s *session.Session) error {
 	}
 
 	if IsComplete(restore) {
-		fmt.Fprintln(s.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup.")
+		fmt.Fprintln(s.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup, unless 'blixard backup status' shows one.")
 		printRemovals(s.Out, restore)
 		return nil
 	}

@@ -155,5 +155,6 @@ func printUnfilled(w io.Writer, volumes []*blixardv1.WaitingVolume) {
 	for _, volume := range volumes {
 		fmt.Fprintln(w, " ", output.OneLine(volume.Name+": "+volume.Message))
 	}
+	fmt.Fprintln(w, "'blixard vm explain NAME' shows why no host suits a VM.")
 	fmt.Fprintln(w, "'blixard node invite' adds a machine, and 'blixard cluster restore' shows this list again.")
 }

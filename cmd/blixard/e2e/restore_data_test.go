@@ -77,7 +77,8 @@ func TestVMIsRestoredInAnotherCluster(t *testing.T) {
 	other := upForImages(t, 1)
 	other.restoreFrom(c, sheet, "db")
 	other.expectOutput(`^content\n$`, "exec", "db", "cat", "/srv/file")
-	if got, want := other.Must("volume", "list", "-o", "name"), c.Must("volume", "list", "-o", "name"); got != want {
+	want := c.Must("volume", "list", "-o", "name")
+	if got := other.Must("volume", "list", "-o", "name"); got != want {
 		t.Errorf("the volumes are %q, want %q", got, want)
 	}
 	other.expectOutput(`^`+image+`\n$`, "ps", "--format", "{{.Image}}")

@@ -417,11 +417,8 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 		}
 	}
 	key := vm + "/" + s.disk
-	if cell == '<' && !m.canSnapshot(vm) {
-		cell = '='
-	}
 	want := m.marked[key]
-	isOlder := cell == '<' || cell == 'b'
+	isOlder := (cell == '<' || cell == 'b') && m.canSnapshot(vm)
 	if isOlder {
 		want = m.snapshotMarks[key]
 	}
@@ -699,6 +696,11 @@ func (m *matrix) restoreFromBackups() {
 	m.recordMarks(m.t.(*testing.T))
 
 	for _, vm := range m.existingVMs() {
+		// A fake hypervisor writes its marks behind the data of a qcow2 file, and a backup has only what a guest would see.
+		if !m.canSnapshot(vm) {
+			continue
+		}
+
 		m.Must("backup", "restore", "vm/"+vm, "--name", "twin")
 		m.Must("--timeout", "120s", "vm", "start", "twin")
 		for _, s := range storages {

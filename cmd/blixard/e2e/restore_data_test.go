@@ -83,7 +83,9 @@ func TestVMIsRestoredInAnotherCluster(t *testing.T) {
 	}
 	other.expectOutput(`^`+image+`\n$`, "ps", "--format", "{{.Image}}")
 	other.expectOutput(`^ran\n$`, "run", "--rm", "--pull", "never", image, "echo", "ran")
-	other.AwaitOutput("also writes to the repository", "backup", "status")
+
+	c.backUp()
+	c.AwaitOutput("also writes to the repository", "backup", "status")
 }
 
 // restoreFrom uses the repository of another cluster, and restores the only backup of a VM there.

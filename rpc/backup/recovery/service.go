@@ -123,7 +123,7 @@ func (s *Service) openSource(ctx context.Context, text string) (*source, error) 
 	}
 	from.listing, err = from.repository.List(ctx)
 	if err != nil {
-		from.repository.Close()
+		_ = from.repository.Close() // the next start removes its files
 		return nil, err
 	}
 	return from, nil

@@ -134,6 +134,17 @@ func (r *tortureRun) removeSubjects() {
 	})
 }
 
+// checkTablesStored returns an error until each host has stored the table of its router. A host does that a moment after it
+// is ready, and the file would count as left over if the first inventory lacked it.
+func (r *tortureRun) checkTablesStored() error {
+	for _, m := range r.machines {
+		if len(orPanic(filepath.Glob(filepath.Join(m.RunDir, "*", "router", "table")))) == 0 {
+			return fmt.Errorf("%s has none", m.Name)
+		}
+	}
+	return nil
+}
+
 // inventory lists the processes, files, cgroups, links, routes and rules of all machines.
 func (r *tortureRun) inventory() (entries []string) {
 	for _, m := range r.machines {

@@ -87,6 +87,7 @@ func TestTorture(t *testing.T) {
 	var verdicts []torture.Verdict
 	defer func() { r.report(verdicts) }()
 
+	r.await("the network tables", r.checkTablesStored)
 	r.record.Recovery.Before = r.inventory()
 	r.createSubjects()
 	if ctx.Err() != nil || t.Failed() || r.hasProblems() {

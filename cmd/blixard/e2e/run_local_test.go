@@ -148,7 +148,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	// The VM stays on its host when another one joins, and only its grant is kept.
 	c.Add("--role", "host", "--disk", "102400").Start().Join(c.Node(1))
 	c.AwaitReady()
-	c.Fails(failure.ExitConflict, []string{"shared directories of n1"}, "vm", "migrate", "live")
+	c.Fails(failure.ExitConflict, []string{dir + "/kept on n1"}, "vm", "migrate", "live")
 	c.Fails(failure.ExitConflict, []string{"n1"}, "vm", "migrate", "live", "--offline")
 	c.Eventually(5*time.Minute, "the grants of deleted VMs are deleted", func() error {
 		if grants := orPanic(os.ReadDir(c.Node(1).DataDir + "/host/share-grants")); len(grants) != 1 {

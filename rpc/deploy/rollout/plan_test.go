@@ -146,6 +146,15 @@ func TestRolloutRestartsVMThatStartedAfterThePlan(t *testing.T) {
 	c.expect(shop(service("web", "w:2")), Options{}, "restart:web up:web")
 }
 
+// Seed 1750088: the deploy had succeeded while the VM ran an earlier system.
+func TestRolloutRestartsVMThatStartedWithoutThePendingSpec(t *testing.T) {
+	before := &blixardv1.VM{Generation: 4}
+	started := &blixardv1.VM{Generation: 4, Status: &blixardv1.VMStatus{Generation: 1}}
+	if !new(Rollout).hasStartedTooEarly(&Change{Before: before, Pending: true}, &progress{changed: before, seen: started}) {
+		t.Error("the VM would keep its old spec")
+	}
+}
+
 func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
 	c := newFake(t, 1)
 	web := service("web", "w:1")

@@ -461,7 +461,10 @@ func (r *Rollout) hasStartedTooEarly(c *Change, vm *progress) bool {
 	if hadStarted || r.Failure != nil {
 		return false
 	}
-	if !vm.submitted || vm.restarted {
+
+	// The new spec may also be from an interrupted deploy, so that this one has nothing to submit.
+	hasNewSpec := vm.submitted || !c.Update
+	if !hasNewSpec || vm.restarted {
 		return false
 	}
 	started := vm.seen.Status.Generation

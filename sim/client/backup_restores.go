@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -45,9 +46,16 @@ func (r *backupRestore) next() {
 			return
 		}
 
-		r.beginOp(&Operation{Verb: BeginSession}, func(op *Operation) {
+		// As the command does, the client takes the lock of the VM's project.
+		saved := chance.Pick(r.choice, r.backups...)
+		begin := &logv1.SessionOp{}
+		if project := saved.vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
+			begin.Lock = rollout.Lock(project)
+		}
+
+		r.beginOp(NewOperation(begin), func(op *Operation) {
 			r.session = op.session
-			r.plan(chance.Pick(r.choice, r.backups...))
+			r.plan(saved)
 			r.send(r.stage, r.onStaged)
 		})
 	})

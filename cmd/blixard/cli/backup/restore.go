@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
 // choice has the arguments with which restore and verify choose their backups.
@@ -92,8 +93,12 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		showPlan = func(*session.Session, *blixardv1.RestorePlan) error { return nil }
 	}
 
+	lock, err := lockFor(s, req)
+	if err != nil {
+		return err
+	}
 	var plan *blixardv1.RestorePlan
-	err = s.WithLock("", func(_ context.Context, id uint64) error {
+	err = s.WithLock(lock, func(_ context.Context, id uint64) error {
 		req.Session = id
 		plan, err = callRestore(s, req, showPlan)
 		return err
@@ -102,6 +107,27 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		return explainInterruption(s, plan, err)
 	}
 	return finishRestore(s, plan)
+}
+
+// lockFor returns the lock of the project that a restore changes, or "". A deploy at the same time would report success
+// for VMs that the restore has given another spec. Only the repository has the project of a deleted VM.
+func lockFor(s *session.Session, req *blixardv1.RestoreBackupRequest) (string, error) {
+	if req.NewName != "" {
+		return "", nil
+	}
+
+	s.RenewTimeout(repositoryTimeout)
+	list, err := s.API.Backup.ListBackups(s.Context(), &blixardv1.ListBackupsRequest{Name: req.Name})
+	if err != nil {
+		return "", err
+	}
+	for _, backup := range slices.Backward(list.Backups) {
+		isNamesake := req.Kind == blixardv1.RestoreKind_RESTORE_KIND_PROJECT && backup.Project != req.Name
+		if backup.Project != "" && !isNamesake {
+			return rollout.Lock(backup.Project), nil
+		}
+	}
+	return "", nil
 }
 
 // confirmPlan shows the plan of a request, and asks the user. The request then names the backups of that plan, because

@@ -58,7 +58,10 @@ func (ck *writableLayersChecker) onEntry(w *env, latest *newest.State) {
 func (ck *writableLayersChecker) checkContainer(w *env, latest *newest.State, vm *logv1.VM) {
 	w.checks["writable-layers"]++
 	want := readOnlyMiB(vm.Spec)
-	if placedAt(vm) == latest.Index && vm.Placement.DiskMib != want {
+
+	// A stopped VM is placed by an offline move. capacityChecker checks its smaller reservation.
+	isPlacedToRun := placedAt(vm) == latest.Index && !vm.Deallocated
+	if isPlacedToRun && vm.Placement.DiskMib != want {
 		w.FailRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d",
 			latest.Index, vm.Name, vm.Placement.DiskMib, vm.Placement.Node, want)
 	}

@@ -163,3 +163,15 @@ func TestEnableKeepsEarlierSheet(t *testing.T) {
 	}
 	c.Fails(failure.ExitConflict, []string{"another password", "--password-file"}, "backup", "enable", first, "--sheet", sheet)
 }
+
+func TestBackupOfSeveralNamesPrintsOneTable(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.enableBackups()
+	for _, name := range []string{"a", "b", "other"} {
+		c.Must(createCounter(name)...)
+	}
+
+	c.expectOutput(`^KIND .*\nvm +a +saved .*\nvm +b +saved .*\ncluster +- +saved .*\n$`, "backup", "run", "a", "b")
+}

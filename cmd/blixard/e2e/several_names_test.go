@@ -31,6 +31,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		"vm run": true, "vm exec": true, // the words of a command
 		"image rm": true, "image delete": true, // print the lines of Docker
 		"cluster accept-disks": true, // needs a restored cluster
+		"backup run":           true, // see TestBackupOfSeveralNamesPrintsOneTable
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},

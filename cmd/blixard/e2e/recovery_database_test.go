@@ -287,6 +287,7 @@ func (s *site) restoreFrom(sheetFile string) {
 	s.powerOn(s.Node(1))
 
 	for _, n := range s.nodes[1:] {
+		s.machines[n].Run("ip neighbour flush all") // unlike a real machine, n1 has another MAC address after its boot
 		n.Join(s.Node(1))
 	}
 	s.AwaitReady()

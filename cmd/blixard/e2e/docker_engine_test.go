@@ -140,6 +140,21 @@ func startDockerEngine(t testing.TB) *engine {
 	return e
 }
 
+// startComposeEngine is startDockerEngine with the command 'docker compose'. Compose uses Docker's classic builder.
+func startComposeEngine(t testing.TB) *engine {
+	kernel, _ := guestFiles(t)
+	plugin := filepath.Join(filepath.Dir(kernel), "docker-compose-5.5.1/bin/docker-compose")
+	if !fileExists(plugin) {
+		t.Skipf("%s does not exist: 'scripts/setup --slow' installs it", plugin)
+	}
+
+	e := startDockerEngine(t)
+	if err := e.runScript(`mkdir "$DOCKER_CONFIG/cli-plugins" && ln -s "$1" "$DOCKER_CONFIG/cli-plugins/"`, plugin); err != nil {
+		t.Fatal(err)
+	}
+	return e
+}
+
 // shell returns the command for a script. The end of ctx kills all its processes.
 func (e *engine) shell(ctx context.Context, script string, args ...string) *exec.Cmd {
 	argv := slices.Concat(e.wrapper, []string{"bash", "-c", casePrelude + script, "bash"}, args)

@@ -26,7 +26,7 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 		"update_vm", "rollback_vm", "build_vm", "set_pins", "set_host_key", "pause", "set_settings", "drain", "create_network", "delete_network", "allow_host_ports", "add_floating_address", "delete_floating_address", "readmit", "confirm_off", "confirm_old_off",
 		"review_access", "accept_volumes",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
-		"add_snapshot", "snapshot_added", "session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copies", "recover_volume",
+		"session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copies", "recover_volume",
 		"verify_volume", "repair_volume",
 	}
 	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()

@@ -112,7 +112,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewRestoreServiceHandler(restoreService, opts))
 	add(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
 	add(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
-	add(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes, s.Hosts), opts))
+	add(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes), opts))
 	add(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, s.Keys, cfg.CheckVM), opts))
 	add(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))
 	add(blixardv1connect.NewWatchServiceHandler(api.NewWatchService(store), opts))

@@ -50,7 +50,7 @@ var biases = []bias{
 	{3, Ballooning},
 	{14, Migrations},
 	{10, snapshotFailures},
-	{7, Backups},
+	{7, snapshotCrashes},
 	{4, Templates},
 	{5, Exploring},
 	{3, Relocating},
@@ -299,7 +299,6 @@ func Contended(c *Config) {
 	c.Mix.Think = 200 * time.Millisecond
 	c.Mix.Safety = time.Minute
 	c.Mix.Migrations = 0
-	c.Mix.Backups = 0
 
 	c.enablePoints(chance.Stream(c.Seed, "contended"), 2, crashOnce, crashpoint.Action[vmm.Remove].Names()...)
 }
@@ -396,24 +395,18 @@ func snapshotFailures(c *Config) {
 	}
 }
 
-// Backups downloads and uploads snapshots, with broken transfers and crashes at their end.
-func Backups(c *Config) {
+// snapshotCrashes takes many snapshots, and crashes hosts that begin one.
+func snapshotCrashes(c *Config) {
 	c.useImageVMs()
 	c.Servers = max(c.Servers, 3)
 	c.Mix.Clients = 4
 	c.Mix.Snapshots = 0.9
-	c.Mix.Backups = 0.6
 	c.Mix.SnapshotFails = 0.2
 	c.Mix.Migrations = 0
 	c.Mix.Think = time.Second
 
 	r := chance.Stream(c.Seed, "backing up")
 	c.enablePoints(r, 4, crashAlways, crashpoint.Action[vmm.Snapshot].Names()...)
-
-	// Few transfers reach these points, so they are all enabled.
-	for _, name := range slices.Concat(crashpoint.Uploaded.Names(), crashpoint.SnapshotAdded.Names()) {
-		c.Mix.Points[name] = r.IntN(2) == 0
-	}
 }
 
 // Intruders has intruders, traitors, and servers that come and go.

@@ -21,10 +21,6 @@ import (
 func (s *Simulation) runRestores() {
 	mix := s.config.Mix
 	s.runDisaster(mix.Disaster)
-	if s.Clients.HasArchives() {
-		s.RunUntil(2*time.Minute, s.isFormed)
-		s.Clients.UploadArchives()
-	}
 
 	wasRestored := s.Generation > 1
 	if !mix.hasFaultsAfterRestore() || !wasRestored {

@@ -201,16 +201,6 @@ func TemplateVM() *blixardv1.VMSpec {
 // HasTemplate reports whether a machine has any template.
 func (s *Story) HasTemplate(m *world.Machine) bool { return len(m.Templates) > 0 }
 
-// UploadingServer returns a server that is relaying an archive to a host, or nil.
-func (s *Story) UploadingServer() *world.Machine {
-	for _, m := range s.Machines {
-		if m.Daemon != nil && len(m.Daemon.Uploads) > 0 {
-			return m
-		}
-	}
-	return nil
-}
-
 // Snapshot returns a VM's snapshot in the leader's state, or nil.
 func (s *Story) Snapshot(name string) *logv1.VMSnapshot {
 	if v := s.View(); v != nil {

@@ -218,7 +218,6 @@ func baseProfile(seed uint64) Config {
 			Files:       2,
 			Repeats:     0.1,
 			Snapshots:   0.1,
-			Backups:     0.2,
 			Sessions:    true,
 			Conditional: 20,
 			Accounts:    true,
@@ -568,7 +567,6 @@ func (m *Mix) drawWorkload(seed uint64) {
 	m.Updates = drawRate(stream("renews"), 0.5)
 	m.Files = chance.Pick(stream("files"), 0, 1, 3)
 	m.Snapshots = drawRate(stream("snapshots"), 0.4)
-	m.Backups = drawRate(stream("backups"), 0.5)
 	m.Sessions = stream("errands").IntN(2) == 0
 	m.BackupRestores = stream("backup restores").IntN(3) == 0
 	m.Intruders = stream("intruders").IntN(3) == 0

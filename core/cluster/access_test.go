@@ -275,7 +275,7 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 			&logv1.TagOp{}, &logv1.AddContainerOp{}, &logv1.DeleteImageOp{}, &logv1.SetKernelOp{}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM},
 		},
 		access.ReachHost:  {&logv1.BuildVMOp{}, updateCmd("shared", imageSpec()), rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
-		access.Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}, &logv1.AddSnapshotOp{}},
+		access.Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}},
 		access.Join:       {&logv1.ReadmitOp{}},
 		access.AsServer:   {&logv1.AnnounceOp{}},
 	} {

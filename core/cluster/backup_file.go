@@ -69,7 +69,7 @@ const maxRecordBytes = 64 << 20
 // readBackupFile reads a backup, and passes its records to load. Missing, modified or trailing data is an error that
 // wraps ErrBackup, and takes precedence over the error of load.
 func readBackupFile(from io.Reader, load func(records func(yield func(key, value []byte) bool)) error) (*logv1.BackupHeader, error) {
-	file := NewSummedReader(from)
+	file := newSummedReader(from)
 	if !file.Begins(BackupMagic) {
 		return nil, fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
 	}
@@ -94,7 +94,7 @@ func readBackupFile(from io.Reader, load func(records func(yield func(key, value
 
 // readBackupRecords reads count records, and passes them to yield until that returns false. The remaining
 // records are still read, because the checksum covers them.
-func readBackupRecords(file *SummedReader, count uint64, yield func(key, value []byte) bool) error {
+func readBackupRecords(file *summedReader, count uint64, yield func(key, value []byte) bool) error {
 	wantsMore := true
 	for i := range count {
 		next := &logv1.Record{}
@@ -108,26 +108,26 @@ func readBackupRecords(file *SummedReader, count uint64, yield func(key, value [
 	return nil
 }
 
-// SummedReader reads a file of length-delimited messages that ends with the SHA-256 of all preceding
+// summedReader reads a file of length-delimited messages that ends with the SHA-256 of all preceding
 // bytes.
-type SummedReader struct {
+type summedReader struct {
 	r   *bufio.Reader
 	sum hash.Hash
 }
 
-// NewSummedReader returns a SummedReader for r, which must be at the start of the file.
-func NewSummedReader(r io.Reader) *SummedReader {
-	return &SummedReader{r: bufio.NewReader(r), sum: sha256.New()}
+// newSummedReader returns a summedReader for r, which must be at the start of the file.
+func newSummedReader(r io.Reader) *summedReader {
+	return &summedReader{r: bufio.NewReader(r), sum: sha256.New()}
 }
 
-func (s *SummedReader) Read(p []byte) (int, error) {
+func (s *summedReader) Read(p []byte) (int, error) {
 	n, err := s.r.Read(p)
 	s.sum.Write(p[:n])
 	return n, err
 }
 
 // ReadByte implements io.ByteReader, which protodelim requires.
-func (s *SummedReader) ReadByte() (byte, error) {
+func (s *summedReader) ReadByte() (byte, error) {
 	b, err := s.r.ReadByte()
 	if err == nil {
 		s.sum.Write([]byte{b})
@@ -136,14 +136,14 @@ func (s *SummedReader) ReadByte() (byte, error) {
 }
 
 // Begins reads the next bytes, and reports whether they equal magic.
-func (s *SummedReader) Begins(magic string) bool {
+func (s *summedReader) Begins(magic string) bool {
 	b := make([]byte, len(magic))
 	_, err := io.ReadFull(s, b)
 	return err == nil && string(b) == magic
 }
 
 // Message reads the next message into m, and fails if it is larger than most bytes.
-func (s *SummedReader) Message(m proto.Message, most int64) error {
+func (s *summedReader) Message(m proto.Message, most int64) error {
 	err := protodelim.UnmarshalOptions{MaxSize: most}.UnmarshalFrom(s, m)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return errors.New("the file ends here")
@@ -152,7 +152,7 @@ func (s *SummedReader) Message(m proto.Message, most int64) error {
 }
 
 // Ends reports whether the rest of the file is exactly the correct checksum.
-func (s *SummedReader) Ends() bool {
+func (s *summedReader) Ends() bool {
 	want := s.sum.Sum(nil)
 
 	// The extra byte detects trailing data. So a good file ends the read with an error, and only the length counts.

@@ -96,7 +96,7 @@ func (tx *tx) createSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation)
 	tx.storeVolumeCopies(vm, edits, empty)
 
 	if tx.isTemporaryRestore() {
-		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid, Temporary: true})
+		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid})
 	} else {
 		tx.keepVolumes(vm)
 	}

@@ -172,10 +172,6 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 		return tx.restoreSnapshot(op.RestoreSnapshot), true
 	case *logv1.Command_CloneSnapshot:
 		return tx.cloneSnapshot(op.CloneSnapshot), true
-	case *logv1.Command_AddSnapshot:
-		return tx.addSnapshot(op.AddSnapshot), true
-	case *logv1.Command_SnapshotAdded:
-		return tx.snapshotAdded(op.SnapshotAdded), true
 	case *logv1.Command_Announce:
 		return tx.announceArtifact(op.Announce), true
 	case *logv1.Command_Tag:

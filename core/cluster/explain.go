@@ -253,9 +253,6 @@ func explainGuestCondition(vm *logv1.VM) string {
 		return restart
 	}
 
-	if vm.PauseSession != 0 {
-		return "the VM is paused during a backup"
-	}
 	if vm.Paused {
 		return fmt.Sprintf("the VM is paused until 'blixard vm resume %s'", vm.Name)
 	}

@@ -65,8 +65,7 @@ func TestSummaryNamesMostImportantCondition(t *testing.T) {
 	}{
 		{fields{"Status.LastFailure": crash, "Status.Attempt": 3}, ""},
 		{fields{"Status.Attempt": 4, "Paused": true}, "the VM is paused until 'blixard vm resume web'"},
-		{fields{"PauseSession": 5}, "the VM is paused during a backup"},
-		{fields{"Paused": false, "PauseSession": 0}, fmt.Sprintf("the VM was restarted at %s, because attempt 3 had ended: Crashed: first", minute)},
+		{fields{"Paused": false}, fmt.Sprintf("the VM was restarted at %s, because attempt 3 had ended: Crashed: first", minute)},
 		{fields{"Status.LastFailure.Reason": "Unhealthy", "HostLoss.Time.Seconds": 59}, fmt.Sprintf("the VM was restarted at %s, because attempt 3 had ended: first", minute)},
 		{fields{"HostLoss.Node": "bee", "HostLoss.Time.Seconds": 60}, "the earlier host bee was lost at " + minute},
 		{fields{"HostLoss.Node": "ant", "Status.Failures": 2}, fmt.Sprintf("the host was lost at %s, and has restarted the VM after its return", minute)},

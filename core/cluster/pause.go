@@ -27,23 +27,6 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 		return refuse(code, text.VMStopped, op.Name, "resume")
 	}
 
-	// A session resumes the VM when it ends. A user's pause must outlast that, so it takes the pause over.
-	// Another session can't, because either could resume the VM while the other needs the pause.
-	session := tx.cmd.GetSession()
-	isFromUser := session == 0
-	isPausedBySession := vm.PauseSession != 0
-	if op.Paused && isPausedBySession {
-		if isFromUser {
-			vm = copyVM(vm)
-			vm.PauseSession = 0
-			tx.putRecord(vmKey(vm.Name), vm)
-			return vmResponse(vm)
-		}
-		if session != vm.PauseSession {
-			return refuse(code, text.PausedForBackup, op.Name)
-		}
-	}
-
 	if vm.Paused == op.Paused {
 		return vmResponse(vm)
 	}
@@ -57,10 +40,6 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 	}
 
 	vm = copyVM(vm)
-	if op.Paused && !isFromUser {
-		vm.PauseSession = session
-		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid})
-	}
 	tx.setPaused(vm, op.Paused)
 	return vmResponse(vm)
 }
@@ -87,7 +66,6 @@ func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 func clearPause(vm *logv1.VM) {
 	vm.Paused = false
 	vm.PauseRevision = 0
-	vm.PauseSession = 0
 }
 
 // whyNotPausable returns why the VM's hypervisor can't pause it, or "" if it can or is not chosen

@@ -12,36 +12,22 @@ import (
 func TestPauseIsOrderedOnce(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.addVM("db", statelessSpec(onlyOn("cat")))
-	s.refuse(pauseCmd("none", true, 0), codeNotFound, text.VMNotFound, "none")
+	s.refuse(pauseCmd("none", true), codeNotFound, text.VMNotFound, "none")
 	for _, c := range []struct{ vm, host string }{{"db", ""}, {"web", "ant"}} {
-		s.accept(pauseCmd(c.vm, true, 0))
+		s.accept(pauseCmd(c.vm, true))
 		s.wantEvents(event{"VMPauseOrdered", c.vm, c.host, text.VMPauseOrdered.With()})
 		s.wantVM(c.vm, fields{"Paused": true, "PauseRevision": s.index})
-		wantProto(t, s.ignore(pauseCmd(c.vm, true, 0)).GetVm(), s.VM(c.vm))
-		wantFields(t, s.accept(pauseCmd(c.vm, false, 0)).GetVm(), fields{"Paused": false, "PauseRevision": 0})
+		wantProto(t, s.ignore(pauseCmd(c.vm, true)).GetVm(), s.VM(c.vm))
+		wantFields(t, s.accept(pauseCmd(c.vm, false)).GetVm(), fields{"Paused": false, "PauseRevision": 0})
 		s.wantEvents(event{"VMResumeOrdered", c.vm, c.host, text.VMResumeOrdered.With()})
 	}
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.BusyMoving, "web", text.LiveFromTo.With("ant", "bee"), "paused")
+	s.refuse(pauseCmd("web", true), codePrecondition, text.BusyMoving, "web", text.LiveFromTo.With("ant", "bee"), "paused")
 	s.accept(&logv1.PowerOp{Name: "web"})
-	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.VMStopped, "web", "pause")
-	s.refuse(pauseCmd("web", false, 0), codePrecondition, text.VMStopped, "web", "resume")
+	s.refuse(pauseCmd("web", true), codePrecondition, text.VMStopped, "web", "pause")
+	s.refuse(pauseCmd("web", false), codePrecondition, text.VMStopped, "web", "resume")
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
-	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.VMDeleting, "web")
-}
-
-func TestPauseBelongsToOneSession(t *testing.T) {
-	s := webScene(t, statelessSpec())
-	first := s.accept(&logv1.SessionOp{}).GetSession().Id
-	second := s.accept(&logv1.SessionOp{}).GetSession().Id
-	s.accept(pauseCmd("web", true, first))
-	wantAccepted(t, s.ignore(pauseCmd("web", true, first)))
-	s.refuse(pauseCmd("web", true, second), codePrecondition, text.PausedForBackup, "web")
-	for _, session := range []uint64{0, first, second} {
-		wantFields(t, s.fork().accept(pauseCmd("web", false, session)).GetVm(), fields{"Paused": false, "PauseSession": 0})
-	}
-	wantFields(t, s.accept(pauseCmd("web", true, 0)).GetVm(), fields{"Paused": true, "PauseSession": 0})
-	wantAccepted(t, s.ignore(pauseCmd("web", true, second)))
+	s.refuse(pauseCmd("web", true), codePrecondition, text.VMDeleting, "web")
 }
 
 // bootOnly is a change of facts after which QEMU has no capability except booting an image.
@@ -50,11 +36,11 @@ var bootOnly = fields{"Hypervisors.1.Capabilities": []logv1.Capability{logv1.Cap
 func TestPauseNeedsCapableHypervisor(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.runVM("system", edited(systemSpec(), onlyOn("ant")))
-	s.accept(pauseCmd("web", true, 0))
+	s.accept(pauseCmd("web", true))
 	s.changeFacts("ant", bootOnly)
-	s.accept(pauseCmd("web", false, 0))
-	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.CannotPause, "web", text.HostHypervisorLacks.With("QEMU", "ant", hypervisor.Name(logv1.Capability_CAPABILITY_PAUSE)))
-	s.accept(pauseCmd("system", true, 0))
+	s.accept(pauseCmd("web", false))
+	s.refuse(pauseCmd("web", true), codePrecondition, text.CannotPause, "web", text.HostHypervisorLacks.With("QEMU", "ant", hypervisor.Name(logv1.Capability_CAPABILITY_PAUSE)))
+	s.accept(pauseCmd("system", true))
 
 	const (
 		balloon = logv1.Capability_CAPABILITY_BALLOON

@@ -11,7 +11,6 @@ import (
 
 // A session owns the temporary results of a client's multi-step operation, as its items:
 //
-//	a paused VM                      is resumed when the session ends
 //	a temporary VM, a snapshot       is deleted
 //	a volume, a network, a secret    is deleted, unless a VM uses it by then
 //
@@ -160,7 +159,7 @@ func (tx *tx) endSession(old *logv1.Session) {
 
 	var remaining []*logv1.SessionItem
 	for _, item := range slices.Backward(session.Items) {
-		isDone := areVMsGone && tx.removeItem(session.Id, item)
+		isDone := areVMsGone && tx.removeItem(item)
 		if !isDone {
 			remaining = append(remaining, item)
 		}
@@ -182,7 +181,7 @@ func (tx *tx) endSession(old *logv1.Session) {
 func (tx *tx) deleteTemporaryVMs(session *logv1.Session) (areGone bool) {
 	areGone = true
 	for _, item := range session.Items {
-		if !item.Temporary {
+		if item.Vm == "" {
 			continue
 		}
 
@@ -193,16 +192,9 @@ func (tx *tx) deleteTemporaryVMs(session *logv1.Session) (areGone bool) {
 	return areGone
 }
 
-// removeItem cleans up an item, and reports whether it is done.
-func (tx *tx) removeItem(session uint64, item *logv1.SessionItem) bool {
+// removeItem cleans up an item, and reports whether it is done. The temporary VMs are gone already.
+func (tx *tx) removeItem(item *logv1.SessionItem) bool {
 	switch {
-	case item.Vm != "":
-		// The present pause of the VM may belong to a user or to another session.
-		vm := tx.VMByUID(item.Uid)
-		if vm.GetPauseSession() == session {
-			tx.setPaused(copyVM(vm), false)
-		}
-
 	case item.Snapshot != "":
 		isGone := tx.Snapshot(item.Snapshot).GetUid() != item.Uid
 		if isGone {

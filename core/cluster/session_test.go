@@ -11,8 +11,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func pauseCmd(name string, paused bool, session uint64) *logv1.Command {
-	return &logv1.Command{Session: session, Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: name, Paused: paused}}}
+func pauseCmd(name string, paused bool) *logv1.Command {
+	return &logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: name, Paused: paused}}}
 }
 
 func sessionCmd(id uint64, end bool) *logv1.Command {
@@ -38,55 +38,13 @@ func (s *scene) expireSessions() {
 	s.apply(&logv1.CollectOp{})
 }
 
-func TestSessionEndsPauseOfLostClient(t *testing.T) {
+func TestLateRequestOfExpiredSessionIsRefused(t *testing.T) {
 	s := snapshotScene(t)
-	id := s.openSession()
-	s.accept(pauseCmd("web", true, id))
-	began := s.VM("web").PauseRevision
-	for range 3 { // renewals keep the session open
-		s.now += sessionTTL / 2
-		s.accept(sessionCmd(id, false))
-	}
-	if vm := s.VM("web"); !vm.Paused || vm.PauseRevision != began || began == 0 {
-		t.Fatalf("the VM is %v", vm)
-	}
+	take := commandOf(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
+	take.Session = s.openSession()
 	s.expireSessions()
-	if vm := s.VM("web"); vm.Paused || vm.PauseRevision != 0 || vm.PauseSession != 0 {
-		t.Errorf("the VM is %v", vm)
-	}
-	if s.Session(id) != nil {
-		t.Error("the session is still there")
-	}
-	// A request of the lost client that arrives late pauses nothing.
-	s.refuseWith(pauseCmd("web", true, id), "session")
-	s.refuseWith(sessionCmd(id, false), "session")
-	s.accept(sessionCmd(id, true))
-}
 
-func TestUserOverridesPauseOfSession(t *testing.T) {
-	s := snapshotScene(t)
-	id := s.openSession()
-	other := s.openSession()
-	s.accept(pauseCmd("web", true, id))
-	s.refuseWith(pauseCmd("web", true, other), "another backup")
-	s.accept(pauseCmd("web", true, 0))
-	s.accept(sessionCmd(id, true))
-	if !s.VM("web").Paused {
-		t.Error("the end of a session resumes what a user has paused")
-	}
-	s.accept(pauseCmd("web", false, 0))
-
-	s.accept(pauseCmd("web", true, other))
-	first := s.VM("web").PauseRevision
-	s.accept(pauseCmd("web", false, 0))
-	s.accept(pauseCmd("web", true, 0))
-	if s.VM("web").PauseRevision == first {
-		t.Error("nobody can tell that the VM ran in between")
-	}
-	s.expireSessions()
-	if !s.VM("web").Paused {
-		t.Error("the end of a session resumes what a user has paused since")
-	}
+	s.refuse(take, codePrecondition, text.SessionEnded)
 }
 
 func TestSessionDeletesItsSnapshots(t *testing.T) {
@@ -165,13 +123,13 @@ func TestEndedSessionRetriesItemsThatAreInUse(t *testing.T) {
 	id := s.accept(&logv1.SessionOp{}).GetSession().Id
 	taken := s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "taken", Vm: "web"}).GetSnapshot()
 	s.reportResults("web", takenResult(taken))
-	upload := s.acceptIn(id, uploadOp("upload", "", imageSpec())).GetSnapshot()
-	s.accept(&logv1.SnapshotAddedOp{Name: "upload", Uid: upload.Uid, Image: &logv1.SnapshotImage{}})
+	second := s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "second", Vm: "web"}).GetSnapshot()
+	s.reportResults("web", takenResult(second))
 	volume := s.acceptIn(id, volumeOp("data", 30, "")).GetVolume()
-	items := []*logv1.SessionItem{{Snapshot: "taken", Uid: taken.Uid}, {Snapshot: "upload", Uid: upload.Uid}, {Volume: "data", Uid: volume.Uid}}
+	items := []*logv1.SessionItem{{Snapshot: "taken", Uid: taken.Uid}, {Snapshot: "second", Uid: second.Uid}, {Volume: "data", Uid: volume.Uid}}
 	wantList(t, s.Session(id).Items, items...)
 	s.accept(&logv1.CloneSnapshotOp{Name: "taken", Vm: "copy1"})
-	s.accept(&logv1.CloneSnapshotOp{Name: "upload", Vm: "copy2"})
+	s.accept(&logv1.CloneSnapshotOp{Name: "second", Vm: "copy2"})
 
 	s.accept(sessionCmd(id, true))
 	wantProto(t, s.Session(id), &logv1.Session{Id: id, Owner: "alice", Ended: true, Deadline: s.now + sessionRetry, Items: items[:2]})
@@ -183,7 +141,7 @@ func TestEndedSessionRetriesItemsThatAreInUse(t *testing.T) {
 	s.deleteAndAck("copy2")
 	s.collectAfter(s.Session(id).Deadline)
 	wantEqual(t, s.Session(id), nil)
-	wantEqual(t, s.Snapshot("upload").State, snapDeleting)
+	wantEqual(t, s.Snapshot("second").State, snapDeleting)
 }
 
 func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {

@@ -310,20 +310,11 @@ func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why *text.Template) 
 	return vm, true
 }
 
-// deleteSnapshot orders the host of a snapshot to remove the files. With op.Uid, it only gives up an unfinished upload.
+// deleteSnapshot orders the host of a snapshot to remove the files.
 func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	old := tx.Snapshot(op.Name)
 	if old == nil {
 		return noSnapshot(op.Name)
-	}
-
-	// A client that gives up its upload must not delete another snapshot with that name, or one that is ready after all.
-	givesUpUpload := op.Uid != ""
-	if givesUpUpload && op.Uid != old.Uid {
-		return noSnapshot(op.Name)
-	}
-	if givesUpUpload && old.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
-		return snapshotResponse(old)
 	}
 
 	if old.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
@@ -669,4 +660,21 @@ func (s *State) checkNoSnapshots(node *logv1.Node) *logv1.Response {
 		return nil
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, node.Name, record.DescribeNames(names))
+}
+
+// markSnapshotReady stores a snapshot as READY, and reduces its reservation to the actual size. The
+// caller must store the modified node.
+func (tx *tx) markSnapshotReady(node *logv1.Node, old *logv1.VMSnapshot, image *logv1.SnapshotImage) *logv1.VMSnapshot {
+	snapshot := clone(old)
+	snapshot.State = logv1.SnapshotState_SNAPSHOT_STATE_READY
+	snapshot.Image = image
+	tx.updateSavedVolumes(snapshot)
+
+	actualMiB := vmspec.Mebibytes(image.SizeBytes)
+	tx.accountSnapshot(node, snapshot, -1)
+	snapshot.DiskMib = min(snapshot.DiskMib, actualMiB)
+	tx.accountSnapshot(node, snapshot, +1)
+
+	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
+	return snapshot
 }

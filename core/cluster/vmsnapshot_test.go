@@ -508,7 +508,7 @@ func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
 	unrelated := s.takeSnapshot("unrelated", "web")
 	p := s.takeSnapshot("snap", "web")
 	s.orderSnapshot("pending", "web")
-	s.accept(pauseCmd("web", true, 0))
+	s.accept(pauseCmd("web", true))
 	restore := &logv1.RestoreSnapshotOp{Name: "snap"}
 	vm := s.accept(restore).GetVm()
 	wantFields(t, vm, fields{"Paused": false, "RunGeneration": 2, "Status.Phase": logv1.Phase_PHASE_RUNNING})
@@ -638,11 +638,16 @@ func TestDrainContinuesAfterAFailedSnapshot(t *testing.T) {
 
 func TestSmallestSnapshotsKeepTheirHost(t *testing.T) {
 	s := equippedScene(t)
+	s.runVM("web", imageSpec())
 	var uids []string
 	for size, name := range []string{"empty", "small"} {
-		uids = append(uids, s.accept(uploadOp(name, "ant", imageSpec())).GetSnapshot().Uid)
-		s.accept(&logv1.SnapshotAddedOp{Name: name, Uid: uids[size], Image: &logv1.SnapshotImage{SizeBytes: uint64(size)}})
+		result := takenResult(s.orderSnapshot(name, "web"))
+		result.Image.SizeBytes = uint64(size)
+		s.reportResults("web", result)
+		uids = append(uids, result.Uid)
 	}
+	s.deleteAndAck("web")
+
 	s.reportFrom("ant", &logv1.HostReportOp{SnapshotsKept: s.index, SnapshotsMissing: uids[1:]})
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "empty, small")
 	s.confirmKeepList("ant")
@@ -650,14 +655,15 @@ func TestSmallestSnapshotsKeepTheirHost(t *testing.T) {
 
 func TestSnapshotWithoutHostCanOnlyBeDeleted(t *testing.T) {
 	s := equippedScene(t)
-	uid := s.accept(uploadOp("ready", "bee", imageSpec())).GetSnapshot().Uid
-	s.accept(&logv1.SnapshotAddedOp{Name: "ready", Uid: uid, Image: &logv1.SnapshotImage{}})
-	uid = s.accept(uploadOp("upload", "bee", imageSpec())).GetSnapshot().Uid
-	s.lastTx().deleteRecord(nodeKey(s.id("bee")))
-	s.refuse(&logv1.CloneSnapshotOp{Name: "ready", Vm: "clone"}, codePrecondition, text.SnapshotGone, "ready", "bee")
-	s.refuse(&logv1.SnapshotAddedOp{Name: "upload", Uid: uid, Image: &logv1.SnapshotImage{}}, codePrecondition, text.UploadHostRemoved, "bee")
-	s.accept(&logv1.DeleteSnapshotOp{Name: "upload"})
-	s.wantRemoved(logv1.Kind_KIND_SNAPSHOT, "upload", uid)
+	s.runVM("web", imageSpec())
+	snapshot := s.orderSnapshot("snap", "web")
+	s.reportResults("web", takenResult(snapshot))
+	s.deleteAndAck("web")
+	s.lastTx().deleteRecord(nodeKey(s.id("ant")))
+
+	s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone"}, codePrecondition, text.SnapshotGone, "snap", "ant")
+	s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
+	s.wantRemoved(logv1.Kind_KIND_SNAPSHOT, "snap", snapshot.Uid)
 }
 
 func TestLabelDoesNotStallDeletionOfSnapshot(t *testing.T) {

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Term is a property by which records can be found.
@@ -50,11 +49,6 @@ func OfVM(name string) Term { return Term("v" + name) }
 
 // OfProject returns the term of the VMs with the annotation of a project.
 func OfProject(name string) Term { return Term("f" + name) }
-
-// WithHypervisor returns the term of the hosts with a version of a hypervisor. No host has that of an empty version.
-func WithHypervisor(h blixardv1.Hypervisor, version string) Term {
-	return Term("y" + placement.VersionClass(h, version))
-}
 
 // OnNode returns the term of the local users of a node, of the images that it stores, and of the VMs whose runner it stores.
 func OnNode(id uint64) Term { return Term("n" + strconv.FormatUint(id, 10)) }
@@ -164,9 +158,6 @@ func appendNodeConfig(terms []Term, node *logv1.Node) []Term {
 	facts := node.Host.GetFacts()
 	terms = append(terms, Listed, AtLevel(node.Level))
 	terms = appendIf(terms, HasNix, facts.GetNix())
-	for _, h := range facts.GetHypervisors() {
-		terms = appendIf(terms, WithHypervisor(h.Hypervisor, h.Version), h.Version != "")
-	}
 	return terms
 }
 

@@ -178,7 +178,7 @@ func LiveClasses(n *logv1.Node) []string {
 	kvm := n.Host.Facts.GetKvm()
 	classes := []string{networkClass(n), kvmClass(kvm.GetUsable()), kvmClass(kvm == nil || kvm.Usable)}
 	for _, h := range n.Host.Facts.GetHypervisors() {
-		classes = append(classes, hypervisorClass(h), VersionClass(h.Hypervisor, h.Version))
+		classes = append(classes, hypervisorClass(h))
 	}
 	return classes
 }
@@ -207,11 +207,6 @@ func networkClass(n *logv1.Node) string {
 }
 
 func kvmClass(usable bool) string { return fmt.Sprint("kvm ", usable) }
-
-// VersionClass is among the LiveClasses of a host with a version of a hypervisor, with or without KVM.
-func VersionClass(h blixardv1.Hypervisor, version string) string {
-	return fmt.Sprintf("version %d %s", h, version)
-}
 
 func hypervisorClass(h *logv1.HypervisorFact) string {
 	return fmt.Sprintf("hypervisor %d %t %s", h.Hypervisor, h.Kvm, h.Version)

@@ -112,7 +112,7 @@ func PatchMap(old map[string]string, remove []string, set map[string]string) map
 func AddsData(cmd *logv1.Command) bool {
 	switch cmd.Op.(type) {
 	case *logv1.Command_CreateVm, *logv1.Command_UpdateVm, *logv1.Command_RollbackVm, *logv1.Command_BuildVm, *logv1.Command_SetHostKey,
-		*logv1.Command_CreateSnapshot, *logv1.Command_AddSnapshot, *logv1.Command_CloneSnapshot, *logv1.Command_RestoreSnapshot,
+		*logv1.Command_CreateSnapshot, *logv1.Command_CloneSnapshot, *logv1.Command_RestoreSnapshot,
 		*logv1.Command_StageVolumes, *logv1.Command_RestoreBackup,
 		*logv1.Command_CreateVolume, *logv1.Command_CreateNetwork, *logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_PutSecret:
 		return true

@@ -50,8 +50,6 @@ var (
 	SnapshotNote          = define("SnapshotNote", "snapshot %[1]s: %[2]s", "")
 	SnapshotOrdered       = define("SnapshotOrdered", "snapshot %[1]s", "")
 	SnapshotTaken         = define("SnapshotTaken", "snapshot %[1]s, %[2]s MiB", "")
-	SnapshotUploaded      = define("SnapshotUploaded", "snapshot %[1]s was uploaded, %[2]s MiB", "")
-	SnapshotUploading     = define("SnapshotUploading", "snapshot %[1]s of the VM %[2]s is being uploaded", "")
 	SpecGeneration        = define("SpecGeneration", "spec generation %[1]s", "")
 	TriedElsewhereBecause = define("TriedElsewhereBecause", "another host tries to start the VM: %[1]s", "")
 	VMContinued           = define("VMContinued", "the VM has continued after a suspension of %[1]s, because its host has a lease again", "")

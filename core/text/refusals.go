@@ -79,10 +79,7 @@ var (
 	MachineNotListed = define("MachineNotListed",
 		"%[1]s has not rejoined, and is not among the machines that are off",
 		"repeat the command: the list of machines has changed")
-	MaskUnknown           = define("MaskUnknown", "a spec has no field %[1]q", "use names such as spec.vcpus or spec.boot.disks")
-	MemoryNeedsHypervisor = define("MemoryNeedsHypervisor",
-		"the saved memory needs %[1]s, which %[2]s does not have",
-		"'blixard node get %[2]s' shows its hypervisors")
+	MaskUnknown        = define("MaskUnknown", "a spec has no field %[1]q", "use names such as spec.vcpus or spec.boot.disks")
 	MoveEnded          = define("MoveEnded", "this move of the VM %[1]s has ended", "'blixard vm get %[1]s' shows its last move")
 	MoveTimeOutOfRange = define("MoveTimeOutOfRange", "%[1]s ms is out of range for a move", "use %[2]s to %[3]s, or remove it")
 	MoveTooLate        = define("MoveTooLate",
@@ -107,18 +104,12 @@ var (
 	NetworkOverlaps = define("NetworkOverlaps",
 		"%[1]s overlaps the network %[2]s (%[3]s)",
 		"use another range; 'blixard network list' shows the ranges in use")
-	NeverRanVMs          = define("NeverRanVMs", "%[1]s has not run any VM", "")
-	NoEarlierSpec        = define("NoEarlierSpec", "the VM %[1]s has no earlier spec", "'blixard vm history %[1]s' shows its specs")
-	NoHostForMove        = define("NoHostForMove", "no other host can run the VM %[1]s now: %[2]s", "%[3]s")
-	NoHostWithHypervisor = define("NoHostWithHypervisor",
-		"the saved memory needs %[1]s, which no host has",
-		"'blixard node get NODE' shows the hypervisors of a host")
+	NeverRanVMs       = define("NeverRanVMs", "%[1]s has not run any VM", "")
+	NoEarlierSpec     = define("NoEarlierSpec", "the VM %[1]s has no earlier spec", "'blixard vm history %[1]s' shows its specs")
+	NoHostForMove     = define("NoHostForMove", "no other host can run the VM %[1]s now: %[2]s", "%[3]s")
 	NoRoomForSnapshot = define("NoRoomForSnapshot",
 		"a snapshot of the VM %[1]s needs up to %[2]s MiB, and its host %[3]s has %[4]s MiB of free disk space",
 		"delete other snapshots or VMs on %[3]s; 'blixard snapshot list' shows the snapshots")
-	NoRoomForUpload = define("NoRoomForUpload",
-		"no ready host with %[1]s has enough disk space for the snapshot (%[2]s MiB) and for a VM created from it",
-		"free disk space; 'blixard node list -o wide' shows what each host has left")
 	NoRoomForVolume = define("NoRoomForVolume",
 		"no host has enough free disk space for the %[1]s MiB that the volume reserves, and for what must be next to it",
 		"free disk space, or choose a host; 'blixard node list -o wide' shows what each has left")
@@ -167,7 +158,6 @@ var (
 	OvercommitTooLow   = define("OvercommitTooLow", "more vCPUs are placed on %[1]s than an overcommit of %[2]s allows", "stop or move VMs there first")
 	PCIAddressInvalid  = define("PCIAddressInvalid", "%[1]q is not the address of a PCI device", "write it as 'lspci -D' does: 0000:65:00.0")
 	ParallelOutOfRange = define("ParallelOutOfRange", "%[1]s VMs at the same time are too many", "use 1 to %[2]s")
-	PausedForBackup    = define("PausedForBackup", "the VM %[1]s is paused for another backup", "wait until that backup has ended")
 	Qcow2Unsupported   = define("Qcow2Unsupported",
 		"no hypervisor for this spec can read the volume %[1]s, which has the format qcow2",
 		"use another volume")
@@ -245,9 +235,8 @@ var (
 	SpecVolumeNotFound = define("SpecVolumeNotFound",
 		"found no volume named %[1]q",
 		"create it with 'blixard volume create', or use one that 'blixard volume list' shows")
-	SpecWithoutSnapshots = define("SpecWithoutSnapshots", "VMs with this spec can't have snapshots: %[1]s", "")
-	StartWithoutDisk     = define("StartWithoutDisk", "the VM %[1]s can't start without its disk %[2]s: %[3]s", "%[4]s")
-	StillResponds        = define("StillResponds",
+	StartWithoutDisk = define("StartWithoutDisk", "the VM %[1]s can't start without its disk %[2]s: %[3]s", "%[4]s")
+	StillResponds    = define("StillResponds",
 		"%[1]s responds, or did so a few seconds ago",
 		"if its machine is off, repeat the command in %[2]s seconds. If it is compromised: 'blixard cluster remove --evict %[1]s'")
 	TargetNotHost    = define("TargetNotHost", "%[1]s does not run VMs", "'blixard node list' shows the hosts")
@@ -265,9 +254,7 @@ var (
 	StartDoesNotFit = define("StartDoesNotFit",
 		"the host %[1]s can't start the VM %[2]s: it %[3]s",
 		"stop another VM there, or change this one: 'blixard vm update %[2]s'")
-	UploadEnded       = define("UploadEnded", "the upload of the snapshot %[1]s has ended already", "start it again")
-	UploadHostRemoved = define("UploadHostRemoved", "the host %[1]s was removed from the cluster during the upload", "start the upload again")
-	VMRecreated       = define("VMRecreated",
+	VMRecreated = define("VMRecreated",
 		"the VM %[1]s was deleted and created again in the meantime",
 		"read it again ('blixard vm get %[1]s'), and repeat the change")
 	VMSpecChanged = define("VMSpecChanged",

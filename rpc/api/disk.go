@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
-	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -36,12 +35,12 @@ func NewDiskService(store backend.Store, changes *gate.Submitter, hosts *hostapi
 func (s diskService) ReadDisk(
 	ctx context.Context, req *blixardv1.ReadDiskRequest, stream *connect.ServerStream[blixardv1.ReadDiskResponse],
 ) error {
-	disk, host, err := s.locateDisk(ctx, req.Volume, req.Vm, req.Disk)
+	uid, host, err := s.locateDisk(ctx, req.Volume, req.Vm, req.Disk)
 	if err != nil {
 		return err
 	}
 
-	err = s.hosts.ReadDisk(ctx, host, disk, func(data *logv1.VolumeData) error {
+	err = s.hosts.ReadDisk(ctx, host, uid, func(data *logv1.VolumeData) error {
 		return stream.Send(&blixardv1.ReadDiskResponse{Data: resource.DiskData(data)})
 	})
 	return readError(err, "correct the cause, and repeat the command; 'blixard node get "+host.Name+"' shows its host")
@@ -56,21 +55,21 @@ func readError(err error, advice string) error {
 }
 
 // locateDisk returns a volume, or a disk of the VM with a name if that is not empty, and its host.
-func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) (*hostv1.Disk, *logv1.Node, error) {
+func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) (uid string, host *logv1.Node, _ error) {
 	if name == "" {
 		view, v, err := backend.Find(ctx, s.store, volume, backend.Linearizable, (*cluster.State).Volume, text.VolumeNotFound)
 		if err != nil {
-			return nil, nil, err
+			return "", nil, err
 		}
 		return locateVolume(view, v)
 	}
 
 	if err := apierr.From(vmspec.ValidateName(name)); err != nil {
-		return nil, nil, err
+		return "", nil, err
 	}
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
-		return nil, nil, err
+		return "", nil, err
 	}
 
 	if vm := view.VM(name); vm != nil {
@@ -78,16 +77,16 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 			return locateVolume(view, v)
 		}
 	}
-	return nil, nil, apierr.NotFound(fmt.Sprintf("there is no disk %q of a VM %q on any host", disk, name),
+	return "", nil, apierr.NotFound(fmt.Sprintf("there is no disk %q of a VM %q on any host", disk, name),
 		"'blixard vm get "+name+" -o yaml' shows its disks")
 }
 
 // locateVolume returns the writer's file of a volume, and its host.
-func locateVolume(view *cluster.State, v *logv1.ClusterVolume) (*hostv1.Disk, *logv1.Node, error) {
+func locateVolume(view *cluster.State, v *logv1.ClusterVolume) (uid string, host *logv1.Node, _ error) {
 	if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() {
-		return &hostv1.Disk{VolumeUid: v.Uid}, host, nil
+		return v.Uid, host, nil
 	}
-	return nil, nil, apierr.FailedPrecondition("the volume "+v.Name+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")
+	return "", nil, apierr.FailedPrecondition("the volume "+v.Name+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")
 }
 
 func (s diskService) WriteVolume(
@@ -224,6 +223,6 @@ func (s diskService) sendToHost(ctx context.Context, v *logv1.ClusterVolume, nex
 	if host == nil {
 		return errors.New("the volume's host was removed")
 	}
-	_, err = s.hosts.WriteDisk(ctx, host, &hostv1.Disk{VolumeUid: v.Uid}, next)
+	err = s.hosts.WriteDisk(ctx, host, v.Uid, next)
 	return err
 }

@@ -281,7 +281,7 @@ func powerCommand(op *logv1.PowerOp) *logv1.Command {
 
 func (s vmService) PauseVM(ctx context.Context, req *blixardv1.PauseVMRequest) (*blixardv1.VM, error) {
 	op := &logv1.PauseOp{Name: req.Name, Paused: true}
-	return s.changeVM(ctx, req, &logv1.Command{Session: req.Session, Op: &logv1.Command_Pause{Pause: op}})
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_Pause{Pause: op}})
 }
 
 func (s vmService) ResumeVM(ctx context.Context, req *blixardv1.ResumeVMRequest) (*blixardv1.VM, error) {

@@ -49,13 +49,13 @@ var methodRights = invertRights(map[access.Right][]string{
 	access.Edit: {
 		"CreateVM", "BatchCreateVMs", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
-		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
+		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume",
 		"ReadDisk", "WriteVolume", "AttachOrphanedDisk", "DeleteOrphanedDisk",
 	},
 	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.
-	access.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
+	access.ReachHost: {"BuildVM", "EvaluateFlake"},
 	access.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster",
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks", "PlanRecovery", "RecoverCluster",

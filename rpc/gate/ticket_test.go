@@ -281,12 +281,11 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 	withTickets := b.follower.Server.Gate.HTTPClient()
 	url := "https://" + b.first.Address
 	host := hostv1connect.NewHostServiceClient(withTickets, url)
-	disk := &hostv1.Disk{VolumeUid: "1-1"}
 	results := map[string]error{
 		hostv1connect.HostServiceReadArtifactProcedure:     firstError(host.ReadArtifact(ctx, &hostv1.ReadArtifactRequest{Digest: b.kernel.Digest})),
 		hostv1connect.HostServiceReadClosureProcedure:      firstError(host.ReadClosure(ctx, &hostv1.ReadClosureRequest{StorePath: rpctest.StorePath})),
 		hostv1connect.HostServiceReadLogProcedure:          firstError(host.ReadLog(ctx, &hostv1.ReadLogRequest{VmUid: "1-1"})),
-		hostv1connect.HostServiceReadDiskProcedure:         firstError(host.ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: disk})),
+		hostv1connect.HostServiceReadDiskProcedure:         firstError(host.ReadDisk(ctx, &hostv1.ReadDiskRequest{VolumeUid: "1-1"})),
 		hostv1connect.HostServiceCaptureDisksProcedure:     firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{})),
 		hostv1connect.HostServiceReadMovingVolumeProcedure: firstError(host.ReadMovingVolume(ctx, &hostv1.ReadMovingVolumeRequest{VmUid: "1-1"})),
 	}
@@ -294,7 +293,7 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	write.Send(&hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_Disk{Disk: disk}})
+	write.Send(&hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_VolumeUid{VolumeUid: "1-1"}})
 	_, results[hostv1connect.HostServiceWriteDiskProcedure] = write.CloseAndReceive()
 
 	r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, url+gate.MigrationPath+"?uid=1-1&migration=1", nil)

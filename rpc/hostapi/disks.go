@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 )
 
-// Disks reads and writes the content of this host's disks and snapshots.
+// Disks reads and writes the content of this host's disks.
 type Disks interface {
 	// ReadDisk sends the content of a volume. The data is valid only if ReadDisk returns nil.
 	ReadDisk(ctx context.Context, volume string, send func(*logv1.VolumeData) error) error
@@ -22,10 +22,6 @@ type Disks interface {
 	CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksRequest, send func(*hostv1.CaptureDisksResponse) error) error
 	// WriteVolume atomically fills a newly created volume with the data that next returns.
 	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error
-	// ReadSnapshot sends the files of a snapshot.
-	ReadSnapshot(ctx context.Context, snapshot string, send func(*logv1.VolumeData) error) error
-	// WriteSnapshot atomically creates a snapshot from the files of ReadSnapshot.
-	WriteSnapshot(ctx context.Context, snapshot string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error)
 	// ListOrphanedDisks returns the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks() ([]*logv1.OrphanedDisk, error)
 	// AttachOrphanedDisk uses an orphaned disk as the data of a newly created volume.
@@ -37,20 +33,8 @@ type Disks interface {
 // diskStalled is how long the other node may take to send or receive one part of a disk.
 const diskStalled = 2 * time.Minute
 
-// diskObject returns the object of a ticket for a disk.
-func diskObject(d *hostv1.Disk) string {
-	return d.GetSnapshotUid() + "/" + d.GetVolumeUid()
-}
-
-func readDisk(ctx context.Context, disks Disks, d *hostv1.Disk, send func(*logv1.VolumeData) error) error {
-	if uid := d.GetSnapshotUid(); uid != "" {
-		return disks.ReadSnapshot(ctx, uid, send)
-	}
-	return disks.ReadDisk(ctx, d.GetVolumeUid(), send)
-}
-
 func (s service) ReadDisk(ctx context.Context, req *hostv1.ReadDiskRequest, stream *connect.ServerStream[hostv1.ReadDiskResponse]) error {
-	if err := gate.RequireObject(ctx, diskObject(req.Disk)); err != nil {
+	if err := gate.RequireObject(ctx, req.VolumeUid); err != nil {
 		return err
 	}
 
@@ -58,17 +42,17 @@ func (s service) ReadDisk(ctx context.Context, req *hostv1.ReadDiskRequest, stre
 		limitWrite(ctx, diskStalled)
 		return stream.Send(&hostv1.ReadDiskResponse{Data: data})
 	}
-	return refusal(readDisk(ctx, s.host.Disks, req.Disk, send))
+	return refusal(s.host.Disks.ReadDisk(ctx, req.VolumeUid, send))
 }
 
 // ReadDisk sends the content of a disk of a host. The data is valid only if ReadDisk returns nil.
-func (c *Client) ReadDisk(ctx context.Context, host *logv1.Node, disk *hostv1.Disk, send func(*logv1.VolumeData) error) error {
+func (c *Client) ReadDisk(ctx context.Context, host *logv1.Node, volumeUID string, send func(*logv1.VolumeData) error) error {
 	if c.isSelf(host) {
-		return readDisk(ctx, c.local.Disks, disk, send)
+		return c.local.Disks.ReadDisk(ctx, volumeUID, send)
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
-	stream, err := c.service(host.Address, diskObject(disk)).ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: disk})
+	stream, err := c.service(host.Address, volumeUID).ReadDisk(ctx, &hostv1.ReadDiskRequest{VolumeUid: volumeUID})
 	if err != nil {
 		cancel()
 		return callError(host, err)
@@ -84,13 +68,6 @@ func (c *Client) ReadDisk(ctx context.Context, host *logv1.Node, disk *hostv1.Di
 	return callError(host, stream.Err())
 }
 
-func writeDisk(ctx context.Context, disks Disks, d *hostv1.Disk, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
-	if uid := d.GetSnapshotUid(); uid != "" {
-		return disks.WriteSnapshot(ctx, uid, next)
-	}
-	return nil, disks.WriteVolume(ctx, d.GetVolumeUid(), next)
-}
-
 func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hostv1.WriteDiskRequest]) (*hostv1.WriteDiskResponse, error) {
 	defer chunk.Drain(ctx, stream)
 
@@ -98,7 +75,7 @@ func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hos
 	if err != nil {
 		return nil, refusal(err)
 	}
-	if err := gate.RequireObject(ctx, diskObject(first.GetDisk())); err != nil {
+	if err := gate.RequireObject(ctx, first.GetVolumeUid()); err != nil {
 		return nil, refusal(err)
 	}
 
@@ -114,8 +91,8 @@ func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hos
 		}
 		return part.GetData(), err
 	}
-	image, err := writeDisk(ctx, s.host.Disks, first.GetDisk(), next)
-	return &hostv1.WriteDiskResponse{Image: image}, refusal(err)
+	err = s.host.Disks.WriteVolume(ctx, first.GetVolumeUid(), next)
+	return &hostv1.WriteDiskResponse{}, refusal(err)
 }
 
 // receiveDiskPart returns the next message of WriteDisk. Only a commit ends the data, so the end of the stream is an
@@ -129,34 +106,34 @@ func receiveDiskPart(ctx context.Context, stream *connect.ClientStream[hostv1.Wr
 	return part, err
 }
 
-// WriteDisk fills a new volume or snapshot of a host with the data that next returns before io.EOF.
-// After any other error of next, nothing is written. The image is nil for a volume.
-func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, disk *hostv1.Disk, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
+// WriteDisk fills a new volume of a host with the data that next returns before io.EOF.
+// After any other error of next, nothing is written.
+func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, volumeUID string, next func() (*logv1.VolumeData, error)) error {
 	if c.isSelf(host) {
-		return writeDisk(ctx, c.local.Disks, disk, next)
+		return c.local.Disks.WriteVolume(ctx, volumeUID, next)
 	}
 
-	stream, err := c.service(host.Address, diskObject(disk)).WriteDisk(ctx)
+	stream, err := c.service(host.Address, volumeUID).WriteDisk(ctx)
 	if err != nil {
-		return nil, callError(host, err)
+		return callError(host, err)
 	}
 
-	readErr := sendDisk(stream.Send, disk, next)
-	resp, err := stream.CloseAndReceive()
+	readErr := sendDisk(stream.Send, volumeUID, next)
+	_, err = stream.CloseAndReceive()
 	switch {
 	case err == nil:
-		return resp.Image, nil
+		return nil
 	case readErr != nil: // the host reports only that the commit is missing
-		return nil, readErr
+		return readErr
 	default:
-		return nil, callError(host, err)
+		return callError(host, err)
 	}
 }
 
-// sendDisk sends the name of a disk, its data, and a commit. The result is the error of next, after which no commit is
+// sendDisk sends the uid of a volume, its data, and a commit. The result is the error of next, after which no commit is
 // sent. An error of send only stops the sending, because the response has its cause.
-func sendDisk(send func(*hostv1.WriteDiskRequest) error, disk *hostv1.Disk, next func() (*logv1.VolumeData, error)) error {
-	part := &hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_Disk{Disk: disk}}
+func sendDisk(send func(*hostv1.WriteDiskRequest) error, volumeUID string, next func() (*logv1.VolumeData, error)) error {
+	part := &hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_VolumeUid{VolumeUid: volumeUID}}
 	for {
 		if err := send(part); err != nil || part.GetCommit() {
 			return nil

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/chunk"
@@ -67,14 +66,6 @@ func (d fakeDisks) WriteVolume(_ context.Context, volume string, next func() (*l
 	return err
 }
 
-func (d fakeDisks) ReadSnapshot(ctx context.Context, uid string, send func(*logv1.VolumeData) error) error {
-	return d.ReadDisk(ctx, uid, send)
-}
-
-func (d fakeDisks) WriteSnapshot(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
-	return &logv1.SnapshotImage{Version: uid}, d.WriteVolume(ctx, uid, next)
-}
-
 func (fakeDisks) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
 	return []*logv1.OrphanedDisk{{Id: "a"}}, nil
 }
@@ -103,7 +94,7 @@ func TestReadDiskReportsALateFailure(t *testing.T) {
 	c, host, disks := startDisks(t, 1)
 	for uid, want := range map[string]string{"1-1": "<nil>", "broken": "n2: the disk is broken"} {
 		var got []byte
-		err := c.ReadDisk(t.Context(), host.State.Node(host.ID), &hostv1.Disk{VolumeUid: uid}, func(part *logv1.VolumeData) error {
+		err := c.ReadDisk(t.Context(), host.State.Node(host.ID), uid, func(part *logv1.VolumeData) error {
 			got = append(got, part.GetChunk().GetData()...)
 			return nil
 		})
@@ -125,9 +116,9 @@ func TestWriteDiskIsAtomic(t *testing.T) {
 		{"1-1", errors.New("the client has left"), -1, "the client has left"},
 		{"broken", io.EOF, -1, "n2: the disk is broken"},
 	} {
-		image, err := c.WriteDisk(t.Context(), host.State.Node(host.ID), &hostv1.Disk{SnapshotUid: test.uid}, disks.parts(test.end))
-		if written := <-disks.written; fmt.Sprint(err) != test.want || written != test.written || (err == nil && image.GetVersion() != test.uid) {
-			t.Errorf("%+v: %d chunks, %v, %v", test, written, image, err)
+		err := c.WriteDisk(t.Context(), host.State.Node(host.ID), test.uid, disks.parts(test.end))
+		if written := <-disks.written; fmt.Sprint(err) != test.want || written != test.written {
+			t.Errorf("%+v: %d chunks, %v", test, written, err)
 		}
 	}
 }
@@ -155,7 +146,7 @@ func BenchmarkDiskTransfer(b *testing.B) {
 	const mib = 256
 	c, host, disks := startDisks(b, mib)
 	n := host.State.Node(host.ID)
-	disk := &hostv1.Disk{VolumeUid: "1-1"}
+	disk := "1-1"
 	run := func(name string, transfer func() error) {
 		b.Run(name, func(b *testing.B) {
 			b.SetBytes(mib << 20)
@@ -170,7 +161,7 @@ func BenchmarkDiskTransfer(b *testing.B) {
 	}
 	run("read", func() error { return c.ReadDisk(b.Context(), n, disk, func(*logv1.VolumeData) error { return nil }) })
 	run("write", func() error {
-		_, err := c.WriteDisk(b.Context(), n, disk, disks.parts(io.EOF))
+		err := c.WriteDisk(b.Context(), n, disk, disks.parts(io.EOF))
 		if err == nil {
 			<-disks.written
 		}

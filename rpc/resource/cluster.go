@@ -209,7 +209,6 @@ func DiskData(p *logv1.VolumeData) *blixardv1.DiskData {
 			Format:       blixardv1.VolumeFormat(p.Header.Format),
 			SizeBytes:    p.Header.SizeMib * mib,
 			ContentBytes: p.Header.Bytes,
-			Path:         p.Header.Name,
 		}
 		return &blixardv1.DiskData{Part: &blixardv1.DiskData_Header{Header: header}}
 	case *logv1.VolumeData_Chunk:
@@ -233,7 +232,6 @@ func DiskRecord(p *blixardv1.DiskData) (*logv1.VolumeData, *logv1.Error) {
 			Format:  logv1.VolumeFormat(p.Header.Format),
 			SizeMib: p.Header.SizeBytes / mib,
 			Bytes:   p.Header.ContentBytes,
-			Name:    p.Header.Path,
 		}
 		return &logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}, nil
 	case *blixardv1.DiskData_Chunk:

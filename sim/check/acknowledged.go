@@ -43,8 +43,7 @@ func (w *env) checkSnapshotsKept(state *cluster.State) {
 	deletedUntil := w.lastEffects(client.DeleteSnapshot)
 	for _, op := range w.clients.History {
 		snapshot := op.Snapshot
-		createsSnapshot := isOneOf(op.Verb, client.CreateSnapshot, client.UploadArchive)
-		if !createsSnapshot || !hasSucceeded(op) || snapshot == nil {
+		if op.Verb != client.CreateSnapshot || !hasSucceeded(op) || snapshot == nil {
 			continue
 		}
 

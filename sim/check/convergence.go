@@ -299,9 +299,6 @@ func (w *env) sessionsLeft(state *cluster.State) (why []string) {
 		why = append(why, fmt.Sprintf("the session %d is still there, with %v", session.Id, session.Items))
 	}
 	state.VMs("", func(vm *logv1.VM) bool {
-		if vm.PauseSession != 0 && state.Session(vm.PauseSession) == nil {
-			why = append(why, fmt.Sprintf("the VM %s is paused for the session %d, which has ended", vm.Name, vm.PauseSession))
-		}
 		return true
 	})
 

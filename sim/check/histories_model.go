@@ -77,7 +77,7 @@ func (s modelVM) step(op *client.Operation, vm *logv1.VM) []any {
 			deleting: vm.Deleting,
 			uid:      vm.Uid,
 			run:      vm.Run,
-			paused:   userPaused(vm),
+			paused:   vm.GetPaused(),
 			gen:      vm.RunGeneration,
 			spec:     vm.SpecGeneration,
 		}}
@@ -142,7 +142,7 @@ func (s modelVM) stepRead(vm *logv1.VM) (bool, modelVM) {
 		return false, s
 	}
 
-	hasSameOrders := s.run == vm.Run && s.paused == userPaused(vm)
+	hasSameOrders := s.run == vm.Run && s.paused == vm.GetPaused()
 	hasSameGenerations := s.gen == vm.RunGeneration && s.spec == vm.SpecGeneration
 	matches := hasSameOrders && hasSameGenerations
 	if !s.deleting && !matches {
@@ -301,6 +301,3 @@ func (s modelVM) nextRun() modelVM {
 	s.gen++
 	return s
 }
-
-// userPaused reports whether a VM was paused outside a session.
-func userPaused(vm *logv1.VM) bool { return vm.GetPaused() && vm.GetPauseSession() == 0 }

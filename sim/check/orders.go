@@ -60,9 +60,6 @@ func (ck *ordersChecker) checkAnswer(w *env, op *client.Operation) {
 	if want == nil || op.Unknown {
 		return
 	}
-	if op.Verb == client.UploadArchive { // an upload ends with the answer to its second request
-		return
-	}
 
 	isSame := op.Revision == want.Revision &&
 		op.Error.GetReason() == want.Error.GetReason() &&
@@ -216,7 +213,7 @@ func isSessionItem(records newest.Records, uid string) bool {
 
 // endsTemporaryVM reports whether a VM is from a temporary restore whose session is over.
 func (e ordersEntry) endsTemporaryVM(vm *logv1.VM) bool {
-	isVM := func(item *logv1.SessionItem) bool { return item.Temporary && item.Uid == vm.Uid }
+	isVM := func(item *logv1.SessionItem) bool { return item.Vm != "" && item.Uid == vm.Uid }
 	return newest.Any(e.before, func(s *logv1.Session) bool { return slices.ContainsFunc(s.Items, isVM) && mayEnd(s, e.after, e.cmd) })
 }
 
@@ -284,7 +281,7 @@ func (e ordersEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) stri
 		return ""
 	case now.Run != old.Run, now.RunGeneration != old.RunGeneration:
 		return "the run"
-	case now.Paused != old.Paused && old.PauseSession == 0: // the pause of a session ends with it
+	case now.Paused != old.Paused:
 		return "the pause"
 	}
 	return ""

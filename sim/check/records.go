@@ -313,7 +313,7 @@ func (e *recordsEntry) checkSnapshot(old, now *logv1.VMSnapshot) {
 		e.require("the origin", now.Vm == old.Vm && now.VmUid == old.VmUid)
 		e.require("the origin", now.SpecGeneration == old.SpecGeneration && now.NodeId == old.NodeId)
 		e.require("disk_mib", now.DiskMib <= old.DiskMib)
-	case now.VmUid != "":
+	default:
 		e.require("the origin", isSnapshotOf(now, e.before.VM(now.Vm)))
 	}
 }

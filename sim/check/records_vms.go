@@ -31,7 +31,7 @@ func (e *recordsEntry) checkVM(old, vm *logv1.VM) {
 		e.require("the pause", vm.PauseRevision != 0)
 		e.stamp("pause_revision", old.PauseRevision, vm.PauseRevision)
 	} else {
-		e.require("the pause", vm.PauseRevision == 0 && vm.PauseSession == 0)
+		e.require("the pause", vm.PauseRevision == 0)
 	}
 	if vm.Restore != nil {
 		e.stamp("restore.index", old.Restore.GetIndex(), vm.Restore.Index)

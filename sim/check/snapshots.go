@@ -29,8 +29,8 @@ type content struct{ memory, disk uint64 }
 const RevertsAlone = "a revert has its volumes alone"
 
 const (
-	backedUp = "what is brought back is what was backed up"
-	setAside = "a snapshot that a restored cluster does not know is kept"
+	keepsContent = "a snapshot keeps its content"
+	setAside     = "a snapshot that a restored cluster does not know is kept"
 )
 
 func (ck *snapshotsChecker) subscribe(w *env) {
@@ -40,8 +40,6 @@ func (ck *snapshotsChecker) subscribe(w *env) {
 	w.onEntry(ck.checkRevertsAlone)
 	on(w, func(e world.SnapshotTaken) { ck.onTaken(w, e.Machine, e.Snapshot) })
 	on(w, func(e world.SnapshotRestored) { ck.onResume(w, e) })
-	on(w, func(e world.SnapshotDownloaded) { ck.checkContent(w, e.Machine, e.Snapshot) })
-	on(w, func(e world.SnapshotUploaded) { ck.contents[e.UID] = content{e.Content.Memory, e.Content.Disk} })
 	on(w, func(e world.SnapshotDeleting) { ck.onRemoval(w, e.Machine, e.Snapshot) })
 	on(w, func(world.RestoreBegun) { ck.onRestore(w.Backup.Meta()) })
 }
@@ -80,7 +78,7 @@ func (ck *snapshotsChecker) onTaken(w *env, m *world.Machine, s *world.Snapshot)
 func (ck *snapshotsChecker) checkContent(w *env, m *world.Machine, s *world.Snapshot) {
 	w.checks["snapshots"]++
 	if got := (content{s.Memory, s.Disk}); got != ck.contents[s.UID] {
-		w.FailRun(backedUp, "%s: the snapshot %s holds %x, and was to hold %x", m.Name, s.UID, got, ck.contents[s.UID])
+		w.FailRun(keepsContent, "%s: the snapshot %s holds %x, and was to hold %x", m.Name, s.UID, got, ck.contents[s.UID])
 	}
 }
 

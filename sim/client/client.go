@@ -25,7 +25,6 @@ type client struct {
 	snapshotRand  *rand.Rand           // of snapshots
 	migrationRand *rand.Rand           // of migrations
 	templateRand  *rand.Rand           // of templates
-	backupRand    *rand.Rand           // of backups
 	source        rand.PCG             // reseeded for each operation, so that removing one doesn't change the others
 	rand          *rand.Rand           // draws from source
 	touched       string               // the VM that the client changed last
@@ -55,8 +54,7 @@ type revisionStamp struct {
 }
 
 const (
-	transferTimeout = 20 * time.Second // for attempts that transfer an archive
-	maxAttempts     = 6
+	maxAttempts = 6
 	// minDedupeWindow is the shortest time for which a response is kept: the shortest valid window on
 	// the fastest clock.
 	minDedupeWindow = int64(time.Minute * 10 / 11)
@@ -78,13 +76,6 @@ func (c *client) beginOp(op *Operation, done func(*Operation)) {
 	c.arrived = 0
 	c.pool.History = append(c.pool.History, op)
 	c.w.LogEvent(nil, operationStart{op})
-
-	if op.Verb == UploadArchive && op.archive == nil {
-		op.archive = c.pool.known.archives[op.Name]
-		if c.random && c.rand.IntN(3) == 0 {
-			op.host = chance.Pick(c.rand, c.w.Machines...).NodeName
-		}
-	}
 
 	c.request = c.buildRequest(op)
 	c.sendAttempt()
@@ -195,11 +186,7 @@ func (c *client) sendAttempt() {
 	c.w.SendRequest(request)
 	c.disturbRequest(request)
 
-	timeout := world.AttemptTimeout
-	if c.op.Verb == DownloadArchive || c.op.Verb == UploadArchive {
-		timeout = transferTimeout
-	}
-	c.retryAfter(int64(timeout) + chance.Uniform(c.rand, 0, time.Second))
+	c.retryAfter(int64(world.AttemptTimeout) + chance.Uniform(c.rand, 0, time.Second))
 }
 
 // givesUp decides whether the client makes no further attempt.
@@ -227,7 +214,7 @@ func (c *client) disturbRequest(request *world.Request) {
 	w := c.w
 	place := request.Server.Place()
 
-	mayBeDuplicated := c.random && request.Input.Command != nil && request.Upload == nil
+	mayBeDuplicated := c.random && request.Input.Command != nil
 	if mayBeDuplicated {
 		if delay, ok := w.DrawFailpoint("DuplicateLate", place, w.Rates.DuplicateLate, time.Second, 3*time.Minute); ok {
 			sendLateDuplicate(w, *request, delay)
@@ -243,13 +230,11 @@ func (c *client) disturbRequest(request *world.Request) {
 func (c *client) newRequest(server *world.Machine) *world.Request {
 	attempt := c.attempt
 	cmd := c.request.Command
-	wasReady := c.isUploadReady(c.op)
 
 	return &world.Request{
 		Server: server,
 		Input:  c.request,
 		Rand:   c.rand,
-		Upload: c.newUpload(),
 		OnArrival: func() {
 			if cmd == c.request.Command { // also earlier attempts and late duplicates
 				c.arrived++
@@ -257,7 +242,7 @@ func (c *client) newRequest(server *world.Machine) *world.Request {
 		},
 		OnResponse: func(response world.Response) {
 			if c.isCurrent(attempt) {
-				c.handleResponse(server, response, wasReady)
+				c.handleResponse(server, response)
 			}
 		},
 	}
@@ -308,9 +293,8 @@ func sendLateDuplicate(w *world.World, duplicate world.Request, after time.Durat
 	})
 }
 
-// handleResponse retries or finishes the current operation. wasReady is set if its upload was complete
-// before this attempt.
-func (c *client) handleResponse(server *world.Machine, response world.Response, wasReady bool) {
+// handleResponse retries or finishes the current operation.
+func (c *client) handleResponse(server *world.Machine, response world.Response) {
 	reply := response.Reply
 	if needsRetry(reply) {
 		c.attempt = 0
@@ -331,17 +315,6 @@ func (c *client) handleResponse(server *world.Machine, response world.Response, 
 		return
 	}
 
-	op := c.op
-	if op.Verb == DownloadArchive {
-		c.downloadArchive(server, reply.View)
-		return
-	}
-
-	isRefused := reply.Response.GetError() != nil && !isExpired
-	if isRefused && wasReady && c.isUploadReady(op) {
-		c.w.FailRun("a retry gets the first answer", "%v: it was brought as %s, which is ready, and is answered: %v",
-			op, op.uploadUID, reply.Response.Error)
-	}
 	c.finishOp(reply)
 }
 

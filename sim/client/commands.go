@@ -23,7 +23,7 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	case Get:
 		request.VM = op.Name
 		return request
-	case List, DownloadArchive:
+	case List:
 		return request
 	}
 
@@ -83,10 +83,8 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 		}
 	case Access:
 		return &logv1.Command{Op: op.Command.Op, Credential: op.Command.Credential, Principal: op.Command.Principal}
-	case BeginSession, RenewSession, EndSession, SessionPause, SessionSnapshot, SessionVolume:
+	case BeginSession, RenewSession, EndSession, SessionSnapshot, SessionVolume:
 		return op.sessionCommand()
-	case UploadArchive:
-		return addCommand(op.archive, op.Name, op.host)
 	case AddNode:
 		return c.addNodeCommand(op)
 	case Readmit:

@@ -38,7 +38,6 @@ var excludedOps = map[protoreflect.Name]string{
 	"cordon":          "operators undo it before the end",
 	"drain":           "operators undo it before the end",
 	"set_settings":    "the fault Settle does, and extends the limits of the checkers",
-	"add_snapshot":    "clients bring backups, with their files",
 	"stage_volumes":   "one client restores from backups, in a session",
 	"restore_backup":  "as stage_volumes",
 	"create_token":    "intruders and their admin do",
@@ -52,7 +51,6 @@ var excludedOps = map[protoreflect.Name]string{
 	"disable_backups": "the admin of package backups does",
 	"request_backups": "the admin of package backups does",
 	"record_backup":   "the workers of package backups do",
-	"snapshot_added":  "hosts report it",
 }
 
 // explored has the resource names of explorers, by kind. Some names are prefixes of others. The last

@@ -3,7 +3,6 @@ package client
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/world"
 )
 
 // knownVMs is the clients' shared record of existing VMs and snapshots, according to the latest
@@ -12,16 +11,12 @@ import (
 type knownVMs struct {
 	vms       map[string]*logv1.VM
 	snapshots map[string]bool // by the VM's name
-	uploaded  map[string]bool // uploaded snapshots, to which no VM can revert
-	archives  map[string]*world.Archive
 }
 
 func newKnownVMs() knownVMs {
 	return knownVMs{
 		vms:       map[string]*logv1.VM{},
 		snapshots: map[string]bool{},
-		uploaded:  map[string]bool{},
-		archives:  map[string]*world.Archive{},
 	}
 }
 
@@ -50,7 +45,7 @@ func (k knownVMs) recordSnapshot(op *Operation) {
 		if isNotFound || op.Error == nil {
 			delete(k.snapshots, op.Name)
 		}
-	case RestoreSnapshot, DownloadArchive:
+	case RestoreSnapshot:
 		if isNotFound {
 			delete(k.snapshots, op.Name)
 		}
@@ -58,10 +53,9 @@ func (k knownVMs) recordSnapshot(op *Operation) {
 		if isNotFound {
 			delete(k.snapshots, originOf(op.Name))
 		}
-	case CreateSnapshot, UploadArchive:
+	case CreateSnapshot:
 		if op.Error == nil {
 			k.snapshots[op.Name] = true
-			k.uploaded[op.Name] = op.Verb == UploadArchive
 		} else if code == logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
 			k.snapshots[op.Name] = true
 		}
@@ -72,7 +66,7 @@ func (k knownVMs) recordSnapshot(op *Operation) {
 func showsAbsentVM(op *Operation) bool {
 	isNotFound := op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_NOT_FOUND
 	switch op.Verb {
-	case DeleteSnapshot, RestoreSnapshot, DownloadArchive, CloneVM, UploadArchive:
+	case DeleteSnapshot, RestoreSnapshot, CloneVM:
 		return false // these name a snapshot
 	case Delete:
 		return isNotFound || op.Error == nil
@@ -86,25 +80,8 @@ func showsAbsentVM(op *Operation) bool {
 func (k knownVMs) nextStepFor(verb Verb, name string) Verb {
 	hasSnapshot := k.snapshots[name]
 
-	// These steps need no VM.
-	switch verb {
-	case UploadArchive:
-		if k.archives[name] == nil {
-			return k.nextStepFor(DownloadArchive, name)
-		}
-		if hasSnapshot {
-			return DeleteSnapshot
-		}
-		return UploadArchive
-	case DownloadArchive:
-		if hasSnapshot {
-			return DownloadArchive
-		}
-	case RestoreSnapshot:
-		if hasSnapshot && k.uploaded[name] {
-			return DeleteSnapshot
-		}
-	case CloneVM:
+	// A clone needs no VM.
+	if verb == CloneVM {
 		if k.snapshots[originOf(name)] {
 			return CloneVM
 		}
@@ -112,7 +89,7 @@ func (k knownVMs) nextStepFor(verb Verb, name string) Verb {
 	}
 
 	vm := k.vms[name]
-	needsSnapshot := verb == RestoreSnapshot || verb == DeleteSnapshot || verb == DownloadArchive
+	needsSnapshot := verb == RestoreSnapshot || verb == DeleteSnapshot
 	switch {
 	case vm == nil:
 		return Create

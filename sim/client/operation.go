@@ -51,12 +51,9 @@ const (
 	DeleteVolume
 	CreateSnapshot // of a VM
 	DeleteSnapshot
-	DownloadArchive // of the VM's snapshot, with memory
-	UploadArchive   // uploads the VM's archive
 	BeginSession
 	RenewSession
 	EndSession
-	SessionPause // pauses a VM for a session
 	SessionSnapshot
 	SessionVolume
 	Explore // any operation, named by its field in logv1.Command
@@ -68,7 +65,7 @@ var verbNames = [...]string{
 	"ResumeVM", "MigrateVM", "CancelMigration", "MigrateOffline", "RestoreSnapshot", "CloneVM", "Restored", "AddNode",
 	"Cordon", "Uncordon", "Promote", "Demote", "Drain", "RemoveNode", "RemoveLostNode", "ConfirmOff",
 	"SetSettings", "Readmit", "Announce", "CreateNetwork", "CreateVolume", "GrowVolume", "DeleteVolume", "CreateSnapshot",
-	"DeleteSnapshot", "DownloadArchive", "UploadArchive", "BeginSession", "RenewSession", "EndSession", "SessionPause",
+	"DeleteSnapshot", "BeginSession", "RenewSession", "EndSession",
 	"SessionSnapshot", "SessionVolume", "Explore", "Access",
 }
 
@@ -98,9 +95,6 @@ type Operation struct {
 	Epoch      uint64         // of ConfirmOff
 	Drain      *logv1.DrainOp
 	Command    *logv1.Command // of Explore
-	archive    *world.Archive // of UploadArchive
-	uploadUID  string         // of UploadArchive: the uid of the new snapshot
-	host       string         // of UploadArchive: the chosen host
 	session    uint64         // the session that the operation uses or has created
 	Key        string         // principal and request id of a mutation
 	Condition  Condition

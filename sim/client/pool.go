@@ -31,7 +31,6 @@ type Pool struct {
 	clients   []*client // by their number in a transcript
 	all       []*client // also those without a number
 	admin     *client   // founds the cluster, and runs the operations of Do
-	cleaner   *client   // cleans up after healing
 	restorer  *client   // finishes a restore
 	operators map[*world.Machine]*Operator
 	known     knownVMs
@@ -48,7 +47,6 @@ type Pool struct {
 // offsets below the last operator.
 const (
 	settlerOffset        = 2 // up to maxSettlers
-	cleanerOffset        = 1000
 	restorerOffset       = 1500
 	sessionsOffset       = 2000
 	backupRestoresOffset = 2500
@@ -102,7 +100,6 @@ func NewPool(w *world.World, mix *Workload) *Pool {
 	for _, m := range w.Machines {
 		p.operators[m] = &Operator{client: p.namedClient(-m.Index, m.Name+"/keeper"), m: m}
 	}
-	p.cleaner = p.specialClient(cleanerOffset, "tidier")
 	p.restorer = p.specialClient(restorerOffset, "restorer")
 
 	p.grants = rememberGrants(w)
@@ -228,7 +225,6 @@ func (p *Pool) StartCleanup() {
 		return
 	}
 	p.isCleaning = true
-	p.w.RunLater(cleanupInterval, p.deleteAbandoned)
 	p.w.RunLater(cleanupInterval, p.confirmRefusedBoots)
 }
 
@@ -337,7 +333,6 @@ func (p *Pool) namedClient(index int, name string) *client {
 		snapshotRand:  w.Stream(name + " snapshots"),
 		migrationRand: w.Stream(name + " moves"),
 		templateRand:  w.Stream(name + " templates"),
-		backupRand:    w.Stream(name + " backups"),
 	}
 	c.rand = rand.New(&c.source)
 	c.clockError = chance.Uniform(c.choice, -12*time.Hour, 12*time.Hour)

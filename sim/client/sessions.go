@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
-// Some clients use a session to pause a VM, take a snapshot or create a volume temporarily. Half of
+// Some clients use a session to take a snapshot or create a volume temporarily. Half of
 // the sessions are abandoned, and some are renewed too late. Nothing of them may remain when the
 // world has converged.
 
@@ -41,11 +41,8 @@ func (s *session) runStep() {
 	s.stepsLeft--
 
 	vm := fmt.Sprintf("vm%d", s.choice.IntN(s.workload.Names))
-	verb := chance.Pick(s.choice, RenewSession, SessionPause, SessionPause, SessionSnapshot, SessionVolume)
-	s.beginOp(&Operation{Verb: verb, Name: vm, session: s.id}, func(op *Operation) {
-		if verb == SessionPause && op.VM.GetPauseSession() == s.id {
-			s.w.CountEvent("PausedInSession")
-		}
+	verb := chance.Pick(s.choice, RenewSession, SessionSnapshot, SessionVolume)
+	s.beginOp(&Operation{Verb: verb, Name: vm, session: s.id}, func(*Operation) {
 		s.afterThinking(s.runStep)
 	})
 }
@@ -70,8 +67,6 @@ func (op *Operation) sessionCommand() *logv1.Command {
 		return commandOf(&logv1.SessionOp{Id: op.session, End: op.Verb == EndSession})
 	case BeginSession:
 		cmd = commandOf(&logv1.SessionOp{})
-	case SessionPause:
-		cmd = commandOf(&logv1.PauseOp{Name: op.Name, Paused: true})
 	case SessionSnapshot:
 		cmd = commandOf(&logv1.CreateSnapshotOp{Name: name, Vm: op.Name})
 	case SessionVolume:

@@ -52,8 +52,6 @@ type Workload struct {
 	Migrations float64
 	// Snapshots is the probability that an operation on an image VM is about its snapshot.
 	Snapshots float64
-	// Backups is the fraction of those operations that are about a backup.
-	Backups float64
 	// Conditional is the percentage of VM changes with a uid and revision as their condition. A transcript
 	// keeps it, because the conditions follow from the seed and the time.
 	Conditional int
@@ -133,14 +131,10 @@ func (c *client) useVMs() {
 	c.beginOp(op, nil)
 }
 
-// drawSnapshotVerb draws an operation on a snapshot, or on its archive.
+// drawSnapshotVerb draws an operation on a snapshot.
 func (c *client) drawSnapshotVerb() Verb {
-	verb := chance.Pick(c.snapshotRand, CreateSnapshot, CreateSnapshot, CreateSnapshot,
+	return chance.Pick(c.snapshotRand, CreateSnapshot, CreateSnapshot, CreateSnapshot,
 		DeleteSnapshot, DeleteSnapshot, RestoreSnapshot, RestoreSnapshot, CloneVM)
-	if chance.Occurs(c.backupRand, c.workload.Backups) {
-		verb = chance.Pick(c.backupRand, DownloadArchive, UploadArchive, UploadArchive, CloneVM)
-	}
-	return verb
 }
 
 // drawMigration draws an operation about a migration. Only an offline migration may have anyVM, which is of any kind.
@@ -171,11 +165,6 @@ func (c *client) drawSpecFor(op *Operation, firstDrawn string) *blixardv1.VMSpec
 	if workload.Migrations > 0 && c.migrationRand.IntN(3) > 0 { // without local resources, the VM can migrate live
 		spec.Devices = nil
 		spec.Volumes = nil
-	}
-	if workload.Backups > 0 && c.backupRand.IntN(4) > 0 { // these would prevent the upload of a snapshot
-		spec.Devices = nil
-		spec.Volumes = nil
-		spec.Shares = nil
 	}
 	if workload.Migrations > 0 {
 		MakeNixMigratable(spec, firstDrawn)

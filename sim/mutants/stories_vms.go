@@ -256,41 +256,6 @@ func crashInTemplateStart(s *sim.Story) {
 	}
 }
 
-// While an uploading server is paused, a user deletes the snapshot and takes another with the same
-// name. The server's cleanup must not delete the new one.
-func uploadNameReused(s *sim.Story) {
-	s.UploadImage()
-	s.MustDo(client.Create, "a", sim.ImageVM())
-	s.AwaitRunning("a")
-	s.MustDo(client.CreateSnapshot, "a", nil)
-	s.Until("it is taken", time.Minute, func() bool {
-		return s.Snapshot("a").GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
-	})
-
-	s.MustDo(client.DownloadArchive, "a", nil)
-	for range 12 { // the cleanup must precede the end of the new snapshot, and both times are random
-		s.DeleteSnapshot("a")
-		op := s.Submit(client.UploadArchive, "a", nil)
-		s.Until("a server brings it", time.Minute, func() bool { return s.UploadingServer() != nil })
-
-		// The deletion below waits for the snapshot's host, and the new snapshot for the VM's.
-		uploader := s.UploadingServer()
-		hostsSnapshot := uploader.ID == s.Newest.Snapshots[client.SnapshotName("a")].NodeId
-		if !hostsSnapshot && uploader.ID != s.Newest.VMs["a"].Placement.NodeId {
-			s.Inject(fault.Pause{Node: uploader.Number(), For: 20 * time.Second})
-			s.DeleteSnapshot("a")
-			s.MustDo(client.CreateSnapshot, "a", nil)
-			s.Heal()
-		}
-
-		s.Until("the upload ends", time.Minute, func() bool { return op.Ended() && s.UploadingServer() == nil })
-		if snapshot := s.Snapshot("a"); snapshot == nil || snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
-			break // the deletion of another round would excuse the loss
-		}
-	}
-	s.CheckEnd()
-}
-
 // A VM crashes after a revert, before the leader has the host's report. The order is still pending,
 // and must not be executed again.
 func crashAfterRevert(s *sim.Story) {

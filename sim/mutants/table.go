@@ -72,7 +72,6 @@ const (
 	fewTemplates = "a host keeps few templates"
 	isThere      = "what is ready is there"
 	isGone       = "what is forgotten is gone"
-	backedUp     = "what is brought back is what was backed up"
 	restoreOnce  = "a restore is done once"
 	accounted    = "what runs is accounted"
 	asked        = "what is accounted is what was asked"

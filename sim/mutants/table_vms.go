@@ -163,15 +163,6 @@ var vmBugs = []Mutant{
 		Name: "SnapshotNotSetAside", What: "a snapshot that the backup of a restored cluster does not know is deleted",
 		Caught: []string{setAside}, Harder: func(c *sim.Config) { sim.Snapshots(c); sim.Disasters(c) },
 	},
-	// Backups.
-	{
-		Name: "UploadCutShort", What: "an archive that breaks off is taken as whole",
-		Caught: []string{backedUp}, Harder: sim.Backups,
-	},
-	{
-		Name: "GivenUpByName", What: "with an archive that does not come another snapshot is given up that has its name by then",
-		Caught: []string{refusals.Refused, lost}, Story: uploadNameReused,
-	},
 	// Balloons.
 	{
 		Name: "BalloonCredited", What: "what a guest's balloon has taken is given to other VMs",

@@ -37,7 +37,6 @@ type Daemon struct {
 	appliedVolumes vmm.Action               // the newest that were executed
 	volumeErrors   map[string]string        // by uid: why those failed
 	Importing      map[string]bool          // by uid: volumes that are being uploaded
-	Uploads        []*upload                // of its clients
 	snapshotSaves  map[string]*snapshotSave // the Snapshots under way, by the VM's uid
 	keepList       *vmm.KeepList            // the newest list of snapshots to keep
 	image          *logv1.SnapshotImage     // for the answer to a Snapshot
@@ -124,9 +123,6 @@ func (m *Machine) StopDaemon(hangUp bool) {
 	m.Disk.Broken = false
 	for _, r := range SortedValues(d.waiting) {
 		m.w.sendResponse(r.request, nil)
-	}
-	for _, u := range d.Uploads {
-		m.w.sendResponse(u.request, nil)
 	}
 	if hangUp {
 		m.w.hangUp(m)

@@ -261,16 +261,6 @@ type (
 		Snapshot *Snapshot
 		Mounts   []*logv1.VolumeConfig
 	}
-	// SnapshotDownloaded has the content that a client has received.
-	SnapshotDownloaded struct {
-		Machine  *Machine
-		Snapshot *Snapshot
-	}
-	// SnapshotUploaded has the uid of a new snapshot, and the content that its client has sent.
-	SnapshotUploaded struct {
-		UID     string
-		Content *Snapshot
-	}
 	// SnapshotDeleting precedes the deletion of a complete snapshot.
 	SnapshotDeleting struct {
 		Machine  *Machine
@@ -278,61 +268,59 @@ type (
 	}
 )
 
-func (External) isEvent()           {}
-func (EventBegun) isEvent()         {}
-func (EventHandled) isEvent()       {}
-func (LineLogged) isEvent()         {}
-func (PacketSent) isEvent()         {}
-func (PacketArrived) isEvent()      {}
-func (FailpointFired) isEvent()     {}
-func (CrashPointPassed) isEvent()   {}
-func (DaemonStarted) isEvent()      {}
-func (DaemonStopping) isEvent()     {}
-func (LevelDeclared) isEvent()      {}
-func (ServerRefused) isEvent()      {}
-func (MachineCloned) isEvent()      {}
-func (RequestAccepted) isEvent()    {}
-func (NodeStepped) isEvent()        {}
-func (EntryStored) isEvent()        {}
-func (StateSeen) isEvent()          {}
-func (EntryApplied) isEvent()       {}
-func (StateFollowed) isEvent()      {}
-func (StateLoaded) isEvent()        {}
-func (UseDecided) isEvent()         {}
-func (TicketRejected) isEvent()     {}
-func (TicketsRequested) isEvent()   {}
-func (ClusterLost) isEvent()        {}
-func (RestoreBegun) isEvent()       {}
-func (ClusterRestored) isEvent()    {}
-func (ActionOrdered) isEvent()      {}
-func (StopBegun) isEvent()          {}
-func (HostObserved) isEvent()       {}
-func (BuildFailed) isEvent()        {}
-func (PageWritten) isEvent()        {}
-func (PageDeleting) isEvent()       {}
-func (ShimStepping) isEvent()       {}
-func (TimerSet) isEvent()           {}
-func (GuestSuspended) isEvent()     {}
-func (GuestThawed) isEvent()        {}
-func (TimerExpired) isEvent()       {}
-func (ExitRecorded) isEvent()       {}
-func (DirRemoved) isEvent()         {}
-func (RootsChanged) isEvent()       {}
-func (GuestStarted) isEvent()       {}
-func (GuestResumed) isEvent()       {}
-func (GuestHandedOver) isEvent()    {}
-func (GuestTakenOver) isEvent()     {}
-func (BootReported) isEvent()       {}
-func (TemplateSaved) isEvent()      {}
-func (TemplateLoaded) isEvent()     {}
-func (VolumeHandedOver) isEvent()   {}
-func (VolumeCreated) isEvent()      {}
-func (VolumeWritten) isEvent()      {}
-func (VolumeReceived) isEvent()     {}
-func (VolumeDeleted) isEvent()      {}
-func (SnapshotTaken) isEvent()      {}
-func (SnapshotRestored) isEvent()   {}
-func (VolumeVanished) isEvent()     {}
-func (SnapshotDownloaded) isEvent() {}
-func (SnapshotUploaded) isEvent()   {}
-func (SnapshotDeleting) isEvent()   {}
+func (External) isEvent()         {}
+func (EventBegun) isEvent()       {}
+func (EventHandled) isEvent()     {}
+func (LineLogged) isEvent()       {}
+func (PacketSent) isEvent()       {}
+func (PacketArrived) isEvent()    {}
+func (FailpointFired) isEvent()   {}
+func (CrashPointPassed) isEvent() {}
+func (DaemonStarted) isEvent()    {}
+func (DaemonStopping) isEvent()   {}
+func (LevelDeclared) isEvent()    {}
+func (ServerRefused) isEvent()    {}
+func (MachineCloned) isEvent()    {}
+func (RequestAccepted) isEvent()  {}
+func (NodeStepped) isEvent()      {}
+func (EntryStored) isEvent()      {}
+func (StateSeen) isEvent()        {}
+func (EntryApplied) isEvent()     {}
+func (StateFollowed) isEvent()    {}
+func (StateLoaded) isEvent()      {}
+func (UseDecided) isEvent()       {}
+func (TicketRejected) isEvent()   {}
+func (TicketsRequested) isEvent() {}
+func (ClusterLost) isEvent()      {}
+func (RestoreBegun) isEvent()     {}
+func (ClusterRestored) isEvent()  {}
+func (ActionOrdered) isEvent()    {}
+func (StopBegun) isEvent()        {}
+func (HostObserved) isEvent()     {}
+func (BuildFailed) isEvent()      {}
+func (PageWritten) isEvent()      {}
+func (PageDeleting) isEvent()     {}
+func (ShimStepping) isEvent()     {}
+func (TimerSet) isEvent()         {}
+func (GuestSuspended) isEvent()   {}
+func (GuestThawed) isEvent()      {}
+func (TimerExpired) isEvent()     {}
+func (ExitRecorded) isEvent()     {}
+func (DirRemoved) isEvent()       {}
+func (RootsChanged) isEvent()     {}
+func (GuestStarted) isEvent()     {}
+func (GuestResumed) isEvent()     {}
+func (GuestHandedOver) isEvent()  {}
+func (GuestTakenOver) isEvent()   {}
+func (BootReported) isEvent()     {}
+func (TemplateSaved) isEvent()    {}
+func (TemplateLoaded) isEvent()   {}
+func (VolumeHandedOver) isEvent() {}
+func (VolumeCreated) isEvent()    {}
+func (VolumeWritten) isEvent()    {}
+func (VolumeReceived) isEvent()   {}
+func (VolumeDeleted) isEvent()    {}
+func (SnapshotTaken) isEvent()    {}
+func (SnapshotRestored) isEvent() {}
+func (VolumeVanished) isEvent()   {}
+func (SnapshotDeleting) isEvent() {}

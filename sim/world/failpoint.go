@@ -43,7 +43,7 @@ var FailpointNames = slices.Concat([]string{
 	"SlowKill", "Zombie", "Orphan", "Disconnect", "DuplicateLate", "RetryLate", "RevisionAhead",
 	"BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost",
 	"VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull",
-	"SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost",
+	"SnapshotFails", "RestoreFails", "LoadFails",
 	"Greedy", "ShareFails", "ShareLost", "TemplateDeleted", "TemplateStale", "TemplateCrash",
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
 	"ShimStalls", "FreezeFails", "ThawFails", "SlowFreeze",

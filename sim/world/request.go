@@ -16,8 +16,6 @@ type Request struct {
 	Server *Machine
 	Input  core.Request
 	Rand   *rand.Rand // draws the delays of the request and of its response
-	// upload, if set, is sent to a host after the request has created its snapshot.
-	Upload *Upload
 	// onArrival, if set, is called when a daemon receives the request.
 	OnArrival  func()
 	OnResponse func(Response)
@@ -105,10 +103,6 @@ func (d *Daemon) sendReply(r core.Reply) {
 
 func (w *World) handleReply(m *Machine, q *openRequest, r core.Reply) {
 	w.endorse(m, q.in.Command, r.Response.GetNode())
-	if up := r.Response.GetSnapshot(); q.request.Upload != nil && up != nil && m.Daemon != nil {
-		m.Daemon.startUpload(q.request, up)
-		return
-	}
 	switch {
 	case r.View != nil:
 		m.hashState(r.View, false)

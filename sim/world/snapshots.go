@@ -198,7 +198,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 		switch {
 		case a.Keep.Wants(s.UID) || mutant.On("SnapshotStays"):
 			continue
-		case !s.Complete: // an upload in progress
+		case !s.Complete: // a save that has not ended
 			delete(m.Snapshots, s.UID)
 			continue
 		}

@@ -2,6 +2,7 @@ package world
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
@@ -67,4 +68,14 @@ func (d *Daemon) fetchImages(a *logv1.Assignment) (err string) {
 func (w *World) allowsUse(state *cluster.State, u access.Use, refusal *logv1.Error) bool {
 	Emit(w, UseDecided{state, u, refusal})
 	return refusal == nil
+}
+
+// canTransfer reports whether two daemons are running and connected in both directions.
+func (w *World) canTransfer(a, b *Daemon) bool {
+	return a.Machine.Daemon == a && b.Machine.Daemon == b && w.Net.IsConnected(a.Machine.Index, b.Machine.Index)
+}
+
+// anyPaused reports whether any of the daemons is paused or suspended, which stalls a transfer.
+func (w *World) anyPaused(of ...*Daemon) bool {
+	return slices.ContainsFunc(of, func(d *Daemon) bool { return d.Machine.Daemon == d && (d.Paused || d.Machine.AsleepUntil > w.Now) })
 }

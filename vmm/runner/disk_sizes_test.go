@@ -157,7 +157,6 @@ func TestShrunkSnapshotIsNeitherRestoredNorSent(t *testing.T) {
 
 	for what, err := range map[string]error{
 		"a restore": b.restoreSnapshot("1-8"),
-		"a backup":  b.h.ReadSnapshot(t.Context(), "1-8", discardData),
 	} {
 		if err == nil || !strings.Contains(err.Error(), "the snapshot is damaged") {
 			t.Errorf("%s: %v", what, err)

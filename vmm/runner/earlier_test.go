@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
@@ -48,7 +49,7 @@ func TestOnlyEarlierHostsOfTheDataDirectoryAreEnded(t *testing.T) {
 func TestSnapshotsOfAnEarlierHostAreOrphaned(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t)
-	b.writeFakeSnapshot(t, "1-7", func(*storage.Manifest) {})
+	b.writeFakeSnapshot(t, "1-7")
 
 	b.reopenHost()
 	if left := b.orphanedDisks(); len(left) > 0 {
@@ -71,5 +72,22 @@ func TestDisksOfAnOlderFormatAreRefused(t *testing.T) {
 	b.check(vmdir.WriteJSON(b.cfg.StateDir, hostFile, hostRecord{ClusterID: b.cfg.ClusterID, HostID: "1"}))
 	if err := CheckFormat(b.cfg.StateDir); err == nil || !strings.Contains(err.Error(), "has format 1") {
 		t.Errorf("the result is %v", err)
+	}
+}
+
+// writeFakeSnapshot creates a snapshot with dummy data.
+func (b *bench) writeFakeSnapshot(t *testing.T, uid string) {
+	t.Helper()
+	dir := b.h.snapshots.Dir(uid)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, storage.MemoryFile), []byte("memory"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	manifest := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}}
+	if err := manifest.Seal(t.Context(), dir); err != nil {
+		t.Fatal(err)
 	}
 }

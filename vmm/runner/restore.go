@@ -152,24 +152,6 @@ func (v *vm) undoResume(ctx context.Context, action vmm.Action, cause error) err
 	return v.failStart(v.reasonOfFailedLoad(), cause)
 }
 
-// checkRestorable returns an error unless this host can restore the memory of a snapshot.
-func (h *Host) checkRestorable(manifest *storage.Manifest) error {
-	drv, err := h.hypervisorDriver(manifest.Hypervisor)
-	if err != nil {
-		return err
-	}
-
-	var machines []string // the machine names that this host supports
-	if restorer, ok := drv.(driver.Restorer); ok {
-		for _, machine := range []blixardv1.Machine{blixardv1.Machine_MACHINE_MICROVM, blixardv1.Machine_MACHINE_Q35} {
-			machines = append(machines, restorer.MachineName(&blixardv1.VMSpec{Machine: machine}))
-		}
-	}
-
-	version := h.installed(manifest.Hypervisor).version
-	return checkCompatible(manifest, drv, manifest.Hypervisor, version, slices.Compact(machines)...)
-}
-
 // checkCompatible returns an error unless the driver can restore the snapshot's memory on one of the
 // machines.
 func checkCompatible(manifest *storage.Manifest, drv driver.Driver, kind blixardv1.Hypervisor, version string, machines ...string) error {

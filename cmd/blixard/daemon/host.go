@@ -186,22 +186,6 @@ func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (
 	return host.WriteVolume(ctx, volume, next)
 }
 
-func (l localHost) ReadSnapshot(ctx context.Context, snapshot string, send func(*logv1.VolumeData) error) error {
-	host, err := l.runner()
-	if err != nil {
-		return err
-	}
-	return host.ReadSnapshot(ctx, snapshot, send)
-}
-
-func (l localHost) WriteSnapshot(ctx context.Context, snapshot string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
-	host, err := l.runner()
-	if err != nil {
-		return nil, err
-	}
-	return host.WriteSnapshot(ctx, snapshot, next)
-}
-
 func (l localHost) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
 	if host, err := l.runner(); err == nil {
 		return host.ListOrphans()

@@ -129,9 +129,7 @@ type DiskHeader struct {
 	// The size of the disk that a guest sees.
 	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// The size of the content.
-	ContentBytes uint64 `protobuf:"varint,3,opt,name=content_bytes,json=contentBytes,proto3" json:"content_bytes,omitempty"`
-	// The path of a snapshot's file in the snapshot; empty for a disk.
-	Path          string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	ContentBytes  uint64 `protobuf:"varint,3,opt,name=content_bytes,json=contentBytes,proto3" json:"content_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -185,13 +183,6 @@ func (x *DiskHeader) GetContentBytes() uint64 {
 		return x.ContentBytes
 	}
 	return 0
-}
-
-func (x *DiskHeader) GetPath() string {
-	if x != nil {
-		return x.Path
-	}
-	return ""
 }
 
 // DiskChunk has some of the content.
@@ -900,14 +891,13 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x16.blixard.v1.DiskHeaderH\x00R\x06header\x12-\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x15.blixard.v1.DiskChunkH\x00R\x05chunk\x12'\n" +
 	"\x03end\x18\x03 \x01(\v2\x13.blixard.v1.DiskEndH\x00R\x03endB\x06\n" +
-	"\x04part\"\x96\x01\n" +
+	"\x04part\"\x82\x01\n" +
 	"\n" +
 	"DiskHeader\x120\n" +
 	"\x06format\x18\x01 \x01(\x0e2\x18.blixard.v1.VolumeFormatR\x06format\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12#\n" +
-	"\rcontent_bytes\x18\x03 \x01(\x04R\fcontentBytes\x12\x12\n" +
-	"\x04path\x18\x04 \x01(\tR\x04path\"7\n" +
+	"\rcontent_bytes\x18\x03 \x01(\x04R\fcontentBytes\"7\n" +
 	"\tDiskChunk\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"B\n" +

@@ -982,275 +982,12 @@ func (x *CloneSnapshotRequest) GetAnnotations() map[string]string {
 	return nil
 }
 
-type ReadSnapshotRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadSnapshotRequest) Reset() {
-	*x = ReadSnapshotRequest{}
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadSnapshotRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadSnapshotRequest) ProtoMessage() {}
-
-func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadSnapshotRequest.ProtoReflect.Descriptor instead.
-func (*ReadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_snapshot_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *ReadSnapshotRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type ReadSnapshotResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only in the first message.
-	Snapshot *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Unset in a heartbeat.
-	Data          *DiskData `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadSnapshotResponse) Reset() {
-	*x = ReadSnapshotResponse{}
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadSnapshotResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadSnapshotResponse) ProtoMessage() {}
-
-func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadSnapshotResponse.ProtoReflect.Descriptor instead.
-func (*ReadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_snapshot_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *ReadSnapshotResponse) GetSnapshot() *Snapshot {
-	if x != nil {
-		return x.Snapshot
-	}
-	return nil
-}
-
-func (x *ReadSnapshotResponse) GetData() *DiskData {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type WriteSnapshotRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only in the first message.
-	Options       *WriteSnapshotOptions `protobuf:"bytes,1,opt,name=options,proto3" json:"options,omitempty"`
-	Data          *DiskData             `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WriteSnapshotRequest) Reset() {
-	*x = WriteSnapshotRequest{}
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WriteSnapshotRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WriteSnapshotRequest) ProtoMessage() {}
-
-func (x *WriteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WriteSnapshotRequest.ProtoReflect.Descriptor instead.
-func (*WriteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_snapshot_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *WriteSnapshotRequest) GetOptions() *WriteSnapshotOptions {
-	if x != nil {
-		return x.Options
-	}
-	return nil
-}
-
-func (x *WriteSnapshotRequest) GetData() *DiskData {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type WriteSnapshotOptions struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The name of the host (default: one that can run the VM and continue from its memory).
-	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
-	// The name and spec of the VM.
-	Vm     string  `protobuf:"bytes,4,opt,name=vm,proto3" json:"vm,omitempty"`
-	VmSpec *VMSpec `protobuf:"bytes,5,opt,name=vm_spec,json=vmSpec,proto3" json:"vm_spec,omitempty"`
-	// As in SnapshotStatus.
-	Hypervisor        Hypervisor `protobuf:"varint,6,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
-	HypervisorVersion string     `protobuf:"bytes,7,opt,name=hypervisor_version,json=hypervisorVersion,proto3" json:"hypervisor_version,omitempty"`
-	Machine           string     `protobuf:"bytes,8,opt,name=machine,proto3" json:"machine,omitempty"`
-	// Delete the snapshot with this session; 0: keep it.
-	Session       uint64 `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WriteSnapshotOptions) Reset() {
-	*x = WriteSnapshotOptions{}
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WriteSnapshotOptions) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WriteSnapshotOptions) ProtoMessage() {}
-
-func (x *WriteSnapshotOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_snapshot_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WriteSnapshotOptions.ProtoReflect.Descriptor instead.
-func (*WriteSnapshotOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_snapshot_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *WriteSnapshotOptions) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *WriteSnapshotOptions) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *WriteSnapshotOptions) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *WriteSnapshotOptions) GetVm() string {
-	if x != nil {
-		return x.Vm
-	}
-	return ""
-}
-
-func (x *WriteSnapshotOptions) GetVmSpec() *VMSpec {
-	if x != nil {
-		return x.VmSpec
-	}
-	return nil
-}
-
-func (x *WriteSnapshotOptions) GetHypervisor() Hypervisor {
-	if x != nil {
-		return x.Hypervisor
-	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
-}
-
-func (x *WriteSnapshotOptions) GetHypervisorVersion() string {
-	if x != nil {
-		return x.HypervisorVersion
-	}
-	return ""
-}
-
-func (x *WriteSnapshotOptions) GetMachine() string {
-	if x != nil {
-		return x.Machine
-	}
-	return ""
-}
-
-func (x *WriteSnapshotOptions) GetSession() uint64 {
-	if x != nil {
-		return x.Session
-	}
-	return 0
-}
-
 var File_blixard_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
 	"\x19blixard/v1/snapshot.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/disk.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe9\x03\n" +
+	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe9\x03\n" +
 	"\bSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x128\n" +
@@ -1360,34 +1097,13 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\")\n" +
-	"\x13ReadSnapshotRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"r\n" +
-	"\x14ReadSnapshotResponse\x120\n" +
-	"\bsnapshot\x18\x01 \x01(\v2\x14.blixard.v1.SnapshotR\bsnapshot\x12(\n" +
-	"\x04data\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\"|\n" +
-	"\x14WriteSnapshotRequest\x12:\n" +
-	"\aoptions\x18\x01 \x01(\v2 .blixard.v1.WriteSnapshotOptionsR\aoptions\x12(\n" +
-	"\x04data\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\"\xb5\x02\n" +
-	"\x14WriteSnapshotOptions\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04node\x18\x03 \x01(\tR\x04node\x12\x0e\n" +
-	"\x02vm\x18\x04 \x01(\tR\x02vm\x12+\n" +
-	"\avm_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\x06vmSpec\x126\n" +
-	"\n" +
-	"hypervisor\x18\x06 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
-	"hypervisor\x12-\n" +
-	"\x12hypervisor_version\x18\a \x01(\tR\x11hypervisorVersion\x12\x18\n" +
-	"\amachine\x18\b \x01(\tR\amachine\x12\x18\n" +
-	"\asession\x18\t \x01(\x04R\asession*\x9e\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01*\x9e\x01\n" +
 	"\rSnapshotPhase\x12\x1e\n" +
 	"\x1aSNAPSHOT_PHASE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17SNAPSHOT_PHASE_CREATING\x10\x01\x12\x18\n" +
 	"\x14SNAPSHOT_PHASE_READY\x10\x02\x12\x19\n" +
 	"\x15SNAPSHOT_PHASE_FAILED\x10\x03\x12\x1b\n" +
-	"\x17SNAPSHOT_PHASE_DELETING\x10\x042\xc1\x05\n" +
+	"\x17SNAPSHOT_PHASE_DELETING\x10\x042\xa1\x04\n" +
 	"\x0fSnapshotService\x12I\n" +
 	"\x0eCreateSnapshot\x12!.blixard.v1.CreateSnapshotRequest\x1a\x14.blixard.v1.Snapshot\x12H\n" +
 	"\vGetSnapshot\x12\x1e.blixard.v1.GetSnapshotRequest\x1a\x14.blixard.v1.Snapshot\"\x03\x90\x02\x01\x12Y\n" +
@@ -1395,9 +1111,7 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\x0eUpdateSnapshot\x12!.blixard.v1.UpdateSnapshotRequest\x1a\x14.blixard.v1.Snapshot\x12I\n" +
 	"\x0eDeleteSnapshot\x12!.blixard.v1.DeleteSnapshotRequest\x1a\x14.blixard.v1.Snapshot\x12E\n" +
 	"\x0fRestoreSnapshot\x12\".blixard.v1.RestoreSnapshotRequest\x1a\x0e.blixard.v1.VM\x12A\n" +
-	"\rCloneSnapshot\x12 .blixard.v1.CloneSnapshotRequest\x1a\x0e.blixard.v1.VM\x12S\n" +
-	"\fReadSnapshot\x12\x1f.blixard.v1.ReadSnapshotRequest\x1a .blixard.v1.ReadSnapshotResponse0\x01\x12I\n" +
-	"\rWriteSnapshot\x12 .blixard.v1.WriteSnapshotRequest\x1a\x14.blixard.v1.Snapshot(\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\rCloneSnapshot\x12 .blixard.v1.CloneSnapshotRequest\x1a\x0e.blixard.v1.VMB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_snapshot_proto_rawDescOnce sync.Once
@@ -1412,7 +1126,7 @@ func file_blixard_v1_snapshot_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_blixard_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_blixard_v1_snapshot_proto_goTypes = []any{
 	(SnapshotPhase)(0),             // 0: blixard.v1.SnapshotPhase
 	(*Snapshot)(nil),               // 1: blixard.v1.Snapshot
@@ -1426,73 +1140,58 @@ var file_blixard_v1_snapshot_proto_goTypes = []any{
 	(*DeleteSnapshotRequest)(nil),  // 9: blixard.v1.DeleteSnapshotRequest
 	(*RestoreSnapshotRequest)(nil), // 10: blixard.v1.RestoreSnapshotRequest
 	(*CloneSnapshotRequest)(nil),   // 11: blixard.v1.CloneSnapshotRequest
-	(*ReadSnapshotRequest)(nil),    // 12: blixard.v1.ReadSnapshotRequest
-	(*ReadSnapshotResponse)(nil),   // 13: blixard.v1.ReadSnapshotResponse
-	(*WriteSnapshotRequest)(nil),   // 14: blixard.v1.WriteSnapshotRequest
-	(*WriteSnapshotOptions)(nil),   // 15: blixard.v1.WriteSnapshotOptions
-	nil,                            // 16: blixard.v1.Snapshot.LabelsEntry
-	nil,                            // 17: blixard.v1.Snapshot.AnnotationsEntry
-	nil,                            // 18: blixard.v1.CreateSnapshotRequest.LabelsEntry
-	nil,                            // 19: blixard.v1.CreateSnapshotRequest.AnnotationsEntry
-	nil,                            // 20: blixard.v1.ListSnapshotsRequest.LabelsEntry
-	nil,                            // 21: blixard.v1.UpdateSnapshotRequest.LabelsEntry
-	nil,                            // 22: blixard.v1.UpdateSnapshotRequest.AnnotationsEntry
-	nil,                            // 23: blixard.v1.CloneSnapshotRequest.LabelsEntry
-	nil,                            // 24: blixard.v1.CloneSnapshotRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),  // 25: google.protobuf.Timestamp
-	(*VMSpec)(nil),                 // 26: blixard.v1.VMSpec
-	(Hypervisor)(0),                // 27: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),    // 28: google.protobuf.Duration
-	(*DiskData)(nil),               // 29: blixard.v1.DiskData
-	(*VM)(nil),                     // 30: blixard.v1.VM
+	nil,                            // 12: blixard.v1.Snapshot.LabelsEntry
+	nil,                            // 13: blixard.v1.Snapshot.AnnotationsEntry
+	nil,                            // 14: blixard.v1.CreateSnapshotRequest.LabelsEntry
+	nil,                            // 15: blixard.v1.CreateSnapshotRequest.AnnotationsEntry
+	nil,                            // 16: blixard.v1.ListSnapshotsRequest.LabelsEntry
+	nil,                            // 17: blixard.v1.UpdateSnapshotRequest.LabelsEntry
+	nil,                            // 18: blixard.v1.UpdateSnapshotRequest.AnnotationsEntry
+	nil,                            // 19: blixard.v1.CloneSnapshotRequest.LabelsEntry
+	nil,                            // 20: blixard.v1.CloneSnapshotRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),  // 21: google.protobuf.Timestamp
+	(*VMSpec)(nil),                 // 22: blixard.v1.VMSpec
+	(Hypervisor)(0),                // 23: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),    // 24: google.protobuf.Duration
+	(*VM)(nil),                     // 25: blixard.v1.VM
 }
 var file_blixard_v1_snapshot_proto_depIdxs = []int32{
-	16, // 0: blixard.v1.Snapshot.labels:type_name -> blixard.v1.Snapshot.LabelsEntry
-	17, // 1: blixard.v1.Snapshot.annotations:type_name -> blixard.v1.Snapshot.AnnotationsEntry
-	25, // 2: blixard.v1.Snapshot.create_time:type_name -> google.protobuf.Timestamp
+	12, // 0: blixard.v1.Snapshot.labels:type_name -> blixard.v1.Snapshot.LabelsEntry
+	13, // 1: blixard.v1.Snapshot.annotations:type_name -> blixard.v1.Snapshot.AnnotationsEntry
+	21, // 2: blixard.v1.Snapshot.create_time:type_name -> google.protobuf.Timestamp
 	2,  // 3: blixard.v1.Snapshot.spec:type_name -> blixard.v1.SnapshotSpec
 	3,  // 4: blixard.v1.Snapshot.status:type_name -> blixard.v1.SnapshotStatus
-	26, // 5: blixard.v1.SnapshotSpec.vm_spec:type_name -> blixard.v1.VMSpec
+	22, // 5: blixard.v1.SnapshotSpec.vm_spec:type_name -> blixard.v1.VMSpec
 	0,  // 6: blixard.v1.SnapshotStatus.phase:type_name -> blixard.v1.SnapshotPhase
-	27, // 7: blixard.v1.SnapshotStatus.hypervisor:type_name -> blixard.v1.Hypervisor
-	28, // 8: blixard.v1.SnapshotStatus.pause:type_name -> google.protobuf.Duration
-	18, // 9: blixard.v1.CreateSnapshotRequest.labels:type_name -> blixard.v1.CreateSnapshotRequest.LabelsEntry
-	19, // 10: blixard.v1.CreateSnapshotRequest.annotations:type_name -> blixard.v1.CreateSnapshotRequest.AnnotationsEntry
-	20, // 11: blixard.v1.ListSnapshotsRequest.labels:type_name -> blixard.v1.ListSnapshotsRequest.LabelsEntry
+	23, // 7: blixard.v1.SnapshotStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	24, // 8: blixard.v1.SnapshotStatus.pause:type_name -> google.protobuf.Duration
+	14, // 9: blixard.v1.CreateSnapshotRequest.labels:type_name -> blixard.v1.CreateSnapshotRequest.LabelsEntry
+	15, // 10: blixard.v1.CreateSnapshotRequest.annotations:type_name -> blixard.v1.CreateSnapshotRequest.AnnotationsEntry
+	16, // 11: blixard.v1.ListSnapshotsRequest.labels:type_name -> blixard.v1.ListSnapshotsRequest.LabelsEntry
 	1,  // 12: blixard.v1.ListSnapshotsResponse.snapshots:type_name -> blixard.v1.Snapshot
-	21, // 13: blixard.v1.UpdateSnapshotRequest.labels:type_name -> blixard.v1.UpdateSnapshotRequest.LabelsEntry
-	22, // 14: blixard.v1.UpdateSnapshotRequest.annotations:type_name -> blixard.v1.UpdateSnapshotRequest.AnnotationsEntry
-	23, // 15: blixard.v1.CloneSnapshotRequest.labels:type_name -> blixard.v1.CloneSnapshotRequest.LabelsEntry
-	24, // 16: blixard.v1.CloneSnapshotRequest.annotations:type_name -> blixard.v1.CloneSnapshotRequest.AnnotationsEntry
-	1,  // 17: blixard.v1.ReadSnapshotResponse.snapshot:type_name -> blixard.v1.Snapshot
-	29, // 18: blixard.v1.ReadSnapshotResponse.data:type_name -> blixard.v1.DiskData
-	15, // 19: blixard.v1.WriteSnapshotRequest.options:type_name -> blixard.v1.WriteSnapshotOptions
-	29, // 20: blixard.v1.WriteSnapshotRequest.data:type_name -> blixard.v1.DiskData
-	26, // 21: blixard.v1.WriteSnapshotOptions.vm_spec:type_name -> blixard.v1.VMSpec
-	27, // 22: blixard.v1.WriteSnapshotOptions.hypervisor:type_name -> blixard.v1.Hypervisor
-	4,  // 23: blixard.v1.SnapshotService.CreateSnapshot:input_type -> blixard.v1.CreateSnapshotRequest
-	5,  // 24: blixard.v1.SnapshotService.GetSnapshot:input_type -> blixard.v1.GetSnapshotRequest
-	6,  // 25: blixard.v1.SnapshotService.ListSnapshots:input_type -> blixard.v1.ListSnapshotsRequest
-	8,  // 26: blixard.v1.SnapshotService.UpdateSnapshot:input_type -> blixard.v1.UpdateSnapshotRequest
-	9,  // 27: blixard.v1.SnapshotService.DeleteSnapshot:input_type -> blixard.v1.DeleteSnapshotRequest
-	10, // 28: blixard.v1.SnapshotService.RestoreSnapshot:input_type -> blixard.v1.RestoreSnapshotRequest
-	11, // 29: blixard.v1.SnapshotService.CloneSnapshot:input_type -> blixard.v1.CloneSnapshotRequest
-	12, // 30: blixard.v1.SnapshotService.ReadSnapshot:input_type -> blixard.v1.ReadSnapshotRequest
-	14, // 31: blixard.v1.SnapshotService.WriteSnapshot:input_type -> blixard.v1.WriteSnapshotRequest
-	1,  // 32: blixard.v1.SnapshotService.CreateSnapshot:output_type -> blixard.v1.Snapshot
-	1,  // 33: blixard.v1.SnapshotService.GetSnapshot:output_type -> blixard.v1.Snapshot
-	7,  // 34: blixard.v1.SnapshotService.ListSnapshots:output_type -> blixard.v1.ListSnapshotsResponse
-	1,  // 35: blixard.v1.SnapshotService.UpdateSnapshot:output_type -> blixard.v1.Snapshot
-	1,  // 36: blixard.v1.SnapshotService.DeleteSnapshot:output_type -> blixard.v1.Snapshot
-	30, // 37: blixard.v1.SnapshotService.RestoreSnapshot:output_type -> blixard.v1.VM
-	30, // 38: blixard.v1.SnapshotService.CloneSnapshot:output_type -> blixard.v1.VM
-	13, // 39: blixard.v1.SnapshotService.ReadSnapshot:output_type -> blixard.v1.ReadSnapshotResponse
-	1,  // 40: blixard.v1.SnapshotService.WriteSnapshot:output_type -> blixard.v1.Snapshot
-	32, // [32:41] is the sub-list for method output_type
-	23, // [23:32] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	17, // 13: blixard.v1.UpdateSnapshotRequest.labels:type_name -> blixard.v1.UpdateSnapshotRequest.LabelsEntry
+	18, // 14: blixard.v1.UpdateSnapshotRequest.annotations:type_name -> blixard.v1.UpdateSnapshotRequest.AnnotationsEntry
+	19, // 15: blixard.v1.CloneSnapshotRequest.labels:type_name -> blixard.v1.CloneSnapshotRequest.LabelsEntry
+	20, // 16: blixard.v1.CloneSnapshotRequest.annotations:type_name -> blixard.v1.CloneSnapshotRequest.AnnotationsEntry
+	4,  // 17: blixard.v1.SnapshotService.CreateSnapshot:input_type -> blixard.v1.CreateSnapshotRequest
+	5,  // 18: blixard.v1.SnapshotService.GetSnapshot:input_type -> blixard.v1.GetSnapshotRequest
+	6,  // 19: blixard.v1.SnapshotService.ListSnapshots:input_type -> blixard.v1.ListSnapshotsRequest
+	8,  // 20: blixard.v1.SnapshotService.UpdateSnapshot:input_type -> blixard.v1.UpdateSnapshotRequest
+	9,  // 21: blixard.v1.SnapshotService.DeleteSnapshot:input_type -> blixard.v1.DeleteSnapshotRequest
+	10, // 22: blixard.v1.SnapshotService.RestoreSnapshot:input_type -> blixard.v1.RestoreSnapshotRequest
+	11, // 23: blixard.v1.SnapshotService.CloneSnapshot:input_type -> blixard.v1.CloneSnapshotRequest
+	1,  // 24: blixard.v1.SnapshotService.CreateSnapshot:output_type -> blixard.v1.Snapshot
+	1,  // 25: blixard.v1.SnapshotService.GetSnapshot:output_type -> blixard.v1.Snapshot
+	7,  // 26: blixard.v1.SnapshotService.ListSnapshots:output_type -> blixard.v1.ListSnapshotsResponse
+	1,  // 27: blixard.v1.SnapshotService.UpdateSnapshot:output_type -> blixard.v1.Snapshot
+	1,  // 28: blixard.v1.SnapshotService.DeleteSnapshot:output_type -> blixard.v1.Snapshot
+	25, // 29: blixard.v1.SnapshotService.RestoreSnapshot:output_type -> blixard.v1.VM
+	25, // 30: blixard.v1.SnapshotService.CloneSnapshot:output_type -> blixard.v1.VM
+	24, // [24:31] is the sub-list for method output_type
+	17, // [17:24] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_snapshot_proto_init() }
@@ -1500,7 +1199,6 @@ func file_blixard_v1_snapshot_proto_init() {
 	if File_blixard_v1_snapshot_proto != nil {
 		return
 	}
-	file_blixard_v1_disk_proto_init()
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_vm_proto_init()
 	type x struct{}
@@ -1509,7 +1207,7 @@ func file_blixard_v1_snapshot_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_snapshot_proto_rawDesc), len(file_blixard_v1_snapshot_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   24,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

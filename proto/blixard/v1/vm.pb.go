@@ -2789,13 +2789,11 @@ func (x *RestartVMRequest) GetAwaitClient() bool {
 }
 
 type PauseVMRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Resume the VM at the end of this session; 0: when a user does.
-	Session       uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2854,13 +2852,6 @@ func (x *PauseVMRequest) GetUid() string {
 func (x *PauseVMRequest) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
-	}
-	return 0
-}
-
-func (x *PauseVMRequest) GetSession() uint64 {
-	if x != nil {
-		return x.Session
 	}
 	return 0
 }
@@ -4512,14 +4503,13 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x128\n" +
 	"\n" +
 	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12!\n" +
-	"\fawait_client\x18* \x01(\bR\vawaitClient\"\x8b\x01\n" +
+	"\fawait_client\x18* \x01(\bR\vawaitClient\"q\n" +
 	"\x0ePauseVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x18\n" +
-	"\asession\x18\x05 \x01(\x04R\asession\"r\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"r\n" +
 	"\x0fResumeVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +

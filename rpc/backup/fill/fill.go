@@ -9,7 +9,6 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/core/vmspec"
-	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -43,7 +42,7 @@ func (f Filler) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string
 		progress(reader.Progress(), saved.DataBytes)
 		return reader.Next()
 	}
-	if _, err := f.Hosts.WriteDisk(ctx, host, &hostv1.Disk{VolumeUid: uid}, next); err != nil {
+	if err := f.Hosts.WriteDisk(ctx, host, uid, next); err != nil {
 		return err
 	}
 

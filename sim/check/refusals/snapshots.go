@@ -24,14 +24,6 @@ func (p *prediction) snapshotOp(op proto.Message) {
 		p.revert(op)
 	case *logv1.CloneSnapshotOp:
 		p.clone(op)
-	case *logv1.AddSnapshotOp:
-		p.must(text.SnapshotExists, p.Snapshot(op.Name) != nil)
-		p.resolvedSpec(op.Spec, nil)
-		p.upload(op)
-	case *logv1.SnapshotAddedOp:
-		snapshot := p.Snapshot(op.Name)
-		p.must(text.UploadEnded, snapshot.GetUid() != op.Uid || snapshot.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_CREATING)
-		p.must(text.UploadHostRemoved, p.Node(snapshot.GetNodeId()) == nil)
 	}
 }
 
@@ -73,10 +65,10 @@ func (p *prediction) snapshotMiB(spec *blixardv1.VMSpec) uint64 {
 
 func (p *prediction) deleteSnapshot(op *logv1.DeleteSnapshotOp) {
 	snapshot := p.Snapshot(op.Name)
-	p.must(text.SnapshotNotFound, snapshot == nil || differs(op.Uid, snapshot.Uid))
+	p.must(text.SnapshotNotFound, snapshot == nil)
 
 	isUsed := snapshot != nil && p.anyVM(func(vm *logv1.VM) bool { return vm.Restore.GetUid() == snapshot.Uid })
-	p.must(text.SnapshotInUse, isUsed && op.Uid == "" && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY)
+	p.must(text.SnapshotInUse, isUsed && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY)
 	p.may(text.SnapshotInUse, isUsed)
 }
 
@@ -175,24 +167,4 @@ func (p *prediction) usedSnapshot(name string, withMemory bool) *logv1.VMSnapsho
 	needsHypervisor := withMemory && !vmspec.NixBuilt(snapshot.GetSpec()) // Nix brings its own
 	p.must(text.SnapshotOtherVersion, needsHypervisor && !hasHypervisor(host, snapshot.GetHypervisor(), snapshot.GetImage().GetVersion()))
 	return snapshot
-}
-
-func (p *prediction) upload(op *logv1.AddSnapshotOp) {
-	p.must(text.SpecWithoutSnapshots, len(op.Spec.GetVolumes()) > 0)
-	p.may(text.SpecWithoutSnapshots, op.Spec.GetBoot() == nil || vmspec.WhyNoSnapshot(op.Spec) != "")
-
-	mib := vmspec.SnapshotMiB(op.Spec)
-	suits := func(node *logv1.Node) bool { return hasHypervisor(node, op.Hypervisor, op.Version) }
-	if op.Host != "" {
-		host := p.node(op.Host)
-		p.must(text.MemoryNeedsHypervisor, !suits(host))
-		p.must(text.NotEnoughDisk, mib > freeMiB(host))
-		p.may(text.NotEnoughDisk, 2*mib > freeMiB(host)) // a clone needs the disks once more
-		return
-	}
-
-	canStore := func(node *logv1.Node) bool { return suits(node) && takesVMs(node) && mib <= freeMiB(node) }
-	p.must(text.NoHostWithHypervisor, !p.anyNode(suits))
-	p.must(text.NoRoomForUpload, !p.anyNode(canStore))
-	p.may(text.NoRoomForUpload, p.anyNode(suits)) // a clone must fit the host too
 }

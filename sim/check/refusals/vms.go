@@ -66,8 +66,6 @@ func (p *prediction) pause(op *logv1.PauseOp) {
 	p.must(text.VMDeleting, vm.GetDeleting())
 	p.must(text.VMStopped, !vm.GetRun())
 
-	isPausedByOtherSession := vm.GetPauseSession() != 0 && differs(p.cmd.Session, vm.PauseSession)
-	p.must(text.PausedForBackup, op.Paused && isPausedByOtherSession)
 	p.must(text.BusyMoving, isMoving(vm) && vm.Paused != op.Paused)
 	p.may(text.CannotPause, op.Paused && !vm.GetPaused())
 }

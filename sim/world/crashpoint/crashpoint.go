@@ -36,12 +36,10 @@ var (
 	Send          = daemonPoint("Send")
 	Order         = daemonPoint("Order") // an action is passed to the adapter
 	Reply         = daemonPoint("Reply")
-	Extend        = daemonPoint("Extend")  // the lease pages are written
-	Volume        = daemonPoint("Keep")    // a volume is made, grown or removed
-	SnapshotSaved = daemonPoint("Saved")   // a snapshot is committed to disk
-	Uploaded      = daemonPoint("Brought") // an uploaded snapshot is committed to disk
-	TemplateSaved = daemonPoint("Booted")  // a template is saved
-	SnapshotAdded = daemonPoint("Added")   // the server marks an uploaded snapshot as ready
+	Extend        = daemonPoint("Extend") // the lease pages are written
+	Volume        = daemonPoint("Keep")   // a volume is made, grown or removed
+	SnapshotSaved = daemonPoint("Saved")  // a snapshot is committed to disk
+	TemplateSaved = daemonPoint("Booted") // a template is saved
 
 	// The points of adapter actions and of shim outputs.
 	Action = map[vmm.Verb]Point{}
@@ -104,11 +102,9 @@ func init() {
 	add(SnapshotSaved)
 	Rare[SnapshotSaved.Before] = true
 	Rare[SnapshotSaved.After] = true
-	for _, p := range []Point{Uploaded, SnapshotAdded, TemplateSaved} {
-		add(p)
-		Rare[p.Before] = true
-		Rare[p.After] = true
-	}
+	add(TemplateSaved)
+	Rare[TemplateSaved.Before] = true
+	Rare[TemplateSaved.After] = true
 	Action[vmm.Balloon] = add(daemonPoint(vmm.Balloon.String()))
 	Rare[Action[vmm.Balloon].Before] = true
 	Rare[Action[vmm.Balloon].After] = true

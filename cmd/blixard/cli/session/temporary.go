@@ -15,38 +15,7 @@ import (
 // sessionRenewal is a quarter of the time after which the cluster ends a session.
 const sessionRenewal = 5 * time.Second
 
-var errSessionEnded = errors.New("the command did not reach the cluster for 20 s, so the cluster ended its lock, pause or temporary data")
-
-// WithClusterSession runs do with the id of a session in the cluster. A pause, a
-// snapshot or a volume that belongs to the session ends when do returns, or when this
-// process is killed.
-func (s *Session) WithClusterSession(do func(id uint64) error) error {
-	created, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{})
-	if err != nil {
-		return err
-	}
-	id := created.GetId()
-	defer s.endClusterSession(id)
-
-	// The calls of do use s.ctx, so they are canceled if the cluster ends the session.
-	outer := s.ctx
-	ctx, cancel := context.WithCancelCause(outer)
-	defer cancel(nil)
-	s.ctx = ctx
-	defer func() { s.ctx = outer }()
-	go s.renewSession(ctx, cancel, id)
-
-	err = do(id)
-	if err != nil && context.Cause(ctx) == errSessionEnded {
-		return &failure.Failure{
-			Code: failure.ExitConflict,
-			What: "the command was interrupted",
-			Why:  errSessionEnded.Error(),
-			Next: "run it again",
-		}
-	}
-	return err
-}
+var errSessionEnded = errors.New("the command did not reach the cluster for 20 s, so the cluster ended its lock")
 
 func (s *Session) endClusterSession(id uint64) {
 	ctx, cancel := s.cleanupContext()

@@ -167,69 +167,16 @@ func (x *ReadLogRequest) GetTimestamps() bool {
 	return false
 }
 
-// Disk names a snapshot or a volume. The first uid that is set counts.
-type Disk struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SnapshotUid   string                 `protobuf:"bytes,1,opt,name=snapshot_uid,json=snapshotUid,proto3" json:"snapshot_uid,omitempty"`
-	VolumeUid     string                 `protobuf:"bytes,2,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Disk) Reset() {
-	*x = Disk{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Disk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Disk) ProtoMessage() {}
-
-func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Disk.ProtoReflect.Descriptor instead.
-func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *Disk) GetSnapshotUid() string {
-	if x != nil {
-		return x.SnapshotUid
-	}
-	return ""
-}
-
-func (x *Disk) GetVolumeUid() string {
-	if x != nil {
-		return x.VolumeUid
-	}
-	return ""
-}
-
 type ReadDiskRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Disk          *Disk                  `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
+	VolumeUid     string                 `protobuf:"bytes,1,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadDiskRequest) Reset() {
 	*x = ReadDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -241,7 +188,7 @@ func (x *ReadDiskRequest) String() string {
 func (*ReadDiskRequest) ProtoMessage() {}
 
 func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -254,14 +201,14 @@ func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskRequest.ProtoReflect.Descriptor instead.
 func (*ReadDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{3}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *ReadDiskRequest) GetDisk() *Disk {
+func (x *ReadDiskRequest) GetVolumeUid() string {
 	if x != nil {
-		return x.Disk
+		return x.VolumeUid
 	}
-	return nil
+	return ""
 }
 
 type ReadDiskResponse struct {
@@ -273,7 +220,7 @@ type ReadDiskResponse struct {
 
 func (x *ReadDiskResponse) Reset() {
 	*x = ReadDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -285,7 +232,7 @@ func (x *ReadDiskResponse) String() string {
 func (*ReadDiskResponse) ProtoMessage() {}
 
 func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -298,7 +245,7 @@ func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskResponse.ProtoReflect.Descriptor instead.
 func (*ReadDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{4}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ReadDiskResponse) GetData() *v1.VolumeData {
@@ -308,12 +255,12 @@ func (x *ReadDiskResponse) GetData() *v1.VolumeData {
 	return nil
 }
 
-// WriteDiskRequest is first the disk, then its data, and then the commit.
+// WriteDiskRequest is first the volume, then its data, and then the commit.
 type WriteDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Part:
 	//
-	//	*WriteDiskRequest_Disk
+	//	*WriteDiskRequest_VolumeUid
 	//	*WriteDiskRequest_Data
 	//	*WriteDiskRequest_Commit
 	Part          isWriteDiskRequest_Part `protobuf_oneof:"part"`
@@ -323,7 +270,7 @@ type WriteDiskRequest struct {
 
 func (x *WriteDiskRequest) Reset() {
 	*x = WriteDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -335,7 +282,7 @@ func (x *WriteDiskRequest) String() string {
 func (*WriteDiskRequest) ProtoMessage() {}
 
 func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -348,7 +295,7 @@ func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskRequest.ProtoReflect.Descriptor instead.
 func (*WriteDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *WriteDiskRequest) GetPart() isWriteDiskRequest_Part {
@@ -358,13 +305,13 @@ func (x *WriteDiskRequest) GetPart() isWriteDiskRequest_Part {
 	return nil
 }
 
-func (x *WriteDiskRequest) GetDisk() *Disk {
+func (x *WriteDiskRequest) GetVolumeUid() string {
 	if x != nil {
-		if x, ok := x.Part.(*WriteDiskRequest_Disk); ok {
-			return x.Disk
+		if x, ok := x.Part.(*WriteDiskRequest_VolumeUid); ok {
+			return x.VolumeUid
 		}
 	}
-	return nil
+	return ""
 }
 
 func (x *WriteDiskRequest) GetData() *v1.VolumeData {
@@ -389,8 +336,8 @@ type isWriteDiskRequest_Part interface {
 	isWriteDiskRequest_Part()
 }
 
-type WriteDiskRequest_Disk struct {
-	Disk *Disk `protobuf:"bytes,1,opt,name=disk,proto3,oneof"`
+type WriteDiskRequest_VolumeUid struct {
+	VolumeUid string `protobuf:"bytes,1,opt,name=volume_uid,json=volumeUid,proto3,oneof"`
 }
 
 type WriteDiskRequest_Data struct {
@@ -402,23 +349,21 @@ type WriteDiskRequest_Commit struct {
 	Commit bool `protobuf:"varint,3,opt,name=commit,proto3,oneof"`
 }
 
-func (*WriteDiskRequest_Disk) isWriteDiskRequest_Part() {}
+func (*WriteDiskRequest_VolumeUid) isWriteDiskRequest_Part() {}
 
 func (*WriteDiskRequest_Data) isWriteDiskRequest_Part() {}
 
 func (*WriteDiskRequest_Commit) isWriteDiskRequest_Part() {}
 
 type WriteDiskResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set for a snapshot.
-	Image         *v1.SnapshotImage `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WriteDiskResponse) Reset() {
 	*x = WriteDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -430,7 +375,7 @@ func (x *WriteDiskResponse) String() string {
 func (*WriteDiskResponse) ProtoMessage() {}
 
 func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -443,14 +388,7 @@ func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskResponse.ProtoReflect.Descriptor instead.
 func (*WriteDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *WriteDiskResponse) GetImage() *v1.SnapshotImage {
-	if x != nil {
-		return x.Image
-	}
-	return nil
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
 }
 
 type ListOrphanedDisksRequest struct {
@@ -461,7 +399,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -473,7 +411,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -486,7 +424,7 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
 type ListOrphanedDisksResponse struct {
@@ -498,7 +436,7 @@ type ListOrphanedDisksResponse struct {
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -510,7 +448,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -523,7 +461,7 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListOrphanedDisksResponse) GetDisks() []*v1.OrphanedDisk {
@@ -543,7 +481,7 @@ type AttachOrphanedDiskRequest struct {
 
 func (x *AttachOrphanedDiskRequest) Reset() {
 	*x = AttachOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +493,7 @@ func (x *AttachOrphanedDiskRequest) String() string {
 func (*AttachOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +506,7 @@ func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AttachOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AttachOrphanedDiskRequest) GetId() string {
@@ -593,7 +531,7 @@ type AttachOrphanedDiskResponse struct {
 
 func (x *AttachOrphanedDiskResponse) Reset() {
 	*x = AttachOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -605,7 +543,7 @@ func (x *AttachOrphanedDiskResponse) String() string {
 func (*AttachOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *AttachOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -618,7 +556,7 @@ func (x *AttachOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*AttachOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
 type DeleteOrphanedDiskRequest struct {
@@ -630,7 +568,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -642,7 +580,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -655,7 +593,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -673,7 +611,7 @@ type DeleteOrphanedDiskResponse struct {
 
 func (x *DeleteOrphanedDiskResponse) Reset() {
 	*x = DeleteOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -685,7 +623,7 @@ func (x *DeleteOrphanedDiskResponse) String() string {
 func (*DeleteOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -698,7 +636,7 @@ func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
 type ReadMovingVolumeRequest struct {
@@ -712,7 +650,7 @@ type ReadMovingVolumeRequest struct {
 
 func (x *ReadMovingVolumeRequest) Reset() {
 	*x = ReadMovingVolumeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +662,7 @@ func (x *ReadMovingVolumeRequest) String() string {
 func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
 func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +675,7 @@ func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReadMovingVolumeRequest) GetVmUid() string {
@@ -770,7 +708,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +720,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +733,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -819,7 +757,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +769,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +782,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -896,7 +834,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +846,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +859,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 type ReadClosureRequest struct {
@@ -933,7 +871,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +883,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +896,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -980,7 +918,7 @@ type EvaluateFlakeRequest struct {
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +930,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +943,7 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *EvaluateFlakeRequest) GetFlake() *v11.Flake {
@@ -1039,7 +977,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +989,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1002,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
@@ -1083,7 +1021,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1033,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1046,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -1128,7 +1066,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1140,7 +1078,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1153,7 +1091,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -1173,7 +1111,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1185,7 +1123,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1198,7 +1136,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -1224,7 +1162,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1174,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1187,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -1269,7 +1207,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1219,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1232,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -1321,7 +1259,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1333,7 +1271,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1346,7 +1284,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -1365,7 +1303,7 @@ type ReadProfileRequest struct {
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1315,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1328,7 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
@@ -1404,7 +1342,7 @@ var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xb0\x01\n" +
@@ -1417,22 +1355,19 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x12\x1e\n" +
 	"\n" +
 	"timestamps\x18\x06 \x01(\bR\n" +
-	"timestamps\"H\n" +
-	"\x04Disk\x12!\n" +
-	"\fsnapshot_uid\x18\x01 \x01(\tR\vsnapshotUid\x12\x1d\n" +
+	"timestamps\"0\n" +
+	"\x0fReadDiskRequest\x12\x1d\n" +
 	"\n" +
-	"volume_uid\x18\x02 \x01(\tR\tvolumeUid\"<\n" +
-	"\x0fReadDiskRequest\x12)\n" +
-	"\x04disk\x18\x01 \x01(\v2\x15.blixard.host.v1.DiskR\x04disk\"B\n" +
+	"volume_uid\x18\x01 \x01(\tR\tvolumeUid\"B\n" +
 	"\x10ReadDiskResponse\x12.\n" +
-	"\x04data\x18\x01 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"\x93\x01\n" +
-	"\x10WriteDiskRequest\x12+\n" +
-	"\x04disk\x18\x01 \x01(\v2\x15.blixard.host.v1.DiskH\x00R\x04disk\x120\n" +
+	"\x04data\x18\x01 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"\x87\x01\n" +
+	"\x10WriteDiskRequest\x12\x1f\n" +
+	"\n" +
+	"volume_uid\x18\x01 \x01(\tH\x00R\tvolumeUid\x120\n" +
 	"\x04data\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeDataH\x00R\x04data\x12\x18\n" +
 	"\x06commit\x18\x03 \x01(\bH\x00R\x06commitB\x06\n" +
-	"\x04part\"H\n" +
-	"\x11WriteDiskResponse\x123\n" +
-	"\x05image\x18\x01 \x01(\v2\x1d.blixard.log.v1.SnapshotImageR\x05image\"\x1a\n" +
+	"\x04part\"\x13\n" +
+	"\x11WriteDiskResponse\"\x1a\n" +
 	"\x18ListOrphanedDisksRequest\"O\n" +
 	"\x19ListOrphanedDisksResponse\x122\n" +
 	"\x05disks\x18\x01 \x03(\v2\x1c.blixard.log.v1.OrphanedDiskR\x05disks\"J\n" +
@@ -1514,95 +1449,90 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
-	(*Disk)(nil),                       // 2: blixard.host.v1.Disk
-	(*ReadDiskRequest)(nil),            // 3: blixard.host.v1.ReadDiskRequest
-	(*ReadDiskResponse)(nil),           // 4: blixard.host.v1.ReadDiskResponse
-	(*WriteDiskRequest)(nil),           // 5: blixard.host.v1.WriteDiskRequest
-	(*WriteDiskResponse)(nil),          // 6: blixard.host.v1.WriteDiskResponse
-	(*ListOrphanedDisksRequest)(nil),   // 7: blixard.host.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil),  // 8: blixard.host.v1.ListOrphanedDisksResponse
-	(*AttachOrphanedDiskRequest)(nil),  // 9: blixard.host.v1.AttachOrphanedDiskRequest
-	(*AttachOrphanedDiskResponse)(nil), // 10: blixard.host.v1.AttachOrphanedDiskResponse
-	(*DeleteOrphanedDiskRequest)(nil),  // 11: blixard.host.v1.DeleteOrphanedDiskRequest
-	(*DeleteOrphanedDiskResponse)(nil), // 12: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ReadMovingVolumeRequest)(nil),    // 13: blixard.host.v1.ReadMovingVolumeRequest
-	(*ReadArtifactRequest)(nil),        // 14: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),       // 15: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),      // 16: blixard.host.v1.WriteArtifactResponse
-	(*ReadClosureRequest)(nil),         // 17: blixard.host.v1.ReadClosureRequest
-	(*EvaluateFlakeRequest)(nil),       // 18: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 19: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 20: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 21: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 22: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 23: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 24: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 25: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 26: blixard.host.v1.ReadProfileRequest
-	(*v1.VolumeData)(nil),              // 27: blixard.log.v1.VolumeData
-	(*v1.SnapshotImage)(nil),           // 28: blixard.log.v1.SnapshotImage
-	(*v1.OrphanedDisk)(nil),            // 29: blixard.log.v1.OrphanedDisk
-	(*v11.ImageRef)(nil),               // 30: blixard.v1.ImageRef
-	(*v11.Flake)(nil),                  // 31: blixard.v1.Flake
-	(*v11.VMSelection)(nil),            // 32: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil),  // 33: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 34: blixard.v1.ProfileNodeRequest
-	(*CaptureDisksRequest)(nil),        // 35: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 36: blixard.host.v1.CaptureDisksResponse
+	(*ReadDiskRequest)(nil),            // 2: blixard.host.v1.ReadDiskRequest
+	(*ReadDiskResponse)(nil),           // 3: blixard.host.v1.ReadDiskResponse
+	(*WriteDiskRequest)(nil),           // 4: blixard.host.v1.WriteDiskRequest
+	(*WriteDiskResponse)(nil),          // 5: blixard.host.v1.WriteDiskResponse
+	(*ListOrphanedDisksRequest)(nil),   // 6: blixard.host.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil),  // 7: blixard.host.v1.ListOrphanedDisksResponse
+	(*AttachOrphanedDiskRequest)(nil),  // 8: blixard.host.v1.AttachOrphanedDiskRequest
+	(*AttachOrphanedDiskResponse)(nil), // 9: blixard.host.v1.AttachOrphanedDiskResponse
+	(*DeleteOrphanedDiskRequest)(nil),  // 10: blixard.host.v1.DeleteOrphanedDiskRequest
+	(*DeleteOrphanedDiskResponse)(nil), // 11: blixard.host.v1.DeleteOrphanedDiskResponse
+	(*ReadMovingVolumeRequest)(nil),    // 12: blixard.host.v1.ReadMovingVolumeRequest
+	(*ReadArtifactRequest)(nil),        // 13: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 14: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 15: blixard.host.v1.WriteArtifactResponse
+	(*ReadClosureRequest)(nil),         // 16: blixard.host.v1.ReadClosureRequest
+	(*EvaluateFlakeRequest)(nil),       // 17: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 18: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 19: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 20: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 21: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 22: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 23: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 24: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 25: blixard.host.v1.ReadProfileRequest
+	(*v1.VolumeData)(nil),              // 26: blixard.log.v1.VolumeData
+	(*v1.OrphanedDisk)(nil),            // 27: blixard.log.v1.OrphanedDisk
+	(*v11.ImageRef)(nil),               // 28: blixard.v1.ImageRef
+	(*v11.Flake)(nil),                  // 29: blixard.v1.Flake
+	(*v11.VMSelection)(nil),            // 30: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil),  // 31: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 32: blixard.v1.ProfileNodeRequest
+	(*CaptureDisksRequest)(nil),        // 33: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 34: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
-	2,  // 0: blixard.host.v1.ReadDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	27, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	2,  // 2: blixard.host.v1.WriteDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	27, // 3: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	28, // 4: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
-	29, // 5: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	30, // 6: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	31, // 7: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
-	32, // 8: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	33, // 9: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	34, // 10: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	1,  // 11: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	3,  // 12: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	35, // 13: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	5,  // 14: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	7,  // 15: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	9,  // 16: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
-	11, // 17: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	13, // 18: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	14, // 19: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	15, // 20: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	17, // 21: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	18, // 22: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	20, // 23: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	22, // 24: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	24, // 25: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	26, // 26: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	0,  // 27: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 28: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	36, // 29: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	6,  // 30: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	8,  // 31: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	10, // 32: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
-	12, // 33: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	0,  // 34: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 35: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	16, // 36: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 37: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	19, // 38: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	21, // 39: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	23, // 40: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	25, // 41: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	0,  // 42: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	27, // [27:43] is the sub-list for method output_type
-	11, // [11:27] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	26, // 0: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	26, // 1: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	27, // 2: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	28, // 3: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	29, // 4: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
+	30, // 5: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	31, // 6: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	32, // 7: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	1,  // 8: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	2,  // 9: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	33, // 10: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	4,  // 11: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	6,  // 12: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	8,  // 13: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
+	10, // 14: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	12, // 15: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	13, // 16: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	14, // 17: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	16, // 18: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	17, // 19: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	19, // 20: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	21, // 21: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	23, // 22: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	25, // 23: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	0,  // 24: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	3,  // 25: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	34, // 26: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	5,  // 27: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	7,  // 28: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	9,  // 29: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
+	11, // 30: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	0,  // 31: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 32: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	15, // 33: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 34: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	18, // 35: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	20, // 36: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	22, // 37: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	24, // 38: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	0,  // 39: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	24, // [24:40] is the sub-list for method output_type
+	8,  // [8:24] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -1611,12 +1541,12 @@ func file_blixard_host_v1_host_proto_init() {
 		return
 	}
 	file_blixard_host_v1_capture_proto_init()
-	file_blixard_host_v1_host_proto_msgTypes[5].OneofWrappers = []any{
-		(*WriteDiskRequest_Disk)(nil),
+	file_blixard_host_v1_host_proto_msgTypes[4].OneofWrappers = []any{
+		(*WriteDiskRequest_VolumeUid)(nil),
 		(*WriteDiskRequest_Data)(nil),
 		(*WriteDiskRequest_Commit)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[15].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[14].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
@@ -1626,7 +1556,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -540,7 +540,7 @@ type BackupManifest struct {
 	HostKey []byte `protobuf:"bytes,6,opt,name=host_key,json=hostKey,proto3" json:"host_key,omitempty"`
 	// The secrets that the VM uses.
 	Secrets []*SavedSecret `protobuf:"bytes,7,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// The names of all VMs and all named volumes that summary.project had.
+	// The names of the VMs and the named volumes of summary.project that backups covered.
 	ProjectVms     []string `protobuf:"bytes,8,rep,name=project_vms,json=projectVms,proto3" json:"project_vms,omitempty"`
 	ProjectVolumes []string `protobuf:"bytes,9,rep,name=project_volumes,json=projectVolumes,proto3" json:"project_volumes,omitempty"`
 	unknownFields  protoimpl.UnknownFields

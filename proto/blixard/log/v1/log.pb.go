@@ -307,8 +307,6 @@ type Command struct {
 	//	*Command_DeleteSnapshot
 	//	*Command_RestoreSnapshot
 	//	*Command_CloneSnapshot
-	//	*Command_AddSnapshot
-	//	*Command_SnapshotAdded
 	//	*Command_Restore
 	//	*Command_ReviewAccess
 	//	*Command_Readmit
@@ -774,24 +772,6 @@ func (x *Command) GetCloneSnapshot() *CloneSnapshotOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_CloneSnapshot); ok {
 			return x.CloneSnapshot
-		}
-	}
-	return nil
-}
-
-func (x *Command) GetAddSnapshot() *AddSnapshotOp {
-	if x != nil {
-		if x, ok := x.Op.(*Command_AddSnapshot); ok {
-			return x.AddSnapshot
-		}
-	}
-	return nil
-}
-
-func (x *Command) GetSnapshotAdded() *SnapshotAddedOp {
-	if x != nil {
-		if x, ok := x.Op.(*Command_SnapshotAdded); ok {
-			return x.SnapshotAdded
 		}
 	}
 	return nil
@@ -1342,14 +1322,6 @@ type Command_CloneSnapshot struct {
 	CloneSnapshot *CloneSnapshotOp `protobuf:"bytes,143,opt,name=clone_snapshot,json=cloneSnapshot,proto3,oneof"`
 }
 
-type Command_AddSnapshot struct {
-	AddSnapshot *AddSnapshotOp `protobuf:"bytes,144,opt,name=add_snapshot,json=addSnapshot,proto3,oneof"`
-}
-
-type Command_SnapshotAdded struct {
-	SnapshotAdded *SnapshotAddedOp `protobuf:"bytes,145,opt,name=snapshot_added,json=snapshotAdded,proto3,oneof"`
-}
-
 type Command_Restore struct {
 	Restore *RestoreOp `protobuf:"bytes,33,opt,name=restore,proto3,oneof"`
 }
@@ -1597,10 +1569,6 @@ func (*Command_DeleteSnapshot) isCommand_Op() {}
 func (*Command_RestoreSnapshot) isCommand_Op() {}
 
 func (*Command_CloneSnapshot) isCommand_Op() {}
-
-func (*Command_AddSnapshot) isCommand_Op() {}
-
-func (*Command_SnapshotAdded) isCommand_Op() {}
 
 func (*Command_Restore) isCommand_Op() {}
 
@@ -3998,11 +3966,8 @@ func (x *CreateSnapshotOp) GetVm() string {
 }
 
 type DeleteSnapshotOp struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If set, only the upload of this snapshot is abandoned. A snapshot that is ready by then stays,
-	// and is returned.
-	Uid           string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4040,13 +4005,6 @@ func (*DeleteSnapshotOp) Descriptor() ([]byte, []int) {
 func (x *DeleteSnapshotOp) GetName() string {
 	if x != nil {
 		return x.Name
-	}
-	return ""
-}
-
-func (x *DeleteSnapshotOp) GetUid() string {
-	if x != nil {
-		return x.Uid
 	}
 	return ""
 }
@@ -4155,155 +4113,6 @@ func (x *CloneSnapshotOp) GetMemory() bool {
 	return false
 }
 
-// AddSnapshotOp creates the record of a snapshot whose files a client uploads, and chooses its
-// host.
-type AddSnapshotOp struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The name of a node; empty: the cluster chooses.
-	Host       string        `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
-	Vm         string        `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
-	Spec       *v1.VMSpec    `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
-	Hypervisor v1.Hypervisor `protobuf:"varint,5,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
-	// The version of the hypervisor.
-	Version       string `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AddSnapshotOp) Reset() {
-	*x = AddSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AddSnapshotOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AddSnapshotOp) ProtoMessage() {}
-
-func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AddSnapshotOp.ProtoReflect.Descriptor instead.
-func (*AddSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
-}
-
-func (x *AddSnapshotOp) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *AddSnapshotOp) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-func (x *AddSnapshotOp) GetVm() string {
-	if x != nil {
-		return x.Vm
-	}
-	return ""
-}
-
-func (x *AddSnapshotOp) GetSpec() *v1.VMSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *AddSnapshotOp) GetHypervisor() v1.Hypervisor {
-	if x != nil {
-		return x.Hypervisor
-	}
-	return v1.Hypervisor(0)
-}
-
-func (x *AddSnapshotOp) GetVersion() string {
-	if x != nil {
-		return x.Version
-	}
-	return ""
-}
-
-// SnapshotAddedOp records that the host has all files of an uploaded snapshot.
-type SnapshotAddedOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	Image         *SnapshotImage         `protobuf:"bytes,3,opt,name=image,proto3" json:"image,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SnapshotAddedOp) Reset() {
-	*x = SnapshotAddedOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SnapshotAddedOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SnapshotAddedOp) ProtoMessage() {}
-
-func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SnapshotAddedOp.ProtoReflect.Descriptor instead.
-func (*SnapshotAddedOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
-}
-
-func (x *SnapshotAddedOp) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SnapshotAddedOp) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *SnapshotAddedOp) GetImage() *SnapshotImage {
-	if x != nil {
-		return x.Image
-	}
-	return nil
-}
-
 type CordonOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4315,7 +4124,7 @@ type CordonOp struct {
 
 func (x *CordonOp) Reset() {
 	*x = CordonOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4327,7 +4136,7 @@ func (x *CordonOp) String() string {
 func (*CordonOp) ProtoMessage() {}
 
 func (x *CordonOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4340,7 +4149,7 @@ func (x *CordonOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonOp.ProtoReflect.Descriptor instead.
 func (*CordonOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CordonOp) GetName() string {
@@ -4368,7 +4177,7 @@ type DrainOp struct {
 
 func (x *DrainOp) Reset() {
 	*x = DrainOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4380,7 +4189,7 @@ func (x *DrainOp) String() string {
 func (*DrainOp) ProtoMessage() {}
 
 func (x *DrainOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4393,7 +4202,7 @@ func (x *DrainOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainOp.ProtoReflect.Descriptor instead.
 func (*DrainOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DrainOp) GetName() string {
@@ -4437,7 +4246,7 @@ type AddNodeOp struct {
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4449,7 +4258,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4462,7 +4271,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -4538,7 +4347,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4550,7 +4359,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4563,7 +4372,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -4613,7 +4422,7 @@ type SetVoteOp struct {
 
 func (x *SetVoteOp) Reset() {
 	*x = SetVoteOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4625,7 +4434,7 @@ func (x *SetVoteOp) String() string {
 func (*SetVoteOp) ProtoMessage() {}
 
 func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4638,7 +4447,7 @@ func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVoteOp.ProtoReflect.Descriptor instead.
 func (*SetVoteOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetVoteOp) GetName() string {
@@ -4666,7 +4475,7 @@ type AbsenceOp struct {
 
 func (x *AbsenceOp) Reset() {
 	*x = AbsenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4678,7 +4487,7 @@ func (x *AbsenceOp) String() string {
 func (*AbsenceOp) ProtoMessage() {}
 
 func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4691,7 +4500,7 @@ func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsenceOp.ProtoReflect.Descriptor instead.
 func (*AbsenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AbsenceOp) GetNodeId() uint64 {
@@ -4721,7 +4530,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4733,7 +4542,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4746,7 +4555,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -4775,7 +4584,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4787,7 +4596,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4800,7 +4609,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4831,7 +4640,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4843,7 +4652,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4856,7 +4665,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -4913,7 +4722,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4925,7 +4734,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4938,7 +4747,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -5028,7 +4837,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5040,7 +4849,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5053,7 +4862,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Prepared) GetUid() string {
@@ -5129,7 +4938,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5141,7 +4950,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5154,7 +4963,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Observation) GetUid() string {
@@ -5395,7 +5204,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5407,7 +5216,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5420,7 +5229,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5471,7 +5280,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5483,7 +5292,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5496,7 +5305,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5561,7 +5370,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5382,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5395,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -5629,7 +5438,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5641,7 +5450,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5654,7 +5463,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5713,7 +5522,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5725,7 +5534,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5738,7 +5547,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -5786,7 +5595,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5798,7 +5607,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5811,7 +5620,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -5840,7 +5649,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5852,7 +5661,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5865,7 +5674,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5893,7 +5702,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5905,7 +5714,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5918,7 +5727,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5939,7 +5748,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5951,7 +5760,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5964,7 +5773,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -5983,7 +5792,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5995,7 +5804,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6008,7 +5817,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -6022,7 +5831,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6034,7 +5843,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6047,7 +5856,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PlaceOp) GetReplan() bool {
@@ -6076,7 +5885,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6088,7 +5897,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6101,7 +5910,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -6173,7 +5982,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6185,7 +5994,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6198,7 +6007,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Response) GetError() *Error {
@@ -6434,7 +6243,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6446,7 +6255,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6459,7 +6268,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *History) GetVm() string {
@@ -6493,7 +6302,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6505,7 +6314,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6518,7 +6327,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6575,7 +6384,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6587,7 +6396,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6600,7 +6409,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6637,7 +6446,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6649,7 +6458,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6662,7 +6471,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6768,7 +6577,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6780,7 +6589,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6793,7 +6602,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -6950,7 +6759,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6962,7 +6771,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6975,7 +6784,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Recovery) GetReviewed() bool {
@@ -7031,7 +6840,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7043,7 +6852,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7056,7 +6865,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -7092,7 +6901,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7104,7 +6913,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7117,7 +6926,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -7193,7 +7002,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7205,7 +7014,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7218,7 +7027,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -7238,7 +7047,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7250,7 +7059,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7263,7 +7072,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7294,7 +7103,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7306,7 +7115,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7319,7 +7128,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7348,7 +7157,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7360,7 +7169,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7373,7 +7182,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7405,7 +7214,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7417,7 +7226,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7430,7 +7239,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7465,7 +7274,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf,\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcf+\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7522,9 +7331,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0fcreate_snapshot\x18\x8c\x01 \x01(\v2 .blixard.log.v1.CreateSnapshotOpH\x00R\x0ecreateSnapshot\x12L\n" +
 	"\x0fdelete_snapshot\x18\x8d\x01 \x01(\v2 .blixard.log.v1.DeleteSnapshotOpH\x00R\x0edeleteSnapshot\x12O\n" +
 	"\x10restore_snapshot\x18\x8e\x01 \x01(\v2!.blixard.log.v1.RestoreSnapshotOpH\x00R\x0frestoreSnapshot\x12I\n" +
-	"\x0eclone_snapshot\x18\x8f\x01 \x01(\v2\x1f.blixard.log.v1.CloneSnapshotOpH\x00R\rcloneSnapshot\x12C\n" +
-	"\fadd_snapshot\x18\x90\x01 \x01(\v2\x1d.blixard.log.v1.AddSnapshotOpH\x00R\vaddSnapshot\x12I\n" +
-	"\x0esnapshot_added\x18\x91\x01 \x01(\v2\x1f.blixard.log.v1.SnapshotAddedOpH\x00R\rsnapshotAdded\x125\n" +
+	"\x0eclone_snapshot\x18\x8f\x01 \x01(\v2\x1f.blixard.log.v1.CloneSnapshotOpH\x00R\rcloneSnapshot\x125\n" +
 	"\arestore\x18! \x01(\v2\x19.blixard.log.v1.RestoreOpH\x00R\arestore\x12E\n" +
 	"\rreview_access\x18\" \x01(\v2\x1e.blixard.log.v1.ReviewAccessOpH\x00R\freviewAccess\x125\n" +
 	"\areadmit\x18# \x01(\v2\x19.blixard.log.v1.ReadmitOpH\x00R\areadmit\x12?\n" +
@@ -7753,29 +7560,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\"6\n" +
 	"\x10CreateSnapshotOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02vm\x18\x02 \x01(\tR\x02vm\"8\n" +
+	"\x02vm\x18\x02 \x01(\tR\x02vm\"&\n" +
 	"\x10DeleteSnapshotOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\"'\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"'\n" +
 	"\x11RestoreSnapshotOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"M\n" +
 	"\x0fCloneSnapshotOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x16\n" +
-	"\x06memory\x18\x03 \x01(\bR\x06memory\"\xc1\x01\n" +
-	"\rAddSnapshotOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\x12\x0e\n" +
-	"\x02vm\x18\x03 \x01(\tR\x02vm\x12&\n" +
-	"\x04spec\x18\x04 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x126\n" +
-	"\n" +
-	"hypervisor\x18\x05 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
-	"hypervisor\x12\x18\n" +
-	"\aversion\x18\x06 \x01(\tR\aversion\"l\n" +
-	"\x0fSnapshotAddedOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\x123\n" +
-	"\x05image\x18\x03 \x01(\v2\x1d.blixard.log.v1.SnapshotImageR\x05image\":\n" +
+	"\x06memory\x18\x03 \x01(\bR\x06memory\":\n" +
 	"\bCordonOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bcordoned\x18\x02 \x01(\bR\bcordoned\"X\n" +
@@ -8086,7 +7879,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -8132,138 +7925,134 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DeleteSnapshotOp)(nil),        // 41: blixard.log.v1.DeleteSnapshotOp
 	(*RestoreSnapshotOp)(nil),       // 42: blixard.log.v1.RestoreSnapshotOp
 	(*CloneSnapshotOp)(nil),         // 43: blixard.log.v1.CloneSnapshotOp
-	(*AddSnapshotOp)(nil),           // 44: blixard.log.v1.AddSnapshotOp
-	(*SnapshotAddedOp)(nil),         // 45: blixard.log.v1.SnapshotAddedOp
-	(*CordonOp)(nil),                // 46: blixard.log.v1.CordonOp
-	(*DrainOp)(nil),                 // 47: blixard.log.v1.DrainOp
-	(*AddNodeOp)(nil),               // 48: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),            // 49: blixard.log.v1.RemoveNodeOp
-	(*SetVoteOp)(nil),               // 50: blixard.log.v1.SetVoteOp
-	(*AbsenceOp)(nil),               // 51: blixard.log.v1.AbsenceOp
-	(*ConfirmOldOffOp)(nil),         // 52: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 56: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 57: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 58: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 59: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 60: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),                 // 61: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 62: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 63: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),          // 64: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 65: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 66: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 67: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),                 // 68: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 69: blixard.log.v1.Error
-	(*Response)(nil),                // 70: blixard.log.v1.Response
-	(*History)(nil),                 // 71: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 72: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 73: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 74: blixard.log.v1.Event
-	(*Meta)(nil),                    // 75: blixard.log.v1.Meta
-	(*Recovery)(nil),                // 76: blixard.log.v1.Recovery
-	(*KnownHistory)(nil),            // 77: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 78: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 79: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 80: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 81: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 82: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 83: blixard.log.v1.HostKey
-	nil,                             // 84: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 85: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 86: blixard.log.v1.Credential
-	(*StageVolumesOp)(nil),          // 87: blixard.log.v1.StageVolumesOp
-	(*RestoreBackupOp)(nil),         // 88: blixard.log.v1.RestoreBackupOp
-	(*CreateTokenOp)(nil),           // 89: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 90: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 91: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 92: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 93: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 94: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 95: blixard.log.v1.SetAddressOp
-	(*PutSecretOp)(nil),             // 96: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 97: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 98: blixard.log.v1.DeleteSecretOp
-	(*EnableBackupsOp)(nil),         // 99: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),        // 100: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),        // 101: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),          // 102: blixard.log.v1.RecordBackupOp
-	(*SetVolumeBackupOp)(nil),       // 103: blixard.log.v1.SetVolumeBackupOp
-	(*SetWebhookOp)(nil),            // 104: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),    // 105: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),         // 106: blixard.log.v1.ResealSettingOp
-	(*Settings)(nil),                // 107: blixard.log.v1.Settings
-	(*Authority)(nil),               // 108: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 109: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 110: blixard.log.v1.Pins
-	(*VolumeFill)(nil),              // 111: blixard.log.v1.VolumeFill
-	(*NetworkSpec)(nil),             // 112: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 113: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 114: blixard.log.v1.VolumeSpec
-	(v1.Hypervisor)(0),              // 115: blixard.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 116: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 117: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 118: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 119: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 120: blixard.log.v1.HostNetwork
-	(*Incarnation)(nil),             // 121: blixard.log.v1.Incarnation
-	(Phase)(0),                      // 122: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 123: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 124: blixard.log.v1.Runner
-	(HealthState)(0),                // 125: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 126: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 127: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 128: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 129: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 130: blixard.log.v1.Suspensions
-	(*MigrationProgress)(nil),       // 131: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 132: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 133: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 134: blixard.log.v1.VM
-	(*Node)(nil),                    // 135: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 136: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 137: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 138: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 139: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 140: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 141: blixard.log.v1.Token
-	(*User)(nil),                    // 142: blixard.log.v1.User
-	(*Session)(nil),                 // 143: blixard.log.v1.Session
-	(*Secret)(nil),                  // 144: blixard.log.v1.Secret
-	(*Generation)(nil),              // 145: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 146: google.protobuf.Timestamp
+	(*CordonOp)(nil),                // 44: blixard.log.v1.CordonOp
+	(*DrainOp)(nil),                 // 45: blixard.log.v1.DrainOp
+	(*AddNodeOp)(nil),               // 46: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 47: blixard.log.v1.RemoveNodeOp
+	(*SetVoteOp)(nil),               // 48: blixard.log.v1.SetVoteOp
+	(*AbsenceOp)(nil),               // 49: blixard.log.v1.AbsenceOp
+	(*ConfirmOldOffOp)(nil),         // 50: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 51: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 52: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 53: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 54: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 55: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 56: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 57: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 58: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 59: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 60: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 61: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 62: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 63: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 64: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 65: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 66: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 67: blixard.log.v1.Error
+	(*Response)(nil),                // 68: blixard.log.v1.Response
+	(*History)(nil),                 // 69: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 70: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 71: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 72: blixard.log.v1.Event
+	(*Meta)(nil),                    // 73: blixard.log.v1.Meta
+	(*Recovery)(nil),                // 74: blixard.log.v1.Recovery
+	(*KnownHistory)(nil),            // 75: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 76: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 77: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 78: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 79: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 80: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 81: blixard.log.v1.HostKey
+	nil,                             // 82: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 83: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 84: blixard.log.v1.Credential
+	(*StageVolumesOp)(nil),          // 85: blixard.log.v1.StageVolumesOp
+	(*RestoreBackupOp)(nil),         // 86: blixard.log.v1.RestoreBackupOp
+	(*CreateTokenOp)(nil),           // 87: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 88: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 89: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 90: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 91: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 92: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 93: blixard.log.v1.SetAddressOp
+	(*PutSecretOp)(nil),             // 94: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 95: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 96: blixard.log.v1.DeleteSecretOp
+	(*EnableBackupsOp)(nil),         // 97: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),        // 98: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),        // 99: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),          // 100: blixard.log.v1.RecordBackupOp
+	(*SetVolumeBackupOp)(nil),       // 101: blixard.log.v1.SetVolumeBackupOp
+	(*SetWebhookOp)(nil),            // 102: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),    // 103: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),         // 104: blixard.log.v1.ResealSettingOp
+	(*Settings)(nil),                // 105: blixard.log.v1.Settings
+	(*Authority)(nil),               // 106: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 107: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 108: blixard.log.v1.Pins
+	(*VolumeFill)(nil),              // 109: blixard.log.v1.VolumeFill
+	(*NetworkSpec)(nil),             // 110: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 111: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 112: blixard.log.v1.VolumeSpec
+	(*HostFacts)(nil),               // 113: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 114: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 115: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 116: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 117: blixard.log.v1.Incarnation
+	(Phase)(0),                      // 118: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 119: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 120: blixard.log.v1.Runner
+	(HealthState)(0),                // 121: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 122: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 123: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 124: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 125: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 126: blixard.log.v1.Suspensions
+	(*MigrationProgress)(nil),       // 127: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 128: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 129: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 130: blixard.log.v1.VM
+	(*Node)(nil),                    // 131: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 132: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 133: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 134: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 135: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 136: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 137: blixard.log.v1.Token
+	(*User)(nil),                    // 138: blixard.log.v1.User
+	(*Session)(nil),                 // 139: blixard.log.v1.Session
+	(*Secret)(nil),                  // 140: blixard.log.v1.Secret
+	(*Generation)(nil),              // 141: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 142: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	86,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	84,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	21,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
 	22,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	46,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	48,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	49,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	54,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	55,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	59,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	61,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	62,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	63,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	67,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	68,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	44,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	46,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	47,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	52,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	53,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	57,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	59,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	60,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	61,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	65,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	66,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	60,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	58,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
 	23,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
 	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
 	20,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	47,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	45,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
 	27,  // 27: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
 	28,  // 28: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
 	29,  // 29: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
@@ -8273,129 +8062,124 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	41,  // 33: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
 	42,  // 34: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
 	43,  // 35: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	44,  // 36: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
-	45,  // 37: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
-	14,  // 38: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
-	15,  // 39: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
-	19,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	53,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	52,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
-	24,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
-	25,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	26,  // 45: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
-	32,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
-	33,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	39,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	34,  // 49: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
-	35,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
-	38,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
-	36,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
-	37,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	87,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
-	88,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
-	89,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	90,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	91,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	92,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	93,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	94,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	95,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	50,  // 63: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
-	51,  // 64: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
-	16,  // 65: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
-	18,  // 66: blixard.log.v1.Command.fill_volume:type_name -> blixard.log.v1.FillVolumeOp
-	82,  // 67: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	96,  // 68: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	97,  // 69: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	98,  // 70: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	99,  // 71: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
-	100, // 72: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
-	101, // 73: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
-	102, // 74: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
-	103, // 75: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
-	104, // 76: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
-	105, // 77: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
-	106, // 78: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
-	6,   // 79: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	64,  // 80: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	65,  // 81: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	66,  // 82: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	84,  // 83: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	85,  // 84: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 85: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	107, // 86: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	48,  // 87: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	108, // 88: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	109, // 89: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	81,  // 90: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	109, // 91: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	110, // 92: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	48,  // 93: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 94: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	111, // 95: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
-	48,  // 96: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	107, // 97: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	112, // 98: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	113, // 99: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	114, // 100: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	109, // 101: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	109, // 102: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
-	115, // 103: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
-	116, // 104: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	117, // 105: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	57,  // 106: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	117, // 107: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	56,  // 108: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	118, // 109: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	119, // 110: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	120, // 111: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	121, // 112: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	122, // 113: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	123, // 114: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	124, // 115: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	125, // 116: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	126, // 117: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	127, // 118: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	128, // 119: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	58,  // 120: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	129, // 121: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	130, // 122: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	1,   // 123: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	131, // 124: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	132, // 125: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	133, // 126: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 127: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	69,  // 128: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	134, // 129: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	135, // 130: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	136, // 131: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	107, // 132: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	137, // 133: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	138, // 134: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	139, // 135: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	140, // 136: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	141, // 137: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	142, // 138: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	143, // 139: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	133, // 140: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	144, // 141: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	145, // 142: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	70,  // 143: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	107, // 144: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	110, // 145: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	77,  // 146: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	76,  // 147: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	135, // 148: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	86,  // 149: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	146, // 150: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	135, // 151: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	80,  // 152: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	83,  // 153: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	154, // [154:154] is the sub-list for method output_type
-	154, // [154:154] is the sub-list for method input_type
-	154, // [154:154] is the sub-list for extension type_name
-	154, // [154:154] is the sub-list for extension extendee
-	0,   // [0:154] is the sub-list for field type_name
+	14,  // 36: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
+	15,  // 37: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
+	19,  // 38: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
+	51,  // 39: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	50,  // 40: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	24,  // 41: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
+	25,  // 42: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
+	26,  // 43: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
+	32,  // 44: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
+	33,  // 45: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
+	39,  // 46: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	34,  // 47: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
+	35,  // 48: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
+	38,  // 49: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
+	36,  // 50: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
+	37,  // 51: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
+	85,  // 52: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
+	86,  // 53: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
+	87,  // 54: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	88,  // 55: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	89,  // 56: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	90,  // 57: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	91,  // 58: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	92,  // 59: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	93,  // 60: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	48,  // 61: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
+	49,  // 62: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
+	16,  // 63: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
+	18,  // 64: blixard.log.v1.Command.fill_volume:type_name -> blixard.log.v1.FillVolumeOp
+	80,  // 65: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	94,  // 66: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	95,  // 67: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	96,  // 68: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	97,  // 69: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
+	98,  // 70: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
+	99,  // 71: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
+	100, // 72: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
+	101, // 73: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
+	102, // 74: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
+	103, // 75: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
+	104, // 76: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
+	6,   // 77: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	62,  // 78: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	63,  // 79: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	64,  // 80: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	82,  // 81: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	83,  // 82: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 83: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	105, // 84: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	46,  // 85: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	106, // 86: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	107, // 87: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	79,  // 88: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	107, // 89: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	108, // 90: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	46,  // 91: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 92: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
+	109, // 93: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
+	46,  // 94: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	105, // 95: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	110, // 96: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	111, // 97: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	112, // 98: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	107, // 99: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	113, // 100: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	55,  // 101: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	113, // 102: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	54,  // 103: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	114, // 104: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	115, // 105: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	116, // 106: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	117, // 107: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	118, // 108: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	119, // 109: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	120, // 110: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	121, // 111: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	122, // 112: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	123, // 113: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	124, // 114: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	56,  // 115: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	125, // 116: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	126, // 117: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	1,   // 118: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	127, // 119: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	128, // 120: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	129, // 121: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 122: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	67,  // 123: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	130, // 124: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	131, // 125: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	132, // 126: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	105, // 127: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	133, // 128: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	134, // 129: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	135, // 130: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	136, // 131: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	137, // 132: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	138, // 133: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	139, // 134: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	129, // 135: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	140, // 136: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	141, // 137: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	68,  // 138: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	105, // 139: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	108, // 140: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	75,  // 141: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	74,  // 142: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	131, // 143: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	84,  // 144: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	142, // 145: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	131, // 146: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	78,  // 147: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	81,  // 148: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	149, // [149:149] is the sub-list for method output_type
+	149, // [149:149] is the sub-list for method input_type
+	149, // [149:149] is the sub-list for extension type_name
+	149, // [149:149] is the sub-list for extension extendee
+	0,   // [0:149] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8450,8 +8234,6 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_DeleteSnapshot)(nil),
 		(*Command_RestoreSnapshot)(nil),
 		(*Command_CloneSnapshot)(nil),
-		(*Command_AddSnapshot)(nil),
-		(*Command_SnapshotAdded)(nil),
 		(*Command_Restore)(nil),
 		(*Command_ReviewAccess)(nil),
 		(*Command_Readmit)(nil),
@@ -8501,7 +8283,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[19].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[67].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[65].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8522,7 +8304,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   83,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

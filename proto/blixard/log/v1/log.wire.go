@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18789) + uint(18789-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18321) + uint(18321-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -117,10 +117,6 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.RestoreSnapshot.SizeWire())
 	case *Command_CloneSnapshot:
 		n += 2 + protowire.SizeBytes(o.CloneSnapshot.SizeWire())
-	case *Command_AddSnapshot:
-		n += 2 + protowire.SizeBytes(o.AddSnapshot.SizeWire())
-	case *Command_SnapshotAdded:
-		n += 2 + protowire.SizeBytes(o.SnapshotAdded.SizeWire())
 	case *Command_Restore:
 		n += 2 + protowire.SizeBytes(o.Restore.SizeWire())
 	case *Command_ReviewAccess:
@@ -460,20 +456,6 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1146)
-	case *Command_AddSnapshot:
-		{
-			end := i
-			i = o.AddSnapshot.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1154)
-	case *Command_SnapshotAdded:
-		{
-			end := i
-			i = o.SnapshotAdded.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1162)
 	case *Command_Restore:
 		{
 			end := i
@@ -975,12 +957,6 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 1146:
 			r.Require(x.Op == nil)
 			x.Op = &Command_CloneSnapshot{wire.ReadInto(new(CloneSnapshotOp), r.Nested())}
-		case 1154:
-			r.Require(x.Op == nil)
-			x.Op = &Command_AddSnapshot{wire.ReadInto(new(AddSnapshotOp), r.Nested())}
-		case 1162:
-			r.Require(x.Op == nil)
-			x.Op = &Command_SnapshotAdded{wire.ReadInto(new(SnapshotAddedOp), r.Nested())}
 		case 266:
 			r.Require(x.Op == nil)
 			x.Op = &Command_Restore{wire.ReadInto(new(RestoreOp), r.Nested())}
@@ -1219,10 +1195,6 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_RestoreSnapshot{o.RestoreSnapshot.DeepCopy()}
 	case *Command_CloneSnapshot:
 		x.Op = &Command_CloneSnapshot{o.CloneSnapshot.DeepCopy()}
-	case *Command_AddSnapshot:
-		x.Op = &Command_AddSnapshot{o.AddSnapshot.DeepCopy()}
-	case *Command_SnapshotAdded:
-		x.Op = &Command_SnapshotAdded{o.SnapshotAdded.DeepCopy()}
 	case *Command_Restore:
 		x.Op = &Command_Restore{o.Restore.DeepCopy()}
 	case *Command_ReviewAccess:
@@ -1456,14 +1428,6 @@ func (x *Command) EqualTo(y *Command) bool {
 		}
 	case *Command_CloneSnapshot:
 		if p, ok := y.Op.(*Command_CloneSnapshot); !ok || !(o.CloneSnapshot.EqualTo(p.CloneSnapshot)) {
-			return false
-		}
-	case *Command_AddSnapshot:
-		if p, ok := y.Op.(*Command_AddSnapshot); !ok || !(o.AddSnapshot.EqualTo(p.AddSnapshot)) {
-			return false
-		}
-	case *Command_SnapshotAdded:
-		if p, ok := y.Op.(*Command_SnapshotAdded); !ok || !(o.SnapshotAdded.EqualTo(p.SnapshotAdded)) {
 			return false
 		}
 	case *Command_Restore:
@@ -4881,9 +4845,6 @@ func (x *DeleteSnapshotOp) SizeWire() (n int) {
 	if len(x.Name) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
-	if len(x.Uid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Uid))
-	}
 	return n + len(x.unknownFields)
 }
 
@@ -4893,10 +4854,6 @@ func (x *DeleteSnapshotOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
-	if len(x.Uid) > 0 {
-		i = wire.PutString(b, i, x.Uid)
-		i = wire.PutVarint(b, i, 18)
-	}
 	if len(x.Name) > 0 {
 		i = wire.PutString(b, i, x.Name)
 		i = wire.PutVarint(b, i, 10)
@@ -4909,8 +4866,6 @@ func (x *DeleteSnapshotOp) ReadWire(r wire.Reader) {
 		switch r.Varint() {
 		case 10:
 			x.Name = r.Text()
-		case 18:
-			x.Uid = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -4923,7 +4878,6 @@ func (x *DeleteSnapshotOp) ShallowCopy() *DeleteSnapshotOp {
 	}
 	return &DeleteSnapshotOp{
 		Name:          x.Name,
-		Uid:           x.Uid,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -4940,7 +4894,6 @@ func (x *DeleteSnapshotOp) EqualTo(y *DeleteSnapshotOp) bool {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		x.Uid == y.Uid &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -5081,213 +5034,6 @@ func (x *CloneSnapshotOp) EqualTo(y *CloneSnapshotOp) bool {
 	return x.Name == y.Name &&
 		x.Vm == y.Vm &&
 		x.Memory == y.Memory &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
-func (x *AddSnapshotOp) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Name) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Name))
-	}
-	if len(x.Host) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Host))
-	}
-	if len(x.Vm) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Vm))
-	}
-	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
-	}
-	if x.Hypervisor != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
-	}
-	if len(x.Version) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Version))
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AddSnapshotOp) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if len(x.Version) > 0 {
-		i = wire.PutString(b, i, x.Version)
-		i = wire.PutVarint(b, i, 50)
-	}
-	if x.Hypervisor != 0 {
-		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
-		i = wire.PutVarint(b, i, 40)
-	}
-	if x.Spec != nil {
-		{
-			end := i
-			i = x.Spec.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 34)
-	}
-	if len(x.Vm) > 0 {
-		i = wire.PutString(b, i, x.Vm)
-		i = wire.PutVarint(b, i, 26)
-	}
-	if len(x.Host) > 0 {
-		i = wire.PutString(b, i, x.Host)
-		i = wire.PutVarint(b, i, 18)
-	}
-	if len(x.Name) > 0 {
-		i = wire.PutString(b, i, x.Name)
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *AddSnapshotOp) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			x.Name = r.Text()
-		case 18:
-			x.Host = r.Text()
-		case 26:
-			x.Vm = r.Text()
-		case 34:
-			r.Require(x.Spec == nil)
-			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
-		case 40:
-			x.Hypervisor = v1.Hypervisor(r.Varint())
-		case 50:
-			x.Version = r.Text()
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *AddSnapshotOp) ShallowCopy() *AddSnapshotOp {
-	if x == nil {
-		return nil
-	}
-	return &AddSnapshotOp{
-		Name:          x.Name,
-		Host:          x.Host,
-		Vm:            x.Vm,
-		Spec:          x.Spec,
-		Hypervisor:    x.Hypervisor,
-		Version:       x.Version,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *AddSnapshotOp) DeepCopy() *AddSnapshotOp {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	x.Spec = x.Spec.DeepCopy()
-	return x
-}
-
-func (x *AddSnapshotOp) EqualTo(y *AddSnapshotOp) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Name == y.Name &&
-		x.Host == y.Host &&
-		x.Vm == y.Vm &&
-		x.Spec.EqualTo(y.Spec) &&
-		x.Hypervisor == y.Hypervisor &&
-		x.Version == y.Version &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
-func (x *SnapshotAddedOp) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Name) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Name))
-	}
-	if len(x.Uid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Uid))
-	}
-	if x.Image != nil {
-		n += 1 + protowire.SizeBytes(x.Image.SizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SnapshotAddedOp) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if x.Image != nil {
-		{
-			end := i
-			i = x.Image.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 26)
-	}
-	if len(x.Uid) > 0 {
-		i = wire.PutString(b, i, x.Uid)
-		i = wire.PutVarint(b, i, 18)
-	}
-	if len(x.Name) > 0 {
-		i = wire.PutString(b, i, x.Name)
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *SnapshotAddedOp) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			x.Name = r.Text()
-		case 18:
-			x.Uid = r.Text()
-		case 26:
-			r.Require(x.Image == nil)
-			x.Image = wire.ReadInto(new(SnapshotImage), r.Nested())
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *SnapshotAddedOp) ShallowCopy() *SnapshotAddedOp {
-	if x == nil {
-		return nil
-	}
-	return &SnapshotAddedOp{
-		Name:          x.Name,
-		Uid:           x.Uid,
-		Image:         x.Image,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *SnapshotAddedOp) DeepCopy() *SnapshotAddedOp {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	x.Image = x.Image.DeepCopy()
-	return x
-}
-
-func (x *SnapshotAddedOp) EqualTo(y *SnapshotAddedOp) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Name == y.Name &&
-		x.Uid == y.Uid &&
-		x.Image.EqualTo(y.Image) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

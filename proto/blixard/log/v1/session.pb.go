@@ -116,15 +116,13 @@ func (x *Session) GetLock() string {
 // SessionItem is one thing that ends with its session. One of the names is set.
 type SessionItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A VM that is paused, or temporary.
-	Vm       string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Volume   string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
-	Network  string `protobuf:"bytes,770,opt,name=network,proto3" json:"network,omitempty"`
-	Secret   string `protobuf:"bytes,772,opt,name=secret,proto3" json:"secret,omitempty"`
-	Uid      string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The VM is from a temporary restore, and is deleted.
-	Temporary     bool `protobuf:"varint,771,opt,name=temporary,proto3" json:"temporary,omitempty"`
+	// A VM from a temporary restore.
+	Vm            string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Snapshot      string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Volume        string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	Network       string `protobuf:"bytes,770,opt,name=network,proto3" json:"network,omitempty"`
+	Secret        string `protobuf:"bytes,772,opt,name=secret,proto3" json:"secret,omitempty"`
+	Uid           string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -201,13 +199,6 @@ func (x *SessionItem) GetUid() string {
 	return ""
 }
 
-func (x *SessionItem) GetTemporary() bool {
-	if x != nil {
-		return x.Temporary
-	}
-	return false
-}
-
 var File_blixard_log_v1_session_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_session_proto_rawDesc = "" +
@@ -219,15 +210,14 @@ const file_blixard_log_v1_session_proto_rawDesc = "" +
 	"\x05items\x18\x03 \x03(\v2\x1b.blixard.log.v1.SessionItemR\x05items\x12\x14\n" +
 	"\x05ended\x18\x04 \x01(\bR\x05ended\x12\x15\n" +
 	"\x05owner\x18\x90\x03 \x01(\tR\x05owner\x12\x12\n" +
-	"\x04lock\x18\x05 \x01(\tR\x04lock\"\xb6\x01\n" +
+	"\x04lock\x18\x05 \x01(\tR\x04lock\"\x97\x01\n" +
 	"\vSessionItem\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x19\n" +
 	"\anetwork\x18\x82\x06 \x01(\tR\anetwork\x12\x17\n" +
 	"\x06secret\x18\x84\x06 \x01(\tR\x06secret\x12\x10\n" +
-	"\x03uid\x18\x04 \x01(\tR\x03uid\x12\x1d\n" +
-	"\ttemporary\x18\x83\x06 \x01(\bR\ttemporaryB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x03uid\x18\x04 \x01(\tR\x03uidB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_session_proto_rawDescOnce sync.Once

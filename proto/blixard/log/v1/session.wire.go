@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_session_proto_rawDesc)-468) + uint(468-len(file_blixard_log_v1_session_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_session_proto_rawDesc)-437) + uint(437-len(file_blixard_log_v1_session_proto_rawDesc))
 
 func (x *Session) SizeWire() (n int) {
 	if x == nil {
@@ -157,9 +157,6 @@ func (x *SessionItem) SizeWire() (n int) {
 	if len(x.Network) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Network))
 	}
-	if x.Temporary {
-		n += 2 + 1
-	}
 	if len(x.Secret) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Secret))
 	}
@@ -175,10 +172,6 @@ func (x *SessionItem) WriteWire(b []byte, i int) int {
 	if len(x.Secret) > 0 {
 		i = wire.PutString(b, i, x.Secret)
 		i = wire.PutVarint(b, i, 6178)
-	}
-	if x.Temporary {
-		i = wire.PutBool(b, i, x.Temporary)
-		i = wire.PutVarint(b, i, 6168)
 	}
 	if len(x.Network) > 0 {
 		i = wire.PutString(b, i, x.Network)
@@ -218,8 +211,6 @@ func (x *SessionItem) ReadWire(r wire.Reader) {
 			x.Secret = r.Text()
 		case 34:
 			x.Uid = r.Text()
-		case 6168:
-			x.Temporary = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -236,7 +227,6 @@ func (x *SessionItem) ShallowCopy() *SessionItem {
 		Volume:        x.Volume,
 		Uid:           x.Uid,
 		Network:       x.Network,
-		Temporary:     x.Temporary,
 		Secret:        x.Secret,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
@@ -258,7 +248,6 @@ func (x *SessionItem) EqualTo(y *SessionItem) bool {
 		x.Volume == y.Volume &&
 		x.Uid == y.Uid &&
 		x.Network == y.Network &&
-		x.Temporary == y.Temporary &&
 		x.Secret == y.Secret &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

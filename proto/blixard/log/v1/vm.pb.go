@@ -2061,8 +2061,6 @@ type VM struct {
 	// Log index of the entry that paused it; 0: it is not paused. While this stays the
 	// same, the VM was not resumed in between.
 	PauseRevision uint64 `protobuf:"varint,20,opt,name=pause_revision,json=pauseRevision,proto3" json:"pause_revision,omitempty"`
-	// The session that paused it, and that resumes it when it ends; 0: its user paused it.
-	PauseSession uint64 `protobuf:"varint,21,opt,name=pause_session,json=pauseSession,proto3" json:"pause_session,omitempty"`
 	// One for each of spec.interfaces that is on a network, in that order. Attachments of earlier specs
 	// follow, and are reused if their interfaces return.
 	Attachments []*Attachment `protobuf:"bytes,80,rep,name=attachments,proto3" json:"attachments,omitempty"`
@@ -2277,13 +2275,6 @@ func (x *VM) GetPaused() bool {
 func (x *VM) GetPauseRevision() uint64 {
 	if x != nil {
 		return x.PauseRevision
-	}
-	return 0
-}
-
-func (x *VM) GetPauseSession() uint64 {
-	if x != nil {
-		return x.PauseSession
 	}
 	return 0
 }
@@ -3328,7 +3319,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x99\x0e\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xf4\r\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3352,8 +3343,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0eprepared_nodes\x18\x11 \x03(\x04R\rpreparedNodes\x12\x14\n" +
 	"\x05fresh\x18\x12 \x01(\bR\x05fresh\x12\x16\n" +
 	"\x06paused\x18\x13 \x01(\bR\x06paused\x12%\n" +
-	"\x0epause_revision\x18\x14 \x01(\x04R\rpauseRevision\x12#\n" +
-	"\rpause_session\x18\x15 \x01(\x04R\fpauseSession\x12<\n" +
+	"\x0epause_revision\x18\x14 \x01(\x04R\rpauseRevision\x12<\n" +
 	"\vattachments\x18P \x03(\v2\x1a.blixard.log.v1.AttachmentR\vattachments\x12%\n" +
 	"\x0edelete_volumes\x18y \x01(\bR\rdeleteVolumes\x12\x1e\n" +
 	"\n" +

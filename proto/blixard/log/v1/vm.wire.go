@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9326) + uint(9326-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9289) + uint(9289-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Device) SizeWire() (n int) {
 	if x == nil {
@@ -2088,9 +2088,6 @@ func (x *VM) SizeWire() (n int) {
 	if x.PauseRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.PauseRevision))
 	}
-	if x.PauseSession != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.PauseSession))
-	}
 	for _, v := range x.Attachments {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
@@ -2306,10 +2303,6 @@ func (x *VM) WriteWire(b []byte, i int) int {
 		}
 		i = wire.PutVarint(b, i, 642)
 	}
-	if x.PauseSession != 0 {
-		i = wire.PutVarint(b, i, uint64(x.PauseSession))
-		i = wire.PutVarint(b, i, 168)
-	}
 	if x.PauseRevision != 0 {
 		i = wire.PutVarint(b, i, uint64(x.PauseRevision))
 		i = wire.PutVarint(b, i, 160)
@@ -2468,8 +2461,6 @@ func (x *VM) ReadWire(r wire.Reader) {
 			x.Paused = r.Varint() != 0
 		case 160:
 			x.PauseRevision = uint64(r.Varint())
-		case 168:
-			x.PauseSession = uint64(r.Varint())
 		case 642:
 			x.Attachments = append(x.Attachments, wire.ReadInto(new(Attachment), r.Nested()))
 		case 968:
@@ -2551,7 +2542,6 @@ func (x *VM) ShallowCopy() *VM {
 		Fresh:              x.Fresh,
 		Paused:             x.Paused,
 		PauseRevision:      x.PauseRevision,
-		PauseSession:       x.PauseSession,
 		Attachments:        wire.CloneList(x.Attachments),
 		EndpointRevision:   x.EndpointRevision,
 		PortConflicts:      wire.CloneList(x.PortConflicts),
@@ -2680,7 +2670,6 @@ func (x *VM) EqualTo(y *VM) bool {
 		x.Fresh == y.Fresh &&
 		x.Paused == y.Paused &&
 		x.PauseRevision == y.PauseRevision &&
-		x.PauseSession == y.PauseSession &&
 		x.EndpointRevision == y.EndpointRevision &&
 		x.Migration.EqualTo(y.Migration) &&
 		x.DeleteVolumes == y.DeleteVolumes &&

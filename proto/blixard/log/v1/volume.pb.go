@@ -1392,7 +1392,7 @@ type VolumeHeader struct {
 	SizeMib uint64 `protobuf:"varint,2,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// The size of the file.
 	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// For a file of a snapshot, its path in the snapshot.
+	// For an entry of a directory, its relative path.
 	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	// Set for an entry of a VM's directory.
 	Attributes    *FileAttributes `protobuf:"bytes,300,opt,name=attributes,proto3" json:"attributes,omitempty"`

@@ -54,12 +54,6 @@ const (
 	// SnapshotServiceCloneSnapshotProcedure is the fully-qualified name of the SnapshotService's
 	// CloneSnapshot RPC.
 	SnapshotServiceCloneSnapshotProcedure = "/blixard.v1.SnapshotService/CloneSnapshot"
-	// SnapshotServiceReadSnapshotProcedure is the fully-qualified name of the SnapshotService's
-	// ReadSnapshot RPC.
-	SnapshotServiceReadSnapshotProcedure = "/blixard.v1.SnapshotService/ReadSnapshot"
-	// SnapshotServiceWriteSnapshotProcedure is the fully-qualified name of the SnapshotService's
-	// WriteSnapshot RPC.
-	SnapshotServiceWriteSnapshotProcedure = "/blixard.v1.SnapshotService/WriteSnapshot"
 )
 
 // SnapshotServiceClient is a client for the blixard.v1.SnapshotService service.
@@ -78,13 +72,6 @@ type SnapshotServiceClient interface {
 	RestoreSnapshot(context.Context, *v1.RestoreSnapshotRequest) (*v1.VM, error)
 	// CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot.
 	CloneSnapshot(context.Context, *v1.CloneSnapshotRequest) (*v1.VM, error)
-	// ReadSnapshot streams the files of a snapshot: its manifest, and then every file that the
-	// manifest names. The first message has the snapshot.
-	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*connect.ServerStreamForClient[v1.ReadSnapshotResponse], error)
-	// WriteSnapshot creates a snapshot from the files that ReadSnapshot returned, also in another
-	// cluster. The snapshot belongs to no VM, and only CloneSnapshot can use it.
-	// FAILED_PRECONDITION: no host can continue from it.
-	WriteSnapshot(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteSnapshotRequest, v1.Snapshot], error)
 }
 
 // NewSnapshotServiceClient constructs a client for the blixard.v1.SnapshotService service. By
@@ -142,18 +129,6 @@ func NewSnapshotServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(snapshotServiceMethods.ByName("CloneSnapshot")),
 			connect.WithClientOptions(opts...),
 		),
-		readSnapshot: connect.NewClient[v1.ReadSnapshotRequest, v1.ReadSnapshotResponse](
-			httpClient,
-			baseURL+SnapshotServiceReadSnapshotProcedure,
-			connect.WithSchema(snapshotServiceMethods.ByName("ReadSnapshot")),
-			connect.WithClientOptions(opts...),
-		),
-		writeSnapshot: connect.NewClient[v1.WriteSnapshotRequest, v1.Snapshot](
-			httpClient,
-			baseURL+SnapshotServiceWriteSnapshotProcedure,
-			connect.WithSchema(snapshotServiceMethods.ByName("WriteSnapshot")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
@@ -166,8 +141,6 @@ type snapshotServiceClient struct {
 	deleteSnapshot  *connect.Client[v1.DeleteSnapshotRequest, v1.Snapshot]
 	restoreSnapshot *connect.Client[v1.RestoreSnapshotRequest, v1.VM]
 	cloneSnapshot   *connect.Client[v1.CloneSnapshotRequest, v1.VM]
-	readSnapshot    *connect.Client[v1.ReadSnapshotRequest, v1.ReadSnapshotResponse]
-	writeSnapshot   *connect.Client[v1.WriteSnapshotRequest, v1.Snapshot]
 }
 
 // CreateSnapshot calls blixard.v1.SnapshotService.CreateSnapshot.
@@ -233,16 +206,6 @@ func (c *snapshotServiceClient) CloneSnapshot(ctx context.Context, req *v1.Clone
 	return nil, err
 }
 
-// ReadSnapshot calls blixard.v1.SnapshotService.ReadSnapshot.
-func (c *snapshotServiceClient) ReadSnapshot(ctx context.Context, req *v1.ReadSnapshotRequest) (*connect.ServerStreamForClient[v1.ReadSnapshotResponse], error) {
-	return c.readSnapshot.CallServerStream(ctx, connect.NewRequest(req))
-}
-
-// WriteSnapshot calls blixard.v1.SnapshotService.WriteSnapshot.
-func (c *snapshotServiceClient) WriteSnapshot(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.WriteSnapshotRequest, v1.Snapshot], error) {
-	return c.writeSnapshot.CallClientStreamSimple(ctx)
-}
-
 // SnapshotServiceHandler is an implementation of the blixard.v1.SnapshotService service.
 type SnapshotServiceHandler interface {
 	// CreateSnapshot saves a running or paused VM. The guest is paused meanwhile.
@@ -259,13 +222,6 @@ type SnapshotServiceHandler interface {
 	RestoreSnapshot(context.Context, *v1.RestoreSnapshotRequest) (*v1.VM, error)
 	// CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot.
 	CloneSnapshot(context.Context, *v1.CloneSnapshotRequest) (*v1.VM, error)
-	// ReadSnapshot streams the files of a snapshot: its manifest, and then every file that the
-	// manifest names. The first message has the snapshot.
-	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest, *connect.ServerStream[v1.ReadSnapshotResponse]) error
-	// WriteSnapshot creates a snapshot from the files that ReadSnapshot returned, also in another
-	// cluster. The snapshot belongs to no VM, and only CloneSnapshot can use it.
-	// FAILED_PRECONDITION: no host can continue from it.
-	WriteSnapshot(context.Context, *connect.ClientStream[v1.WriteSnapshotRequest]) (*v1.Snapshot, error)
 }
 
 // NewSnapshotServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -319,18 +275,6 @@ func NewSnapshotServiceHandler(svc SnapshotServiceHandler, opts ...connect.Handl
 		connect.WithSchema(snapshotServiceMethods.ByName("CloneSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceReadSnapshotHandler := connect.NewServerStreamHandlerSimple(
-		SnapshotServiceReadSnapshotProcedure,
-		svc.ReadSnapshot,
-		connect.WithSchema(snapshotServiceMethods.ByName("ReadSnapshot")),
-		connect.WithHandlerOptions(opts...),
-	)
-	snapshotServiceWriteSnapshotHandler := connect.NewClientStreamHandlerSimple(
-		SnapshotServiceWriteSnapshotProcedure,
-		svc.WriteSnapshot,
-		connect.WithSchema(snapshotServiceMethods.ByName("WriteSnapshot")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/blixard.v1.SnapshotService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case SnapshotServiceCreateSnapshotProcedure:
@@ -347,10 +291,6 @@ func NewSnapshotServiceHandler(svc SnapshotServiceHandler, opts ...connect.Handl
 			snapshotServiceRestoreSnapshotHandler.ServeHTTP(w, r)
 		case SnapshotServiceCloneSnapshotProcedure:
 			snapshotServiceCloneSnapshotHandler.ServeHTTP(w, r)
-		case SnapshotServiceReadSnapshotProcedure:
-			snapshotServiceReadSnapshotHandler.ServeHTTP(w, r)
-		case SnapshotServiceWriteSnapshotProcedure:
-			snapshotServiceWriteSnapshotHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -386,12 +326,4 @@ func (UnimplementedSnapshotServiceHandler) RestoreSnapshot(context.Context, *v1.
 
 func (UnimplementedSnapshotServiceHandler) CloneSnapshot(context.Context, *v1.CloneSnapshotRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.CloneSnapshot is not implemented"))
-}
-
-func (UnimplementedSnapshotServiceHandler) ReadSnapshot(context.Context, *v1.ReadSnapshotRequest, *connect.ServerStream[v1.ReadSnapshotResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.ReadSnapshot is not implemented"))
-}
-
-func (UnimplementedSnapshotServiceHandler) WriteSnapshot(context.Context, *connect.ClientStream[v1.WriteSnapshotRequest]) (*v1.Snapshot, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.WriteSnapshot is not implemented"))
 }

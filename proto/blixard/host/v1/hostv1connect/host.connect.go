@@ -84,7 +84,7 @@ type HostServiceClient interface {
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
-	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
+	// WriteDisk fills a new volume atomically. The object is its uid.
 	WriteDisk(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
@@ -360,7 +360,7 @@ type HostServiceHandler interface {
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
-	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
+	// WriteDisk fills a new volume atomically. The object is its uid.
 	WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)

@@ -101,6 +101,10 @@ func (u *Unit) planHealth(now int64, c Context) *Action {
 		u.health.probeID = 0 // ignore the result of a pending probe
 		return nil
 	}
+	if u.mayBeFrozen(now, c) {
+		u.ignorePendingProbes(now)
+		return nil
+	}
 
 	// As in Docker, a program has one interval for its start.
 	interval := u.probeInterval(now, check)

@@ -153,6 +153,10 @@ func publishedPorts(spec *blixardv1.VMSpec) (list []*blixardv1.PortForward) {
 
 // planInspect asks the guest for its sockets, when that is due.
 func (u *Unit) planInspect(now int64, c Context) *Action {
+	if u.mayBeFrozen(now, c) {
+		u.ignorePendingProbes(now)
+		return nil
+	}
 	if u.waitsUntil(now, u.replica.nextInspectAt) {
 		return nil
 	}

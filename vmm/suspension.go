@@ -32,13 +32,7 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 		return
 	}
 
-	// The answer to a pending probe may have waited for the frozen guest.
-	u.health.probeID = 0
-	if u.replica.inspectID != 0 {
-		u.replica.inspectID = 0
-		u.replica.nextInspectAt = now
-	}
-
+	u.ignorePendingProbes(now)
 	if next.Total <= previous.Total {
 		return
 	}
@@ -53,6 +47,30 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 	if u.stopDeadline != 0 {
 		u.stopDeadline = min(u.stopDeadline+lost, now+u.gracePeriod())
 	}
+}
+
+// ignorePendingProbes discards the results of the probes that are under way, because they may have waited for a frozen guest.
+func (u *Unit) ignorePendingProbes(now int64) {
+	u.health.probeID = 0
+	if u.replica.inspectID != 0 {
+		u.replica.inspectID = 0
+		u.replica.nextInspectAt = now
+	}
+}
+
+// mayBeFrozen reports whether the lease of the live instance has ended, and if so marks the unit as starved. The report
+// of a suspension can come much later than a failed probe, because only the report waits for a hung disk.
+func (u *Unit) mayBeFrozen(now int64, c Context) bool {
+	if u.Seen.Lease == logv1.LeaseClass_LEASE_CLASS_NONE {
+		return false
+	}
+
+	margin := shim.FreezeMargin(uint64(u.Seen.LeaseMs) * milli)
+	if u.waitsUntil(now, c.Deadline(u.Seen.LeaseMs)-int64(margin)) {
+		return false
+	}
+	u.starved = true
+	return true
 }
 
 // suspensionsReport returns Observation.Suspensions.

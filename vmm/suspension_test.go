@@ -28,6 +28,30 @@ func TestSuspendedGuestIsNotProbedAndItsLastProbeIsIgnored(t *testing.T) {
 	wantEqual(t, r.Observation().Suspensions.LastMs, 3*probeLost/milli)
 }
 
+// Seed 1750414: a hung disk delayed the report of the suspension, and the failed probe restarted the VM.
+func TestProbeIsIgnoredOnceTheLeaseHasEnded(t *testing.T) {
+	r := probedRig(t)
+	r.leases[shortLease.ms] = r.now + int64(shim.FreezeMargin(uint64(shortLease.ms)*milli)) + milli
+	r.wantNoOrdersFor(milli)
+	r.finishOrder(Probe, "no answer")
+	r.wantNoOrdersFor(3 * probeLost)
+	r.wantHealth(undecided, "")
+
+	r.leases[shortLease.ms] = never
+	r.wantOrders(Probe)
+}
+
+func TestInspectionIsIgnoredOnceTheLeaseHasEnded(t *testing.T) {
+	r := replicaRig(t)
+	r.leases[shortLease.ms] = r.now
+	r.wantOrders()
+	r.reportSockets(0)
+	r.wantNoOrdersFor(second)
+
+	r.leases[shortLease.ms] = never
+	r.wantOrders(Probe)
+}
+
 // Seed 1710043: the silence of the frozen guest counted as the end of its connections.
 func TestSuspendedReplicaIsNotInspectedAndItsLastInspectionIsIgnored(t *testing.T) {
 	r := replicaRig(t)

@@ -326,7 +326,7 @@ func TestKeeperEndsBuildOfKilledDaemon(t *testing.T) {
 		t.Errorf("a second daemon: %v", err)
 	}
 	keeper := keeperOf(t, h.cfg.Dir)
-	unix.Kill(keeper, unix.SIGSTOP) // keeps the keeper running after the daemon's exit
+	testtier.StopProcess(t, keeper) // keeps the keeper running after the daemon's exit
 	cmd.Process.Kill()
 	<-ended
 	lock, err := os.Open(filepath.Join(h.cfg.Dir, "lock"))

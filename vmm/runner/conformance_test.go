@@ -262,7 +262,7 @@ func testHungHypervisor(t *testing.T, r rig) {
 	a := r.vm("c-hang", "")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
-	freezeProcess(t, r.hypervisorPID(i))
+	testtier.StopProcess(t, r.hypervisorPID(i))
 	for _, verb := range []vmm.Verb{vmm.Stop, vmm.Pause} {
 		if err := r.doVerb(verb, i, a); err == nil {
 			t.Errorf("%v of a frozen hypervisor succeeded", verb)

@@ -35,6 +35,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // TestMain lets the test binary also act as the shim and as a hypervisor.
@@ -560,7 +561,7 @@ func TestKillEndsUnresponsiveShim(t *testing.T) {
 	b := newBench(t)
 	i := newInstance("1-1", 1)
 	b.must(vmm.Start, i, scriptVM("1-1", `while :; do sleep 0.05; done`))
-	freezeProcess(t, b.queryShim(i).Shim.PID)
+	testtier.StopProcess(t, b.queryShim(i).Shim.PID)
 	if err := b.doVerb(vmm.Stop, i, nil); err == nil {
 		t.Error("a stopped shim pressed the button")
 	}

@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestRestartedHostReportsLeasePages(t *testing.T) {
@@ -48,7 +49,7 @@ func TestRestartedHostReportsUnansweredRebind(t *testing.T) {
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	pid := b.queryShim(i).Shim.PID
-	freezeProcess(t, pid)
+	testtier.StopProcess(t, pid)
 	a.LeaseMs = 600_000
 	if err := b.doVerb(vmm.Rebind, i, a); err == nil {
 		t.Error("a stopped shim has responded")
@@ -77,7 +78,7 @@ func TestUnansweredRebindToLooserClassKeepsLongerLease(t *testing.T) {
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	pid := b.queryShim(i).Shim.PID
-	freezeProcess(t, pid)
+	testtier.StopProcess(t, pid)
 	a.Lease = logv1.LeaseClass_LEASE_CLASS_LONG
 	a.LeaseMs = 300_000
 	if err := b.doVerb(vmm.Rebind, i, a); err == nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // The lengths of two leases. The second one gives the shim its longest margin, because the tests run on busy machines.
@@ -131,7 +132,7 @@ func TestSuspensionOfStoppedShimIsAdopted(t *testing.T) {
 	b.startLeased(i, a)
 	b.shortenLease(i, a)
 	b.awaitSuspended(i)
-	freezeProcess(t, b.queryShim(i).Shim.PID)
+	testtier.StopProcess(t, b.queryShim(i).Shim.PID)
 
 	b.reopenHost()
 	inventory := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory })
@@ -184,7 +185,7 @@ func TestKillByTimerIsRecognizedAfterExtension(t *testing.T) {
 	a := scriptVM(i.UID, "exec sleep 600")
 	b.startLeased(i, a)
 	b.shortenLease(i, a)
-	freezeProcess(t, b.queryShim(i).Shim.PID)
+	testtier.StopProcess(t, b.queryShim(i).Shim.PID)
 
 	// The runner handles the exit only after the extension.
 	v := b.h.findVM(i.UID)

@@ -91,9 +91,7 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 		c.Must("node", "uncordon", n.Name)
 	}
 	state := host.RunningVMs()[vm.GetUid()]
-	if err := syscall.Kill(state.Shim.PID, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	testtier.StopProcess(t, state.Shim.PID)
 	host.Kill()
 	killed := sinceBoot()
 	c.Eventually(leaseOf(vm)+killSlack, "the end of QEMU", func() error {

@@ -118,9 +118,7 @@ health:
 	vm, _ := c.VM("web")
 	attempt := vm.GetStatus().GetAttempt()
 	pid := c.Node(1).PIDOf(vm)
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	testtier.StopProcess(t, pid)
 	c.Await("web", bootTimeout, "was restarted", func(v *logv1.VM, _ string) bool { return v.GetStatus().GetAttempt() > attempt })
 	c.Await("web", 120*time.Second, "is well again", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	if out := c.Must("events", "--vm", "web"); !strings.Contains(out, "VMUnhealthy") || !strings.Contains(out, "no answer within 2s") {

@@ -304,9 +304,7 @@ func TestKernelTimerAloneKillsVM(t *testing.T) {
 	host := c.Node(c.otherIndex(c.Leader()))
 	vm := c.createOnNode(c.indexOf(host), "web")
 	old := c.instancesOn(host, "web")[0]
-	if err := syscall.Kill(old.shim.Shim.PID, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	testtier.StopProcess(t, old.shim.Shim.PID)
 	host.Kill()
 	killed := sinceBoot()
 	lease := leaseOf(vm)
@@ -332,9 +330,7 @@ func TestStoppedShimEndsAtDeadline(t *testing.T) {
 	c := startCluster(t, 3, shortLease)
 	vm := c.createOnNode(1, "web")
 	stopped := sinceBoot()
-	if err := syscall.Kill(c.Node(1).RunningVMs()[vm.GetUid()].Shim.PID, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	testtier.StopProcess(t, c.Node(1).RunningVMs()[vm.GetUid()].Shim.PID)
 	c.awaitBeat(vm.GetUid(), 2)
 	all := c.instancesOf(vm.GetUid())
 	t.Logf("it ended %s after the stop of its shim, and lived again %s later", all[0].last-stopped, all[1].first-all[0].last)

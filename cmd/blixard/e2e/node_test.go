@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/vmm/testtier"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -76,9 +77,14 @@ func (n *Node) Stop() {
 
 // Signal sends a signal to the daemon alone.
 func (n *Node) Signal(s syscall.Signal) {
-	if n.Alive() {
-		syscall.Kill(n.PID, s)
+	if !n.Alive() {
+		return
 	}
+	if s == syscall.SIGSTOP {
+		testtier.StopProcess(n.t, n.PID)
+		return
+	}
+	syscall.Kill(n.PID, s)
 }
 
 // Lose kills the whole node as a loss of power would: daemon, shims, VMs and router.

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func until(p *lease.Page, more time.Duration) time.Duration {
@@ -63,7 +64,7 @@ func TestStoppedShimEndsVM(t *testing.T) {
 	start.Page = p.Path()
 	s := h.spawn(start)
 	st := h.status(s)
-	unix.Kill(st.Shim.PID, unix.SIGSTOP)
+	testtier.StopProcess(t, st.Shim.PID)
 	// The shim is stopped and can't read the extension, so the old deadline applies.
 	p.Extend(lease.Now() + uint64(time.Hour))
 	time.Sleep(100 * time.Millisecond)

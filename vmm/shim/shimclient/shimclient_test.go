@@ -19,6 +19,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func needNamespaces(t *testing.T) {
@@ -416,7 +417,7 @@ func TestStoppedShimIsSilent(t *testing.T) {
 	h := newHost(t)
 	s := h.spawn(h.program("sleep", "300"))
 	pid := h.status(s).Shim.PID
-	unix.Kill(pid, unix.SIGSTOP)
+	testtier.StopProcess(t, pid)
 	if _, found, err := Adopt(s.Dir()); err != nil || found.Fate != Silent || found.Shim.Shim.PID != pid {
 		t.Errorf("%+v, %v", found, err)
 	}

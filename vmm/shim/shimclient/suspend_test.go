@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 const (
@@ -146,7 +147,7 @@ func TestVMNeverExecutesPastDeadlineOfStoppedShim(t *testing.T) {
 
 	t.Run("before the freeze", func(t *testing.T) {
 		v := startBusyVM(t)
-		v.signalShim(unix.SIGSTOP)
+		testtier.StopProcess(t, v.Hello().Shim.PID)
 		v.awaitExecution()
 		v.wantNoExecution(func() { v.signalShim(unix.SIGCONT) })
 		v.dies(v.Dir(), slack)

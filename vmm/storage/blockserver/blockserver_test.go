@@ -25,6 +25,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 	"github.com/blixard/blixard/vmm/storage/replica"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
@@ -166,7 +167,7 @@ func TestHandOverKeepsAStalledProcess(t *testing.T) {
 	s.mu.Lock()
 	s.stopTimeout = 50 * time.Millisecond
 	s.mu.Unlock()
-	check(t, g.server.Process.Signal(unix.SIGSTOP))
+	testtier.StopProcess(t, g.server.Process.Pid)
 	r.with(func() { r.guest = ""; r.step() })
 	s.AwaitClosed(g.name)
 	g.expectSilence(200 * time.Millisecond)

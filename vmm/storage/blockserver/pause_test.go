@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 	"github.com/blixard/blixard/vmm/storage/replica"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // relay forwards the streams to a mirror. After an outage, the older connections stay open and carry nothing, as if
@@ -92,7 +93,7 @@ func (r *rig) requireNoChanges() {
 
 // suspendFor stops the block server of a guest, calls meanwhile, and lets the server continue after a time.
 func (g *guest) suspendFor(duration time.Duration, meanwhile func()) {
-	check(g.t, g.server.Process.Signal(unix.SIGSTOP))
+	testtier.StopProcess(g.t, g.server.Process.Pid)
 	meanwhile()
 	time.Sleep(duration)
 	check(g.t, g.server.Process.Signal(unix.SIGCONT))
@@ -102,7 +103,7 @@ func (g *guest) suspendFor(duration time.Duration, meanwhile func()) {
 func (r *rig) stopReceiver(t *testing.T) (resume func()) {
 	receivers, _ := filepath.Glob(filepath.Join(r.mirror.run, "b", "*"))
 	pid := pidOf(t, receivers[0])
-	check(t, unix.Kill(pid, unix.SIGSTOP))
+	testtier.StopProcess(t, pid)
 	return func() { check(t, unix.Kill(pid, unix.SIGCONT)) }
 }
 

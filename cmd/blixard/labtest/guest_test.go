@@ -152,7 +152,7 @@ func testConformance(m machine) {
 			m.run("rm -f /var/tmp/vmlinux")
 		}
 		// The jailer changes only how Firecracker reaches its files.
-		pattern := "^TestConformance$/^" + name + "$|^TestConformance$/^" + name + "-jailed$/^(copies|sync)"
+		pattern := "^TestConformance$/^" + name + "$|^TestConformance$/^" + name + "-jailed$/^(backup|copies|sync)"
 		// With one core, the suite would take a parallelism of 1 for the default, and raise it.
 		out := m.run("cd /var/tmp; GOMAXPROCS=2 BLIXARD_SLOW=1 BLIXARD_KVM=yes BLIXARD_VMMS=/usr/local/bin BLIXARD_CACHE=/var/tmp " +
 			"./runner.test -test.v -test.parallel 1 -test.run '" + pattern + "'")

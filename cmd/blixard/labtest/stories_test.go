@@ -30,6 +30,7 @@ func TestMachines(t *testing.T) {
 		{"user-down", testDownWithoutSession},
 		{"user-cgroups", testUserCgroups},
 		{"suspension", testSuspension},
+		{"backups", testBackups},
 		{"overlay", testOverlay},
 		{"mixed-wireguard", testMixedWireGuard},
 		{"copies", testCopies},

@@ -101,6 +101,7 @@ func (v *vm) addToBackup(source *backup.Source) error {
 			if volume := &source.Volumes[i]; volume.UID == open.Volume && open.Writes {
 				volume.Disk = open.Disk
 				volume.Server = v.blockServerOf(open)
+				volume.LacksProxy = v.lacksProxy(open, volume.Format)
 			}
 		}
 		if open.Disk != bootspec.DirectoryDisk { // the working directory has links to the other volumes

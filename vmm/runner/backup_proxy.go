@@ -29,9 +29,7 @@ const proxyPrefix = ".proxy-"
 func (v *vm) addProxies(boot *driver.Boot) error {
 	for i, mount := range boot.Assignment.Volumes {
 		open := &v.rec.Volumes[i]
-		isRaw := max(mount.Volume.GetFormat(), logv1.VolumeFormat_VOLUME_FORMAT_RAW) == logv1.VolumeFormat_VOLUME_FORMAT_RAW
-		writesFile := isRaw && open.Writes && open.Server == ""
-		if !mount.BackedUp || !writesFile || !v.usesProxies() {
+		if !mount.BackedUp || !v.lacksProxy(*open, mount.Volume.GetFormat()) {
 			continue
 		}
 		if err := v.addProxy(boot, open); err != nil {
@@ -39,6 +37,13 @@ func (v *vm) addProxies(boot *driver.Boot) error {
 		}
 	}
 	return nil
+}
+
+// lacksProxy reports whether a volume has no proxy, although only a proxy would spare its backups the copy.
+func (v *vm) lacksProxy(open storage.OpenVolume, format logv1.VolumeFormat) bool {
+	isRaw := max(format, logv1.VolumeFormat_VOLUME_FORMAT_RAW) == logv1.VolumeFormat_VOLUME_FORMAT_RAW
+	writesFile := open.Writes && open.Server == "" && open.Proxy == ""
+	return isRaw && writesFile && v.usesProxies()
 }
 
 // usesProxies reports whether the instance can have proxies, and nothing else would avoid the copy.

@@ -196,6 +196,20 @@ func TestBackupReportsItsPauseForACopy(t *testing.T) {
 	b.awaitTicks(b.i.UID, b.lastTick(b.i.UID)+3)
 }
 
+func TestBackupAsksForRestartInsteadOfLongPause(t *testing.T) {
+	t.Parallel()
+	b := newDiskBench(t)
+	if !b.hasProxies() {
+		t.Skip("this host has no proxies")
+	}
+	b.a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 300 << 20}}
+	b.startVM()
+	b.check(exec.Command("fallocate", "-l", "300M", b.diskFile("data")).Run())
+
+	_, err := b.tryBackUp(b.order().Uid, savedVolume{}, nil)
+	wantErrorWith(t, err, "restart the VM once")
+}
+
 func TestBackupCopiesNothingWithReflinks(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

@@ -49,6 +49,8 @@ type Volume struct {
 	Format           logv1.VolumeFormat
 	// Disk is the name under which the guest writes the volume, or "". Server is its block server, or "".
 	Disk, Server string
+	// LacksProxy is set if the guest has started before backups covered the volume, and a restart would give it a proxy.
+	LacksProxy bool
 }
 
 func (v Volume) wrap(err error) error {

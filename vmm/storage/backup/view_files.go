@@ -69,7 +69,16 @@ type fileView struct {
 	file, scratch *os.File
 }
 
+// maxAvoidableCopyBytes limits the copy during a pause, if a restart of the VM would avoid it. Otherwise the first
+// backup of a cluster could pause a large database for minutes, without a warning.
+const maxAvoidableCopyBytes = 256 << 20
+
 func (c *capture) newFileView(volume Volume, file *os.File) (view, error) {
+	if size := storage.AllocatedBytes(file); volume.LacksProxy && size > maxAvoidableCopyBytes {
+		return nil, fmt.Errorf("the VM has run since before backups covered it, so its hypervisor would have to pause it "+
+			"for a copy of %d MiB; restart the VM once", size>>20)
+	}
+
 	scratch, err := c.createScratch(0)
 	if err != nil {
 		return nil, err

@@ -157,13 +157,13 @@ func pullError(name string, err error) error {
 
 func (s imageService) ImportImage(
 	ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest],
-) (*blixardv1.Image, error) {
+) (*blixardv1.ImportImageResponse, error) {
 	image, err := s.importImage(ctx, stream)
 	chunk.Drain(ctx, stream)
 	if err != nil {
 		return nil, err
 	}
-	return resource.Image(image, nodeNames(ctx, s.store)), nil
+	return &blixardv1.ImportImageResponse{Images: []*blixardv1.Image{resource.Image(image, nodeNames(ctx, s.store))}}, nil
 }
 
 func (s imageService) importImage(

@@ -161,7 +161,7 @@ func TestContainerImages(t *testing.T) {
 		if err != nil {
 			return nil, err
 		}
-		return r, nil
+		return r.Images[0], nil
 	}
 	if image, err := load(archive.Bytes()); err != nil || !slices.Equal(image.GetSpec().GetContainer().GetReferences(), []string{"me/other:2"}) {
 		t.Errorf("an archive: %v, %v", image, err)

@@ -150,7 +150,11 @@ func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*bli
 	}
 
 	progress.Set("converting the image")
-	return stream.CloseAndReceive()
+	imported, err := stream.CloseAndReceive()
+	if err != nil {
+		return nil, err
+	}
+	return imported.Images[0], nil
 }
 
 // progressText returns how much of a total is done, or the bytes that are done if the total is 0.

@@ -151,7 +151,7 @@ func (tx *tx) orphanTemporaryVolumes() {
 	for _, session := range slices.Collect(tx.Sessions) {
 		for _, item := range session.Items {
 			if item.Volume != "" {
-				tx.removeItem(session.Id, item)
+				tx.removeItem(item)
 			}
 		}
 	}

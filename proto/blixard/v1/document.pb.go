@@ -22,61 +22,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// DependencyCondition is a state of a VM that a deploy waits for.
-type DependencyCondition int32
-
-const (
-	// Means DEPENDENCY_CONDITION_STARTED.
-	DependencyCondition_DEPENDENCY_CONDITION_UNSPECIFIED DependencyCondition = 0
-	DependencyCondition_DEPENDENCY_CONDITION_STARTED     DependencyCondition = 1
-	DependencyCondition_DEPENDENCY_CONDITION_HEALTHY     DependencyCondition = 2
-	// The program has exited with 0.
-	DependencyCondition_DEPENDENCY_CONDITION_COMPLETED DependencyCondition = 3
-)
-
-// Enum value maps for DependencyCondition.
-var (
-	DependencyCondition_name = map[int32]string{
-		0: "DEPENDENCY_CONDITION_UNSPECIFIED",
-		1: "DEPENDENCY_CONDITION_STARTED",
-		2: "DEPENDENCY_CONDITION_HEALTHY",
-		3: "DEPENDENCY_CONDITION_COMPLETED",
-	}
-	DependencyCondition_value = map[string]int32{
-		"DEPENDENCY_CONDITION_UNSPECIFIED": 0,
-		"DEPENDENCY_CONDITION_STARTED":     1,
-		"DEPENDENCY_CONDITION_HEALTHY":     2,
-		"DEPENDENCY_CONDITION_COMPLETED":   3,
-	}
-)
-
-func (x DependencyCondition) Enum() *DependencyCondition {
-	p := new(DependencyCondition)
-	*p = x
-	return p
-}
-
-func (x DependencyCondition) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (DependencyCondition) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_document_proto_enumTypes[0].Descriptor()
-}
-
-func (DependencyCondition) Type() protoreflect.EnumType {
-	return &file_blixard_v1_document_proto_enumTypes[0]
-}
-
-func (x DependencyCondition) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use DependencyCondition.Descriptor instead.
-func (DependencyCondition) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_document_proto_rawDescGZIP(), []int{0}
-}
-
 // VMDocument is a VM, or several replicas with one name.
 type VMDocument struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -616,12 +561,7 @@ const file_blixard_v1_document_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
 	"\x06source\"%\n" +
 	"\x0fProjectDocument\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name*\xa3\x01\n" +
-	"\x13DependencyCondition\x12$\n" +
-	" DEPENDENCY_CONDITION_UNSPECIFIED\x10\x00\x12 \n" +
-	"\x1cDEPENDENCY_CONDITION_STARTED\x10\x01\x12 \n" +
-	"\x1cDEPENDENCY_CONDITION_HEALTHY\x10\x02\x12\"\n" +
-	"\x1eDEPENDENCY_CONDITION_COMPLETED\x10\x03B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x04name\x18\x01 \x01(\tR\x04nameB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_document_proto_rawDescOnce sync.Once
@@ -635,39 +575,38 @@ func file_blixard_v1_document_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_document_proto_rawDescData
 }
 
-var file_blixard_v1_document_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_blixard_v1_document_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_blixard_v1_document_proto_goTypes = []any{
-	(DependencyCondition)(0),    // 0: blixard.v1.DependencyCondition
-	(*VMDocument)(nil),          // 1: blixard.v1.VMDocument
-	(*UpdateConfig)(nil),        // 2: blixard.v1.UpdateConfig
-	(*VolumeDocument)(nil),      // 3: blixard.v1.VolumeDocument
-	(*NetworkDocument)(nil),     // 4: blixard.v1.NetworkDocument
-	(*SecretDocument)(nil),      // 5: blixard.v1.SecretDocument
-	(*ProjectDocument)(nil),     // 6: blixard.v1.ProjectDocument
-	nil,                         // 7: blixard.v1.VMDocument.LabelsEntry
-	nil,                         // 8: blixard.v1.VMDocument.DependsOnEntry
-	nil,                         // 9: blixard.v1.VolumeDocument.LabelsEntry
-	nil,                         // 10: blixard.v1.NetworkDocument.LabelsEntry
-	nil,                         // 11: blixard.v1.SecretDocument.LabelsEntry
-	(*VMSpec)(nil),              // 12: blixard.v1.VMSpec
-	(*durationpb.Duration)(nil), // 13: google.protobuf.Duration
-	(*VolumeSpec)(nil),          // 14: blixard.v1.VolumeSpec
-	(*NetworkSpec)(nil),         // 15: blixard.v1.NetworkSpec
+	(*VMDocument)(nil),          // 0: blixard.v1.VMDocument
+	(*UpdateConfig)(nil),        // 1: blixard.v1.UpdateConfig
+	(*VolumeDocument)(nil),      // 2: blixard.v1.VolumeDocument
+	(*NetworkDocument)(nil),     // 3: blixard.v1.NetworkDocument
+	(*SecretDocument)(nil),      // 4: blixard.v1.SecretDocument
+	(*ProjectDocument)(nil),     // 5: blixard.v1.ProjectDocument
+	nil,                         // 6: blixard.v1.VMDocument.LabelsEntry
+	nil,                         // 7: blixard.v1.VMDocument.DependsOnEntry
+	nil,                         // 8: blixard.v1.VolumeDocument.LabelsEntry
+	nil,                         // 9: blixard.v1.NetworkDocument.LabelsEntry
+	nil,                         // 10: blixard.v1.SecretDocument.LabelsEntry
+	(*VMSpec)(nil),              // 11: blixard.v1.VMSpec
+	(*durationpb.Duration)(nil), // 12: google.protobuf.Duration
+	(*VolumeSpec)(nil),          // 13: blixard.v1.VolumeSpec
+	(*NetworkSpec)(nil),         // 14: blixard.v1.NetworkSpec
+	(DependencyCondition)(0),    // 15: blixard.v1.DependencyCondition
 }
 var file_blixard_v1_document_proto_depIdxs = []int32{
-	7,  // 0: blixard.v1.VMDocument.labels:type_name -> blixard.v1.VMDocument.LabelsEntry
-	12, // 1: blixard.v1.VMDocument.spec:type_name -> blixard.v1.VMSpec
-	8,  // 2: blixard.v1.VMDocument.depends_on:type_name -> blixard.v1.VMDocument.DependsOnEntry
-	2,  // 3: blixard.v1.VMDocument.update_config:type_name -> blixard.v1.UpdateConfig
-	13, // 4: blixard.v1.UpdateConfig.delay:type_name -> google.protobuf.Duration
-	13, // 5: blixard.v1.UpdateConfig.monitor:type_name -> google.protobuf.Duration
-	9,  // 6: blixard.v1.VolumeDocument.labels:type_name -> blixard.v1.VolumeDocument.LabelsEntry
-	14, // 7: blixard.v1.VolumeDocument.spec:type_name -> blixard.v1.VolumeSpec
-	10, // 8: blixard.v1.NetworkDocument.labels:type_name -> blixard.v1.NetworkDocument.LabelsEntry
-	15, // 9: blixard.v1.NetworkDocument.spec:type_name -> blixard.v1.NetworkSpec
-	11, // 10: blixard.v1.SecretDocument.labels:type_name -> blixard.v1.SecretDocument.LabelsEntry
-	0,  // 11: blixard.v1.VMDocument.DependsOnEntry.value:type_name -> blixard.v1.DependencyCondition
+	6,  // 0: blixard.v1.VMDocument.labels:type_name -> blixard.v1.VMDocument.LabelsEntry
+	11, // 1: blixard.v1.VMDocument.spec:type_name -> blixard.v1.VMSpec
+	7,  // 2: blixard.v1.VMDocument.depends_on:type_name -> blixard.v1.VMDocument.DependsOnEntry
+	1,  // 3: blixard.v1.VMDocument.update_config:type_name -> blixard.v1.UpdateConfig
+	12, // 4: blixard.v1.UpdateConfig.delay:type_name -> google.protobuf.Duration
+	12, // 5: blixard.v1.UpdateConfig.monitor:type_name -> google.protobuf.Duration
+	8,  // 6: blixard.v1.VolumeDocument.labels:type_name -> blixard.v1.VolumeDocument.LabelsEntry
+	13, // 7: blixard.v1.VolumeDocument.spec:type_name -> blixard.v1.VolumeSpec
+	9,  // 8: blixard.v1.NetworkDocument.labels:type_name -> blixard.v1.NetworkDocument.LabelsEntry
+	14, // 9: blixard.v1.NetworkDocument.spec:type_name -> blixard.v1.NetworkSpec
+	10, // 10: blixard.v1.SecretDocument.labels:type_name -> blixard.v1.SecretDocument.LabelsEntry
+	15, // 11: blixard.v1.VMDocument.DependsOnEntry.value:type_name -> blixard.v1.DependencyCondition
 	12, // [12:12] is the sub-list for method output_type
 	12, // [12:12] is the sub-list for method input_type
 	12, // [12:12] is the sub-list for extension type_name
@@ -694,14 +633,13 @@ func file_blixard_v1_document_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_document_proto_rawDesc), len(file_blixard_v1_document_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      0,
 			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_blixard_v1_document_proto_goTypes,
 		DependencyIndexes: file_blixard_v1_document_proto_depIdxs,
-		EnumInfos:         file_blixard_v1_document_proto_enumTypes,
 		MessageInfos:      file_blixard_v1_document_proto_msgTypes,
 	}.Build()
 	File_blixard_v1_document_proto = out.File

@@ -221,7 +221,9 @@ type FlakeVM struct {
 	// Empty with an attribute in the request.
 	BuildInputs []string `protobuf:"bytes,3,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
 	// The option replicas of blixard.vms.
-	Replicas      *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	Replicas *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	// The option dependsOn of blixard.vms. The names are those of other VMs in the flake.
+	DependsOn     []*Dependency `protobuf:"bytes,5,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +284,13 @@ func (x *FlakeVM) GetReplicas() uint32 {
 		return *x.Replicas
 	}
 	return 0
+}
+
+func (x *FlakeVM) GetDependsOn() []*Dependency {
+	if x != nil {
+		return x.DependsOn
+	}
+	return nil
 }
 
 type EnsureHostKeyRequest struct {
@@ -424,12 +433,14 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\askipped\x18\x14 \x03(\tR\askipped\x12\x1e\n" +
 	"\n" +
 	"unreadable\x18\x15 \x03(\tR\n" +
-	"unreadable\"\x96\x01\n" +
+	"unreadable\"\xcd\x01\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
 	"\fbuild_inputs\x18\x03 \x03(\tR\vbuildInputs\x12\x1f\n" +
-	"\breplicas\x18\x04 \x01(\rH\x00R\breplicas\x88\x01\x01B\v\n" +
+	"\breplicas\x18\x04 \x01(\rH\x00R\breplicas\x88\x01\x01\x125\n" +
+	"\n" +
+	"depends_on\x18\x05 \x03(\v2\x16.blixard.v1.DependencyR\tdependsOnB\v\n" +
 	"\t_replicas\"X\n" +
 	"\x14EnsureHostKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
@@ -466,6 +477,7 @@ var file_blixard_v1_flake_proto_goTypes = []any{
 	nil,                           // 6: blixard.v1.EvaluateFlakeRequest.RequireEntry
 	(*Flake)(nil),                 // 7: blixard.v1.Flake
 	(*VMSpec)(nil),                // 8: blixard.v1.VMSpec
+	(*Dependency)(nil),            // 9: blixard.v1.Dependency
 }
 var file_blixard_v1_flake_proto_depIdxs = []int32{
 	7, // 0: blixard.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
@@ -473,15 +485,16 @@ var file_blixard_v1_flake_proto_depIdxs = []int32{
 	1, // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
 	3, // 3: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
 	8, // 4: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
-	0, // 5: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
-	4, // 6: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
-	2, // 7: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
-	5, // 8: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
-	7, // [7:9] is the sub-list for method output_type
-	5, // [5:7] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	9, // 5: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
+	0, // 6: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
+	4, // 7: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
+	2, // 8: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
+	5, // 9: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
+	8, // [8:10] is the sub-list for method output_type
+	6, // [6:8] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_flake_proto_init() }

@@ -1184,7 +1184,7 @@ func (*ImportImageRequest_Data) isImportImageRequest_Part() {}
 
 type ImportImageHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the image (default: the names in the archive).
+	// The name of the image (default: the names in the archive). Only for an archive with one image.
 	Reference     string `protobuf:"bytes,1,opt,name=reference,proto3" json:"reference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1227,6 +1227,51 @@ func (x *ImportImageHeader) GetReference() string {
 	return ""
 }
 
+type ImportImageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At least one, in the order of the archive.
+	Images        []*Image `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportImageResponse) Reset() {
+	*x = ImportImageResponse{}
+	mi := &file_blixard_v1_image_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportImageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportImageResponse) ProtoMessage() {}
+
+func (x *ImportImageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_image_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportImageResponse.ProtoReflect.Descriptor instead.
+func (*ImportImageResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ImportImageResponse) GetImages() []*Image {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
 type DeleteImageRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1242,7 +1287,7 @@ type DeleteImageRequest struct {
 
 func (x *DeleteImageRequest) Reset() {
 	*x = DeleteImageRequest{}
-	mi := &file_blixard_v1_image_proto_msgTypes[16]
+	mi := &file_blixard_v1_image_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1254,7 +1299,7 @@ func (x *DeleteImageRequest) String() string {
 func (*DeleteImageRequest) ProtoMessage() {}
 
 func (x *DeleteImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_image_proto_msgTypes[16]
+	mi := &file_blixard_v1_image_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1267,7 +1312,7 @@ func (x *DeleteImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageRequest.ProtoReflect.Descriptor instead.
 func (*DeleteImageRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_image_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeleteImageRequest) GetRequestId() string {
@@ -1317,7 +1362,7 @@ type GuestKernel struct {
 
 func (x *GuestKernel) Reset() {
 	*x = GuestKernel{}
-	mi := &file_blixard_v1_image_proto_msgTypes[17]
+	mi := &file_blixard_v1_image_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1329,7 +1374,7 @@ func (x *GuestKernel) String() string {
 func (*GuestKernel) ProtoMessage() {}
 
 func (x *GuestKernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_image_proto_msgTypes[17]
+	mi := &file_blixard_v1_image_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1342,7 +1387,7 @@ func (x *GuestKernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestKernel.ProtoReflect.Descriptor instead.
 func (*GuestKernel) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_image_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GuestKernel) GetVersion() string {
@@ -1397,7 +1442,7 @@ type ListKernelsRequest struct {
 
 func (x *ListKernelsRequest) Reset() {
 	*x = ListKernelsRequest{}
-	mi := &file_blixard_v1_image_proto_msgTypes[18]
+	mi := &file_blixard_v1_image_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1409,7 +1454,7 @@ func (x *ListKernelsRequest) String() string {
 func (*ListKernelsRequest) ProtoMessage() {}
 
 func (x *ListKernelsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_image_proto_msgTypes[18]
+	mi := &file_blixard_v1_image_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1422,7 +1467,7 @@ func (x *ListKernelsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKernelsRequest.ProtoReflect.Descriptor instead.
 func (*ListKernelsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_image_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListKernelsRequest) GetStale() bool {
@@ -1441,7 +1486,7 @@ type ListKernelsResponse struct {
 
 func (x *ListKernelsResponse) Reset() {
 	*x = ListKernelsResponse{}
-	mi := &file_blixard_v1_image_proto_msgTypes[19]
+	mi := &file_blixard_v1_image_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1498,7 @@ func (x *ListKernelsResponse) String() string {
 func (*ListKernelsResponse) ProtoMessage() {}
 
 func (x *ListKernelsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_image_proto_msgTypes[19]
+	mi := &file_blixard_v1_image_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1511,7 @@ func (x *ListKernelsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKernelsResponse.ProtoReflect.Descriptor instead.
 func (*ListKernelsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_image_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListKernelsResponse) GetKernels() []*GuestKernel {
@@ -1487,7 +1532,7 @@ type SetKernelRequest struct {
 
 func (x *SetKernelRequest) Reset() {
 	*x = SetKernelRequest{}
-	mi := &file_blixard_v1_image_proto_msgTypes[20]
+	mi := &file_blixard_v1_image_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1544,7 @@ func (x *SetKernelRequest) String() string {
 func (*SetKernelRequest) ProtoMessage() {}
 
 func (x *SetKernelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_image_proto_msgTypes[20]
+	mi := &file_blixard_v1_image_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1557,7 @@ func (x *SetKernelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelRequest.ProtoReflect.Descriptor instead.
 func (*SetKernelRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_image_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetKernelRequest) GetRequestId() string {
@@ -1541,7 +1586,7 @@ type PrefetchImageRequest struct {
 
 func (x *PrefetchImageRequest) Reset() {
 	*x = PrefetchImageRequest{}
-	mi := &file_blixard_v1_image_proto_msgTypes[21]
+	mi := &file_blixard_v1_image_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +1598,7 @@ func (x *PrefetchImageRequest) String() string {
 func (*PrefetchImageRequest) ProtoMessage() {}
 
 func (x *PrefetchImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_image_proto_msgTypes[21]
+	mi := &file_blixard_v1_image_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +1611,7 @@ func (x *PrefetchImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefetchImageRequest.ProtoReflect.Descriptor instead.
 func (*PrefetchImageRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_image_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PrefetchImageRequest) GetName() string {
@@ -1593,7 +1638,7 @@ type PrefetchImageResponse struct {
 
 func (x *PrefetchImageResponse) Reset() {
 	*x = PrefetchImageResponse{}
-	mi := &file_blixard_v1_image_proto_msgTypes[22]
+	mi := &file_blixard_v1_image_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1650,7 @@ func (x *PrefetchImageResponse) String() string {
 func (*PrefetchImageResponse) ProtoMessage() {}
 
 func (x *PrefetchImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_image_proto_msgTypes[22]
+	mi := &file_blixard_v1_image_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1663,7 @@ func (x *PrefetchImageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefetchImageResponse.ProtoReflect.Descriptor instead.
 func (*PrefetchImageResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_image_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PrefetchImageResponse) GetSentBytes() uint64 {
@@ -1743,7 +1788,9 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
 	"\x04part\"1\n" +
 	"\x11ImportImageHeader\x12\x1c\n" +
-	"\treference\x18\x01 \x01(\tR\treference\"u\n" +
+	"\treference\x18\x01 \x01(\tR\treference\"@\n" +
+	"\x13ImportImageResponse\x12)\n" +
+	"\x06images\x18\x01 \x03(\v2\x11.blixard.v1.ImageR\x06images\"u\n" +
 	"\x12DeleteImageRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1779,7 +1826,7 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x17PULL_POLICY_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13PULL_POLICY_MISSING\x10\x01\x12\x16\n" +
 	"\x12PULL_POLICY_ALWAYS\x10\x02\x12\x15\n" +
-	"\x11PULL_POLICY_NEVER\x10\x032\xbe\x06\n" +
+	"\x11PULL_POLICY_NEVER\x10\x032\xcc\x06\n" +
 	"\fImageService\x12?\n" +
 	"\bGetImage\x12\x1b.blixard.v1.GetImageRequest\x1a\x11.blixard.v1.Image\"\x03\x90\x02\x01\x12P\n" +
 	"\n" +
@@ -1787,8 +1834,8 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\vUploadImage\x12\x1e.blixard.v1.UploadImageRequest\x1a\x11.blixard.v1.Image(\x01\x12<\n" +
 	"\tNameImage\x12\x1c.blixard.v1.NameImageRequest\x1a\x11.blixard.v1.Image\x12V\n" +
 	"\rDownloadImage\x12 .blixard.v1.DownloadImageRequest\x1a!.blixard.v1.DownloadImageResponse0\x01\x12J\n" +
-	"\tPullImage\x12\x1c.blixard.v1.PullImageRequest\x1a\x1d.blixard.v1.PullImageResponse0\x01\x12B\n" +
-	"\vImportImage\x12\x1e.blixard.v1.ImportImageRequest\x1a\x11.blixard.v1.Image(\x01\x12V\n" +
+	"\tPullImage\x12\x1c.blixard.v1.PullImageRequest\x1a\x1d.blixard.v1.PullImageResponse0\x01\x12P\n" +
+	"\vImportImage\x12\x1e.blixard.v1.ImportImageRequest\x1a\x1f.blixard.v1.ImportImageResponse(\x01\x12V\n" +
 	"\rPrefetchImage\x12 .blixard.v1.PrefetchImageRequest\x1a!.blixard.v1.PrefetchImageResponse0\x01\x12@\n" +
 	"\vDeleteImage\x12\x1e.blixard.v1.DeleteImageRequest\x1a\x11.blixard.v1.Image\x12S\n" +
 	"\vListKernels\x12\x1e.blixard.v1.ListKernelsRequest\x1a\x1f.blixard.v1.ListKernelsResponse\"\x03\x90\x02\x01\x12B\n" +
@@ -1807,7 +1854,7 @@ func file_blixard_v1_image_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_blixard_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_blixard_v1_image_proto_goTypes = []any{
 	(PullPolicy)(0),               // 0: blixard.v1.PullPolicy
 	(*Image)(nil),                 // 1: blixard.v1.Image
@@ -1826,69 +1873,71 @@ var file_blixard_v1_image_proto_goTypes = []any{
 	(*PullImageResponse)(nil),     // 14: blixard.v1.PullImageResponse
 	(*ImportImageRequest)(nil),    // 15: blixard.v1.ImportImageRequest
 	(*ImportImageHeader)(nil),     // 16: blixard.v1.ImportImageHeader
-	(*DeleteImageRequest)(nil),    // 17: blixard.v1.DeleteImageRequest
-	(*GuestKernel)(nil),           // 18: blixard.v1.GuestKernel
-	(*ListKernelsRequest)(nil),    // 19: blixard.v1.ListKernelsRequest
-	(*ListKernelsResponse)(nil),   // 20: blixard.v1.ListKernelsResponse
-	(*SetKernelRequest)(nil),      // 21: blixard.v1.SetKernelRequest
-	(*PrefetchImageRequest)(nil),  // 22: blixard.v1.PrefetchImageRequest
-	(*PrefetchImageResponse)(nil), // 23: blixard.v1.PrefetchImageResponse
-	nil,                           // 24: blixard.v1.Image.LabelsEntry
-	nil,                           // 25: blixard.v1.Image.AnnotationsEntry
-	nil,                           // 26: blixard.v1.ContainerConfig.EnvEntry
-	nil,                           // 27: blixard.v1.ListImagesRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
-	(*Health)(nil),                // 29: blixard.v1.Health
-	(*ImageRef)(nil),              // 30: blixard.v1.ImageRef
+	(*ImportImageResponse)(nil),   // 17: blixard.v1.ImportImageResponse
+	(*DeleteImageRequest)(nil),    // 18: blixard.v1.DeleteImageRequest
+	(*GuestKernel)(nil),           // 19: blixard.v1.GuestKernel
+	(*ListKernelsRequest)(nil),    // 20: blixard.v1.ListKernelsRequest
+	(*ListKernelsResponse)(nil),   // 21: blixard.v1.ListKernelsResponse
+	(*SetKernelRequest)(nil),      // 22: blixard.v1.SetKernelRequest
+	(*PrefetchImageRequest)(nil),  // 23: blixard.v1.PrefetchImageRequest
+	(*PrefetchImageResponse)(nil), // 24: blixard.v1.PrefetchImageResponse
+	nil,                           // 25: blixard.v1.Image.LabelsEntry
+	nil,                           // 26: blixard.v1.Image.AnnotationsEntry
+	nil,                           // 27: blixard.v1.ContainerConfig.EnvEntry
+	nil,                           // 28: blixard.v1.ListImagesRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
+	(*Health)(nil),                // 30: blixard.v1.Health
+	(*ImageRef)(nil),              // 31: blixard.v1.ImageRef
 }
 var file_blixard_v1_image_proto_depIdxs = []int32{
-	24, // 0: blixard.v1.Image.labels:type_name -> blixard.v1.Image.LabelsEntry
-	25, // 1: blixard.v1.Image.annotations:type_name -> blixard.v1.Image.AnnotationsEntry
-	28, // 2: blixard.v1.Image.create_time:type_name -> google.protobuf.Timestamp
+	25, // 0: blixard.v1.Image.labels:type_name -> blixard.v1.Image.LabelsEntry
+	26, // 1: blixard.v1.Image.annotations:type_name -> blixard.v1.Image.AnnotationsEntry
+	29, // 2: blixard.v1.Image.create_time:type_name -> google.protobuf.Timestamp
 	2,  // 3: blixard.v1.Image.spec:type_name -> blixard.v1.ImageSpec
 	4,  // 4: blixard.v1.Image.status:type_name -> blixard.v1.ImageStatus
 	3,  // 5: blixard.v1.ImageSpec.container:type_name -> blixard.v1.ContainerConfig
-	26, // 6: blixard.v1.ContainerConfig.env:type_name -> blixard.v1.ContainerConfig.EnvEntry
-	29, // 7: blixard.v1.ContainerConfig.health:type_name -> blixard.v1.Health
-	27, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
+	27, // 6: blixard.v1.ContainerConfig.env:type_name -> blixard.v1.ContainerConfig.EnvEntry
+	30, // 7: blixard.v1.ContainerConfig.health:type_name -> blixard.v1.Health
+	28, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
 	1,  // 9: blixard.v1.ListImagesResponse.images:type_name -> blixard.v1.Image
 	9,  // 10: blixard.v1.UploadImageRequest.header:type_name -> blixard.v1.UploadImageHeader
 	3,  // 11: blixard.v1.UploadImageHeader.container:type_name -> blixard.v1.ContainerConfig
 	0,  // 12: blixard.v1.PullImageRequest.policy:type_name -> blixard.v1.PullPolicy
 	1,  // 13: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
 	16, // 14: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
-	30, // 15: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
-	30, // 16: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
-	30, // 17: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
-	28, // 18: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
-	18, // 19: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
-	5,  // 20: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
-	6,  // 21: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
-	8,  // 22: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
-	10, // 23: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
-	11, // 24: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
-	13, // 25: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
-	15, // 26: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
-	22, // 27: blixard.v1.ImageService.PrefetchImage:input_type -> blixard.v1.PrefetchImageRequest
-	17, // 28: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
-	19, // 29: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
-	21, // 30: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
-	1,  // 31: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
-	7,  // 32: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
-	1,  // 33: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
-	1,  // 34: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
-	12, // 35: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
-	14, // 36: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
-	1,  // 37: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.Image
-	23, // 38: blixard.v1.ImageService.PrefetchImage:output_type -> blixard.v1.PrefetchImageResponse
-	1,  // 39: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
-	20, // 40: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
-	18, // 41: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
-	31, // [31:42] is the sub-list for method output_type
-	20, // [20:31] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	1,  // 15: blixard.v1.ImportImageResponse.images:type_name -> blixard.v1.Image
+	31, // 16: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
+	31, // 17: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
+	31, // 18: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
+	29, // 19: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	19, // 20: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
+	5,  // 21: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
+	6,  // 22: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
+	8,  // 23: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
+	10, // 24: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
+	11, // 25: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
+	13, // 26: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
+	15, // 27: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
+	23, // 28: blixard.v1.ImageService.PrefetchImage:input_type -> blixard.v1.PrefetchImageRequest
+	18, // 29: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
+	20, // 30: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
+	22, // 31: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
+	1,  // 32: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
+	7,  // 33: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
+	1,  // 34: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
+	1,  // 35: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
+	12, // 36: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
+	14, // 37: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
+	17, // 38: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.ImportImageResponse
+	24, // 39: blixard.v1.ImageService.PrefetchImage:output_type -> blixard.v1.PrefetchImageResponse
+	1,  // 40: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
+	21, // 41: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
+	19, // 42: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
+	32, // [32:43] is the sub-list for method output_type
+	21, // [21:32] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_image_proto_init() }
@@ -1911,7 +1960,7 @@ func file_blixard_v1_image_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_image_proto_rawDesc), len(file_blixard_v1_image_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,6 +22,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// DependencyCondition is a state of a VM that another one waits for.
+type DependencyCondition int32
+
+const (
+	// Means DEPENDENCY_CONDITION_STARTED.
+	DependencyCondition_DEPENDENCY_CONDITION_UNSPECIFIED DependencyCondition = 0
+	DependencyCondition_DEPENDENCY_CONDITION_STARTED     DependencyCondition = 1
+	DependencyCondition_DEPENDENCY_CONDITION_HEALTHY     DependencyCondition = 2
+	// The program has ended. A deploy also requires the exit code 0.
+	DependencyCondition_DEPENDENCY_CONDITION_COMPLETED DependencyCondition = 3
+)
+
+// Enum value maps for DependencyCondition.
+var (
+	DependencyCondition_name = map[int32]string{
+		0: "DEPENDENCY_CONDITION_UNSPECIFIED",
+		1: "DEPENDENCY_CONDITION_STARTED",
+		2: "DEPENDENCY_CONDITION_HEALTHY",
+		3: "DEPENDENCY_CONDITION_COMPLETED",
+	}
+	DependencyCondition_value = map[string]int32{
+		"DEPENDENCY_CONDITION_UNSPECIFIED": 0,
+		"DEPENDENCY_CONDITION_STARTED":     1,
+		"DEPENDENCY_CONDITION_HEALTHY":     2,
+		"DEPENDENCY_CONDITION_COMPLETED":   3,
+	}
+)
+
+func (x DependencyCondition) Enum() *DependencyCondition {
+	p := new(DependencyCondition)
+	*p = x
+	return p
+}
+
+func (x DependencyCondition) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DependencyCondition) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_spec_proto_enumTypes[0].Descriptor()
+}
+
+func (DependencyCondition) Type() protoreflect.EnumType {
+	return &file_blixard_v1_spec_proto_enumTypes[0]
+}
+
+func (x DependencyCondition) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DependencyCondition.Descriptor instead.
+func (DependencyCondition) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{0}
+}
+
 // Hypervisor is the program that runs a VM.
 type Hypervisor int32
 
@@ -64,11 +119,11 @@ func (x Hypervisor) String() string {
 }
 
 func (Hypervisor) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[0].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[1].Descriptor()
 }
 
 func (Hypervisor) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[0]
+	return &file_blixard_v1_spec_proto_enumTypes[1]
 }
 
 func (x Hypervisor) Number() protoreflect.EnumNumber {
@@ -77,7 +132,7 @@ func (x Hypervisor) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Hypervisor.Descriptor instead.
 func (Hypervisor) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{0}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
 }
 
 // Machine is a type of machine that QEMU emulates.
@@ -117,11 +172,11 @@ func (x Machine) String() string {
 }
 
 func (Machine) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[1].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[2].Descriptor()
 }
 
 func (Machine) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[1]
+	return &file_blixard_v1_spec_proto_enumTypes[2]
 }
 
 func (x Machine) Number() protoreflect.EnumNumber {
@@ -130,7 +185,7 @@ func (x Machine) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Machine.Descriptor instead.
 func (Machine) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
 }
 
 // TemplateUse defines whether a VM may start from a template: a booted kernel that the VMs of a host share.
@@ -170,11 +225,11 @@ func (x TemplateUse) String() string {
 }
 
 func (TemplateUse) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[2].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[3].Descriptor()
 }
 
 func (TemplateUse) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[2]
+	return &file_blixard_v1_spec_proto_enumTypes[3]
 }
 
 func (x TemplateUse) Number() protoreflect.EnumNumber {
@@ -183,7 +238,7 @@ func (x TemplateUse) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TemplateUse.Descriptor instead.
 func (TemplateUse) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
 }
 
 // RestartPolicy defines when a VM that has ended is restarted.
@@ -225,11 +280,11 @@ func (x RestartPolicy) String() string {
 }
 
 func (RestartPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[3].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[4].Descriptor()
 }
 
 func (RestartPolicy) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[3]
+	return &file_blixard_v1_spec_proto_enumTypes[4]
 }
 
 func (x RestartPolicy) Number() protoreflect.EnumNumber {
@@ -238,7 +293,7 @@ func (x RestartPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RestartPolicy.Descriptor instead.
 func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
 }
 
 // OnHostLoss defines what happens to a VM when its host is lost.
@@ -279,11 +334,11 @@ func (x OnHostLoss) String() string {
 }
 
 func (OnHostLoss) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[4].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[5].Descriptor()
 }
 
 func (OnHostLoss) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[4]
+	return &file_blixard_v1_spec_proto_enumTypes[5]
 }
 
 func (x OnHostLoss) Number() protoreflect.EnumNumber {
@@ -292,7 +347,7 @@ func (x OnHostLoss) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnHostLoss.Descriptor instead.
 func (OnHostLoss) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 // OnLeaseEnd defines what happens to a VM whose host has lost its servers.
@@ -333,11 +388,11 @@ func (x OnLeaseEnd) String() string {
 }
 
 func (OnLeaseEnd) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[5].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[6].Descriptor()
 }
 
 func (OnLeaseEnd) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[5]
+	return &file_blixard_v1_spec_proto_enumTypes[6]
 }
 
 func (x OnLeaseEnd) Number() protoreflect.EnumNumber {
@@ -346,7 +401,7 @@ func (x OnLeaseEnd) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnLeaseEnd.Descriptor instead.
 func (OnLeaseEnd) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 // OnUpdate defines when a changed spec takes effect.
@@ -385,11 +440,11 @@ func (x OnUpdate) String() string {
 }
 
 func (OnUpdate) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[6].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[7].Descriptor()
 }
 
 func (OnUpdate) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[6]
+	return &file_blixard_v1_spec_proto_enumTypes[7]
 }
 
 func (x OnUpdate) Number() protoreflect.EnumNumber {
@@ -398,7 +453,7 @@ func (x OnUpdate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnUpdate.Descriptor instead.
 func (OnUpdate) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 // Protocol is the protocol of a port.
@@ -436,11 +491,11 @@ func (x Protocol) String() string {
 }
 
 func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[7].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[8].Descriptor()
 }
 
 func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[7]
+	return &file_blixard_v1_spec_proto_enumTypes[8]
 }
 
 func (x Protocol) Number() protoreflect.EnumNumber {
@@ -449,7 +504,7 @@ func (x Protocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Protocol.Descriptor instead.
 func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 // VMSpec describes a VM. A field that is not set has its default.
@@ -478,7 +533,7 @@ type VMSpec struct {
 	// Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
 	// disks. The VM runs on the host that has them.
 	Volumes []*VolumeMount `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Directories of the host. At most 8, or 16 with NixOS.
+	// Directories of the host. At most 16.
 	Shares []*Share `protobuf:"bytes,10,rep,name=shares,proto3" json:"shares,omitempty"`
 	// PCI devices of the host that no other VM uses. Only with image or boot. At most 8 kinds.
 	Devices []*DeviceRequest `protobuf:"bytes,11,rep,name=devices,proto3" json:"devices,omitempty"`
@@ -488,7 +543,7 @@ type VMSpec struct {
 	Template TemplateUse `protobuf:"varint,13,opt,name=template,proto3,enum=blixard.v1.TemplateUse" json:"template,omitempty"`
 	// When Blixard starts the VM again after its end.
 	RestartPolicy RestartPolicy `protobuf:"varint,14,opt,name=restart_policy,json=restartPolicy,proto3,enum=blixard.v1.RestartPolicy" json:"restart_policy,omitempty"`
-	// Where the VM runs after the loss of its host.
+	// Where the VM runs after the loss of its host. A change needs no restart.
 	OnHostLoss OnHostLoss `protobuf:"varint,15,opt,name=on_host_loss,json=onHostLoss,proto3,enum=blixard.v1.OnHostLoss" json:"on_host_loss,omitempty"`
 	// When a changed spec takes effect.
 	OnUpdate OnUpdate `protobuf:"varint,16,opt,name=on_update,json=onUpdate,proto3,enum=blixard.v1.OnUpdate" json:"on_update,omitempty"`
@@ -520,14 +575,17 @@ type VMSpec struct {
 	// The weight of each vCPU while the VMs of a host compete for CPU time, 2 to 262144 (default 1024).
 	// The host needs the cgroup controller cpu.
 	CpuShares uint32 `protobuf:"varint,42,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
-	// Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent.
+	// Secrets that the guest gets at each start, at most 64. The guest must have Blixard's agent.
 	Secrets []*SecretMount `protobuf:"bytes,69,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	// Makes the VM a replica of a service: NAME, or PROJECT/NAME. NAME and the VM's aliases have one address
 	// in each of its networks. That address and the published ports lead to the healthy replicas.
 	Service string `protobuf:"bytes,70,opt,name=service,proto3" json:"service,omitempty"`
 	// When the VM and the volumes that it writes are backed up: off, hourly, daily, weekly, a time such as 03:00 or
 	// sun 03:00, or an interval such as every 6h (default: the cluster's schedule). A change needs no restart.
-	Backup        string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
+	Backup string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
+	// What the VM waits for before it starts, for up to 5 min. At most 64. A restart on the same host does not wait.
+	// 'blixard deploy' adds the entries of depends_on. A change needs no restart.
+	StartAfter    []*Dependency `protobuf:"bytes,770,rep,name=start_after,json=startAfter,proto3" json:"start_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -796,6 +854,13 @@ func (x *VMSpec) GetBackup() string {
 	return ""
 }
 
+func (x *VMSpec) GetStartAfter() []*Dependency {
+	if x != nil {
+		return x.StartAfter
+	}
+	return nil
+}
+
 type isVMSpec_Source interface {
 	isVMSpec_Source()
 }
@@ -832,6 +897,70 @@ func (*VMSpec_Nixos) isVMSpec_Source() {}
 
 func (*VMSpec_Flake) isVMSpec_Source() {}
 
+// Dependency is a service or a VM that starts before another VM.
+type Dependency struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A service, as in VMSpec.service. Without such a service, the VM with this name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The state to wait for (default: started).
+	Condition DependencyCondition `protobuf:"varint,2,opt,name=condition,proto3,enum=blixard.v1.DependencyCondition" json:"condition,omitempty"`
+	// A failed health check also ends the wait.
+	Optional      bool `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Dependency) Reset() {
+	*x = Dependency{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Dependency) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Dependency) ProtoMessage() {}
+
+func (x *Dependency) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
+func (*Dependency) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Dependency) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Dependency) GetCondition() DependencyCondition {
+	if x != nil {
+		return x.Condition
+	}
+	return DependencyCondition_DEPENDENCY_CONDITION_UNSPECIFIED
+}
+
+func (x *Dependency) GetOptional() bool {
+	if x != nil {
+		return x.Optional
+	}
+	return false
+}
+
 // SecretMount gives a guest a secret (SecretService), as a file in memory or as a variable.
 type SecretMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -853,7 +982,7 @@ type SecretMount struct {
 
 func (x *SecretMount) Reset() {
 	*x = SecretMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	mi := &file_blixard_v1_spec_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +994,7 @@ func (x *SecretMount) String() string {
 func (*SecretMount) ProtoMessage() {}
 
 func (x *SecretMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	mi := &file_blixard_v1_spec_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +1007,7 @@ func (x *SecretMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMount.ProtoReflect.Descriptor instead.
 func (*SecretMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SecretMount) GetSecret() string {
@@ -935,7 +1064,7 @@ type ImageRef struct {
 
 func (x *ImageRef) Reset() {
 	*x = ImageRef{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -947,7 +1076,7 @@ func (x *ImageRef) String() string {
 func (*ImageRef) ProtoMessage() {}
 
 func (x *ImageRef) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -960,7 +1089,7 @@ func (x *ImageRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageRef.ProtoReflect.Descriptor instead.
 func (*ImageRef) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ImageRef) GetDigest() string {
@@ -1007,14 +1136,17 @@ type ContainerImage struct {
 	// As Program.stop_signal (default: that of the image).
 	StopSignal string `protobuf:"bytes,42,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	// As Program.keep_input.
-	KeepInput     bool `protobuf:"varint,43,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
+	KeepInput bool `protobuf:"varint,43,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
+	// An update that changes this number gives the VM a new, empty writable layer, as another image does.
+	// A deploy raises it where Docker Compose would recreate the container.
+	Recreations   uint32 `protobuf:"varint,44,opt,name=recreations,proto3" json:"recreations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ContainerImage) Reset() {
 	*x = ContainerImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1026,7 +1158,7 @@ func (x *ContainerImage) String() string {
 func (*ContainerImage) ProtoMessage() {}
 
 func (x *ContainerImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1039,7 +1171,7 @@ func (x *ContainerImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerImage.ProtoReflect.Descriptor instead.
 func (*ContainerImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ContainerImage) GetReference() string {
@@ -1133,6 +1265,13 @@ func (x *ContainerImage) GetKeepInput() bool {
 	return false
 }
 
+func (x *ContainerImage) GetRecreations() uint32 {
+	if x != nil {
+		return x.Recreations
+	}
+	return 0
+}
+
 // MountedFiles is a read-only upload of a local file or directory.
 type MountedFiles struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1146,7 +1285,7 @@ type MountedFiles struct {
 
 func (x *MountedFiles) Reset() {
 	*x = MountedFiles{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1297,7 @@ func (x *MountedFiles) String() string {
 func (*MountedFiles) ProtoMessage() {}
 
 func (x *MountedFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1310,7 @@ func (x *MountedFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountedFiles.ProtoReflect.Descriptor instead.
 func (*MountedFiles) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MountedFiles) GetSource() *ImageRef {
@@ -1192,7 +1331,7 @@ func (x *MountedFiles) GetMountPoint() string {
 // system, and the disk named writable-layer stores all changes to it.
 type Program struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The program and its arguments, at most 256.
+	// The program and its arguments, at most 4096.
 	Argv []string          `protobuf:"bytes,1,rep,name=argv,proto3" json:"argv,omitempty"`
 	Env  map[string]string `protobuf:"bytes,2,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// An absolute path (default: /).
@@ -1222,7 +1361,7 @@ type Program struct {
 
 func (x *Program) Reset() {
 	*x = Program{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1373,7 @@ func (x *Program) String() string {
 func (*Program) ProtoMessage() {}
 
 func (x *Program) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1386,7 @@ func (x *Program) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Program.ProtoReflect.Descriptor instead.
 func (*Program) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Program) GetArgv() []string {
@@ -1335,7 +1474,7 @@ func (x *Program) GetKeptWritableLayers() []uint64 {
 }
 
 // GuestOptions change what a program finds in its guest. Values have the syntax of Docker's flags.
-// Each list has at most 64 entries.
+// Each list has at most 256 entries.
 type GuestOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 64 characters (default: the name of the VM). Other VMs can't resolve this name.
@@ -1371,14 +1510,17 @@ type GuestOptions struct {
 	// Set-user-ID bits and capabilities of files have no effect.
 	NoNewPrivileges bool `protobuf:"varint,16,opt,name=no_new_privileges,json=noNewPrivileges,proto3" json:"no_new_privileges,omitempty"`
 	// The largest number of processes and threads, at most 4194304 (default: no limit).
-	PidsLimit     uint32 `protobuf:"varint,17,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
+	PidsLimit uint32 `protobuf:"varint,17,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
+	// Files and directories of the guest that also appear at a second path, as SOURCE:TARGET or SOURCE:TARGET:ro.
+	// SOURCE may be in a volume or in an upload, so that one disk serves several paths.
+	Binds         []string `protobuf:"bytes,18,rep,name=binds,proto3" json:"binds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GuestOptions) Reset() {
 	*x = GuestOptions{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1532,7 @@ func (x *GuestOptions) String() string {
 func (*GuestOptions) ProtoMessage() {}
 
 func (x *GuestOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1545,7 @@ func (x *GuestOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestOptions.ProtoReflect.Descriptor instead.
 func (*GuestOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GuestOptions) GetHostname() string {
@@ -1525,6 +1667,13 @@ func (x *GuestOptions) GetPidsLimit() uint32 {
 	return 0
 }
 
+func (x *GuestOptions) GetBinds() []string {
+	if x != nil {
+		return x.Binds
+	}
+	return nil
+}
+
 // BootImage boots a kernel.
 type BootImage struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1541,7 +1690,7 @@ type BootImage struct {
 
 func (x *BootImage) Reset() {
 	*x = BootImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +1702,7 @@ func (x *BootImage) String() string {
 func (*BootImage) ProtoMessage() {}
 
 func (x *BootImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +1715,7 @@ func (x *BootImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootImage.ProtoReflect.Descriptor instead.
 func (*BootImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BootImage) GetKernel() *ImageRef {
@@ -1621,7 +1770,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1633,7 +1782,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1646,7 +1795,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Disk) GetName() string {
@@ -1696,7 +1845,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1708,7 +1857,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1721,7 +1870,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -1750,7 +1899,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1911,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1924,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Process) GetArgv() []string {
@@ -1813,7 +1962,7 @@ type Nixos struct {
 
 func (x *Nixos) Reset() {
 	*x = Nixos{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1825,7 +1974,7 @@ func (x *Nixos) String() string {
 func (*Nixos) ProtoMessage() {}
 
 func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1838,7 +1987,7 @@ func (x *Nixos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
 func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Nixos) GetDisks() []*NixosDisk {
@@ -1900,7 +2049,7 @@ type NixosDisk struct {
 
 func (x *NixosDisk) Reset() {
 	*x = NixosDisk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2061,7 @@ func (x *NixosDisk) String() string {
 func (*NixosDisk) ProtoMessage() {}
 
 func (x *NixosDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2074,7 @@ func (x *NixosDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosDisk.ProtoReflect.Descriptor instead.
 func (*NixosDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *NixosDisk) GetPath() string {
@@ -1971,7 +2120,7 @@ type NixosModule struct {
 
 func (x *NixosModule) Reset() {
 	*x = NixosModule{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2132,7 @@ func (x *NixosModule) String() string {
 func (*NixosModule) ProtoMessage() {}
 
 func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2145,7 @@ func (x *NixosModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
 func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *NixosModule) GetSource() isNixosModule_Source {
@@ -2071,7 +2220,7 @@ type Kernel struct {
 
 func (x *Kernel) Reset() {
 	*x = Kernel{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2083,7 +2232,7 @@ func (x *Kernel) String() string {
 func (*Kernel) ProtoMessage() {}
 
 func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2096,7 +2245,7 @@ func (x *Kernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
 func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Kernel) GetPackage() string {
@@ -2135,7 +2284,7 @@ type Flake struct {
 
 func (x *Flake) Reset() {
 	*x = Flake{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2296,7 @@ func (x *Flake) String() string {
 func (*Flake) ProtoMessage() {}
 
 func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2309,7 @@ func (x *Flake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flake.ProtoReflect.Descriptor instead.
 func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Flake) GetFrom() isFlake_From {
@@ -2280,7 +2429,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2292,7 +2441,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2305,7 +2454,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -2425,7 +2574,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2586,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2599,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -2480,13 +2629,13 @@ type Interface struct {
 	Address string `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
 	// Such as 02:00:00:00:00:01, unique in the cluster (default: derived from the uid).
 	Mac string `protobuf:"bytes,5,opt,name=mac,proto3" json:"mac,omitempty"`
-	// Published ports, at most 32 ranges. With a network, each host forwards them to the guest. Not
+	// Published ports, at most 256 ranges. With a network, each host forwards them to the guest. Not
 	// with a network that is a bridge or internal.
 	Ports []*PortForward `protobuf:"bytes,6,rep,name=ports,proto3" json:"ports,omitempty"`
 	// With a network: limits for both directions.
 	Receive *Bandwidth `protobuf:"bytes,7,opt,name=receive,proto3" json:"receive,omitempty"`
 	Send    *Bandwidth `protobuf:"bytes,8,opt,name=send,proto3" json:"send,omitempty"`
-	// With a network: more names of the VM in that network, at most 16. Several VMs may share one.
+	// With a network: more names of the VM in that network, at most 64. Several VMs may share one.
 	Aliases       []string `protobuf:"bytes,9,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2494,7 +2643,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2655,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2668,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -2633,7 +2782,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +2794,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +2807,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 // TapInterface is an interface of the host.
@@ -2674,7 +2823,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2686,7 +2835,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2699,7 +2848,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TapInterface) GetName() string {
@@ -2729,7 +2878,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2741,7 +2890,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2754,7 +2903,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -2788,7 +2937,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2949,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2962,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -2872,7 +3021,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +3033,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +3046,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2961,7 +3110,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2973,7 +3122,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2986,7 +3135,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Share) GetTag() string {
@@ -3037,7 +3186,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3049,7 +3198,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3062,7 +3211,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -3109,7 +3258,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3121,7 +3270,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3134,7 +3283,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3275,7 +3424,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3436,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3449,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -3312,7 +3461,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3473,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3486,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 // CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
@@ -3354,7 +3503,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3366,7 +3515,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3379,7 +3528,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -3401,7 +3550,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3562,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3575,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3459,7 +3608,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3471,7 +3620,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3484,7 +3633,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3520,7 +3669,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb2\v\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xec\v\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -3561,11 +3710,18 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"cpu_shares\x18* \x01(\rR\tcpuShares\x121\n" +
 	"\asecrets\x18E \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x12\x18\n" +
 	"\aservice\x18F \x01(\tR\aservice\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x1a:\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x128\n" +
+	"\vstart_after\x18\x82\x06 \x03(\v2\x16.blixard.v1.DependencyR\n" +
+	"startAfter\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06source\"\x8d\x01\n" +
+	"\x06source\"{\n" +
+	"\n" +
+	"Dependency\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12=\n" +
+	"\tcondition\x18\x02 \x01(\x0e2\x1f.blixard.v1.DependencyConditionR\tcondition\x12\x1a\n" +
+	"\boptional\x18\x03 \x01(\bR\boptional\"\x8d\x01\n" +
 	"\vSecretMount\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\tR\x06secret\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1a\n" +
@@ -3576,7 +3732,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bImageRef\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x81\x04\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\xa3\x04\n" +
 	"\x0eContainerImage\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
 	"\n" +
@@ -3596,7 +3752,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\vstop_signal\x18* \x01(\tR\n" +
 	"stopSignal\x12\x1d\n" +
 	"\n" +
-	"keep_input\x18+ \x01(\bR\tkeepInput\x1a6\n" +
+	"keep_input\x18+ \x01(\bR\tkeepInput\x12 \n" +
+	"\vrecreations\x18, \x01(\rR\vrecreations\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\t\x10\n" +
@@ -3624,7 +3781,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x14kept_writable_layers\x18H \x03(\x04R\x12keptWritableLayers\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xf6\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\x8c\x04\n" +
 	"\fGuestOptions\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
 	"\vdomain_name\x18\x02 \x01(\tR\n" +
@@ -3648,7 +3805,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\acap_add\x18\x0f \x03(\tR\x06capAdd\x12*\n" +
 	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\x12\x1d\n" +
 	"\n" +
-	"pids_limit\x18\x11 \x01(\rR\tpidsLimit\"\xd8\x01\n" +
+	"pids_limit\x18\x11 \x01(\rR\tpidsLimit\x12\x14\n" +
+	"\x05binds\x18\x12 \x03(\tR\x05binds\"\xd8\x01\n" +
 	"\tBootImage\x12,\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
 	"\x06initrd\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12\x18\n" +
@@ -3799,7 +3957,12 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x16\n" +
-	"\x06status\x18\x04 \x01(\rR\x06status*\x92\x01\n" +
+	"\x06status\x18\x04 \x01(\rR\x06status*\xa3\x01\n" +
+	"\x13DependencyCondition\x12$\n" +
+	" DEPENDENCY_CONDITION_UNSPECIFIED\x10\x00\x12 \n" +
+	"\x1cDEPENDENCY_CONDITION_STARTED\x10\x01\x12 \n" +
+	"\x1cDEPENDENCY_CONDITION_HEALTHY\x10\x02\x12\"\n" +
+	"\x1eDEPENDENCY_CONDITION_COMPLETED\x10\x03*\x92\x01\n" +
 	"\n" +
 	"Hypervisor\x12\x1a\n" +
 	"\x16HYPERVISOR_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -3851,121 +4014,125 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_spec_proto_rawDescData
 }
 
-var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_blixard_v1_spec_proto_goTypes = []any{
-	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
-	(Machine)(0),                // 1: blixard.v1.Machine
-	(TemplateUse)(0),            // 2: blixard.v1.TemplateUse
-	(RestartPolicy)(0),          // 3: blixard.v1.RestartPolicy
-	(OnHostLoss)(0),             // 4: blixard.v1.OnHostLoss
-	(OnLeaseEnd)(0),             // 5: blixard.v1.OnLeaseEnd
-	(OnUpdate)(0),               // 6: blixard.v1.OnUpdate
-	(Protocol)(0),               // 7: blixard.v1.Protocol
-	(*VMSpec)(nil),              // 8: blixard.v1.VMSpec
-	(*SecretMount)(nil),         // 9: blixard.v1.SecretMount
-	(*ImageRef)(nil),            // 10: blixard.v1.ImageRef
-	(*ContainerImage)(nil),      // 11: blixard.v1.ContainerImage
-	(*MountedFiles)(nil),        // 12: blixard.v1.MountedFiles
-	(*Program)(nil),             // 13: blixard.v1.Program
-	(*GuestOptions)(nil),        // 14: blixard.v1.GuestOptions
-	(*BootImage)(nil),           // 15: blixard.v1.BootImage
-	(*Disk)(nil),                // 16: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 17: blixard.v1.DiskLimit
-	(*Process)(nil),             // 18: blixard.v1.Process
-	(*Nixos)(nil),               // 19: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 20: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 21: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 22: blixard.v1.Kernel
-	(*Flake)(nil),               // 23: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 24: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 25: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 26: blixard.v1.Interface
-	(*UserInterface)(nil),       // 27: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 28: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 29: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 30: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 31: blixard.v1.VolumeMount
-	(*Share)(nil),               // 32: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 33: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 34: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 35: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 36: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 37: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 38: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 39: blixard.v1.HTTPProbe
-	nil,                         // 40: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 41: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 42: blixard.v1.Program.EnvEntry
-	nil,                         // 43: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 44: google.protobuf.Duration
+	(DependencyCondition)(0),    // 0: blixard.v1.DependencyCondition
+	(Hypervisor)(0),             // 1: blixard.v1.Hypervisor
+	(Machine)(0),                // 2: blixard.v1.Machine
+	(TemplateUse)(0),            // 3: blixard.v1.TemplateUse
+	(RestartPolicy)(0),          // 4: blixard.v1.RestartPolicy
+	(OnHostLoss)(0),             // 5: blixard.v1.OnHostLoss
+	(OnLeaseEnd)(0),             // 6: blixard.v1.OnLeaseEnd
+	(OnUpdate)(0),               // 7: blixard.v1.OnUpdate
+	(Protocol)(0),               // 8: blixard.v1.Protocol
+	(*VMSpec)(nil),              // 9: blixard.v1.VMSpec
+	(*Dependency)(nil),          // 10: blixard.v1.Dependency
+	(*SecretMount)(nil),         // 11: blixard.v1.SecretMount
+	(*ImageRef)(nil),            // 12: blixard.v1.ImageRef
+	(*ContainerImage)(nil),      // 13: blixard.v1.ContainerImage
+	(*MountedFiles)(nil),        // 14: blixard.v1.MountedFiles
+	(*Program)(nil),             // 15: blixard.v1.Program
+	(*GuestOptions)(nil),        // 16: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 17: blixard.v1.BootImage
+	(*Disk)(nil),                // 18: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 19: blixard.v1.DiskLimit
+	(*Process)(nil),             // 20: blixard.v1.Process
+	(*Nixos)(nil),               // 21: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 22: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 23: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 24: blixard.v1.Kernel
+	(*Flake)(nil),               // 25: blixard.v1.Flake
+	(*MicrovmConfig)(nil),       // 26: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 27: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 28: blixard.v1.Interface
+	(*UserInterface)(nil),       // 29: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 30: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 31: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 32: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 33: blixard.v1.VolumeMount
+	(*Share)(nil),               // 34: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 35: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 36: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 37: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 38: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 39: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 40: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 41: blixard.v1.HTTPProbe
+	nil,                         // 42: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 43: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 44: blixard.v1.Program.EnvEntry
+	nil,                         // 45: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 46: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
-	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
-	11, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	15, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	18, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	19, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	23, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	26, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	31, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	32, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	33, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
-	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
-	2,  // 11: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
-	3,  // 12: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
-	4,  // 13: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
-	6,  // 14: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	34, // 15: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	40, // 16: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	44, // 17: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	5,  // 18: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
-	44, // 19: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	9,  // 20: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
-	41, // 21: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	14, // 22: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
-	12, // 23: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
-	10, // 24: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	42, // 25: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	14, // 26: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
-	10, // 27: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	10, // 28: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	16, // 29: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	13, // 30: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	10, // 31: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	17, // 32: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	43, // 33: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	20, // 34: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	21, // 35: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	22, // 36: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	10, // 37: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	10, // 38: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	10, // 39: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	24, // 40: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	0,  // 41: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	30, // 42: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	25, // 43: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	27, // 44: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	28, // 45: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	30, // 46: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	29, // 47: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	29, // 48: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	7,  // 49: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	17, // 50: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	35, // 51: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	36, // 52: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	38, // 53: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	39, // 54: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	37, // 55: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	44, // 56: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	44, // 57: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	44, // 58: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	44, // 59: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	60, // [60:60] is the sub-list for method output_type
-	60, // [60:60] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	1,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
+	13, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
+	17, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	20, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	21, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	25, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	28, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	33, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	34, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	35, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	2,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
+	3,  // 11: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
+	4,  // 12: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
+	5,  // 13: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
+	7,  // 14: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
+	36, // 15: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	42, // 16: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	46, // 17: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	6,  // 18: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
+	46, // 19: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	11, // 20: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
+	10, // 21: blixard.v1.VMSpec.start_after:type_name -> blixard.v1.Dependency
+	0,  // 22: blixard.v1.Dependency.condition:type_name -> blixard.v1.DependencyCondition
+	43, // 23: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	16, // 24: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	14, // 25: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
+	12, // 26: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
+	44, // 27: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	16, // 28: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	12, // 29: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	12, // 30: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	18, // 31: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	15, // 32: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	12, // 33: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	19, // 34: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	45, // 35: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	22, // 36: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	23, // 37: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	24, // 38: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	12, // 39: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	12, // 40: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
+	12, // 41: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	26, // 42: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	1,  // 43: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	32, // 44: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	27, // 45: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	29, // 46: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	30, // 47: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	32, // 48: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	31, // 49: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	31, // 50: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	8,  // 51: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	19, // 52: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	37, // 53: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	38, // 54: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	40, // 55: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	41, // 56: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	39, // 57: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	46, // 58: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	46, // 59: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	46, // 60: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	46, // 61: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	62, // [62:62] is the sub-list for method output_type
+	62, // [62:62] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -3980,22 +4147,22 @@ func file_blixard_v1_spec_proto_init() {
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[13].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[14].OneofWrappers = []any{
 		(*NixosModule_Inline)(nil),
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[15].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[16].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[18].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[19].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[26].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[27].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -4007,8 +4174,8 @@ func file_blixard_v1_spec_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
-			NumEnums:      8,
-			NumMessages:   36,
+			NumEnums:      9,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-8161) + uint(8161-len(file_blixard_v1_spec_proto_rawDesc))
+const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-8566) + uint(8566-len(file_blixard_v1_spec_proto_rawDesc))
 
 func (x *VMSpec) SizeWire() (n int) {
 	if x == nil {
@@ -93,6 +93,9 @@ func (x *VMSpec) SizeWire() (n int) {
 	if len(x.Backup) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Backup))
 	}
+	for _, v := range x.StartAfter {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 2 + protowire.SizeBytes(o.Image.SizeWire())
@@ -150,6 +153,14 @@ func (x *VMSpec) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 58)
+	}
+	for k := len(x.StartAfter) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.StartAfter[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6162)
 	}
 	if len(x.Backup) > 0 {
 		i = wire.PutString(b, i, x.Backup)
@@ -371,6 +382,8 @@ func (x *VMSpec) ReadWire(r wire.Reader) {
 			x.Service = r.Text()
 		case 6082:
 			x.Backup = r.Text()
+		case 6162:
+			x.StartAfter = append(x.StartAfter, wire.ReadInto(new(Dependency), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -408,6 +421,7 @@ func (x *VMSpec) ShallowCopy() *VMSpec {
 		Secrets:        wire.CloneList(x.Secrets),
 		Service:        x.Service,
 		Backup:         x.Backup,
+		StartAfter:     wire.CloneList(x.StartAfter),
 		Source:         x.Source,
 		unknownFields:  wire.CloneList(x.unknownFields),
 	}
@@ -435,6 +449,9 @@ func (x *VMSpec) DeepCopy() *VMSpec {
 	x.StopGrace = wire.CloneDuration(x.StopGrace)
 	for i, v := range x.Secrets {
 		x.Secrets[i] = v.DeepCopy()
+	}
+	for i, v := range x.StartAfter {
+		x.StartAfter[i] = v.DeepCopy()
 	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
@@ -495,6 +512,14 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 			return false
 		}
 	}
+	if len(x.StartAfter) != len(y.StartAfter) {
+		return false
+	}
+	for i, v := range x.StartAfter {
+		if !(v.EqualTo(y.StartAfter[i])) {
+			return false
+		}
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		if p, ok := y.Source.(*VMSpec_Image); !ok || !(o.Image.EqualTo(p.Image)) {
@@ -542,6 +567,87 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 		x.CpuShares == y.CpuShares &&
 		x.Service == y.Service &&
 		x.Backup == y.Backup &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Dependency) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.Condition != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Condition))
+	}
+	if x.Optional {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Dependency) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Optional {
+		i = wire.PutBool(b, i, x.Optional)
+		i = wire.PutVarint(b, i, 24)
+	}
+	if x.Condition != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Condition))
+		i = wire.PutVarint(b, i, 16)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Dependency) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Name = r.Text()
+		case 16:
+			x.Condition = DependencyCondition(r.Varint())
+		case 24:
+			x.Optional = r.Varint() != 0
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *Dependency) ShallowCopy() *Dependency {
+	if x == nil {
+		return nil
+	}
+	return &Dependency{
+		Name:          x.Name,
+		Condition:     x.Condition,
+		Optional:      x.Optional,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *Dependency) DeepCopy() *Dependency {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Dependency) EqualTo(y *Dependency) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Condition == y.Condition &&
+		x.Optional == y.Optional &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -767,6 +873,9 @@ func (x *ContainerImage) SizeWire() (n int) {
 	if x.KeepInput {
 		n += 2 + 1
 	}
+	if x.Recreations != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Recreations))
+	}
 	if x.Guest != nil {
 		n += 2 + protowire.SizeBytes(x.Guest.SizeWire())
 	}
@@ -797,6 +906,10 @@ func (x *ContainerImage) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 402)
+	}
+	if x.Recreations != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Recreations))
+		i = wire.PutVarint(b, i, 352)
 	}
 	if x.KeepInput {
 		i = wire.PutBool(b, i, x.KeepInput)
@@ -883,6 +996,8 @@ func (x *ContainerImage) ReadWire(r wire.Reader) {
 			x.StopSignal = r.Text()
 		case 344:
 			x.KeepInput = r.Varint() != 0
+		case 352:
+			x.Recreations = uint32(r.Varint())
 		default:
 			r.Require(false)
 		}
@@ -905,6 +1020,7 @@ func (x *ContainerImage) ShallowCopy() *ContainerImage {
 		Volumes:       wire.CloneList(x.Volumes),
 		StopSignal:    x.StopSignal,
 		KeepInput:     x.KeepInput,
+		Recreations:   x.Recreations,
 		Guest:         x.Guest,
 		Files:         wire.CloneList(x.Files),
 		unknownFields: wire.CloneList(x.unknownFields),
@@ -967,6 +1083,7 @@ func (x *ContainerImage) EqualTo(y *ContainerImage) bool {
 		x.Terminal == y.Terminal &&
 		x.StopSignal == y.StopSignal &&
 		x.KeepInput == y.KeepInput &&
+		x.Recreations == y.Recreations &&
 		x.Guest.EqualTo(y.Guest) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
@@ -1329,6 +1446,9 @@ func (x *GuestOptions) SizeWire() (n int) {
 	if x.PidsLimit != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.PidsLimit))
 	}
+	for _, v := range x.Binds {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1338,6 +1458,10 @@ func (x *GuestOptions) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Binds) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.Binds[k])
+		i = wire.PutVarint(b, i, 146)
+	}
 	if x.PidsLimit != 0 {
 		i = wire.PutVarint(b, i, uint64(x.PidsLimit))
 		i = wire.PutVarint(b, i, 136)
@@ -1446,6 +1570,8 @@ func (x *GuestOptions) ReadWire(r wire.Reader) {
 			x.NoNewPrivileges = r.Varint() != 0
 		case 136:
 			x.PidsLimit = uint32(r.Varint())
+		case 146:
+			x.Binds = append(x.Binds, r.Text())
 		default:
 			r.Require(false)
 		}
@@ -1474,6 +1600,7 @@ func (x *GuestOptions) ShallowCopy() *GuestOptions {
 		CapAdd:          wire.CloneList(x.CapAdd),
 		NoNewPrivileges: x.NoNewPrivileges,
 		PidsLimit:       x.PidsLimit,
+		Binds:           wire.CloneList(x.Binds),
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -1566,6 +1693,14 @@ func (x *GuestOptions) EqualTo(y *GuestOptions) bool {
 	}
 	for i, v := range x.CapAdd {
 		if !(v == y.CapAdd[i]) {
+			return false
+		}
+	}
+	if len(x.Binds) != len(y.Binds) {
+		return false
+	}
+	for i, v := range x.Binds {
+		if !(v == y.Binds[i]) {
 			return false
 		}
 	}

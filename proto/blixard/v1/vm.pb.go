@@ -3778,7 +3778,12 @@ type PlanVMsRequest struct {
 	// At most 4096. Their request_id and validate_only are ignored.
 	Changes []*VMChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
 	// Assume that the cluster has all files and container images. A missing image counts as an empty one.
-	BeforeUpload  bool `protobuf:"varint,2,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
+	BeforeUpload bool `protobuf:"varint,2,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
+	// The names of VMs that belong together, such as those of a project. At most 4096. The response has the moves that
+	// would spread them after the changes, and what the loss of a host would then do to them.
+	Group []string `protobuf:"bytes,3,rep,name=group,proto3" json:"group,omitempty"`
+	// The VMs of group that must stay on their hosts.
+	Fixed         []string `protobuf:"bytes,4,rep,name=fixed,proto3" json:"fixed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3827,6 +3832,20 @@ func (x *PlanVMsRequest) GetBeforeUpload() bool {
 	return false
 }
 
+func (x *PlanVMsRequest) GetGroup() []string {
+	if x != nil {
+		return x.Group
+	}
+	return nil
+}
+
+func (x *PlanVMsRequest) GetFixed() []string {
+	if x != nil {
+		return x.Fixed
+	}
+	return nil
+}
+
 // VMChange is a request that PlanVMs tries.
 type VMChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3837,6 +3856,7 @@ type VMChange struct {
 	//	*VMChange_CreateVolume
 	//	*VMChange_CreateNetwork
 	//	*VMChange_CreateSecret
+	//	*VMChange_Delete
 	Request       isVMChange_Request `protobuf_oneof:"request"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3924,6 +3944,15 @@ func (x *VMChange) GetCreateSecret() *CreateSecretRequest {
 	return nil
 }
 
+func (x *VMChange) GetDelete() *DeleteVMRequest {
+	if x != nil {
+		if x, ok := x.Request.(*VMChange_Delete); ok {
+			return x.Delete
+		}
+	}
+	return nil
+}
+
 type isVMChange_Request interface {
 	isVMChange_Request()
 }
@@ -3949,6 +3978,11 @@ type VMChange_CreateSecret struct {
 	CreateSecret *CreateSecretRequest `protobuf:"bytes,5,opt,name=create_secret,json=createSecret,proto3,oneof"`
 }
 
+type VMChange_Delete struct {
+	// Later changes may use the resources of the VM.
+	Delete *DeleteVMRequest `protobuf:"bytes,6,opt,name=delete,proto3,oneof"`
+}
+
 func (*VMChange_Create) isVMChange_Request() {}
 
 func (*VMChange_Update) isVMChange_Request() {}
@@ -3959,10 +3993,16 @@ func (*VMChange_CreateNetwork) isVMChange_Request() {}
 
 func (*VMChange_CreateSecret) isVMChange_Request() {}
 
+func (*VMChange_Delete) isVMChange_Request() {}
+
 type PlanVMsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One for each change, in the same order.
-	Outcomes      []*VMOutcome `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	Outcomes []*VMOutcome `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	// In the order in which they were tried, each after the end of the one before. Only name, node and offline are set.
+	Moves []*MigrateVMRequest `protobuf:"bytes,2,rep,name=moves,proto3" json:"moves,omitempty"`
+	// One for each VM of PlanVMsRequest.group that would have a host and be started, by name.
+	HostLosses    []*HostLossForecast `protobuf:"bytes,3,rep,name=host_losses,json=hostLosses,proto3" json:"host_losses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4004,6 +4044,109 @@ func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
 	return nil
 }
 
+func (x *PlanVMsResponse) GetMoves() []*MigrateVMRequest {
+	if x != nil {
+		return x.Moves
+	}
+	return nil
+}
+
+func (x *PlanVMsResponse) GetHostLosses() []*HostLossForecast {
+	if x != nil {
+		return x.HostLosses
+	}
+	return nil
+}
+
+// HostLossForecast is the result of NodeService.RehearseLoss for a VM and its own host.
+type HostLossForecast struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vm    string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The name of the host.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// As in LossVM. Both are empty if the VM would start on another host.
+	Reason  string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	// The VM would start there with new disks.
+	NewDisks bool `protobuf:"varint,5,opt,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
+	// The names of the nodes that do not respond now. Only with the reason NoQuorum.
+	AbsentNodes   []string `protobuf:"bytes,6,rep,name=absent_nodes,json=absentNodes,proto3" json:"absent_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostLossForecast) Reset() {
+	*x = HostLossForecast{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostLossForecast) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostLossForecast) ProtoMessage() {}
+
+func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostLossForecast.ProtoReflect.Descriptor instead.
+func (*HostLossForecast) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *HostLossForecast) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *HostLossForecast) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *HostLossForecast) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *HostLossForecast) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *HostLossForecast) GetNewDisks() bool {
+	if x != nil {
+		return x.NewDisks
+	}
+	return false
+}
+
+func (x *HostLossForecast) GetAbsentNodes() []string {
+	if x != nil {
+		return x.AbsentNodes
+	}
+	return nil
+}
+
 // VMOutcome is the result that a VMChange would have. A stopped VM may have none of these fields.
 type VMOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4023,7 +4166,7 @@ type VMOutcome struct {
 
 func (x *VMOutcome) Reset() {
 	*x = VMOutcome{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4035,7 +4178,7 @@ func (x *VMOutcome) String() string {
 func (*VMOutcome) ProtoMessage() {}
 
 func (x *VMOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,7 +4191,7 @@ func (x *VMOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
 func (*VMOutcome) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VMOutcome) GetNode() string {
@@ -4110,7 +4253,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4122,7 +4265,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4135,7 +4278,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -4200,7 +4343,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4212,7 +4355,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4225,7 +4368,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -4591,19 +4734,32 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x06chosen\x18\x03 \x01(\bR\x06chosen\x12\x18\n" +
 	"\areasons\x18\x04 \x03(\tR\areasons\x12!\n" +
 	"\fload_percent\x18\x05 \x01(\x01R\vloadPercent\x12#\n" +
-	"\robstacle_keys\x18\x06 \x03(\tR\fobstacleKeys\"e\n" +
+	"\robstacle_keys\x18\x06 \x03(\tR\fobstacleKeys\"\x91\x01\n" +
 	"\x0ePlanVMsRequest\x12.\n" +
 	"\achanges\x18\x01 \x03(\v2\x14.blixard.v1.VMChangeR\achanges\x12#\n" +
-	"\rbefore_upload\x18\x02 \x01(\bR\fbeforeUpload\"\xde\x02\n" +
+	"\rbefore_upload\x18\x02 \x01(\bR\fbeforeUpload\x12\x14\n" +
+	"\x05group\x18\x03 \x03(\tR\x05group\x12\x14\n" +
+	"\x05fixed\x18\x04 \x03(\tR\x05fixed\"\x95\x03\n" +
 	"\bVMChange\x125\n" +
 	"\x06create\x18\x01 \x01(\v2\x1b.blixard.v1.CreateVMRequestH\x00R\x06create\x125\n" +
 	"\x06update\x18\x02 \x01(\v2\x1b.blixard.v1.UpdateVMRequestH\x00R\x06update\x12F\n" +
 	"\rcreate_volume\x18\x03 \x01(\v2\x1f.blixard.v1.CreateVolumeRequestH\x00R\fcreateVolume\x12I\n" +
 	"\x0ecreate_network\x18\x04 \x01(\v2 .blixard.v1.CreateNetworkRequestH\x00R\rcreateNetwork\x12F\n" +
-	"\rcreate_secret\x18\x05 \x01(\v2\x1f.blixard.v1.CreateSecretRequestH\x00R\fcreateSecretB\t\n" +
-	"\arequest\"D\n" +
+	"\rcreate_secret\x18\x05 \x01(\v2\x1f.blixard.v1.CreateSecretRequestH\x00R\fcreateSecret\x125\n" +
+	"\x06delete\x18\x06 \x01(\v2\x1b.blixard.v1.DeleteVMRequestH\x00R\x06deleteB\t\n" +
+	"\arequest\"\xb7\x01\n" +
 	"\x0fPlanVMsResponse\x121\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\"\xbc\x01\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\x122\n" +
+	"\x05moves\x18\x02 \x03(\v2\x1c.blixard.v1.MigrateVMRequestR\x05moves\x12=\n" +
+	"\vhost_losses\x18\x03 \x03(\v2\x1c.blixard.v1.HostLossForecastR\n" +
+	"hostLosses\"\xa8\x01\n" +
+	"\x10HostLossForecast\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\x12\x1b\n" +
+	"\tnew_disks\x18\x05 \x01(\bR\bnewDisks\x12!\n" +
+	"\fabsent_nodes\x18\x06 \x03(\tR\vabsentNodes\"\xbc\x01\n" +
 	"\tVMOutcome\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12$\n" +
 	"\x0eno_host_reason\x18\x02 \x01(\tR\fnoHostReason\x12+\n" +
@@ -4717,7 +4873,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -4766,40 +4922,41 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*PlanVMsRequest)(nil),            // 44: blixard.v1.PlanVMsRequest
 	(*VMChange)(nil),                  // 45: blixard.v1.VMChange
 	(*PlanVMsResponse)(nil),           // 46: blixard.v1.PlanVMsResponse
-	(*VMOutcome)(nil),                 // 47: blixard.v1.VMOutcome
-	(*StreamVMLogsRequest)(nil),       // 48: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 49: blixard.v1.StreamVMLogsResponse
-	nil,                               // 50: blixard.v1.VM.LabelsEntry
-	nil,                               // 51: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 52: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 53: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 54: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 55: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 56: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 57: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 58: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 59: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 60: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 61: google.protobuf.Duration
-	(Protocol)(0),                     // 62: blixard.v1.Protocol
-	(*Replication)(nil),               // 63: blixard.v1.Replication
-	(*Error)(nil),                     // 64: blixard.v1.Error
-	(*CreateVolumeRequest)(nil),       // 65: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 66: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 67: blixard.v1.CreateSecretRequest
+	(*HostLossForecast)(nil),          // 47: blixard.v1.HostLossForecast
+	(*VMOutcome)(nil),                 // 48: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 49: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 50: blixard.v1.StreamVMLogsResponse
+	nil,                               // 51: blixard.v1.VM.LabelsEntry
+	nil,                               // 52: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 53: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 54: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 55: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 56: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 57: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 58: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 60: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 61: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 62: google.protobuf.Duration
+	(Protocol)(0),                     // 63: blixard.v1.Protocol
+	(*Replication)(nil),               // 64: blixard.v1.Replication
+	(*Error)(nil),                     // 65: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 66: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 67: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 68: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	50, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	51, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	58, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	59, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	59, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	51, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	52, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	59, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	60, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	60, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	3,  // 7: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
 	1,  // 8: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	58, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	60, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	59, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	61, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
 	10, // 11: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 12: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	7,  // 13: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
@@ -4811,95 +4968,98 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	14, // 19: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
 	12, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
 	9,  // 21: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
-	61, // 22: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
-	61, // 23: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
-	58, // 24: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	62, // 25: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	63, // 26: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	63, // 27: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	62, // 22: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
+	62, // 23: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
+	59, // 24: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	63, // 25: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	64, // 26: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	64, // 27: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
 	4,  // 28: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	58, // 29: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	58, // 30: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	61, // 31: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	52, // 32: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	53, // 33: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	59, // 34: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	59, // 29: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	59, // 30: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	62, // 31: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	53, // 32: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	54, // 33: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	60, // 34: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
 	22, // 35: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
 	18, // 36: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
 	21, // 37: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
 	6,  // 38: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
-	64, // 39: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
-	54, // 40: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	65, // 39: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	55, // 40: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
 	6,  // 41: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	59, // 42: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	55, // 43: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	56, // 44: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	61, // 45: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	61, // 46: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	61, // 47: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	57, // 48: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	61, // 49: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	60, // 42: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	56, // 43: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	57, // 44: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	62, // 45: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	62, // 46: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	62, // 47: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	58, // 48: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	62, // 49: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
 	5,  // 50: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	61, // 51: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	62, // 51: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
 	40, // 52: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	59, // 53: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	58, // 54: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	60, // 53: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	59, // 54: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
 	16, // 55: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	59, // 56: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	60, // 56: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
 	43, // 57: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
 	45, // 58: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
 	18, // 59: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
 	26, // 60: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	65, // 61: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	66, // 62: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	67, // 63: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
-	47, // 64: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	64, // 65: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	18, // 66: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	19, // 67: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
-	23, // 68: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	24, // 69: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	26, // 70: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	27, // 71: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	28, // 72: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	29, // 73: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	30, // 74: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	31, // 75: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	32, // 76: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	33, // 77: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	34, // 78: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	35, // 79: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	36, // 80: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	37, // 81: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	38, // 82: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	41, // 83: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	44, // 84: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	48, // 85: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 86: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	20, // 87: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
-	6,  // 88: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	25, // 89: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 90: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 91: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 92: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 93: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 94: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 95: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 96: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 97: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 98: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 99: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 100: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 101: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	39, // 102: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	42, // 103: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	46, // 104: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	49, // 105: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	86, // [86:106] is the sub-list for method output_type
-	66, // [66:86] is the sub-list for method input_type
-	66, // [66:66] is the sub-list for extension type_name
-	66, // [66:66] is the sub-list for extension extendee
-	0,  // [0:66] is the sub-list for field type_name
+	66, // 61: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	67, // 62: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	68, // 63: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	27, // 64: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
+	48, // 65: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	35, // 66: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
+	47, // 67: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
+	65, // 68: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	18, // 69: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	19, // 70: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	23, // 71: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	24, // 72: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	26, // 73: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	27, // 74: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	28, // 75: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	29, // 76: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	30, // 77: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	31, // 78: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	32, // 79: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	33, // 80: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	34, // 81: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	35, // 82: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	36, // 83: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	37, // 84: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	38, // 85: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	41, // 86: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	44, // 87: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	49, // 88: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 89: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	20, // 90: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,  // 91: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	25, // 92: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 93: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 94: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 95: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 96: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 97: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 98: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 99: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 100: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 101: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 102: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 103: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 104: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	39, // 105: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	42, // 106: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	46, // 107: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	50, // 108: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	89, // [89:109] is the sub-list for method output_type
+	69, // [69:89] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -4921,6 +5081,7 @@ func file_blixard_v1_vm_proto_init() {
 		(*VMChange_CreateVolume)(nil),
 		(*VMChange_CreateNetwork)(nil),
 		(*VMChange_CreateSecret)(nil),
+		(*VMChange_Delete)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4928,7 +5089,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   52,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2002,7 +2002,9 @@ type CreateVMOp struct {
 	// See PowerOrder.
 	AwaitClient bool `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	// With validate_only: accept artifacts that the cluster does not have yet.
-	BeforeUpload  bool `protobuf:"varint,700,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
+	BeforeUpload bool `protobuf:"varint,700,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
+	// The first value of VM.share_node_id: the host whose user has granted the shares of the spec; 0: none.
+	ShareNodeId   uint64 `protobuf:"varint,771,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2091,6 +2093,13 @@ func (x *CreateVMOp) GetBeforeUpload() bool {
 		return x.BeforeUpload
 	}
 	return false
+}
+
+func (x *CreateVMOp) GetShareNodeId() uint64 {
+	if x != nil {
+		return x.ShareNodeId
+	}
+	return 0
 }
 
 type UpdateVMOp struct {
@@ -7419,7 +7428,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
 	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
 	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\x12!\n" +
-	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xac\x02\n" +
+	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xd1\x02\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
@@ -7430,7 +7439,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\ttake_over\x18\xac\x02 \x01(\v2\x18.blixard.log.v1.TakeOverR\btakeOver\x12\x19\n" +
 	"\astopped\x18\x9a\x03 \x01(\bR\astopped\x12\"\n" +
 	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12$\n" +
-	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\"\xbc\x02\n" +
+	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\x12#\n" +
+	"\rshare_node_id\x18\x83\x06 \x01(\x04R\vshareNodeId\"\xbc\x02\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +

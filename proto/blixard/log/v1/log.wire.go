@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18321) + uint(18321-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18358) + uint(18358-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -2136,6 +2136,9 @@ func (x *CreateVMOp) SizeWire() (n int) {
 	if x.BeforeUpload {
 		n += 2 + 1
 	}
+	if x.ShareNodeId != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ShareNodeId))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2145,6 +2148,10 @@ func (x *CreateVMOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.ShareNodeId != 0 {
+		i = wire.PutVarint(b, i, uint64(x.ShareNodeId))
+		i = wire.PutVarint(b, i, 6168)
+	}
 	if x.BeforeUpload {
 		i = wire.PutBool(b, i, x.BeforeUpload)
 		i = wire.PutVarint(b, i, 5600)
@@ -2209,6 +2216,8 @@ func (x *CreateVMOp) ReadWire(r wire.Reader) {
 			x.AwaitClient = r.Varint() != 0
 		case 5600:
 			x.BeforeUpload = r.Varint() != 0
+		case 6168:
+			x.ShareNodeId = uint64(r.Varint())
 		default:
 			r.Require(false)
 		}
@@ -2228,6 +2237,7 @@ func (x *CreateVMOp) ShallowCopy() *CreateVMOp {
 		Stopped:       x.Stopped,
 		AwaitClient:   x.AwaitClient,
 		BeforeUpload:  x.BeforeUpload,
+		ShareNodeId:   x.ShareNodeId,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -2253,6 +2263,7 @@ func (x *CreateVMOp) EqualTo(y *CreateVMOp) bool {
 		x.Stopped == y.Stopped &&
 		x.AwaitClient == y.AwaitClient &&
 		x.BeforeUpload == y.BeforeUpload &&
+		x.ShareNodeId == y.ShareNodeId &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -521,7 +521,9 @@ type Sync struct {
 	// The revision of the NetworkTable that the host's router has carried out.
 	RoutedRevision uint64 `protobuf:"varint,82,opt,name=routed_revision,json=routedRevision,proto3" json:"routed_revision,omitempty"`
 	// The uids of the replicas that wait for Grant.withdrawn before they stop.
-	Withdrawing   []string `protobuf:"bytes,83,rep,name=withdrawing,proto3" json:"withdrawing,omitempty"`
+	Withdrawing []string `protobuf:"bytes,83,rep,name=withdrawing,proto3" json:"withdrawing,omitempty"`
+	// The uids of the VMs that wait for Grant.turns before they start.
+	Starting      []string `protobuf:"bytes,84,rep,name=starting,proto3" json:"starting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -724,6 +726,13 @@ func (x *Sync) GetWithdrawing() []string {
 	return nil
 }
 
+func (x *Sync) GetStarting() []string {
+	if x != nil {
+		return x.Starting
+	}
+	return nil
+}
+
 // Grant answers a Sync. The host accepts the lease and the assignments only for its own epoch and a
 // nonce that it sent.
 type Grant struct {
@@ -781,7 +790,9 @@ type Grant struct {
 	// With granted: silent hosts. The recipient finds out whether their machines still answer: see Sync.heard.
 	Knock []*Knock `protobuf:"bytes,17,rep,name=knock,proto3" json:"knock,omitempty"`
 	// With granted: servers that the quorum needs are about to stop. The recipient reports HostFacts.restarting.
-	QuorumStops   bool `protobuf:"varint,18,opt,name=quorum_stops,json=quorumStops,proto3" json:"quorum_stops,omitempty"`
+	QuorumStops bool `protobuf:"varint,18,opt,name=quorum_stops,json=quorumStops,proto3" json:"quorum_stops,omitempty"`
+	// With granted: the answers for Sync.starting.
+	Turns         []*Turn `protobuf:"bytes,84,rep,name=turns,proto3" json:"turns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1033,6 +1044,67 @@ func (x *Grant) GetQuorumStops() bool {
 	return false
 }
 
+func (x *Grant) GetTurns() []*Turn {
+	if x != nil {
+		return x.Turns
+	}
+	return nil
+}
+
+// Turn tells a host whether the dependencies in VMSpec.start_after let a VM start.
+type Turn struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The first dependency that the VM must wait for; unset: the VM may start.
+	Awaited       *v1.Dependency `protobuf:"bytes,2,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Turn) Reset() {
+	*x = Turn{}
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Turn) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Turn) ProtoMessage() {}
+
+func (x *Turn) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Turn.ProtoReflect.Descriptor instead.
+func (*Turn) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Turn) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *Turn) GetAwaited() *v1.Dependency {
+	if x != nil {
+		return x.Awaited
+	}
+	return nil
+}
+
 // Knock asks whether the kernel of a machine answers, by accepting or refusing a TCP connection.
 type Knock struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1045,7 +1117,7 @@ type Knock struct {
 
 func (x *Knock) Reset() {
 	*x = Knock{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1057,7 +1129,7 @@ func (x *Knock) String() string {
 func (*Knock) ProtoMessage() {}
 
 func (x *Knock) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1070,7 +1142,7 @@ func (x *Knock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Knock.ProtoReflect.Descriptor instead.
 func (*Knock) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Knock) GetNodeId() uint64 {
@@ -1100,7 +1172,7 @@ type Preparation struct {
 
 func (x *Preparation) Reset() {
 	*x = Preparation{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1184,7 @@ func (x *Preparation) String() string {
 func (*Preparation) ProtoMessage() {}
 
 func (x *Preparation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1125,7 +1197,7 @@ func (x *Preparation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Preparation.ProtoReflect.Descriptor instead.
 func (*Preparation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Preparation) GetUid() string {
@@ -1213,7 +1285,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1297,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1310,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Assignment) GetUid() string {
@@ -1480,7 +1552,7 @@ type MigrationOrder struct {
 
 func (x *MigrationOrder) Reset() {
 	*x = MigrationOrder{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1492,7 +1564,7 @@ func (x *MigrationOrder) String() string {
 func (*MigrationOrder) ProtoMessage() {}
 
 func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1505,7 +1577,7 @@ func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationOrder.ProtoReflect.Descriptor instead.
 func (*MigrationOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MigrationOrder) GetId() uint64 {
@@ -1575,7 +1647,7 @@ type VolumeConfig struct {
 
 func (x *VolumeConfig) Reset() {
 	*x = VolumeConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1659,7 @@ func (x *VolumeConfig) String() string {
 func (*VolumeConfig) ProtoMessage() {}
 
 func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1672,7 @@ func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeConfig.ProtoReflect.Descriptor instead.
 func (*VolumeConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumeConfig) GetVolume() *VolumeOrder {
@@ -1669,7 +1741,7 @@ type InterfaceConfig struct {
 
 func (x *InterfaceConfig) Reset() {
 	*x = InterfaceConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1681,7 +1753,7 @@ func (x *InterfaceConfig) String() string {
 func (*InterfaceConfig) ProtoMessage() {}
 
 func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1694,7 +1766,7 @@ func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceConfig.ProtoReflect.Descriptor instead.
 func (*InterfaceConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *InterfaceConfig) GetMac() string {
@@ -1771,7 +1843,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1783,7 +1855,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1796,7 +1868,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Forward) GetCommands() []*Command {
@@ -1844,7 +1916,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
 	"\x06active\x18\x05 \x01(\bR\x06active\x12\x19\n" +
-	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xc4\a\n" +
+	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xe0\a\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1870,7 +1942,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
-	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"\x87\t\n" +
+	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\x12\x1a\n" +
+	"\bstarting\x18T \x03(\tR\bstarting\"\xb3\t\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1904,7 +1977,11 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\x12\x1c\n" +
 	"\twithdrawn\x18Q \x03(\tR\twithdrawn\x12+\n" +
 	"\x05knock\x18\x11 \x03(\v2\x15.blixard.log.v1.KnockR\x05knock\x12!\n" +
-	"\fquorum_stops\x18\x12 \x01(\bR\vquorumStops\":\n" +
+	"\fquorum_stops\x18\x12 \x01(\bR\vquorumStops\x12*\n" +
+	"\x05turns\x18T \x03(\v2\x14.blixard.log.v1.TurnR\x05turns\"J\n" +
+	"\x04Turn\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\x120\n" +
+	"\aawaited\x18\x02 \x01(\v2\x16.blixard.v1.DependencyR\aawaited\":\n" +
 	"\x05Knock\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"m\n" +
@@ -1999,7 +2076,7 @@ func file_blixard_log_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(MigrationRole)(0),      // 0: blixard.log.v1.MigrationRole
 	(*Envelope)(nil),        // 1: blixard.log.v1.Envelope
@@ -2007,91 +2084,95 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*Directory)(nil),       // 3: blixard.log.v1.Directory
 	(*Sync)(nil),            // 4: blixard.log.v1.Sync
 	(*Grant)(nil),           // 5: blixard.log.v1.Grant
-	(*Knock)(nil),           // 6: blixard.log.v1.Knock
-	(*Preparation)(nil),     // 7: blixard.log.v1.Preparation
-	(*Assignment)(nil),      // 8: blixard.log.v1.Assignment
-	(*MigrationOrder)(nil),  // 9: blixard.log.v1.MigrationOrder
-	(*VolumeConfig)(nil),    // 10: blixard.log.v1.VolumeConfig
-	(*InterfaceConfig)(nil), // 11: blixard.log.v1.InterfaceConfig
-	(*Forward)(nil),         // 12: blixard.log.v1.Forward
-	(*Node)(nil),            // 13: blixard.log.v1.Node
-	(*Observation)(nil),     // 14: blixard.log.v1.Observation
-	(*HostFacts)(nil),       // 15: blixard.log.v1.HostFacts
-	(*Prepared)(nil),        // 16: blixard.log.v1.Prepared
-	(*VolumeInventory)(nil), // 17: blixard.log.v1.VolumeInventory
-	(*Shutdown)(nil),        // 18: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),     // 19: blixard.log.v1.HostNetwork
-	(*NetworkCursor)(nil),   // 20: blixard.log.v1.NetworkCursor
-	(*Settings)(nil),        // 21: blixard.log.v1.Settings
-	(*VolumeOrder)(nil),     // 22: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 23: blixard.log.v1.KnownHistory
-	(*NetworkPage)(nil),     // 24: blixard.log.v1.NetworkPage
-	(*Runner)(nil),          // 25: blixard.log.v1.Runner
-	(*Incarnation)(nil),     // 26: blixard.log.v1.Incarnation
-	(*v1.VMSpec)(nil),       // 27: blixard.v1.VMSpec
-	(LeaseClass)(0),         // 28: blixard.log.v1.LeaseClass
-	(v1.Hypervisor)(0),      // 29: blixard.v1.Hypervisor
-	(*ArtifactSource)(nil),  // 30: blixard.log.v1.ArtifactSource
-	(*Pins)(nil),            // 31: blixard.log.v1.Pins
-	(*Generation)(nil),      // 32: blixard.log.v1.Generation
-	(*BootReport)(nil),      // 33: blixard.log.v1.BootReport
-	(*Device)(nil),          // 34: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 35: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 36: blixard.log.v1.RestoreFrom
-	(*PowerOrder)(nil),      // 37: blixard.log.v1.PowerOrder
-	(*v1.DiskLimit)(nil),    // 38: blixard.v1.DiskLimit
-	(*Command)(nil),         // 39: blixard.log.v1.Command
+	(*Turn)(nil),            // 6: blixard.log.v1.Turn
+	(*Knock)(nil),           // 7: blixard.log.v1.Knock
+	(*Preparation)(nil),     // 8: blixard.log.v1.Preparation
+	(*Assignment)(nil),      // 9: blixard.log.v1.Assignment
+	(*MigrationOrder)(nil),  // 10: blixard.log.v1.MigrationOrder
+	(*VolumeConfig)(nil),    // 11: blixard.log.v1.VolumeConfig
+	(*InterfaceConfig)(nil), // 12: blixard.log.v1.InterfaceConfig
+	(*Forward)(nil),         // 13: blixard.log.v1.Forward
+	(*Node)(nil),            // 14: blixard.log.v1.Node
+	(*Observation)(nil),     // 15: blixard.log.v1.Observation
+	(*HostFacts)(nil),       // 16: blixard.log.v1.HostFacts
+	(*Prepared)(nil),        // 17: blixard.log.v1.Prepared
+	(*VolumeInventory)(nil), // 18: blixard.log.v1.VolumeInventory
+	(*Shutdown)(nil),        // 19: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),     // 20: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),   // 21: blixard.log.v1.NetworkCursor
+	(*Settings)(nil),        // 22: blixard.log.v1.Settings
+	(*VolumeOrder)(nil),     // 23: blixard.log.v1.VolumeOrder
+	(*KnownHistory)(nil),    // 24: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),     // 25: blixard.log.v1.NetworkPage
+	(*v1.Dependency)(nil),   // 26: blixard.v1.Dependency
+	(*Runner)(nil),          // 27: blixard.log.v1.Runner
+	(*Incarnation)(nil),     // 28: blixard.log.v1.Incarnation
+	(*v1.VMSpec)(nil),       // 29: blixard.v1.VMSpec
+	(LeaseClass)(0),         // 30: blixard.log.v1.LeaseClass
+	(v1.Hypervisor)(0),      // 31: blixard.v1.Hypervisor
+	(*ArtifactSource)(nil),  // 32: blixard.log.v1.ArtifactSource
+	(*Pins)(nil),            // 33: blixard.log.v1.Pins
+	(*Generation)(nil),      // 34: blixard.log.v1.Generation
+	(*BootReport)(nil),      // 35: blixard.log.v1.BootReport
+	(*Device)(nil),          // 36: blixard.log.v1.Device
+	(*SnapshotOrder)(nil),   // 37: blixard.log.v1.SnapshotOrder
+	(*RestoreFrom)(nil),     // 38: blixard.log.v1.RestoreFrom
+	(*PowerOrder)(nil),      // 39: blixard.log.v1.PowerOrder
+	(*v1.DiskLimit)(nil),    // 40: blixard.v1.DiskLimit
+	(*Command)(nil),         // 41: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
 	5,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
-	12, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
+	13, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
 	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
 	3,  // 4: blixard.log.v1.Envelope.directory:type_name -> blixard.log.v1.Directory
-	13, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
-	14, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
-	15, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
-	16, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
-	17, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
-	18, // 10: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
-	19, // 11: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
-	20, // 12: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
-	21, // 13: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	8,  // 14: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	13, // 15: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	7,  // 16: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	22, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	23, // 18: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	18, // 19: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	24, // 20: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	6,  // 21: blixard.log.v1.Grant.knock:type_name -> blixard.log.v1.Knock
-	25, // 22: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	26, // 23: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	27, // 24: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
-	28, // 25: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	29, // 26: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
-	30, // 27: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	31, // 28: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	25, // 29: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	32, // 30: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	33, // 31: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
-	11, // 32: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	34, // 33: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	10, // 34: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	35, // 35: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	36, // 36: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	9,  // 37: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	37, // 38: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
-	0,  // 39: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	22, // 40: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	38, // 41: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	22, // 42: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
-	39, // 43: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	14, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
+	15, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
+	16, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
+	17, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
+	18, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
+	19, // 10: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
+	20, // 11: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
+	21, // 12: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	22, // 13: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	9,  // 14: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	14, // 15: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	8,  // 16: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	23, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	24, // 18: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	19, // 19: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	25, // 20: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	7,  // 21: blixard.log.v1.Grant.knock:type_name -> blixard.log.v1.Knock
+	6,  // 22: blixard.log.v1.Grant.turns:type_name -> blixard.log.v1.Turn
+	26, // 23: blixard.log.v1.Turn.awaited:type_name -> blixard.v1.Dependency
+	27, // 24: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	28, // 25: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	29, // 26: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
+	30, // 27: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	31, // 28: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
+	32, // 29: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	33, // 30: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	27, // 31: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	34, // 32: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	35, // 33: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	12, // 34: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	36, // 35: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	11, // 36: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	37, // 37: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	38, // 38: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	10, // 39: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	39, // 40: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
+	0,  // 41: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	23, // 42: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	40, // 43: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
+	23, // 44: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
+	41, // 45: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }
@@ -2121,7 +2202,7 @@ func file_blixard_log_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_peer_proto_rawDesc), len(file_blixard_log_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

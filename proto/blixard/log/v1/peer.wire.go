@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5776) + uint(5776-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5924) + uint(5924-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
@@ -595,6 +595,9 @@ func (x *Sync) SizeWire() (n int) {
 	for _, v := range x.Withdrawing {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
+	for _, v := range x.Starting {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.VolumeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
 	}
@@ -653,6 +656,10 @@ func (x *Sync) WriteWire(b []byte, i int) int {
 	if x.VolumeRevision != 0 {
 		i = wire.PutVarint(b, i, uint64(x.VolumeRevision))
 		i = wire.PutVarint(b, i, 960)
+	}
+	for k := len(x.Starting) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.Starting[k])
+		i = wire.PutVarint(b, i, 674)
 	}
 	for k := len(x.Withdrawing) - 1; k >= 0; k-- {
 		i = wire.PutString(b, i, x.Withdrawing[k])
@@ -811,6 +818,8 @@ func (x *Sync) ReadWire(r wire.Reader) {
 			x.RoutedRevision = uint64(r.Varint())
 		case 666:
 			x.Withdrawing = append(x.Withdrawing, r.Text())
+		case 674:
+			x.Starting = append(x.Starting, r.Text())
 		default:
 			r.Require(false)
 		}
@@ -840,6 +849,7 @@ func (x *Sync) ShallowCopy() *Sync {
 		NetworkCursor:    x.NetworkCursor,
 		RoutedRevision:   x.RoutedRevision,
 		Withdrawing:      wire.CloneList(x.Withdrawing),
+		Starting:         wire.CloneList(x.Starting),
 		VolumeRevision:   x.VolumeRevision,
 		Volumes:          x.Volumes,
 		SnapshotRevision: x.SnapshotRevision,
@@ -901,6 +911,14 @@ func (x *Sync) EqualTo(y *Sync) bool {
 	}
 	for i, v := range x.Withdrawing {
 		if !(v == y.Withdrawing[i]) {
+			return false
+		}
+	}
+	if len(x.Starting) != len(y.Starting) {
+		return false
+	}
+	for i, v := range x.Starting {
+		if !(v == y.Starting[i]) {
 			return false
 		}
 	}
@@ -997,6 +1015,9 @@ func (x *Grant) SizeWire() (n int) {
 	}
 	for _, v := range x.Withdrawn {
 		n += 2 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Turns {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.VolumeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
@@ -1095,6 +1116,14 @@ func (x *Grant) WriteWire(b []byte, i int) int {
 	if x.VolumeRevision != 0 {
 		i = wire.PutVarint(b, i, uint64(x.VolumeRevision))
 		i = wire.PutVarint(b, i, 960)
+	}
+	for k := len(x.Turns) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Turns[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 674)
 	}
 	for k := len(x.Withdrawn) - 1; k >= 0; k-- {
 		i = wire.PutString(b, i, x.Withdrawn[k])
@@ -1271,6 +1300,8 @@ func (x *Grant) ReadWire(r wire.Reader) {
 			x.Knock = append(x.Knock, wire.ReadInto(new(Knock), r.Nested()))
 		case 144:
 			x.QuorumStops = r.Varint() != 0
+		case 674:
+			x.Turns = append(x.Turns, wire.ReadInto(new(Turn), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -1302,6 +1333,7 @@ func (x *Grant) ShallowCopy() *Grant {
 		QuorumStops:      x.QuorumStops,
 		Network:          x.Network,
 		Withdrawn:        wire.CloneList(x.Withdrawn),
+		Turns:            wire.CloneList(x.Turns),
 		VolumeRevision:   x.VolumeRevision,
 		Volumes:          wire.CloneList(x.Volumes),
 		VolumeSequence:   x.VolumeSequence,
@@ -1335,6 +1367,9 @@ func (x *Grant) DeepCopy() *Grant {
 		x.Knock[i] = v.DeepCopy()
 	}
 	x.Network = x.Network.DeepCopy()
+	for i, v := range x.Turns {
+		x.Turns[i] = v.DeepCopy()
+	}
 	for i, v := range x.Volumes {
 		x.Volumes[i] = v.DeepCopy()
 	}
@@ -1389,6 +1424,14 @@ func (x *Grant) EqualTo(y *Grant) bool {
 			return false
 		}
 	}
+	if len(x.Turns) != len(y.Turns) {
+		return false
+	}
+	for i, v := range x.Turns {
+		if !(v.EqualTo(y.Turns[i])) {
+			return false
+		}
+	}
 	if len(x.Volumes) != len(y.Volumes) {
 		return false
 	}
@@ -1436,6 +1479,82 @@ func (x *Grant) EqualTo(y *Grant) bool {
 		x.LoggedTime == y.LoggedTime &&
 		x.Shutdown.EqualTo(y.Shutdown) &&
 		x.Promoted == y.Promoted &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Turn) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Uid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Uid))
+	}
+	if x.Awaited != nil {
+		n += 1 + protowire.SizeBytes(x.Awaited.SizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Turn) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Awaited != nil {
+		{
+			end := i
+			i = x.Awaited.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 18)
+	}
+	if len(x.Uid) > 0 {
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Turn) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Uid = r.Text()
+		case 18:
+			r.Require(x.Awaited == nil)
+			x.Awaited = wire.ReadInto(new(v1.Dependency), r.Nested())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *Turn) ShallowCopy() *Turn {
+	if x == nil {
+		return nil
+	}
+	return &Turn{
+		Uid:           x.Uid,
+		Awaited:       x.Awaited,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *Turn) DeepCopy() *Turn {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	x.Awaited = x.Awaited.DeepCopy()
+	return x
+}
+
+func (x *Turn) EqualTo(y *Turn) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Awaited.EqualTo(y.Awaited) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

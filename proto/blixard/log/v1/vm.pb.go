@@ -348,7 +348,7 @@ type ReplicaState int32
 const (
 	// The VM is not a replica, or its host has not reported yet.
 	ReplicaState_REPLICA_STATE_UNSPECIFIED ReplicaState = 0
-	// The replica is stopped, has failed or is unhealthy.
+	// The replica is stopped, or has failed.
 	ReplicaState_REPLICA_STATE_DOWN ReplicaState = 1
 	// The replica finishes its connections before it stops, or is paused.
 	ReplicaState_REPLICA_STATE_WITHDRAWN ReplicaState = 2
@@ -356,10 +356,13 @@ const (
 	ReplicaState_REPLICA_STATE_STARTING ReplicaState = 3
 	// The replica listens, and its health check has no result yet.
 	ReplicaState_REPLICA_STATE_UNCHECKED ReplicaState = 4
+	// The replica gets connections only while no other one is healthy. Its health check fails, or has no
+	// result yet and clients should not wait for one.
+	ReplicaState_REPLICA_STATE_FALLBACK ReplicaState = 5
 	// The replica has no health check, and has run for a while without listening at a port.
-	ReplicaState_REPLICA_STATE_PORTLESS ReplicaState = 5
+	ReplicaState_REPLICA_STATE_PORTLESS ReplicaState = 6
 	// The replica is healthy. Without a health check, it listens.
-	ReplicaState_REPLICA_STATE_SERVING ReplicaState = 6
+	ReplicaState_REPLICA_STATE_SERVING ReplicaState = 7
 )
 
 // Enum value maps for ReplicaState.
@@ -370,8 +373,9 @@ var (
 		2: "REPLICA_STATE_WITHDRAWN",
 		3: "REPLICA_STATE_STARTING",
 		4: "REPLICA_STATE_UNCHECKED",
-		5: "REPLICA_STATE_PORTLESS",
-		6: "REPLICA_STATE_SERVING",
+		5: "REPLICA_STATE_FALLBACK",
+		6: "REPLICA_STATE_PORTLESS",
+		7: "REPLICA_STATE_SERVING",
 	}
 	ReplicaState_value = map[string]int32{
 		"REPLICA_STATE_UNSPECIFIED": 0,
@@ -379,8 +383,9 @@ var (
 		"REPLICA_STATE_WITHDRAWN":   2,
 		"REPLICA_STATE_STARTING":    3,
 		"REPLICA_STATE_UNCHECKED":   4,
-		"REPLICA_STATE_PORTLESS":    5,
-		"REPLICA_STATE_SERVING":     6,
+		"REPLICA_STATE_FALLBACK":    5,
+		"REPLICA_STATE_PORTLESS":    6,
+		"REPLICA_STATE_SERVING":     7,
 	}
 )
 
@@ -3487,15 +3492,16 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x18\n" +
 	"\x14HEALTH_STATE_HEALTHY\x10\x02\x12\x1a\n" +
-	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*\xd2\x01\n" +
+	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*\xee\x01\n" +
 	"\fReplicaState\x12\x1d\n" +
 	"\x19REPLICA_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12REPLICA_STATE_DOWN\x10\x01\x12\x1b\n" +
 	"\x17REPLICA_STATE_WITHDRAWN\x10\x02\x12\x1a\n" +
 	"\x16REPLICA_STATE_STARTING\x10\x03\x12\x1b\n" +
 	"\x17REPLICA_STATE_UNCHECKED\x10\x04\x12\x1a\n" +
-	"\x16REPLICA_STATE_PORTLESS\x10\x05\x12\x19\n" +
-	"\x15REPLICA_STATE_SERVING\x10\x06*m\n" +
+	"\x16REPLICA_STATE_FALLBACK\x10\x05\x12\x1a\n" +
+	"\x16REPLICA_STATE_PORTLESS\x10\x06\x12\x19\n" +
+	"\x15REPLICA_STATE_SERVING\x10\a*m\n" +
 	"\tBootState\x12\x1a\n" +
 	"\x16BOOT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12BOOT_STATE_BOOTING\x10\x01\x12\x15\n" +

@@ -78,9 +78,9 @@ type ImageServiceClient interface {
 	// PullImage stores a container image of a registry. The last message has the image, those
 	// before it show the progress.
 	PullImage(context.Context, *v1.PullImageRequest) (*connect.ServerStreamForClient[v1.PullImageResponse], error)
-	// ImportImage stores a container image of a tar archive: one of 'docker save', or one with an
-	// OCI image layout. The first message has the header, the others the content.
-	ImportImage(context.Context) (*connect.ClientStreamForClientSimple[v1.ImportImageRequest, v1.Image], error)
+	// ImportImage stores the container images of a tar archive: one of 'docker save', or one with an OCI image layout.
+	// The archive may be compressed with gzip, bzip2, xz or zstd. The first message has the header, the others the content.
+	ImportImage(context.Context) (*connect.ClientStreamForClientSimple[v1.ImportImageRequest, v1.ImportImageResponse], error)
 	// PrefetchImage copies an image to a host before a VM needs it there. The messages show the progress.
 	PrefetchImage(context.Context, *v1.PrefetchImageRequest) (*connect.ServerStreamForClient[v1.PrefetchImageResponse], error)
 	// DeleteImage deletes an image, or only a name of an image with several.
@@ -141,7 +141,7 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("PullImage")),
 			connect.WithClientOptions(opts...),
 		),
-		importImage: connect.NewClient[v1.ImportImageRequest, v1.Image](
+		importImage: connect.NewClient[v1.ImportImageRequest, v1.ImportImageResponse](
 			httpClient,
 			baseURL+ImageServiceImportImageProcedure,
 			connect.WithSchema(imageServiceMethods.ByName("ImportImage")),
@@ -183,7 +183,7 @@ type imageServiceClient struct {
 	nameImage     *connect.Client[v1.NameImageRequest, v1.Image]
 	downloadImage *connect.Client[v1.DownloadImageRequest, v1.DownloadImageResponse]
 	pullImage     *connect.Client[v1.PullImageRequest, v1.PullImageResponse]
-	importImage   *connect.Client[v1.ImportImageRequest, v1.Image]
+	importImage   *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
 	prefetchImage *connect.Client[v1.PrefetchImageRequest, v1.PrefetchImageResponse]
 	deleteImage   *connect.Client[v1.DeleteImageRequest, v1.Image]
 	listKernels   *connect.Client[v1.ListKernelsRequest, v1.ListKernelsResponse]
@@ -233,7 +233,7 @@ func (c *imageServiceClient) PullImage(ctx context.Context, req *v1.PullImageReq
 }
 
 // ImportImage calls blixard.v1.ImageService.ImportImage.
-func (c *imageServiceClient) ImportImage(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.ImportImageRequest, v1.Image], error) {
+func (c *imageServiceClient) ImportImage(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.ImportImageRequest, v1.ImportImageResponse], error) {
 	return c.importImage.CallClientStreamSimple(ctx)
 }
 
@@ -284,9 +284,9 @@ type ImageServiceHandler interface {
 	// PullImage stores a container image of a registry. The last message has the image, those
 	// before it show the progress.
 	PullImage(context.Context, *v1.PullImageRequest, *connect.ServerStream[v1.PullImageResponse]) error
-	// ImportImage stores a container image of a tar archive: one of 'docker save', or one with an
-	// OCI image layout. The first message has the header, the others the content.
-	ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.Image, error)
+	// ImportImage stores the container images of a tar archive: one of 'docker save', or one with an OCI image layout.
+	// The archive may be compressed with gzip, bzip2, xz or zstd. The first message has the header, the others the content.
+	ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.ImportImageResponse, error)
 	// PrefetchImage copies an image to a host before a VM needs it there. The messages show the progress.
 	PrefetchImage(context.Context, *v1.PrefetchImageRequest, *connect.ServerStream[v1.PrefetchImageResponse]) error
 	// DeleteImage deletes an image, or only a name of an image with several.
@@ -431,7 +431,7 @@ func (UnimplementedImageServiceHandler) PullImage(context.Context, *v1.PullImage
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.PullImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.Image, error) {
+func (UnimplementedImageServiceHandler) ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.ImportImageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.ImportImage is not implemented"))
 }
 

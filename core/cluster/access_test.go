@@ -306,7 +306,8 @@ func TestNodeRejoinsOnlyAsWhatItWas(t *testing.T) {
 
 func TestOnlyAnAdminUsesTheSessionOfAnotherUser(t *testing.T) {
 	s := newScene(t)
-	cmd := pauseCmd("web", true, s.accept(&logv1.SessionOp{}).GetSession().Id)
+	cmd := commandOf(volumeOp("data", 30, ""))
+	cmd.Session = s.openSession()
 	for _, role := range []logv1.Role{roleEditor, roleAdmin} {
 		cmd.Credential = s.newUser("bob", role)
 		cmd.Principal = "bob"

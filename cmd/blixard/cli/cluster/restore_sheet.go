@@ -107,7 +107,11 @@ func printRecoveryPlan(w io.Writer, plan *blixardv1.RecoveryPlan) error {
 	}
 
 	for _, volume := range plan.Volumes {
-		table.AddRow(volume.Name, volume.Name, output.Size(volume.SizeBytes), cmp.Or(output.Age(volume.BackupTime), "-"), describeSource(volume))
+		size := "-" // a directory has no fixed size
+		if volume.SizeBytes > 0 {
+			size = output.Size(volume.SizeBytes)
+		}
+		table.AddRow(volume.Name, volume.Name, size, cmp.Or(output.Age(volume.BackupTime), "-"), describeSource(volume))
 	}
 	if plan.Cluster != nil || len(plan.Volumes) > 0 {
 		if err := table.Print(w, narrowTable); err != nil {
@@ -131,6 +135,7 @@ func printConfirmedFacts(w io.Writer, plan *blixardv1.RecoveryPlan) {
 	fmt.Fprintf(w, "The old machines must be off, and must never start their old daemons again: %s, and any that joined later.\n",
 		joinOrNone(session.Names(plan.OldMachines)))
 	if plan.Cluster != nil {
+		fmt.Fprintln(w, "This node will accept connections from other machines, as after 'blixard node invite'.")
 		fmt.Fprintln(w, "If a host has survived with its disks, or to correct the access first, begin with --state-only.")
 	}
 }

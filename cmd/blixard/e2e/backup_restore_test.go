@@ -13,6 +13,8 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -57,6 +59,44 @@ func TestBackupRestoreInPlace(t *testing.T) {
 	c.awaitOutput(`(?s)start 2.*start 2\s*$`, "logs", "db")
 	c.AwaitOutput("db", "disk", "list", "--orphaned")
 	c.Must("deploy", dir, "--dry-run", "--exit-code")
+}
+
+func TestBackupRestoreWaitsForADeploy(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.Must("deploy", writeCounter(t, ""))
+	c.enableBackups()
+
+	// Nothing renews this lock, so the restore gets it in the end.
+	orPanic(c.Client().API.Session.CreateSession(testContext(t), &blixardv1.CreateSessionRequest{Lock: rollout.Lock("shop")}))
+	if r := c.Run("backup", "restore", "db"); r.code != 0 || !strings.Contains(r.err, "Waiting") {
+		t.Error(r)
+	}
+}
+
+func TestComposeFileSetsTheBackupSchedule(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	image := startRegistry(t).Add("db", idleImage(v1.Config{}))
+	c := upForImages(t, 1)
+	dir := filepath.Join(t.TempDir(), "shop")
+	putFile(t, dir+"/compose.yaml", `services:
+  db:
+    image: `+image+`
+    volumes: ["data:/data", "cache:/cache"]
+    x-blixard: {backup: hourly}
+volumes:
+  data: {}
+  cache: {x-blixard: {backup: "off"}}
+`)
+	c.Must("deploy", dir)
+	c.enableBackups()
+
+	if saved := c.newestBackup("db").Volumes; !slices.Contains(saved, "shop_data") || slices.Contains(saved, "shop_cache") {
+		t.Errorf("the backup has the volumes %q", saved)
+	}
+	c.mustPrint([]string{"hour", "shop_cache"}, "backup", "status", "-o", "json")
 }
 
 func TestProjectRestoreSparesAMemberThatHasOptedOut(t *testing.T) {

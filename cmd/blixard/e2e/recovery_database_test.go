@@ -7,8 +7,6 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -128,27 +126,19 @@ func newSite(t *testing.T, target backuptest.Target, configureNix func(*options)
 		n.Env = append(n.Env, "BLIXARD_CACHE="+filepath.Dir(kernel)) // which the HOME for Nix would hide
 	}
 
-	s.startProxy(orPanic(url.Parse(strings.TrimPrefix(target.Location, "s3:"))))
+	s.location = forwardS3(t, target.Location, s.client, overlayClient, s.reportUpload)
 	return s
 }
 
-func (s *site) startProxy(bucket *url.URL) {
-	address := net.JoinHostPort(netnstest.Address(overlayClient), "8333")
-	s.location = "s3:http://" + address + bucket.Path
-	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: bucket.Scheme, Host: bucket.Host})
-
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/data/") {
-			if hook := s.onUpload.Swap(nil); hook != nil {
-				from, _, _ := net.SplitHostPort(r.RemoteAddr)
-				(*hook)(from)
-			}
-		}
-		proxy.ServeHTTP(w, r)
-	})}
-	listener, _ := s.client.Listen(address)
-	go server.Serve(listener)
-	s.t.Cleanup(func() { server.Close() })
+// reportUpload calls onUpload once, if a request stores data.
+func (s *site) reportUpload(r *http.Request) {
+	if r.Method != http.MethodPut || !strings.Contains(r.URL.Path, "/data/") {
+		return
+	}
+	if hook := s.onUpload.Swap(nil); hook != nil {
+		from, _, _ := net.SplitHostPort(r.RemoteAddr)
+		(*hook)(from)
+	}
 }
 
 func (s *site) say(what string) {
@@ -287,7 +277,6 @@ func (s *site) restoreFrom(sheetFile string) {
 	s.powerOn(s.Node(1))
 
 	for _, n := range s.nodes[1:] {
-		s.machines[n].Run("ip neighbour flush all") // unlike a real machine, n1 has another MAC address after its boot
 		n.Join(s.Node(1))
 	}
 	s.AwaitReady()

@@ -146,11 +146,12 @@ func NewLAN(t testing.TB) LAN {
 func Address(number int) string  { return fmt.Sprintf("192.0.2.%d", number) }
 func Address6(number int) string { return fmt.Sprintf("2001:db8::%d", number) }
 
-// Add returns a new machine, whose eth0 is attached to the switch.
+// Add returns a new machine, whose eth0 is attached to the switch. The MAC address depends only on the number,
+// so it stays the same if a test replaces the machine for a reboot.
 func (l LAN) Add(number int) *Namespace {
 	l.t.Helper()
 	n := New(l.t)
-	l.Run("ip link add port%d up master switch type veth peer name eth0 netns %s", number, n.Path())
+	l.Run("ip link add port%d up master switch type veth peer name eth0 address 02:00:00:00:01:%02x netns %s", number, number, n.Path())
 	n.Run("ip addr add %s/24 dev eth0; ip addr add %s/64 dev eth0 nodad; ip link set eth0 up", Address(number), Address6(number))
 	return n
 }

@@ -42,7 +42,7 @@ func checkBackupAndRestore(m machine, vm string) {
 	m.run("blixard backup run " + vm)
 
 	list := "blixard backup list -o json " + vm
-	if backups := m.run(list); matches("paused|not frozen", backups) {
+	if backups := m.run(list); matches("paused|power failure", backups) {
 		m.t.Error("a backup has paused the guest for a copy, or has not frozen its file systems")
 	}
 	readMiB := m.integer(list+" | grep read_bytes | tail -n 1 | tr -cd 0-9") >> 20

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -158,17 +159,22 @@ func pullError(name string, err error) error {
 func (s imageService) ImportImage(
 	ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest],
 ) (*blixardv1.ImportImageResponse, error) {
-	image, err := s.importImage(ctx, stream)
+	images, err := s.importImages(ctx, stream)
 	chunk.Drain(ctx, stream)
 	if err != nil {
 		return nil, err
 	}
-	return &blixardv1.ImportImageResponse{Images: []*blixardv1.Image{resource.Image(image, nodeNames(ctx, s.store))}}, nil
+
+	response := &blixardv1.ImportImageResponse{}
+	for _, image := range images {
+		response.Images = append(response.Images, resource.Image(image, nodeNames(ctx, s.store)))
+	}
+	return response, nil
 }
 
-func (s imageService) importImage(
+func (s imageService) importImages(
 	ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest],
-) (*logv1.ArtifactRecord, error) {
+) ([]*logv1.ArtifactRecord, error) {
 	if !stream.Receive() || stream.Msg().GetHeader() == nil {
 		if err := stream.Err(); err != nil {
 			return nil, err
@@ -201,27 +207,44 @@ func (s imageService) importImage(
 	if err != nil {
 		return nil, pullError("archive", err)
 	}
-	if len(references) == 0 {
-		references = validReferences(opened.References)
+	if len(references) > 0 {
+		if len(opened) > 1 {
+			return nil, apierr.Invalid("", fmt.Sprintf("the archive has %d images, so one name does not fit", len(opened)), "leave out the name")
+		}
+		opened[0].References = references
 	}
-	image, err := s.storeContainer(ctx, opened, references)
-	return image, pullError("archive", err)
+	return s.storeContainers(ctx, opened)
 }
 
-// receiveArchive writes the data of an import to a file.
-func receiveArchive(file *os.File, stream *connect.ClientStream[blixardv1.ImportImageRequest], maxBytes int64) error {
-	var size int64
-	for stream.Receive() {
-		data := stream.Msg().GetData()
-		size += int64(len(data))
-		if size > maxBytes {
-			return pullError("archive", oci.ErrLimit)
+// storeContainers stores the images of an archive under their own names. After an error, the earlier ones stay.
+func (s imageService) storeContainers(ctx context.Context, images []*oci.Image) (records []*logv1.ArtifactRecord, _ error) {
+	for _, image := range images {
+		record, err := s.storeContainer(ctx, image, validReferences(image.References))
+		if err != nil {
+			return nil, pullError("archive", err)
 		}
-		if _, err := file.Write(data); err != nil {
-			return pullError("archive", err)
-		}
+		records = append(records, record)
 	}
-	return stream.Err()
+	return records, nil
+}
+
+// receiveArchive writes the data of an import to a file, without their compression.
+func receiveArchive(file *os.File, stream *connect.ClientStream[blixardv1.ImportImageRequest], maxBytes int64) error {
+	received := chunk.NewReader(func() ([]byte, error) {
+		message, err := chunk.Receive(stream)
+		return message.GetData(), err
+	})
+	plain, err := oci.Decompress(received)
+	if err != nil {
+		return cmp.Or(received.Err(), pullError("archive", err))
+	}
+	defer plain.Close()
+
+	size, err := io.Copy(file, io.LimitReader(plain, maxBytes+1))
+	if size > maxBytes {
+		return pullError("archive", oci.ErrLimit)
+	}
+	return cmp.Or(received.Err(), pullError("archive", err))
 }
 
 // validReferences returns the canonical forms of the valid ones among the names of an image.

@@ -15,9 +15,9 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
-// Open reads an archive of 'docker save', or one with an OCI image layout. The archive must stay
-// open while the image is used.
-func Open(f io.ReadSeeker, at io.ReaderAt, architecture string) (*Image, error) {
+// Open returns the images in an archive of 'docker save', or in one with an OCI image layout: at least one, in the
+// order of the archive. The archive must stay open while they are used.
+func Open(f io.ReadSeeker, at io.ReaderAt, architecture string) ([]*Image, error) {
 	a := archive{at: at, files: map[string]section{}}
 	if err := a.indexFiles(f); err != nil {
 		return nil, err
@@ -40,7 +40,21 @@ type archive struct {
 
 type section struct{ offset, size int64 }
 
-const maxArchiveFiles = 10_000
+const (
+	maxArchiveFiles  = 10_000
+	maxArchiveImages = 256
+)
+
+// checkImageCount rejects an archive without images, or with too many.
+func checkImageCount(count int, architecture string) error {
+	if count == 0 {
+		return fmt.Errorf("%w: the archive has no image for linux/%s", ErrInvalid, architecture)
+	}
+	if count > maxArchiveImages {
+		return fmt.Errorf("%w: the archive has more than %d images", ErrLimit, maxArchiveImages)
+	}
+	return nil
+}
 
 // indexFiles records the offset and size of each file in the archive.
 func (a archive) indexFiles(f io.ReadSeeker) error {
@@ -126,7 +140,7 @@ func (a archive) decodeJSON(name string, to any) error {
 }
 
 // readDocker reads an archive of 'docker save'.
-func (a archive) readDocker(architecture string) (*Image, error) {
+func (a archive) readDocker(architecture string) ([]*Image, error) {
 	var manifests []struct {
 		Config   string
 		RepoTags []string
@@ -135,20 +149,27 @@ func (a archive) readDocker(architecture string) (*Image, error) {
 	if err := a.decodeJSON("manifest.json", &manifests); err != nil {
 		return nil, err
 	}
-	if len(manifests) != 1 {
-		return nil, fmt.Errorf("%w: the archive has %d images, and should have one", ErrInvalid, len(manifests))
+	if err := checkImageCount(len(manifests), architecture); err != nil {
+		return nil, err
 	}
 
-	config, err := a.readSmall(manifests[0].Config)
-	if err != nil {
-		return nil, err
+	var images []*Image
+	for _, manifest := range manifests {
+		config, err := a.readSmall(manifest.Config)
+		if err != nil {
+			return nil, err
+		}
+		image, err := newImage(config, architecture)
+		if err != nil {
+			return nil, err
+		}
+		if err := a.attachLayers(image, manifest.Layers); err != nil {
+			return nil, err
+		}
+		image.References = manifest.RepoTags
+		images = append(images, image)
 	}
-	image, err := newImage(config, architecture)
-	if err != nil {
-		return nil, err
-	}
-	image.References = manifests[0].RepoTags
-	return image, a.attachLayers(image, manifests[0].Layers)
+	return images, nil
 }
 
 // attachLayers lets an image read its layers from the files with these names, in that order.
@@ -191,20 +212,40 @@ func blobPath(d v1.Hash) string { return "blobs/" + d.Algorithm + "/" + d.Hex }
 const maxIndexDepth = 3
 
 // readLayout reads an OCI image layout.
-func (a archive) readLayout(architecture string) (*Image, error) {
+func (a archive) readLayout(architecture string) ([]*Image, error) {
 	var index v1.IndexManifest
 	if err := a.decodeJSON("index.json", &index); err != nil {
 		return nil, err
 	}
 
-	// An index leads to the manifest or to another index. The outermost entry with a name names the image.
+	entries := fittingEntries(index, architecture)
+	if err := checkImageCount(len(entries), architecture); err != nil {
+		return nil, err
+	}
+
+	// An image with several names has an entry for each.
+	var images []*Image
+	byManifest := map[string]*Image{}
+	for _, entry := range entries {
+		image, err := a.readEntry(entry, architecture)
+		if err != nil {
+			return nil, err
+		}
+		if same := byManifest[image.ManifestDigest]; same != nil {
+			same.References = append(same.References, image.References...)
+			continue
+		}
+		byManifest[image.ManifestDigest] = image
+		images = append(images, image)
+	}
+	return images, nil
+}
+
+// readEntry reads the image of an entry of index.json.
+func (a archive) readEntry(entry v1.Descriptor, architecture string) (*Image, error) {
+	// An entry leads to the manifest or to another index. The outermost entry with a name names the image.
 	var references []string
 	for depth := 0; ; depth++ {
-		fitting := fittingEntries(index, architecture)
-		if len(fitting) != 1 || depth > maxIndexDepth {
-			return nil, fmt.Errorf("%w: the archive has %d images for linux/%s, and should have one", ErrInvalid, len(fitting), architecture)
-		}
-		entry := fitting[0]
 		if len(references) == 0 {
 			references = referencesOf(entry)
 		}
@@ -214,10 +255,15 @@ func (a archive) readLayout(architecture string) (*Image, error) {
 			return nil, err
 		}
 		if entry.MediaType.IsIndex() {
-			index = v1.IndexManifest{}
+			var index v1.IndexManifest
 			if err := json.Unmarshal(content, &index); err != nil {
 				return nil, fmt.Errorf("%w: an index: %w", ErrInvalid, err)
 			}
+			fitting := fittingEntries(index, architecture)
+			if len(fitting) != 1 || depth == maxIndexDepth {
+				return nil, fmt.Errorf("%w: an index has %d images for linux/%s, and should have one", ErrInvalid, len(fitting), architecture)
+			}
+			entry = fitting[0]
 			continue
 		}
 

@@ -1,9 +1,6 @@
 package oci
 
 import (
-	"bufio"
-	"bytes"
-	"compress/gzip"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -17,7 +14,6 @@ import (
 	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/klauspost/compress/zstd"
 
 	"github.com/blixard/blixard/vmm/oci/erofs"
 )
@@ -168,7 +164,7 @@ func (t *tree) addLayer(ctx context.Context, l layer) error {
 	}
 	defer stored.Close()
 
-	plain, err := decompressLayer(stored)
+	plain, err := Decompress(stored)
 	if err != nil {
 		return err
 	}
@@ -187,36 +183,6 @@ func (t *tree) addLayer(ctx context.Context, l layer) error {
 		return fmt.Errorf("%w: the layer has the digest %.12s, and the image says %.12s", ErrInvalid, got, l.diffID)
 	}
 	return nil
-}
-
-// The first bytes of compressed data.
-var (
-	gzipMagic = []byte{0x1f, 0x8b}
-	zstdMagic = []byte{0x28, 0xb5, 0x2f, 0xfd}
-)
-
-// maxZstdWindow bounds the memory that a layer can make the decoder use.
-const maxZstdWindow = 128 << 20
-
-// decompressLayer removes a layer's compression: gzip, zstd or none.
-func decompressLayer(r io.Reader) (io.ReadCloser, error) {
-	buffered := bufio.NewReaderSize(r, 64<<10)
-	head, err := buffered.Peek(len(zstdMagic))
-	if err != nil && err != io.EOF {
-		return nil, fmt.Errorf("read: %w", err)
-	}
-
-	switch {
-	case bytes.HasPrefix(head, gzipMagic):
-		return gzip.NewReader(buffered)
-	case bytes.HasPrefix(head, zstdMagic):
-		decoder, err := zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxZstdWindow))
-		if err != nil {
-			return nil, err
-		}
-		return decoder.IOReadCloser(), nil
-	}
-	return io.NopCloser(buffered), nil
 }
 
 // digestReader is a reader that hashes its data, and fails after a limit.

@@ -118,7 +118,11 @@ func archiveOf(t *testing.T, img v1.Image) []byte {
 
 func openBytes(b []byte) (*Image, error) {
 	r := bytes.NewReader(b)
-	return Open(r, r, "amd64")
+	images, err := Open(r, r, "amd64")
+	if err != nil {
+		return nil, err
+	}
+	return images[0], nil
 }
 
 // convertImage writes an image, and returns the bytes.
@@ -256,6 +260,32 @@ func TestLayoutsAndArchivesGiveTheSameFile(t *testing.T) {
 	}
 	if _, err := openBytes(tarOf(t, dir)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "digest") {
 		t.Errorf("a changed configuration: %v", err)
+	}
+}
+
+// Docker 25 and later save such a layout.
+func TestLayoutHasSeveralImagesWithSeveralNames(t *testing.T) {
+	dir := t.TempDir()
+	p, err := layout.Write(dir, empty.Index)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, reference := range []string{"app:1", "db:1", "app:latest"} {
+		repository, _, _ := strings.Cut(reference, ":")
+		named := layout.WithAnnotations(map[string]string{"io.containerd.image.name": reference})
+		if err := p.AppendImage(imageOf(t, layerOf(t, file{name: repository, data: "x"})), named); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	r := bytes.NewReader(tarOf(t, dir))
+	images, err := Open(r, r, "amd64")
+	got := ""
+	for _, image := range images {
+		got += strings.Join(image.References, " ") + ";"
+	}
+	if want := "app:1 app:latest;db:1;"; got != want {
+		t.Errorf("got %q and %v, want %q", got, err, want)
 	}
 }
 

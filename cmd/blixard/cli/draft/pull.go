@@ -100,7 +100,11 @@ func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
 		w.CloseWithError(err)
 	}()
 
-	return ImportImage(s, name, r, 0)
+	imported, err := ImportImage(s, name, r, 0)
+	if err != nil {
+		return nil, err
+	}
+	return imported.Images[0], nil
 }
 
 func downloadFailure(name string, err error) error {
@@ -115,7 +119,7 @@ func downloadFailure(name string, err error) error {
 }
 
 // ImportImage sends an archive to the cluster, and shows the progress. The name may be empty, and the size may be 0.
-func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*blixardv1.Image, error) {
+func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*blixardv1.ImportImageResponse, error) {
 	progress := s.NewProgress()
 	defer progress.Clear()
 	ctx, cancel := context.WithCancel(s.Context())
@@ -150,11 +154,7 @@ func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*bli
 	}
 
 	progress.Set("converting the image")
-	imported, err := stream.CloseAndReceive()
-	if err != nil {
-		return nil, err
-	}
-	return imported.Images[0], nil
+	return stream.CloseAndReceive()
 }
 
 // progressText returns how much of a total is done, or the bytes that are done if the total is 0.

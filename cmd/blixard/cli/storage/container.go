@@ -79,11 +79,11 @@ func (c *imageImportCmd) Run(s *session.Session) error {
 
 	resume := s.SuspendTimeout()
 	defer resume()
-	image, err := draft.ImportImage(s, c.Name, archive, size)
+	imported, err := draft.ImportImage(s, c.Name, archive, size)
 	if err != nil {
 		return err
 	}
-	return s.Print(image, imageTable(image))
+	return s.Print(imported, imageTable(imported.Images...))
 }
 
 // openArchive opens an archive, or packs the directory of an image layout. The size is 0 if it is

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest"
+	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
 
@@ -99,6 +100,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 		AwaitSecrets:   len(spec.Secrets) > 0,
 		WritableLayers: append([]uint64{program.WritableLayer}, program.KeptWritableLayers...),
 		Mounts:         mountsOf(spec),
+		HostDomains:    boot.HostSearchDomains(),
 	}
 	for _, name := range slices.Sorted(maps.Keys(program.Env)) {
 		config.Env = append(config.Env, name+"="+program.Env[name])

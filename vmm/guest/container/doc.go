@@ -57,6 +57,8 @@ type Config struct {
 	WritableLayers []uint64 `json:"writable_layers,omitempty"`
 	// AwaitSecrets delays the start of the program until the host has sent its secrets. This file is on the host's disk, so it has none.
 	AwaitSecrets bool `json:"await_secrets,omitempty"`
+	// HostDomains are the search domains of the host.
+	HostDomains []string `json:"host_domains,omitempty"`
 	// Token begins each vsock connection of LogPort and ExitPort. The program can't read this file.
 	Token string `json:"token,omitempty"`
 

@@ -160,7 +160,7 @@ func (c *Config) resolvConf(nets []boot.Net) string {
 	for _, server := range c.DNS {
 		fmt.Fprintf(&text, "nameserver %s\n", server)
 	}
-	for line := range strings.Lines(boot.ResolvConf(nets)) {
+	for line := range strings.Lines(boot.ResolvConf(nets, c.HostDomains...)) {
 		isReplacedServer := len(c.DNS) > 0 && strings.HasPrefix(line, "nameserver")
 		isReplacedSearch := len(c.DNSSearch) > 0 && strings.HasPrefix(line, "search")
 		if !isReplacedServer && !isReplacedSearch {

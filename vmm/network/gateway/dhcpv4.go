@@ -66,14 +66,24 @@ func requestedAddress(request *dhcpv4.DHCPv4) net.IP {
 	return request.ClientIPAddr
 }
 
+// hostSearchDomains is a variable for tests.
+var hostSearchDomains = boot.HostSearchDomains
+
 func (g Guest) dhcpv4Settings() []dhcpv4.Modifier {
 	gateway := net.IP(g.Gateway.AsSlice())
 	domain := boot.SearchDomain(g.Network)
+
+	// The host's domains come after those of all networks, so that the name of a VM takes precedence.
+	search := []string{domain}
+	if g.Last {
+		search = append(search, hostSearchDomains()...)
+	}
+
 	settings := []dhcpv4.Modifier{
 		dhcpv4.WithNetmask(net.CIDRMask(g.IPv4.Bits(), 32)),
 		dhcpv4.WithGeneric(dhcpv4.OptionInterfaceMTU, dhcpv4.Uint16(boot.RoutedMTU).ToBytes()),
 		dhcpv4.WithDNS(gateway),
-		dhcpv4.WithDomainSearchList(domain),
+		dhcpv4.WithDomainSearchList(search...),
 		dhcpv4.WithOption(dhcpv4.OptDomainName(domain)),
 		dhcpv4.WithOption(dhcpv4.OptHostName(g.Name)),
 	}

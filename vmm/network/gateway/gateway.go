@@ -39,6 +39,8 @@ type Guest struct {
 	Gateway netip.Addr
 	// Default is set for the interface that has the guest's default routes.
 	Default bool
+	// Last is set for the guest's last interface on a routed network.
+	Last bool
 }
 
 // GuestOf returns an interface of a host's plan, which is on the network n.
@@ -52,6 +54,7 @@ func GuestOf(g netplan.Guest, n netplan.Network) Guest {
 		IPv6:    netip.PrefixFrom(g.Address6, n.Prefix6.Bits()),
 		Gateway: n.Gateway,
 		Default: g.First,
+		Last:    g.Last,
 	}
 }
 

@@ -93,6 +93,21 @@ func TestOnlyOneInterfaceHasDefaultRoutes(t *testing.T) {
 	}
 }
 
+func TestLastInterfaceGetsTheSearchDomainsOfTheHost(t *testing.T) {
+	original := hostSearchDomains
+	defer func() { hostSearchDomains = original }()
+	hostSearchDomains = func() []string { return []string{"corp.example"} }
+
+	for isLast, want := range map[bool][]string{false: {"shop.blixard.internal"}, true: {"shop.blixard.internal", "corp.example"}} {
+		guest := db
+		guest.Last = isLast
+		offer := askDHCPv4(t, guest, dhcpv4Frame(t, dhcpv4.MessageTypeDiscover))
+		if got := offer.DomainSearch().Labels; !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+	}
+}
+
 func TestWhichFramesAreAnswered(t *testing.T) {
 	for name, c := range map[string]struct {
 		frame    []byte

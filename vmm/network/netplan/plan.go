@@ -4,6 +4,7 @@ import (
 	"iter"
 	"math"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -142,6 +143,8 @@ type Guest struct {
 	Address, Address6 netip.Addr
 	// First is set for the VM's first interface, which has its default route.
 	First bool
+	// Last is set unless a later interface of the VM is on a routed network.
+	Last bool
 }
 
 // Forward is a range of published ports in one address family.
@@ -234,6 +237,7 @@ func (t *Table) advertisedBy(row *logv1.Peer) (addresses []netip.Addr, port uint
 }
 
 func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
+	isRouted := func(iface *logv1.EndpointInterface) bool { return iface.Address6 != "" }
 	for i, iface := range row.Interfaces {
 		member := Member{VM: row, Interface: iface}
 		t.indexMember(member, d)
@@ -246,6 +250,7 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 			Address:  parseAddress(iface.Address),
 			Address6: parseAddress(iface.Address6),
 			First:    i == 0,
+			Last:     !slices.ContainsFunc(row.Interfaces[i+1:], isRouted),
 		}
 		switch {
 		case guest.Address.Is4() && guest.Address6.Is6():

@@ -49,9 +49,18 @@ var dockerImages = map[string]testImage{
 var netRawCapability = "\x01\x00\x00\x02\x00\x20" + strings.Repeat("\x00", 14)
 
 // casePrelude defines the functions of cases. await repeats a command until it succeeds, and get prints the status line of a web server.
+// saved prints an archive like that of 'docker save', with an empty image for each name.
 const casePrelude = `
 await() { local end=$((SECONDS + 90)); until eval "$*" >/dev/null 2>.await; do ((SECONDS < end)) || { cat .await >&2; return 1; }; sleep 0.5; done; rm .await; }
 get() { timeout 10 bash -c "exec 3<>/dev/tcp/127.0.0.1/$1 && printf 'GET / HTTP/1.0\r\n\r\n' >&3 && head -n 1 <&3 | grep HTTP"; }
+saved() (
+	cd $(mktemp -d -p .) && tar cf layer.tar -T /dev/null
+	for name; do
+		printf '{"os":"linux","architecture":"amd64","config":{"Cmd":["%s"]},"rootfs":{"type":"layers","diff_ids":["sha256:%.64s"]}}' $name "$(sha256sum layer.tar)" >$name
+		printf '{"Config":"%s","RepoTags":["%s:latest"],"Layers":["layer.tar"]}' $name $name
+	done | jq -s . >manifest.json
+	tar c *
+)
 `
 
 // engine is Docker or Blixard, with the name docker.

@@ -194,3 +194,15 @@ func TestProgramGetsItsMemory(t *testing.T) {
 		c.expectOutput("^"+mib+"\n$", "run", "--rm", "-m", mib+"m", image, "perl", "-e", `$a = "x"; $a x= `+mib+` << 20; print length($a) >> 20, "\n"`)
 	}
 }
+
+func TestGuestHasTheSearchDomainsOfItsHost(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	m := newPage(t).On("n1")
+	putFile(t, m.home+"/resolv.conf", "nameserver 127.0.0.1\nsearch corp.test lan.test\n")
+	m.MustShell("unshare --mount sh -c 'mount --bind resolv.conf /etc/resolv.conf && blixard cluster init'")
+	m.env = append(m.env, "BLIXARD_TIMEOUT="+bootTimeout.String())
+	m.importImage("debian")
+	m.expectOutput(`\nsearch default.blixard.internal corp.test lan.test\n`, "run", "--rm", "debian", "cat", "/etc/resolv.conf")
+	m.expectOutput(`\nsearch own.test\n`, "run", "--rm", "--dns-search", "own.test", "debian", "cat", "/etc/resolv.conf")
+}

@@ -14,6 +14,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -27,7 +28,7 @@ func TopName(path string) string {
 }
 
 // Pack writes the archive of a path. With followLink, a path that is a symbolic link stands for its
-// target. Links below the path are never followed.
+// target. Links below the path are never followed. The archive of / has /proc, /sys and /dev as empty directories.
 func Pack(w io.Writer, path string, followLink bool) error {
 	top := TopName(path)
 	if followLink {
@@ -44,6 +45,16 @@ func Pack(w io.Writer, path string, followLink bool) error {
 	}
 	return p.Close()
 }
+
+// Pipe runs write in the background, and returns a reader of its output and its error. The caller closes the reader.
+func Pipe(write func(io.Writer) error) io.ReadCloser {
+	r, w := io.Pipe()
+	go func() { w.CloseWithError(write(w)) }()
+	return r
+}
+
+// kernelDirs have the kernel's views of the running system, many of which can't be read.
+var kernelDirs = []string{"/proc", "/sys", "/dev"}
 
 type packer struct {
 	*tar.Writer
@@ -72,7 +83,14 @@ func (p packer) packTree(path, top string) error {
 		if err != nil {
 			return err
 		}
-		return p.packFile(file, filepath.Join(top, below), info)
+		if err := p.packFile(file, filepath.Join(top, below), info); err != nil {
+			return err
+		}
+
+		if file != path && info.IsDir() && slices.Contains(kernelDirs, file) {
+			return filepath.SkipDir
+		}
+		return nil
 	})
 }
 

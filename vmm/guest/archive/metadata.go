@@ -122,7 +122,7 @@ func copySparse(f *os.File, r io.Reader) error {
 
 	w := sparseWriter{f: f}
 	for {
-		n, readErr := fillBuffer(r, buf[:])
+		n, readErr := FillBuffer(r, buf[:])
 		if err := w.write(buf[:n]); err != nil {
 			return err
 		}
@@ -178,8 +178,8 @@ func nextHole(data []byte, start int) int {
 	return len(data)
 }
 
-// fillBuffer reads until buf is full or r returns an error. io.ReadFull would hide an archive that ends early.
-func fillBuffer(r io.Reader, buf []byte) (filled int, err error) {
+// FillBuffer reads until buf is full or r returns an error. io.ReadFull would hide an archive that ends early.
+func FillBuffer(r io.Reader, buf []byte) (filled int, err error) {
 	for filled < len(buf) && err == nil {
 		var n int
 		n, err = r.Read(buf[filled:])

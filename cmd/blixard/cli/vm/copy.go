@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/guest/archive"
+	"github.com/blixard/blixard/vmm/oci"
 )
 
 // CopyCmd is 'blixard cp'.
@@ -139,17 +140,23 @@ func (a *guestArchive) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-func (c *CopyCmd) copyToVM(ctx context.Context, s *session.Session, from, vm, to string) error {
-	in := s.In
-	if from != "-" {
-		if _, err := os.Lstat(from); err != nil {
-			return &failure.Failure{Code: failure.ExitUsage, What: "cannot read " + from, Why: errors.Unwrap(err).Error()}
-		}
-		r, w := io.Pipe()
-		defer r.Close()
-		go func() { w.CloseWithError(archive.Pack(w, from, c.FollowLink)) }()
-		in = r
+// openSource returns the archive of a local path, or the one on standard input.
+func (c *CopyCmd) openSource(s *session.Session, from string) (io.ReadCloser, error) {
+	if from == "-" {
+		return oci.Decompress(s.In)
 	}
+	if _, err := os.Lstat(from); err != nil {
+		return nil, errors.Unwrap(err) // without the path
+	}
+	return archive.Pipe(func(w io.Writer) error { return archive.Pack(w, from, c.FollowLink) }), nil
+}
+
+func (c *CopyCmd) copyToVM(ctx context.Context, s *session.Session, from, vm, to string) error {
+	in, err := c.openSource(s, from)
+	if err != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read " + from, Why: err.Error()}
+	}
+	defer in.Close()
 
 	progress := s.NewProgress()
 	defer progress.Clear()
@@ -168,11 +175,11 @@ func (c *CopyCmd) copyToVM(ctx context.Context, s *session.Session, from, vm, to
 			break // CloseAndReceive returns the cause
 		}
 
-		n, err := io.ReadFull(in, buf)
-		if err == io.EOF {
+		n, err := archive.FillBuffer(in, buf)
+		if n == 0 && err == io.EOF {
 			break
 		}
-		if err != nil && err != io.ErrUnexpectedEOF { // the last part may be short
+		if err != nil && err != io.EOF {
 			return &failure.Failure{Code: failure.ExitError, What: "cannot read " + from, Why: err.Error()}
 		}
 		next.Part = &blixardv1.CopyToVMRequest_Data{Data: buf[:n]}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -92,8 +93,11 @@ func runProgram(s *session.Session, start *blixardv1.ExecVMStart, connected stre
 	}
 
 	// From now on, signals are for the program.
-	signals := make(chan os.Signal, 4)
+	signals := make(chan os.Signal, 32)
 	signal.Notify(signals, append(session.EndSignals(nil), syscall.SIGWINCH)...)
+	if !connected.keepSignals {
+		signal.Notify(signals, programSignals...)
+	}
 	defer signal.Stop(signals)
 	stopAbandoning()
 	go p.forwardSignals(signals, connected.keepSignals)
@@ -236,9 +240,15 @@ func (p *remoteProgram) forwardInput(in io.Reader, detachable bool) {
 	}
 }
 
-// forwardSignals passes on the size of the window and the first signal. A second signal or a closed
+// programSignals have a meaning only for the program. Those of job control are missing, so Ctrl-Z stops the command.
+var programSignals = []os.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT, syscall.SIGABRT, syscall.SIGALRM}
+
+// forwardSignals passes on the size of the window and signals. A second request to end or a closed
 // terminal ends the wait, because the program may ignore signals.
 func (p *remoteProgram) forwardSignals(signals <-chan os.Signal, disconnect bool) {
+	// Without a terminal, SIGHUP comes from a service manager or a user, and requests a reload.
+	hasTerminal := output.IsTerminal(p.In) || output.IsTerminal(p.Out) || output.IsTerminal(p.Err)
+
 	hasForwarded := false
 	for {
 		var received os.Signal
@@ -254,6 +264,8 @@ func (p *remoteProgram) forwardSignals(signals <-chan os.Signal, disconnect bool
 			go p.sendWindowSize()
 		case disconnect:
 			p.cancel(errDetached)
+		case slices.Contains(programSignals, received), received == syscall.SIGHUP && !hasTerminal:
+			go p.sendSignal(received)
 		case hasForwarded || received == syscall.SIGHUP:
 			p.cancel(errAbandoned)
 		default:
@@ -262,10 +274,14 @@ func (p *remoteProgram) forwardSignals(signals <-chan os.Signal, disconnect bool
 				hint := time.AfterFunc(2*time.Second, p.printHowToLeave)
 				defer hint.Stop()
 			}
-			name := unix.SignalName(received.(syscall.Signal))
-			go p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Signal{Signal: name}})
+			go p.sendSignal(received)
 		}
 	}
+}
+
+func (p *remoteProgram) sendSignal(received os.Signal) {
+	name := unix.SignalName(received.(syscall.Signal))
+	p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Signal{Signal: name}})
 }
 
 func (p *remoteProgram) printHowToLeave() {

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
 
@@ -60,7 +61,7 @@ func startLauncher(cmd *exec.Cmd, l launch) error {
 	}
 	defer failures.Close()
 
-	cmd.Path = container.AgentPath
+	cmd.Path = abi.AgentPath
 	cmd.Args = append([]string{launcherName}, cmd.Args...)
 	cmd.Env = append(cmd.Env, launchVariable+"="+string(order))
 	cmd.SysProcAttr.Credential = nil // the launcher needs root, and changes the user itself
@@ -293,7 +294,7 @@ func startSecondLauncher(l launch) (int, error) {
 	order, _ := json.Marshal(l) // it was JSON before
 
 	argv := append([]string{launcherName}, os.Args[1:]...)
-	return syscall.ForkExec(container.AgentPath, argv, &syscall.ProcAttr{
+	return syscall.ForkExec(abi.AgentPath, argv, &syscall.ProcAttr{
 		Env:   append(os.Environ(), launchVariable+"="+string(order)),
 		Files: []uintptr{0, 1, 2, failureFile},
 		Sys:   &syscall.SysProcAttr{Setpgid: true, Foreground: l.Terminal},

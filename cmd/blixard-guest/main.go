@@ -6,7 +6,7 @@
 //   - Under the name blixard-agent, it is a service of another system, such as NixOS.
 //
 // As process 1 without an image, it prints "blixard-guest: up" and powers off. A host boots it in this
-// way to test a kernel.
+// way to test a kernel. It is also the program of the VMs of 'blixard volume import' and 'export'.
 package main
 
 import (
@@ -41,6 +41,8 @@ func main() {
 	case name == launcherName || name == initName:
 		runLauncher()
 		os.Exit(abi.ExitFailed)
+	case os.Args[0] == abi.AgentPath && len(os.Args) == 2:
+		os.Exit(runVolumeAction(os.Args[1]))
 	case os.Getpid() == 1:
 		runFirstProcess()
 	default:

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/guest/container"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // standby is a launcher that waits for its program, as the first process of a new PID namespace. The start of a Go
@@ -142,7 +142,7 @@ func execAsInit(order standbyOrder) error {
 	_, _ = unix.FcntlInt(failureFile, unix.F_SETFD, 0) // the socket must stay open across this exec
 	argv := append([]string{initName}, order.argv...)
 	env := append(order.env, launchVariable+"="+order.launchJSON)
-	return syscall.Exec(container.AgentPath, argv, env)
+	return syscall.Exec(abi.AgentPath, argv, env)
 }
 
 // standbyFiles are the descriptors that a waiting launcher gets for its program.

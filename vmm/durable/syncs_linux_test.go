@@ -34,6 +34,9 @@ type guardedSync struct {
 // Some syncs of directories are missing, because ext4 has one journal, which a neighbouring sync commits too: those in
 // createDatabase and createWAL of core/bolt, in Volumes.install and RemoveKey, and that of the old parent in Rename.
 var guardedSyncs = []guardedSync{
+	{dir: "vmm/guest/container", function: "stageImport", code: "syncVolume(volume)", test: "TestImportSurvivesPowerCut"},
+	{dir: "vmm/guest/container", function: "Import", code: "syncVolume(volume)", test: "TestImportSurvivesPowerCut"},
+
 	{dir: "core/bolt", function: "wal.tryAppend", code: "unix.Fdatasync(int(w.file.Fd()))", test: "TestReportedBatchesSurvivePowerCut"},
 	{dir: "core/bolt", function: "createWAL", code: "f.Sync()", test: "TestReportedBatchesSurvivePowerCut"},
 	{

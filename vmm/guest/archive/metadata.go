@@ -18,6 +18,12 @@ import (
 // attributeRecord begins the PAX record of an extended attribute.
 const attributeRecord = "SCHILY.xattr."
 
+// The attributes with the ACL of a file, and with the one that new files in a directory inherit.
+const (
+	AccessACL  = "system.posix_acl_access"
+	DefaultACL = "system.posix_acl_default"
+)
+
 // readAttributes returns the extended attributes of a file as PAX records, except those that describe its place.
 func readAttributes(file string) (map[string]string, error) {
 	namesSize, err := unix.Llistxattr(file, nil)
@@ -74,7 +80,8 @@ func (u *unpacker) setAttributes(f *os.File, header *tar.Header) error {
 
 // setAttribute returns errors.ErrUnsupported if the options or the file system don't permit the attribute.
 func (u *unpacker) setAttribute(f *os.File, name, value string) error {
-	isPermitted := u.Privileged || strings.HasPrefix(name, "user.")
+	isACL := name == AccessACL || name == DefaultACL
+	isPermitted := u.Privileged || strings.HasPrefix(name, "user.") || (isACL && u.KeepOwners)
 	if !isPermitted {
 		return errors.ErrUnsupported
 	}

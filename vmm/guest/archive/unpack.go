@@ -22,13 +22,15 @@ type Options struct {
 	Top string
 	// Directory requires that the destination is an existing directory.
 	Directory bool
-	// KeepOwners keeps the user and group ids of the archive.
+	// KeepOwners keeps the user and group ids of the archive, its ACLs, and the set-group-ID bits of directories.
 	KeepOwners bool
 	// Privileged keeps what gives rights: set-ID bits, devices, and extended attributes other than user.*,
 	// such as capabilities. Unpack then also follows a destination that is a symbolic link.
 	// Never use it for the archive of a guest.
 	Privileged bool
-	// LeftOut, if set, is called for each device or attribute that is not copied.
+	// UpdateDirectories also gives existing directories the owners, modes, times and attributes of their entries.
+	UpdateDirectories bool
+	// LeftOut, if set, is called for each device, set-ID bit of a file, or attribute that is not copied.
 	LeftOut func(what, name string)
 }
 
@@ -40,10 +42,13 @@ var (
 // maxDirectoryBytes limits the memory for the directories of an archive: about a million.
 const maxDirectoryBytes = 512 << 20
 
+// maxPath limits the name of an entry, in bytes.
+const maxPath = 4096
+
 // Unpack unpacks an archive in dest, if that is a directory. Otherwise, the top entry becomes dest.
 //
 // The archive is not trusted. No entry is written outside of the top entry, whatever links the archive
-// or the destination contain. Each file appears completely or not at all. Existing directories keep
+// or the destination contain. Each file appears completely or not at all. By default, existing directories keep
 // their modes and owners.
 func Unpack(r io.Reader, dest string, o Options) error {
 	archive := tar.NewReader(r)
@@ -88,6 +93,8 @@ type directory struct {
 	mode     fs.FileMode
 	modified time.Time
 	identity fs.FileInfo // shows later whether name is still this directory
+	// defaultACL is set last, because the entries of the archive must not inherit it.
+	defaultACL string
 }
 
 // unpackAs unpacks the archive so that its top entry is at path.
@@ -191,8 +198,6 @@ func replacesSpecialFile(root *os.Root, name string, header *tar.Header) bool {
 
 // nameBelowTop returns the name of an entry, relative to the top entry.
 func (u *unpacker) nameBelowTop(name string) (string, error) {
-	const maxPath = 4096
-
 	top := "."
 	below := filepath.Clean(name)
 	if u.Top != "." {
@@ -298,29 +303,50 @@ func (u *unpacker) fillFile(f *os.File, root *os.Root, name string, header *tar.
 	if err := u.setAttributes(f, header); err != nil {
 		return err
 	}
-	return f.Chmod(u.modeOf(header))
+
+	mode := u.modeOf(header)
+	if mode != header.FileInfo().Mode() {
+		u.leaveOut("the set-ID bit of", header)
+	}
+	return f.Chmod(mode)
 }
 
 func (u *unpacker) createDirectory(root *os.Root, name string, header *tar.Header) error {
-	if info, err := root.Stat(name); err == nil && info.IsDir() {
+	existing, err := root.Stat(name)
+	exists := err == nil && existing.IsDir()
+	if exists && !u.UpdateDirectories {
 		return nil
 	}
 
+	defaultACL := strings.Clone(header.PAXRecords[attributeRecord+DefaultACL])
+	delete(header.PAXRecords, attributeRecord+DefaultACL)
+
 	const bytesPerDirectory = 400 // an estimate, without the name
-	u.createdBytes += bytesPerDirectory + len(header.Name)
+	u.createdBytes += bytesPerDirectory + len(header.Name) + len(defaultACL)
 	if u.createdBytes > maxDirectoryBytes {
 		return errors.New("the archive has too many directories")
 	}
 
-	if err := root.Mkdir(name, 0o700); err != nil {
-		return err
+	if !exists {
+		if err := root.Mkdir(name, 0o700); err != nil {
+			return err
+		}
 	}
 	name = strings.Clone(name) // releases the header
-	identity, err := root.Stat(name)
+	identity, err := root.Lstat(name)
 	if err != nil {
 		return err
 	}
-	u.created = append(u.created, directory{name: name, mode: u.modeOf(header), modified: header.ModTime, identity: identity})
+	if !identity.IsDir() {
+		return fmt.Errorf("the archive has redirected the directory %.200q with a link", name)
+	}
+	u.created = append(u.created, directory{
+		name:       name,
+		mode:       u.modeOf(header),
+		modified:   header.ModTime,
+		identity:   identity,
+		defaultACL: defaultACL,
+	})
 
 	if err := u.setDirectoryAttributes(root, name, header); err != nil {
 		return err
@@ -347,14 +373,14 @@ func (u *unpacker) setDirectoryAttributes(root *os.Root, name string, header *ta
 // finishDirectories gives the new directories their times and modes, each before its parent.
 func (u *unpacker) finishDirectories(root *os.Root) error {
 	for _, dir := range slices.Backward(u.created) {
-		if err := dir.finish(root); err != nil {
+		if err := u.finishDirectory(root, dir); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (d directory) finish(root *os.Root) error {
+func (u *unpacker) finishDirectory(root *os.Root, d directory) error {
 	current, err := root.Stat(d.name)
 	if err != nil || !os.SameFile(current, d.identity) {
 		return fmt.Errorf("the archive has redirected the directory %.200q with a link", d.name)
@@ -365,11 +391,16 @@ func (d directory) finish(root *os.Root) error {
 		return err
 	}
 
+	var aclErr error
+	if d.defaultACL != "" {
+		aclErr = u.setAttributes(f, &tar.Header{Name: d.name, PAXRecords: map[string]string{attributeRecord + DefaultACL: d.defaultACL}})
+	}
+
 	// The directory stays, so it gets its mode also if its time can't be set.
 	timeErr := root.Chtimes(d.name, time.Time{}, d.modified)
 	modeErr := f.Chmod(d.mode)
 	closeErr := f.Close()
-	return cmp.Or(timeErr, modeErr, closeErr)
+	return cmp.Or(aclErr, timeErr, modeErr, closeErr)
 }
 
 func (u *unpacker) setOwner(root *os.Root, name string, h *tar.Header) error {
@@ -383,6 +414,9 @@ func (u *unpacker) modeOf(h *tar.Header) fs.FileMode {
 	kept := fs.ModePerm | fs.ModeSticky
 	if u.Privileged {
 		kept |= fs.ModeSetuid | fs.ModeSetgid
+	}
+	if u.KeepOwners && h.Typeflag == tar.TypeDir {
+		kept |= fs.ModeSetgid
 	}
 	return h.FileInfo().Mode() & kept
 }

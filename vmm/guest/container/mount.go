@@ -28,9 +28,7 @@ const (
 	rootDir  = "/blixard/root"
 	imageDir = "/blixard/image"
 	layerDir = "/blixard/layer"
-	ownDir   = "/dev/.blixard"
-	// AgentPath is the agent's program after Enter.
-	AgentPath = ownDir + "/agent"
+	ownDir   = "/dev/.blixard" // has abi.AgentPath
 	// ModulesDir has the kernel's modules after Enter.
 	ModulesDir = ownDir + "/modules"
 	// stagingDir is where a volume is mounted while it is filled.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/modprobe"
 )
@@ -98,15 +99,15 @@ func mountSystem() error {
 	return fillOwnDir()
 }
 
-// fillOwnDir creates ModulesDir, and mounts the agent at AgentPath.
+// fillOwnDir creates ModulesDir, and mounts the agent at abi.AgentPath.
 func fillOwnDir() error {
 	if err := os.MkdirAll(ModulesDir, 0o755); err != nil {
 		return err
 	}
-	if err := os.WriteFile(AgentPath, nil, 0o755); err != nil {
+	if err := os.WriteFile(abi.AgentPath, nil, 0o755); err != nil {
 		return err
 	}
-	err := unix.Mount("/init", systemDir+AgentPath, "", unix.MS_BIND, "")
+	err := unix.Mount("/init", systemDir+abi.AgentPath, "", unix.MS_BIND, "")
 	return os.NewSyscallError("mount the agent", err)
 }
 
@@ -267,7 +268,7 @@ func offerModules(p boot.Params) error {
 
 	helper := filepath.Join(ownDir, modprobe.Name)
 	mountErr := mountAt(device, ModulesDir, "erofs", unix.MS_RDONLY, "")
-	linkErr := os.Symlink(AgentPath, helper)
+	linkErr := os.Symlink(abi.AgentPath, helper)
 	if err := cmp.Or(mountErr, linkErr); err != nil {
 		return err
 	}

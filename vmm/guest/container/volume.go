@@ -22,7 +22,7 @@ const (
 )
 
 // mountVolume mounts the volume on a device. A read-only volume that needs a write gets it in memory: the replay of
-// its journal after a crash, or its first files.
+// its journal after a crash, the end of an import, or its first files.
 func (m Mount) mountVolume(device string, firstStart bool) error {
 	_, statErr := os.Stat(m.Path)
 	imageHasPath := statErr == nil
@@ -47,6 +47,9 @@ func (m Mount) mountVolume(device string, firstStart bool) error {
 	}
 	if err := mountExt4(device, stagingDir); err != nil {
 		return err
+	}
+	if err := settleImport(stagingDir); err != nil {
+		return fmt.Errorf("settle an interrupted import: %w", err)
 	}
 
 	// As in Docker, a new VM also fills an old volume that is empty.
@@ -73,7 +76,7 @@ func stageWithoutWrite(device string) (bool, error) {
 	if err := mountAt(device, stagingDir, "ext4", unix.MS_RDONLY, ""); err != nil {
 		return false, err
 	}
-	if isNew(listNames(stagingDir)) {
+	if isNew(listNames(stagingDir)) || hasUnsettledImport(stagingDir) {
 		return false, unix.Unmount(stagingDir, 0)
 	}
 	return true, nil
@@ -145,9 +148,14 @@ func clearVolume(volume string) error {
 	}
 
 	// An interrupted copy can't be continued, because its directories lack their modes.
+	return removeAllExcept(volume, unfinished)
+}
+
+// removeAllExcept removes all but one of the entries in the root of a volume.
+func removeAllExcept(volume, kept string) error {
 	entries, firstErr := os.ReadDir(volume)
 	for _, entry := range entries {
-		if entry.Name() == unfinished {
+		if entry.Name() == kept {
 			continue
 		}
 		if err := os.RemoveAll(filepath.Join(volume, entry.Name())); firstErr == nil {
@@ -170,12 +178,6 @@ func fillVolume(volume, from string) error {
 	if err := unix.Stat(from, &st); err != nil {
 		return err
 	}
-	if err := os.Chown(volume, int(st.Uid), int(st.Gid)); err != nil {
-		return err
-	}
-	if err := unix.Chmod(volume, st.Mode&0o7777); err != nil {
-		return err
-	}
 
 	// The files must be on the disk before the mark goes. Its removal changes the time, so that is set last.
 	unix.Sync()
@@ -185,16 +187,14 @@ func fillVolume(volume, from string) error {
 	return unix.UtimesNano(volume, []unix.Timespec{st.Atim, st.Mtim})
 }
 
-// copyContent copies everything in one directory to another, with owners and privileges.
+var exactCopy = archive.Options{KeepOwners: true, Privileged: true, UpdateDirectories: true}
+
+// copyContent copies everything in one directory to another, which also gets its owner, mode and attributes.
 func copyContent(from, to string) error {
-	r, w := io.Pipe()
-	defer r.Close()
-	go func() {
-		const followLink = false
-		err := archive.Pack(w, from+"/.", followLink)
-		w.CloseWithError(err)
-	}()
-	return archive.Unpack(r, to, archive.Options{KeepOwners: true, Privileged: true})
+	const followLink = false
+	packed := archive.Pipe(func(w io.Writer) error { return archive.Pack(w, from+"/.", followLink) })
+	defer packed.Close()
+	return archive.Unpack(packed, to, exactCopy)
 }
 
 // overlayInMemory returns a device with the content of a read-only one, whose changes stay in memory.

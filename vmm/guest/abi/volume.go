@@ -1,0 +1,23 @@
+package abi
+
+// AgentPath is the agent's program in a guest with a container image.
+const AgentPath = "/dev/.blixard/agent"
+
+// The agent is the program of a VM that imports or exports the volume at VolumeDir. Its only argument is one of
+// these actions. Each ends with its input, so the VM does not outlive its client.
+const (
+	// FillVolume unpacks the archive on standard input in an empty volume. The top entry is ContentName.
+	FillVolume = "fill-volume"
+	// ReplaceVolume is FillVolume for any volume, whose files it deletes.
+	ReplaceVolume = "replace-volume"
+	// HoldVolume only waits, while the client copies the files.
+	HoldVolume = "hold-volume"
+
+	VolumeDir = "/volume"
+)
+
+// The exit codes of these actions that have their own remedies.
+const (
+	ExitVolumeNotEmpty = 3
+	ExitVolumeFull     = 4
+)

@@ -50,6 +50,13 @@ func (s *State) tyingPath(vm *logv1.VM) string {
 		return ""
 	}
 
+	// Only this host has the grant of a user, even if others have the same files.
+	for _, share := range vm.Spec.GetShares() {
+		if share.User != "" {
+			return share.Source
+		}
+	}
+
 	// A removed host has no facts, but its last declaration of shared paths remains valid.
 	host := s.Node(vm.ShareNodeId)
 	if host.GetHost().GetFacts() == nil && vm.UsesSharedPaths {

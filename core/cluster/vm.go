@@ -100,6 +100,7 @@ func (tx *tx) newVMRecord(op *logv1.CreateVMOp, spec *blixardv1.VMSpec, from *lo
 		CreateTime:     tx.wallTime(),
 		Revision:       tx.index,
 		Restore:        from,
+		ShareNodeId:    op.ShareNodeId,
 		PowerOrder:     record.NewPowerOrder(nil, tx.index, nil, op.AwaitClient),
 	}
 

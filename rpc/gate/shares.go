@@ -1,6 +1,7 @@
 package gate
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -23,6 +24,7 @@ import (
 type ShareGranter func(share *blixardv1.Share, user socket.Peer, validateOnly bool) error
 
 // AdmitShares returns why the caller's command must not use the shares of users. Otherwise it grants them, unless validateOnly is set.
+// A command that creates a VM is changed, so that the VM is tied to this host.
 func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validateOnly bool) error {
 	vm, specs, err := s.affectedSpecs(ctx, cmd)
 	if err != nil {
@@ -46,6 +48,9 @@ func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validat
 	newSpec := specs[0]
 	if err := s.checkStaysHere(ctx, vm, newSpec); err != nil {
 		return err
+	}
+	if create := cmd.GetCreateVm(); create != nil {
+		create.ShareNodeId = s.store.Identity().ID
 	}
 
 	for _, share := range shares {
@@ -100,14 +105,14 @@ func rollbackSpec(one *cluster.One, generation uint32) *blixardv1.VMSpec {
 	return nil
 }
 
-// checkStaysHere returns why a VM, which may be nil, could run on another host. A user id means another person there.
+// checkStaysHere returns why a VM could run on another host. A user id means another person there. vm is nil for a new VM.
 func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *blixardv1.VMSpec) error {
 	if spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 		return apierr.Invalid("spec.on_host_loss", "a VM with the share of a user can't start on another host", "use wait")
 	}
 
 	self := s.store.Identity().ID
-	if vm.GetPlacement().GetNodeId() == self {
+	if vm == nil || cmp.Or(vm.Placement.GetNodeId(), vm.ShareNodeId) == self {
 		return nil
 	}
 
@@ -118,7 +123,8 @@ func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *blix
 	}
 	for node := range view.Nodes {
 		if node.Id != self {
-			return apierr.FailedPrecondition("the share of a user requires a cluster of only this machine", "copy the files into a volume")
+			return apierr.FailedPrecondition("the VM "+vm.Name+" is not on this machine, which has the shared files",
+				fmt.Sprintf("run 'blixard vm migrate %s --to %s' first", vm.Name, view.Node(self).GetName()))
 		}
 	}
 	return nil

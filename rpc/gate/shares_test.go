@@ -39,6 +39,8 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 		return &cluster.One{Node: &logv1.Node{Id: alone.ID}, History: []*logv1.Generation{{SpecGeneration: 1, Spec: older}}, VM: &logv1.VM{
 			Spec: newer, SpecGeneration: 2, Status: &logv1.VMStatus{SpecGeneration: running}, Placement: &logv1.Placement{NodeId: alone.ID}}}
 	}
+	elsewhere := vmWith(plain, plain, 2)
+	elsewhere.VM.Placement.NodeId++
 	update := func(spec *blixardv1.VMSpec) *logv1.Command {
 		return &logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: spec}}}
 	}
@@ -69,7 +71,8 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 		"change before a restart":    {vm: vmWith(shared, plain, 1), cmd: update(plain)},
 		"roll back to the share":     {vm: vmWith(shared, plain, 2), cmd: rollback},
 		"change after a join":        {node: first, vm: vmWith(plain, shared, 2), cmd: update(plain)},
-		"create after a join":        {node: first, cmd: create, refusal: "only this machine"},
+		"create after a join":        {node: first, cmd: create},
+		"add it on another host":     {node: first, vm: elsewhere, cmd: update(shared), refusal: "not on this machine"},
 		"start on another host, too": {vm: vmWith(plain, shared, 2), cmd: update(&blixardv1.VMSpec{OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE}), refusal: "another host"},
 	} {
 		grants := 0
@@ -90,6 +93,9 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 		if early != 0 || (grants == 1) != (c.refusal == "") {
 			t.Errorf("%s: %d grants, %d of them for refusals and trials", name, grants, early)
 		}
+	}
+	if host := create.GetCreateVm().ShareNodeId; host != first.ID {
+		t.Errorf("the new VM is tied to the node %d, want %d", host, first.ID)
 	}
 	for ctx, want := range map[context.Context]string{owner: "", root: "", remote: others, neighbor: others, editor: "reach-host"} {
 		expect("enter", gate.RequireEntry(ctx, vmWith(plain, shared, 2), alone.ID), want)

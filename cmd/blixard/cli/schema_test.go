@@ -61,6 +61,7 @@ var printed = map[string]proto.Message{
 	"backup enable": &blixardv1.BackupStatus{}, "backup disable": &blixardv1.BackupStatus{}, "backup status": &blixardv1.BackupStatus{},
 	"backup run": &blixardv1.BackupStatus{}, "backup list": &blixardv1.ListBackupsResponse{}, "backup sheet": &blixardv1.RecoverySheet{},
 	"alert list": &blixardv1.ListAlertsResponse{}, "alert webhook": &blixardv1.SetWebhookResponse{},
+	"volume import": &blixardv1.Volume{}, "volume export": &blixardv1.Volume{}, "image import": &blixardv1.ImportImageResponse{},
 	"volume verify": &blixardv1.Volume{}, "volume repair": &blixardv1.Volume{},
 }
 

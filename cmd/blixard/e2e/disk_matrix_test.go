@@ -146,6 +146,7 @@ var harmless = map[string]string{
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"network allow": "has no disks", "address add": "has no disks", "address list": "reads", "address delete": "has no disks",
 	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster review-access": "is about access", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node stats": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
+	"volume export": "reads", "volume import": "is what a guest does: see TestVolumeImportAndExport",
 	"volume verify": "reads", "volume repair": "is refused unless copies differ, and saves what it overwrites",
 	"deploy": "is vm create, update, restart and delete", "vm diff": "reads", "vm key": "has no disks",
 	"vm create": "is how each matrix begins", "vm get": "reads", "vm list": "reads", "vm history": "reads", "vm console": "is the guest's console",

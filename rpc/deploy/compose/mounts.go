@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -42,6 +43,32 @@ func (c converter) convertVolumes() {
 			c.image.Volumes = append(c.image.Volumes, mount.Target)
 		}
 	}
+	c.markLiveMounts()
+}
+
+// markLiveMounts applies x-blixard.live, which lists the targets of local mounts.
+func (c converter) markLiveMounts() {
+	const advice = "for the mount ./films:/media, write live: [/media]"
+	options, _ := c.in.Extensions[extension].(mapping)
+	targets, isList := options["live"].([]any)
+	if options["live"] != nil && !isList {
+		c.refuse(c.at(extension, "live"), "the value is not a list", advice)
+	}
+
+	for _, value := range targets {
+		target := path.Clean(fmt.Sprint(value))
+		isBound := slices.ContainsFunc(c.in.Volumes, func(mount types.ServiceVolumeConfig) bool {
+			return mount.Type == types.VolumeTypeBind && path.Clean(mount.Target) == target
+		})
+		if !isBound {
+			c.refuse(c.at(extension, "live"), fmt.Sprint("the service mounts no local path at ", value), advice)
+		}
+		for i, mount := range c.out.Mounts {
+			if mount.Target == target {
+				c.out.Mounts[i].Live = true
+			}
+		}
+	}
 }
 
 func tmpfsOf(mount types.ServiceVolumeConfig) string {
@@ -61,10 +88,14 @@ func tmpfsOf(mount types.ServiceVolumeConfig) string {
 	return mount.Target + ":" + strings.Join(options, ",")
 }
 
+const useDockerInVM = "run Docker inside a VM: see docs/docker-in-a-vm.md"
+
 // WhyNotMountable returns why no VM can mount a local path, and the alternative. Both are empty for a regular file or directory.
 func WhyNotMountable(source string, mode fs.FileMode) (why, alternative string) {
 	isKernelPath := bootspec.Within(source, []string{"/proc", "/sys", "/dev"}) && !bootspec.Within(source, []string{"/dev/shm"})
-	switch {
+	switch name := path.Base(source); {
+	case name == "docker.sock" || name == "podman.sock":
+		return "a VM can't use the Docker socket, and no container runs beside it", "remove the mount, or " + useDockerInVM
 	case !mode.IsDir() && !mode.IsRegular():
 		return ownKernel + ", and can't use the sockets, FIFOs and devices of this machine", "connect over the network instead"
 	case source == "/" || isKernelPath:
@@ -74,12 +105,6 @@ func WhyNotMountable(source string, mode fs.FileMode) (why, alternative string) 
 }
 
 func (c converter) convertBind(at specfile.Position, mount types.ServiceVolumeConfig) {
-	if name := path.Base(mount.Source); name == "docker.sock" || name == "podman.sock" {
-		c.refuse(at, "a VM can't use the Docker socket, and no container runs beside it",
-			"remove the mount, and configure the program with the names of services")
-		return
-	}
-
 	source, resolveErr := c.machine.Resolve(mount.Source)
 	mode, statErr := c.modeOfSource(mount)
 

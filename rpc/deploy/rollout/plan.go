@@ -29,6 +29,7 @@ type Plan struct {
 	last    Release                  // of the project's newest deploy
 	taken   map[string]*blixardv1.VM // by name; nil for the new VMs of this plan
 	volumes []string                 // that the project declares or uses
+	adopted []string                 // those of volumes that come from an import
 	secrets map[string]string        // the version of each secret
 }
 

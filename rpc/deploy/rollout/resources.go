@@ -179,11 +179,15 @@ func (p *Plan) planVolume(name string, volume Resource[*blixardv1.CreateVolumeRe
 
 	old := named(p.cluster.Volumes, name)
 	owner := old.GetAnnotations()[vmspec.ProjectAnnotation]
+	imported := old.GetAnnotations()[ImportAnnotation]
 	switch {
 	case old.GetStatus().GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
 		return refuseFor(VolumeIsDeleting, "deploy again when it is gone", "the volume %s is being deleted", name)
+	case imported == ImportUnfinished:
+		return refuse("wait for the import or repeat it, or run 'blixard volume delete "+name+"'", "the import into the volume %s has not finished", name)
 	case old == nil && volume.External:
-		return missingExternal("volume", name)
+		next := fmt.Sprintf("run 'blixard volume create %s', or 'blixard volume import %[1]s docker:%[1]s' if Docker has its data", name)
+		return refuse(next, "the external volume %s does not exist", name)
 	case old == nil:
 		p.createVolume(name, volume.Create)
 		return nil
@@ -193,6 +197,8 @@ func (p *Plan) planVolume(name string, volume Resource[*blixardv1.CreateVolumeRe
 			p.updateVolume(old, &blixardv1.UpdateVolumeRequest{UpdateMask: recordMask()})
 		}
 		return nil
+	case owner == "" && imported != "":
+		p.adoptVolume(old)
 	case owner == "":
 		return nil // a volume of no project counts as external
 	case owner != p.Project.Name:
@@ -273,7 +279,7 @@ func (p *Plan) planMounts(c *Change) error {
 	if c.Spec.GetImage() == nil {
 		return nil
 	}
-	return p.planUnnamedVolumes(c, replica)
+	return p.planUnnamedVolumes(c)
 }
 
 // keepsSingleVolume reports whether a replica uses the volume from the time when the service had only one, instead of
@@ -293,7 +299,7 @@ func (p *Plan) keepsSingleVolume(c *Change, single, own string) bool {
 }
 
 // planUnnamedVolumes names volumes after their replica and their path, so that they also outlive their VM.
-func (p *Plan) planUnnamedVolumes(c *Change, replica string) error {
+func (p *Plan) planUnnamedVolumes(c *Change) error {
 	container := c.Spec.GetImage()
 	image := p.cluster.Images[container.Reference]
 	oldMounts := filter(c.Before.GetSpec().GetVolumes(), func(m *blixardv1.VolumeMount) bool { return strings.HasPrefix(m.Disk, unnamedDisk) })
@@ -313,7 +319,7 @@ func (p *Plan) planUnnamedVolumes(c *Change, replica string) error {
 			continue
 		}
 		hash := shortHash(path)
-		name := shorten(p.Project.Name+"_"+replica+"_"+hash, vmspec.MaxName)
+		name := p.unnamedVolume(c, path)
 		c.Spec.Volumes = append(c.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: unnamedDisk + hash, MountPoint: path})
 		if err := p.planVolume(name, Resource[*blixardv1.CreateVolumeRequest]{}); err != nil {
 			return err

@@ -52,11 +52,16 @@ func (p *Plan) warnOfOtherOwner() {
 func (p *Plan) warnOfSharing(c *Change) {
 	old := c.Before.GetSpec()
 	for _, mount := range c.Spec.Volumes {
-		if volume := named(p.cluster.Volumes, mount.Volume); volume != nil {
+		if volume := named(p.cluster.Volumes, mount.Volume); volume != nil && !slices.Contains(p.adopted, volume.Name) {
 			isNew := !mounts(old, volume.Name)
 			p.reportUse(c, "volume", volume, isNew)
 		}
 		p.warnOfReplacedVolume(c, mount)
+	}
+	for _, mount := range old.GetVolumes() {
+		if !mount.ReadOnly && mount.MountPoint != "" && isMounted(c.Spec.Shares, mount.MountPoint) {
+			addOnce(&p.Warnings, "%s gets a share at %s in place of the volume %s, which has its data.", c.Name, mount.MountPoint, mount.Volume)
+		}
 	}
 
 	for _, mount := range c.Spec.Secrets {

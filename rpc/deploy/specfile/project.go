@@ -92,6 +92,8 @@ type LocalMount struct {
 	Position       Position
 	Source, Target string // absolute; Source has no links, and a missing one becomes a directory
 	ReadOnly       bool
+	// Live requires a share, which ties the VM to this machine.
+	Live bool
 	// File replaces Source, or is nil.
 	File *File
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -36,6 +37,9 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 	if src.files != nil && c.usesServices() {
 		description.Paths = src.files.Paths
 		description.Notes = append(description.Notes, src.files.Notes...)
+	}
+	if !s.NoLocalFiles {
+		warnOfDocker(s.Context(), plan, description)
 	}
 	for _, name := range c.refreshedLater(src) {
 		note := "Each deploy pulls or builds the image of " + name + " again, and updates the service if the image differs."
@@ -181,11 +185,15 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 // confirm asks on a terminal. Without one, a plan with warnings requires --yes.
 func confirm(s *session.Session, plan *blixardv1.DeployPlan) error {
 	if len(plan.Warnings) > 0 && !s.CanConfirm() {
+		next := "add --yes"
+		if slices.Contains(plan.Warnings, emptyStartWarning) {
+			next = "run the commands in the plan, or add --yes to start without the data"
+		}
 		return &failure.Failure{
 			Code: failure.ExitConflict,
 			What: "the deploy requires a confirmation; nothing was changed",
 			Why:  output.OneLine(strings.Join(plan.Warnings, " ")),
-			Next: "add --yes",
+			Next: next,
 		}
 	}
 	return s.Confirm("Deploy?")

@@ -27,6 +27,8 @@ type VM struct {
 	// See UpdateVMRequest.
 	ResolveImage bool
 	DetachPaths  []string
+	// VolumeBytes has the sizes of missing volumes by their names (default NewVolumeBytes).
+	VolumeBytes map[string]uint64
 
 	dir         string // the base of relative paths; empty for the working directory
 	hasNewFlake bool   // a flag has named the flake, so it must be evaluated

@@ -15,19 +15,30 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// WhyNotShared returns why a VM can't have a live share, or "".
+// WhyNotShared returns why a VM does not get a live share by default, or "". A share would tie the VM to one of several machines.
 func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string, err error) {
-	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
+	if usesSocket(s) {
+		cluster, err := s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageSize: 2, Stale: true})
+		if err != nil {
+			return "", err
+		}
+		if len(cluster.Nodes) > 1 {
+			return "the cluster has several machines", nil
+		}
+	}
+	return WhyNotShareable(s, d, share)
+}
+
+func usesSocket(s *session.Session) bool {
+	return strings.HasPrefix(s.Flags.Server[0], client.UnixScheme)
+}
+
+// WhyNotShareable returns why a VM can't have a live share even on request, or "".
+func WhyNotShareable(s *session.Session, d *VM, share *blixardv1.Share) (why string, err error) {
+	if !usesSocket(s) {
 		return "the command does not use the socket of a node on this machine", nil
 	}
-
-	cluster, err := s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageSize: 2, Stale: true})
-	switch {
-	case err != nil:
-		return "", err
-	case len(cluster.Nodes) > 1:
-		return "the cluster has several machines", nil
-	case d.Spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	if d.Spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER {
 		return "Firecracker does not support shares", nil
 	}
 

@@ -65,8 +65,8 @@ func pullWithLogin(s *session.Session, request *blixardv1.PullImageRequest, refu
 	return nil, refusal
 }
 
-// guestArchitecture is the only architecture of guests.
-const guestArchitecture = "amd64"
+// GuestArchitecture is the only architecture of guests.
+const GuestArchitecture = "amd64"
 
 // CheckPlatform rejects a value of --platform that guests can't run.
 func CheckPlatform(flag string) error {
@@ -74,14 +74,14 @@ func CheckPlatform(flag string) error {
 		return nil
 	}
 	architecture := strings.TrimPrefix(flag, "linux/")
-	if architecture == guestArchitecture || architecture == "x86_64" {
+	if architecture == GuestArchitecture || architecture == "x86_64" {
 		return nil
 	}
 
 	return &failure.Failure{
 		Code: failure.ExitUsage,
 		What: "--platform " + flag + " is not supported",
-		Why:  "all guests are linux/" + guestArchitecture,
+		Why:  "all guests are linux/" + GuestArchitecture,
 	}
 }
 
@@ -93,7 +93,7 @@ func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
 	r, w := io.Pipe()
 	defer r.Close()
 	go func() {
-		err := oci.Download(ctx, name, guestArchitecture, w)
+		err := oci.Download(ctx, name, GuestArchitecture, w)
 		if err != nil {
 			err = downloadFailure(name, err)
 		}

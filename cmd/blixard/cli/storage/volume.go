@@ -27,6 +27,8 @@ type VolumeCmd struct {
 	Create  volumeCreateCmd  `cmd:"" names:"" help:"Create a volume, unless it exists."`
 	Get     volumeGetCmd     `cmd:"" help:"Show a volume, its copies, and the VMs that use it."`
 	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including orphaned volumes found on hosts."`
+	Import  volumeImportCmd  `cmd:"" help:"Copy a directory, a tar archive or a volume of Docker into a volume."`
+	Export  volumeExportCmd  `cmd:"" help:"Copy the files of a volume to a directory, a tar archive or a volume of Docker."`
 	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
 	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume, or the schedule of its backups."`
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`

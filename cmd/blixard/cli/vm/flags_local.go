@@ -178,8 +178,16 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 	_, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
 	switch {
 	case err == nil:
-		outcome = fmt.Sprintf("The volume %s has the files from an earlier run; 'blixard volume delete %[1]s' discards them.", name)
+		outcome = fmt.Sprintf("The volume %s has the files from an earlier run, without your later edits; 'blixard volume delete %[1]s' discards them.", name)
 	case connect.CodeOf(err) == connect.CodeNotFound:
+		usage, err := draft.MeasureDirectory(s.Terminal, m.source)
+		if err != nil {
+			return fmt.Errorf("measure %s: %w", m.source, err)
+		}
+		if d.VolumeBytes == nil {
+			d.VolumeBytes = map[string]uint64{}
+		}
+		d.VolumeBytes[name] = usage.VolumeBytes()
 		outcome = fmt.Sprintf("The directory is copied into the volume %s once. Later changes are not copied in either direction.", name)
 	default:
 		return err

@@ -27,7 +27,8 @@ type creation struct {
 // createVolumes creates the missing volumes that a draft mounts.
 func (c *creation) createVolumes(s *session.Session, d *draft.VM) error {
 	for _, name := range mountedVolumes(d) {
-		request := &blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes}}
+		size := cmp.Or(d.VolumeBytes[name], draft.NewVolumeBytes)
+		request := &blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: size}}
 		volume, err := s.API.Volume.CreateVolume(s.Context(), request)
 		if connect.CodeOf(err) == connect.CodeAlreadyExists {
 			continue

@@ -149,7 +149,7 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 	}
 
 	// A writable directory also gets a volume, which the guest fills from the upload.
-	for i, share := range shares {
+	for _, share := range shares {
 		info, err := os.Stat(share.Source)
 		if err != nil {
 			return nil, fmt.Errorf("replace the share at %s: %w", share.MountPoint, err)
@@ -160,7 +160,7 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 		}
 
 		name := volumeFor(vm, share)
-		if err := ensureVolume(s, vm, name, uploads[i].Source.SizeBytes); err != nil {
+		if err := ensureVolume(s, vm, name, share.Source); err != nil {
 			return nil, err
 		}
 		d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: share.Tag, MountPoint: share.MountPoint})
@@ -176,20 +176,22 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 	})
 }
 
-// ensureVolume creates a volume in the project of a VM, with space for twice its content, unless the volume exists.
-func ensureVolume(s *session.Session, vm *blixardv1.VM, name string, contentBytes uint64) error {
+// ensureVolume creates a volume in the project of a VM, with space for the files of a directory, unless the volume exists.
+func ensureVolume(s *session.Session, vm *blixardv1.VM, name, dir string) error {
 	annotations := map[string]string{}
 	if projectName, ok := vm.Annotations[vmspec.ProjectAnnotation]; ok {
 		annotations[vmspec.ProjectAnnotation] = projectName
 		annotations[vmspec.RecordAnnotation] = vm.Annotations[vmspec.RecordAnnotation]
 	}
 
-	const mib = 1 << 20
-	contentMiB := contentBytes / mib
-	_, err := s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{
+	usage, err := draft.MeasureDirectory(s.Terminal, dir)
+	if err != nil {
+		return fmt.Errorf("measure %s: %w", dir, err)
+	}
+	_, err = s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{
 		Name:        name,
 		Annotations: annotations,
-		Spec:        &blixardv1.VolumeSpec{SizeBytes: max(draft.NewVolumeBytes, 2*contentMiB*mib)},
+		Spec:        &blixardv1.VolumeSpec{SizeBytes: usage.VolumeBytes()},
 	})
 	if connect.CodeOf(err) == connect.CodeAlreadyExists {
 		return nil

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/compose"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -44,20 +45,20 @@ func (m mounter) notef(format string, args ...any) {
 
 func (m mounter) addAll() error {
 	for i, mount := range m.service.Mounts {
-		if mount.ReadOnly {
+		if mount.ReadOnly && !mount.Live {
 			m.addCopy(mount)
 			continue
 		}
-		if err := m.addWritable(mount, fmt.Sprint(localPrefix, i)); err != nil {
+		if err := m.addShareOrVolume(mount, fmt.Sprint(localPrefix, i)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addWritable adds a live share, a volume or, for a single file, an upload. A mount that was deployed
-// before keeps the form that has its data. name becomes the tag of the share or the name of the disk.
-func (m mounter) addWritable(mount specfile.LocalMount, name string) error {
+// addShareOrVolume adds a live share, a volume or, for a single file, an upload. A mount that was deployed
+// before keeps the form that has its data, unless it is marked as live. name becomes the tag of the share or the name of the disk.
+func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error {
 	shown := m.project.Relative(mount.Source)
 	volume := LocalVolumeName(m.project.Name, shown)
 	oldVolume, err := m.s.API.Volume.GetVolume(m.s.Context(), &blixardv1.GetVolumeRequest{Name: volume})
@@ -67,8 +68,14 @@ func (m mounter) addWritable(mount specfile.LocalMount, name string) error {
 	oldVM := m.existing[m.service.Name]
 	oldShare := findShare(oldVM, mount)
 
-	share := &blixardv1.Share{Tag: name, Source: mount.Source, MountPoint: mount.Target, User: strconv.Itoa(os.Geteuid())}
-	whyNot, err := m.whyNotShared(share)
+	share := &blixardv1.Share{
+		Tag:        name,
+		Source:     mount.Source,
+		MountPoint: mount.Target,
+		ReadOnly:   mount.ReadOnly,
+		User:       strconv.Itoa(os.Geteuid()),
+	}
+	whyNot, err := m.whyNotShared(share, mount.Live)
 	if err != nil {
 		return err
 	}
@@ -77,9 +84,13 @@ func (m mounter) addWritable(mount specfile.LocalMount, name string) error {
 	hasDataInVolume := oldVolume != nil && oldShare == nil
 	canShare := whyNot == ""
 	switch {
-	case hasDataInVolume:
-		m.notef("%s is in the volume %s, and local changes don't reach it; with :ro, each deploy copies them", shown, volume)
-		return m.addVolume(mount, volume, name)
+	case hasDataInVolume && !mount.Live:
+		m.notef("%s is in the volume %s%s", shown, volume, m.describeLocalEdit(mount, oldVolume))
+		return m.addVolume(mount, volume, name, oldVolume)
+
+	case canShare && mount.Live:
+		spec.Shares = append(spec.Shares, share)
+		m.notef("%s is a live share, so the service stays on this machine", shown)
 
 	case canShare:
 		spec.Shares = append(spec.Shares, share)
@@ -92,13 +103,20 @@ func (m mounter) addWritable(mount specfile.LocalMount, name string) error {
 		m.notef("%s stays a live share of %s; 'blixard vm unshare %s' copies it into a volume",
 			oldShare.Source, oldVM.GetStatus().GetNode(), oldVM.Name)
 
+	case mount.Live:
+		return explain(specfile.Errors{{
+			Position: mount.Position,
+			Message:  shown + " can't be a live share, because " + whyNot,
+			Advice:   "deploy on the server that has the files, without --server and --context; or remove x-blixard.live",
+		}})
+
 	case isFile(mount.Source):
 		m.addCopy(mount)
 		m.notef("the file %s is a read-only upload, because %s", shown, whyNot)
 
 	default:
-		m.notef("%s is copied into the volume %s once, because %s; with :ro, each deploy copies it", shown, volume, whyNot)
-		return m.addVolume(mount, volume, name)
+		m.notef("%s is copied into the volume %s once, because %s", shown, volume, whyNot)
+		return m.addVolume(mount, volume, name, nil)
 	}
 	return nil
 }
@@ -126,9 +144,9 @@ func isFile(path string) bool {
 }
 
 // whyNotShared returns why the service can't have a share, or "" if it can.
-func (m mounter) whyNotShared(share *blixardv1.Share) (string, error) {
+func (m mounter) whyNotShared(share *blixardv1.Share, isRequested bool) (string, error) {
 	spec := m.service.Spec
-	if spec.Copies > 1 {
+	if spec.Copies > 1 && !isRequested {
 		return "the service has copies", nil
 	}
 
@@ -144,6 +162,9 @@ func (m mounter) whyNotShared(share *blixardv1.Share) (string, error) {
 		source = filepath.Dir(source)
 	}
 	trialShare := &blixardv1.Share{Tag: share.Tag, Source: source, MountPoint: share.MountPoint, User: share.User}
+	if isRequested {
+		return draft.WhyNotShareable(m.s, trial, trialShare)
+	}
 	return draft.WhyNotShared(m.s, trial, trialShare)
 }
 
@@ -170,25 +191,35 @@ func (m mounter) addCopy(mount specfile.LocalMount) {
 	})
 }
 
-// addVolume adds the volume for a mount to the project, and mounts it in the service.
-func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
+// addVolume adds the volume for a mount to the project, and mounts it in the service. old is nil for a new volume.
+func (m mounter) addVolume(mount specfile.LocalMount, name, disk string, old *blixardv1.Volume) error {
 	hasReplicas := m.service.Replicas != nil && *m.service.Replicas > 1
 	isInUse := slices.ContainsFunc(m.project.Volumes, func(volume *specfile.Volume) bool { return volume.Name == name })
 	if hasReplicas || isInUse {
 		return explain(specfile.Errors{{
 			Position: mount.Position,
 			Message:  m.project.Relative(mount.Source) + " becomes a volume on this cluster, and only one VM can write a volume",
-			Advice:   "add :ro, or use a named volume with x-blixard: {per_replica: true}",
+			Advice:   "add :ro, share it with " + liveKey(mount) + ", or use a named volume with x-blixard: {per_replica: true}",
 		}})
 	}
 
-	if err := m.addFirstFiles(mount, name); err != nil {
+	if err := m.addFirstFiles(mount, name, old); err != nil {
 		return err
+	}
+	m.noteSeparation(mount, name)
+
+	volumeSpec := &blixardv1.VolumeSpec{}
+	if old == nil && exists(mount.Source) {
+		size, err := m.measure(mount, name)
+		if err != nil {
+			return err
+		}
+		volumeSpec.SizeBytes = size
 	}
 
 	m.project.Volumes = append(m.project.Volumes, &specfile.Volume{
 		Resource: specfile.Resource{Name: name, Position: mount.Position},
-		Spec:     &blixardv1.VolumeSpec{},
+		Spec:     volumeSpec,
 	})
 	spec := m.service.Spec
 	spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: mount.Target})
@@ -196,7 +227,7 @@ func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
 }
 
 // addFirstFiles adds the files that fill a volume.
-func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string) error {
+func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string, old *blixardv1.Volume) error {
 	// An existing volume keeps the files of its first deploy, because its first start may have failed.
 	oldSpec := m.existing[m.service.Name].GetSpec()
 	oldMount := find(oldSpec.GetVolumes(), func(v *blixardv1.VolumeMount) bool { return v.Volume == volume })
@@ -212,7 +243,8 @@ func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string) error {
 	if err := m.checkNotShared(mount); err != nil {
 		return err
 	}
-	if exists(mount.Source) {
+	isImported := old.GetAnnotations()[rollout.ImportAnnotation] != ""
+	if exists(mount.Source) && !isImported {
 		m.addCopy(mount)
 	}
 	return nil

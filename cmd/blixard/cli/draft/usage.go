@@ -1,0 +1,71 @@
+package draft
+
+import (
+	"archive/tar"
+	"io/fs"
+	"path/filepath"
+	"syscall"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+)
+
+// Usage is what some files need in a volume.
+type Usage struct {
+	Files uint64 // including directories and symbolic links
+	Bytes uint64 // in whole blocks, including holes
+}
+
+// The file system of a volume has these blocks, and a fixed number of inodes for its size.
+const (
+	blockBytes    = 4 << 10
+	bytesPerInode = 16 << 10
+)
+
+func (u *Usage) add(size int64) {
+	blocks := (uint64(max(size, 0)) + blockBytes - 1) / blockBytes
+	u.Files++
+	u.Bytes += max(blocks, 1) * blockBytes
+}
+
+// AddEntry counts an entry of an archive.
+func (u *Usage) AddEntry(header *tar.Header) {
+	if header.Typeflag != tar.TypeLink {
+		u.add(header.Size)
+	}
+}
+
+// VolumeBytes returns the size of a new volume with space for twice the files: whole GiB, and at least NewVolumeBytes.
+func (u Usage) VolumeBytes() uint64 {
+	const gib = 1 << 30
+	wanted := 2 * max(u.Bytes, u.Files*bytesPerInode)
+	return max(NewVolumeBytes, (wanted+gib-1)/gib*gib)
+}
+
+// MeasureDirectory returns the usage of a directory, and shows the progress. It follows no symbolic link below dir.
+func MeasureDirectory(t *output.Terminal, dir string) (Usage, error) {
+	progress := t.NewProgress()
+	defer progress.Clear()
+
+	var usage Usage
+	linked := map[fileID]bool{}
+	err := filepath.Walk(dir+"/", func(_ string, info fs.FileInfo, err error) error {
+		if err != nil {
+			return err
+		}
+
+		if st := info.Sys().(*syscall.Stat_t); st.Nlink > 1 && !info.IsDir() {
+			id := fileID{device: uint64(st.Dev), inode: st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
+			if linked[id] {
+				return nil
+			}
+			linked[id] = true
+		}
+
+		usage.add(info.Size())
+		if usage.Files%1000 == 0 {
+			progress.Set("measuring %s: %d files", dir, usage.Files)
+		}
+		return nil
+	})
+	return usage, err
+}

@@ -1,0 +1,170 @@
+package storage
+
+import (
+	"context"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/storage/transfer"
+	"github.com/blixard/blixard/cmd/blixard/cli/vm"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
+)
+
+type volumeImportCmd struct {
+	Name    string         `arg:"" help:"Name of the volume, which is created if it is missing." predictor:"volume"`
+	From    string         `arg:"" help:"Directory, tar archive, docker:VOLUME, or - for standard input." predictor:"file"`
+	Replace bool           `help:"Delete the volume's files when all new ones have arrived."`
+	Size    *specfile.Size `placeholder:"SIZE" help:"Size of the volume (default: twice the files, and at least 20GiB)."`
+	Host    string         `placeholder:"NODE" help:"Host of the volume (default: that of other unused imports, or any)." predictor:"node"`
+}
+
+func (*volumeImportCmd) LocalNode() session.Demand {
+	return session.Demand{Policy: session.StartAlways}
+}
+
+func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *session.Flags, open session.Opener) error {
+	if err := checkTransferFlags(flags); err != nil {
+		return err
+	}
+	from, err := transfer.OpenSource(ctx, t, c.From)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	s, err := open()
+	if err != nil {
+		return err
+	}
+
+	old, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+	switch {
+	case connect.CodeOf(err) == connect.CodeNotFound:
+		err = c.importNew(s, from)
+	case err == nil:
+		err = c.importExisting(s, from, old)
+	}
+	if err != nil {
+		return err
+	}
+
+	volume, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
+		Name:        c.Name,
+		Annotations: map[string]string{rollout.ImportAnnotation: time.Now().UTC().Format(time.RFC3339Nano)},
+		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation},
+	})
+	if err != nil {
+		return err
+	}
+	return s.Print(volume, volumeTable(nil, volume))
+}
+
+func checkTransferFlags(flags *session.Flags) error {
+	if flags.RequestID != "" || !flags.Wait {
+		return failure.Usagef("the command copies the files itself, so it supports neither --request-id nor --no-wait")
+	}
+	return nil
+}
+
+func (c *volumeImportCmd) importNew(s *session.Session, from *transfer.Source) error {
+	size, err := c.chooseSize(s, from)
+	if err != nil {
+		return err
+	}
+	host, err := c.chooseHost(s)
+	if err != nil {
+		return err
+	}
+
+	// A killed command leaves an empty volume, which a deploy must not take for the data.
+	request := &blixardv1.CreateVolumeRequest{
+		Name:        c.Name,
+		Node:        host,
+		Spec:        &blixardv1.VolumeSpec{SizeBytes: size},
+		Annotations: map[string]string{rollout.ImportAnnotation: rollout.ImportUnfinished},
+	}
+	return vm.WithNewVolume(s, request, func() error { return transfer.Import(s, c.Name, from, c.Replace) })
+}
+
+func (c *volumeImportCmd) chooseSize(s *session.Session, from *transfer.Source) (uint64, error) {
+	if c.Size != nil {
+		return uint64(*c.Size), nil
+	}
+
+	resume := s.SuspendTimeout()
+	defer resume()
+	usage, err := from.Measure(s.Context(), s.Terminal)
+	return usage.VolumeBytes(), err
+}
+
+// chooseHost returns the host of a new volume, or "" for any. The volumes of a VM must be on one host, so imports
+// stay together until a VM uses them.
+func (c *volumeImportCmd) chooseHost(s *session.Session) (string, error) {
+	if c.Host != "" {
+		return c.Host, nil
+	}
+	all, err := s.ListVolumes(freshRead)
+	if err != nil {
+		return "", err
+	}
+
+	var newest *blixardv1.Volume
+	for _, volume := range all.Volumes {
+		isUnusedImport := volume.Annotations[rollout.ImportAnnotation] != "" && len(volume.Status.GetUsers()) == 0
+		isReady := volume.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_READY
+		if isUnusedImport && isReady && volume.Revision > newest.GetRevision() {
+			newest = volume
+		}
+	}
+	return newest.GetStatus().GetNode(), nil
+}
+
+func (c *volumeImportCmd) importExisting(s *session.Session, from *transfer.Source, old *blixardv1.Volume) error {
+	if c.Host != "" && c.Host != old.Status.GetNode() {
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the volume " + c.Name + " exists, and is not on " + c.Host,
+			Next: "remove --host, or choose another name",
+		}
+	}
+
+	if c.Size != nil {
+		grow := &blixardv1.UpdateVolumeRequest{Name: c.Name, Uid: old.Uid, Spec: &blixardv1.VolumeSpec{SizeBytes: uint64(*c.Size)}}
+		if _, err := s.API.Volume.UpdateVolume(s.Context(), grow); err != nil {
+			return err
+		}
+	}
+	return transfer.Import(s, c.Name, from, c.Replace)
+}
+
+type volumeExportCmd struct {
+	Name string `arg:"" help:"Name of the volume." predictor:"volume"`
+	To   string `arg:"" help:"New directory, FILE.tar, .tar.gz or .tar.zst, docker:VOLUME, or - for standard output." predictor:"file"`
+}
+
+func (c *volumeExportCmd) Run(s *session.Session) error {
+	if err := checkTransferFlags(s.Flags); err != nil {
+		return err
+	}
+	to, err := transfer.OpenTarget(s.Context(), s.Terminal, c.To)
+	if err != nil {
+		return err
+	}
+	volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+	if err != nil {
+		return err
+	}
+
+	if err := transfer.Export(s, c.Name, to); err != nil {
+		return err
+	}
+	if c.To == "-" {
+		return nil
+	}
+	return s.PrintText(volume, c.Name, "Exported the volume "+c.Name+" to "+c.To+"\n")
+}

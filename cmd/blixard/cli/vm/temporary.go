@@ -1,0 +1,40 @@
+package vm
+
+import (
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// WithTemporary boots a VM for the work of another command, calls use, and deletes the VM. Its program starts when use attaches.
+func WithTemporary(s *session.Session, namePrefix string, spec *blixardv1.VMSpec, use func(*blixardv1.VM) error) error {
+	vm, err := s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: namePrefix, Spec: spec, AwaitClient: true})
+	if err != nil {
+		return err
+	}
+
+	// Without its status, the VM has no unnamed volumes for undo to delete. They would be those of another VM.
+	defer creation{vm: &blixardv1.VM{Name: vm.Name, Uid: vm.Uid}}.undo(s)
+
+	advise := func([]string) string { return "'blixard node list' shows the state of the hosts" }
+	if refusal := awaitHost(s, vm, advise); refusal != nil {
+		refusal.What = "no host can run the command's temporary VM"
+		return refusal
+	}
+	if _, err := awaitBoot(s, vm); err != nil {
+		return err
+	}
+	return use(vm)
+}
+
+// WithNewVolume creates a volume and calls fill. If that fails, the volume is deleted again.
+func WithNewVolume(s *session.Session, request *blixardv1.CreateVolumeRequest, fill func() error) error {
+	volume, err := s.API.Volume.CreateVolume(s.Context(), request)
+	if err != nil {
+		return err
+	}
+	if err := fill(); err != nil {
+		creation{volumes: []*blixardv1.Volume{volume}}.undo(s)
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package e2e
+
+import (
+	"archive/tar"
+	"bytes"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+// shellIn runs a script that has to succeed in a directory, with blixard for this cluster, and returns its output.
+func (c *Cluster) shellIn(dir, script string) string {
+	c.t.Helper()
+	cmd := exec.CommandContext(c.t.Context(), "bash", "-e", "-o", "pipefail", "-c", script)
+	cmd.Dir = dir
+	cmd.Env = append(c.Command(c.t.Context()).Env, "PATH="+bin+":"+os.Getenv("PATH"))
+	r := runAndCapture(c.t, cmd, "")
+	if r.code != 0 {
+		c.t.Fatalf("%s: %v", script, r)
+	}
+	return r.out
+}
+
+func TestVolumeImportAndExport(t *testing.T) {
+	t.Parallel()
+	guestFiles(t)
+	c := upForImages(t, 1)
+	dir := t.TempDir()
+	c.shellIn(dir, `mkdir -p in/sub && cd in && seq 100000 >a && ln a sub/hard && ln -s /etc/passwd link && mkfifo fifo
+		if [ $(id -u) = 0 ]; then chown -h 70:71 . a link; chmod 2750 sub; fi
+		chmod 710 . && touch -h -d '2001-02-03 04:05:06.789' . a link sub`)
+	hasAttributes := syscall.Setxattr(dir+"/in/a", "user.color", []byte("red"), 0) == nil
+
+	c.shellIn(dir, "blixard volume import data in --size 64MiB && blixard volume export data out")
+
+	const describe = `find . -printf '%p %M %U:%G %n %T@ %l\n' | sort; cksum a`
+	if got, want := c.shellIn(dir+"/out", describe), c.shellIn(dir+"/in", describe); got != want {
+		t.Errorf("got:\n%swant:\n%s", got, want)
+	}
+	if _, err := syscall.Getxattr(dir+"/out/a", "user.color", nil); hasAttributes && err != nil {
+		t.Errorf("the attribute is lost: %v", err)
+	}
+	c.Fails(failure.ExitConflict, []string{"already exists"}, "volume", "export", "data", dir+"/out")
+	c.expectOutput(`^$`, "vm", "list", "-o", "name")
+}
+
+// interruptImport sends a signal to an import whose guest is receiving a file, and waits until its VM is gone.
+func (c *Cluster) interruptImport(volume string, signal os.Signal) {
+	cmd := c.Command(c.t.Context(), "volume", "import", volume, "-", "--replace")
+	archive := tar.NewWriter(orPanic(cmd.StdinPipe()))
+	orPanic(0, cmd.Start())
+	orPanic(0, archive.WriteHeader(&tar.Header{Name: "partial", Size: 1 << 30}))
+	orPanic(archive.Write(bytes.Repeat([]byte("x"), 16<<20))) // more than all buffers on the way
+
+	orPanic(0, cmd.Process.Signal(signal))
+	if cmd.Wait() == nil {
+		c.t.Error("the interrupted import has succeeded")
+	}
+	c.awaitOutput(`^$`, "vm", "list", "-o", "name")
+}
+
+func TestFailedVolumeImportLosesNothing(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	guestFiles(t)
+	c := upForImages(t, 1)
+	dir := t.TempDir()
+	c.shellIn(dir, `echo old >old; echo new >new; seq 6000000 >large; tar cf large.tar large; tar cf new.tar new
+		head -c 1024 new.tar >cut.tar; gzip <new.tar | head -c -4 >cut.tgz
+		tar cJ old | blixard volume import data - --size 32MiB`)
+
+	c.Fails(failure.ExitConflict, []string{"--replace"}, "volume", "import", "data", dir+"/large.tar")
+	c.Fails(failure.ExitError, []string{"not a complete tar"}, "volume", "import", "data", dir+"/cut.tar", "--replace")
+	c.Fails(failure.ExitError, []string{"unexpected EOF"}, "volume", "import", "data", dir+"/cut.tgz", "--replace")
+	c.Fails(failure.ExitError, []string{"--size"}, "volume", "import", "data", dir+"/large.tar", "--replace")
+	c.interruptImport("data", os.Kill)
+	if got := c.shellIn(dir, "blixard volume export data - | tar t"); got != "./\nold\n" {
+		t.Errorf("after the failures, the volume has %q", got)
+	}
+
+	c.shellIn(dir, "blixard volume import data large.tar --replace --size 128MiB && blixard volume export data all.tar.zst")
+	c.shellIn(dir, "blixard volume import second all.tar.zst && blixard volume export second all.tgz && tar xOf all.tgz | cmp - large")
+
+	c.interruptImport("shop_data", os.Interrupt)
+	c.Fails(failure.ExitNotFound, nil, "volume", "get", "shop_data")
+	c.interruptImport("shop_data", os.Kill)
+	putFile(t, dir+"/compose.yaml", "{name: shop, services: {db: {image: none, volumes: ['data:/data']}}, volumes: {data: {}}}")
+	c.Fails(failure.ExitConflict, []string{"has not finished"}, "deploy", dir, "--dry-run")
+	c.Must("volume", "import", "shop_data", dir+"/new.tar")
+	c.mustPrint([]string{"becomes a part of the project"}, "deploy", dir, "--dry-run")
+}
+
+func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	dir := newWorkDir(t) + "/shop"
+	c := upForImages(t, 2)
+	c.importImage("debian:12")
+	remote := c.env
+	local := slices.Concat(c.env, []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TOKEN="})
+	c.env = local
+	const service = "image: 'debian:12', tty: true, stop_signal: KILL, mem_limit: 64m"
+	putFile(t, dir+"/compose.yaml", "services: {app: {"+service+", volumes: ['./conf:/conf']}}")
+	putFile(t, dir+"/conf/a", "one")
+
+	consequences := []string{"your edits of conf don't reach the service", "writes don't reach conf or your own backups"}
+	c.mustPrint(consequences, "deploy", dir)
+	c.mustPrint(consequences, "deploy", dir)
+
+	putFile(t, dir+"/conf/a", "two")
+	plan := c.Must("deploy", dir)
+	remedy := regexp.MustCompile(`lacks your later edit of conf/a.*'(blixard volume import (\S+) .*)'`).FindStringSubmatch(plan)
+	if remedy == nil {
+		t.Fatalf("the plan does not report the edit:\n%s", plan)
+	}
+	t.Log(plan, c.Fails(failure.ExitConflict, []string{"app"}, "volume", "export", remedy[2], dir+"/saved"))
+	c.shellIn(dir, "blixard stop app && "+remedy[1]+" && blixard start app")
+	c.expectOutput(`^two$`, "exec", "app", "cat", "/conf/a")
+	if plan := c.Must("deploy", dir, "--dry-run", "--exit-code"); strings.Contains(plan, "later edit") {
+		t.Errorf("the plan still reports the edit:\n%s", plan)
+	}
+
+	// The second host is empty, so only the share keeps the new service on the first.
+	const live = "services: {app: {%s, volumes: ['./conf:/conf'], %s}, reader: {%[1]s, volumes: ['./conf:/conf:ro'], %[2]s}}"
+	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, "x-blixard: {live: [/conf]}"))
+	c.env = remote
+	c.Fails(failure.ExitUsage, []string{"can't be a live share"}, "deploy", dir)
+	c.env = local
+	c.Fails(failure.ExitConflict, []string{"in place of the volume"}, "deploy", dir)
+	t.Log(c.Must("deploy", dir, "--yes"))
+	c.Must("exec", "app", "sh", "-c", "echo three >/conf/b")
+	c.expectOutput(`^three\n$`, "exec", "reader", "sh", "-c", "! touch /conf/c && cat /conf/b")
+	if !fileExists(dir + "/conf/b") {
+		t.Error("the local directory lacks the service's file")
+	}
+	c.Must("deploy", dir, "--dry-run", "--exit-code")
+}
+
+// The file is sparse, but the commands pack it, so the test needs 11 GiB of temporary space.
+func TestVolumeOfLargeDirectoryHasSpaceForIt(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	c := upForImages(t, 1)
+	dir := t.TempDir()
+	putFile(t, dir+"/compose.yaml", "{name: shop, services: {db: {image: none, volumes: ['./data:/data']}}}")
+	plan := c.shellIn(dir, "mkdir data && truncate -s 10500M data/table && blixard deploy --dry-run 2>&1")
+	if !strings.Contains(plan, "21 GiB") {
+		t.Errorf("the volume does not have twice the size of its files:\n%s", plan)
+	}
+}

@@ -1,0 +1,48 @@
+package rollout
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+const (
+	// ImportAnnotation marks a volume of 'blixard volume import'. The value is the time of the last import in
+	// RFC 3339, or ImportUnfinished.
+	ImportAnnotation = "blixard/imported"
+	// ImportUnfinished means that the import which has created the volume still runs, or was killed.
+	ImportUnfinished = "unfinished"
+)
+
+// adoptVolume makes an imported volume a part of the project, as if a deploy had created it.
+func (p *Plan) adoptVolume(volume *blixardv1.Volume) {
+	p.updateVolume(volume, &blixardv1.UpdateVolumeRequest{Annotations: p.annotate(nil), UpdateMask: recordMask()})
+	p.adopted = append(p.adopted, volume.Name)
+	p.Notes = append(p.Notes, "The imported volume "+volume.Name+" becomes a part of the project.")
+}
+
+// Replica returns the number of the VM in its service, from 1.
+func (c *Change) Replica() int { return c.record.Replica }
+
+// NewVolumeAt returns the volume that a VM gets at a path, or "" if that volume exists or the path gets none. While
+// the cluster lacks the VM's image, each path without a mount counts as a VOLUME of that image.
+func (p *Plan) NewVolumeAt(c *Change, path string) string {
+	name := find(c.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }).GetVolume()
+
+	container := c.Spec.GetImage()
+	lacksImage := container != nil && p.cluster.Images[container.Reference] == nil
+	if lacksImage && !hasMountAt(c.Spec, path) {
+		name = p.unnamedVolume(c, path)
+	}
+
+	if named(p.cluster.Volumes, name) != nil {
+		return ""
+	}
+	return name
+}
+
+// unnamedVolume returns the name of the unnamed volume that a VM has at a path.
+func (p *Plan) unnamedVolume(c *Change, path string) string {
+	return shorten(fmt.Sprintf("%s_%s-%d_%s", p.Project.Name, c.group.Name, c.record.Replica, shortHash(path)), vmspec.MaxName)
+}

@@ -1,0 +1,53 @@
+package rollout
+
+import (
+	"testing"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func importedVolume(name, state string) *blixardv1.Volume {
+	return &blixardv1.Volume{Name: name, Spec: &blixardv1.VolumeSpec{}, Annotations: map[string]string{ImportAnnotation: state}}
+}
+
+func (c *fake) planOf(project *Project) *Plan {
+	c.t.Helper()
+	p, err := NewPlan(project, &c.Cluster, Options{})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return p
+}
+
+func TestPlanAdoptsOnlyCompleteImportThatItDeclares(t *testing.T) {
+	c := newFake(t, 1)
+	project := shop(service("db", "d:1", "data"))
+	c.Volumes = []*blixardv1.Volume{importedVolume("data", ImportUnfinished)}
+	c.refuses(project, "has not finished")
+
+	c.Volumes[0] = importedVolume("data", "2026-01-01T00:00:00Z")
+	if p := c.planOf(project); len(p.Setup) != 1 || !p.owns(p.Setup[0].(annotated).GetAnnotations()) {
+		t.Errorf("the volume is not adopted: %v", p.Setup)
+	}
+
+	project.Volumes[0].External = true
+	if p := c.planOf(project); len(p.Setup) != 0 {
+		t.Errorf("the external volume is changed: %v", p.Setup)
+	}
+}
+
+func TestVolumeOfImageCanBeImportedBeforeThePull(t *testing.T) {
+	c := newFake(t, 1)
+	project := shop(service("db", "d:1"))
+	p := c.planOf(project)
+	name := p.NewVolumeAt(p.Changes()[0], "/db")
+
+	c.Volumes = []*blixardv1.Volume{importedVolume(name, "2026-01-01T00:00:00Z")}
+	config := &blixardv1.ContainerConfig{Volumes: []string{"/db"}}
+	c.Images = map[string]*blixardv1.Image{"d:1": {Spec: &blixardv1.ImageSpec{Container: config}}}
+	p = c.planOf(project)
+	db := p.Changes()[0]
+	if !mounts(db.Spec, name) || p.NewVolumeAt(db, "/db") != "" {
+		t.Errorf("the VM does not get the imported volume %q: %v", name, db.Spec.Volumes)
+	}
+}

@@ -114,21 +114,27 @@ var _ = documented("moving-in.md", "Move a project", func(p *page) {
 	}
 })
 
+// buildSlimNginx creates an image with few files, because an emulated Docker needs minutes to load a whole Debian.
+const buildSlimNginx = `docker run --rm nginx sh -c 'programs=$(which nginx sh seq sync)
+	tar ch --no-recursion /etc/passwd /etc/group /run /var/log/nginx /var/lib/nginx $programs $(ldd $programs | grep -o "/[^ ]*[.]so[^ ]*" | sort -u)' |
+	docker import -c 'CMD ["nginx", "-g", "daemon off;"]' - slim`
+
 // socketApplication passes /docker/ to the socket, and all else to a second container with a volume.
 var socketApplication = map[string]string{
 	"compose.yaml": `services:
   proxy:
-    image: nginx
+    image: slim
     restart: always
     ports: ["8080:80"]
     volumes: [/var/run/docker.sock:/var/run/docker.sock, "./proxy.conf:/etc/nginx/nginx.conf:ro"]
   files:
-    image: nginx
+    image: slim
     container_name: files
     restart: unless-stopped
-    volumes: [pages:/usr/share/nginx/html]
+    volumes: [pages:/pages, "./files.conf:/etc/nginx/nginx.conf:ro"]
 volumes: {pages: {}}
 `,
+	"files.conf": "user root; events {} http { server { root /pages; } }",
 	"proxy.conf": `user root;
 events {}
 http { server {
@@ -149,9 +155,10 @@ var _ = documented("docker-in-a-vm.md", "Start the engine and the application", 
 	withoutBuild := regexp.MustCompile(`build:\n(      .*\n)+`).ReplaceAllString(composeFileOf("docker-in-a-vm.md"), "image: docker\n")
 	putFile(p.T, m.home+"/compose.yaml", withoutBuild)
 	putFile(p.T, m.home+"/app/.env", "COMPOSE_HTTP_TIMEOUT=600") // the guest is emulated
-	p.Fill("IMAGES", "nginx")
+	m.MustShell(buildSlimNginx)
+	p.Fill("IMAGES", "slim")
 	p.RunRest()
-	m.Must("exec", "engine", "docker", "exec", "files", "sh", "-c", "cd /usr/share/nginx/html && seq 50000 >page && sync page .")
+	m.Must("exec", "engine", "docker", "exec", "files", "sh", "-c", "cd /pages && seq 50000 >page && sync page .")
 
 	expectService := func(at *docMachine) {
 		at.awaitShell("\n50000\n", httpGet(at, "/page"))

@@ -1056,7 +1056,9 @@ type Turn struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The first dependency that the VM must wait for; unset: the VM may start.
-	Awaited       *v1.Dependency `protobuf:"bytes,2,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	Awaited *v1.Dependency `protobuf:"bytes,2,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	// That dependency can't begin its own start yet, so the time limit of the wait begins again.
+	Extended      bool `protobuf:"varint,3,opt,name=extended,proto3" json:"extended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1103,6 +1105,13 @@ func (x *Turn) GetAwaited() *v1.Dependency {
 		return x.Awaited
 	}
 	return nil
+}
+
+func (x *Turn) GetExtended() bool {
+	if x != nil {
+		return x.Extended
+	}
+	return false
 }
 
 // Knock asks whether the kernel of a machine answers, by accepting or refusing a TCP connection.
@@ -1978,10 +1987,11 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\twithdrawn\x18Q \x03(\tR\twithdrawn\x12+\n" +
 	"\x05knock\x18\x11 \x03(\v2\x15.blixard.log.v1.KnockR\x05knock\x12!\n" +
 	"\fquorum_stops\x18\x12 \x01(\bR\vquorumStops\x12*\n" +
-	"\x05turns\x18T \x03(\v2\x14.blixard.log.v1.TurnR\x05turns\"J\n" +
+	"\x05turns\x18T \x03(\v2\x14.blixard.log.v1.TurnR\x05turns\"f\n" +
 	"\x04Turn\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x120\n" +
-	"\aawaited\x18\x02 \x01(\v2\x16.blixard.v1.DependencyR\aawaited\":\n" +
+	"\aawaited\x18\x02 \x01(\v2\x16.blixard.v1.DependencyR\aawaited\x12\x1a\n" +
+	"\bextended\x18\x03 \x01(\bR\bextended\":\n" +
 	"\x05Knock\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"m\n" +

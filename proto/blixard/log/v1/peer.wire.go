@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5924) + uint(5924-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5952) + uint(5952-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
@@ -1492,6 +1492,9 @@ func (x *Turn) SizeWire() (n int) {
 	if x.Awaited != nil {
 		n += 1 + protowire.SizeBytes(x.Awaited.SizeWire())
 	}
+	if x.Extended {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1501,6 +1504,10 @@ func (x *Turn) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Extended {
+		i = wire.PutBool(b, i, x.Extended)
+		i = wire.PutVarint(b, i, 24)
+	}
 	if x.Awaited != nil {
 		{
 			end := i
@@ -1524,6 +1531,8 @@ func (x *Turn) ReadWire(r wire.Reader) {
 		case 18:
 			r.Require(x.Awaited == nil)
 			x.Awaited = wire.ReadInto(new(v1.Dependency), r.Nested())
+		case 24:
+			x.Extended = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -1537,6 +1546,7 @@ func (x *Turn) ShallowCopy() *Turn {
 	return &Turn{
 		Uid:           x.Uid,
 		Awaited:       x.Awaited,
+		Extended:      x.Extended,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -1555,6 +1565,7 @@ func (x *Turn) EqualTo(y *Turn) bool {
 	}
 	return x.Uid == y.Uid &&
 		x.Awaited.EqualTo(y.Awaited) &&
+		x.Extended == y.Extended &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

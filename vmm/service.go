@@ -36,6 +36,8 @@ type replica struct {
 	upAt          int64 // when the guest was first found to have booted
 	mayListen     bool  // the guest listens at some port, or has no agent that could tell
 	listens       bool  // the guest listens at a port that makes it ready
+	listensAt     int64 // since when
+	takesClients  bool  // clients no longer wait for the first result of the health check
 	overdue       bool  // the guest has had its time to listen
 	bootingSince  int64 // since when the guest reports that it boots, or 0
 	withdrawal
@@ -63,6 +65,9 @@ const (
 	listenWait          = 5 * second
 	publishedListenWait = 60 * second
 	repeatedListenWait  = 300 * second
+	// checkWait is how long clients wait for the health check of a restarted replica that listens. An update of the only
+	// replica then fails no request while its program warms up. After a first start they don't wait, as in Docker.
+	checkWait = 15 * second
 	// shortWithdrawal is the time for open connections during a shutdown of the host, and in a guest without an agent.
 	shortWithdrawal = 5 * second
 )
@@ -84,10 +89,12 @@ func (u *Unit) replicaState() logv1.ReplicaState {
 	isStopping := r.begunAt != 0 || u.stopDeadline != 0
 	isPausing := u.Want.Paused || u.Seen.DiskFull
 	switch {
-	case isUnhealthy || hasBootFailed:
+	case hasBootFailed:
 		return logv1.ReplicaState_REPLICA_STATE_DOWN
 	case isStopping || isPausing:
 		return logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
+	case isUnhealthy:
+		return logv1.ReplicaState_REPLICA_STATE_FALLBACK
 	case u.health.state == logv1.HealthState_HEALTH_STATE_HEALTHY:
 		return logv1.ReplicaState_REPLICA_STATE_SERVING
 	}
@@ -102,6 +109,9 @@ func (u *Unit) replicaState() logv1.ReplicaState {
 		}
 	}
 
+	if r.takesClients {
+		return logv1.ReplicaState_REPLICA_STATE_FALLBACK
+	}
 	if r.mayListen {
 		return logv1.ReplicaState_REPLICA_STATE_UNCHECKED
 	}
@@ -122,6 +132,9 @@ func (u *Unit) planReplica(now int64, c Context) *Action {
 	if len(u.Want.Interfaces) == 0 {
 		r.overdue = !u.isBooting() && !u.waitsUntil(now, u.readyAt+listenWait)
 		return nil
+	}
+	if r.listens && r.check != nil {
+		r.takesClients = !r.hadListened || !u.waitsUntil(now, r.listensAt+checkWait)
 	}
 	if r.listens || u.replicaState() == logv1.ReplicaState_REPLICA_STATE_SERVING {
 		return nil
@@ -195,8 +208,9 @@ func (u *Unit) finishInspect(now int64, d Done) {
 	if r.upAt == 0 {
 		r.upAt = now
 	}
-	if hasReadyPort(d.Sockets.Listening, publishedPorts(u.Want.GetSpec())) {
+	if !r.listens && hasReadyPort(d.Sockets.Listening, publishedPorts(u.Want.GetSpec())) {
 		r.listens = true
+		r.listensAt = now
 	}
 }
 

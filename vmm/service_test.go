@@ -38,6 +38,47 @@ func TestReplicaServesWhenItListensAtItsPort(t *testing.T) {
 	r.wantReplica("SERVING")
 }
 
+// addSlowCommand adds a health check whose first probe comes after a minute.
+func (r *rig) addSlowCommand() {
+	check := r.addHealthCheck()
+	check.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{}}
+	check.Interval = blixardv1.Milliseconds(60_000)
+}
+
+func TestReplicaThatIsNotHealthyIsAFallback(t *testing.T) {
+	r := replicaRig(t)
+	r.addSlowCommand()
+	r.reportSockets(0, 80)
+	r.wantOrders()
+	r.wantReplica("FALLBACK")
+
+	r.wantOrdersAfter(60*second, Probe)
+	r.finishOrder(Probe, "exit code 1")
+	r.wantOrders()
+	wantEqual(t, r.Observation().Health, unhealthy)
+	r.wantReplica("FALLBACK")
+
+	r.stopVM()
+	r.wantOrders()
+	r.wantReplica("WITHDRAWN")
+}
+
+func TestClientsWaitForTheCheckOfARestartedReplica(t *testing.T) {
+	r := replicaRig(t)
+	r.addSlowCommand()
+	r.reportSockets(0, 80)
+	r.endGuest(&Exit{Reason: vocab.Interrupted})
+	r.wantOrders(Start)
+	r.bootGuest()
+	r.wantOrders(Probe)
+
+	r.reportSockets(0, 80)
+	r.wantOrders()
+	r.wantReplica("UNCHECKED")
+	r.wantOrdersAfter(checkWait)
+	r.wantReplica("FALLBACK")
+}
+
 func TestBootIsOverdueAfterFiveMinutesOfOneBoot(t *testing.T) {
 	r := runningRig(t)
 	r.wantNoOrdersFor(bootOverdueAfter)

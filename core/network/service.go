@@ -21,6 +21,7 @@ const (
 	withdrawn = logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
 	starting  = logv1.ReplicaState_REPLICA_STATE_STARTING
 	unchecked = logv1.ReplicaState_REPLICA_STATE_UNCHECKED
+	fallback  = logv1.ReplicaState_REPLICA_STATE_FALLBACK
 	portless  = logv1.ReplicaState_REPLICA_STATE_PORTLESS
 	serving   = logv1.ReplicaState_REPLICA_STATE_SERVING
 )
@@ -29,7 +30,7 @@ const (
 // the guest yet, so the earlier result stays until they have one. After a restore of the cluster, the attempts may
 // begin again, but with another generation of the spec.
 func ObserveReplica(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaState {
-	isUnchecked := o.Replica == starting || o.Replica == unchecked
+	isUnchecked := starting <= o.Replica && o.Replica <= fallback && o.Health != logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	isSameStart := o.Attempt == old.GetAttempt() && o.SpecGeneration == old.GetSpecGeneration()
 	if isUnchecked && isSameStart {
 		return max(o.Replica, old.GetReplica())

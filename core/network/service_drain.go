@@ -62,7 +62,8 @@ func IsBroken(vm *logv1.VM) bool {
 		return true
 	}
 	hasFailed := status.GetFailures() > 0 || status.GetBuildMessage() != ""
-	return hasFailed || replicaStateOf(vm) == down
+	isUnhealthy := status.GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	return hasFailed || isUnhealthy || replicaStateOf(vm) == down
 }
 
 // StoppedReplicas has the replicas that the earlier steps of a dry run stop. The value reports whether the replica then starts on another host.

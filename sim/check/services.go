@@ -329,9 +329,7 @@ func leadsTo(machine *world.Machine, guest *world.Guest) bool {
 func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
 		boot := vm.Status.GetBoot().GetState()
-		listens := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(guest *world.Guest) bool { return guest.Listens() && !guest.Paused })
-		hasFailed := vm.Status.GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY || boot == logv1.BootState_BOOT_STATE_FAILED
-		works := listens && !hasFailed
+		works := takesConnections(w, vm)
 
 		// Either choice is right for these replicas.
 		isOnSilentHost := vm.Placement != nil && !fit.Responds(w.Newest.Nodes[vm.Placement.NodeId])
@@ -348,11 +346,36 @@ func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
 			front := netplan.FrontAt(netip.MustParseAddr(attachment.ServiceAddress))
 			chosen := machine.Table.Destinations(front)
 			isChosen := slices.Contains(chosen, netip.MustParseAddrPort(attachment.Address+":0"))
-			if isChosen != works {
+			mustYield, mayYield := yieldsToOthers(w, vm, attachment.ServiceAddress)
+			if want := works && !mustYield; isChosen != want && (isChosen || !mayYield) {
 				why = append(why, fmt.Sprintf("%s leads %s to %v, and %s at %s has {%v}",
 					machine.Name, vm.Spec.Service, chosen, vm.Name, attachment.Address, vm.Status))
 			}
 		}
 	}
 	return why
+}
+
+// takesConnections reports whether the guest of a replica listens, whatever its health is.
+func takesConnections(w *world.World, vm *logv1.VM) bool {
+	listens := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(guest *world.Guest) bool { return guest.Listens() && !guest.Paused })
+	return listens && vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
+}
+
+// yieldsToOthers reports whether a replica is unhealthy, and another one behind the address of its service is certainly
+// or possibly healthy.
+func yieldsToOthers(w *world.World, vm *logv1.VM, address string) (must, may bool) {
+	const unhealthy = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	if vm.Status.GetHealth() != unhealthy {
+		return false, false
+	}
+
+	for _, other := range otherReplicas(&w.Newest, vm) {
+		hasAddress := slices.ContainsFunc(other.Attachments, func(a *logv1.Attachment) bool { return a.ServiceAddress == address })
+		if hasAddress && takesConnections(w, other) && other.Status.Health != unhealthy {
+			may = true
+			must = must || isHealthy(&w.Newest, other)
+		}
+	}
+	return must, may
 }

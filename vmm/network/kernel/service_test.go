@@ -75,6 +75,14 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	w.needs("nft")
 	h1.Run("nft list ruleset") // nft aborts at some valid rules
 
+	// Unhealthy replicas get connections only while no other one is healthy.
+	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_FALLBACK
+	leadsTo("b")
+	b.row.Replica = logv1.ReplicaState_REPLICA_STATE_FALLBACK
+	leadsTo("a", "b")
+	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_SERVING
+	b.row.Replica = logv1.ReplicaState_REPLICA_STATE_SERVING
+
 	w.table.Peers[1].Suspect = true
 	leadsTo("a")
 	open := []net.Conn{w.connect(client.Namespace, at(serviceAddress, 7)), w.connect(w.outside, at(h2.address(), 80))}

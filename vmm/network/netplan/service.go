@@ -106,6 +106,7 @@ const (
 	portless
 	suspect
 	unchecked
+	fallback
 	healthy
 )
 
@@ -117,6 +118,8 @@ func (s *services) rankOf(vm *logv1.Endpoint) (r rank) {
 		r = portless
 	case logv1.ReplicaState_REPLICA_STATE_UNCHECKED:
 		r = unchecked
+	case logv1.ReplicaState_REPLICA_STATE_FALLBACK:
+		r = fallback
 	case logv1.ReplicaState_REPLICA_STATE_SERVING:
 		r = healthy
 	}
@@ -280,7 +283,7 @@ func (s *services) ranksOf(vm *logv1.Endpoint, hasSeveral bool) (atAddress, atPo
 		return r, r
 	}
 
-	// Only a single VM can be reached before it is healthy, like a container.
+	// Clients wait for a short time, because another replica may become healthy first.
 	if hasSeveral {
 		return soon, soon
 	}

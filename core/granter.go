@@ -69,6 +69,7 @@ func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
 		return
 	}
 	view.newestNonce = sync.Nonce
+	l.noteReport(view, sync)
 
 	// The network may repeat an old Sync, which does not show that the machine is on again.
 	if isDuplicate && node.Host.Off {
@@ -394,6 +395,7 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 	}
 	grant.Network = l.nextNetworkPage(view, sync.NetworkCursor)
 	grant.Withdrawn = l.confirmWithdrawals(sync, host)
+	grant.Turns = l.turnsFor(sync)
 	grant.Knock = l.knocksFor(node)
 
 	l.answerSync(sync, grant)

@@ -44,6 +44,7 @@ type host struct {
 	lastActionID uint64
 	planContext  vmm.Context
 	suspensions  []InstanceSuspension // for Status
+	starting     []string             // the sorted uids of the VMs that wait for their turn
 
 	// The exchange with the servers.
 	lastNonce     uint64
@@ -277,7 +278,8 @@ func (h *host) planVM(uid string) {
 	}
 
 	h.nextPlanAt = min(h.nextPlanAt, unit.Due())
-	h.trackWithdrawal(uid, unit.AwaitsWithdrawal())
+	h.network.withdrawing = withMember(h.network.withdrawing, uid, unit.AwaitsWithdrawal())
+	h.trackTurn(uid, unit.AwaitsTurn())
 
 	if unit.Idle() {
 		delete(h.units, uid)

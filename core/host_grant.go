@@ -124,6 +124,8 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 		}
 	}
 
+	h.takeTurns(grant, sentAt)
+
 	// A renewal matters only to the VMs that have waited for a lease.
 	if isRenewal {
 		h.planMatching((*vmm.Unit).Starved)

@@ -164,6 +164,7 @@ func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
 		Shutdown:         h.shutdownReport(),
 		RoutedRevision:   h.network.routedRevision,
 		Withdrawing:      h.network.withdrawing,
+		Starting:         h.starting,
 		NeedsLongerLease: h.awaitedLease,
 	}
 

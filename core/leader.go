@@ -62,6 +62,7 @@ type hostView struct {
 	heardAt     int64 // last report that the machine has answered a knock, or 0
 	lapsedAt    int64 // the first of the latest Syncs, if the host had no lease at any of them; otherwise 0
 	newestNonce uint64
+	lastReport  lastReport
 	calledAt    int64 // when callHost last sent it a Directory
 
 	// The leases.

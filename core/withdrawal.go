@@ -34,15 +34,16 @@ func (h *host) takeRouted(revision uint64) {
 	h.network.routedRevision = revision
 }
 
-// trackWithdrawal keeps the list for Sync.withdrawing. Sent messages share the list, so a change copies it.
-func (h *host) trackWithdrawal(uid string, waits bool) {
-	at, listed := slices.BinarySearch(h.network.withdrawing, uid)
+// withMember returns a sorted list with or without a uid. Sent messages share the list, so a change copies it.
+func withMember(list []string, uid string, isMember bool) []string {
+	at, listed := slices.BinarySearch(list, uid)
 	switch {
-	case waits && !listed:
-		h.network.withdrawing = slices.Insert(slices.Clone(h.network.withdrawing), at, uid)
-	case listed && !waits:
-		h.network.withdrawing = slices.Delete(slices.Clone(h.network.withdrawing), at, at+1)
+	case isMember && !listed:
+		return slices.Insert(slices.Clone(list), at, uid)
+	case listed && !isMember:
+		return slices.Delete(slices.Clone(list), at, at+1)
 	}
+	return list
 }
 
 // takeWithdrawn passes on the confirmations in the answer to a Sync that was sent at askedAt.

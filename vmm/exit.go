@@ -45,6 +45,9 @@ func (u *Unit) recordExit(now int64) {
 	if end.stable {
 		u.failures = 0
 	}
+	if exit.endsOtherGuests() {
+		u.turn = turn{}
+	}
 
 	switch {
 	case u.exitOrdered:

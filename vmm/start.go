@@ -15,6 +15,7 @@ import (
 //   - The backoff has passed. A new request or a new spec resets it.
 //   - The host has a lease, and is not shutting down.
 //   - The spec is built. Until then, an older spec is started if fallbackSpec returns one.
+//   - The dependencies are ready, or have had their time: see turn.go.
 func (u *Unit) planStart(now int64, c Context) *Action {
 	if u.hasCopiedDisks() {
 		return u.planTakeOverDisks(now, c)
@@ -39,10 +40,12 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 
 	if c.forbidsStarts() {
+		u.turn.restartClock()
 		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.HostShutdown, u.shutdownMessage())
 		return nil
 	}
 	if !u.hasLease(now, c) {
+		u.turn.restartClock()
 		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NoLease, "the host has no lease, because it can't reach the cluster's leader")
 		return nil
 	}
@@ -50,12 +53,16 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	if !u.isBuilt() {
 		return u.planBuildOrFallback(now, c)
 	}
+	if u.waitsForTurn(now) {
+		return nil
+	}
 	return u.orderStart(c, u.Want)
 }
 
 // stayStopped sets the status of a VM that its user has stopped, and clears its failures.
 func (u *Unit) stayStopped() {
 	u.resetBackoff()
+	u.turn = turn{}
 
 	message := "the VM was stopped by its user"
 	if u.exitForced {
@@ -108,6 +115,9 @@ func (u *Unit) planBuildOrFallback(now int64, c Context) *Action {
 
 	// The fallback spec starts once per run generation. After that, the restart policy applies.
 	if u.fallbackRun == u.Want.RunGeneration && !u.mayRestart() {
+		return nil
+	}
+	if u.waitsForTurn(now) {
 		return nil
 	}
 	u.fallbackRun = u.Want.RunGeneration

@@ -35,6 +35,7 @@ type Unit struct {
 	migration migration
 	balloon   balloon
 	replica   replica
+	turn      turn
 
 	abandonment abandonment
 
@@ -132,6 +133,7 @@ func (u *Unit) Observe(now int64, r Report) {
 // observeAlive updates the times of a live instance. u.Seen is still the previous report.
 func (u *Unit) observeAlive(now int64, r Report) {
 	u.discountSuspension(now, r.Suspension)
+	u.turn = turn{passedIn: r.Instance.Index}
 
 	// The boot timeout begins with the first report, and again after a takeover. It also begins again while the
 	// instance is ready, because an instance that exits may not be ready for a moment.

@@ -237,6 +237,9 @@ func explainGuestCondition(vm *logv1.VM) string {
 	if reason == vocab.DiskFull {
 		return "the VM is paused: " + status.Message
 	}
+	if reason == vocab.Waiting {
+		return "the VM is " + status.Message + ", and starts anyway when that has had 5 minutes"
+	}
 	isRunning := status.GetBoot() != nil && status.Phase == logv1.Phase_PHASE_RUNNING
 	runsWithMessage := isRunning && status.Message != ""
 	if reason == vocab.DiskMissing || runsWithMessage {

@@ -257,7 +257,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 		return &logv1.Response{Error: err}
 	}
 
-	isIdentical := vmspec.EqualExceptBackup(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins)
+	isIdentical := vmspec.SameGeneration(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins)
 	getsOtherRunner := options.fresh || options.otherRunner || options.restore != nil
 	if isIdentical && !getsOtherRunner {
 		return tx.keepSpec(old, next, options)
@@ -318,19 +318,38 @@ func (tx *tx) moveSpecToHistory(old, vm *logv1.VM, restored uint32) {
 	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
 }
 
-// keepSpec answers an update that leaves the spec as it is, except for the schedule of its backups. The update may
-// still order a pending restart.
+// keepSpec answers an update that needs no generation: see vmspec.SameGeneration. The update may still order a
+// pending restart.
 func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *logv1.Response {
 	vm := clone(old)
+	vm.Spec.OnHostLoss = next.Spec.OnHostLoss
+	vm.Spec.StartAfter = next.Spec.StartAfter
+	concernsHost := !logv1.Equal(vm.Spec, old.Spec) // these two decide about the lease, and about the next start
 	vm.Spec.Backup = next.Spec.Backup
 	vm.WrittenSpec = next.WrittenSpec
+
+	if vm.Spec.OnHostLoss != old.Spec.OnHostLoss {
+		if resp := tx.checkSpecSuitsVM(old, vm.Spec); resp != nil {
+			return resp
+		}
+		if resp := tx.checkRestoreAllows(vm); resp != nil {
+			return resp
+		}
+	}
 	if options.validateOnly {
 		return vmResponse(vm)
 	}
 
-	runsOlderSpec := old.Status.GetSpecGeneration() != old.SpecGeneration
-	if options.restart && runsOlderSpec {
+	ordersRestart := options.restart && old.Status.GetSpecGeneration() != old.SpecGeneration
+	if ordersRestart {
 		vm.RestartWhenBuilt = true
+	}
+	if concernsHost {
+		tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
+		tx.storeUpdated(vm)
+		return vmResponse(vm)
+	}
+	if ordersRestart {
 		host := clone(tx.Node(vm.Placement.GetNodeId()))
 		tx.putAssignment(vm, host)
 		return vmResponse(vm)

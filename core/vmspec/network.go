@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -358,15 +359,15 @@ func unicastMAC(s string) bool {
 	return true
 }
 
-// checkService checks the name of a service: one name, or two with a slash between them.
 func checkService(s *blixardv1.VMSpec) *logv1.Error {
-	if s.Service == "" {
-		return nil
-	}
-	for _, part := range strings.SplitN(s.Service, "/", 2) {
-		if ValidateName(part) != nil {
-			return text.Invalid("spec.service", text.ServiceInvalid, s.Service)
-		}
+	if s.Service != "" && !isServiceName(s.Service) {
+		return text.Invalid("spec.service", text.ServiceInvalid, s.Service)
 	}
 	return nil
+}
+
+// isServiceName reports whether a string is one name, or two with a slash between them.
+func isServiceName(name string) bool {
+	isInvalid := func(part string) bool { return ValidateName(part) != nil }
+	return !slices.ContainsFunc(strings.SplitN(name, "/", 2), isInvalid)
 }

@@ -71,6 +71,7 @@ func copyPolicies(to, from *blixardv1.VMSpec) {
 	to.Priority = from.Priority
 	to.Require = from.Require
 	to.RestartPolicy = from.RestartPolicy
+	to.StartAfter = from.StartAfter
 	to.StopGrace = from.StopGrace
 	to.Template = from.Template
 }

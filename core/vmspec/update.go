@@ -27,7 +27,8 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 	return logv1.Equal(built(a), built(b))
 }
 
-// SameGuest reports whether two specs differ at most in published ports, aliases and backups, which change without a restart.
+// SameGuest reports whether two specs differ at most in published ports, aliases and the fields of [SameGeneration],
+// which change without a restart.
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
@@ -37,14 +38,16 @@ func SameGuest(a, b *blixardv1.VMSpec) bool {
 		}
 		return s
 	}
-	return EqualExceptBackup(bare(a), bare(b))
+	return SameGeneration(bare(a), bare(b))
 }
 
-// EqualExceptBackup reports whether two specs differ at most in the schedule of backups. No host reads that
-// field, so its change creates no generation.
-func EqualExceptBackup(a, b *blixardv1.VMSpec) bool {
+// SameGeneration reports whether two specs differ at most in backup, on_host_loss and start_after. No running
+// instance depends on these fields, so their change creates no generation.
+func SameGeneration(a, b *blixardv1.VMSpec) bool {
 	b = logv1.Shallow(b)
 	b.Backup = a.GetBackup()
+	b.OnHostLoss = a.GetOnHostLoss()
+	b.StartAfter = a.GetStartAfter()
 	return logv1.Equal(a, b)
 }
 

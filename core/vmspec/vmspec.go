@@ -68,7 +68,7 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 		checkEnums, checkSize, checkCopies, CheckInterfaces,
 		checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkSecrets,
 		checkHypervisor, checkSource, checkSlots, checkProgramDisks,
-		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService,
+		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService, checkDependencies,
 	}
 	for _, check := range checks {
 		if err := check(spec); err != nil {

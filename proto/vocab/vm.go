@@ -49,6 +49,7 @@ const (
 	Building     VMReason = "Building"     // the host builds or downloads what the VM needs
 	BuildFailed  VMReason = "BuildFailed"  // the build or download failed
 	Cancelled    VMReason = "Cancelled"    // the build or download was cancelled
+	Waiting      VMReason = "Waiting"      // a dependency in start_after is not ready
 	Starting     VMReason = "Starting"     // the hypervisor has not reported yet that the VM runs
 	Restoring    VMReason = "Restoring"    // the VM resumes from a snapshot
 	Booting      VMReason = "Booting"      // the guest has not reached its default target yet

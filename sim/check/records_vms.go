@@ -159,6 +159,7 @@ func changesAssignment(old, vm *logv1.VM) bool {
 	return vm.Run != old.Run ||
 		vm.RunGeneration != old.RunGeneration ||
 		vm.SpecGeneration != old.SpecGeneration ||
+		len(vm.Spec.StartAfter) != len(old.Spec.StartAfter) ||
 		vm.Paused != old.Paused ||
 		vm.Deleting != old.Deleting ||
 		vm.Placement.Leaving != old.Placement.Leaving ||

@@ -102,7 +102,7 @@ func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
 	}
 }
 
-// sameSpec compares specs without Prebuild and Backup, which change without a new generation, and
+// sameSpec compares specs without Prebuild and the others that change without a new generation, and
 // without disks: a rollback keeps those that were added.
 func sameSpec(a, b *blixardv1.VMSpec) bool {
 	if a.GetBoot() != nil && b.GetBoot() != nil {
@@ -117,14 +117,15 @@ func sameSpec(a, b *blixardv1.VMSpec) bool {
 		a.Prebuild = 0
 		b.Prebuild = 0
 	}
-	return logv1.Equal(withoutBackup(a), withoutBackup(b))
+	return logv1.Equal(generationPart(a), generationPart(b))
 }
 
-func withoutBackup(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
-	if spec.GetBackup() != "" {
-		spec = logv1.Shallow(spec)
-		spec.Backup = ""
-	}
+// generationPart returns a spec without the fields whose update creates no generation (docs/vms.md).
+func generationPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	spec = logv1.Shallow(spec)
+	spec.Backup = ""
+	spec.OnHostLoss = 0
+	spec.StartAfter = nil
 	return spec
 }
 

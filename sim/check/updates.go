@@ -178,7 +178,7 @@ func (r *specRequest) checkRestoredSpec(op *logv1.RollbackVMOp, history []*logv1
 	earlier := history[r.restored]
 	want := r.image().CheckRollback(earlier.Spec)
 	want = withCopies(want, r.old.Spec.Copies)
-	r.require(sameSpec(want, r.now.Spec), rollsBack, "the spec is wrong")
+	r.require(sameSpec(want, r.now.Spec) && want.OnHostLoss == r.now.Spec.OnHostLoss, rollsBack, "the spec is wrong")
 
 	r.pins = earlier.Pins
 	r.restarts = op.Restart
@@ -189,9 +189,9 @@ func (ck *updatesChecker) checkGeneration(request *specRequest) {
 	old := request.old
 	vm := request.now
 
-	// A build changes at most Prebuild, which needs no new generation. Nor does the schedule of backups.
+	// A build changes at most Prebuild, which needs no new generation. Nor do the fields outside generationPart.
 	_, isBuild := request.op.(*logv1.BuildVMOp)
-	isEqual := isBuild || (logv1.Equal(withoutBackup(old.Spec), withoutBackup(vm.Spec)) && logv1.Equal(old.Pins, vm.Pins))
+	isEqual := isBuild || (logv1.Equal(generationPart(old.Spec), generationPart(vm.Spec)) && logv1.Equal(old.Pins, vm.Pins))
 	if isEqual && !request.rebuilds {
 		request.require(vm.SpecGeneration == old.SpecGeneration, asWritten, "an equal spec has a new number")
 		return

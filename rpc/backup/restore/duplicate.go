@@ -67,6 +67,24 @@ func (p *plan) hasOwnNetworks() bool {
 	return p.req.Isolated || (p.kind == kindProject && !p.isInPlace())
 }
 
+// redirectDependencies lets a duplicate wait for the duplicates of its dependencies, because it can't reach the originals.
+func (p *plan) redirectDependencies(vm *plannedVM) {
+	for _, spec := range vm.specs() {
+		saved := spec.StartAfter
+		spec.StartAfter = nil
+		for _, dependency := range saved {
+			isMeant := func(other *plannedVM) bool {
+				return other.saved.Vm.Spec.Service == dependency.Name || other.saved.Vm.Name == dependency.Name
+			}
+			if i := slices.IndexFunc(p.vms, isMeant); i >= 0 {
+				redirected := logv1.Clone(dependency)
+				redirected.Name = p.vms[i].op.Name
+				spec.StartAfter = append(spec.StartAfter, redirected)
+			}
+		}
+	}
+}
+
 // adaptDuplicate takes from a VM all that its original may still use, or returns why that is impossible.
 func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	original := vm.saved.Vm

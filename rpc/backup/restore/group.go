@@ -116,13 +116,16 @@ func (g *group) runningVMs(state *cluster.State) []*logv1.VM {
 
 // namesToStart returns the VMs that run after the restore: those that it has stopped, and the new ones that ran at their backups.
 func (g *group) namesToStart(stopped []*logv1.VM) []string {
-	names := namesOfVMs(stopped)
+	vms := slices.Clone(stopped)
 	for _, vm := range g.vms {
 		if vm.present == nil && vm.starts {
-			names = append(names, vm.op.Name)
+			vms = append(vms, &logv1.VM{Name: vm.op.Name, Tags: vm.saved.Vm.Tags})
 		}
 	}
-	return names
+
+	// A VM does not wait for a dependency that is still stopped.
+	slices.SortStableFunc(vms, func(a, b *logv1.VM) int { return cmp.Compare(startOrder(a), startOrder(b)) })
+	return namesOfVMs(vms)
 }
 
 func namesOfVMs(vms []*logv1.VM) (names []string) {

@@ -89,6 +89,9 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 		if err := p.addOtherMounts(vm); err != nil {
 			return nil, err
 		}
+		if p.hasOwnNetworks() {
+			p.redirectDependencies(vm)
+		}
 	}
 
 	slices.SortStableFunc(p.vms, func(a, b *plannedVM) int { return cmp.Compare(startOrder(a.saved.Vm), startOrder(b.saved.Vm)) })

@@ -386,7 +386,7 @@ func (p *Plan) compare(c *Change) {
 		c.NewImage = p.isOtherImage(vm, reference)
 	}
 
-	c.Update = c.Build || c.NewImage || !vmspec.EqualExceptBackup(vm.Spec, c.Spec)
+	c.Update = c.Build || c.NewImage || !vmspec.SameGeneration(vm.Spec, c.Spec)
 	c.Reschedule = !c.Update && vm.Spec.Backup != c.Spec.Backup
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck

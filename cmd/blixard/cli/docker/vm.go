@@ -68,6 +68,8 @@ func Status(vm *blixardv1.VM) string {
 	switch {
 	case vocab.ReasonOf(status) == vocab.Created:
 		return "Created"
+	case vocab.ReasonOf(status) == vocab.Waiting:
+		return "Pending (" + output.OneLine(status.Message) + ")"
 	case status.ExitCode != nil:
 		return fmt.Sprintf("Restarting (%d)", status.GetExitCode())
 	case status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && vmview.BootReason(vm) == "":

@@ -1,0 +1,149 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// A VM waits for those entries of start_after that are on their way to their condition. It does not wait for one that
+// will not get there without a user. The host limits the time: see vmm/turn.go.
+
+// maxDependencyVMs limits the VMs that one search of the dependencies reads.
+const maxDependencyVMs = 4096
+
+// TurnOf returns the first dependency for which a VM must wait, if any. isCurrent reports whether the status of a
+// placed VM is known to be true now.
+func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn {
+	dependencies := slices.Clone(vm.Spec.StartAfter)
+	seen := map[string]bool{vm.Uid: true}
+
+	for i := 0; i < len(dependencies) && i < maxDependencyVMs; i++ {
+		dependency := dependencies[i]
+		members := s.vmsNamed(dependency.Name)
+		awaited := awaitedAmong(members, dependency, isCurrent)
+		if awaited != nil && !s.mayDependOn(awaited, vm) {
+			return &logv1.Turn{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(awaited, isCurrent)}
+		}
+
+		// A finished job does not run again. A VM that depends only on the migration of a database still needs that database.
+		for _, member := range members {
+			if record.HasFinished(member) && !seen[member.Uid] {
+				seen[member.Uid] = true
+				dependencies = append(dependencies, member.Spec.StartAfter...)
+			}
+		}
+	}
+	return &logv1.Turn{Uid: vm.Uid}
+}
+
+// vmsNamed returns the replicas of a service, or else the VM with that name.
+func (s *State) vmsNamed(name string) (vms []*logv1.VM) {
+	for _, replica := range s.addresses.Replicas(name) {
+		vms = append(vms, s.VM(replica))
+	}
+	if single := s.VM(name); single != nil && len(vms) == 0 {
+		vms = append(vms, single)
+	}
+	return vms
+}
+
+// awaitedAmong returns a VM of a dependency that is on its way to the condition, or nil. One ready replica is enough,
+// because it serves the clients of all. A job is never ready, so each of its replicas must end.
+func awaitedAmong(members []*logv1.VM, dependency *blixardv1.Dependency, isCurrent func(*logv1.VM) bool) (awaited *logv1.VM) {
+	for _, vm := range members {
+		if !isExpectedToRun(vm) {
+			continue
+		}
+		if isReadyFor(vm, dependency) && isCurrent(vm) {
+			return nil
+		}
+		awaited = vm
+	}
+	return awaited
+}
+
+// isExpectedToRun reports whether a VM runs, or may do so without the help of a user.
+func isExpectedToRun(vm *logv1.VM) bool {
+	if isDown(vm) || vm.Deleting {
+		return false
+	}
+
+	isInCrashLoop := vm.Status.GetFailures() >= record.CrashLoops && vm.Status.Phase == logv1.Phase_PHASE_FAILED
+	if vm.Paused || isInCrashLoop {
+		return false
+	}
+
+	switch vocab.ReasonOf(vm.Status) {
+	case vocab.NoHostFits, vocab.NoHostCan, vocab.DiskMissing, vocab.ShareMissing:
+		return false
+	}
+	return true
+}
+
+// isReadyFor reports whether the status of a VM shows a running guest with the condition of a dependency.
+func isReadyFor(vm *logv1.VM, dependency *blixardv1.Dependency) bool {
+	status := vm.Status
+	staysOnHost := vm.Placement != nil && !vm.Placement.Leaving
+	hasBooted := status.GetPhase() == logv1.Phase_PHASE_RUNNING && status.Boot.GetState() != logv1.BootState_BOOT_STATE_BOOTING
+	if !staysOnHost || !hasBooted {
+		return false
+	}
+
+	isReplica := vm.Spec.Service != ""
+	switch dependency.Condition {
+	case blixardv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED:
+		return false
+	case blixardv1.DependencyCondition_DEPENDENCY_CONDITION_HEALTHY:
+		if status.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY {
+			return dependency.Optional
+		}
+		if isReplica {
+			return status.Replica >= logv1.ReplicaState_REPLICA_STATE_PORTLESS
+		}
+		return status.Health == logv1.HealthState_HEALTH_STATE_HEALTHY || !isProbed(vm)
+	}
+
+	// A program starts some time after its hypervisor, so a replica must listen, or have had its time for that.
+	return !isReplica || status.Replica >= logv1.ReplicaState_REPLICA_STATE_UNCHECKED
+}
+
+// isProbed reports whether the host of a running VM checks its health.
+func isProbed(vm *logv1.VM) bool {
+	check := vm.Spec.Health
+	return check.GetProbe() != nil && check.GetProcess() == nil && vm.Status.SpecGeneration == vm.SpecGeneration
+}
+
+// isQueued reports whether a VM can't begin its start yet, because it waits for a restore or for its own dependencies.
+func isQueued(vm *logv1.VM, isCurrent func(*logv1.VM) bool) bool {
+	switch vocab.ReasonOf(vm.Status) {
+	case vocab.RestoreUnconfirmed, vocab.DisksSearched, vocab.DisksRestoring:
+		return true
+	case vocab.Waiting:
+		return vm.Placement != nil && isCurrent(vm)
+	}
+	return false
+}
+
+// mayDependOn reports whether start_after leads from one VM to another, or to too many VMs to tell. The VMs of a cycle
+// would wait for each other.
+func (s *State) mayDependOn(from, to *logv1.VM) bool {
+	reached := []*logv1.VM{from}
+	seen := map[string]bool{}
+
+	for i := 0; i < len(reached); i++ {
+		if reached[i].Uid == to.Uid || len(reached) > maxDependencyVMs {
+			return true
+		}
+		for _, dependency := range reached[i].Spec.StartAfter {
+			if !seen[dependency.Name] {
+				seen[dependency.Name] = true
+				reached = append(reached, s.vmsNamed(dependency.Name)...)
+			}
+		}
+	}
+	return false
+}

@@ -138,6 +138,27 @@ func (s *State) emptiestFirst(need schedule.Need) iter.Seq[*schedule.Host] {
 	}
 }
 
+// Alternatives returns the host of a placed VM, and other hosts that could run the VM now. For a VM with copies, those
+// are among the hosts of the copies. Otherwise they are the emptiest ones, at most limit. The caller may modify the hosts.
+func (s *State) Alternatives(vm *logv1.VM, limit int) (own *schedule.Host, others []*schedule.Host) {
+	need := s.instanceNeed(vm)
+	own = s.hostFor(vm.Placement.NodeId, need, vm.Uid)
+
+	hosts := s.emptiestFirst(need)
+	if len(vm.CopyNodes) > 0 {
+		hosts = s.candidates(slices.Values(vm.CopyNodes), need)
+	}
+	for host := range hosts {
+		if host.ID != own.ID && len(schedule.Obstacles(nil, host, need)) == 0 {
+			others = append(others, host)
+		}
+		if len(others) == limit {
+			break
+		}
+	}
+	return own, others
+}
+
 // candidates yields the hosts with the given ids, with their ports and devices filled in for need.
 func (s *State) candidates(ids iter.Seq[uint64], need schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {

@@ -111,6 +111,19 @@ func (e *Edit) open(sessionKey []byte) {
 	}
 }
 
+// AssumeInSync records what a new session would achieve: each working mirror on a responding host has caught up.
+// Only a rehearsal may use it.
+func (e *Edit) AssumeInSync() {
+	e.open(make([]byte, keyBytes))
+	for _, c := range e.Volume.Copies {
+		mustCatchUp := c.Mirror != nil && !c.Mirror.InSync && !c.Mirror.Retiring
+		if mustCatchUp && !isFailing(c.Mirror) && e.site.hostResponds(c.NodeId) {
+			c.Mirror.Made = true
+			e.markInSync(c)
+		}
+	}
+}
+
 // markInSync adds a mirror that has caught up.
 func (e *Edit) markInSync(c *logv1.VolumeCopy) {
 	m := c.Mirror

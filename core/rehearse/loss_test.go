@@ -19,7 +19,7 @@ type site struct {
 }
 
 func newSite(t testing.TB, memoryMiB ...uint64) *site {
-	s := &site{t, Rehearsal{cluster.New()}}
+	s := &site{t, Rehearsal{state: cluster.New()}}
 	var voters []uint64
 	for i, mib := range memoryMiB {
 		name := fmt.Sprint("n", i+1)

@@ -18,10 +18,13 @@ import (
 )
 
 // Rehearsal is a private copy of the state, with the effects of the commands that were tried.
-type Rehearsal struct{ state *cluster.State }
+type Rehearsal struct {
+	state   *cluster.State
+	changed []string // the VMs of the commands since the last Complete
+}
 
 // New returns a rehearsal that begins with a frozen state, and never changes that state.
-func New(frozen *cluster.State) *Rehearsal { return &Rehearsal{frozen.Fork()} }
+func New(frozen *cluster.State) *Rehearsal { return &Rehearsal{state: frozen.Fork()} }
 
 func (r *Rehearsal) apply(cmd *logv1.Command) *logv1.Response {
 	return r.state.Apply(r.state.Revision()+1, r.state.Meta().GetAppliedTerm(), cmd)
@@ -39,18 +42,63 @@ type Outcome struct {
 	Refusal *logv1.Error
 }
 
-// Try applies a command that creates or changes a VM, after all earlier ones. The rehearsal retains parts of cmd.
+// Try applies a command that creates, changes or deletes a VM, after all earlier ones. A deletion is completed at once.
+// The rehearsal retains parts of cmd.
 func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
 	resp := r.apply(cmd)
 	if resp.Error != nil {
 		return Outcome{Refusal: resp.Error}
 	}
 
-	vm := r.state.VM(resp.GetVm().GetName())
+	name := resp.GetVm().GetName()
+	r.changed = append(r.changed, name)
+	if cmd.GetDeleteVm() != nil {
+		r.state.AssumeDone(name)
+	}
+
+	vm := r.state.VM(name)
 	if vm == nil || !record.NeedsHost(vm) {
 		return Outcome{Node: vm.GetPlacement().GetNode()}
 	}
 	return Outcome{NoHost: WhyNoHost(r.state, vm), HostLacksDiskFiles: r.hasObstacle(vm, schedule.DiskFiles)}
+}
+
+// Complete assumes that the hosts have carried out the commands so far, and that the servers have fetched their files.
+func (r *Rehearsal) Complete() {
+	for _, name := range r.changed {
+		r.state.AssumeDone(name)
+		r.replicateFiles(r.state.VM(name))
+	}
+	r.changed = nil
+}
+
+// replicateFiles gives the responding servers the files of a VM, which may be nil.
+func (r *Rehearsal) replicateFiles(vm *logv1.VM) {
+	servers := slices.Collect(r.state.Servers)
+	for _, file := range record.InputArtifacts(vm.GetSpec(), vm.GetPins()) {
+		stored := r.state.Artifact(file.Digest)
+		hasSource := slices.ContainsFunc(stored.GetNodes(), func(id uint64) bool { return record.Responds(r.state.Node(id)) })
+		for _, server := range servers {
+			if hasSource && record.Responds(server) && !slices.Contains(stored.Nodes, server.Id) {
+				op := &logv1.AnnounceOp{Digest: stored.Digest, Size: stored.Size, NodeId: server.Id}
+				r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: op}})
+			}
+		}
+	}
+}
+
+// HostLosses returns the forecast for the loss of each host that has one of some VMs, and the baseline's absent nodes.
+func (r *Rehearsal) HostLosses(names []string) (losses []*Loss, absent []string) {
+	baseline := NewBaseline(r.state.Freeze())
+	isTried := map[uint64]bool{}
+	for _, name := range names {
+		host := baseline.state.Node(baseline.state.VM(name).GetPlacement().GetNodeId())
+		if host != nil && !isTried[host.Id] {
+			isTried[host.Id] = true
+			losses = append(losses, baseline.Lose(host))
+		}
+	}
+	return losses, baseline.Absent
 }
 
 // hasObstacle reports whether an obstacle of a kind keeps an unplaced VM off any host.
@@ -128,9 +176,12 @@ func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
 	r.apply(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
 }
 
-// announce records that the first node has a file.
+// announce records that the first responding node has a file.
 func (r *Rehearsal) announce(file *blixardv1.ImageRef) {
 	for node := range r.state.Nodes {
+		if !record.Responds(node) {
+			continue
+		}
 		op := &logv1.AnnounceOp{Digest: file.GetDigest(), Size: file.GetSizeBytes(), NodeId: node.Id}
 		r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: op}})
 		return

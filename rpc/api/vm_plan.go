@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 // maxPlannedChanges limits the work of one PlanVMs.
@@ -24,6 +25,9 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 	if len(req.Changes) > maxPlannedChanges {
 		return nil, apierr.Invalid("changes", fmt.Sprintf("the plan has %d changes", len(req.Changes)),
 			fmt.Sprintf("plan at most %d at once", maxPlannedChanges))
+	}
+	if count := max(len(req.Group), len(req.Fixed)); count > maxPlannedChanges {
+		return nil, apierr.Invalid("group", fmt.Sprintf("the group has %d VMs", count), fmt.Sprintf("name at most %d", maxPlannedChanges))
 	}
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
@@ -56,6 +60,8 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		}
 		out.Outcomes = append(out.Outcomes, convertOutcome(view, cmd, rehearsal.Try(cmd)))
 	}
+
+	out.Moves, out.HostLosses = resource.ForecastGroup(rehearsal, req)
 	return out, nil
 }
 
@@ -119,6 +125,9 @@ func (s vmService) plannedCommand(ctx context.Context, change *blixardv1.VMChang
 		cmd.IfUid = req.Update.Uid
 		cmd.IfRevision = req.Update.Revision
 		return cmd, nil
+	case *blixardv1.VMChange_Delete:
+		op := &logv1.DeleteVMOp{Name: req.Delete.Name, Volumes: req.Delete.DeleteVolumes, KeepDisks: req.Delete.KeepDisks}
+		return &logv1.Command{IfUid: req.Delete.Uid, IfRevision: req.Delete.Revision, Op: &logv1.Command_DeleteVm{DeleteVm: op}}, nil
 	case *blixardv1.VMChange_CreateVolume:
 		return createVolumeCommand(req.CreateVolume)
 	case *blixardv1.VMChange_CreateNetwork:

@@ -102,7 +102,7 @@ func describeSize(bytes uint64) string {
 }
 
 // tally is the VMs of a service by what happens to them. Temporary replicas are left out.
-type tally struct{ created, deleted, restarted, changed, waiting, kept []*rollout.Change }
+type tally struct{ created, deleted, restarted, changed, moved, waiting, kept []*rollout.Change }
 
 func tallyOf(g *rollout.Group) (t tally) {
 	for _, c := range g.VMs {
@@ -122,6 +122,9 @@ func tallyOf(g *rollout.Group) (t tally) {
 		}
 		if c.Restart || c.Update || c.Amends() {
 			t.changed = append(t.changed, c)
+		}
+		if c.Move != nil {
+			t.moved = append(t.moved, c)
 		}
 		if c.Down || c.Pending {
 			t.waiting = append(t.waiting, c)
@@ -146,7 +149,7 @@ func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
 	case len(vms.created) > 0 && len(vms.kept) == 0:
 		item.State = string(vocab.ItemNew)
 		item.Differences, item.Effect = describeNew(g, vms.created)
-	case len(vms.changed)+len(vms.created)+len(vms.deleted) > 0:
+	case len(vms.changed)+len(vms.created)+len(vms.deleted)+len(vms.moved) > 0:
 		item.State = string(vocab.ItemChanged)
 		item.Differences, item.Effect = describeChanged(p, g, vms)
 	case len(vms.waiting) > 0:
@@ -237,12 +240,28 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 	if len(t.deleted) > 0 {
 		effects = append(effects, fmt.Sprint("delete ", len(t.deleted), describeDisks(p, t.deleted[0])))
 	}
+	if len(t.moved) > 0 {
+		differences = append(differences, "hosts")
+		effects = append(effects, describeMoves(t.moved))
+	}
 
 	hasTemporary := len(g.VMs) > len(t.kept)+len(t.created)+len(t.deleted)
 	if hasTemporary {
 		effects = append(effects, "a temporary replica starts first")
 	}
 	return differences, strings.Join(effects, "; ")
+}
+
+func describeMoves(vms []*rollout.Change) string {
+	var moves []string
+	for _, c := range vms {
+		if c.Move.Offline {
+			moves = append(moves, c.Name+" to "+c.Move.Node+" with a restart")
+		} else {
+			moves = append(moves, c.Name+" live to "+c.Move.Node)
+		}
+	}
+	return "move " + strings.Join(moves, ", ")
 }
 
 // describeRestarts returns how the changed VMs of a service restart.
@@ -314,6 +333,8 @@ func diffFields(old, next *blixardv1.VMSpec) (list []string) {
 		switch {
 		case strings.HasPrefix(name, "files["):
 			list = append(list, "files")
+		case strings.HasPrefix(name, "start_after["):
+			list = append(list, "depends_on")
 		case isVariable || len(from)+len(to) > maxShownValues:
 			list = append(list, name)
 		default:

@@ -30,6 +30,9 @@ func digestOfService(p *rollout.Plan, g *rollout.Group) string {
 	for _, c := range g.VMs {
 		change := *c
 		change.Outcome = nil
+		if c.Move != nil {
+			change.Move = &blixardv1.MigrateVMRequest{Offline: c.Move.Offline}
+		}
 		change.Spec = maskNewPorts(c.Before.GetSpec(), c.Spec)
 		neutral.VMs = append(neutral.VMs, &change)
 	}

@@ -137,6 +137,8 @@ func call(ctx context.Context, api client.API, req proto.Message) (_ *blixardv1.
 		return api.VM.RestartVM(ctx, req)
 	case *blixardv1.RollbackVMRequest:
 		return api.VM.RollbackVM(ctx, req)
+	case *blixardv1.MigrateVMRequest:
+		return api.VM.MigrateVM(ctx, req)
 	case *blixardv1.DeleteVMRequest:
 		return api.VM.DeleteVM(ctx, req)
 	case *blixardv1.CreateVolumeRequest:

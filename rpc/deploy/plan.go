@@ -3,12 +3,10 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
@@ -113,7 +111,7 @@ func Plan(ctx context.Context, api client.API, project *rollout.Project, o rollo
 	if err != nil {
 		return nil, err
 	}
-	return p, rehearse(ctx, api, p)
+	return p, p.Rehearse(func(req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) { return try(ctx, api, req) })
 }
 
 func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error) {
@@ -208,11 +206,12 @@ func findCurrentSecrets(ctx context.Context, api client.API, project *rollout.Pr
 				continue
 			}
 			replacement := &blixardv1.CreateSecretRequest{Name: version.Name, Spec: wanted.Spec, Replace: true}
-			outcomes, err := try(ctx, api, asChange(replacement))
+			change := &blixardv1.VMChange{Request: &blixardv1.VMChange_CreateSecret{CreateSecret: replacement}}
+			resp, err := try(ctx, api, &blixardv1.PlanVMsRequest{Changes: []*blixardv1.VMChange{change}})
 			if err != nil {
 				return err
 			}
-			if outcomes[0].Unchanged {
+			if resp.Outcomes[0].Unchanged {
 				cluster.CurrentSecrets[wanted.Name] = version.Name
 			}
 		}
@@ -220,97 +219,17 @@ func findCurrentSecrets(ctx context.Context, api client.API, project *rollout.Pr
 	return nil
 }
 
-// try has the cluster try changes on a copy of its state, and returns an outcome for each.
-func try(ctx context.Context, api client.API, changes ...*blixardv1.VMChange) ([]*blixardv1.VMOutcome, error) {
-	resp, err := api.VM.PlanVMs(ctx, &blixardv1.PlanVMsRequest{Changes: changes, BeforeUpload: true})
+// try has the cluster try changes on a copy of its state. The response has an outcome for each.
+func try(ctx context.Context, api client.API, req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) {
+	req.BeforeUpload = true
+	resp, err := api.VM.PlanVMs(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	if len(resp.Outcomes) != len(changes) {
-		return nil, fmt.Errorf("the server has planned %d changes instead of %d", len(resp.Outcomes), len(changes))
+	if len(resp.Outcomes) != len(req.Changes) {
+		return nil, fmt.Errorf("the server has planned %d changes instead of %d", len(resp.Outcomes), len(req.Changes))
 	}
-	return resp.Outcomes, nil
-}
-
-// asChange returns a request in the form for PlanVMs, or nil if PlanVMs can't try it.
-func asChange(req proto.Message) *blixardv1.VMChange {
-	switch req := proto.Clone(req).(type) {
-	case *blixardv1.CreateVMRequest:
-		return &blixardv1.VMChange{Request: &blixardv1.VMChange_Create{Create: req}}
-	case *blixardv1.UpdateVMRequest:
-		return &blixardv1.VMChange{Request: &blixardv1.VMChange_Update{Update: req}}
-	case *blixardv1.CreateVolumeRequest:
-		return &blixardv1.VMChange{Request: &blixardv1.VMChange_CreateVolume{CreateVolume: req}}
-	case *blixardv1.CreateNetworkRequest:
-		return &blixardv1.VMChange{Request: &blixardv1.VMChange_CreateNetwork{CreateNetwork: req}}
-	case *blixardv1.CreateSecretRequest:
-		return &blixardv1.VMChange{Request: &blixardv1.VMChange_CreateSecret{CreateSecret: req}}
-	}
-	return nil
-}
-
-// rehearse tries all changes together, in the order of the rollout, and sets their outcomes.
-func rehearse(ctx context.Context, api client.API, p *rollout.Plan) error {
-	var changes []*blixardv1.VMChange
-	var resources []*blixardv1.DeployItem
-	for _, req := range p.Setup {
-		if change := asChange(req); change != nil {
-			changes = append(changes, change)
-			resources = append(resources, describeResource(req))
-		}
-	}
-
-	var vms []*rollout.Change
-	for _, c := range p.Submissions() {
-		change := asChange(p.Request(c))
-		if change == nil {
-			continue
-		}
-		if len(c.Replaces) > 0 {
-			dropContested(change)
-		}
-		changes = append(changes, change)
-		vms = append(vms, c)
-	}
-
-	outcomes, err := try(ctx, api, changes...)
-	if err != nil {
-		return err
-	}
-
-	for i, item := range resources {
-		if refusal := outcomes[i].Refusal; refusal != nil {
-			return &rollout.Error{
-				What: fmt.Sprintf("cannot create the %s %s; nothing was changed", item.Kind, item.Name),
-				Why:  refusal.Message,
-				Next: refusal.Advice,
-			}
-		}
-	}
-	for i, c := range vms {
-		c.Outcome = outcomes[len(resources)+i]
-
-		// The deletion of the replaced VMs also frees memory, so only a refusal is reliable.
-		if len(c.Replaces) > 0 {
-			c.Outcome = &blixardv1.VMOutcome{Refusal: c.Outcome.Refusal}
-		}
-	}
-	return nil
-}
-
-// dropContested removes the volumes and the ports from the change of a VM that replaces others. The rehearsal does not
-// delete those VMs, so the cluster would find them in use.
-func dropContested(change *blixardv1.VMChange) {
-	spec := cmp.Or(change.GetCreate().GetSpec(), change.GetUpdate().GetSpec())
-	if spec == nil {
-		return
-	}
-
-	spec.Volumes = nil
-	spec.Interfaces = nil
-	if config := spec.GetFlake().GetConfig(); config != nil {
-		config.Ports = nil
-	}
+	return resp, nil
 }
 
 // Blocked returns the first VM of a service that the cluster would refuse, or has no host for. The result may be nil.

@@ -2,6 +2,7 @@ package resource
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -70,6 +71,46 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 
 	for _, address := range forecast.Addresses {
 		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: address.Address, Target: address.To})
+	}
+	return out
+}
+
+// ForecastGroup returns the moves and the host losses for the group of a request, whose changes a rehearsal has tried.
+func ForecastGroup(rehearsal *rehearse.Rehearsal, req *blixardv1.PlanVMsRequest) (moves []*blixardv1.MigrateVMRequest, list []*blixardv1.HostLossForecast) {
+	if len(req.Group) == 0 {
+		return nil, nil
+	}
+
+	rehearsal.Complete()
+	for _, move := range rehearsal.Spread(req.Group, req.Fixed) {
+		moves = append(moves, &blixardv1.MigrateVMRequest{Name: move.Name, Node: move.To, Offline: move.Offline})
+	}
+
+	losses, absent := rehearsal.HostLosses(req.Group)
+	for _, loss := range losses {
+		host := loss.Nodes[0].Name
+		for _, vm := range Loss(host, loss, absent).Vms {
+			isStartedThere := vm.Node == host && vm.Outcome != blixardv1.LossOutcome_LOSS_OUTCOME_STOPPED
+			if isStartedThere && slices.Contains(req.Group, vm.Vm) {
+				list = append(list, hostLossForecast(vm, absent))
+			}
+		}
+	}
+
+	slices.SortFunc(list, func(a, b *blixardv1.HostLossForecast) int { return strings.Compare(a.Vm, b.Vm) })
+	return moves, list
+}
+
+func hostLossForecast(vm *blixardv1.LossVM, absent []string) *blixardv1.HostLossForecast {
+	out := &blixardv1.HostLossForecast{
+		Vm:       vm.Vm,
+		Node:     vm.Node,
+		Reason:   vm.Reason,
+		Message:  vm.Message,
+		NewDisks: vm.Outcome == blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS_EMPTY,
+	}
+	if vm.Reason == string(rehearse.NoQuorum) {
+		out.AbsentNodes = absent
 	}
 	return out
 }

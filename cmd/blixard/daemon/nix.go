@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -133,7 +134,7 @@ func FlakeVMs(flake *blixardv1.Flake, project *nix.Project) ([]*blixardv1.FlakeV
 	return list, nil
 }
 
-// deployOptions are the options in nixflake/modules/core/deploy-options.nix, with the prefixes of their enums.
+// deployOptions are the options in nixflake/modules/core/deploy-options.nix except dependsOn, with the prefixes of their enums.
 var deployOptions = map[string]string{
 	"require":       "",
 	"priority":      "",
@@ -151,10 +152,14 @@ var deployOptions = map[string]string{
 
 // setOption sets the field of a VM that has the name of an option. The value is converted as the JSON of that field.
 func setOption(vm *blixardv1.FlakeVM, name string, value any) error {
+	if name == "dependsOn" {
+		return setDependencies(vm, value)
+	}
+
 	enumPrefix, known := deployOptions[name]
 	if !known {
 		return errors.New("unknown option; without Blixard's flake module, " +
-			"a VM has replicas, interfaces, require, priority, restartPolicy, onHostLoss, onLeaseEnd, copies, backup, prebuild, secrets and health")
+			"a VM has replicas, dependsOn, interfaces, require, priority, restartPolicy, onHostLoss, onLeaseEnd, copies, backup, prebuild, secrets and health")
 	}
 
 	// For an enum, "on-failure" becomes RESTART_POLICY_ON_FAILURE.
@@ -176,5 +181,23 @@ func setOption(vm *blixardv1.FlakeVM, name string, value any) error {
 		return err
 	}
 	proto.Merge(target, option)
+	return nil
+}
+
+// setDependencies converts the option dependsOn, which has a condition for each name.
+func setDependencies(vm *blixardv1.FlakeVM, value any) error {
+	conditions, isSet := value.(map[string]any)
+	if !isSet && value != nil {
+		return errors.New(`the value is not an attribute set, such as { db = "healthy"; }`)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(conditions)) {
+		word := fmt.Sprint(conditions[name])
+		number := blixardv1.DependencyCondition_value["DEPENDENCY_CONDITION_"+strings.ToUpper(word)]
+		if number == 0 {
+			return fmt.Errorf("the condition of %.80q is %.40q; use started, healthy or completed", name, word)
+		}
+		vm.DependsOn = append(vm.DependsOn, &blixardv1.Dependency{Name: name, Condition: blixardv1.DependencyCondition(number)})
+	}
 	return nil
 }

@@ -7,6 +7,9 @@ let
 in
 {
   replicas = optional (types.ints.between 0 1000) "The number of VMs with this system, named NAME-1, NAME-2 and so on.";
+  dependsOn = optional (types.attrsOf (types.enum [ "started" "healthy" "completed" ])) ''
+    Other VMs of the flake that start first, each with the state to wait for: `{ db = "healthy"; }`.
+  '';
   require = optional (types.attrsOf types.str) "Labels that the VM's host must have.";
   priority = optional (types.ints.between (-1000) 1000) "VMs with a higher priority get a new host first.";
   restartPolicy = optional (types.enum [ "always" "on-failure" "never" ]) "After which ends the VM restarts (default always).";

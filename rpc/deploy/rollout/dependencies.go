@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -114,4 +115,39 @@ func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
 			"%s depends on %s, which is stopped or paused", g.title(), d.Service)
 	}
 	return nil
+}
+
+// conditions has the Condition for each number of a DependencyCondition.
+var conditions = []Condition{1: Started, 2: Healthy, 3: Completed}
+
+// DependenciesOf returns the dependencies of a VM in a flake. An unknown condition counts as Started.
+func DependenciesOf(vm *blixardv1.FlakeVM) (list []Dependency) {
+	for _, declared := range vm.DependsOn {
+		dependency := Dependency{Service: declared.Name, Condition: Started}
+		if number := int(declared.Condition); 0 < number && number < len(conditions) {
+			dependency.Condition = conditions[number]
+		}
+		list = append(list, dependency)
+	}
+	return list
+}
+
+// startAfter returns the dependencies of a service by their names in the cluster, so that they also order the starts
+// that no deploy makes. All services must be planned.
+func (p *Plan) startAfter(g *Group) (list []*blixardv1.Dependency) {
+	for _, dependency := range g.DependsOn {
+		other := p.group(dependency.Service)
+		if other == nil {
+			continue
+		}
+
+		if kept := reject(other.VMs, (*Change).deletes); len(kept) > 0 && !other.Removed {
+			list = append(list, &blixardv1.Dependency{
+				Name:      cmp.Or(kept[0].Spec.Service, kept[0].Name),
+				Condition: blixardv1.DependencyCondition(slices.Index(conditions, dependency.Condition)),
+				Optional:  dependency.Optional,
+			})
+		}
+	}
+	return list
 }

@@ -19,6 +19,7 @@ const (
 	restart             // unless the last request has ordered that
 	accept              // ends the pending state
 	remove
+	move   // Change.Move
 	pause  // for UpdateConfig.DelayMs
 	commit // a later failure undoes nothing
 
@@ -33,6 +34,7 @@ const (
 	awaitStable // up for the time of UpdateConfig.MonitorMs
 	awaitGone
 	awaitCopied
+	awaitMoved
 	awaitVolumeGone // for at most VolumeDeletionMs
 )
 
@@ -117,6 +119,7 @@ func (p *Plan) tasks() []task {
 		s.add(filter(g.VMs, (*Change).deletes), remove, awaitGone)
 	}
 	p.scheduleCompletion(s, reject(all, (*Change).deletes))
+	p.scheduleMoves(s)
 	return s.tasks
 }
 
@@ -147,6 +150,7 @@ func (p *Plan) schedulePreparation(s *schedule, all []*Change) {
 // scheduleCompletion adds the last tasks of a rollout. kept are the VMs that it does not delete.
 func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
 	needsRecord := func(c *Change) bool { return c.isInRelease() || c.Amends() || c.hasNewRelease() }
+	s.add(filter(kept, (*Change).adjustsLast), awaitSettled)
 	s.add(filter(kept, needsRecord), accept)
 
 	// The next deploy may need the name of a deleted volume.
@@ -161,6 +165,16 @@ func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
 	s.add(replicated, awaitCopied)
 	unchangedAndDown := filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() })
 	s.add(unchangedAndDown, awaitStable)
+}
+
+// scheduleMoves spreads the VMs, one at a time. That comes last, because a VM with data needs its complete copies.
+func (p *Plan) scheduleMoves(s *schedule) {
+	for _, c := range p.moved {
+		if c.Move.Offline { // the other replicas serve meanwhile
+			s.add(reject(c.group.VMs, (*Change).deletes), awaitUp)
+		}
+		s.addOne(c, move, awaitMoved, awaitUp)
+	}
 }
 
 // scheduleGroup adds the tasks that create, update and restart the VMs of a service.

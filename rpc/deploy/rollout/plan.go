@@ -25,6 +25,7 @@ type Plan struct {
 	// Notes and Warnings are as in DeployPlan.
 	Notes, Warnings []string
 
+	moved   []*Change // in the order of their moves
 	cluster *Cluster
 	last    Release                  // of the project's newest deploy
 	taken   map[string]*blixardv1.VM // by name; nil for the new VMs of this plan
@@ -56,15 +57,17 @@ type Change struct {
 	Build, NewImage bool
 	// Retag means that labels or annotations differ.
 	Retag bool
-	// Reschedule means that the spec differs only in the schedule of backups. That needs no generation, and no restart.
-	Reschedule bool
+	// Adjust means that the spec differs only in fields that need no generation and no restart: see vmspec.SameGeneration.
+	Adjust bool
+	// Move is the move to another host that ends the deploy, or nil. [Plan.Rehearse] sets it.
+	Move *blixardv1.MigrateVMRequest
 	// Pending means that an earlier deploy has changed the VM, and has not accepted it.
 	Pending bool
 	// Down means that the VM should be up, and is not.
 	Down bool
-	// Replaces has the deleted VMs whose volumes or ports this one takes. The cluster can't try such a change beforehand.
+	// Replaces has the deleted VMs whose volumes or ports this one takes.
 	Replaces []*Change
-	// Outcome is the forecast of the cluster, which the caller may set.
+	// Outcome is the forecast of the cluster. [Plan.Rehearse] sets it.
 	Outcome *blixardv1.VMOutcome
 
 	group  *Group
@@ -84,8 +87,8 @@ func (c *Change) stops() bool { return c.Restart || c.Delete }
 // isInRelease reports whether the deploy starts or updates the VM, or completes an earlier deploy of it.
 func (c *Change) isInRelease() bool { return c.Starts() || c.Update || c.Pending }
 
-// Amends reports whether the VM gets a change that its guest can't see. Such changes come last, and a rollback keeps them.
-func (c *Change) Amends() bool { return c.Retag || c.Reschedule }
+// Amends reports whether the VM gets a change that its guest can't see. A rollback keeps such changes.
+func (c *Change) Amends() bool { return c.Retag || c.Adjust }
 
 func (c *Change) hasNewRelease() bool {
 	return c.record.Number > RecordOf(c.Before.GetAnnotations()).Number
@@ -131,7 +134,7 @@ func (p *Plan) Changes() (all []*Change) {
 
 // HasChanges reports whether a rollout would change the cluster.
 func (p *Plan) HasChanges() bool {
-	if len(p.Setup) > 0 || len(p.Cleanup) > 0 {
+	if len(p.Setup) > 0 || len(p.Cleanup) > 0 || len(p.moved) > 0 {
 		return true
 	}
 	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Amends() })
@@ -214,12 +217,23 @@ func (p *Plan) generation(vm *blixardv1.VM, n uint32) *blixardv1.VMGeneration {
 
 func (p *Plan) planServices() error {
 	// The first groups are those of the project's services.
-	for _, g := range p.Groups[:len(p.Project.Services)] {
+	groups := p.Groups[:len(p.Project.Services)]
+	for _, g := range groups {
 		if err := p.planService(g); err != nil {
 			return err
 		}
 	}
-	p.noteSurvival()
+
+	for _, g := range groups {
+		startAfter := p.startAfter(g)
+		for _, c := range g.VMs {
+			isSurplus := c.Spec == c.Before.GetSpec()
+			if !isSurplus {
+				c.Spec.StartAfter = append(c.Spec.StartAfter, startAfter...)
+				c.Adjust = !c.Create && !c.Update && !proto.Equal(c.Before.Spec, c.Spec)
+			}
+		}
+	}
 	return nil
 }
 
@@ -387,7 +401,6 @@ func (p *Plan) compare(c *Change) {
 	}
 
 	c.Update = c.Build || c.NewImage || !vmspec.SameGeneration(vm.Spec, c.Spec)
-	c.Reschedule = !c.Update && vm.Spec.Backup != c.Spec.Backup
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
 	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.ProjectAnnotation] != p.Project.Name
@@ -639,6 +652,9 @@ func (p *Plan) Request(c *Change) proto.Message {
 		Annotations: annotations,
 		UpdateMask:  recordMask(),
 	}
+	if c.Adjust {
+		c.addAdjustment(req)
+	}
 	if c.Update {
 		// A NixOS VM restarts in a later task, after its build.
 		restartsAtOnce := c.Restart && !isNix(c.Spec)
@@ -648,6 +664,38 @@ func (p *Plan) Request(c *Change) proto.Message {
 		req.Restart = restartsAtOnce || takesAway(vm.Spec, c.Spec)
 	}
 	return req
+}
+
+// acceptance returns the request that ends the pending state of the VM with a uid, and makes the changes of [Change.Amends].
+func (p *Plan) acceptance(c *Change, uid string) *blixardv1.UpdateVMRequest {
+	req := &blixardv1.UpdateVMRequest{
+		Name:        c.Name,
+		Uid:         uid,
+		UpdateMask:  append(recordMask(), c.tagMask()...),
+		Labels:      c.group.Labels,
+		Annotations: c.record.accepted().annotate(p.Project.Name, c.group.Annotations),
+	}
+	if c.adjustsLast() {
+		c.addAdjustment(req)
+	}
+	return req
+}
+
+// adjustsLast reports whether the VM gets its adjustment at the end of the deploy, because it has no earlier request.
+func (c *Change) adjustsLast() bool { return c.Adjust && !c.isInRelease() }
+
+// addAdjustment adds the fields of [Change.Adjust] to the first update of a VM.
+func (c *Change) addAdjustment(req *blixardv1.UpdateVMRequest) {
+	req.Revision = c.Before.Revision
+	req.Spec = &blixardv1.VMSpec{Backup: c.Spec.Backup, OnHostLoss: c.Spec.OnHostLoss, StartAfter: c.Spec.StartAfter}
+	req.UpdateMask = append(req.UpdateMask, backupPath, "spec.on_host_loss", "spec.start_after")
+}
+
+// removal returns the request that deletes a VM. last is the answer to the last change of that VM, or nil.
+func (p *Plan) removal(c *Change, last *blixardv1.VM) *blixardv1.DeleteVMRequest {
+	deletesData := p.Options.DeleteData && c.Delete
+	keepsDisks := c.Spec.GetImage() == nil && !deletesData
+	return &blixardv1.DeleteVMRequest{Name: c.Name, Uid: last.GetUid(), Revision: last.GetRevision(), KeepDisks: keepsDisks}
 }
 
 // backupPath selects the schedule of a VM or a volume in an update mask.

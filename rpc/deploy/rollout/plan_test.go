@@ -39,7 +39,9 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 		vm.Annotations = req.Annotations
 		if slices.Contains(req.UpdateMask, backupPath) {
 			vm.Spec.Backup = req.Spec.Backup
-			line = "reschedule:" + name
+			vm.Spec.OnHostLoss = req.Spec.OnHostLoss
+			vm.Spec.StartAfter = req.Spec.StartAfter
+			line = "adjust:" + name
 		} else if req.Spec != nil {
 			if takesAway(vm.Spec, req.Spec) && !req.Restart {
 				c.t.Errorf("the update of %s would be refused without a restart", name)
@@ -283,7 +285,7 @@ func TestRolloutChangesOnlyItsProject(t *testing.T) {
 	c.refuses(&Project{Name: "post", Services: flake}, "no deploy has created it")
 }
 
-func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {
+func TestRolloutChoosesCopiesAndOnHostLoss(t *testing.T) {
 	shared := service("shared", "a")
 	pinned := service("pinned", "a")
 	shared.Spec.Shares = []*blixardv1.Share{{Source: "/src", User: "0"}}
@@ -293,19 +295,31 @@ func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {
 		service       *Service
 		want          string
 	}{
-		{2, 0, service("db", "a", "data"), "0 UNSPECIFIED [No service would survive"},
-		{3, 0, service("db", "a", "data"), "2 UNSPECIFIED [db survives"},
-		{3, 1, service("db", "a", "data"), "1 UNSPECIFIED [db would not survive the loss of its host: its disks have one copy"},
-		{3, 3, service("web", "a"), "0 REPLACE [web survives"},
-		{3, 2, shared, "0 UNSPECIFIED [shared would not survive the loss of its host: it shares /src live"},
-		{3, 0, pinned, "0 UNSPECIFIED [pinned would not survive the loss of its host: no other host"},
+		{2, 0, service("db", "a", "data"), "0 UNSPECIFIED"},
+		{3, 0, service("db", "a", "data"), "2 UNSPECIFIED"},
+		{3, 1, service("db", "a", "data"), "1 UNSPECIFIED"},
+		{3, 3, service("web", "a"), "0 REPLACE"},
+		{3, 2, shared, "0 UNSPECIFIED"},
+		{3, 0, pinned, "0 UNSPECIFIED"},
 	} {
 		p, _ := NewPlan(shop(c.service), &newFake(t, c.hosts).Cluster, Options{Copies: uint32(c.copies)})
 		spec := p.Changes()[0].Spec
-		if got := strings.Replace(fmt.Sprint(spec.Copies, spec.OnHostLoss, p.Notes), "ON_HOST_LOSS_", "", 1); !strings.HasPrefix(got, c.want) {
+		if got := strings.Replace(fmt.Sprint(spec.Copies, spec.OnHostLoss), "ON_HOST_LOSS_", "", 1); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %s, want %s", got, c.want)
 		}
 	}
+}
+
+func TestRolloutAfterJoinsRestartsOnlyForCopies(t *testing.T) {
+	c := newFake(t, 1)
+	project := shop(service("db", "d:1", "data"), service("web", "w:1"))
+	c.expect(project, Options{}, "+data +db+web up:db up:web")
+
+	c.Nodes = newFake(t, 3).Nodes
+	c.expect(project, Options{}, "restart:db up:db adjust:web")
+	project.Services[1].DependsOn = []Dependency{{Service: "db", Condition: Healthy}}
+	c.expect(project, Options{}, "adjust:web")
+	c.expect(project, Options{}, "")
 }
 
 func TestRolloutTakesNoReplicaOfTheFirstDeployForAnAddedOne(t *testing.T) {
@@ -447,6 +461,6 @@ func TestScheduleOfBackupsChangesWithoutRestart(t *testing.T) {
 
 	web := service("web", "w:1")
 	web.Spec.Backup = "off"
-	c.expect(shop(web), Options{}, "reschedule:web")
+	c.expect(shop(web), Options{}, "adjust:web")
 	c.expect(shop(web), Options{}, "")
 }

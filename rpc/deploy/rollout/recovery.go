@@ -16,6 +16,8 @@ func (r *Rollout) fail(t task, err *Error) {
 	switch {
 	case t.overtakes != nil:
 		r.swapTurns(t.Change, t.overtakes)
+	case t.verb == move || t.verb == awaitMoved:
+		r.skipMove(t, err)
 	case t.optional:
 		r.report(t.Change, "is not required, so its dependents start without it: %v", err)
 	case r.Failure == nil:
@@ -23,6 +25,13 @@ func (r *Rollout) fail(t task, err *Error) {
 	case t.Change != nil:
 		r.abandonService(t, err)
 	}
+}
+
+// skipMove reports a move that was refused or has failed. The project still matches its source, so the deploy continues.
+func (r *Rollout) skipMove(t task, err *Error) {
+	text := fmt.Sprintf("was not moved to %s, and the next deploy tries again: %v", t.Move.Node, err)
+	r.events = append(r.events, Event{VM: t.Name, Text: text, Problem: true})
+	r.tasks = slices.DeleteFunc(r.tasks, func(other task) bool { return other.verb == awaitMoved && other.Change == t.Change })
 }
 
 // swapTurns exchanges two VMs in all tasks before the commit.

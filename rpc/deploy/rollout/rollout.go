@@ -218,22 +218,11 @@ func (r *Rollout) request(t task) proto.Message {
 	case restart:
 		return &blixardv1.RestartVMRequest{Name: t.Name, Uid: uid, Revision: revision}
 	case remove:
-		deletesData := r.plan.Options.DeleteData && t.Delete
-		keepsDisks := t.Spec.GetImage() == nil && !deletesData
-		return &blixardv1.DeleteVMRequest{Name: t.Name, Uid: uid, Revision: revision, KeepDisks: keepsDisks}
+		return r.plan.removal(t.Change, changed)
 	case accept:
-		req := &blixardv1.UpdateVMRequest{
-			Name:        t.Name,
-			Uid:         uid,
-			UpdateMask:  append(recordMask(), t.tagMask()...),
-			Labels:      t.group.Labels,
-			Annotations: t.record.accepted().annotate(r.plan.Project.Name, t.group.Annotations),
-		}
-		if t.Reschedule {
-			req.Spec = &blixardv1.VMSpec{Backup: t.Spec.Backup}
-			req.UpdateMask = append(req.UpdateMask, backupPath)
-		}
-		return req
+		return r.plan.acceptance(t.Change, uid)
+	case move:
+		return &blixardv1.MigrateVMRequest{Name: t.Name, Uid: uid, Node: t.Move.Node, Offline: t.Move.Offline}
 	case inspect:
 		return &blixardv1.GetVMRequest{Name: t.Name}
 	case revert, unstage:
@@ -251,6 +240,8 @@ func (r *Rollout) conditionOf(await verb) blixardv1.VMCondition {
 		return blixardv1.VMCondition_VM_CONDITION_BUILT
 	case awaitGone:
 		return blixardv1.VMCondition_VM_CONDITION_DELETED
+	case awaitMoved:
+		return blixardv1.VMCondition_VM_CONDITION_MIGRATED
 	case awaitCopied:
 		return blixardv1.VMCondition_VM_CONDITION_COPIED
 	}
@@ -279,8 +270,12 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 	}
 
 	switch t.verb {
-	case submit, restart, revert:
+	case submit, restart, revert, move:
 		vm.recordOrder(t, res)
+	case awaitMoved:
+		if !res.TimedOut {
+			r.report(t.Change, "moved to %s", vm.seen.Status.Node)
+		}
 	case unstage:
 		r.report(t.Change, "was not restarted, and has its earlier spec again.")
 	case remove:

@@ -3,7 +3,10 @@ package rollout
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 
+	"github.com/blixard/blixard/core/rehearse"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -69,7 +72,8 @@ func (p *Plan) copiesOfVolumes(spec *blixardv1.VMSpec) (copies uint32) {
 	return copies
 }
 
-// whyBound returns why neither copies nor a new writable layer let a VM start on another host, or "".
+// whyBound returns why neither copies nor a new writable layer let a VM start on another host, or "". Such a VM
+// gets neither by default.
 func (p *Plan) whyBound(c *Change) string {
 	spec := c.Spec
 	config := c.Spec.GetFlake().GetConfig()
@@ -94,63 +98,65 @@ func (p *Plan) whyBound(c *Change) string {
 	return ""
 }
 
-// whyLost returns why a VM would not start elsewhere after the loss of its host, or "".
-func (p *Plan) whyLost(c *Change) string {
-	if bound := p.whyBound(c); bound != "" {
-		return bound
-	}
-
-	spec := c.Spec
-	isStateless := !writesDisks(spec) && (spec.GetBoot() != nil || spec.GetNixos() != nil)
-	switch {
-	case spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
-		return "its on_host_loss is wait"
-	case spec.OnHostLoss == replace, c.copies() > 1, isStateless:
-		return ""
-	case spec.GetProcess() != nil:
-		return "its directory is only there; on_host_loss: replace gives that up"
-	}
-	return "its disks have one copy; --copies 2 changes that"
-}
-
 func (c *Change) copies() uint32 {
 	return cmp.Or(c.Spec.Copies, c.Before.GetEffectiveSpec().GetCopies())
 }
 
-// noteSurvival adds a note about each service that has VMs.
-func (p *Plan) noteSurvival() {
-	stays := func(c *Change) bool { return !c.Delete }
-	groups := filter(p.Groups, func(g *Group) bool { return g.Spec != nil && g.has(stays) })
-	if len(groups) == 0 {
+// noteSurvival puts the cluster's forecasts into words, with a note about each service that has one.
+func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
+	keepsQuorum := func(f *blixardv1.HostLossForecast) bool { return f.Reason != string(rehearse.NoQuorum) }
+	if len(forecasts) > 0 && !slices.ContainsFunc(forecasts, keepsQuorum) {
+		p.Notes = append(p.Notes, "No service would survive the loss of its host: "+whyNoQuorum(forecasts[0])+".")
 		return
 	}
 
-	servers := filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetServer() })
-	if len(servers) < quorumMachines || p.countHosts(nil) < 2 {
-		p.Notes = append(p.Notes, "No service would survive the loss of its host: that needs three servers and two hosts.")
-		return
+	byVM := map[string]*blixardv1.HostLossForecast{}
+	for _, forecast := range forecasts {
+		byVM[forecast.Vm] = forecast
 	}
 
 	// A service is described by a VM that would be lost, or else by its first one.
-	for _, g := range groups {
-		example := find(g.VMs, func(c *Change) bool { return stays(c) && p.whyLost(c) != "" })
-		if example == nil {
-			example = g.VMs[0]
+	for _, g := range p.Groups {
+		lost := find(g.VMs, func(c *Change) bool { return byVM[c.Name].GetReason() != "" })
+		first := find(g.VMs, func(c *Change) bool { return byVM[c.Name] != nil })
+		switch {
+		case g.Spec == nil:
+		case lost != nil:
+			p.Notes = append(p.Notes, lost.Name+" would not survive the loss of its host: "+p.explainLoss(lost, byVM[lost.Name])+".")
+		case first != nil:
+			p.Notes = append(p.Notes, g.Name+" survives the loss of a host: "+explainSurvival(first, byVM[first.Name])+".")
 		}
-		p.Notes = append(p.Notes, g.Name+" "+p.describeSurvival(example)+".")
 	}
 }
 
-func (p *Plan) describeSurvival(c *Change) string {
-	if why := p.whyLost(c); why != "" {
-		return "would not survive the loss of its host: " + why
+func whyNoQuorum(forecast *blixardv1.HostLossForecast) string {
+	if len(forecast.AbsentNodes) == 0 {
+		return "that needs three servers and two hosts"
 	}
+	return "the servers would have no quorum, because there is no response from " + strings.Join(forecast.AbsentNodes, ", ")
+}
 
-	switch {
-	case c.copies() > 1:
-		return fmt.Sprintf("survives the loss of a host: its data have %d copies", c.copies())
-	case c.Spec.GetImage() != nil:
-		return "survives the loss of a host: it starts elsewhere with a new writable layer"
+// explainLoss returns the reason of a forecast, with the remedy that a deploy has for it.
+func (p *Plan) explainLoss(c *Change, forecast *blixardv1.HostLossForecast) string {
+	switch rehearse.Reason(forecast.Reason) {
+	case rehearse.NoQuorum:
+		return whyNoQuorum(forecast)
+	case rehearse.OneCopy:
+		return cmp.Or(p.whyBound(c), "its disks have one copy; --copies 2 changes that")
+	case rehearse.OnlyDirectory:
+		return "its directory is only there; on_host_loss: replace gives that up"
 	}
-	return "survives the loss of a host: it starts elsewhere with new disks"
+	return cmp.Or(p.whyBound(c), forecast.Message)
+}
+
+func explainSurvival(c *Change, forecast *blixardv1.HostLossForecast) string {
+	switch {
+	case forecast.NewDisks && c.Spec.GetImage() != nil:
+		return "it starts elsewhere with a new writable layer"
+	case forecast.NewDisks:
+		return "it starts elsewhere with new disks"
+	case c.copies() > 1:
+		return fmt.Sprintf("its data have %d copies", c.copies())
+	}
+	return "it starts elsewhere"
 }

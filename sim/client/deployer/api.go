@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -30,6 +32,24 @@ func asError(e *logv1.Error) error {
 func (d *Deploy) Plan(view *cluster.State) (*rollout.Plan, error) {
 	project := d.project()
 	return rollout.NewPlan(project, readCluster(view, project), d.Options)
+}
+
+// Rehearse adds the moves and the forecasts to a plan. Unlike the command, a simulated user also executes a plan with
+// changes that the cluster would refuse, so the outcomes are left empty.
+func Rehearse(plan *rollout.Plan, view *cluster.State) {
+	_ = plan.Rehearse(func(req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) {
+		rehearsal := rehearse.New(view.Freeze())
+		resp := &blixardv1.PlanVMsResponse{}
+		for _, change := range req.Changes {
+			fields := change.ProtoReflect()
+			request := fields.Get(fields.WhichOneof(fields.Descriptor().Oneofs().ByName("request"))).Message().Interface()
+			rehearsal.Try(operationOf(request).Command)
+			resp.Outcomes = append(resp.Outcomes, &blixardv1.VMOutcome{})
+		}
+
+		resp.Moves, resp.HostLosses = resource.ForecastGroup(rehearsal, req)
+		return resp, nil
+	})
 }
 
 // readCluster returns what the API would show of a state to the deploy of a project.
@@ -132,7 +152,9 @@ func logMessageOf(req proto.Message) proto.Message {
 		if req.Spec == nil {
 			return &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: req.Name}
 		}
-		return &logv1.UpdateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec), Restart: req.Restart, ResolveImage: req.ResolveImage}
+		return updateOf(req)
+	case *blixardv1.MigrateVMRequest:
+		return &logv1.MigrateVMOp{Name: req.Name, To: req.Node, Offline: req.Offline}
 	case *blixardv1.RestartVMRequest:
 		return &logv1.PowerOp{Name: req.Name, Run: true, Restart: true}
 	case *blixardv1.RollbackVMRequest:
@@ -154,4 +176,16 @@ func logMessageOf(req proto.Message) proto.Message {
 		return &logv1.DeleteSecretOp{Name: req.Name}
 	}
 	panic(fmt.Sprintf("the simulated project needs no %T", req))
+}
+
+// updateOf returns the operation for an update of the whole spec, or of the fields in its mask.
+func updateOf(req *blixardv1.UpdateVMRequest) *logv1.UpdateVMOp {
+	op := &logv1.UpdateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec), Restart: req.Restart, ResolveImage: req.ResolveImage}
+	for _, path := range req.UpdateMask {
+		if field, isOfSpec := strings.CutPrefix(path, "spec."); isOfSpec {
+			op.Merge = true
+			op.Fields = append(op.Fields, field)
+		}
+	}
+	return op
 }

@@ -50,6 +50,7 @@ type Deploy struct {
 	plan           *rollout.Plan
 	rollout        *rollout.Rollout
 	changes        int
+	hosts          int // the number of hosts at the time of the plan
 	renewedAt      int64
 	stepBeganAt    int64
 	recoveryFailed bool
@@ -214,6 +215,8 @@ func (d *Deploy) startRollout(view *cluster.State) {
 
 	w := d.user.w
 	w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
+	Rehearse(plan, view)
+	d.hosts = view.HostCount()
 	world.Emit(w, Planned{Deploy: d})
 	d.rollout = rollout.New(plan)
 	d.next(rollout.Result{})
@@ -314,6 +317,9 @@ func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollou
 		delay = stall
 	}
 
+	if op.Command.GetMigrateVm() != nil {
+		d.user.w.CountEvent("DeployMoves")
+	}
 	d.checkRequest(view, op.Command)
 	d.user.w.RunLater(delay, func() {
 		d.send(op, func(op *client.Operation) { then(resultOf(op)) })

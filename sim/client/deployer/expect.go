@@ -167,7 +167,7 @@ func (d *Deploy) checkRepetition(view *cluster.State) {
 		d.checkRefusal(view, err)
 		return
 	}
-	if err != nil || d.wouldChange(again) {
+	if err != nil || d.wouldChange(again, view) {
 		d.user.w.FailRun(Complete, "a repetition of the deploy %d would change the project (%v)", d.Session, err)
 	}
 }
@@ -183,18 +183,18 @@ func (d *Deploy) hasOnlyAwaitedDeletions() bool {
 }
 
 // wouldChange reports whether the plan of a repetition has a change that the deploy should have made.
-func (d *Deploy) wouldChange(again *rollout.Plan) bool {
+func (d *Deploy) wouldChange(again *rollout.Plan, view *cluster.State) bool {
 	if len(again.Setup) > 0 {
 		return true
 	}
 
-	// New hosts change the defaults, so an update counts only if the notes of both plans are equal.
-	hasSameNotes := len(again.Notes) > 0 && slices.Equal(again.Notes, d.plan.Notes)
+	// New hosts change the defaults, so an update counts only if their number is the same.
+	hasSameDefaults := view.HostCount() == d.hosts
 	return slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
 		if c.Create || c.Delete || c.Pending {
 			return true
 		}
-		return c.Update && hasSameNotes
+		return (c.Update || c.Adjust) && hasSameDefaults
 	})
 }
 

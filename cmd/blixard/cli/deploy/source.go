@@ -383,6 +383,7 @@ func (c *Cmd) readFlake(s *session.Session, src *source) error {
 			Name:        vm.Name,
 			Spec:        vm.Spec,
 			Replicas:    vm.Replicas,
+			DependsOn:   rollout.DependenciesOf(vm),
 			BuildInputs: vm.BuildInputs,
 			TakeOver:    draft.ParseTakeOver(c.TakeOver, vm.Name),
 		})

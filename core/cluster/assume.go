@@ -1,0 +1,112 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// AssumeDone changes the state as if the hosts had carried out all orders for a VM: its removal, its move, the copies
+// of its volumes and its start. A host that does not respond does nothing.
+//
+// The changes have no log entry, so the state must be the result of [State.Fork].
+func (s *State) AssumeDone(name string) {
+	for _, step := range []func(*tx, *logv1.VM){(*tx).assumeRemoved, (*tx).assumeVolumes, (*tx).assumeSwitched, (*tx).assumeRunning} {
+		vm := s.VM(name)
+		if vm.GetPlacement() == nil || isUnresponsive(s.Node(vm.Placement.NodeId)) {
+			return
+		}
+
+		s.Apply(s.Revision()+1, s.meta.AppliedTerm, nil)
+		entry := &tx{State: s, index: s.Revision(), term: s.meta.AppliedTerm, cmd: &logv1.Command{}}
+		step(entry, vm)
+		entry.settleReservations()
+		entry.applyConsequences()
+	}
+}
+
+func (tx *tx) assumeRemoved(vm *logv1.VM) {
+	if isBeingRemoved(vm) {
+		tx.assumeObserved(vm, &logv1.Observation{Removed: true})
+	}
+}
+
+func (tx *tx) assumeVolumes(vm *logv1.VM) {
+	for _, volume := range tx.writtenVolumes(vm) {
+		if isLost(volume) || volume.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED {
+			continue
+		}
+
+		edit := tx.copySite().Edit(volume)
+		edit.Volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_READY
+		edit.Volume.Status.Made = true
+		edit.Volume.Status.SizeMib = volume.Spec.SizeMib
+
+		// A guest that has opened its file directly gets a session only with its next start.
+		willStart := vm.Status.GetSpecGeneration() != vm.SpecGeneration || vm.Status.Phase != logv1.Phase_PHASE_RUNNING
+		if volume.Replication != nil && (willStart || volume.Replication.Epoch != nil) {
+			edit.AssumeInSync()
+		}
+		tx.storeEdit(edit)
+	}
+}
+
+func (tx *tx) assumeSwitched(vm *logv1.VM) {
+	if !record.IsMigrating(vm) {
+		return
+	}
+
+	vm = clone(vm)
+	vm.Migration.State = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+	vm.Migration.Loaded = true
+	tx.putRecord(vmKey(vm.Name), vm)
+
+	switched := tx.switchOver(&logv1.SwitchOp{
+		Name:        vm.Name,
+		Id:          vm.Migration.Id,
+		Term:        tx.term,
+		SourceEpoch: vm.Placement.Epoch,
+		TargetEpoch: vm.Migration.Other.Epoch,
+	})
+	if switched == nil {
+		return
+	}
+
+	source := copyNode(tx.Node(vm.Placement.NodeId))
+	tx.releaseStandby(copyVM(switched.GetVm()), source, text.HostDeletedIt.With())
+	for _, volume := range tx.HeldVolumes(vm) {
+		if old := copies.On(volume, source.Id); old != nil && isOldCopy(old) {
+			tx.dropCopy(volume, source, source.Id)
+		}
+	}
+	tx.putRecord(nodeKey(source.Id), source)
+}
+
+func (tx *tx) assumeRunning(vm *logv1.VM) {
+	if isDown(vm) {
+		return
+	}
+	tx.assumeObserved(vm, &logv1.Observation{
+		Phase:           logv1.Phase_PHASE_RUNNING,
+		Reason:          string(vocab.Running),
+		Attempt:         vm.Status.GetAttempt() + 1,
+		SpecGeneration:  vm.SpecGeneration,
+		BuiltGeneration: vm.SpecGeneration,
+		Replica:         logv1.ReplicaState_REPLICA_STATE_SERVING,
+		Lease:           vm.Placement.TargetLease,
+		LeaseMs:         vm.Placement.TargetLeaseMs,
+	})
+}
+
+// assumeObserved applies an observation as the answer of a VM's host to its newest assignment.
+func (tx *tx) assumeObserved(vm *logv1.VM, observed *logv1.Observation) {
+	observed.Uid = vm.Uid
+	observed.Incarnation = vm.Placement.Incarnation
+	observed.AssignmentRevision = vm.AssignmentRevision
+
+	node := copyNode(tx.Node(vm.Placement.NodeId))
+	tx.observeVM(node, observed)
+	tx.putRecord(nodeKey(node.Id), node)
+}

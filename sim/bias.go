@@ -60,7 +60,7 @@ var biases = []bias{
 	{6, Suspending},
 }
 
-// drawBias gives eleven of twelve seeds a bias.
+// drawBias gives fourteen of fifteen seeds a bias.
 func drawBias(c *Config) {
 	total := 0
 	for _, b := range biases {
@@ -85,6 +85,8 @@ func drawBias(c *Config) {
 		Copies(c)
 	case draw < total*3/4:
 		Deploys(c)
+	case draw < total*4/5:
+		Dependencies(c)
 	}
 }
 
@@ -567,6 +569,14 @@ func Deploys(c *Config) {
 	if r.IntN(2) == 0 {
 		mix.Drill = drill.Deploy
 	}
+}
+
+// Dependencies is Deploys with frequent losses of machines, so that the VMs of the project often start together.
+func Dependencies(c *Config) {
+	Deploys(c)
+	c.Mix.Every = 15 * time.Second
+	c.Mix.Weights = map[string]int{"PowerLoss": 6, "Reboot": 3, "AllCrash": 1, "Outage": 1, "Isolate": 1, "Clog": 1, "GuestSick": 1}
+	c.Mix.Drill = drill.Blackout
 }
 
 // Copies has clients run VMs with copies of their disks, while hosts, streams and disks fail.

@@ -20,26 +20,27 @@ import (
 
 // profiles has the functions that derive a Config from a seed, by name.
 var profiles = map[string]func(seed uint64) Config{
-	"backups":    backupsProfile,
-	"base":       baseProfile,
-	"calm":       calmProfile,
-	"containers": containersProfile,
-	"returning":  returningProfile,
-	"copies":     copiesProfile,
-	"deploys":    deploysProfile,
-	"disks":      disksProfile,
-	"exploring":  exploringProfile,
-	"intruded":   intrudedProfile,
-	"large":      largeProfile,
-	"lean":       leanProfile,
-	"limited":    limitedProfile,
-	"migrating":  migratingProfile,
-	"relocating": relocatingProfile,
-	"restoring":  restoringProfile,
-	"resuming":   resumingProfile,
-	"suspending": suspendingProfile,
-	"swarm":      Swarm,
-	"voting":     votingProfile,
+	"backups":      backupsProfile,
+	"base":         baseProfile,
+	"calm":         calmProfile,
+	"containers":   containersProfile,
+	"returning":    returningProfile,
+	"copies":       copiesProfile,
+	"dependencies": dependenciesProfile,
+	"deploys":      deploysProfile,
+	"disks":        disksProfile,
+	"exploring":    exploringProfile,
+	"intruded":     intrudedProfile,
+	"large":        largeProfile,
+	"lean":         leanProfile,
+	"limited":      limitedProfile,
+	"migrating":    migratingProfile,
+	"relocating":   relocatingProfile,
+	"restoring":    restoringProfile,
+	"resuming":     resumingProfile,
+	"suspending":   suspendingProfile,
+	"swarm":        Swarm,
+	"voting":       votingProfile,
 }
 
 const standardProfile = "swarm"
@@ -337,6 +338,14 @@ func deploysProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "deploys"
 	Deploys(&c)
+	return c
+}
+
+// dependenciesProfile is a swarm in which a deployed project loses its machines.
+func dependenciesProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "dependencies"
+	Dependencies(&c)
 	return c
 }
 

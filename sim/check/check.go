@@ -50,7 +50,7 @@ var Names = []string{
 	"migrations", "orders", "placed", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
 	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
 	"shims", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "suspensions", "templates", "texts",
-	"trials", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
+	"trials", "turns", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -95,7 +95,7 @@ func (w *env) checkersInOrder() []checker {
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
-		&promptChecker{}, &servicesChecker{}, &fencesChecker{}, &w.backups,
+		&promptChecker{}, &servicesChecker{}, &turnsChecker{}, &fencesChecker{}, &w.backups,
 	}
 }
 

@@ -20,26 +20,34 @@ func drillDeploy(w *env, r *rand.Rand) {
 	user := deployer.NewUser(w.World, w.clients, w.clients.Workload.Deployers)
 	commands := []rollout.Options{{Down: true, DeleteData: true}, {}, {Prune: true}, {Rollback: true}}
 
-	for i, options := range commands {
-		deploy := &deployer.Deploy{Source: deployer.DrawSource(r, mayBreak), Options: options, AfterHealing: true}
-		w.expect(deployer.Succeeds, time.Minute, "a killed deploy still has the lock", w.areLocksFree)
-
-		user.Begin(deploy)
-		lackedRoom := false
-		w.expect(deployer.Succeeds, 10*time.Minute, "the deploy has not ended", func() bool {
-			lackedRoom = lackedRoom || w.projectLacksRoom()
-			return deploy.Ended
-		})
-		if w.IsOver() || lackedRoom {
+	for _, options := range commands {
+		if !w.runDeploy(user, &deployer.Deploy{Source: deployer.DrawSource(r, mayBreak), Options: options}) {
 			return
-		}
-
-		w.checkers.Count("drills")
-		if !deploy.Finished || deploy.Failure != nil {
-			w.FailRun(deployer.Succeeds, "command %d has ended with the failure %v\nsource: %+v", i+1, deploy.Failure, deploy.Source)
 		}
 	}
 	w.checkers.AwaitConvergence(deployer.Succeeds, "deploys")
+}
+
+// runDeploy runs a deploy that must succeed if the VMs fit, and reports whether it has.
+func (w *env) runDeploy(user *deployer.User, deploy *deployer.Deploy) bool {
+	w.expect(deployer.Succeeds, time.Minute, "a killed deploy still has the lock", w.areLocksFree)
+
+	deploy.AfterHealing = true
+	user.Begin(deploy)
+	lackedRoom := false
+	w.expect(deployer.Succeeds, 10*time.Minute, "the deploy has not ended", func() bool {
+		lackedRoom = lackedRoom || w.projectLacksRoom()
+		return deploy.Ended
+	})
+	if w.IsOver() || lackedRoom {
+		return false
+	}
+
+	w.checkers.Count("drills")
+	if !deploy.Finished || deploy.Failure != nil {
+		w.FailRun(deployer.Succeeds, "a deploy with %+v has ended with the failure %v\nsource: %+v", deploy.Options, deploy.Failure, deploy.Source)
+	}
+	return !w.IsOver()
 }
 
 // areLocksFree reports whether the cluster has a leader, and no open session holds a lock.

@@ -16,6 +16,7 @@ var earlyFence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVm
 
 var rolloutBugs = []Mutant{
 	{Name: "MonitorNeverEnds", What: "a deploy with a monitor time times out", Caught: []string{deployer.Succeeds}, Harder: sim.Deploys},
+	{Name: "StaleStatusEndsWait", What: "a database counts as healthy while its host is off", Caught: []string{check.StartsInOrder}, Harder: sim.Dependencies},
 	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{check.NoMix}, Story: deployWakesUp},
 	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{check.OneAtATime}, Story: releaseVersions},
 	{Name: "FailureIsNotUndone", What: "a failed deploy rolls nothing back", Caught: []string{deployer.Undone}, Story: releaseVersions},

@@ -201,3 +201,17 @@ func TestRollbackIsRefusedAwayFromItsShare(t *testing.T) {
 	s.wantHost("web", "bee")
 	s.refuse(&logv1.RollbackVMOp{Name: "web"}, codePrecondition, text.RollbackWithoutShare, "web", "/srv/www")
 }
+
+func TestNewVMIsTiedToTheHostOfItsUser(t *testing.T) {
+	for _, host := range []string{"ant", "bee"} {
+		// Both hosts have the files, but only one has the grant.
+		s := containerScene(t)
+		s.changeFacts("ant", fields{"SharedPaths": []string{"/srv"}})
+		s.changeFacts("bee", fields{"SharedPaths": []string{"/srv"}})
+
+		spec := referenceSpec("web")
+		spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/srv/www", MountPoint: "/www", User: "1000"}}
+		s.accept(&logv1.CreateVMOp{Name: "player", Spec: spec, ShareNodeId: s.node(host).Id})
+		wantFields(t, s.VM("player"), fields{"Placement.Node": host, "UsesSharedPaths": false})
+	}
+}

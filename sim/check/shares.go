@@ -88,6 +88,10 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 			continue
 		}
 
+		if granter := accepted.GetCreateVm().GetShareNodeId(); granter != 0 && change.Old == nil {
+			ck.usedOn[vm.Uid] = w.ByID(granter)
+		}
+
 		oldHost := latest.Nodes[change.Old.GetShareNodeId()]
 		isHostRemoved := oldHost.GetHost() == nil || oldHost.Lost
 		isStartedByUser := accepted.GetPower().GetRun() && accepted.GetPower().Name == vm.Name

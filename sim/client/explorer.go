@@ -179,6 +179,9 @@ func (c *client) explore() {
 	if op := cmd.GetCreateVm(); op.GetNamePrefix() != "" && d.IntN(4) == 0 {
 		op.Name = ""
 	}
+	if op := cmd.GetCreateVm(); op.GetShareNodeId() != 0 {
+		op.ShareNodeId = d.drawHostOfShares(op.Spec)
+	}
 	if op := cmd.GetUpdateVm(); op != nil && d.IntN(2) == 0 {
 		d.editSpec(op)
 	}
@@ -188,6 +191,14 @@ func (c *client) explore() {
 		d.fillMessage(cmd.Tags.ProtoReflect())
 	}
 	c.beginCommand(cmd)
+}
+
+// drawHostOfShares returns the id of a node, or 0 for a spec without shares. No client sets that field, and a server does only for shares.
+func (d fieldDrawer) drawHostOfShares(spec *blixardv1.VMSpec) uint64 {
+	if len(spec.AttachedShares()) == 0 {
+		return 0
+	}
+	return chance.Pick(d.Rand, d.w.Machines...).ID
 }
 
 // drawOpField draws one of clientOps, with a preference for some.

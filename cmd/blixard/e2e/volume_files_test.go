@@ -112,7 +112,7 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 	putFile(t, dir+"/conf/a", "one")
 
 	consequences := []string{"your edits of conf don't reach the service", "writes don't reach conf or your own backups"}
-	c.mustPrint(consequences, "deploy", dir)
+	c.mustPrint(consequences, "deploy", dir, "--copies", "2")
 	c.mustPrint(consequences, "deploy", dir)
 
 	putFile(t, dir+"/conf/a", "two")

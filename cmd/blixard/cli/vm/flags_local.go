@@ -37,6 +37,13 @@ func isLocalPath(source string) bool {
 // newLocalMount checks the source of a mount. As in Docker, a missing one becomes a directory.
 func newLocalMount(source, target string, readOnly bool) (localMount, error) {
 	refusal := &failure.Failure{Code: failure.ExitUsage, What: "cannot mount " + source}
+
+	// Some paths are refused by their names. A directory in place of its socket would keep Docker from starting.
+	refusal.Why, refusal.Next = compose.WhyNotMountable(filepath.Clean(source), fs.ModeDir)
+	if refusal.Why != "" {
+		return localMount{}, refusal
+	}
+
 	path, info, err := resolveOrCreate(source)
 	if err != nil {
 		refusal.Why = err.Error()

@@ -92,6 +92,11 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, so the service stays on this machine", shown)
 
+		// A VM with a share can't have copies, and an update would keep those of an earlier deploy.
+		if spec.Copies == 0 && oldVM.GetEffectiveSpec().GetCopies() > 1 {
+			spec.Copies = 1
+		}
+
 	case canShare:
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, which the VM can write", shown)

@@ -15,6 +15,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
+// emulatedTimeout limits a step of these guides. Docker in an emulated guest needs minutes on a busy machine.
+const emulatedTimeout = 15 * time.Minute
+
 // composeFileOf returns the first block of YAML in a page.
 func composeFileOf(file string) string {
 	text := string(orPanic(os.ReadFile("../../../docs/" + file)))
@@ -23,6 +26,7 @@ func composeFileOf(file string) string {
 
 // startBesideDocker starts three machines, and returns n1. Its user also has Docker and Compose, with some of testImages.
 func (p *page) startBesideDocker(images ...string) *docMachine {
+	p.timeLimit = emulatedTimeout
 	docker := startComposeEngine(p.T)
 	for _, image := range images {
 		repository, _, _ := strings.Cut(image, ":")
@@ -33,7 +37,7 @@ func (p *page) startBesideDocker(images ...string) *docMachine {
 
 	for _, machine := range []string{"n1", "n2", "n3"} {
 		m := p.On(machine)
-		m.env = append(m.env, "BLIXARD_DISK=102400", "BLIXARD_TIMEOUT="+bootTimeout.String())
+		m.env = append(m.env, "BLIXARD_DISK=102400", "BLIXARD_TIMEOUT="+emulatedTimeout.String())
 	}
 	first := p.startCluster(3)
 	orPanic(0, os.Symlink("/usr/bin/docker", first.programs+"/docker"))
@@ -48,7 +52,7 @@ func (p *page) startBesideDocker(images ...string) *docMachine {
 // awaitShell repeats a script until it succeeds and prints want.
 func (m *docMachine) awaitShell(want, script string) {
 	m.t.Helper()
-	m.Eventually(2*bootTimeout, script, func() error {
+	m.Eventually(emulatedTimeout, script, func() error {
 		if r := runAndCapture(m.t, m.Shell(script), ""); r.code != 0 || !strings.Contains(r.out, want) {
 			time.Sleep(2 * time.Second)
 			return fmt.Errorf("want %q: %v", want, r)

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -117,6 +118,8 @@ type page struct {
 	lan      netnstest.LAN
 	machines map[string]*docMachine
 	values   []string // placeholders, each followed by its value
+	// timeLimit ends a command that hangs (default bootTimeout).
+	timeLimit time.Duration
 }
 
 // newPage returns a page without commands, for a test that only needs machines.
@@ -277,7 +280,7 @@ func (p *page) Try(part string) result {
 	m, text := p.Take(part)
 	s := m.openScreenOf(m.Shell(text))
 	orPanic(s.master.WriteString("y\ny\n"))
-	defer time.AfterFunc(bootTimeout, func() { syscall.Kill(-s.cmd.Process.Pid, syscall.SIGKILL) }).Stop()
+	defer time.AfterFunc(cmp.Or(p.timeLimit, bootTimeout), func() { syscall.Kill(-s.cmd.Process.Pid, syscall.SIGKILL) }).Stop()
 	_ = s.cmd.Wait() // the result has the exit code
 	<-s.ended
 	r := result{code: s.cmd.ProcessState.ExitCode(), out: strings.TrimPrefix(strings.ReplaceAll(s.text, "\r\n", "\n"), "y\ny\n")}

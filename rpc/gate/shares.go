@@ -45,12 +45,16 @@ func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validat
 			return refuseShare(share)
 		}
 	}
+
+	// A user id means another person on another host.
 	newSpec := specs[0]
-	if err := s.checkStaysHere(ctx, vm, newSpec); err != nil {
-		return err
+	if newSpec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		return apierr.Invalid("spec.on_host_loss", "a VM with the share of a user can't start on another host", "use wait")
 	}
 	if create := cmd.GetCreateVm(); create != nil {
 		create.ShareNodeId = s.store.Identity().ID
+	} else if err := s.checkStaysHere(ctx, vm); err != nil {
+		return err
 	}
 
 	for _, share := range shares {
@@ -105,14 +109,11 @@ func rollbackSpec(one *cluster.One, generation uint32) *blixardv1.VMSpec {
 	return nil
 }
 
-// checkStaysHere returns why a VM could run on another host. A user id means another person there. vm is nil for a new VM.
-func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *blixardv1.VMSpec) error {
-	if spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-		return apierr.Invalid("spec.on_host_loss", "a VM with the share of a user can't start on another host", "use wait")
-	}
-
+// checkStaysHere returns why the VM of an update could run on another host. vm is nil if it is missing, and may then
+// be created on any host before the update applies.
+func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM) error {
 	self := s.store.Identity().ID
-	if vm == nil || cmp.Or(vm.Placement.GetNodeId(), vm.ShareNodeId) == self {
+	if cmp.Or(vm.GetPlacement().GetNodeId(), vm.GetShareNodeId()) == self {
 		return nil
 	}
 
@@ -123,8 +124,8 @@ func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *blix
 	}
 	for node := range view.Nodes {
 		if node.Id != self {
-			return apierr.FailedPrecondition("the VM "+vm.Name+" is not on this machine, which has the shared files",
-				fmt.Sprintf("run 'blixard vm migrate %s --to %s' first", vm.Name, view.Node(self).GetName()))
+			return apierr.FailedPrecondition("the VM is not on this machine, which has the shared files",
+				fmt.Sprintf("run 'blixard vm migrate %s --to %s' first", cmp.Or(vm.GetName(), "NAME"), view.Node(self).GetName()))
 		}
 	}
 	return nil

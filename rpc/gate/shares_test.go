@@ -72,6 +72,7 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 		"roll back to the share":     {vm: vmWith(shared, plain, 2), cmd: rollback},
 		"change after a join":        {node: first, vm: vmWith(plain, shared, 2), cmd: update(plain)},
 		"create after a join":        {node: first, cmd: create},
+		"add it to a missing VM":     {node: first, vm: &cluster.One{}, cmd: update(shared), refusal: "not on this machine"},
 		"add it on another host":     {node: first, vm: elsewhere, cmd: update(shared), refusal: "not on this machine"},
 		"start on another host, too": {vm: vmWith(plain, shared, 2), cmd: update(&blixardv1.VMSpec{OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE}), refusal: "another host"},
 	} {

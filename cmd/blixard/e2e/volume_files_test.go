@@ -117,19 +117,22 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 
 	putFile(t, dir+"/conf/a", "two")
 	plan := c.Must("deploy", dir)
-	remedy := regexp.MustCompile(`lacks your later edit of conf/a.*'(blixard volume import (\S+) .*)'`).FindStringSubmatch(plan)
+	remedy := regexp.MustCompile(`volume (\S+); .*your later edit of conf/a.*'(blixard cp .*)'`).FindStringSubmatch(plan)
 	if remedy == nil {
 		t.Fatalf("the plan does not report the edit:\n%s", plan)
 	}
-	t.Log(plan, c.Fails(failure.ExitConflict, []string{"app"}, "volume", "export", remedy[2], dir+"/saved"))
-	c.shellIn(dir, "blixard stop app && "+remedy[1]+" && blixard start app")
+	c.shellIn(dir, remedy[2])
 	c.expectOutput(`^two$`, "exec", "app", "cat", "/conf/a")
+	c.Fails(failure.ExitConflict, []string{"stop that VM"}, "volume", "export", remedy[1], dir+"/saved")
+	c.shellIn(dir, "blixard stop app && blixard volume import "+remedy[1]+" conf --replace && blixard start app")
 	if plan := c.Must("deploy", dir, "--dry-run", "--exit-code"); strings.Contains(plan, "later edit") {
 		t.Errorf("the plan still reports the edit:\n%s", plan)
 	}
 
 	// The second host is empty, so only the share keeps the new service on the first.
 	const live = "services: {app: {%s, volumes: ['./conf:/conf'], %s}, reader: {%[1]s, volumes: ['./conf:/conf:ro'], %[2]s}}"
+	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, ""))
+	c.mustPrint([]string{"lacks all that app writes there"}, "deploy", dir, "--dry-run")
 	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, "x-blixard: {live: [/conf]}"))
 	c.env = remote
 	c.Fails(failure.ExitUsage, []string{"can't be a live share"}, "deploy", dir)
@@ -142,6 +145,17 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 		t.Error("the local directory lacks the service's file")
 	}
 	c.Must("deploy", dir, "--dry-run", "--exit-code")
+	c.Fails(failure.ExitConflict, []string{"would return to a volume"}, "deploy", dir, "--rollback")
+}
+
+func TestReaderOfAnotherServicesDirectoryGetsAShare(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	dir := newWorkDir(t) + "/shop"
+	c := upForImages(t, 1)
+	c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket(), "BLIXARD_TOKEN=")
+	putFile(t, dir+"/compose.yaml", "services: {app: {image: a, volumes: ['./data:/data']}, web: {image: w, volumes: ['./data/public:/srv:ro']}}")
+	c.mustPrint([]string{"data/public is a live share, because app writes there"}, "deploy", dir, "--dry-run", "--only", "web")
 }
 
 // The file is sparse, but the commands pack it, so the test needs 11 GiB of temporary space.

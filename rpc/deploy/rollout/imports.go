@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -20,6 +21,13 @@ func (p *Plan) adoptVolume(volume *blixardv1.Volume) {
 	p.updateVolume(volume, &blixardv1.UpdateVolumeRequest{Annotations: p.annotate(nil), UpdateMask: recordMask()})
 	p.adopted = append(p.adopted, volume.Name)
 	p.Notes = append(p.Notes, "The imported volume "+volume.Name+" becomes a part of the project.")
+}
+
+// postponesVolume reports whether a missing volume can only be for a skipped service. The first deploy of that service
+// must find the volume missing, or it would not offer the import.
+func (p *Plan) postponesVolume(name string) bool {
+	isMounted := slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return mounts(s.Spec, name) })
+	return len(p.Project.Skipped) > 0 && !isMounted && named(p.cluster.Volumes, name) == nil
 }
 
 // Replica returns the number of the VM in its service, from 1.

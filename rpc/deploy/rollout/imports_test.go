@@ -51,3 +51,9 @@ func TestVolumeOfImageCanBeImportedBeforeThePull(t *testing.T) {
 		t.Errorf("the VM does not get the imported volume %q: %v", name, db.Spec.Volumes)
 	}
 }
+
+func TestVolumeOfSkippedServiceIsNotCreated(t *testing.T) {
+	project := shop(service("web", "w:1"))
+	project.Skipped = []string{"db"}
+	newFake(t, 1).expect(project, Options{}, "+web up:web")
+}

@@ -62,6 +62,9 @@ func (p *Plan) planResources() error {
 		if volume.PerReplica {
 			continue // planMounts has these
 		}
+		if p.postponesVolume(volume.Create.Name) {
+			continue
+		}
 		if err := p.planVolume(volume.Create.Name, volume); err != nil {
 			return err
 		}

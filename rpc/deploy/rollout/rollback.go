@@ -76,6 +76,11 @@ func (p *Plan) planEarlierGeneration(c *Change) error {
 			return refuse(advice, "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
 		}
 	}
+	for _, share := range c.Before.Spec.Shares {
+		if share.User != "" && !share.ReadOnly && isMounted(from.Spec.Volumes, share.MountPoint) {
+			return refuse("change the source instead", "the VM %s would return to a volume, which lacks the newer data of its live share", c.Name)
+		}
+	}
 
 	c.Update = true
 	c.Spec = from.Spec

@@ -58,11 +58,6 @@ func (p *Plan) warnOfSharing(c *Change) {
 		}
 		p.warnOfReplacedVolume(c, mount)
 	}
-	for _, mount := range old.GetVolumes() {
-		if !mount.ReadOnly && mount.MountPoint != "" && isMounted(c.Spec.Shares, mount.MountPoint) {
-			addOnce(&p.Warnings, "%s gets a share at %s in place of the volume %s, which has its data.", c.Name, mount.MountPoint, mount.Volume)
-		}
-	}
 
 	for _, mount := range c.Spec.Secrets {
 		if secret := named(p.cluster.Secrets, mount.Secret); secret != nil {

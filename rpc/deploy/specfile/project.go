@@ -24,6 +24,8 @@ type Project struct {
 	SecretPaths []string
 	// Notes are sentences for the plan, such as keys that have no effect in a VM.
 	Notes []string
+	// Warnings are sentences for the plan that require a confirmation.
+	Warnings []string
 }
 
 // Service is a number of VMs with the same spec. The name is unique only in its project.
@@ -94,6 +96,8 @@ type LocalMount struct {
 	ReadOnly       bool
 	// Live requires a share, which ties the VM to this machine.
 	Live bool
+	// Writer names another service that writes files of this read-only mount, or is empty.
+	Writer string
 	// File replaces Source, or is nil.
 	File *File
 }

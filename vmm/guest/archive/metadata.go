@@ -24,6 +24,14 @@ const (
 	DefaultACL = "system.posix_acl_default"
 )
 
+// hasOnlyTextACL reports whether an entry has an ACL only as tar's text, which has the user names of another machine.
+func hasOnlyTextACL(header *tar.Header) bool {
+	records := header.PAXRecords
+	lacksAccess := strings.Contains(records["SCHILY.acl.access"], "mask:") && records[attributeRecord+AccessACL] == "" // others equal the mode
+	lacksDefault := records["SCHILY.acl.default"] != "" && records[attributeRecord+DefaultACL] == ""
+	return lacksAccess || lacksDefault
+}
+
 // readAttributes returns the extended attributes of a file as PAX records, except those that describe its place.
 func readAttributes(file string) (map[string]string, error) {
 	namesSize, err := unix.Llistxattr(file, nil)

@@ -63,3 +63,17 @@ func TestArchiveOfGuestGivesNoRights(t *testing.T) {
 		t.Error(leftOut)
 	}
 }
+
+func TestACLAsTextIsReported(t *testing.T) {
+	var b bytes.Buffer
+	w := tar.NewWriter(&b)
+	w.WriteHeader(&tar.Header{Name: "plain", PAXRecords: map[string]string{"SCHILY.acl.access": "user::rw-\ngroup::---\nother::---\n"}})
+	w.WriteHeader(&tar.Header{Name: "shared", PAXRecords: map[string]string{"SCHILY.acl.access": "user:ann:rw-\nmask::rw-\n"}})
+	w.Close()
+
+	leftOut := ""
+	err := Unpack(&b, t.TempDir(), Options{LeftOut: func(what, name string) { leftOut += what + " " + name }})
+	if err != nil || leftOut != "the ACL of shared" {
+		t.Error(err, leftOut)
+	}
+}

@@ -216,6 +216,9 @@ func (u *unpacker) writeEntry(root *os.Root, name string, header *tar.Header) er
 	if err := root.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 		return err
 	}
+	if hasOnlyTextACL(header) {
+		u.leaveOut("the ACL of", header)
+	}
 	if header.Typeflag == tar.TypeDir {
 		return u.createDirectory(root, name, header)
 	}

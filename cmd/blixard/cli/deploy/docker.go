@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/docker/engine"
-	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
@@ -122,10 +121,11 @@ func importFlags(plan *rollout.Plan, change *rollout.Change, volume string) (fla
 	if host := change.Outcome.GetNode(); host != "" {
 		flags += " --host " + host
 	}
-	for _, request := range plan.Setup {
-		create, _ := request.(*blixardv1.CreateVolumeRequest)
-		if create.GetName() == volume && create.Spec.SizeBytes != draft.NewVolumeBytes {
-			flags += fmt.Sprintf(" --size %dMiB", create.Spec.SizeBytes>>20)
+	for _, declared := range plan.Project.Volumes {
+		isOfReplica := declared.PerReplica && strings.HasPrefix(volume, declared.Create.Name+"-")
+		size := declared.Create.GetSpec().GetSizeBytes()
+		if size != 0 && (volume == declared.Create.Name || isOfReplica) {
+			return flags + fmt.Sprintf(" --size %dMiB", size>>20)
 		}
 	}
 	return flags

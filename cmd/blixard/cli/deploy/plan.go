@@ -37,6 +37,7 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 	if src.files != nil && c.usesServices() {
 		description.Paths = src.files.Paths
 		description.Notes = append(description.Notes, src.files.Notes...)
+		description.Warnings = append(description.Warnings, src.files.Warnings...)
 	}
 	if !s.NoLocalFiles {
 		warnOfDocker(s.Context(), plan, description)

@@ -202,6 +202,7 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 	if err != nil {
 		return err
 	}
+	project.FindWriters(loaded)
 	src.files = loaded
 	src.project = deploy.ProjectOf(loaded)
 	return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/transfer"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -53,15 +54,28 @@ func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *se
 		return err
 	}
 
-	volume, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
-		Name:        c.Name,
-		Annotations: map[string]string{rollout.ImportAnnotation: time.Now().UTC().Format(time.RFC3339Nano)},
-		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation},
-	})
+	volume, err := c.recordImport(s)
 	if err != nil {
 		return err
 	}
 	return s.Print(volume, volumeTable(nil, volume))
+}
+
+// recordImport stores the time of the import on the volume, except on one that a user has created, which no project may adopt.
+func (c *volumeImportCmd) recordImport(s *session.Session) (*blixardv1.Volume, error) {
+	volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+	if err != nil {
+		return nil, err
+	}
+	if volume.Annotations[rollout.ImportAnnotation] == "" && volume.Annotations[vmspec.ProjectAnnotation] == "" {
+		return volume, nil
+	}
+
+	return s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
+		Name:        c.Name,
+		Annotations: map[string]string{rollout.ImportAnnotation: time.Now().UTC().Format(time.RFC3339Nano)},
+		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation},
+	})
 }
 
 func checkTransferFlags(flags *session.Flags) error {
@@ -130,6 +144,12 @@ func (c *volumeImportCmd) importExisting(s *session.Session, from *transfer.Sour
 			Code: failure.ExitConflict,
 			What: "the volume " + c.Name + " exists, and is not on " + c.Host,
 			Next: "remove --host, or choose another name",
+		}
+	}
+
+	if c.Replace {
+		if err := s.Confirm("Delete all files of the volume " + c.Name + ", including those that its VMs have written?"); err != nil {
+			return err
 		}
 	}
 

@@ -1,10 +1,13 @@
 package project
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
@@ -18,6 +21,30 @@ import (
 // the first day, so each plan explains the difference.
 
 func liveKey(mount specfile.LocalMount) string { return "x-blixard: {live: [" + mount.Target + "]}" }
+
+// FindWriters sets the Writer of the read-only mounts of a project, which must still have all its services.
+func FindWriters(project *specfile.Project) {
+	for _, reader := range project.Services {
+		for i, read := range reader.Mounts {
+			if !read.ReadOnly || read.File != nil {
+				continue
+			}
+
+			writesThere := func(mount specfile.LocalMount) bool { return !mount.ReadOnly && overlap(mount.Source, read.Source) }
+			isWriter := func(other *specfile.Service) bool {
+				return other != reader && slices.ContainsFunc(other.Mounts, writesThere)
+			}
+			if writer := find(project.Services, isWriter); writer != nil {
+				reader.Mounts[i].Writer = writer.Name
+			}
+		}
+	}
+}
+
+// overlap reports whether one of two clean paths is within the other.
+func overlap(a, b string) bool {
+	return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b+"/", a+"/")
+}
 
 // noteSeparation adds the consequences of a copy to the plan, each with its remedies.
 func (m mounter) noteSeparation(mount specfile.LocalMount, volume string) {
@@ -39,8 +66,9 @@ func (m mounter) describeLocalEdit(mount specfile.LocalMount, volume *blixardv1.
 	filesLeft := 10_000
 	_ = filepath.Walk(mount.Source, func(path string, info fs.FileInfo, err error) error {
 		if err == nil && !info.IsDir() && info.ModTime().After(copied) {
-			clause = fmt.Sprintf(", which lacks your later edit of %s; after a stop, 'blixard volume import %s %s --replace' overwrites the volume",
-				m.project.Relative(path), volume.Name, quote(mount.Source))
+			inGuest := cmp.Or(m.existing[m.service.Name].GetName(), m.service.Name) + ":" + mount.Target + strings.TrimPrefix(path, mount.Source)
+			clause = fmt.Sprintf("; no deploy copies your later edit of %s, but 'blixard cp -a %s %s' does",
+				m.project.Relative(path), quote(path), quote(inGuest))
 		}
 		filesLeft--
 		if clause != "" || filesLeft == 0 {

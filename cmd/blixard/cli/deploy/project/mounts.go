@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 
 	"connectrpc.com/connect"
 
@@ -45,7 +44,7 @@ func (m mounter) notef(format string, args ...any) {
 
 func (m mounter) addAll() error {
 	for i, mount := range m.service.Mounts {
-		if mount.ReadOnly && !mount.Live {
+		if mount.ReadOnly && !mount.Live && mount.Writer == "" {
 			m.addCopy(mount)
 			continue
 		}
@@ -56,7 +55,7 @@ func (m mounter) addAll() error {
 	return nil
 }
 
-// addShareOrVolume adds a live share, a volume or, for a single file, an upload. A mount that was deployed
+// addShareOrVolume adds a live share, a volume or, for a reader or a single file, an upload. A mount that was deployed
 // before keeps the form that has its data, unless it is marked as live. name becomes the tag of the share or the name of the disk.
 func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error {
 	shown := m.project.Relative(mount.Source)
@@ -83,7 +82,12 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 	spec := m.service.Spec
 	hasDataInVolume := oldVolume != nil && oldShare == nil
 	canShare := whyNot == ""
+	missesWrites := hasDataInVolume || (!canShare && oldShare == nil)
 	switch {
+	case mount.ReadOnly && !mount.Live && missesWrites:
+		m.addCopy(mount)
+		m.notef("%s is an upload, which lacks all that %s writes there; x-blixard.live in both services shares the files", shown, mount.Writer)
+
 	case hasDataInVolume && !mount.Live:
 		m.notef("%s is in the volume %s%s", shown, volume, m.describeLocalEdit(mount, oldVolume))
 		return m.addVolume(mount, volume, name, oldVolume)
@@ -91,11 +95,19 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 	case canShare && mount.Live:
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, so the service stays on this machine", shown)
+		if hasDataInVolume {
+			const warning = "%s gets %s in place of the volume %s, which may have newer data. 'blixard volume export %[3]s DIR' copies them."
+			m.project.Warnings = append(m.project.Warnings, fmt.Sprintf(warning, m.service.Name, shown, volume))
+		}
 
 		// A VM with a share can't have copies, and an update would keep those of an earlier deploy.
 		if spec.Copies == 0 && oldVM.GetEffectiveSpec().GetCopies() > 1 {
 			spec.Copies = 1
 		}
+
+	case canShare && mount.ReadOnly:
+		spec.Shares = append(spec.Shares, share)
+		m.notef("%s is a live share, because %s writes there", shown, mount.Writer)
 
 	case canShare:
 		spec.Shares = append(spec.Shares, share)
@@ -258,7 +270,7 @@ func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string, old *bl
 // checkNotShared returns an error if a deployed VM has some files of a mount as a live share.
 func (m mounter) checkNotShared(mount specfile.LocalMount) error {
 	overlaps := func(share *blixardv1.Share) bool {
-		return strings.HasPrefix(share.Source+"/", mount.Source+"/") || strings.HasPrefix(mount.Source+"/", share.Source+"/")
+		return overlap(share.Source, mount.Source)
 	}
 	for _, vm := range m.existing {
 		if slices.ContainsFunc(vm.Spec.Shares, overlaps) {

@@ -54,8 +54,7 @@ func TestComposeProjectSpreadsAndStartsInOrder(t *testing.T) {
 	w.mustPrint([]string{"No service would survive"}, "deploy", w.dir)
 	w.checkUnhealthyDatabaseAnswers()
 
-	t.Log("the only machine reboots")
-	w.Must("shutdown", "--data-dir", w.Node(1).DataDir, "--run-dir", w.Node(1).RunDir)
+	t.Log("the only machine loses its power")
 	w.cutPower(w.Node(1))
 	w.powerOn(w.Node(1))
 	w.awaitOrderedStart("web-1")
@@ -194,7 +193,7 @@ func TestVMOfAFlakeWaitsUntilItsDependencyIsStopped(t *testing.T) {
 
 	// Nothing listens at this port, so db stays without a result of its check.
 	probe := &blixardv1.Health{
-		Probe:       &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Port: 1}},
+		Probe:       &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "127.0.0.1", Port: 1}},
 		StartPeriod: blixardv1.Milliseconds(3_600_000),
 	}
 	update := &blixardv1.UpdateVMRequest{Name: "db", Spec: &blixardv1.VMSpec{Health: probe}, Restart: true}
@@ -206,4 +205,39 @@ func TestVMOfAFlakeWaitsUntilItsDependencyIsStopped(t *testing.T) {
 	c.AwaitOutput("waiting for db to be healthy", "vm", "explain", "mail")
 	c.Must("vm", "stop", "db")
 	c.Await("mail", bootTimeout, "runs", runsGeneration(1))
+}
+
+func TestStartsAreRequestedInTheOrderOfDependencies(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	m := newLocal(t)
+	dir := t.TempDir() + "/chain"
+	putFile(t, dir+"/chain.blixard.yaml", strings.ReplaceAll(`{name: a, SLEEPS, depends_on: {b: started}}
+---
+{name: b, SLEEPS, depends_on: {c: started}}
+---
+{name: c, SLEEPS}`, "SLEEPS", "memory: 32MiB, process: {argv: [/bin/sleep, '10000']}"))
+	m.Must("deploy", dir)
+
+	checkOrder := func(when string) {
+		local := m.node.Dial()
+		defer local.Close()
+
+		var revisions []uint64
+		for _, name := range []string{"c", "b", "a"} {
+			runs := &blixardv1.WaitVMRequest{Name: name, Condition: blixardv1.VMCondition_VM_CONDITION_RUNNING}
+			revisions = append(revisions, orPanic(local.API.VM.WaitVM(testContext(t), runs)).Revision)
+		}
+		if !slices.IsSorted(revisions) {
+			t.Errorf("%s, the starts of c, b and a have the revisions %v", when, revisions)
+		}
+	}
+
+	m.Must("stop", "a", "b", "c")
+	m.Must("start", "a", "b", "c")
+	checkOrder("after start")
+
+	m.Must("down")
+	m.Must("deploy", dir)
+	checkOrder("after down")
 }

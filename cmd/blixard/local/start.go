@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"connectrpc.com/connect"
 
@@ -236,8 +237,9 @@ func (m *Machine) restartVMs(ctx context.Context, uidByName map[string]string) e
 	c := m.Node.Dial()
 	defer c.Close()
 
-	for name, uid := range uidByName {
-		_, err := c.API.VM.StartVM(ctx, &blixardv1.StartVMRequest{Name: name, Uid: uid})
+	order := session.NewStartOrder(ctx, c.API, slices.Sorted(maps.Keys(uidByName)))
+	for _, name := range order.Names {
+		_, err := c.API.VM.StartVM(ctx, &blixardv1.StartVMRequest{Name: name, Uid: uidByName[name]})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			fmt.Fprintf(m.out.Messages, "VM %s was not started again: %q\n", name, failure.AsFailure(err).What)
 		}

@@ -44,13 +44,14 @@ func (c *StartCmd) Run(s *session.Session) error {
 	}
 
 	several := len(c.Names) > 1
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
+	order := session.NewStartOrder(s.Context(), s.API, c.Names)
+	return s.ChangeAll(order.Names, nil, func(id, name string) (*session.Change, error) {
 		old, err := s.GetVM(name)
 		if err != nil {
 			return nil, err
 		}
 
-		awaitClient := docker.HasEnded(old) && canAwaitProgram(s, old)
+		awaitClient := docker.HasEnded(old) && !order.MayBeAwaited(name) && canAwaitProgram(s, old)
 		vm, err := c.start(s, id, old, awaitClient)
 		if err != nil {
 			return nil, err
@@ -277,16 +278,17 @@ type RestartCmd struct {
 }
 
 func (c *RestartCmd) Run(s *session.Session) error {
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) { return c.restart(s, id, name) })
+	order := session.NewStartOrder(s.Context(), s.API, c.Names)
+	return s.ChangeAll(order.Names, nil, func(id, name string) (*session.Change, error) { return c.restart(s, order, id, name) })
 }
 
-func (c *RestartCmd) restart(s *session.Session, requestID, name string) (*session.Change, error) {
+func (c *RestartCmd) restart(s *session.Session, order session.StartOrder, requestID, name string) (*session.Change, error) {
 	old, err := s.GetVM(name)
 	if err != nil {
 		return nil, err
 	}
 	waitsForHost := old.Status.Node == "" && !docker.HasEnded(old)
-	awaitClient := !waitsForHost && canAwaitProgram(s, old)
+	awaitClient := !waitsForHost && !order.MayBeAwaited(name) && canAwaitProgram(s, old)
 
 	request := &blixardv1.RestartVMRequest{RequestId: requestID, Name: name, StopGrace: c.grace(s), AwaitClient: awaitClient}
 	vm, err := s.API.VM.RestartVM(s.Context(), request)

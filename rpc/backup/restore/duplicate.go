@@ -70,6 +70,11 @@ func (p *plan) hasOwnNetworks() bool {
 // redirectDependencies lets a duplicate wait for the duplicates of its dependencies, because it can't reach the originals.
 func (p *plan) redirectDependencies(vm *plannedVM) {
 	for _, spec := range vm.specs() {
+		// A host reports only of a replica whether its program listens. So a duplicate becomes a service of its own.
+		if vm.saved.Vm.Spec.Service != "" && !p.req.Isolated {
+			spec.Service = vm.op.Name
+		}
+
 		saved := spec.StartAfter
 		spec.StartAfter = nil
 		for _, dependency := range saved {

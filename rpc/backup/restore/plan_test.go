@@ -284,7 +284,7 @@ func TestDuplicateGetsNothingThatItsOriginalUses(t *testing.T) {
 		{"a VM stays in its network", `name: "shop-db" new_name: "old"`, "old", "old-shop_files",
 			`interfaces { network: "default" } secrets { secret: "password" }`},
 		{"a project gets networks of its own", `name: "shop" new_name: "old"`, "old-db", "old-files",
-			`interfaces { network: "old-default" aliases: ["db", "shop-db", "sql"] } secrets { secret: "password" }`},
+			`interfaces { network: "old-default" aliases: ["db", "shop-db", "sql"] } secrets { secret: "password" } service: "old-db"`},
 		{"isolation also has its own secrets", `name: "shop" isolated: true session: 7`, "verify7-shop-db", "verify7-shop_files",
 			`interfaces { network: "verify7-default" aliases: ["db", "shop-db", "sql"] }
 			secrets { secret: "verify7-password" path: "password" } backup: "off"`},

@@ -34,6 +34,12 @@ func (tx *tx) assumeRemoved(vm *logv1.VM) {
 }
 
 func (tx *tx) assumeVolumes(vm *logv1.VM) {
+	// A change without a start begins no session, and its caller does not wait for copies that lag.
+	keepsRunning := vm.Status.GetSpecGeneration() == vm.SpecGeneration && vm.Status.Phase == logv1.Phase_PHASE_RUNNING
+	if keepsRunning {
+		return
+	}
+
 	for _, volume := range tx.writtenVolumes(vm) {
 		if isLost(volume) || volume.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED {
 			continue
@@ -43,10 +49,7 @@ func (tx *tx) assumeVolumes(vm *logv1.VM) {
 		edit.Volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_READY
 		edit.Volume.Status.Made = true
 		edit.Volume.Status.SizeMib = volume.Spec.SizeMib
-
-		// A guest that has opened its file directly gets a session only with its next start.
-		willStart := vm.Status.GetSpecGeneration() != vm.SpecGeneration || vm.Status.Phase != logv1.Phase_PHASE_RUNNING
-		if volume.Replication != nil && (willStart || volume.Replication.Epoch != nil) {
+		if volume.Replication != nil {
 			edit.AssumeInSync()
 		}
 		tx.storeEdit(edit)

@@ -24,7 +24,7 @@ func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn
 	for i := 0; i < len(dependencies) && i < maxDependencyVMs; i++ {
 		dependency := dependencies[i]
 		members := s.vmsNamed(dependency.Name)
-		awaited := awaitedAmong(members, dependency, isCurrent)
+		awaited := s.awaitedAmong(members, dependency, isCurrent)
 		if awaited != nil && !s.mayDependOn(awaited, vm) {
 			return &logv1.Turn{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(awaited, isCurrent)}
 		}
@@ -53,9 +53,12 @@ func (s *State) vmsNamed(name string) (vms []*logv1.VM) {
 
 // awaitedAmong returns a VM of a dependency that is on its way to the condition, or nil. One ready replica is enough,
 // because it serves the clients of all. A job is never ready, so each of its replicas must end.
-func awaitedAmong(members []*logv1.VM, dependency *blixardv1.Dependency, isCurrent func(*logv1.VM) bool) (awaited *logv1.VM) {
+func (s *State) awaitedAmong(members []*logv1.VM, dependency *blixardv1.Dependency, isCurrent func(*logv1.VM) bool) (awaited *logv1.VM) {
 	for _, vm := range members {
 		if !isExpectedToRun(vm) {
+			continue
+		}
+		if dependency.Optional && s.isTiedToSilentHost(vm) {
 			continue
 		}
 		if isReadyFor(vm, dependency) && isCurrent(vm) {
@@ -64,6 +67,11 @@ func awaitedAmong(members []*logv1.VM, dependency *blixardv1.Dependency, isCurre
 		awaited = vm
 	}
 	return awaited
+}
+
+// isTiedToSilentHost reports whether a VM can't run before a host returns.
+func (s *State) isTiedToSilentHost(vm *logv1.VM) bool {
+	return vm.Placement != nil && record.WaitsForHost(vm) && isUnresponsive(s.Node(vm.Placement.NodeId))
 }
 
 // isExpectedToRun reports whether a VM runs, or may do so without the help of a user.

@@ -100,3 +100,13 @@ func TestVMWaitsForTheDependenciesOfAFinishedJob(t *testing.T) {
 	s.observe("db")
 	s.wantAwaited("")
 }
+
+func TestVMDoesNotWaitForTheLostHostOfAnOptionalDependency(t *testing.T) {
+	for isOptional, awaited := range map[bool]string{false: "db", true: ""} {
+		s := newScene(t, "ant")
+		s.addVM("db", statelessSpec(boundToHost))
+		s.addVM("web", statelessSpec(fields{"StartAfter": []*blixardv1.Dependency{{Name: "db", Optional: isOptional}}}))
+		s.suspect("ant", true)
+		s.wantAwaited(awaited)
+	}
+}

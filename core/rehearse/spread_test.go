@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -17,9 +18,11 @@ func crowdedSite(t *testing.T, names []string, edits ...func(*blixardv1.VMSpec))
 	}
 
 	s.cordon(false, "n2", "n3")
+	if repairs := s.state.DueRepairs(0); repairs != nil {
+		s.must(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: repairs}})
+	}
 	for _, name := range names {
 		s.state.AssumeDone(name)
-		s.state.AssumeDone(name) // the first call has planned the copies
 	}
 	return s
 }

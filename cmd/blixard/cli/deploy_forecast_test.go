@@ -23,9 +23,9 @@ func (c *copyCluster) writeProject(vms ...string) string {
 
 func TestDeployPlanRehearsesTheLossOfEachHost(t *testing.T) {
 	c := newCopyCluster(t, 3)
-	plan := c.writeProject("name: db, volumes: [{volume: data, mount_point: /data}]", "name: web, replicas: 2")
+	plan := c.writeProject("name: db, volumes: [{volume: data, mount_point: /data}]", "name: web, replicas: 2, depends_on: {db: healthy}")
 	c.want(plan, "^db survives the loss of a host: its data have 2 copies", "^web survives .* with a new writable layer")
-	c.want(plan+" --copies 1", "^db would not survive the loss of its host: its disks have one copy", "^web survives")
+	c.want(plan+" --copies 1", "^db would not survive the loss of its host: its disks have one copy", "^web survives .* but it needs db")
 
 	crowded := c.writeProject("name: big, replicas: 3, memory: 3GiB")
 	c.want(crowded, "would not survive the loss of its host: needs .* the largest suitable host", "!survives")

@@ -47,6 +47,10 @@ func (p *Plan) Rehearse(planVMs func(*blixardv1.PlanVMsRequest) (*blixardv1.Plan
 			p.moved = append(p.moved, c)
 		}
 	}
+	if len(p.moved) > 0 {
+		p.Notes = append(p.Notes, "A move resets the connections that a VM has opened to the outside; --skip leaves a service where it is.")
+	}
+
 	p.noteSurvival(resp.HostLosses)
 	return nil
 }

@@ -115,18 +115,38 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 		byVM[forecast.Vm] = forecast
 	}
 
+	isLost := func(c *Change) bool { return byVM[c.Name].GetReason() != "" }
+
 	// A service is described by a VM that would be lost, or else by its first one.
 	for _, g := range p.Groups {
-		lost := find(g.VMs, func(c *Change) bool { return byVM[c.Name].GetReason() != "" })
+		lost := find(g.VMs, isLost)
 		first := find(g.VMs, func(c *Change) bool { return byVM[c.Name] != nil })
 		switch {
 		case g.Spec == nil:
 		case lost != nil:
 			p.Notes = append(p.Notes, lost.Name+" would not survive the loss of its host: "+p.explainLoss(lost, byVM[lost.Name])+".")
 		case first != nil:
-			p.Notes = append(p.Notes, g.Name+" survives the loss of a host: "+explainSurvival(first, byVM[first.Name])+".")
+			note := g.Name + " survives the loss of a host: " + explainSurvival(first, byVM[first.Name])
+			if name := p.lostDependency(g, isLost); name != "" {
+				note += "; but it needs " + name + ", and a start without that is 5 minutes late"
+			}
+			p.Notes = append(p.Notes, note+".")
 		}
 	}
+}
+
+// lostDependency returns a required dependency of a service, all of whose VMs would be lost with their hosts, or "".
+func (p *Plan) lostDependency(g *Group, isLost func(*Change) bool) string {
+	for _, dependency := range g.DependsOn {
+		other := p.group(dependency.Service)
+		if other == nil || dependency.Optional {
+			continue
+		}
+		if other.has(isLost) && len(reject(other.VMs, isLost)) == 0 {
+			return other.Name
+		}
+	}
+	return ""
 }
 
 func whyNoQuorum(forecast *blixardv1.HostLossForecast) string {

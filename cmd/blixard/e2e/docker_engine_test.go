@@ -3,6 +3,7 @@ package e2e
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -31,6 +32,7 @@ import (
 var dockerImages = map[string]testImage{
 	"debian":          testImages["debian"],
 	"nginx":           testImages["nginx"],
+	"small":           smallImage("0"),
 	"with-entrypoint": {base: "debian", config: v1.Config{Entrypoint: []string{"echo", "entry"}, Cmd: []string{"default"}}},
 	"with-settings":   {base: "debian", config: v1.Config{Env: []string{"FIRST=image", "SECOND=image"}, WorkingDir: "/var/www", User: "www-data"}},
 	"with-volume":     {base: "debian", config: v1.Config{Cmd: []string{"true"}, Volumes: map[string]struct{}{"/data": {}}}},
@@ -71,6 +73,11 @@ type engine struct {
 	// These scripts list the names of containers and volumes, and store the archive $1 as the image $2.
 	listContainers, listVolumes, load string
 
+	baseImage string // the image that each case finds (default debian)
+	prelude   string // more functions for cases
+	// isSerial runs one case at a time.
+	isSerial bool
+
 	registry, private string
 	setUps            sync.Map // func() error, by the name of an image or BOX
 	cases             atomic.Int32
@@ -85,7 +92,12 @@ func newEngine(t testing.TB, program string, serve func(http.Handler) string) *e
 		r.Add("tiny:"+tag, tinyImage("/"+tag))
 	}
 	r.Add("tiny:device", testImage{entries: []tar.Header{{Name: "null", Typeflag: tar.TypeChar, Devmajor: 1, Devminor: 3}}})
-	e := &engine{t: t, env: append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "LC_ALL=C", "DOCKER_CONFIG="+dir), registry: serve(r)}
+	routes := http.NewServeMux()
+	routes.Handle("/", r)
+	routes.HandleFunc("/publish/{name}/{version}", func(_ http.ResponseWriter, req *http.Request) {
+		r.Add(req.PathValue("name"), smallImage(req.PathValue("version")))
+	})
+	e := &engine{t: t, env: append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "LC_ALL=C", "DOCKER_CONFIG="+dir), registry: serve(routes)}
 	e.private = serve(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if _, password, _ := req.BasicAuth(); password == "secret" {
 			r.ServeHTTP(w, req)
@@ -166,7 +178,7 @@ func startComposeEngine(t testing.TB) *engine {
 
 // shell returns the command for a script. The end of ctx kills all its processes.
 func (e *engine) shell(ctx context.Context, script string, args ...string) *exec.Cmd {
-	argv := slices.Concat(e.wrapper, []string{"bash", "-c", casePrelude + script, "bash"}, args)
+	argv := slices.Concat(e.wrapper, []string{"bash", "-c", casePrelude + e.prelude + script, "bash"}, args)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Env = slices.Clip(e.env)
 	cmd.Dir = e.t.TempDir()
@@ -207,13 +219,13 @@ func (e *engine) deleteAll(pattern string) {
 
 // runCase returns the commands of a case with their answers, and the standard error.
 func (e *engine) runCase(t *testing.T, c *dockerCase) (session, errors string) {
-	for _, what := range append([]string{"debian"}, regexp.MustCompile(`\b(nginx|with-[a-z]+|BOX)\b`).FindAllString(strings.Join(c.commands, " "), -1)...) {
+	for _, what := range append([]string{cmp.Or(e.baseImage, "debian")}, regexp.MustCompile(`\b(nginx|with-[a-z]+|BOX)\b`).FindAllString(strings.Join(c.commands, " "), -1)...) {
 		if err := e.setUp(what); err != nil {
 			t.Fatal(err)
 		}
 	}
 	prefix := fmt.Sprintf("case%03d", e.cases.Add(1))
-	if c.alone {
+	if c.alone || e.isSerial {
 		defer e.deleteAll(".")
 	} else {
 		defer e.deleteAll("^" + prefix)

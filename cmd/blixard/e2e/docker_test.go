@@ -33,7 +33,12 @@ import (
 // In the output, the values of these variables are replaced by their names. Nothing else is changed.
 const dockerCases = "testdata/docker"
 
-var rewriteAnswers = flag.Bool("rewrite", false, "record Docker's answers in "+dockerCases)
+var rewriteAnswers = flag.Bool("rewrite", false, "record Docker's answers in the files of the cases")
+
+// A comparison is a directory of cases, with the section of the docs that lists those in which Blixard differs.
+type comparison struct{ dir, page, section string }
+
+var withDocker = comparison{dir: dockerCases, page: "docs/run.md", section: "Comparison with Docker"}
 
 type dockerCase struct {
 	name, header string
@@ -48,8 +53,8 @@ type caseFile struct {
 	cases         []*dockerCase
 }
 
-func readCaseFiles(t *testing.T) (files []caseFile, all []*dockerCase) {
-	for _, path := range orPanic(filepath.Glob(dockerCases + "/*.txt")) {
+func (with comparison) readCaseFiles(t *testing.T) (files []caseFile, all []*dockerCase) {
+	for _, path := range orPanic(filepath.Glob(with.dir + "/*.txt")) {
 		parts := strings.Split(string(orPanic(os.ReadFile(path))), "\n== ")
 		f := caseFile{path: path, comment: parts[0]}
 		for _, part := range parts[1:] {
@@ -82,7 +87,7 @@ func (e *engine) runCases(t *testing.T, cases []*dockerCase, check func(t *testi
 	}
 	queue := make(chan *dockerCase, len(cases))
 	for _, c := range cases {
-		if c.alone {
+		if c.alone || e.isSerial {
 			run(c)
 		} else {
 			queue <- c
@@ -103,8 +108,13 @@ func (e *engine) runCases(t *testing.T, cases []*dockerCase, check func(t *testi
 // TestDockerGivesRecordedAnswers checks the answers in testdata/docker against Docker's engine.
 func TestDockerGivesRecordedAnswers(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	files, cases := readCaseFiles(t)
-	startDockerEngine(t).runCases(t, cases, func(t *testing.T, c *dockerCase, session, errors string) {
+	withDocker.checkRecorded(t, startDockerEngine(t))
+}
+
+// checkRecorded runs the cases against Docker's engine.
+func (with comparison) checkRecorded(t *testing.T, e *engine) {
+	files, cases := with.readCaseFiles(t)
+	e.runCases(t, cases, func(t *testing.T, c *dockerCase, session, errors string) {
 		if *rewriteAnswers {
 			c.session = session
 			t.Log(errors)
@@ -123,13 +133,13 @@ func TestDockerGivesRecordedAnswers(t *testing.T) {
 	}
 }
 
-// listedDifferences returns the names in the first column of the tables in the last section of docs/run.md.
-func listedDifferences(t *testing.T, cases []*dockerCase) (names []string) {
-	_, section, _ := strings.Cut(string(orPanic(os.ReadFile("../../../docs/run.md"))), "\n## Comparison with Docker\n")
+// listedDifferences returns the names in the first column of the tables in the section, which is the last of its page.
+func (with comparison) listedDifferences(t *testing.T, cases []*dockerCase) (names []string) {
+	_, section, _ := strings.Cut(string(orPanic(os.ReadFile("../../../"+with.page))), "\n## "+with.section+"\n")
 	for _, row := range regexp.MustCompile("(?m)^\\| (`.*?`) \\| .+ \\|$").FindAllStringSubmatch(section, -1) {
 		for name := range strings.SplitSeq(strings.ReplaceAll(row[1], "`", ""), ", ") {
 			if !slices.ContainsFunc(cases, func(c *dockerCase) bool { return c.name == name }) {
-				t.Errorf("docs/run.md lists the case %s, which does not exist", name)
+				t.Errorf("%s lists the case %s, which does not exist", with.page, name)
 			}
 			names = append(names, name)
 		}
@@ -140,15 +150,20 @@ func listedDifferences(t *testing.T, cases []*dockerCase) (names []string) {
 // TestDockerCases runs the cases against Blixard. Exactly those that docs/run.md lists must differ from Docker.
 func TestDockerCases(t *testing.T) {
 	t.Parallel()
-	_, cases := readCaseFiles(t)
-	listed := listedDifferences(t, cases)
+	withDocker.checkBlixard(t, newBlixardEngine(t))
+}
+
+// checkBlixard requires that exactly the listed cases differ from their recorded answers.
+func (with comparison) checkBlixard(t *testing.T, e *engine) {
+	_, cases := with.readCaseFiles(t)
+	listed := with.listedDifferences(t, cases)
 	if !testtier.IsSlow() {
 		cases = slices.DeleteFunc(cases, func(c *dockerCase) bool { return !c.quick })
 	}
 	var mu sync.Mutex
 	same := 0
 	total := 0
-	newBlixardEngine(t).runCases(t, cases, func(t *testing.T, c *dockerCase, session, errors string) {
+	e.runCases(t, cases, func(t *testing.T, c *dockerCase, session, errors string) {
 		mu.Lock()
 		defer mu.Unlock()
 		total++
@@ -156,7 +171,7 @@ func TestDockerCases(t *testing.T) {
 		case session == c.session:
 			same++
 			if isListed {
-				t.Error("Blixard gives Docker's answer: remove the case from the differences in docs/run.md")
+				t.Error("Blixard gives Docker's answer: remove the case from the differences in", with.page)
 			}
 		case isListed:
 			t.Logf("a listed difference:\n%s--- standard error:\n%s", session, errors)

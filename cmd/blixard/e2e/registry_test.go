@@ -26,6 +26,7 @@ import (
 // testImage is a container image for tests.
 type testImage struct {
 	base     string            // NAME of images/NAME.tar from scripts/setup; empty: no files
+	borrowed []string          // regular files of the image debian, in the second layer
 	links    map[string]string // symbolic links in a second layer, by their paths
 	programs map[string]string // executable files in that layer, by their paths
 	entries  []tar.Header      // other files in that layer, without content
@@ -159,6 +160,9 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 		orPanic(0, w.WriteHeader(&tar.Header{Name: path, Mode: 0o755, Size: int64(len(i.programs[path]))}))
 		orPanic(io.WriteString(w, i.programs[path]))
 	}
+	if len(i.borrowed) > 0 {
+		copyEntries(w, testImages["debian"].buildImage(t), i.borrowed)
+	}
 	for _, h := range i.entries {
 		orPanic(0, w.WriteHeader(&h))
 	}
@@ -169,4 +173,19 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 	}
 	image := orPanic(mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", Config: i.config, RootFS: v1.RootFS{Type: "layers"}}))
 	return orPanic(mutate.AppendLayers(image, layers...))
+}
+
+// copyEntries copies some files of the first layer of an image.
+func copyEntries(w *tar.Writer, from v1.Image, paths []string) {
+	r := tar.NewReader(orPanic(orPanic(from.Layers())[0].Uncompressed()))
+	for {
+		header, err := r.Next()
+		if err == io.EOF {
+			return
+		}
+		if slices.Contains(paths, filepath.Clean(orPanic(header, err).Name)) {
+			orPanic(0, w.WriteHeader(header))
+			orPanic(io.Copy(w, r))
+		}
+	}
 }

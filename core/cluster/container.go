@@ -47,7 +47,7 @@ func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (
 
 	if old != nil {
 		change := record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
-		change.Update(resolved) // sets the writable layers in resolved
+		change.Update(resolved, wanted) // sets the writable layers in resolved
 
 		// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
 		paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)

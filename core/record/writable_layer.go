@@ -79,15 +79,16 @@ func (c ImageChange) keptExcept(layer uint64) []uint64 {
 	return slices.DeleteFunc(c.kept(), func(other uint64) bool { return other == layer })
 }
 
-// Update sets the writable layers of the next spec. Another name of the same image changes nothing.
-func (c ImageChange) Update(next *blixardv1.VMSpec) {
+// Update sets the writable layers of the next spec, which was resolved from written. Another name of the same image changes nothing.
+func (c ImageChange) Update(next *blixardv1.VMSpec, written *blixardv1.ContainerImage) {
 	old := programOf(c.Old.Spec)
 	if old == nil {
 		return
 	}
 
 	program := programOf(next)
-	if ImageOf(next) == ImageOf(c.Old.Spec) {
+	isRecreated := written.Recreations != c.Old.WrittenSpec.GetImage().GetRecreations()
+	if ImageOf(next) == ImageOf(c.Old.Spec) && !isRecreated {
 		program.Image = old.Image
 		program.WritableLayer = old.WritableLayer
 		program.KeptWritableLayers = old.KeptWritableLayers

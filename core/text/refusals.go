@@ -2,14 +2,14 @@ package text
 
 // Why a request is refused.
 var (
-	AddressInUse        = define("AddressInUse", "%[1]s is already used by %[2]s", "use another, or remove it")
-	AddressIsGateway    = define("AddressIsGateway", "%[1]s is the gateway of the network %[2]s", "use another, or remove it")
-	AddressOutside      = define("AddressOutside", "%[1]s is not a usable address of the network %[2]s (%[3]s)", "use another, or remove it")
-	AlreadyThere        = define("AlreadyThere", "the VM %[1]s is already on %[2]s", "")
-	AnnotationTooLong   = define("AnnotationTooLong", "%[1]s has %[2]s bytes", "use at most 4096 bytes")
-	ArtifactMissing     = define("ArtifactMissing", "the cluster does not have the file sha256:%[1]s", "upload it with 'blixard image push'")
-	ArtifactSizeDiffers = define("ArtifactSizeDiffers", "the cluster has this digest with another size", "")
-	BusyMoving          = define("BusyMoving",
+	AddressInUse         = define("AddressInUse", "%[1]s is already used by %[2]s", "use another, or remove it")
+	AddressIsGateway     = define("AddressIsGateway", "%[1]s is the gateway of the network %[2]s", "use another, or remove it")
+	AddressOutside       = define("AddressOutside", "%[1]s is not a usable address of the network %[2]s (%[3]s)", "use another, or remove it")
+	AlreadyThere         = define("AlreadyThere", "the VM %[1]s is already on %[2]s", "")
+	AnnotationKeyInvalid = define("AnnotationKeyInvalid", "%[1]q is not a valid key", "use at most 255 ASCII characters, without spaces")
+	ArtifactMissing      = define("ArtifactMissing", "the cluster does not have the file sha256:%[1]s", "upload it with 'blixard image push'")
+	ArtifactSizeDiffers  = define("ArtifactSizeDiffers", "the cluster has this digest with another size", "")
+	BusyMoving           = define("BusyMoving",
 		"the VM %[1]s is being moved %[2]s, and can't be %[3]s until then",
 		"wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
 	CannotMove           = define("CannotMove", "the VM %[1]s can't be moved%[2]s: %[3]s", "%[4]s")
@@ -243,7 +243,7 @@ var (
 	TooManyAddresses = define("TooManyAddresses",
 		"the VM %[1]s would have %[2]s addresses, including those of its earlier specs; the limit is %[3]s",
 		"create another VM")
-	TooManyAnnotations = define("TooManyAnnotations", "%[1]s annotations are too many", "use at most 64")
+	TooManyAnnotations = define("TooManyAnnotations", "%[1]s annotations are too many", "use at most 256")
 	TooManyServers     = define("TooManyServers", "the cluster has %[1]s servers, which is the limit",
 		"join with an invitation from 'blixard node invite --role host'; or first remove a server with 'blixard cluster remove NAME'")
 	TooManySessions  = define("TooManySessions", "too many clients have a session", "wait until some of them have ended")

@@ -12,6 +12,7 @@ var (
 		"use a name or a path, such as linuxPackages_latest or packages.x86_64-linux.web")
 	BridgeNameInvalid     = define("BridgeNameInvalid", "%[1]q is not a valid name of a bridge", "use 1 to 15 characters A-Z a-z 0-9 . _ -, or remove it")
 	BurstOutOfRange       = define("BurstOutOfRange", "%[1]s is out of range", "use 65536 to 1073741824, and at most what passes in a minute")
+	BindInvalid           = define("BindInvalid", "%[1]q is not a valid bind mount", "write /SOURCE:/TARGET or /SOURCE:/TARGET:ro")
 	CmdlineInvalid        = define("CmdlineInvalid", "the command line has characters that a kernel can't read", "use printable ASCII in one line")
 	CmdlineWithInterfaces = define("CmdlineWithInterfaces",
 		"%[1]s bytes are too long for a VM with %[2]s interfaces, whose addresses are on the command line, too",

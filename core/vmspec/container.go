@@ -442,5 +442,5 @@ func hasMountAt(spec *blixardv1.VMSpec, point string) bool {
 	}
 
 	program := spec.GetBoot().GetProgram()
-	return slices.Contains(program.GetFilePaths(), point) || bootspec.HasTmpfs(program.GetGuest().GetTmpfs(), point)
+	return slices.Contains(program.GetFilePaths(), point) || bootspec.HasGuestMount(program.GetGuest(), point)
 }

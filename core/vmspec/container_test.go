@@ -52,7 +52,7 @@ func TestContainerConfigHasLimits(t *testing.T) {
 		f.subForm("", field+": %q").wantSyntax(text.WordInvalid, `[^\x00-\x1f\x{FFFD}]*`, 1024, "abc")
 	}
 	f.atField(".volumes").wantAtMost(64, `volumes: "/#"`)
-	f.wantAtMost(256, `command: "a"`)
+	f.wantAtMost(4096, `command: "a"`)
 	f.subForm("", `entrypoint: "a" command: "bb" volumes: "/ccc" %s`).wantEnvironment(7)
 }
 
@@ -62,7 +62,7 @@ func TestContainerAndProgramHaveSameLimits(t *testing.T) {
 		"args":       vmForm(t, ".image", `image {reference: "web" %s}`),
 		"argv":       vmForm(t, ".boot.program", "boot {"+agent+rootDisk+writableLayerDisk+"program {%s}}"),
 	} {
-		f.wantAtMost(256, list+`: "a"`)
+		f.wantAtMost(4096, list+`: "a"`)
 		f.wantError(list+`: "\0"`, text.NULByte)
 		f = f.subForm("", list+`: "sh" %s`)
 		f.wantEnvironment(len("sh"))
@@ -158,6 +158,6 @@ func TestVersionsAreOrderedByNumbers(t *testing.T) {
 }
 
 func TestVolumePathsAreUsableMountPoints(t *testing.T) {
-	c := &logv1.ContainerConfig{Volumes: []string{"/data/", "/sys/fs/cgroup", "logs", "/", "/data", "/a b"}}
-	wantEqual(t, VolumePaths(c), []string{"/data", "/logs"})
+	c := &logv1.ContainerConfig{Volumes: []string{"/data/", "/sys/fs/cgroup", "logs", "/", "/data", "/a b", "/a\nb"}}
+	wantEqual(t, VolumePaths(c), []string{"/data", "/logs", "/a b"})
 }

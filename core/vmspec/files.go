@@ -48,7 +48,7 @@ func checkFiles(s *blixardv1.VMSpec) *logv1.Error {
 			return text.Invalid(fmt.Sprintf("%s[%d].source", field, i), text.ProgramNeedsDisk, name)
 		}
 
-		if bootspec.HasTmpfs(boot.Program.GetGuest().GetTmpfs(), path) {
+		if bootspec.HasGuestMount(boot.Program.GetGuest(), path) {
 			taken[path] = true
 		}
 		if err := checkMountPoint(fmt.Sprintf("%s[%d].mount_point", field, i), path, taken); err != nil {

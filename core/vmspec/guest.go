@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	maxGuestOptions = 64      // entries of each list
+	maxGuestOptions = 256     // entries of each list
 	maxGuestValue   = 1024    // bytes of an entry
 	maxHostname     = 64      // the limit of Linux
 	maxPids         = 1 << 22 // the limit of Linux
@@ -67,6 +67,7 @@ func checkGuestOptions(field string, options *blixardv1.GuestOptions) *logv1.Err
 		{"dns_search", options.GetDnsSearch(), bootspec.IsHostName, text.GuestNameInvalid},
 		{"dns_options", options.GetDnsOptions(), isVisibleWord, text.WordInvalid},
 		{"tmpfs", options.GetTmpfs(), isTmpfs, text.TmpfsInvalid},
+		{"binds", options.GetBinds(), isBind, text.BindInvalid},
 		{"ulimits", options.GetUlimits(), isUlimit, text.UlimitInvalid},
 		{"groups", options.GetGroups(), isGroup, text.WordInvalid},
 		{"cap_drop", options.GetCapDrop(), isCapability, text.CapabilityInvalid},
@@ -102,6 +103,11 @@ func isExtraHost(s string) bool {
 func isTmpfs(s string) bool {
 	_, _, _, ok := bootspec.ParseTmpfs(s)
 	return ok
+}
+
+func isBind(s string) bool {
+	bind, ok := bootspec.ParseBind(s)
+	return ok && isGuestPath(bind.Source) && isGuestPath(bind.Target)
 }
 
 func isUlimit(s string) bool {

@@ -30,7 +30,8 @@ func TestGuestOptionsHaveSyntax(t *testing.T) {
 			list.wantInvalid(values[0].(*text.Template), values[2:]...)
 		}
 		f.subForm(".hostname", "hostname: %q").wantSyntax(text.GuestNameInvalid, `[\w.-]*`, 64, "web.example")
-		f.atField(".groups").wantAtMost(64, `groups: "#"`)
+		f.subForm(".binds[0]", "binds: %q").wantInvalid(text.BindInvalid, "/a", "a:/b", "/a:/", "/a:/b/../c:ro")
+		f.atField(".groups").wantAtMost(256, `groups: "#"`)
 		f.atField(".tmpfs[1]").wantError(`tmpfs: ["/run", "/run/:ro"]`, text.MountPointTaken, "/run")
 		f.atField(".tmpfs[0]").wantError(`tmpfs: "/proc"`, text.MountPointReserved, "/proc")
 	}

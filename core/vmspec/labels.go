@@ -37,8 +37,9 @@ func checkLabel(field, key, value string) *logv1.Error {
 
 // Annotations are for programs, so they may hold any text.
 const (
-	maxAnnotations = 64
-	maxAnnotation  = 4 << 10
+	maxAnnotations     = 256
+	maxAnnotationKey   = 255
+	maxAnnotationBytes = 256 << 10 // of all values
 )
 
 // The annotations of all that a deploy creates. Only admins may set them: see package access.
@@ -49,18 +50,24 @@ const (
 	RecordAnnotation = "blixard/deploy"
 )
 
-// ValidateAnnotations checks the annotations of a resource. Their keys have the form of the keys of labels.
+// ValidateAnnotations checks the annotations of a resource. Their keys are visible ASCII, like those of Docker's labels.
 func ValidateAnnotations(field string, annotations map[string]string) *logv1.Error {
 	if n := len(annotations); n > maxAnnotations {
 		return text.Invalid(field, text.TooManyAnnotations, n)
 	}
+
+	size := 0
 	for _, key := range keysOf(annotations) {
-		if err := checkLabel(field, key, ""); err != nil {
-			return err
+		if key == "" {
+			return text.Invalid(field, text.LabelKeyMissing)
 		}
-		if n := len(annotations[key]); n > maxAnnotation {
-			return text.Invalid(field, text.AnnotationTooLong, key, n)
+		if !isToken(key, maxAnnotationKey, visibleRune) {
+			return text.Invalid(field, text.AnnotationKeyInvalid, key)
 		}
+		size += len(annotations[key])
+	}
+	if size > maxAnnotationBytes {
+		return text.Invalid(field, text.TextTooLong, size, maxAnnotationBytes)
 	}
 	return nil
 }

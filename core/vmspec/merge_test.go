@@ -82,12 +82,13 @@ func TestMergeReportsListOnlyWhereOneIsReplaced(t *testing.T) {
 
 func TestAnnotationsHoldAnyShortText(t *testing.T) {
 	f := newForm(t, "annotations", func(m *logv1.Tags) *logv1.Error { return ValidateAnnotations("annotations", m.Annotations) })
-	f.wantValid(repeatItem(64, `annotations {key: "k#"}`))
-	f.wantError(repeatItem(65, `annotations {key: "k#"}`), text.TooManyAnnotations, 65)
-	f.wantError(`annotations {key: "a b"}`, text.LabelInvalid, "a b")
+	f.wantValid(repeatItem(256, `annotations {key: "k#"}`))
+	f.wantError(repeatItem(257, `annotations {key: "k#"}`), text.TooManyAnnotations, 257)
+	f.wantError(`annotations {key: "a b"}`, text.AnnotationKeyInvalid, "a b")
+	f.wantValid(`annotations {key: "traefik.tls.domains[0].main"}`)
 	value := f.subForm("", `annotations {key: "note" value: %q}`)
-	value.wantValid("ä {}\n", textOfSize(4096))
-	value.wantError(textOfSize(4097), text.AnnotationTooLong, "note", 4097)
+	value.wantValid("ä {}\n", textOfSize(256<<10))
+	value.wantError(textOfSize(256<<10+1), text.TextTooLong, 256<<10+1, 256<<10)
 }
 
 func TestMergeTreatsDurationAsOneValue(t *testing.T) {

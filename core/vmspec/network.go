@@ -22,12 +22,12 @@ const (
 )
 
 // MaxAliases is the number of further names that a VM can have at one interface.
-const MaxAliases = 16
+const MaxAliases = 64
 
 const (
 	maxHostPorts  = 64
 	maxInterfaces = 8
-	maxForwards   = 32 // per interface
+	maxForwards   = 256 // per interface
 	maxNameserver = 3
 	// cmdlinePerInterface is the number of bytes that an interface uses in the kernel's command line.
 	cmdlinePerInterface = 160

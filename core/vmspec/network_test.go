@@ -120,7 +120,7 @@ func TestInterfacesHaveUniqueAddresses(t *testing.T) {
 
 func TestHostPortIsForwardedOncePerProtocol(t *testing.T) {
 	f := vmForm(t, ".interfaces[0].ports", image+"interfaces {%s}")
-	f.wantAtMost(32, "ports {host_port: # guest_port: 80}")
+	f.wantAtMost(256, "ports {host_port: # guest_port: 80}")
 	f = f.subForm("[1]", "ports {host_port: 8080 guest_port: 80} ports {%s}")
 	f.subForm(".host_port", "guest_port: 81 host_port: %d").wantPositive(text.OutOfRange, 65535)
 	f.subForm(".guest_port", "host_port: 81 guest_port: %d").wantPositive(text.OutOfRange, 65535)

@@ -165,7 +165,7 @@ func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
 		if err := checkShare(at, share, tags); err != nil {
 			return err
 		}
-		if err := checkMountPoint(at+".mount_point", share.GetMountPoint(), mounts); err != nil {
+		if err := checkNixosMountPoint(at+".mount_point", share.GetMountPoint(), mounts); err != nil {
 			return err
 		}
 	}
@@ -193,7 +193,7 @@ func checkNixosDisk(at string, disk *blixardv1.NixosDisk, images, mounts map[str
 	if disk.MountPoint == "" {
 		return nil
 	}
-	return checkMountPoint(at+".mount_point", disk.MountPoint, mounts)
+	return checkNixosMountPoint(at+".mount_point", disk.MountPoint, mounts)
 }
 
 func checkVolumeSize(field string, mib uint64) *logv1.Error {

@@ -3,6 +3,7 @@ package vmspec
 import (
 	"path"
 	"strings"
+	"unicode"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -22,8 +23,8 @@ func checkMountPoint(field, point string, seen map[string]bool) *logv1.Error {
 	if point == "/" {
 		return text.Invalid(field, text.MountPointIsRoot)
 	}
-	if err := checkPath(field, point); err != nil {
-		return err
+	if !isGuestPath(point) {
+		return text.Invalid(field, text.PathInvalid, point)
 	}
 	for _, reserved := range []string{"/proc", "/sys", "/dev"} {
 		if point == reserved || strings.HasPrefix(point, reserved+"/") {
@@ -36,6 +37,16 @@ func checkMountPoint(field, point string, seen map[string]bool) *logv1.Error {
 	}
 	seen[point] = true
 	return nil
+}
+
+// checkNixosMountPoint is checkMountPoint for a path that becomes part of a Nix expression.
+func checkNixosMountPoint(field, point string, seen map[string]bool) *logv1.Error {
+	return firstError(checkMountPoint(field, point, seen), checkPath(field, point))
+}
+
+// isGuestPath reports whether the agent of a guest can mount something at a path. No shell reads that path.
+func isGuestPath(p string) bool {
+	return isCleanPath(p) && p != "/" && consistsOf(p, unicode.IsGraphic)
 }
 
 // isAbsolutePath reports whether a path is absolute, and not too long.

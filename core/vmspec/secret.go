@@ -14,7 +14,7 @@ import (
 const (
 	// MaxSecretBytes is the size of the largest value, as in Docker.
 	MaxSecretBytes  = 500 << 10
-	maxSecrets      = 32
+	maxSecrets      = 64
 	maxSecretTarget = 255
 	maxOwnerID      = 1<<31 - 1
 )

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	maxImageShares = 8
+	maxImageShares = 16
 	maxShareTag    = 36
 )
 

@@ -9,7 +9,7 @@ import (
 func TestSharesHaveUniqueTagsAndPlainPaths(t *testing.T) {
 	vmForm(t, ".shares", "shares {} %s").wantError(flake, text.SharesNeedImage)
 	f := vmForm(t, ".shares", image+"%s")
-	f.wantAtMost(8, `shares {tag: "t#" source: "/srv"}`)
+	f.wantAtMost(16, `shares {tag: "t#" source: "/srv"}`)
 	f = f.subForm("[1]", `shares {tag: "first" source: "/srv"} shares {%s}`)
 	tag := f.subForm(".tag", `source: "/srv" tag: %q`)
 	tag.wantSyntax(text.TagInvalid, `\w[\w-]*`, 36, "src")

@@ -21,12 +21,12 @@ const (
 	maxBlobBytes = MaxDiskMiB << 20
 	maxCmdline   = 1500 // x86 takes 2048 in all, and the runner adds its own
 	maxDiskName  = 20
-	maxLabels    = 64
+	maxLabels    = 256
 	MaxName      = 63 // RFC 1123
 	maxLabel     = 63
-	maxArgv      = 256
-	maxEnv       = 256
-	maxProgram   = 64 << 10 // bytes of all of argv and env
+	maxArgv      = 4096
+	maxEnv       = 4096
+	maxProgram   = 128 << 10 // bytes of all of argv and env; as JSON, they must fit one request to the guest's agent
 	minLeaseMs   = 1000
 	maxLeaseMs   = 3600000
 	MaxGraceMs   = 600000

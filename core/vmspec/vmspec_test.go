@@ -90,7 +90,7 @@ func TestDisksHaveUniqueNamesAndSizes(t *testing.T) {
 func TestProcessMustFitExecve(t *testing.T) {
 	f := vmForm(t, ".process", "process {%s}")
 	f.atField(".argv").wantError("", text.ProgramMissing)
-	f.atField(".argv").wantAtMost(256, `argv: "/a"`)
+	f.atField(".argv").wantAtMost(4096, `argv: "/a"`)
 	f.subForm(".argv[0]", "argv: %q").wantInvalid(text.ProgramPathInvalid, "", "sleep", "/bin/", "/")
 
 	f = f.subForm("", `argv: "/a" %s`)
@@ -107,18 +107,18 @@ func TestProcessMustFitExecve(t *testing.T) {
 // wantEnvironment checks the env of a program whose arguments have argvSize bytes.
 func (f form) wantEnvironment(argvSize int) {
 	f.t.Helper()
-	f.atField(".env").wantAtMost(256, `env {key: "A#"}`)
+	f.atField(".env").wantAtMost(4096, `env {key: "A#"}`)
 	f.subForm(".env", "env {key: %q}").wantInvalid(text.VariableNameInvalid, "", "A=B")
 	value := f.subForm("", `env {key: "KEY" value: %q}`)
-	fits := textOfSize(64<<10 - argvSize - len("KEY"))
+	fits := textOfSize(128<<10 - argvSize - len("KEY"))
 	value.wantValid(fits)
-	value.wantError(fits+"x", text.ProgramTooLong, 64<<10+1, 64<<10)
+	value.wantError(fits+"x", text.ProgramTooLong, 128<<10+1, 128<<10)
 }
 
 func TestLabelsAreShortWords(t *testing.T) {
 	const field = "require"
 	f := vmForm(t, "."+field, image+"%s")
-	f.wantAtMost(64, field+` {key: "k#"}`)
+	f.wantAtMost(256, field+` {key: "k#"}`)
 	f.wantError(field+` {value: "x"}`, text.LabelKeyMissing)
 	f.wantError(repeatItem(60, field+` {key: "#!"}`), text.LabelInvalid, "1!") // the same on every node
 	f.subForm("", field+` {key: "k" value: %q}`).wantSyntax(text.LabelInvalid, `[\w./-]*`, 63, "web")

@@ -55,8 +55,8 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 }
 
 func serviceNotes(g *rollout.Group) (notes []string) {
-	if slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.NewImage }) {
-		notes = append(notes, g.Name+" gets a new writable layer with its image: only the files in its volumes stay.")
+	if slices.ContainsFunc(g.VMs, (*rollout.Change).Recreates) {
+		notes = append(notes, g.Name+" gets a new writable layer: only the files in its volumes stay.")
 	}
 	for _, c := range g.VMs {
 		if c.Create && !strings.HasPrefix(c.Name, g.Name) {
@@ -308,6 +308,10 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 		return slices.Compact(list)
 	case c.Down && !c.Update:
 		return []string{"has failed"}
+	case c.Recreates():
+		return []string{"recreated"}
+	case c.HasEnded() && !c.Update:
+		return []string{"has ended"}
 	}
 	return []string{"configuration"}
 }
@@ -325,7 +329,7 @@ func diffFields(old, next *blixardv1.VMSpec) (list []string) {
 		name := strings.TrimPrefix(field, "flake.config.")
 		name = strings.TrimPrefix(name, "image.")
 		isSource := strings.HasPrefix(name, "flake.") || name == "reference"
-		if from == to || isSource {
+		if from == to || isSource || name == "recreations" {
 			continue
 		}
 

@@ -73,6 +73,9 @@ func convertService(s *specfile.Service) *rollout.Service {
 			StartFirst:  s.Update.StartFirst,
 		},
 	}
+	if s.IsFromCompose() {
+		service.Recreate = rollout.RecreateIfChanged
+	}
 	for _, d := range s.DependsOn {
 		service.DependsOn = append(service.DependsOn, rollout.Dependency{
 			Service:   d.Service,

@@ -53,10 +53,10 @@ func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) [
 	}
 
 	layer := layerOf(c.New.Spec)
-	if isSameImage {
+	if isSameImage && source.Recreations == oldSource.Recreations {
 		c.Require(layer == layerOf(c.Old.Spec), keepsLayer, "the same image has another writable layer")
 	} else {
-		c.Require(!hasLayer(c.Old.Spec, layer), keepsLayer, "the new image has an old writable layer")
+		c.Require(!hasLayer(c.Old.Spec, layer), keepsLayer, "a new image or a recreated container has an old writable layer")
 	}
 
 	for _, mount := range record.ImageMounts(c.Old) {

@@ -83,11 +83,11 @@ func (c *client) drawKernel() *logv1.GuestKernel {
 
 // drawImageUpdate draws an update of a VM to the image with a tag.
 func drawImageUpdate(r *rand.Rand, name, tag string) *logv1.UpdateVMOp {
-	image := &blixardv1.ContainerImage{Reference: tag}
+	image := &blixardv1.ContainerImage{Reference: tag, Recreations: chance.Pick[uint32](r, 0, 0, 0, 1)}
 	return &logv1.UpdateVMOp{
 		Name:         name,
 		Merge:        true,
-		Fields:       []string{"image.reference"},
+		Fields:       []string{"image.reference", "image.recreations"},
 		Spec:         &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: image}},
 		Restart:      r.IntN(3) > 0,
 		ResolveImage: r.IntN(2) == 0,

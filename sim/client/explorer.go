@@ -120,6 +120,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"cap_drop":                                       {"ALL", "NET_RAW"},
 	"cap_add":                                        {"SYS_ADMIN"},
 	"tmpfs":                                          {"/run", "/data:size=1m"},
+	"binds":                                          {"/dev/null:/etc/motd:ro"},
 	"ulimits":                                        {"nofile=64:128"},
 	"sysctls":                                        {"vm.swappiness=1"},
 	"blixard.v1.ContainerImage.volumes":              {"/mnt/a", "/cache"},

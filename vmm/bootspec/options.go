@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The parsers of the lists in GuestOptions. Each reports whether its text is valid.
@@ -175,9 +177,34 @@ func ParseTmpfs(text string) (dir string, flags uint32, data string, ok bool) {
 	return path.Clean(dir), flags, strings.Join(dataOptions, ","), path.IsAbs(dir)
 }
 
-// HasTmpfs reports whether one of the tmpfs of GuestOptions is at a path.
-func HasTmpfs(tmpfs []string, at string) bool {
-	return slices.ContainsFunc(tmpfs, func(text string) bool {
+// Bind is an entry of GuestOptions.binds.
+type Bind struct {
+	Source, Target string
+	ReadOnly       bool
+}
+
+func (b Bind) String() string {
+	if b.ReadOnly {
+		return b.Source + ":" + b.Target + ":ro"
+	}
+	return b.Source + ":" + b.Target
+}
+
+// ParseBind parses SOURCE:TARGET[:ro]. It does not check the paths.
+func ParseBind(text string) (b Bind, ok bool) {
+	text, b.ReadOnly = strings.CutSuffix(text, ":ro")
+	b.Source, b.Target, ok = strings.Cut(text, ":")
+	return b, ok
+}
+
+// HasGuestMount reports whether a tmpfs or a bind mount is at a path. options may be nil.
+func HasGuestMount(options *blixardv1.GuestOptions, at string) bool {
+	for _, text := range options.GetBinds() {
+		if bind, _ := ParseBind(text); bind.Target == at {
+			return true
+		}
+	}
+	return slices.ContainsFunc(options.GetTmpfs(), func(text string) bool {
 		dir, _, _, _ := ParseTmpfs(text)
 		return dir == at
 	})

@@ -109,7 +109,26 @@ func programOf(a *logv1.Assignment) *container.Config {
 
 	// A directory must be mounted before those below it, which have longer paths.
 	slices.SortStableFunc(config.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) })
+	for _, text := range program.Guest.GetBinds() {
+		bind, _ := bootspec.ParseBind(text)
+		config.Mounts = insertBind(config.Mounts, bind)
+	}
 	return config
+}
+
+// insertBind adds a bind mount after the mounts that contain its source or its target, and before those below its target.
+func insertBind(mounts []container.Mount, bind bootspec.Bind) []container.Mount {
+	var before, after []container.Mount
+	for _, mount := range mounts {
+		isBelowTarget := bootspec.Within(mount.Path, []string{bind.Target})
+		hasSource := bootspec.Within(bind.Source, []string{mount.Path})
+		if isBelowTarget && !hasSource {
+			after = append(after, mount)
+		} else {
+			before = append(before, mount)
+		}
+	}
+	return slices.Concat(before, []container.Mount{{Bind: bind.Source, Path: bind.Target, ReadOnly: bind.ReadOnly}}, after)
 }
 
 // mountsOf returns the mounts for the files, volumes and shares of a spec. The files come first, because a volume

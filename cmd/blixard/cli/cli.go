@@ -11,6 +11,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
+	"github.com/blixard/blixard/cmd/blixard/cli/composecmd"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -27,7 +28,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	ctx, stop := signal.NotifyContext(ctx, session.EndSignals(args)...)
 	defer stop()
 
-	args = shortenCommand(args)
+	args = composecmd.SpellOutFlags(shortenCommand(args))
 	var root rootCmd
 	exitCode := -1 // until kong wants to exit, as it does after --help
 	recordExit := func(code int) {
@@ -118,9 +119,15 @@ func runCommand(ctx context.Context, parsed *kong.Context, flags *session.Flags,
 		}
 	}()
 	open := func() (*session.Session, error) {
+		if s != nil {
+			return s, nil
+		}
 		var err error
 		s, err = session.Open(ctx, flags, t, demand, findLocalNode)
-		return s, err
+		if err != nil {
+			return nil, err
+		}
+		return s, resolveNames(s, parsed.Selected())
 	}
 
 	if err := parsed.BindSingletonProvider(open); err != nil {
@@ -128,6 +135,15 @@ func runCommand(ctx context.Context, parsed *kong.Context, flags *session.Flags,
 	}
 	parsed.BindTo(ctx, (*context.Context)(nil))
 	return parsed.Run(flags, t, session.Opener(open), deploy.BuilderOpener(openBuilder))
+}
+
+// resolveNames lets Docker's commands accept the names of services.
+func resolveNames(s *session.Session, command *kong.Node) error {
+	taker, takesNames := structOf(command).(vm.NameTaker)
+	if !takesNames || !command.Tag.Has("docker") {
+		return nil
+	}
+	return taker.ResolveNames(vm.NewResolver(s))
 }
 
 // structOf returns a pointer to the struct that declares a command.

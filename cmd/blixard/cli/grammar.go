@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
+	"github.com/blixard/blixard/cmd/blixard/cli/composecmd"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage"
@@ -66,6 +67,7 @@ type rootCmd struct {
 	Rmi    storage.RmiCmd    `cmd:"" docker:"" group:"Images:" help:"Delete images that no VM uses."`
 
 	Deploy   deploy.Cmd          `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
+	Compose  composecmd.Cmd      `cmd:"" group:"Resources:" help:"Run the commands of Docker Compose: up, run, exec, logs, ..."`
 	VM       vm.Cmd              `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, move, console, ..."`
 	Node     nodeCmd             `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
 	Events   cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`

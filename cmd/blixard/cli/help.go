@@ -21,7 +21,7 @@ Examples:
 
 // commonHelp has the commands and flags that 'blixard --help' lists.
 var commonHelp = []string{
-	"run", "exec", "cp", "ps", "logs", "stop", "start", "rm", "images", "pull", "deploy", "vm", "node", "volume", "network",
+	"run", "exec", "cp", "ps", "logs", "stop", "start", "rm", "images", "pull", "deploy", "compose", "vm", "node", "volume", "network",
 	"web", "up", "serve", "doctor", "cluster", "login", "version", "--help", "--server", "--output", "--timeout", "--wait", "--yes",
 }
 

@@ -64,3 +64,30 @@ func TestComposeCases(t *testing.T) {
 	e.env = slices.Concat(e.env, socket, []string{"BLIXARD_BUILDER=/usr/bin/docker", "YES=--yes"})
 	withCompose.checkBlixard(t, e)
 }
+
+// Compose has no counterpart of these lines: Docker's commands with the names of services, and the refusal of a run.
+func TestGuideLinesReachTheProjectOfTheirDirectory(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	e := newBlixardEngine(t).forComposeCases()
+	orPanic(0, e.setUp("small"))
+	const script = `set -ex
+		for C in shop blog; do
+			mkdir $C && cd $C
+			services "db: {image: small, environment: [NAME=$C], volumes: [data:/data]}"; top 'volumes: {data: {}}'
+			docker deploy
+			cd ..
+		done
+		cd blog
+		[ "$(docker logs db)" = "ready blog" ]
+		[ "$(echo 'echo $NAME' | docker exec -T db sh)" = blog ]
+
+		edit NAME=blog NAME=new
+		docker compose run --rm db env 2>&1 | grep 'blixard vm stop blog-db'
+		[ "$(docker stop db)" = blog-db ]
+		[ "$(docker compose run --rm db sh -c 'echo $NAME')" = new ]
+		[ "$(docker ps -q)" = db ]`
+	if err := e.runScript(script); err != nil {
+		t.Error(err)
+	}
+}

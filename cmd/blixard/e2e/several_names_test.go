@@ -51,6 +51,9 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		}
 	}
 	for _, group := range grammar().Children {
+		if group.Name == "compose" { // prints names, as Docker's commands do
+			continue
+		}
 		for _, command := range group.Children {
 			if name := group.Name + " " + command.Name; takesNames(command) && !tested[name] {
 				t.Errorf("%s takes several names, and isn't tested", name)

@@ -11,27 +11,37 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 func (c converter) convertBuild() {
-	in := c.in.Build
-	if in == nil {
+	if c.in.Build == nil {
 		return
 	}
+	earlier := len(c.errors)
+	c.out.Build = c.readBuild()
 
+	// Many published files have a build for their developers, whose sources the users of the image lack.
+	if c.out.Build.Pullable && len(c.errors) > earlier {
+		mistakes := slices.Clone(c.errors[earlier:])
+		c.errors = c.errors[:earlier]
+		c.out.Build = nil
+		c.out.BuildError = mistakes
+		c.Notes = append(c.Notes, fmt.Sprintf("%s, so the image is only pulled", mistakes[0].Summary()))
+	}
+}
+
+func (c converter) readBuild() *specfile.Build {
+	in := c.in.Build
 	build := &specfile.Build{
 		Context:  c.resolveContext(c.at("build", "context"), in.Context),
 		Inline:   in.DockerfileInline,
 		Flags:    c.buildFlags(),
 		Contexts: map[string]string{},
 		Secrets:  map[string][]byte{},
-		Always:   in.NoCache || in.Pull || c.in.PullPolicy == "build",
-	}
-	c.out.Build = build
-	if build.Always {
-		c.out.Pull = blixardv1.PullPolicy_PULL_POLICY_ALWAYS
+		Always:   c.in.PullPolicy == "build",
+		Image:    c.image.Reference,
+		Pullable: c.in.Image != "" && c.in.PullPolicy != "build",
 	}
 
 	if build.Inline == "" && build.Context != "" {
@@ -39,6 +49,7 @@ func (c converter) convertBuild() {
 	}
 	c.convertContexts(build)
 	c.convertBuildSecrets(build)
+	return build
 }
 
 func (c converter) convertContexts(build *specfile.Build) {

@@ -71,7 +71,7 @@ func TestPastedComposeUsesNothingLocal(t *testing.T) {
 		t.Errorf("the environment is %v", env)
 	}
 	for _, rest := range []string{
-		"env_file: /etc/passwd}}", "label_file: [/etc/passwd]}}", "build: .}}", "volumes: ['~:/a']}}", "extends: {file: /etc/passwd, service: a}}}",
+		"env_file: /etc/passwd}}", "label_file: [/etc/passwd]}}", "build: ., pull_policy: build}}", "volumes: ['~:/a']}}", "extends: {file: /etc/passwd, service: a}}}",
 		"}}\ninclude: [/etc/passwd]", "secrets: [s]}}\nsecrets: {s: {file: /etc/passwd}}", "configs: [s]}}\nconfigs: {s: {file: /etc/passwd}}",
 	} {
 		if _, err := load("services: {a: {image: a, " + rest); err == nil || !strings.Contains(err.Error(), "pasted text can't use local files") {

@@ -33,6 +33,7 @@ type Options struct {
 	EnvFiles []string // default: .env beside the first file
 	Name     string   // default: COMPOSE_PROJECT_NAME, the name in the files, or that of the directory
 	Profiles []string // default: COMPOSE_PROFILES
+	Services []string // their profiles are selected too
 }
 
 type mapping = map[string]any
@@ -48,9 +49,13 @@ type reader struct {
 	errors    specfile.Errors
 }
 
+func newReader(m specfile.Machine, dir string) *reader {
+	return &reader{Project: &specfile.Project{Dir: dir}, machine: m, malformed: map[string]error{}}
+}
+
 // Load returns the project that compose files describe. The error is [specfile.Errors].
 func Load(ctx context.Context, m specfile.Machine, o Options) (*specfile.Project, error) {
-	r := &reader{Project: &specfile.Project{Dir: filepath.Dir(o.Files[0])}, machine: m, malformed: map[string]error{}}
+	r := newReader(m, filepath.Dir(o.Files[0]))
 	restoreLogger := r.captureWarnings()
 	defer restoreLogger()
 
@@ -83,9 +88,6 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 	}
 
 	env := details.Environment
-	if env["COMPOSE_FILE"] != "" {
-		r.Notes = append(r.Notes, "COMPOSE_FILE has no effect: -f chooses the files")
-	}
 	if len(o.Profiles) == 0 {
 		o.Profiles = strings.Fields(strings.ReplaceAll(env["COMPOSE_PROFILES"], ",", " "))
 	}
@@ -99,7 +101,8 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 	// ModelToProject changes the model, so the keys as they were written are checked in a copy.
 	written := escapedCopy(model)
 
-	options := &loader.Options{Profiles: o.Profiles, SkipResolveEnvironment: true, SkipResolveLabels: true}
+	profiles := slices.Concat(o.Profiles, profilesOf(model, o.Services))
+	options := &loader.Options{Profiles: profiles, SkipResolveEnvironment: true, SkipResolveLabels: true}
 	const isExplicitName = true
 	options.SetProjectName(r.Name, isExplicitName)
 	r.model, err = loader.ModelToProject(model, options, details)
@@ -115,6 +118,19 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 	}
 	r.checkKeys(written, "", nil)
 	return nil
+}
+
+// profilesOf returns the profiles of some services, which need not exist.
+func profilesOf(model mapping, names []string) (profiles []string) {
+	services, _ := model["services"].(mapping)
+	for _, name := range names {
+		service, _ := services[name].(mapping)
+		list, _ := service["profiles"].([]any)
+		for _, profile := range list {
+			profiles = append(profiles, fmt.Sprint(profile))
+		}
+	}
+	return profiles
 }
 
 // escapedCopy returns a model that shares no list or mapping with the original. Each $ in its strings is doubled.

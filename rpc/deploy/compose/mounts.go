@@ -19,19 +19,21 @@ import (
 
 func (c converter) convertVolumes() {
 	for i, mount := range c.in.Volumes {
-		mount.Target = path.Clean(mount.Target)
+		mount.Target = path.Join("/", mount.Target)
 		at := c.at("volumes", mount.Target)
 		noCopy := mount.Volume != nil && mount.Volume.NoCopy
 		switch {
 		case mount.Type == types.VolumeTypeBind:
-			c.convertBind(at, mount)
+			if !c.convertSystemPath(at, mount) {
+				c.convertBind(at, mount)
+			}
 		case mount.Type == types.VolumeTypeTmpfs:
 			c.image.Guest.Tmpfs = append(c.image.Guest.Tmpfs, tmpfsOf(mount))
 		case mount.Type != types.VolumeTypeVolume:
 			c.allow(at, mount.Type, "use the type volume, bind or tmpfs")
 		case mount.Source != "":
 			c.spec.Volumes = append(c.spec.Volumes, &blixardv1.VolumeMount{
-				Volume:     c.model.Volumes[mount.Source].Name,
+				Volume:     clusterName(c.model.Volumes[mount.Source].Name),
 				Disk:       fmt.Sprint("mount-", i),
 				MountPoint: mount.Target,
 				ReadOnly:   mount.ReadOnly,
@@ -43,6 +45,7 @@ func (c converter) convertVolumes() {
 			c.image.Volumes = append(c.image.Volumes, mount.Target)
 		}
 	}
+	c.bindRepeatedVolumes()
 	c.markLiveMounts()
 }
 
@@ -64,11 +67,44 @@ func (c converter) markLiveMounts() {
 			c.refuse(c.at(extension, "live"), fmt.Sprint("the service mounts no local path at ", value), advice)
 		}
 		for i, mount := range c.out.Mounts {
-			if mount.Target == target {
+			if mount.Target == target && !mount.IsSystemFile {
 				c.out.Mounts[i].Live = true
 			}
 		}
 	}
+}
+
+// bindRepeatedVolumes leaves one mount of each volume, because a VM has a disk only once. Its other paths become bind mounts.
+func (c converter) bindRepeatedVolumes() {
+	// A bind mount can't be more writable than its source, and would hide a source below it.
+	sources := map[string]*blixardv1.VolumeMount{}
+	for _, mount := range c.spec.Volumes {
+		best := cmp.Or(sources[mount.Volume], mount)
+		isMoreWritable := best.ReadOnly && !mount.ReadOnly
+		isShorter := best.ReadOnly == mount.ReadOnly && len(mount.MountPoint) < len(best.MountPoint)
+		if isMoreWritable || isShorter {
+			best = mount
+		}
+		sources[mount.Volume] = best
+	}
+
+	var kept []*blixardv1.VolumeMount
+	for _, mount := range c.spec.Volumes {
+		source := sources[mount.Volume]
+		switch {
+		case mount == source:
+			kept = append(kept, mount)
+		case bootspec.Within(source.MountPoint, []string{mount.MountPoint}):
+			c.refuse(c.at("volumes", mount.MountPoint), "the read-only mount would hide a writable one of the same volume", "remove :ro")
+		default:
+			c.addBind(bootspec.Bind{Source: source.MountPoint, Target: mount.MountPoint, ReadOnly: mount.ReadOnly})
+		}
+	}
+	c.spec.Volumes = kept
+}
+
+func (c converter) addBind(bind bootspec.Bind) {
+	c.image.Guest.Binds = append(c.image.Guest.Binds, bind.String())
 }
 
 func tmpfsOf(mount types.ServiceVolumeConfig) string {
@@ -152,7 +188,7 @@ func (c converter) convertSecrets() {
 // mountSecret adds a secret to the spec, with the owner and the mode of a file.
 func (c converter) mountSecret(name, target string, file *specfile.File) {
 	c.spec.Secrets = append(c.spec.Secrets, &blixardv1.SecretMount{
-		Secret: name,
+		Secret: clusterName(name),
 		Path:   strings.TrimPrefix(target, "/run/secrets/"),
 		Uid:    file.UID,
 		Gid:    file.GID,
@@ -179,6 +215,7 @@ func (c converter) convertConfigs() {
 			}
 		}
 
+		file.IsInline = config.File == ""
 		file.Content = c.within("configs", use.Source).readContent(types.FileObjectConfig(config))
 		c.out.Mounts = append(c.out.Mounts, specfile.LocalMount{Position: at, Target: target, ReadOnly: true, File: file})
 	}

@@ -71,7 +71,7 @@ func (c converter) convertInterface(key string) *blixardv1.Interface {
 	aliases = slices.DeleteFunc(aliases, func(name string) bool { return name == "" || name == c.in.Name })
 	aliases = slices.Sorted(slices.Values(aliases))
 	return &blixardv1.Interface{
-		Kind:    &blixardv1.Interface_Network{Network: c.model.Networks[key].Name},
+		Kind:    &blixardv1.Interface_Network{Network: clusterName(c.model.Networks[key].Name)},
 		Address: config.Ipv4Address,
 		Mac:     config.MacAddress,
 		Aliases: slices.Compact(aliases),
@@ -80,7 +80,7 @@ func (c converter) convertInterface(key string) *blixardv1.Interface {
 
 // otherNames returns the names that Docker resolves to a service in all its networks.
 func (c converter) otherNames() []string {
-	names := []string{c.in.ContainerName}
+	names := []string{clusterName(c.in.ContainerName)}
 	if vmspec.ValidateName(c.in.Hostname) == nil {
 		names = append(names, c.in.Hostname)
 	}

@@ -43,7 +43,13 @@ const maxBases = 10
 
 // locate returns the position of the longest beginning of a path that a file has. In a list, a part of the path selects
 // the first item that contains it.
-func (r *reader) locate(path ...string) (at specfile.Position) {
+func (r *reader) locate(path ...string) specfile.Position {
+	at, _ := r.search(path)
+	return at
+}
+
+// search is locate, and also reports whether a file has the whole path.
+func (r *reader) search(path []string) (at specfile.Position, isComplete bool) {
 	if len(r.documents) > 0 {
 		at = specfile.Position{File: r.documents[0].file, Field: strings.Join(path, ".")}
 	}
@@ -66,7 +72,7 @@ func (r *reader) locate(path ...string) (at specfile.Position) {
 		}
 		wanted[1] = base
 	}
-	return at
+	return at, bestDepth == len(path)
 }
 
 // shownField returns the name of the field at a path, which a document has as wanted. A last part that only selects an

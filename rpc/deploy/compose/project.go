@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -97,10 +98,13 @@ func (s scope) convertVolume(volume types.VolumeConfig) *specfile.Volume {
 }
 
 func (s scope) resource(name string, external types.External, labels map[string]string) specfile.Resource {
-	r := specfile.Resource{Name: name, External: bool(external), Position: s.at()}
+	r := specfile.Resource{Name: clusterName(name), External: bool(external), Position: s.at()}
 	r.Labels, r.Annotations = SplitLabels(labels)
 	return r
 }
+
+// clusterName returns the name of a volume, a network or a secret in the cluster. Docker's names can be longer.
+func clusterName(name string) string { return rollout.Shorten(name, vmspec.MaxName) }
 
 // SplitLabels divides Docker's labels, which can have any value. Those that a label can't have become annotations.
 func SplitLabels(all map[string]string) (labels, annotations map[string]string) {

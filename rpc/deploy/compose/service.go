@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -29,41 +30,6 @@ type converter struct {
 	out   *specfile.Service
 	spec  *blixardv1.VMSpec
 	image *blixardv1.ContainerImage
-}
-
-// keysOfFields has the keys of a service from which a field of its spec can come.
-var keysOfFields = map[string]string{
-	"image.reference":         "image",
-	"image.args":              "command",
-	"image.env":               "environment",
-	"image.user":              "user",
-	"image.working_dir":       "working_dir",
-	"image.files":             "volumes",
-	"image.volumes":           "volumes",
-	"image.size":              extension,
-	"image.guest.hostname":    "hostname",
-	"image.guest.tmpfs":       "tmpfs",
-	"image.guest.extra_hosts": "extra_hosts",
-	"image.guest.dns":         "dns",
-	"image.guest.ulimits":     "ulimits",
-	"image.guest.sysctls":     "sysctls",
-	"image.guest.cap_add":     "cap_add",
-	"image.guest.cap_drop":    "cap_drop",
-	"volumes":                 "volumes",
-	"secrets":                 "secrets",
-	"labels":                  "labels",
-	"interfaces":              "networks",
-	"interfaces[0].ports":     "ports",
-	"health":                  "healthcheck",
-	"stop_grace":              "stop_grace_period",
-	"memory":                  "mem_limit",
-	"vcpus":                   "cpus",
-	"require":                 "deploy",
-	"backup":                  extension,
-	"copies":                  extension,
-	"hypervisor":              extension,
-	"on_host_loss":            extension,
-	"on_lease_end":            extension,
 }
 
 func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
@@ -109,7 +75,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 	if proto.Size(image.Guest) == 0 {
 		image.Guest = nil
 	}
-	c.setLines()
+	out.KeyOf = s.keyOf
 	return out
 }
 
@@ -119,18 +85,6 @@ func (c converter) convertExtension(from scope, extensions types.Extensions) {
 	from.readExtension(extensions, c.image, "size")
 }
 
-// setLines records the line from which each field of the spec has come, for the errors of the cluster.
-func (c converter) setLines() {
-	file := c.out.Position.File
-	lines := map[string]int{"": c.out.Position.Line}
-	for field, key := range keysOfFields {
-		if at := c.at(key); at.File == file {
-			lines[field] = at.Line
-		}
-	}
-	c.out.SetLines(file, lines)
-}
-
 func (c converter) allowPlatform(at specfile.Position, platform string) {
 	c.allow(at, platform, "use an image for linux/amd64", "linux", "linux/amd64", "linux/x86_64", "amd64")
 }
@@ -138,13 +92,17 @@ func (c converter) allowPlatform(at specfile.Position, platform string) {
 func (c converter) convertImage() {
 	in := c.in
 	c.allowPlatform(c.at("platform"), in.Platform)
-	c.allow(c.at("pull_policy"), in.PullPolicy,
-		"use always, or 'blixard deploy --pull'", "always", "never", "missing", "if_not_present", "build")
-	policy := blixardv1.PullPolicy_value["PULL_POLICY_"+strings.ToUpper(in.PullPolicy)] // 0 for a word that the API lacks
-	c.out.Pull = blixardv1.PullPolicy(policy)
+	switch in.PullPolicy {
+	case "", "missing", "if_not_present", "build":
+	case "never":
+		c.out.Pull = blixardv1.PullPolicy_PULL_POLICY_NEVER
+	default: // always, or an interval such as daily: the cluster does not store the time of a pull
+		c.out.Pull = blixardv1.PullPolicy_PULL_POLICY_ALWAYS
+	}
 
 	hasEmptyEntrypoint := in.Entrypoint != nil && strings.Join(in.Entrypoint, "") == ""
 	if hasEmptyEntrypoint {
+		c.out.CommandIsEntrypoint = true
 		c.image.Entrypoint = in.Command
 		c.image.Args = nil
 		if len(in.Command) == 0 {
@@ -176,6 +134,9 @@ func (c converter) convertVariables() {
 	c.image.Env = own.Merge(fromFiles)
 }
 
+// ContainerNameLabel has the container_name of a service on its VM.
+const ContainerNameLabel = "blixard/container-name"
+
 func (c converter) convertLabels() {
 	labels := types.Mapping{}
 	for _, path := range c.in.LabelFiles {
@@ -184,6 +145,9 @@ func (c converter) convertLabels() {
 	}
 	maps.Copy(labels, c.in.Deploy.Labels)
 	maps.Copy(labels, c.in.Labels)
+	if c.in.ContainerName != "" {
+		labels[ContainerNameLabel] = clusterName(c.in.ContainerName)
+	}
 
 	c.out.Labels, c.out.Annotations = SplitLabels(labels)
 	maps.Copy(c.out.Annotations, c.in.Annotations)
@@ -241,12 +205,13 @@ func saturate[N int | int64 | uint64 | float64](n N) uint32 {
 	return uint32(min(max(n, 0), math.MaxInt32))
 }
 
+const (
+	mib           = 1 << 20
+	defaultMemory = 512 * mib
+)
+
 // convertLimits sizes the VM. A host reserves all of that, so a reservation only raises the defaults.
 func (c converter) convertLimits() {
-	const (
-		mib           = 1 << 20
-		defaultMemory = 512 * mib
-	)
 	in := c.in
 	limit := cmp.Or(in.Deploy.Resources.Limits, &types.Resource{})
 	reserved := cmp.Or(in.Deploy.Resources.Reservations, &types.Resource{})
@@ -339,6 +304,10 @@ func (c converter) convertStop() {
 	grace := defaultStopGrace
 	if given := c.in.StopGracePeriod; given != nil {
 		grace = max(time.Duration(*given), time.Millisecond) // 0 is the default of the cluster
+	}
+	if most := vmspec.MaxGraceMs * time.Millisecond; grace > most {
+		grace = most
+		c.Notes = append(c.Notes, fmt.Sprintf("%s: a VM gets at most %g minutes to stop", c.at("stop_grace_period"), most.Minutes()))
 	}
 	c.spec.StopGrace = durationpb.New(grace)
 

@@ -90,9 +90,14 @@ func (c *Change) restartsDependents() bool {
 
 func (g *Group) has(f func(*Change) bool) bool { return slices.ContainsFunc(g.VMs, f) }
 
+// ignores reports whether services start without a dependency, which may be nil.
+func (p *Plan) ignores(dependency *Group) bool {
+	return p.Options.NoDependencies && dependency != nil && dependency.Skipped
+}
+
 // checkDependency refuses a dependency of g that can't reach its condition. other is its group, or nil.
 func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
-	if d.Optional || !g.has((*Change).Starts) {
+	if d.Optional || p.ignores(other) || !g.has((*Change).Starts) {
 		return nil
 	}
 
@@ -109,7 +114,7 @@ func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
 		return nil
 	}
 
-	willRun := other.has(func(c *Change) bool { return c.Create || shouldRun(c.Before) })
+	willRun := other.has(func(c *Change) bool { return c.Starts() || shouldRun(c.Before) })
 	if len(other.VMs) > 0 && !willRun {
 		return refuseFor(DependencyIsDown, "run 'blixard start "+other.VMs[0].Name+"'",
 			"%s depends on %s, which is stopped or paused", g.title(), d.Service)

@@ -1,10 +1,8 @@
 package rollout
 
 import (
-	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -48,9 +46,4 @@ func (p *Plan) NewVolumeAt(c *Change, path string) string {
 		return ""
 	}
 	return name
-}
-
-// unnamedVolume returns the name of the unnamed volume that a VM has at a path.
-func (p *Plan) unnamedVolume(c *Change, path string) string {
-	return shorten(fmt.Sprintf("%s_%s-%d_%s", p.Project.Name, c.group.Name, c.record.Replica, shortHash(path)), vmspec.MaxName)
 }

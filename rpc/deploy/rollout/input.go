@@ -24,6 +24,8 @@ type Project struct {
 	// Skipped names the services whose VMs stay as they are. With Partial, so do all that Services lacks.
 	Skipped []string
 	Partial bool
+	// OneOff is a skipped service for which the caller runs a VM after the rollout, or nil: see Plan.OneOff.
+	OneOff *Service
 }
 
 // Resource is a volume, a network or a secret, as the request that creates it.
@@ -49,6 +51,8 @@ type Service struct {
 	TakeOver  *blixardv1.TakeOver
 	// BuildInputs are as in FlakeVM.
 	BuildInputs []string
+	// Recreate defines when the VMs of a container image get a new writable layer, besides with another image.
+	Recreate RecreatePolicy
 }
 
 // Condition is a state of a service. The values are those of compose files.
@@ -106,6 +110,12 @@ type Options struct {
 	Copies uint32
 	// BuildHere means that the caller uploads the builds of flakes.
 	BuildHere bool
+	// StartEnded also starts the VMs that were stopped or have ended.
+	StartEnded bool
+	// NoDependencies starts services without the skipped ones that they depend on.
+	NoDependencies bool
+	// RenewUnnamed replaces the unnamed volumes of services with RecreateAlways by empty ones.
+	RenewUnnamed bool
 
 	NoBootCheck, AllowFailedUnits bool
 	// BootTimeoutMs limits the time from the start of a hypervisor until its guest has booted.

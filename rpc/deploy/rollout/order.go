@@ -246,7 +246,7 @@ func (s *schedule) addRestarts(g *Group) {
 func (p *Plan) scheduleDependencies(s *schedule, g *Group) {
 	for _, dependency := range g.DependsOn {
 		other := p.group(dependency.Service)
-		if other == nil {
+		if other == nil || p.ignores(other) {
 			continue
 		}
 

@@ -24,6 +24,8 @@ type Plan struct {
 	Setup, Cleanup []proto.Message
 	// Notes and Warnings are as in DeployPlan.
 	Notes, Warnings []string
+	// OneOff is the spec of Project.OneOff with the names that its secrets and volumes have in the cluster, or nil.
+	OneOff *blixardv1.VMSpec
 
 	moved   []*Change // in the order of their moves
 	cluster *Cluster
@@ -112,7 +114,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 	case o.Rollback:
 		steps = []func() error{p.planRollback}
 	default:
-		steps = []func() error{p.planResources, p.planServices, p.checkWriters, p.planDependencies, p.planRemovals}
+		steps = []func() error{p.planResources, p.planServices, p.planOneOff, p.checkWriters, p.planDependencies, p.planRemovals}
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -309,6 +311,11 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 		return nil, refuseFor(VMIsDeleting, "deploy again when it is gone", "the VM %s is being deleted", c.Name)
 	}
 
+	if !c.Create && g.Recreate == RecreateNever {
+		c.Restart = p.Options.StartEnded && c.HasEnded()
+		return c, nil
+	}
+
 	c.Spec = proto.CloneOf(g.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
 	p.setServiceName(c)
@@ -320,6 +327,7 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 	p.setSurvival(c)
 
 	if !c.Create {
+		c.planRecreation()
 		p.compare(c)
 	}
 	return c, nil
@@ -404,7 +412,7 @@ func (p *Plan) compare(c *Change) {
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
 	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.ProjectAnnotation] != p.Project.Name
-	c.Restart = c.needsRestart()
+	c.Restart = c.needsRestart() || (p.Options.StartEnded && c.HasEnded())
 }
 
 // needsBuild reports whether a VM lacks the system of an evaluated flake.

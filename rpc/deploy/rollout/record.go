@@ -38,6 +38,8 @@ type Record struct {
 	// Order and Job are the place of the service among its dependencies, for a rollback without the source.
 	Order int  `json:"order,omitzero"`
 	Job   bool `json:"job,omitzero"`
+	// OneOff marks a VM that runs one command with the spec of a service.
+	OneOff bool `json:"oneOff,omitzero"`
 	// Pending is the generation that no deploy has accepted yet, or 0. A user's later change ends that state.
 	Pending uint32 `json:"pending,omitzero"`
 	// With Pending: the release before this one, and the units that had failed then.

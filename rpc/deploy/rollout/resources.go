@@ -120,7 +120,7 @@ func (p *Plan) freeSecretName(name string) string {
 		return name
 	}
 	for version := 2; ; version++ {
-		candidate := fmt.Sprint(shorten(name, maxSecretStem), ".", version)
+		candidate := fmt.Sprint(Shorten(name, maxSecretStem), ".", version)
 		exists := named(p.cluster.Secrets, candidate) != nil
 		isDeclared := declared(p.Project.Secrets, candidate).Create != nil
 		if !exists && !isDeclared {
@@ -161,8 +161,8 @@ func hasSettings(old, wanted *blixardv1.NetworkSpec) bool {
 	return true
 }
 
-// shorten returns a name of at most limit bytes that differs for different names.
-func shorten(name string, limit int) string {
+// Shorten returns a name of at most limit bytes that differs for different names.
+func Shorten(name string, limit int) string {
 	if len(name) <= limit {
 		return name
 	}
@@ -260,17 +260,29 @@ func (p *Plan) updateVolume(old *blixardv1.Volume, req *blixardv1.UpdateVolumeRe
 
 // planMounts gives a VM the volumes that are its own.
 func (p *Plan) planMounts(c *Change) error {
-	replica := fmt.Sprint(c.group.Name, "-", c.record.Replica)
+	if err := p.planNamedVolumes(c); err != nil {
+		return err
+	}
+	if c.Spec.GetImage() == nil {
+		return nil
+	}
+	return p.planUnnamedVolumes(c)
+}
+
+func (c *Change) replicaName() string { return fmt.Sprint(c.group.Name, "-", c.record.Replica) }
+
+func (p *Plan) planNamedVolumes(c *Change) error {
+	replica := c.replicaName()
 	for _, mount := range c.Spec.Volumes {
 		if mount.Disk == "" {
-			mount.Disk = shorten(mount.Volume, maxDiskName)
+			mount.Disk = Shorten(mount.Volume, maxDiskName)
 		}
 		volume := declared(p.Project.Volumes, mount.Volume)
 		if !volume.PerReplica {
 			continue
 		}
 
-		own := shorten(mount.Volume+"-"+replica, vmspec.MaxName)
+		own := Shorten(mount.Volume+"-"+replica, vmspec.MaxName)
 		if !p.keepsSingleVolume(c, mount.Volume, own) {
 			mount.Volume = own
 		}
@@ -278,11 +290,7 @@ func (p *Plan) planMounts(c *Change) error {
 			return err
 		}
 	}
-
-	if c.Spec.GetImage() == nil {
-		return nil
-	}
-	return p.planUnnamedVolumes(c)
+	return nil
 }
 
 // keepsSingleVolume reports whether a replica uses the volume from the time when the service had only one, instead of
@@ -330,7 +338,7 @@ func (p *Plan) planUnnamedVolumes(c *Change) error {
 	}
 
 	dropped := find(oldMounts, func(m *blixardv1.VolumeMount) bool { return !mounts(c.Spec, m.Volume) })
-	if dropped != nil && !p.Options.DeleteData {
+	if dropped != nil && !p.Options.DeleteData && !p.renewsUnnamed(c) {
 		return refuse(fmt.Sprintf("mount a volume with 'name: %s' where the data belong, or delete them with --volumes", dropped.Volume),
 			"%s would no longer use the unnamed volume of %s at %s", c.group.title(), c.Name, dropped.MountPoint)
 	}
@@ -343,12 +351,15 @@ func hasMountAt(spec *blixardv1.VMSpec, path string) bool {
 	return isMounted(spec.Volumes, path) ||
 		isMounted(spec.Shares, path) ||
 		isMounted(container.Files, path) ||
-		bootspec.HasTmpfs(container.Guest.GetTmpfs(), path)
+		bootspec.HasGuestMount(container.Guest, path)
 }
 
 func isMounted[T interface{ GetMountPoint() string }](list []T, path string) bool {
 	return slices.ContainsFunc(list, func(m T) bool { return m.GetMountPoint() == path })
 }
+
+// SharedVolumeAdvice is the remedy for a volume that one VM writes while another one uses it.
+const SharedVolumeAdvice = "give each VM its own with 'x-blixard: {per_replica: true}' on the volume, or share the data over the network"
 
 // checkWriters refuses a volume that one VM writes while another one uses it.
 func (p *Plan) checkWriters() error {
@@ -360,7 +371,7 @@ func (p *Plan) checkWriters() error {
 			}
 			other := find(all, func(other *Change) bool { return other != c && mounts(other.Spec, mount.Volume) })
 			if other != nil {
-				return refuse("give each VM its own with 'x-blixard: {per_replica: true}' on the volume, or share the data over the network",
+				return refuse(SharedVolumeAdvice,
 					"%s writes the volume %s, which %s and %s can't both use, because it is a disk", c.group.title(), mount.Volume, c.Name, other.Name)
 			}
 		}

@@ -86,12 +86,6 @@ func (list Errors) Err() error {
 
 func invalid(message, advice string) *Error { return &Error{Message: message, Advice: advice} }
 
-// SetLines tells Locate the file of a VM that is not from a spec file, and the lines of its fields. The VM itself is the field "".
-func (vm *VM) SetLines(file string, lines map[string]int) {
-	vm.file = file
-	vm.lines = lines
-}
-
 // Locate translates an error of the API about this VM into the names of a file. The line is that of
 // the field, or of the nearest parent if the file lacks the field.
 func (vm *VM) Locate(e *blixardv1.Error) *Error {
@@ -105,8 +99,12 @@ func (vm *VM) Locate(e *blixardv1.Error) *Error {
 	for known != "" && vm.lines[known] == 0 {
 		known = parentField(known)
 	}
+	at := Position{File: vm.file, Line: vm.lines[known], Field: field}
+	if vm.KeyOf != nil {
+		at = vm.KeyOf(field, "")
+	}
 	return &Error{
-		Position: Position{File: vm.file, Line: vm.lines[known], Field: field},
+		Position: at,
 		Message:  withEnumWords(e.GetMessage()),
 		Advice:   withEnumWords(e.GetAdvice()),
 	}

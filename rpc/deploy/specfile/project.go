@@ -28,6 +28,19 @@ type Project struct {
 	Warnings []string
 }
 
+// Service returns the service with a name, or nil. The project may be nil.
+func (p *Project) Service(name string) *Service {
+	if p == nil {
+		return nil
+	}
+	for _, service := range p.Services {
+		if service.Name == name {
+			return service
+		}
+	}
+	return nil
+}
+
 // Service is a number of VMs with the same spec. The name is unique only in its project.
 type Service struct {
 	VM
@@ -41,9 +54,16 @@ type Service struct {
 	Pull blixardv1.PullPolicy
 	// Build produces the image of Spec, or is nil.
 	Build *Build
+	// CommandIsEntrypoint means that the file has an empty entry point. A spec has the command in its place.
+	CommandIsEntrypoint bool
+	// BuildError is why a service with image and build can only be pulled, or nil.
+	BuildError error
 	// Mounts are not yet part of Spec, because their form depends on the cluster.
 	Mounts []LocalMount
 }
+
+// IsFromCompose reports whether a compose file describes the service.
+func (s *Service) IsFromCompose() bool { return s.KeyOf != nil }
 
 // Condition is the state that a service must reach before those that depend on it start.
 type Condition string
@@ -85,6 +105,9 @@ type Build struct {
 	Flags []string
 	// Always means that each deploy runs the builder, even if no input has changed.
 	Always bool
+	// Image is the name that the file gives the result. With Pullable, a registry may have that image.
+	Image    string
+	Pullable bool
 	// Bases are the builds of the project whose images the Dockerfile names.
 	Bases []*Build
 }
@@ -98,6 +121,8 @@ type LocalMount struct {
 	Live bool
 	// Writer names another service that writes files of this read-only mount, or is empty.
 	Writer string
+	// IsSystemFile means that the user has not allowed the path, so it may only be copied.
+	IsSystemFile bool
 	// File replaces Source, or is nil.
 	File *File
 }
@@ -106,6 +131,8 @@ type LocalMount struct {
 type File struct {
 	Content        []byte
 	UID, GID, Mode uint32
+	// IsInline means that the content is from the compose file or a variable.
+	IsInline bool
 }
 
 // Machine is the user's machine, as far as the files of a project may use it. Relative paths begin in Project.Dir.
@@ -117,6 +144,9 @@ type Machine interface {
 	Stat(path string) (fs.FileInfo, error)
 	// ReadFile resolves a path, and returns the content of a regular file.
 	ReadFile(path string) ([]byte, error)
+	// SystemFile returns a public path such as /etc/localtime without links, or "" if the machine lacks it. A regular file
+	// is returned too, so that its time is not part of a spec.
+	SystemFile(path string) (string, *File)
 	// Environ returns a copy of the environment.
 	Environ() map[string]string
 }
@@ -133,8 +163,9 @@ func (Pasted) Resolve(string) (string, error) {
 	return "", invalid("pasted text can't use local files", "run 'blixard deploy' in the directory of the project")
 }
 
-func (Pasted) Stat(string) (fs.FileInfo, error) { return nil, fs.ErrNotExist }
-func (Pasted) Environ() map[string]string       { return map[string]string{} }
+func (Pasted) Stat(string) (fs.FileInfo, error)  { return nil, fs.ErrNotExist }
+func (Pasted) SystemFile(string) (string, *File) { return "", nil }
+func (Pasted) Environ() map[string]string        { return map[string]string{} }
 
 func (p Pasted) ReadFile(path string) ([]byte, error) {
 	if path != PastedFile {

@@ -2,6 +2,8 @@ package specfile
 
 import (
 	"errors"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -58,8 +60,11 @@ process:
 		`name: "two" spec {process {argv: ["/bin/sleep", "1000"]}}`)
 	boot := vms[0].Spec.GetBoot()
 	refs := vms[0].References
-	if len(refs) != 2 || refs[0] != (Reference{Position{"f", 9, "boot.kernel"}, "./vmlinuz", "blixard.v1.BootImage.kernel", boot.Kernel, nil, false}) ||
-		refs[1] != (Reference{Position{"f", 11, "boot.disks[0].source"}, "sha256:00", "blixard.v1.Disk.source", boot.Disks[0].Source, nil, false}) {
+	want := []Reference{
+		{Position: Position{"f", 9, "boot.kernel"}, Text: "./vmlinuz", Field: "blixard.v1.BootImage.kernel", Target: boot.Kernel},
+		{Position: Position{"f", 11, "boot.disks[0].source"}, Text: "sha256:00", Field: "blixard.v1.Disk.source", Target: boot.Disks[0].Source},
+	}
+	if !slices.EqualFunc(refs, want, func(a, b Reference) bool { return a.Target == b.Target && reflect.DeepEqual(a, b) }) {
 		t.Errorf("references: %+v", refs)
 	}
 }

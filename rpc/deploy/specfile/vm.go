@@ -19,17 +19,22 @@ type VM struct {
 
 	file  string
 	lines map[string]int // by the path of a field
+	// KeyOf is set for a VM from a compose file. It returns the position of the key from which a field of the spec has come.
+	// item is a text in the element of a list, or empty.
+	KeyOf func(field, item string) Position
 }
 
 // Reference is an ImageRef that was written as a string, such as "kernel: ./vmlinuz". The caller
 // finds or uploads the content, and then fills Target.
 type Reference struct {
-	Position  Position
-	Text      string                // a path, sha256:DIGEST or the name of an image
-	Field     protoreflect.FullName // such as blixard.v1.BootImage.kernel
-	Target    *blixardv1.ImageRef
-	File      *File // replaces Text, or is nil
-	InCluster bool  // Text is not a path
+	Position Position
+	Text     string                // a path, sha256:DIGEST or the name of an image
+	Field    protoreflect.FullName // such as blixard.v1.BootImage.kernel
+	Target   *blixardv1.ImageRef
+	File     *File // replaces Text, or is nil
+	// Parts replace Text by a directory that has their files under the names 0, 1 and so on.
+	Parts     []Reference
+	InCluster bool // Text is not a path
 }
 
 // A document is the API's VM with only a name and labels, and with the fields of the spec at the top.

@@ -25,15 +25,29 @@ func (m Mount) mountContent(p boot.Params) error {
 	}
 	defer func() { _ = unix.Unmount(stagingDir, unix.MNT_DETACH) }() // a lazy unmount works on a busy mount too
 
-	contentPath := filepath.Join(stagingDir, abi.ContentName)
-	content, err := os.Stat(contentPath)
+	return bindAt(filepath.Join(stagingDir, abi.ContentName), m.Path)
+}
+
+func (m Mount) mountBind() error {
+	if err := bindAt(m.Bind, m.Path); err != nil {
+		return err
+	}
+	if !m.ReadOnly {
+		return nil
+	}
+	return unix.Mount("", m.Path, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY, "")
+}
+
+// bindAt mounts a file or a directory at a second path.
+func bindAt(source, target string) error {
+	content, err := os.Stat(source)
 	if err != nil {
 		return err
 	}
-	if err := ensureMountPoint(m.Path, content); err != nil {
+	if err := ensureMountPoint(target, content); err != nil {
 		return err
 	}
-	return unix.Mount(contentPath, m.Path, "", unix.MS_BIND, "")
+	return unix.Mount(source, target, "", unix.MS_BIND, "")
 }
 
 // contentSource returns the share or the device that has the content, and the type of its file system.
@@ -49,6 +63,7 @@ func (m Mount) contentSource(p boot.Params) (source, kind string, err error) {
 func ensureMountPoint(path string, content fs.FileInfo) error {
 	existing, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
+		path = followDanglingLink(path)
 		if content.IsDir() {
 			return os.MkdirAll(path, 0o755)
 		}
@@ -60,6 +75,18 @@ func ensureMountPoint(path string, content fs.FileInfo) error {
 		return errors.New("only one of the local path and the path in the image is a directory")
 	}
 	return nil
+}
+
+// followDanglingLink returns the missing target of a link, or else path. In an image without time zones, /etc/localtime is such a link.
+func followDanglingLink(path string) string {
+	target, err := os.Readlink(path)
+	if err != nil {
+		return path
+	}
+	if filepath.IsAbs(target) {
+		return target
+	}
+	return filepath.Join(filepath.Dir(path), target)
 }
 
 func createEmptyFile(path string) error {

@@ -108,8 +108,10 @@ type Tmpfs struct {
 	Data  string `json:"data"`
 }
 
-// Mount is a volume, a directory of the host or a tmpfs. One of Disk, Share and Tmpfs is set.
+// Mount is a volume, a directory of the host, a tmpfs or another path. One of Bind, Tmpfs, Disk and Share is set.
 type Mount struct {
+	// Bind is a file or a directory in the program's root.
+	Bind  string `json:"bind,omitempty"`
 	Tmpfs *Tmpfs `json:"tmpfs,omitempty"`
 	// Disk is the name of a disk. One without a file system gets one.
 	Disk string `json:"disk,omitempty"`

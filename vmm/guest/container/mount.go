@@ -133,7 +133,7 @@ func (m Mount) isNestedVolume(earlier []Mount) bool {
 }
 
 func (m Mount) mountError(err error) error {
-	return fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
+	return fmt.Errorf("mount %s at %s: %w", cmp.Or(m.Disk, m.Share, m.Bind), m.Path, err)
 }
 
 // attachTree mounts the result of open_tree(2) at a directory, which it creates if necessary.
@@ -260,6 +260,9 @@ func moveToRoot(dir string) error {
 func (m Mount) mountInRoot(p boot.Params, firstStart bool) error {
 	if m.Tmpfs != nil {
 		return m.Tmpfs.mount(m.Path)
+	}
+	if m.Bind != "" {
+		return m.mountBind()
 	}
 	if m.Content {
 		return m.mountContent(p)

@@ -39,6 +39,7 @@ type Cmd struct {
 	Skip   []string          `placeholder:"NAME" help:"Leave this service as it is. Repeatable."`
 
 	Pull      bool     `help:"Pull the images again, and follow moved tags."`
+	Build     bool     `help:"Build the images, even if no input has changed or a registry has them."`
 	Profile   []string `placeholder:"NAME" help:"Also deploy the services with this profile. Repeatable."`
 	EnvFile   []string `sep:"none" placeholder:"FILE" help:"File with variables for the compose file (default .env). Repeatable." predictor:"file"`
 	AllowPath []string `sep:"none" placeholder:"PATH" help:"Path outside the project's directory that the files may use. Repeatable." predictor:"file"`
@@ -49,6 +50,9 @@ type Cmd struct {
 	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`
 	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
 	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with units that have newly failed."`
+
+	// up is set by 'blixard compose'.
+	up UpOptions
 }
 
 func (*Cmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
@@ -61,7 +65,7 @@ func (c *Cmd) checkFlags(flags *session.Flags) error {
 	skipsWanted := slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) })
 	deletes := c.Down || c.Volumes || c.Prune
 	selectsServices := len(c.Only) > 0 || len(c.Skip) > 0
-	adjustsServices := len(c.On) > 0 || c.Copies != nil || c.Pull || c.TakeOver != ""
+	adjustsServices := len(c.On) > 0 || c.Copies != nil || c.Pull || c.Build || c.TakeOver != ""
 
 	switch {
 	case flags.RequestID != "" || !flags.Wait:
@@ -81,7 +85,7 @@ func (c *Cmd) checkFlags(flags *session.Flags) error {
 	case c.Rollback && deletes:
 		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
 	case !c.usesServices() && (selectsServices || adjustsServices):
-		return failure.Usagef("--down and --rollback apply to the whole project as it is: remove --only, --skip, --on, --copies, --pull and --take-over")
+		return failure.Usagef("--down and --rollback apply to the whole project as it is: remove --only, --skip, --on, --copies, --pull, --build and --take-over")
 	}
 
 	var copies uint32 // only the range is checked here
@@ -163,6 +167,11 @@ func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock 
 		}
 	}
 
+	if c.up.oneOff != nil {
+		*c.up.oneOff = OneOff{Plan: plan, Service: src.files.Service(plan.Project.OneOff.Name)}
+		return nil
+	}
+
 	if err := c.printResult(s, plan, description); err != nil {
 		return err
 	}
@@ -178,7 +187,7 @@ func (c *Cmd) mayChange(src *source, description *blixardv1.DeployPlan) bool {
 	if c.DryRun {
 		return false
 	}
-	return description.Changes || len(c.refreshedLater(src)) > 0
+	return description.Changes || len(c.refreshedLater(src)) > 0 || c.up.oneOff != nil
 }
 
 // propose makes a plan, prints it, and asks. A plan after a confirmed one is printed only if it differs,
@@ -189,7 +198,8 @@ func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.Depl
 	if err != nil {
 		return nil, nil, err
 	}
-	if proto.Equal(description, confirmed) {
+	onlyRunsCommand := c.up.oneOff != nil && !description.Changes && len(description.Warnings) == 0
+	if proto.Equal(description, confirmed) || onlyRunsCommand {
 		return plan, description, nil
 	}
 
@@ -197,7 +207,7 @@ func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.Depl
 		fmt.Fprintln(textOutput(s), "The plan, now that the cluster has all images:")
 	}
 	c.printPlan(textOutput(s), src, description)
-	if err := firstObstacle(plan); err != nil {
+	if err := src.firstObstacle(plan); err != nil {
 		return nil, nil, err
 	}
 

@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 
@@ -22,9 +21,6 @@ import (
 // PastedDeployer runs 'blixard deploy' for the web console.
 type PastedDeployer struct{ Session *session.Session }
 
-// defaultDeploy returns the command without flags.
-func defaultDeploy() *Cmd { return &Cmd{BootCheck: true, BootTimeout: 5 * time.Minute} }
-
 // Plan returns the plan of --dry-run.
 func (d PastedDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.PlanDeployResponse, error) {
 	s, end := d.Session.ForWeb(ctx, io.Discard)
@@ -34,7 +30,7 @@ func (d PastedDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.
 	if err != nil {
 		return nil, apiError(err)
 	}
-	cmd := defaultDeploy()
+	cmd := Default()
 	if err := cmd.resolve(s, src); err != nil {
 		return nil, apiError(err)
 	}
@@ -43,7 +39,7 @@ func (d PastedDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.
 	if err != nil {
 		return nil, apiError(err)
 	}
-	return &webv1.PlanDeployResponse{Plan: description, Obstacle: errorDetail(firstObstacle(plan))}, nil
+	return &webv1.PlanDeployResponse{Plan: description, Obstacle: errorDetail(src.firstObstacle(plan))}, nil
 }
 
 // Deploy executes the accepted plan.
@@ -58,7 +54,7 @@ func (d PastedDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error
 	src.confirm = func(_ *session.Session, plan *blixardv1.DeployPlan) error {
 		return checkAccepted(plan, req.Accepted)
 	}
-	return apiError(defaultDeploy().deployWithLock(s, src))
+	return apiError(Default().deployWithLock(s, src))
 }
 
 // checkAccepted returns an error unless a plan has the changes and the warnings that the user has accepted.

@@ -40,7 +40,7 @@ func TestPastedTextReadsNothingLocal(t *testing.T) {
 		{"{kind: secret, name: a, environment: PRIVATE}", "not set"},
 		{service + "env_file: FILE}}", noFiles},
 		{service + "volumes: ['FILE:/a:ro']}}", noFiles},
-		{service + "build: {dockerfile_inline: FROM a}}}", noFiles},
+		{service + "pull_policy: build, build: {dockerfile_inline: FROM a}}}", noFiles},
 		{service + "extends: {file: FILE, service: a}}}", noFiles},
 		{service + "secrets: [s]}}\nsecrets: {s: {environment: PRIVATE}}", "PRIVATE"},
 		{service + "user: '${PRIVATE:?is unset}'}}", "is unset"},

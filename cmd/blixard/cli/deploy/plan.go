@@ -9,6 +9,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -43,7 +44,7 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 		warnOfDocker(s.Context(), plan, description)
 	}
 	for _, name := range c.refreshedLater(src) {
-		note := "Each deploy pulls or builds the image of " + name + " again, and updates the service if the image differs."
+		note := "The deploy pulls or builds the image of " + name + " again, and updates the service if the image differs."
 		description.Notes = append(description.Notes, note)
 	}
 	return plan, description, nil
@@ -57,6 +58,9 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		Prune:            c.Prune,
 		DeleteData:       c.Volumes,
 		BuildHere:        c.BuildHere,
+		StartEnded:       c.up.startsEnded,
+		NoDependencies:   c.up.NoDeps,
+		RenewUnnamed:     c.up.RenewAnonVolumes,
 		NoBootCheck:      !c.BootCheck,
 		AllowFailedUnits: c.AllowFailedUnits,
 		BootTimeoutMs:    c.BootTimeout.Milliseconds(),
@@ -68,7 +72,7 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 }
 
 // firstObstacle returns the error for a plan with a VM that the cluster refuses or has no host for.
-func firstObstacle(plan *rollout.Plan) error {
+func (src *source) firstObstacle(plan *rollout.Plan) error {
 	var blocked []*rollout.Group
 	var names []string
 	for _, group := range plan.Groups {
@@ -81,7 +85,11 @@ func firstObstacle(plan *rollout.Plan) error {
 		return nil
 	}
 
-	f := explainBlocked(blocked[0])
+	// The other services are listed too, so that one round of corrections is enough.
+	f := src.explainBlocked(blocked[0])
+	for _, group := range blocked[1:] {
+		f.Why += project.NextLine + output.OneLine(group.Name+": "+src.explainBlocked(group).Why)
+	}
 	if len(blocked) < len(plan.Groups) {
 		f.Next += "; --skip " + strings.Join(names, ",") + " deploys the others"
 	}
@@ -89,7 +97,7 @@ func firstObstacle(plan *rollout.Plan) error {
 }
 
 // explainBlocked returns why a VM of a blocked group can't be deployed.
-func explainBlocked(group *rollout.Group) *failure.Failure {
+func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 	change := deploy.Blocked(group)
 	what := withPlace(group.Position, "cannot deploy the VM "+change.Name+"; nothing was changed")
 	f := &failure.Failure{
@@ -100,7 +108,7 @@ func explainBlocked(group *rollout.Group) *failure.Failure {
 	}
 
 	if refusal := change.Outcome.Refusal; refusal != nil {
-		f.Why = withPlace(refusal.Field, refusal.Message)
+		f.Why = withPlace(src.keyOf(group.Name, refusal.Field), refusal.Message)
 		f.Next = cmp.Or(refusal.Advice, "change the VM")
 		switch vocab.ErrorReasonOf(refusal) {
 		case vocab.ErrorInvalid:
@@ -115,6 +123,14 @@ func explainBlocked(group *rollout.Group) *failure.Failure {
 		f.Next += "; --copies 1 deploys without copies"
 	}
 	return f
+}
+
+// keyOf returns the place in a compose file from which a field of a service's spec has come, or else the field.
+func (src *source) keyOf(name, field string) string {
+	if service := src.files.Service(name); service != nil && service.IsFromCompose() && field != "" {
+		return output.OneLine(service.KeyOf(field, "").String())
+	}
+	return field
 }
 
 // withPlace puts a position or a field before a message, unless it is empty.

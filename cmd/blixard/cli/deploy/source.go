@@ -84,7 +84,11 @@ func (c *Cmd) findFiles() ([]string, error) {
 // findInDirectory returns the files of a directory's source. It returns an error unless there is exactly one source.
 func findInDirectory(dir string) ([]string, error) {
 	var sources [][]string
-	composeFiles, specFiles := project.Find(dir)
+	_, specFiles := project.Find(dir)
+	composeFiles, err := project.ComposeFiles(dir)
+	if err != nil {
+		return nil, err
+	}
 	if len(composeFiles) > 0 {
 		sources = append(sources, composeFiles)
 	}
@@ -100,7 +104,7 @@ func findInDirectory(dir string) ([]string, error) {
 	case 0:
 		return nil, &failure.Failure{
 			Code: failure.ExitUsage,
-			What: realPath(dir) + " has no compose.yaml, flake.nix or *.blixard.yaml",
+			What: project.RealPath(dir) + " has no compose.yaml, flake.nix or *.blixard.yaml",
 			Next: "name a file with -f; --down and --rollback also work with --project NAME alone",
 		}
 	case 1:
@@ -113,16 +117,9 @@ func findInDirectory(dir string) ([]string, error) {
 	}
 	return nil, &failure.Failure{
 		Code: failure.ExitUsage,
-		What: realPath(dir) + " has several sources",
+		What: project.RealPath(dir) + " has several sources",
 		Next: "run " + strings.Join(choices, " or "),
 	}
-}
-
-// realPath returns an absolute path without links, as far as it exists.
-func realPath(path string) string {
-	absolute, _ := filepath.Abs(path)
-	resolved, _ := filepath.EvalSymlinks(absolute)
-	return cmp.Or(resolved, absolute, path)
 }
 
 // openSource finds the source, and reads it as far as that needs no cluster.
@@ -158,15 +155,15 @@ func (c *Cmd) openFlake(src *source, files []string, openBuilder BuilderOpener) 
 		src.flake = c.Source
 		src.origin, _, _ = strings.Cut(c.Source, "?")
 	case 1:
-		src.flake = realPath(filepath.Dir(files[0]))
+		src.flake = project.RealPath(filepath.Dir(files[0]))
 		src.origin = filepath.Join(src.flake, flakeFile)
 	default:
 		return failure.Usagef("-f names a flake and other files: deploy them separately")
 	}
 
-	hasFlagForFiles := c.Pull || len(c.Profile) > 0 || len(c.EnvFile) > 0 || len(c.AllowPath) > 0
+	hasFlagForFiles := c.Pull || c.Build || len(c.Profile) > 0 || len(c.EnvFile) > 0 || len(c.AllowPath) > 0
 	if hasFlagForFiles {
-		return failure.Usagef("--pull, --profile, --env-file and --allow-path are not for flakes, and the source is %s", src.origin)
+		return failure.Usagef("--pull, --build, --profile, --env-file and --allow-path are not for flakes, and the source is %s", src.origin)
 	}
 
 	if !c.BuildHere {
@@ -187,7 +184,7 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 	}
 
 	// All spec files of a directory are one source.
-	src.origin = realPath(files[0])
+	src.origin = project.RealPath(files[0])
 	if isSpec {
 		src.origin = filepath.Join(filepath.Dir(src.origin), "*.blixard.yaml")
 	}
@@ -196,6 +193,7 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 		Files:      files,
 		Name:       c.Project,
 		Profiles:   c.Profile,
+		Services:   slices.Concat(c.up.Services, c.Only),
 		EnvFiles:   c.EnvFile,
 		AllowPaths: c.AllowPath,
 	})
@@ -205,7 +203,7 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 	project.FindWriters(loaded)
 	src.files = loaded
 	src.project = deploy.ProjectOf(loaded)
-	return nil
+	return c.selectServices(loaded)
 }
 
 func (c *Cmd) selection() *blixardv1.VMSelection {
@@ -244,6 +242,7 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 	}
 
 	src.project.Skipped = c.skippedServices(src, names, existing)
+	c.up.applyTo(src.project)
 	return nil
 }
 
@@ -314,15 +313,32 @@ func (c *Cmd) checkSelection(src *source, services []string) error {
 // resolveFiles keeps the selected services of compose files or spec files, and completes their specs.
 func (c *Cmd) resolveFiles(s *session.Session, files *specfile.Project, existing map[string]*blixardv1.VM) error {
 	files.Services = slices.DeleteFunc(files.Services, func(service *specfile.Service) bool { return !c.selects(service.Name) })
-	if err := project.Resolve(s, files, existing); err != nil {
+	if c.up.oneOff == nil {
+		if err := project.CheckSharing(files); err != nil {
+			return err
+		}
+	}
+	if err := project.Resolve(s, files, existing, c.imageOptions()); err != nil {
 		return err
 	}
 
 	// With --pull, the images come before the plan, because it must show a moved tag.
 	if c.Pull {
-		return project.Provide(s, files, c.Pull)
+		return project.Provide(s, files, c.imageOptions())
 	}
 	return nil
+}
+
+func (c *Cmd) imageOptions() project.ImageOptions {
+	options := c.up.Images
+	if c.Build {
+		options.Build = project.BuildAlways
+	}
+	if c.Pull {
+		options.Pull = blixardv1.PullPolicy_PULL_POLICY_ALWAYS
+		options.PullBases = true
+	}
+	return options
 }
 
 // refreshedLater returns the services whose images each deploy pulls or builds again. That happens
@@ -336,7 +352,7 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 	}
 
 	for _, service := range src.files.Services {
-		if service.Pull == blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
+		if images := c.imageOptions(); images.ForcesPull(service) || images.ForcesBuild(service) {
 			names = append(names, service.Name)
 		}
 	}
@@ -346,7 +362,7 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 // provide gives the cluster the images, files and builds of a plan.
 func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
 	if src.files != nil && !c.Pull { // with --pull, resolveFiles has done it
-		return project.Provide(s, src.files, c.Pull)
+		return project.Provide(s, src.files, c.imageOptions())
 	}
 	if src.nix == nil {
 		return nil

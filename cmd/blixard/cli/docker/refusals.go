@@ -72,7 +72,7 @@ var refusedCommands = []refusal{
 	{"push save export", "Blixard stores images as file systems, without their layers", "use 'blixard cp' for the files of a VM"},
 	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
 	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},
-	{"compose stack", otherName, "use 'blixard deploy' in the directory of the compose file, and 'blixard deploy --down' to end it"},
+	{"stack", otherName, "use 'blixard deploy' in the directory of the compose file, and 'blixard deploy --down' to end it"},
 	{"update", otherName, "blixard vm update NAME"},
 	{"resume", otherName, "blixard vm resume NAME"},
 	{"info system", otherName, "blixard cluster status"},

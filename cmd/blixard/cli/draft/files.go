@@ -18,26 +18,29 @@ import (
 // packFiles writes a file or a directory to a temporary file, as the EROFS file system of a MountedFiles. The note
 // tells the user about files that are left out.
 func packFiles(path string) (f *os.File, note string, err error) {
-	path, err = filepath.EvalSymlinks(path)
-	if err != nil {
-		return nil, "", err
-	}
-
-	return writeFiles(path, func(p *filePacker) (*erofs.Inode, error) {
-		content, err := p.pack(unix.AT_FDCWD, path, path)
-		if err == nil && content == nil {
-			return nil, fmt.Errorf("%s is not a regular file or a directory", path)
-		}
-		return content, err
-	})
+	return writeFiles(path, func(p *filePacker) (*erofs.Inode, error) { return p.packPath(path) })
 }
 
 // packFile is packFiles for a file in memory.
 func packFile(file *specfile.File) (*os.File, string, error) {
-	return writeFiles("", func(p *filePacker) (*erofs.Inode, error) {
-		data, err := p.w.Write(bytes.NewReader(file.Content))
-		return &erofs.Inode{Mode: unix.S_IFREG | file.Mode, UID: file.UID, GID: file.GID, Data: data}, err
-	})
+	return writeFiles("", func(p *filePacker) (*erofs.Inode, error) { return p.packMemory(file) })
+}
+
+func (p *filePacker) packPath(path string) (*erofs.Inode, error) {
+	path, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return nil, err
+	}
+	content, err := p.pack(unix.AT_FDCWD, path, path)
+	if err == nil && content == nil {
+		return nil, fmt.Errorf("%s is not a regular file or a directory", path)
+	}
+	return content, err
+}
+
+func (p *filePacker) packMemory(file *specfile.File) (*erofs.Inode, error) {
+	data, err := p.w.Write(bytes.NewReader(file.Content))
+	return &erofs.Inode{Mode: unix.S_IFREG | file.Mode, UID: file.UID, GID: file.GID, Data: data}, err
 }
 
 // writeFiles writes a file system whose only entry is the result of pack. path is for the note.

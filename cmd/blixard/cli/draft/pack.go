@@ -28,6 +28,8 @@ func (r ref) openLocal() (f *os.File, packed string, err error) {
 	switch {
 	case r.InCluster:
 		return nil, "", fs.ErrNotExist
+	case r.Parts != nil:
+		return packBundle(r.Parts)
 	case r.File != nil:
 		return packFile(r.File)
 	case r.Field == Files:

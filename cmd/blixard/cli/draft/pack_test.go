@@ -62,9 +62,9 @@ func TestFlakeDirectoryIsPacked(t *testing.T) {
 			t.Errorf("%s: %q, %q, %v", text, names, said, err)
 		}
 	}
-	for r, want := range map[ref]string{
-		flakeRef(".", flakesDir):       "flake.nix is missing",
-		flakeRef("nowhere", flakesDir): "no such file",
+	for r, want := range map[*ref]string{
+		new(flakeRef(".", flakesDir)):                                        "flake.nix is missing",
+		new(flakeRef("nowhere", flakesDir)):                                  "no such file",
 		{specfile.Reference{Text: "runner-flake", Field: Kernel}, flakesDir}: "not a regular file", // only a flake may be a directory
 	} {
 		if _, _, err := r.openLocal(); err == nil || !strings.Contains(err.Error(), want) {

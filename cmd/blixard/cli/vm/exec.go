@@ -19,6 +19,8 @@ type ExecCmd struct {
 	ProgramFlags
 	EnvFlags
 	Detach bool `short:"d" help:"Run the command in the background."`
+	NoTTY  bool `name:"no-tty" short:"T" help:"As in Compose: send standard input, without a terminal."`
+	IndexFlag
 }
 
 func (*ExecCmd) RunsProgram() {}
@@ -37,6 +39,14 @@ func (c *ExecCmd) Run(s *session.Session) error {
 			Next: "put flags first, as in 'blixard exec -it " + name + " sh'",
 		}}
 	}
+	if c.Index != 0 { // ResolveNames has not used it
+		return failure.Usagef("--index requires 'blixard exec'")
+	}
+	if c.NoTTY {
+		c.Interactive = true
+		c.TTY = nil
+	}
+
 	env, err := c.readEnv()
 	if err != nil {
 		return err

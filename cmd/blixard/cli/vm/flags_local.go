@@ -54,6 +54,7 @@ func newLocalMount(source, target string, readOnly bool) (localMount, error) {
 	if refusal.Why != "" {
 		return localMount{}, refusal
 	}
+	readOnly = readOnly || compose.IsSystemFile(source)
 	return localMount{source: path, target: target, readOnly: readOnly, isDir: info.IsDir()}, nil
 }
 

@@ -22,19 +22,29 @@ import (
 
 // LogsCmd is 'blixard logs'.
 type LogsCmd struct {
-	Name       string `arg:"" optional:"" help:"Name of the VM." predictor:"vm"`
-	Project    string `placeholder:"NAME" help:"Show the output of all VMs of this project instead."`
-	Follow     bool   `short:"f" help:"Show new output until the VM ends."`
-	Tail       string `short:"n" default:"all" placeholder:"LINES" help:"Number of lines to show from the end, or a size such as 4KiB (default: all)."`
-	Timestamps bool   `short:"t" help:"Begin each line with its time."`
-	Since      string `placeholder:"TIME" help:"Only lines since a time such as 2026-01-02T13:23:37Z, or of the last 42m."`
-	Until      string `placeholder:"TIME" help:"Only lines before a time, or older than 42m."`
-	Starts     bool   `help:"Mark each start of the VM with a line. --follow then continues until the VM is deleted."`
-	Build      bool   `help:"Show the log of the newest Nix build instead."`
+	Name    string `arg:"" optional:"" help:"Name of the VM." predictor:"vm"`
+	Project string `placeholder:"NAME" help:"Show the output of all VMs of this project instead."`
+	LogFlags
+	Starts bool `help:"Mark each start of the VM with a line. --follow then continues until the VM is deleted."`
+	Build  bool `help:"Show the log of the newest Nix build instead."`
+
+	// Services limits Project to the VMs with these names: see ReplicasOf.
+	Services []string `kong:"-"`
 
 	tailLines    int
 	tailBytes    specfile.Bytes
 	since, until time.Time
+}
+
+// LogFlags are the flags that 'blixard compose logs' has, too.
+type LogFlags struct {
+	Follow      bool   `short:"f" help:"Show new output until the VM ends."`
+	Tail        string `short:"n" default:"all" placeholder:"LINES" help:"Number of lines to show from the end, or a size such as 4KiB (default: all)."`
+	Timestamps  bool   `short:"t" help:"Begin each line with its time."`
+	Since       string `placeholder:"TIME" help:"Only lines since a time such as 2026-01-02T13:23:37Z, or of the last 42m."`
+	Until       string `placeholder:"TIME" help:"Only lines before a time, or older than 42m."`
+	NoLogPrefix bool   `help:"Do not begin the lines of several VMs with their names."`
+	NoColor     bool   `hidden:"" help:"The names have no colors."`
 }
 
 func (c *LogsCmd) Run(s *session.Session) error {

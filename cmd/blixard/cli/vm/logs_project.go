@@ -21,13 +21,24 @@ func keepProject(vms []*blixardv1.VM, project string) []*blixardv1.VM {
 	return slices.DeleteFunc(vms, func(vm *blixardv1.VM) bool { return !rollout.IsMember(vm, project) })
 }
 
+func (c *LogsCmd) selectVMs(vms []*blixardv1.VM) (selected []*blixardv1.VM) {
+	vms = keepProject(vms, c.Project)
+	if len(c.Services) == 0 {
+		return vms
+	}
+	for _, name := range c.Services {
+		selected = append(selected, ReplicasOf(vms, name)...)
+	}
+	return selected
+}
+
 // showProject shows the logs of all VMs of a project. With --follow, it also finds those that a later deploy creates.
 func (c *LogsCmd) showProject(s *session.Session) error {
 	all, err := s.ListProject(c.Project, freshRead)
 	if err != nil {
 		return err
 	}
-	vms := keepProject(all.Vms, c.Project)
+	vms := c.selectVMs(all.Vms)
 	if len(vms) == 0 {
 		return &failure.Failure{
 			Code: failure.ExitNotFound,
@@ -43,6 +54,9 @@ func (c *LogsCmd) showProject(s *session.Session) error {
 	var mu sync.Mutex
 	show := func(name string) error {
 		prefix := fmt.Sprintf("%-*s | ", width, name)
+		if c.NoLogPrefix {
+			prefix = ""
+		}
 		stdout := &linePrefixer{mu: &mu, w: output.FilterEscapes(s.Out, output.ColorEscapes), prefix: prefix}
 		stderr := &linePrefixer{mu: &mu, w: output.FilterEscapes(s.Err, output.ColorEscapes), prefix: prefix}
 		defer stdout.flush()
@@ -84,7 +98,7 @@ func (c *LogsCmd) followProject(s *session.Session, vms []*blixardv1.VM, show fu
 
 		// The logs continue during an outage, so the list may be stale or missing.
 		all, _ := s.ListProject(c.Project, staleRead)
-		vms = keepProject(all.GetVms(), c.Project)
+		vms = c.selectVMs(all.GetVms())
 	}
 }
 

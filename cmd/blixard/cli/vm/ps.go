@@ -25,12 +25,19 @@ type PsCmd struct {
 }
 
 func (c *PsCmd) Run(s *session.Session) error {
-	template, err := docker.ParseTemplate(c.Format)
+	if _, err := docker.ParseTemplate(c.Format); err != nil {
+		return err
+	}
+	list, err := s.ListProject(c.Project, c.Stale)
 	if err != nil {
 		return err
 	}
+	return c.Print(s, list)
+}
 
-	list, err := s.ListProject(c.Project, c.Stale)
+// Print shows those VMs of a list that the flags select.
+func (c *PsCmd) Print(s *session.Session, list *blixardv1.ListVMsResponse) error {
+	template, err := docker.ParseTemplate(c.Format)
 	if err != nil {
 		return err
 	}

@@ -39,6 +39,9 @@ type RunCmd struct {
 	Quiet       bool   `short:"q" help:"Show no progress."`
 
 	SpecFlags
+
+	// Base replaces the image, the command and the defaults, or is nil. The flags change it.
+	Base *draft.VM `kong:"-"`
 }
 
 func (*RunCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
@@ -197,6 +200,10 @@ func (c *RunCmd) createOrUndo(s *session.Session, d *draft.VM, stopped bool) (*b
 func (c *RunCmd) draftVM() (*draft.VM, error) {
 	if _, err := os.Lstat(c.Cidfile); err == nil {
 		return nil, failure.Usagef("--cidfile %s: the file exists", c.Cidfile)
+	}
+
+	if c.Base != nil {
+		return c.Base, c.apply(c.Base)
 	}
 
 	image := &blixardv1.ContainerImage{KeepInput: c.Detach && c.Interactive}

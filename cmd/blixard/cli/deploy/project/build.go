@@ -62,6 +62,7 @@ func linkBuilds(project *specfile.Project) error {
 		if builder := builderOf(project, service.Spec.GetImage().GetReference()); builder != nil {
 			service.Build = builder.Build
 			service.Pull = builder.Pull
+			service.BuildError = nil
 		}
 	}
 	return nil
@@ -127,12 +128,19 @@ func nameBuild(project *specfile.Project, service *specfile.Service) error {
 		}
 	}
 
-	// Only the last element can have a tag. A colon before it belongs to the port of a registry.
-	image := service.Spec.GetImage()
-	prefix, last := filepath.Split(image.Reference)
-	name, _, _ := strings.Cut(last, ":")
-	image.Reference = fmt.Sprintf("%s%s:%.6x", prefix, name, hash.Sum(nil))
+	service.Spec.GetImage().Reference = fmt.Sprintf("%s:%.6x", repositoryOf(service.Build.Image), hash.Sum(nil))
 	return nil
+}
+
+// buildTag matches the end of a name from nameBuild.
+var buildTag = regexp.MustCompile(`:[0-9a-f]{12}$`)
+
+// repositoryOf returns the name of an image without its tag and digest. A colon before the last element belongs to a port.
+func repositoryOf(image string) string {
+	image, _, _ = strings.Cut(image, "@")
+	prefix, last := filepath.Split(image)
+	name, _, _ := strings.Cut(last, ":")
+	return prefix + name
 }
 
 // noteInput adds a note to the project if an input of a service's build is a secret, or is written by a VM.
@@ -286,22 +294,25 @@ func findBuilder(ctx context.Context) (string, error) {
 	return "", &failure.Failure{
 		Code: failure.ExitError,
 		What: "build needs Docker, Podman or Buildah on this machine",
-		Why:  strings.Join(reasons, nextLine),
+		Why:  strings.Join(reasons, NextLine),
 		Next: "install or start one of them, for example with 'apt install buildah'",
 	}
 }
 
 // provideBuild builds and imports the image of a service, unless the cluster has it.
-func provideBuild(s *session.Session, service *specfile.Service, pull bool) error {
+func provideBuild(s *session.Session, service *specfile.Service, o ImageOptions) error {
 	name := service.Spec.GetImage().Reference
 	_, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
 	isMissing := connect.CodeOf(err) == connect.CodeNotFound
 	if err != nil && !isMissing {
 		return err
 	}
-	needsBuild := isMissing || pull || service.Build.Always
+	needsBuild := isMissing || o.ForcesBuild(service) || o.PullBases
 	if !needsBuild {
 		return nil
+	}
+	if o.Build == BuildNever {
+		return &failure.Failure{Code: failure.ExitNotFound, What: "the image of " + service.Name + " is not built yet", Next: "remove --no-build"}
 	}
 
 	program, err := findBuilder(s.Context())
@@ -316,7 +327,7 @@ func provideBuild(s *session.Session, service *specfile.Service, pull bool) erro
 
 	fmt.Fprintf(s.Err, "Building %s with %s.\n", name, program)
 	tool := builder{program: program, dir: dir, log: output.FilterEscapes(s.Err, output.ColorEscapes)}
-	archive, err := tool.buildArchive(s.Context(), service.Build, pull)
+	archive, err := tool.buildArchive(s.Context(), service.Build, o.PullBases)
 	if err != nil {
 		return &failure.Failure{
 			Code: failure.ExitError,

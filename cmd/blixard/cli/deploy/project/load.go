@@ -68,6 +68,7 @@ type Options struct {
 	Files      []string // at least one; the directory of the first is that of the project
 	Name       string
 	Profiles   []string
+	Services   []string // their profiles are selected too
 	EnvFiles   []string
 	AllowPaths []string // files and directories outside of the project that it may read
 }
@@ -90,7 +91,7 @@ func Load(ctx context.Context, o Options) (*specfile.Project, error) {
 	}
 	m.dir = filepath.Dir(files[0])
 
-	project, err := read(ctx, m, isSpec, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles})
+	project, err := read(ctx, m, isSpec, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles, Services: o.Services})
 	if err != nil {
 		return nil, err
 	}
@@ -114,10 +115,21 @@ func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Option
 	} else {
 		project, err = compose.Load(ctx, m, o)
 	}
-	if err != nil {
+	if err != nil && isSpec {
 		return project, explain(err)
 	}
-	return project, explain(compose.Validate(project))
+
+	// A user who must edit the file gets all mistakes at once. A value that was refused may also be invalid.
+	mistakes, _ := errors.AsType[specfile.Errors](err)
+	invalid, _ := errors.AsType[specfile.Errors](compose.Validate(project))
+	invalid = slices.DeleteFunc(invalid, func(e *specfile.Error) bool {
+		return slices.ContainsFunc(mistakes, func(refusal *specfile.Error) bool { return refusal.Position == e.Position })
+	})
+	mistakes = append(mistakes, invalid...)
+	if len(mistakes) > 0 {
+		mistakes = append(mistakes, compose.SharedVolumes(project)...)
+	}
+	return project, explain(mistakes.Err())
 }
 
 // explain turns the mistakes of a project into one failure. Their texts may come from a stranger.
@@ -141,9 +153,9 @@ func explain(err error) error {
 	return &failure.Failure{
 		Code: failure.ExitUsage,
 		What: fmt.Sprintf("%d parts of the project can't be deployed", len(mistakes)),
-		Why:  strings.Join(lines, nextLine),
+		Why:  strings.Join(lines, NextLine),
 	}
 }
 
-// nextLine continues the reason of a failure below its first line.
-const nextLine = "\n           "
+// NextLine continues the reason of a failure below its first line.
+const NextLine = "\n           "

@@ -144,7 +144,7 @@ func TestComposeLocatesMistakes(t *testing.T) {
 		"    depends_on: [b]":                "compose.yaml:2: ",
 		"    user: a: b":                     "compose.yaml:4: ",
 		"    ulimits: {files: 1}":            "compose.yaml:4: ",
-		"    x-blixard: {copies: 4}":         "compose.yaml:4: copies",
+		"    x-blixard: {copies: 4}":         "compose.yaml:4: services.a.x-blixard.copies",
 		"    ports: ['80:80', '80:81']":      "compose.yaml:4: ",
 		"    ports: ['80:abc']":              "compose.yaml:4: ",
 		"    ports: ['1.2:80:80']":           "compose.yaml:4: ",

@@ -155,6 +155,20 @@ func (m *machine) ReadFile(path string) ([]byte, error) {
 	return content, err
 }
 
+func (m *machine) SystemFile(path string) (string, *specfile.File) {
+	resolved, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return "", nil
+	}
+	m.used[resolved] = true
+
+	content, err := os.ReadFile(resolved)
+	if err != nil {
+		return resolved, nil // a directory; the upload reports any other cause
+	}
+	return resolved, &specfile.File{Content: content, Mode: 0o444}
+}
+
 func (*machine) Environ() map[string]string {
 	env := map[string]string{}
 	for _, variable := range os.Environ() {

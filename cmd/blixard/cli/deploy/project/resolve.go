@@ -1,9 +1,10 @@
 package project
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -14,7 +15,7 @@ import (
 
 // Resolve completes the specs of a project with local mounts, digests, free ports and the names of built images.
 // existing has one VM of each deployed service. Only flakes are uploaded, because a host evaluates them.
-func Resolve(s *session.Session, project *specfile.Project, existing map[string]*blixardv1.VM) error {
+func Resolve(s *session.Session, project *specfile.Project, existing map[string]*blixardv1.VM, o ImageOptions) error {
 	resume := s.SuspendTimeout()
 	defer resume()
 	choosePorts(s, project, existing)
@@ -23,14 +24,16 @@ func Resolve(s *session.Session, project *specfile.Project, existing map[string]
 	defer progress.Clear()
 	for _, service := range project.Services {
 		progress.Set("reading the files of %s", service.Name)
-		if service.Build != nil {
-			if err := nameBuild(project, service); err != nil {
-				return err
-			}
+		deployed := existing[service.Name].GetSpec().GetImage().GetReference()
+		if err := chooseImage(s, project, service, deployed, o); err != nil {
+			return err
 		}
 		mounts := mounter{s: s, project: project, service: service, existing: existing}
 		if err := mounts.addAll(); err != nil {
 			return err
+		}
+		if service.IsFromCompose() {
+			draft.BundleUploads(&service.VM)
 		}
 
 		vm := &draft.VM{VM: service.VM}
@@ -104,35 +107,19 @@ func earlierHostPort(vm *blixardv1.VM, port *blixardv1.PortForward, taken []uint
 	return 0
 }
 
-// Provide gives the cluster the files and images of a resolved project. With pull, it also follows moved tags, and builds again.
-func Provide(s *session.Session, project *specfile.Project, pull bool) error {
+// Provide gives the cluster the files and images of a resolved project.
+func Provide(s *session.Session, project *specfile.Project, o ImageOptions) error {
 	resume := s.SuspendTimeout()
 	defer resume()
 
-	isBuilt := map[string]bool{}
-	for _, service := range project.Services {
-		image := service.Spec.GetImage().GetReference()
-		if service.Build == nil || isBuilt[image] {
-			continue
-		}
-		if err := provideBuild(s, service, pull); err != nil {
-			return err
-		}
-		isBuilt[image] = true
+	if err := provideImages(s, project, o); err != nil {
+		return err
 	}
-
 	for _, service := range project.Services {
-		image := service.Spec.GetImage().GetReference()
-		if image != "" && !isBuilt[image] {
-			if _, err := draft.PullImage(s, image, pullPolicy(service, pull)); err != nil {
-				return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
-			}
-		}
 		if err := createSharedDirectories(service); err != nil {
 			return err
 		}
 
-		s.SuspendTimeout() // again, because a pull resumes the timeout
 		vm := &draft.VM{VM: service.VM}
 		if err := vm.ResolveImages(s); err != nil {
 			return err
@@ -141,10 +128,60 @@ func Provide(s *session.Session, project *specfile.Project, pull bool) error {
 	return nil
 }
 
-// pullPolicy returns the policy for the image of a service. pull overrides each policy except "never".
-func pullPolicy(service *specfile.Service, pull bool) blixardv1.PullPolicy {
-	if pull && service.Pull != blixardv1.PullPolicy_PULL_POLICY_NEVER {
-		return blixardv1.PullPolicy_PULL_POLICY_ALWAYS
+// CheckSharing returns an error that lists all volumes which the services of a project can't use together.
+func CheckSharing(project *specfile.Project) error {
+	return explain(compose.SharedVolumes(project).Err())
+}
+
+// RefreshUploads gives the VMs of a service the present content of its uploads, from their next start on. In Compose,
+// a restart finds the edits of mounted files, but no other change. The call completes the spec of the service.
+func RefreshUploads(s *session.Session, project *specfile.Project, service *specfile.Service, vms []*blixardv1.VM) error {
+	mounts := mounter{s: s, project: project, service: service, existing: map[string]*blixardv1.VM{service.Name: vms[0]}}
+	if err := mounts.addAll(); err != nil {
+		return err
 	}
-	return cmp.Or(service.Pull, blixardv1.PullPolicy_PULL_POLICY_MISSING)
+	draft.BundleUploads(&service.VM)
+	if err := (&draft.VM{VM: service.VM}).ResolveImages(s); err != nil {
+		return err
+	}
+
+	for _, vm := range vms {
+		spec := proto.CloneOf(vm.Spec)
+		if !replaceUploads(spec.GetImage(), service) {
+			fmt.Fprintf(s.Err, "Warning: %s keeps its old files until 'blixard compose up -d'.\n", vm.Name)
+			continue
+		}
+		if proto.Equal(spec, vm.Spec) {
+			continue
+		}
+		update := &blixardv1.UpdateVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision, Spec: spec, UpdateMask: []string{"spec"}}
+		if _, err := s.API.VM.UpdateVM(s.Context(), update); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replaceUploads gives an image the uploads of a service, and reports whether that changes only the contents of local files.
+func replaceUploads(image *blixardv1.ContainerImage, service *specfile.Service) bool {
+	wanted := service.Spec.GetImage()
+	old := image.Files
+	hasSamePoints := slices.EqualFunc(old, wanted.Files, func(a, b *blixardv1.MountedFiles) bool { return a.MountPoint == b.MountPoint })
+	if !hasSamePoints || !slices.Equal(image.Guest.GetBinds(), wanted.Guest.GetBinds()) {
+		return false
+	}
+	image.Files = slices.Clone(wanted.Files)
+
+	// An inline config stays, because this command may lack the variables of the deploy.
+	for _, mount := range service.Mounts {
+		if mount.File == nil || !mount.File.IsInline {
+			continue
+		}
+		i := slices.IndexFunc(old, func(files *blixardv1.MountedFiles) bool { return files.MountPoint == mount.Target })
+		if i < 0 {
+			return false // it is part of a bundle
+		}
+		image.Files[i] = old[i]
+	}
+	return true
 }

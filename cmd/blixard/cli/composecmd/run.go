@@ -1,0 +1,232 @@
+package composecmd
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+
+	"github.com/mattn/go-shellwords"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vm"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
+)
+
+// CommandFlags are the arguments and flags that exec and run share.
+type CommandFlags struct {
+	Words []string `arg:"" name:"service" passthrough:"partial" help:"The name of the service, the command and its arguments."`
+
+	Detach      bool     `short:"d" help:"Run the command in the background."`
+	Interactive bool     `short:"i" default:"true" help:"Send standard input to the program (default true)."`
+	NoTTY       bool     `name:"no-tty" aliases:"no-TTY" short:"T" help:"Give the program no terminal (default: it gets one if this command has one)."`
+	Env         []string `short:"e" sep:"none" placeholder:"NAME[=VALUE]" help:"Environment variable (default value: the one in your shell). Repeatable."`
+	vm.ProgramFlags
+}
+
+func (*CommandFlags) RunsProgram() {}
+
+// program returns the flags of the program, with Compose's default for the terminal.
+func (f *CommandFlags) program(s *session.Session) vm.ProgramFlags {
+	flags := f.ProgramFlags
+	hasTerminal := output.IsTerminal(s.In) && output.IsTerminal(s.Out)
+	flags.TTY = new(hasTerminal && !f.NoTTY && !f.Detach)
+	return flags
+}
+
+func (f *CommandFlags) execCommand(s *session.Session) *vm.ExecCmd {
+	return &vm.ExecCmd{Words: f.Words, Interactive: f.Interactive && !f.Detach, Detach: f.Detach, ProgramFlags: f.program(s), EnvFlags: vm.EnvFlags{Env: f.Env}}
+}
+
+type execCmd struct {
+	CommandFlags
+	vm.IndexFlag
+}
+
+func (c *execCmd) Run(parent *Cmd, s *session.Session) error {
+	if err := parent.chooseVM(s, &c.Words[0], c.IndexFlag); err != nil {
+		return err
+	}
+	return c.execCommand(s).Run(s)
+}
+
+type runCmd struct {
+	startsCluster
+	CommandFlags
+	StartFlags
+	Rm           bool     `help:"Delete the VM when the command has ended."`
+	Name         string   `placeholder:"NAME" help:"Name of the VM (default: PROJECT-SERVICE-run-RANDOM)."`
+	Entrypoint   *string  `placeholder:"COMMAND" help:"Command that replaces the entry point."`
+	Volume       []string `short:"v" sep:"none" placeholder:"SOURCE:/PATH[:ro]" help:"Also mount a volume, or a local file or directory. Repeatable."`
+	Publish      []string `short:"p" xor:"ports" sep:"none" placeholder:"HOST:GUEST" help:"Port to publish. Repeatable."`
+	ServicePorts bool     `short:"P" xor:"ports" help:"Publish the ports of the service."`
+}
+
+func (c *runCmd) Run(parent *Cmd, s *session.Session, open session.Opener) error {
+	cmd, options, err := c.prepare(parent, c.Words[:1])
+	if err != nil {
+		return err
+	}
+	prepared, err := cmd.PrepareOneOff(s, options)
+	if err != nil {
+		return err
+	}
+	s.RestartTimeout(s.Flags.TimeLimit())
+
+	d, err := c.draftVM(prepared.Plan, prepared.Service)
+	if err != nil {
+		return err
+	}
+	holder, volume, err := findHolder(s, d.Spec)
+	if err != nil {
+		return err
+	}
+	if holder != nil {
+		return c.runInHolder(s, d.Spec, holder, volume, prepared.Plan.Project.Name)
+	}
+
+	run := vm.RunCmd{Base: d, Name: d.Name, Detach: c.Detach, Interactive: c.Interactive, SigProxy: true}
+	run.ProgramFlags = c.program(s)
+	run.OnHostLoss = "wait" // another host would run the command again
+	run.Env = c.Env
+	run.Volume = c.Volume
+	run.Publish = c.Publish
+	return run.Run(s.Terminal, open)
+}
+
+// draftVM returns the one-off VM. It runs beside the service, so it has none of its names, addresses and ports.
+func (c *runCmd) draftVM(plan *rollout.Plan, service *specfile.Service) (*draft.VM, error) {
+	d := draft.New(cmp.Or(c.Name, fmt.Sprintf("%.50s-run-%08x", plan.Project.Name+"-"+c.Words[0], rand.Uint32())))
+	d.Annotations = plan.OneOffAnnotations(d.Name)
+	d.Spec = plan.OneOff
+	d.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	d.Spec.MaxRestarts = 0
+	d.Spec.DeleteAfterEnd = c.Rm
+	d.Spec.Health = &blixardv1.Health{Probe: &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}}
+	for _, nic := range d.Spec.Interfaces {
+		nic.Aliases = nil
+		nic.Address = ""
+		nic.Mac = ""
+		if !c.ServicePorts {
+			nic.Ports = nil
+		}
+	}
+
+	image := d.Spec.GetImage()
+	image.KeepInput = false
+	return d, c.setCommand(image, service.CommandIsEntrypoint)
+}
+
+// setCommand applies the command and --entrypoint. See specfile.Service for commandIsEntrypoint.
+func (c *runCmd) setCommand(image *blixardv1.ContainerImage, commandIsEntrypoint bool) error {
+	command := c.Words[1:]
+	if c.Entrypoint != nil {
+		entrypoint, err := shellwords.Parse(*c.Entrypoint)
+		if err != nil || len(entrypoint)+len(command) == 0 {
+			return failure.Usagef("--entrypoint %q: want a command with matching quotes, or a command after the service", *c.Entrypoint)
+		}
+		image.Entrypoint = slices.Concat(entrypoint, command)
+		image.Args = nil
+		return nil
+	}
+
+	if len(command) > 0 && commandIsEntrypoint {
+		image.Entrypoint = command
+	} else if len(command) > 0 {
+		image.Args = command
+	}
+	return nil
+}
+
+// findHolder returns a VM that keeps a spec from using one of its volumes, and that volume. The VM may be nil.
+func findHolder(s *session.Session, spec *blixardv1.VMSpec) (*blixardv1.VM, string, error) {
+	for _, mount := range spec.Volumes {
+		volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: mount.Volume})
+		if err != nil {
+			return nil, "", err
+		}
+		for _, user := range volume.Status.GetUsers() {
+			if user.ReadOnly && mount.ReadOnly {
+				continue
+			}
+			holder, err := s.GetVM(user.Vm)
+			if err != nil {
+				return nil, "", err
+			}
+			if isAlive(holder) {
+				return holder, mount.Volume, nil
+			}
+		}
+	}
+	return nil, "", nil
+}
+
+// runInHolder runs the command in the VM of the service, because a volume is a disk that only one VM can write.
+// A stop of the service would be an outage that no guide expects.
+func (c *runCmd) runInHolder(s *session.Session, spec *blixardv1.VMSpec, holder *blixardv1.VM, volume, projectName string) error {
+	wanted := spec.GetImage()
+	image, err := s.GetImage(wanted.Reference)
+	if err != nil {
+		return err
+	}
+	if why := c.whyNotIn(holder, projectName, spec, image); why != "" {
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: fmt.Sprintf("the VM %s uses the volume %s, which only one VM can write", holder.Name, volume),
+			Why:  "the command can't run in that VM, because " + why,
+			Next: fmt.Sprintf("run 'blixard vm stop %s', repeat the command with --no-deps, and run 'blixard compose up -d'", holder.Name),
+		}
+	}
+
+	entrypoint := wanted.Entrypoint
+	if len(entrypoint) == 0 {
+		entrypoint = image.Spec.Container.Entrypoint
+	}
+	exec := c.execCommand(s)
+	exec.Words = slices.Concat([]string{holder.Name}, entrypoint, wanted.Args)
+	fmt.Fprintf(s.Err, "The command runs in the VM %s, which has the volume %s.\n", holder.Name, volume)
+	return exec.Run(s)
+}
+
+// whyNotIn returns why a running VM can't stand in for a one-off VM, or "".
+func (c *runCmd) whyNotIn(holder *blixardv1.VM, projectName string, spec *blixardv1.VMSpec, image *blixardv1.Image) string {
+	addsToVM := len(c.Volume) > 0 || len(c.Publish) > 0 || c.Name != ""
+	hasImage := strings.TrimPrefix(docker.ImageID(holder), "sha256:") == image.Uid
+	runsItsSpec := holder.Status.GetGeneration() == holder.Generation
+	switch {
+	case vm.ProjectOf(holder) != projectName || serviceOf(holder) != c.Words[0]:
+		return "it belongs to another service"
+	case len(c.Words) == 1 && c.Entrypoint == nil:
+		return "the same program runs there already"
+	case addsToVM:
+		return "--volume, --publish and --name need a new VM"
+	case holder.Status.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
+		return "it is not up"
+	case !hasImage || !runsItsSpec || !offers(holder.Spec, spec):
+		return "it runs another version of the service"
+	}
+	return ""
+}
+
+// offers reports whether a program in a VM with one spec finds the variables and files of another spec.
+func offers(has, wanted *blixardv1.VMSpec) bool {
+	for _, mount := range wanted.Volumes {
+		if !slices.ContainsFunc(has.Volumes, func(other *blixardv1.VolumeMount) bool { return proto.Equal(other, mount) }) {
+			return false
+		}
+	}
+	surroundings := func(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+		image := spec.GetImage()
+		part := &blixardv1.ContainerImage{Env: image.Env, User: image.User, WorkingDir: image.WorkingDir, Files: image.Files}
+		return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: part}, Secrets: spec.Secrets, Shares: spec.Shares}
+	}
+	return proto.Equal(surroundings(has), surroundings(wanted))
+}

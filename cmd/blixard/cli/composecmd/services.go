@@ -1,0 +1,232 @@
+package composecmd
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vm"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+)
+
+type logsCmd struct {
+	ServiceArgs
+	vm.LogFlags
+}
+
+func (c *logsCmd) Run(parent *Cmd, s *session.Session) error {
+	vms, err := parent.findVMs(s, c.Services)
+	if err != nil || len(vms) == 0 {
+		return err
+	}
+	logs := vm.LogsCmd{Project: vm.ProjectOf(vms[0]), Services: c.Services, LogFlags: c.LogFlags}
+	return logs.Run(s)
+}
+
+type psCmd struct {
+	ServiceArgs
+	All          bool   `short:"a" help:"Also list VMs that have ended."`
+	Quiet        bool   `short:"q" help:"Print only the names of the VMs."`
+	OnlyServices bool   `name:"services" help:"Print only the names of the services."`
+	Format       string `placeholder:"TEMPLATE" help:"Go template, as in 'blixard ps', or json."`
+}
+
+func (c *psCmd) Run(parent *Cmd, s *session.Session) error {
+	vms, err := parent.findVMs(s, c.Services)
+	if err != nil {
+		return err
+	}
+	if !c.OnlyServices {
+		ps := vm.PsCmd{All: c.All, Quiet: c.Quiet, Format: c.Format}
+		return ps.Print(s, &blixardv1.ListVMsResponse{Vms: vms})
+	}
+
+	if !c.All {
+		vms = slices.DeleteFunc(vms, docker.HasEnded)
+	}
+	for _, replicas := range byService(vms) {
+		fmt.Fprintln(s.Out, serviceOf(replicas[0]))
+	}
+	return nil
+}
+
+func serviceOf(member *blixardv1.VM) string { return rollout.RecordOf(member.Annotations).Service }
+
+// byService returns the VMs of each service, with dependencies first. One-off VMs are left out.
+func byService(vms []*blixardv1.VM) (services [][]*blixardv1.VM) {
+	order := func(member *blixardv1.VM) int { return rollout.RecordOf(member.Annotations).Order }
+	replicas := map[string][]*blixardv1.VM{}
+	for _, member := range vms {
+		if record := rollout.RecordOf(member.Annotations); !record.OneOff {
+			replicas[record.Service] = append(replicas[record.Service], member)
+		}
+	}
+	return slices.SortedFunc(maps.Values(replicas), func(a, b []*blixardv1.VM) int {
+		return cmp.Or(order(a[0])-order(b[0]), cmp.Compare(a[0].Name, b[0].Name))
+	})
+}
+
+// inTurn runs a command for the VMs of one service after another, each with its own time limit.
+func inTurn(s *session.Session, services [][]*blixardv1.VM, run func(names []string) error) error {
+	for _, replicas := range services {
+		s.RestartTimeout(s.Flags.TimeLimit())
+		if err := run(session.Names(replicas)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type copyCmd struct {
+	vm.IndexFlag
+	Copy vm.CopyCmd `embed:""`
+}
+
+func (c *copyCmd) Run(parent *Cmd, s *session.Session) error {
+	if err := c.Copy.ReplaceName(func(name *string) error { return parent.chooseVM(s, name, c.IndexFlag) }); err != nil {
+		return err
+	}
+	return c.Copy.Run(s)
+}
+
+type portCmd struct {
+	Service string `arg:"" help:"Name of the service."`
+	Port    string `arg:"" help:"Port of the guest, such as 80 or 53/udp."`
+}
+
+func (c *portCmd) Run(parent *Cmd, s *session.Session) error {
+	port := vm.PortCmd{Name: c.Service, Port: c.Port}
+	if err := parent.chooseVM(s, &port.Name, vm.IndexFlag{}); err != nil {
+		return err
+	}
+	return port.Run(s)
+}
+
+type startCmd struct{ ServiceArgs }
+
+func (*startCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartIfExists} }
+
+func (c *startCmd) Run(parent *Cmd, s *session.Session) error {
+	vms, err := parent.findVMs(s, c.Services)
+	if err != nil {
+		return err
+	}
+	if len(vms) == 0 {
+		return notDeployed(cmp.Or(strings.Join(c.Services, ", "), "the project"))
+	}
+
+	vms = slices.DeleteFunc(vms, isAlive)
+	if err := parent.refreshUploads(s, vms); err != nil {
+		return err
+	}
+	return inTurn(s, byService(vms), func(names []string) error { return (&vm.StartCmd{Names: names}).Run(s) })
+}
+
+func isAlive(member *blixardv1.VM) bool { return !docker.HasEnded(member) }
+
+type restartCmd struct {
+	ServiceArgs
+	vm.GraceFlag
+}
+
+func (c *restartCmd) Run(parent *Cmd, s *session.Session) error {
+	vms, err := parent.findVMs(s, c.Services)
+	if err != nil {
+		return err
+	}
+	if err := parent.refreshUploads(s, vms); err != nil {
+		return err
+	}
+	return inTurn(s, byService(vms), func(names []string) error { return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag}).Run(s) })
+}
+
+// refreshUploads is project.RefreshUploads for the VMs that have uploads. Another checkout may have other files, so
+// only that of the last deploy is used.
+func (c *Cmd) refreshUploads(s *session.Session, vms []*blixardv1.VM) error {
+	for _, replicas := range byService(vms) {
+		if len(replicas[0].Spec.GetImage().GetFiles()) == 0 {
+			continue
+		}
+
+		record := rollout.RecordOf(replicas[0].Annotations)
+		o, err := c.options()
+		if err != nil || project.RealPath(o.Files[0]) != record.Source {
+			fmt.Fprintf(s.Err, "Warning: %s keeps its old files, because it was deployed from %s.\n", record.Service, output.OneLine(record.Source))
+			continue
+		}
+		files, err := c.load(s.Context(), []string{record.Service})
+		if err != nil {
+			fmt.Fprintf(s.Err, "Warning: %s keeps its old files: %s.\n", record.Service, failure.AsFailure(err).What)
+			continue
+		}
+		if err := project.RefreshUploads(s, files, files.Services[0], replicas); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type stopCmd struct {
+	ServiceArgs
+	vm.GraceFlag
+}
+
+func (c *stopCmd) Run(parent *Cmd, s *session.Session) error {
+	vms, err := parent.findVMs(s, c.Services)
+	if err != nil {
+		return err
+	}
+	services := byService(vms)
+	slices.Reverse(services)
+	return inTurn(s, services, func(names []string) error { return (&vm.StopCmd{Names: names, GraceFlag: c.GraceFlag}).Run(s) })
+}
+
+type killCmd struct {
+	ServiceArgs
+	Signal string `short:"s" default:"KILL" placeholder:"SIGNAL" help:"Signal for the main program, by name or number (default KILL)."`
+}
+
+func (c *killCmd) Run(parent *Cmd, s *session.Session) error {
+	vms, err := parent.findVMs(s, c.Services)
+	if err != nil {
+		return err
+	}
+	kill := vm.KillCmd{Names: session.Names(slices.DeleteFunc(vms, docker.HasEnded)), Signal: c.Signal}
+	return kill.Run(s)
+}
+
+type rmCmd struct {
+	ServiceArgs
+	Force bool `short:"f" help:"Do not ask."`
+	Stop  bool `short:"s" help:"Stop the services first."`
+}
+
+func (c *rmCmd) Run(parent *Cmd, s *session.Session) error {
+	if c.Stop {
+		if err := (&stopCmd{ServiceArgs: c.ServiceArgs}).Run(parent, s); err != nil {
+			return err
+		}
+	}
+	vms, err := parent.findVMs(s, c.Services)
+	if err != nil {
+		return err
+	}
+	rm := vm.RmCmd{Names: session.Names(slices.DeleteFunc(vms, isAlive))}
+	if len(rm.Names) == 0 {
+		return nil
+	}
+
+	s.Yes = s.Yes || c.Force
+	if err := s.RequireConsent("Delete these VMs and their files?", rm.Names); err != nil {
+		return err
+	}
+	return rm.Run(s)
+}

@@ -1,0 +1,224 @@
+package project
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
+)
+
+// In Docker, a pull and a build of a service both set the same local tag, and Compose uses whichever came last.
+// Here a build has a tag of its own, so that a file can't replace the postgres:17 of other projects. A further tag
+// of the project, the current tag, marks the image that came last.
+
+// BuildPolicy defines when the image of a service is built.
+type BuildPolicy int
+
+// With the first two policies, a service with image and build is built only if its pull fails, or it was built last time.
+const (
+	BuildChanged BuildPolicy = iota // if its inputs have changed
+	BuildMissing                    // only the first time, as in Compose
+	BuildAlways
+	BuildNever
+)
+
+// ImageOptions are the user's choices about images.
+type ImageOptions struct {
+	// Pull replaces each pull_policy except never, unless it is unspecified.
+	Pull  blixardv1.PullPolicy
+	Build BuildPolicy
+	// PullBases builds again, with the newest base images.
+	PullBases bool
+}
+
+func (o ImageOptions) pullPolicy(service *specfile.Service) blixardv1.PullPolicy {
+	if service.Pull == blixardv1.PullPolicy_PULL_POLICY_NEVER {
+		return service.Pull
+	}
+	return cmp.Or(o.Pull, service.Pull, blixardv1.PullPolicy_PULL_POLICY_MISSING)
+}
+
+// ForcesPull reports whether a registry is asked for the image of a service, even if the cluster has it.
+func (o ImageOptions) ForcesPull(service *specfile.Service) bool {
+	isPullable := service.Build == nil || service.Build.Pullable
+	return isPullable && o.pullPolicy(service) == blixardv1.PullPolicy_PULL_POLICY_ALWAYS
+}
+
+// ForcesBuild reports whether the builder runs for a service, even if no input has changed.
+func (o ImageOptions) ForcesBuild(service *specfile.Service) bool {
+	if service.Build == nil || o.Build == BuildNever {
+		return false
+	}
+	return o.Build == BuildAlways || service.Build.Always
+}
+
+func currentTag(project *specfile.Project, build *specfile.Build) string {
+	return fmt.Sprintf("%s:current-%.4x", repositoryOf(build.Image), sha256.Sum256([]byte(project.Name+" "+build.Image)))
+}
+
+// chooseImage gives a service the name of a build, unless its image is to be pulled. deployed is its present image, or "".
+func chooseImage(s *session.Session, project *specfile.Project, service *specfile.Service, deployed string, o ImageOptions) error {
+	if service.BuildError != nil && o.Build == BuildAlways {
+		return explain(service.BuildError)
+	}
+	if service.Build == nil {
+		return nil
+	}
+	if o.ForcesBuild(service) {
+		return nameBuild(project, service)
+	}
+
+	last, err := lastBuild(s, project, service.Build, deployed)
+	switch {
+	case err != nil:
+		return err
+	case last == "" && service.Build.Pullable:
+		return nil
+	case last == "" || o.Build == BuildChanged:
+		return nameBuild(project, service)
+	}
+	service.Spec.GetImage().Reference = last
+	project.Notes = append(project.Notes, service.Name+" uses its last build; --build builds it again")
+	return nil
+}
+
+// lastBuild returns the name of the image with the current tag, or "" if there is none or it was pulled.
+func lastBuild(s *session.Session, project *specfile.Project, build *specfile.Build, deployed string) (name string, _ error) {
+	image, err := s.GetImage(currentTag(project, build))
+	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+		return "", err
+	}
+
+	// Different inputs can give the same image, and another name for it would restart the service.
+	references := image.GetSpec().GetContainer().GetReferences()
+	for _, reference := range references {
+		candidate := repositoryOf(build.Image) + buildTag.FindString(reference)
+		stored, _ := vmspec.ImageReference("", candidate) // empty if it is invalid
+		isBuild := buildTag.MatchString(reference) && stored == reference && candidate != build.Image
+		if isBuild && (name == "" || candidate == deployed) {
+			name = candidate
+		}
+	}
+	return name, nil
+}
+
+// provideImages pulls or builds the images of a project whose images are chosen.
+func provideImages(s *session.Session, project *specfile.Project, o ImageOptions) error {
+	results := map[*specfile.Build]string{}
+	for _, service := range project.Services {
+		image := service.Spec.GetImage()
+		switch {
+		case image == nil:
+		case service.Build == nil:
+			if _, err := draft.PullImage(s, image.Reference, o.pullPolicy(service)); err != nil {
+				return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
+			}
+		case results[service.Build] != "":
+			image.Reference = results[service.Build]
+		default:
+			if err := pullOrBuild(s, project, service, o); err != nil {
+				return err
+			}
+			results[service.Build] = image.Reference
+		}
+		s.SuspendTimeout() // again, because a pull resumes the timeout
+	}
+	return nil
+}
+
+// pullOrBuild provides the image of a service with a build, and sets its name in the spec.
+func pullOrBuild(s *session.Session, project *specfile.Project, service *specfile.Service, o ImageOptions) error {
+	image := service.Spec.GetImage()
+	hasNoBuild := image.Reference == service.Build.Image
+	pullsFirst := hasNoBuild || (o.ForcesPull(service) && !o.ForcesBuild(service))
+	if pullsFirst && tryPull(s, service, o.pullPolicy(service)) {
+		image.Reference = service.Build.Image
+		return markCurrent(s, project, service)
+	}
+
+	if hasNoBuild {
+		// A registry that is down must not replace the pulled image by a build.
+		if _, err := s.GetImage(image.Reference); err == nil {
+			return nil
+		}
+		if err := nameBuild(project, service); err != nil {
+			return err
+		}
+	}
+	if err := provideBuild(s, service, o); err != nil {
+		return err
+	}
+	return markCurrent(s, project, service)
+}
+
+// tryPull pulls the image of a service that can also be built, and reports whether that has worked.
+func tryPull(s *session.Session, service *specfile.Service, policy blixardv1.PullPolicy) bool {
+	_, err := draft.PullImage(s, service.Build.Image, policy)
+	s.SuspendTimeout()
+	if err != nil {
+		fmt.Fprintf(s.Err, "The image of %s was not pulled: %s.\n", service.Name, output.OneLine(failure.AsFailure(err).What))
+	}
+	return err == nil
+}
+
+// markCurrent moves the current tag to the image in the spec of a service.
+func markCurrent(s *session.Session, project *specfile.Project, service *specfile.Service) error {
+	image, err := s.GetImage(service.Spec.GetImage().Reference)
+	if err != nil {
+		return err
+	}
+	_, err = s.API.Image.NameImage(s.Context(), &blixardv1.NameImageRequest{Uid: image.Uid, Reference: currentTag(project, service.Build)})
+	return err
+}
+
+// Pull follows the tags of all services of a loaded project, and changes no VM. As in Compose, a failure does not
+// count for a service that can be built.
+func Pull(s *session.Session, project *specfile.Project) error {
+	o := ImageOptions{Pull: blixardv1.PullPolicy_PULL_POLICY_ALWAYS}
+	for _, service := range project.Services {
+		if !o.ForcesPull(service) {
+			continue
+		}
+
+		var err error
+		if service.Build == nil {
+			_, err = draft.PullImage(s, service.Spec.GetImage().GetReference(), o.Pull)
+		} else if tryPull(s, service, o.Pull) {
+			err = markCurrent(s, project, service)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot pull the image of %s: %w", service.Name, err)
+		}
+	}
+	return nil
+}
+
+// Build builds the images of a loaded project, and changes no VM. flags are added to each run of the builder, but
+// not to the inputs of the tag.
+func Build(s *session.Session, project *specfile.Project, pullBases bool, flags ...string) error {
+	resume := s.SuspendTimeout()
+	defer resume()
+
+	o := ImageOptions{Build: BuildAlways, PullBases: pullBases}
+	for _, service := range project.Services {
+		if err := chooseImage(s, project, service, "", o); err != nil {
+			return err
+		}
+	}
+
+	project.Services = slices.DeleteFunc(project.Services, func(service *specfile.Service) bool { return service.Build == nil })
+	for _, service := range project.Services {
+		service.Build.Flags = append(service.Build.Flags, flags...)
+	}
+	return provideImages(s, project, o)
+}

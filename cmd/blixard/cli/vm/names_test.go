@@ -1,0 +1,85 @@
+package vm
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/compose"
+)
+
+func member(name, project, service string, replica int) *blixardv1.VM {
+	return &blixardv1.VM{Name: name, Annotations: map[string]string{
+		vmspec.ProjectAnnotation: project,
+		vmspec.RecordAnnotation:  fmt.Sprintf(`{"service": %q, "replica": %d}`, service, replica),
+	}}
+}
+
+// resolverIn returns a resolver for the directory of a project whose file has db and web, or for no such directory.
+func resolverIn(project string) *Resolver {
+	vms := []*blixardv1.VM{
+		member("db", "shop", "db", 1), member("web-1", "shop", "web", 1), member("web-2", "shop", "web", 2),
+		member("queue-1", "shop", "queue", 1), member("blog-db", "blog", "db", 1), member("blog-web-1", "blog", "web", 1),
+		member("clone", "blog", "db", 1),
+	}
+	vms[0].Labels = map[string]string{compose.ContainerNameLabel: "shop_postgres"}
+
+	r := &Resolver{notes: io.Discard}
+	if project != "" {
+		r.here = compose.Outline{Project: project, Names: []string{"db", "web"}}
+	}
+	r.all = func() ([]*blixardv1.VM, error) { return vms, nil }
+	r.own = func() ([]*blixardv1.VM, error) { return keepProject(slices.Clone(vms), project), nil }
+	r.get = func(name string) (*blixardv1.VM, error) {
+		if i := slices.Index(session.Names(vms), name); i >= 0 {
+			return vms[i], nil
+		}
+		return nil, nil
+	}
+	return r
+}
+
+func TestResolverNeverChoosesTheWrongProject(t *testing.T) {
+	for _, c := range []struct{ rule, directory, names, want string }{
+		{"the name of a VM", "", "db", "db"},
+		{"the directory decides", "blog", "db", "blog-db"},
+		{"all replicas", "shop", "web", "web-1 web-2"},
+		{"each VM once", "shop", "web web-2", "web-1 web-2"},
+		{"a container_name", "blog", "shop_postgres", "db"},
+		{"Compose's name of a container", "", "shop-web-2", "web-2"},
+		{"the only such service", "", "queue", "queue-1"},
+		{"an unknown name", "shop", "other", "other"},
+		{"two such services", "", "web", "the projects shop and blog both have a service named web"},
+		{"before the first deploy", "wiki", "db", "db of the project wiki is not deployed"},
+	} {
+		stop := StopCmd{Names: strings.Fields(c.names)}
+		err := stop.ResolveNames(resolverIn(c.directory))
+		got := strings.Join(stop.Names, " ")
+		if err != nil {
+			got = failure.AsFailure(err).What
+		}
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", c.rule, got, c.want)
+		}
+	}
+}
+
+func TestExecChoosesReplicaByIndex(t *testing.T) {
+	exec := ExecCmd{Words: []string{"web", "true"}, IndexFlag: IndexFlag{Index: 2}}
+	if err := exec.ResolveNames(resolverIn("shop")); err != nil || exec.Words[0] != "web-2" {
+		t.Errorf("got %v, %v", exec.Words, err)
+	}
+}
+
+func TestRmFindsNoServiceOfAnotherDirectory(t *testing.T) {
+	rm := RmCmd{Names: []string{"queue"}}
+	if err := rm.ResolveNames(resolverIn("")); err != nil || rm.Names[0] != "queue" {
+		t.Errorf("got %v, %v", rm.Names, err)
+	}
+}

@@ -1,0 +1,128 @@
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// RecreatePolicy defines when a container starts again with the files of its image. Many images write their
+// configuration only at their first start, so a new variable has no effect on an old writable layer.
+type RecreatePolicy int
+
+// The policies after the first are those of Docker Compose.
+const (
+	RecreateForImage  RecreatePolicy = iota
+	RecreateIfChanged                // if the VM differs in something that a container has too
+	RecreateAlways
+	RecreateNever // an existing VM keeps its whole spec
+)
+
+// Recreates reports whether an existing VM gets an empty writable layer.
+func (c *Change) Recreates() bool {
+	hasOtherNumber := c.Spec.GetImage().GetRecreations() != c.Before.GetSpec().GetImage().GetRecreations()
+	isRollback := c.target != 0
+	return c.NewImage || (hasOtherNumber && c.Update && !isRollback)
+}
+
+// planRecreation sets the number of recreations in the new spec of an existing VM.
+func (c *Change) planRecreation() {
+	policy := c.group.Recreate
+	if policy == RecreateForImage {
+		return
+	}
+
+	// A VM gets its labels last, so those of an unfinished deploy still differ.
+	hasNewLabels := lacksLabels(c.Before.Labels, c.group.Labels) || lacksLabels(c.Before.Annotations, c.group.Annotations)
+	isChanged := !proto.Equal(containerPart(c.Before.Spec), containerPart(c.Spec)) || (hasNewLabels && c.record.Pending == 0)
+
+	image := c.Spec.GetImage()
+	image.Recreations = c.Before.Spec.GetImage().GetRecreations()
+	if isChanged || policy == RecreateAlways {
+		image.Recreations++
+	}
+}
+
+// containerPart returns the fields for whose change Compose recreates a container. The contents of mounted files
+// and secrets don't count, and neither does the form that a local directory has in this cluster.
+func containerPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	image := proto.CloneOf(cmp.Or(spec.GetImage(), &blixardv1.ContainerImage{}))
+	volumes := map[string]string{} // by mount point; empty for other mounts
+	for _, files := range image.Files {
+		volumes[files.MountPoint] = ""
+	}
+	for _, share := range spec.Shares {
+		volumes[share.MountPoint] = ""
+	}
+	for _, secret := range spec.Secrets {
+		volumes[secret.Path] = ""
+	}
+	for _, mount := range spec.Volumes {
+		volumes[mount.MountPoint] = mount.Volume
+	}
+
+	image.Reference = "" // another image has its own layer anyway
+	image.Files = nil
+	image.SizeBytes = 0
+	image.Recreations = 0
+	part := &blixardv1.VMSpec{
+		Source:        &blixardv1.VMSpec_Image{Image: image},
+		Vcpus:         spec.Vcpus,
+		MemoryBytes:   spec.MemoryBytes,
+		CpuShares:     spec.CpuShares,
+		Interfaces:    spec.Interfaces,
+		Health:        spec.Health,
+		RestartPolicy: spec.RestartPolicy,
+		MaxRestarts:   spec.MaxRestarts,
+		StopGrace:     spec.StopGrace,
+	}
+	for _, point := range slices.Sorted(maps.Keys(volumes)) {
+		part.Volumes = append(part.Volumes, &blixardv1.VolumeMount{Volume: volumes[point], MountPoint: point})
+	}
+	return part
+}
+
+// HasEnded reports whether the VM was stopped or had ended at the time of the plan.
+func (c *Change) HasEnded() bool {
+	return c.Before.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || c.Before.GetStatus().GetFinished()
+}
+
+// unnamedVolume returns the name of the volume of a VM at a path. Each renewal appends a higher number to the first name.
+func (p *Plan) unnamedVolume(c *Change, path string) string {
+	first := Shorten(p.Project.Name+"_"+c.replicaName()+"_"+shortHash(path), vmspec.MaxName)
+	const maxSuffix = len(".999999")
+	stem := Shorten(first, vmspec.MaxName-maxSuffix) + "."
+	newest := first
+	highest := 1
+	for _, volume := range p.cluster.Volumes {
+		suffix, isRenewal := strings.CutPrefix(volume.Name, stem)
+		if number, _ := strconv.Atoi(suffix); isRenewal && number > highest {
+			newest = volume.Name
+			highest = number
+		}
+	}
+	if p.renewsUnnamed(c) && named(p.cluster.Volumes, newest) != nil {
+		return fmt.Sprint(stem, highest+1)
+	}
+
+	// After a rollback, the VM has an older one.
+	for _, mount := range c.Before.GetSpec().GetVolumes() {
+		isOfSeries := mount.Volume == first || strings.HasPrefix(mount.Volume, stem)
+		if mount.MountPoint == path && isOfSeries {
+			return mount.Volume
+		}
+	}
+	return newest
+}
+
+func (p *Plan) renewsUnnamed(c *Change) bool {
+	return p.Options.RenewUnnamed && c.group.Recreate == RecreateAlways
+}

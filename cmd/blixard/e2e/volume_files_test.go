@@ -42,7 +42,8 @@ func TestVolumeImportAndExport(t *testing.T) {
 	c.shellIn(dir, "blixard volume import data in --size 64MiB && blixard volume export data out")
 
 	const describe = `find . -printf '%p %M %U:%G %n %T@ %l\n' | sort; cksum a`
-	if got, want := c.shellIn(dir+"/out", describe), c.shellIn(dir+"/in", describe); got != want {
+	want := c.shellIn(dir+"/in", describe)
+	if got := c.shellIn(dir+"/out", describe); got != want {
 		t.Errorf("got:\n%swant:\n%s", got, want)
 	}
 	if _, err := syscall.Getxattr(dir+"/out/a", "user.color", nil); hasAttributes && err != nil {
@@ -148,6 +149,7 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"would return to a volume"}, "deploy", dir, "--rollback")
 }
 
+// The cluster has neither image yet, as at each first deploy.
 func TestReaderOfAnotherServicesDirectoryGetsAShare(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

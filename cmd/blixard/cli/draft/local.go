@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 )
 
@@ -45,11 +44,11 @@ func WhyNotShareable(s *session.Session, d *VM, share *blixardv1.Share) (why str
 	// Only the node can tell whether it accepts the share, so it validates a VM that has nothing else.
 	trial := &blixardv1.VMSpec{Source: d.Spec.Source, Shares: []*blixardv1.Share{share}}
 	_, err = s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true})
+	if client.ErrorDetail(err).GetMessageKey() == text.ContainerMissing.Name { // a deploy plans before it pulls
+		return "", nil
+	}
 	if code := connect.CodeOf(err); code == connect.CodePermissionDenied || code == connect.CodeFailedPrecondition {
 		return failure.AsFailure(err).What, nil
-	}
-	if detail, _ := apierr.Refused(err); detail.GetReason() == text.ContainerMissing.Name { // a deploy plans before it pulls
-		return "", nil
 	}
 	return "", d.LocateRefusal(err)
 }

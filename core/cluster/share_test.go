@@ -99,8 +99,8 @@ func TestLimitsOfShares(t *testing.T) {
 		return s
 	}() + `]}`
 	for _, c := range []struct{ spec, field string }{
-		{`{` + image + `,` + share(8) + `}`, ""},
-		{`{` + image + `,` + share(9) + `}`, "spec.shares"},
+		{`{` + image + `,` + share(16) + `}`, ""},
+		{`{` + image + `,` + share(17) + `}`, "spec.shares"},
 		{`{` + disks + `,` + share(6) + `}`, ""},
 		{`{` + disks + `,` + share(7) + `}`, "spec.machine"},
 		{`{"machine":"MACHINE_Q35",` + disks + `,` + share(7) + `}`, ""},

@@ -215,7 +215,9 @@ func (c converter) convertConfigs() {
 			}
 		}
 
-		file.IsInline = config.File == ""
+		if config.File != "" {
+			file.Origin = c.Relative(config.File)
+		}
 		file.Content = c.within("configs", use.Source).readContent(types.FileObjectConfig(config))
 		c.out.Mounts = append(c.out.Mounts, specfile.LocalMount{Position: at, Target: target, ReadOnly: true, File: file})
 	}

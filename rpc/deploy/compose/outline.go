@@ -17,6 +17,10 @@ type Outline struct {
 	Project string
 	// Names are those of the services and their containers, without the services of included files.
 	Names []string
+	// IsPartial means that the files include others.
+	IsPartial bool
+	// File is the first file.
+	File string
 }
 
 // ReadOutline is much faster than Load, and also works for files that can't be deployed. Only their syntax must be right.
@@ -35,19 +39,22 @@ func ReadOutline(m specfile.Machine, o Options) (Outline, error) {
 		}
 	}
 
-	var outline Outline
+	outline := Outline{File: o.Files[0]}
 	var written string
 	for _, doc := range r.documents {
 		var top struct {
 			Name     string
+			Include  []any
 			Services map[string]struct {
 				ContainerName string `yaml:"container_name"`
 			}
 		}
 		_ = doc.root.Decode(&top) // a value of another type is left out
+		outline.IsPartial = outline.IsPartial || len(top.Include) > 0
 		written = cmp.Or(top.Name, written)
 		for _, name := range sortedKeys(top.Services) {
-			outline.Names = append(outline.Names, name, cmp.Or(top.Services[name].ContainerName, name))
+			container, _ := template.Substitute(top.Services[name].ContainerName, details.Environment.Resolve) // Load reports a mistake
+			outline.Names = append(outline.Names, name, cmp.Or(container, name))
 		}
 	}
 

@@ -25,6 +25,9 @@ func (p *Plan) adoptVolume(volume *blixardv1.Volume) {
 // must find the volume missing, or it would not offer the import.
 func (p *Plan) postponesVolume(name string) bool {
 	isMounted := slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return mounts(s.Spec, name) })
+	if oneOff := p.Project.OneOff; oneOff != nil && mounts(oneOff.Spec, name) {
+		return false
+	}
 	return len(p.Project.Skipped) > 0 && !isMounted && named(p.cluster.Volumes, name) == nil
 }
 

@@ -106,6 +106,8 @@ type Options struct {
 	Prune bool
 	// DeleteData deletes the disks of deleted VMs, and the volumes that the project no longer has.
 	DeleteData bool
+	// KeepDirectories exempts the volumes that stand for local directories from DeleteData. Compose never deletes those.
+	KeepDirectories bool
 	// Copies replaces the number of copies of each service with data, unless it is 0.
 	Copies uint32
 	// BuildHere means that the caller uploads the builds of flakes.

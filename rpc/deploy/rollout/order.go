@@ -201,6 +201,11 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 		}
 	}
 
+	// Ended VMs serve no client, so they start together like new ones. One may need another to become healthy.
+	waking := filter(g.VMs, func(c *Change) bool { return c.wakes })
+	s.add(waking, submit, restart)
+	s.starting = append(s.starting, waking...)
+
 	s.addRestarts(g)
 }
 
@@ -208,7 +213,7 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 func (s *schedule) addRestarts(g *Group) {
 	// Replicas that are down come first, so that the last one that works is the last to stop.
 	isDown := func(c *Change) bool { return c.Down }
-	restarts := filter(g.VMs, (*Change).restarts)
+	restarts := filter(g.VMs, func(c *Change) bool { return c.Restart && !c.wakes })
 	restarts = slices.Concat(filter(restarts, isDown), reject(restarts, isDown))
 
 	batchSize := int(max(g.Update.Parallelism, 1))

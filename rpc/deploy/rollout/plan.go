@@ -73,6 +73,7 @@ type Change struct {
 	Outcome *blixardv1.VMOutcome
 
 	group  *Group
+	wakes  bool   // the restart is the start of an ended VM
 	record Record // to be stored
 	target uint32 // the generation for Options.Rollback
 }
@@ -311,8 +312,9 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 		return nil, refuseFor(VMIsDeleting, "deploy again when it is gone", "the VM %s is being deleted", c.Name)
 	}
 
+	c.wakes = p.Options.StartEnded && c.HasEnded()
 	if !c.Create && g.Recreate == RecreateNever {
-		c.Restart = p.Options.StartEnded && c.HasEnded()
+		c.Restart = c.wakes
 		return c, nil
 	}
 
@@ -412,7 +414,7 @@ func (p *Plan) compare(c *Change) {
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
 	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.ProjectAnnotation] != p.Project.Name
-	c.Restart = c.needsRestart() || (p.Options.StartEnded && c.HasEnded())
+	c.Restart = c.needsRestart() || c.wakes
 }
 
 // needsBuild reports whether a VM lacks the system of an evaluated flake.
@@ -526,7 +528,8 @@ func (p *Plan) planRemovals() error {
 	all := p.Changes()
 	prunes := p.Options.Prune || p.Options.Down
 	for _, c := range all {
-		if c.group.Removed && prunes {
+		runsCommand := c.record.OneOff && !c.HasEnded() && !p.Options.Down
+		if c.group.Removed && prunes && !runsCommand {
 			c.Delete = true
 		}
 		if c.Delete && p.Options.DeleteData && c.Spec.GetImage() == nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // RecreatePolicy defines when a container starts again with the files of its image. Many images write their
@@ -41,7 +42,8 @@ func (c *Change) planRecreation() {
 	}
 
 	// A VM gets its labels last, so those of an unfinished deploy still differ.
-	hasNewLabels := lacksLabels(c.Before.Labels, c.group.Labels) || lacksLabels(c.Before.Annotations, c.group.Annotations)
+	keys := slices.Concat(differing("", c.Before.Labels, c.group.Labels), differing("", c.Before.Annotations, c.group.Annotations))
+	hasNewLabels := slices.ContainsFunc(keys, func(key string) bool { return !strings.HasPrefix(key, "blixard/") })
 	isChanged := !proto.Equal(containerPart(c.Before.Spec), containerPart(c.Spec)) || (hasNewLabels && c.record.Pending == 0)
 
 	image := c.Spec.GetImage()
@@ -51,11 +53,22 @@ func (c *Change) planRecreation() {
 	}
 }
 
+// BundleDir is where a guest mounts an upload with the files of several paths.
+const BundleDir = "/.blixard-files"
+
 // containerPart returns the fields for whose change Compose recreates a container. The contents of mounted files
 // and secrets don't count, and neither does the form that a local directory has in this cluster.
 func containerPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	image := proto.CloneOf(cmp.Or(spec.GetImage(), &blixardv1.ContainerImage{}))
 	volumes := map[string]string{} // by mount point; empty for other mounts
+	image.Guest = cmp.Or(image.Guest, &blixardv1.GuestOptions{})
+	for _, text := range image.Guest.Binds {
+		bind, _ := bootspec.ParseBind(text)
+		volumes[bind.Target] = ""
+	}
+	for _, tmpfs := range image.Guest.Tmpfs {
+		volumes[strings.TrimSuffix(tmpfs, ":ro")] = "" // stands for a missing directory
+	}
 	for _, files := range image.Files {
 		volumes[files.MountPoint] = ""
 	}
@@ -69,6 +82,9 @@ func containerPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 		volumes[mount.MountPoint] = mount.Volume
 	}
 
+	delete(volumes, BundleDir)
+	image.Guest.Binds = nil
+	image.Guest.Tmpfs = nil
 	image.Reference = "" // another image has its own layer anyway
 	image.Files = nil
 	image.SizeBytes = 0
@@ -119,6 +135,10 @@ func (p *Plan) unnamedVolume(c *Change, path string) string {
 		if mount.MountPoint == path && isOfSeries {
 			return mount.Volume
 		}
+	}
+	if newest != first {
+		addOnce(&p.Warnings, "%s gets %s, the newest of its unnamed volumes at %s. After a rollback, an older one such as %s has its data.",
+			c.Name, newest, path, first)
 	}
 	return newest
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -48,6 +49,9 @@ func missingExternal(kind, name string) error {
 }
 
 func (p *Plan) planResources() error {
+	if err := p.checkExternalVolumes(); err != nil {
+		return err
+	}
 	for _, network := range p.Project.Networks {
 		if err := p.planNetwork(network); err != nil {
 			return err
@@ -70,6 +74,21 @@ func (p *Plan) planResources() error {
 		}
 	}
 	return nil
+}
+
+// checkExternalVolumes reports several missing volumes at once. planVolume reports a single one.
+func (p *Plan) checkExternalVolumes() error {
+	var missing []string
+	for _, volume := range p.Project.Volumes {
+		name := volume.Create.Name
+		if volume.External && named(p.cluster.Volumes, name) == nil && !p.postponesVolume(name) {
+			missing = append(missing, name)
+		}
+	}
+	if len(missing) <= 1 {
+		return nil
+	}
+	return refuse("run 'blixard volume create NAME' for each", "the external volumes %s do not exist", strings.Join(missing, ", "))
 }
 
 func (p *Plan) planNetwork(network Resource[*blixardv1.CreateNetworkRequest]) error {
@@ -425,7 +444,7 @@ func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 		}
 		isWanted := slices.Contains(p.volumes, volume.Name) || declared(p.Project.Volumes, volume.Name).External
 		isUsed := slices.ContainsFunc(specs, func(spec *blixardv1.VMSpec) bool { return mounts(spec, volume.Name) })
-		if isWanted || isUsed {
+		if isWanted || isUsed || p.keepsDirectory(volume.Name) {
 			continue
 		}
 
@@ -436,6 +455,18 @@ func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 			p.Notes = append(p.Notes, "The volume "+volume.Name+" is no longer used, and is kept; --volumes deletes it.")
 		}
 	}
+}
+
+// directoryVolume matches the name of a volume into which a local directory was copied.
+var directoryVolume = regexp.MustCompile(`_local-.*-[0-9a-f]{8}$`)
+
+// keepsDirectory reports whether Options.KeepDirectories applies to an unused volume, and then adds a note.
+func (p *Plan) keepsDirectory(volume string) bool {
+	if !p.Options.KeepDirectories || !directoryVolume.MatchString(volume) {
+		return false
+	}
+	addOnce(&p.Notes, "The volume %s has the files of a local directory, and is kept; 'blixard volume rm %[1]s' deletes it.", volume)
+	return true
 }
 
 func (p *Plan) cleanSecrets(specs []*blixardv1.VMSpec) {

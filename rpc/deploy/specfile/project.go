@@ -131,8 +131,8 @@ type LocalMount struct {
 type File struct {
 	Content        []byte
 	UID, GID, Mode uint32
-	// IsInline means that the content is from the compose file or a variable.
-	IsInline bool
+	// Origin is the relative path of the file of a config. It is empty for an inline config.
+	Origin string
 }
 
 // Machine is the user's machine, as far as the files of a project may use it. Relative paths begin in Project.Dir.

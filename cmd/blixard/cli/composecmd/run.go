@@ -206,6 +206,8 @@ func (c *runCmd) whyNotIn(holder *blixardv1.VM, projectName string, spec *blixar
 		return "it belongs to another service"
 	case len(c.Words) == 1 && c.Entrypoint == nil:
 		return "the same program runs there already"
+	case c.Entrypoint == nil && slices.Contains(image.Spec.Container.Entrypoint, "/init"):
+		return "the entry point /init must be process 1; 'blixard compose exec' runs a command without it"
 	case addsToVM:
 		return "--volume, --publish and --name need a new VM"
 	case holder.Status.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:

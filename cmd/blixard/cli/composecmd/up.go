@@ -88,22 +88,16 @@ func (c *upCmd) Run(ctx context.Context, parsed *kong.Context, parent *Cmd, flag
 
 type downCmd struct {
 	startsCluster
-	Volumes       bool `short:"v" help:"Also delete the project's volumes. Asks first."`
+	Volumes       bool `short:"v" help:"Also delete the project's volumes, except those of local directories. Asks first."`
 	RemoveOrphans bool `hidden:"" help:"The command always deletes all VMs of the project."`
 }
 
-func (c *downCmd) Run(ctx context.Context, parent *Cmd, flags *session.Flags, open session.Opener) (err error) {
-	cmd := deploy.Default()
-	cmd.Project = parent.ProjectName
-	if !parent.hasOnlyName() {
-		cmd, err = parent.deployCommand()
-		if err != nil {
-			return err
-		}
+func (c *downCmd) Run(parent *Cmd, s *session.Session) error {
+	outline, err := parent.outline()
+	if err != nil {
+		return err
 	}
-	cmd.Down = true
-	cmd.Volumes = c.Volumes
-	return cmd.Run(ctx, flags, open, nil)
+	return deploy.Down(s, outline.Project, outline.File, c.Volumes)
 }
 
 type pullCmd struct {

@@ -51,8 +51,9 @@ type Cmd struct {
 	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
 	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with units that have newly failed."`
 
-	// up is set by 'blixard compose'.
-	up UpOptions
+	// These are set by 'blixard compose'.
+	keepsDirectories bool
+	up               UpOptions
 }
 
 func (*Cmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }

@@ -58,6 +58,7 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		Prune:            c.Prune,
 		DeleteData:       c.Volumes,
 		BuildHere:        c.BuildHere,
+		KeepDirectories:  c.keepsDirectories,
 		StartEnded:       c.up.startsEnded,
 		NoDependencies:   c.up.NoDeps,
 		RenewUnnamed:     c.up.RenewAnonVolumes,

@@ -227,6 +227,9 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 		return err
 	}
 	names := src.serviceNames(existing)
+	if len(c.up.Services) > 0 { // as in Compose, the orphans are not skipped
+		names = src.serviceNames(nil)
+	}
 	if err := c.checkSelection(src, names); err != nil {
 		return err
 	}

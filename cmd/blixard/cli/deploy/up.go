@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -35,6 +36,24 @@ func (c *Cmd) Up(ctx context.Context, flags *session.Flags, open session.Opener,
 	c.up = o
 	c.up.startsEnded = true
 	return c.Run(ctx, flags, open, nil)
+}
+
+// Down deletes a project as Compose does, without reading its files. file is the first of them, or empty.
+func Down(s *session.Session, name, file string, deletesVolumes bool) error {
+	c := Default()
+	c.Down = true
+	c.Volumes = deletesVolumes
+	c.keepsDirectories = true
+	if err := cmp.Or(c.checkFlags(s.Flags), checkProjectName(name)); err != nil {
+		return err
+	}
+
+	src := &source{project: &rollout.Project{Name: name}, confirm: confirm}
+	if file != "" {
+		src.origin = project.RealPath(file)
+	}
+	s.ExtendTimeout(session.BuildTimeout)
+	return c.deployWithLock(s, src)
 }
 
 // OneOff is a service whose needs are deployed. The plan has its spec.

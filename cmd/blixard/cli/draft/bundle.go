@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/oci/erofs"
@@ -16,8 +17,6 @@ import (
 const (
 	// maxSeparateUploads is the number of uploads that get a disk each, so that the change of one does not send the others again.
 	maxSeparateUploads = 4
-	// bundleDir is where a guest mounts a bundle.
-	bundleDir = "/.blixard-files"
 )
 
 // BundleUploads puts many local uploads of a container image on one disk, because a VM has few disks. Bind mounts
@@ -39,7 +38,7 @@ func BundleUploads(vm *specfile.VM) {
 			continue
 		}
 
-		source := fmt.Sprint(bundleDir, "/", len(bundle.Parts))
+		source := fmt.Sprint(rollout.BundleDir, "/", len(bundle.Parts))
 		binds = append(binds, bootspec.Bind{Source: source, Target: files.MountPoint}.String())
 		bundle.Position = vm.References[i].Position
 		bundle.Parts = append(bundle.Parts, vm.References[i])
@@ -50,7 +49,7 @@ func BundleUploads(vm *specfile.VM) {
 	}
 
 	vm.References = append(vm.References, bundle)
-	image.Files = append(separate, &blixardv1.MountedFiles{Source: bundle.Target, MountPoint: bundleDir})
+	image.Files = append(separate, &blixardv1.MountedFiles{Source: bundle.Target, MountPoint: rollout.BundleDir})
 	image.Guest = cmp.Or(image.Guest, &blixardv1.GuestOptions{})
 	image.Guest.Binds = append(image.Guest.Binds, binds...)
 }

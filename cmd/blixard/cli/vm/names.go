@@ -86,13 +86,15 @@ type Resolver struct {
 	// hereErr is why the compose file has no outline.
 	hereErr error
 	notes   io.Writer
+	// deletes means that a name must have only one meaning.
+	deletes bool
 }
 
 // NewResolver reads the compose file of the working directory, if there is one.
 func NewResolver(s *session.Session) *Resolver {
 	r := &Resolver{notes: s.Err}
 	files, err := project.NearestComposeFiles()
-	if len(files) > 0 {
+	if len(files) > 0 && !project.IsPublicDirectory(".") {
 		r.source = project.RealPath(files[0])
 		r.here, err = project.ReadOutline(project.Options{Files: files})
 	}
@@ -125,13 +127,20 @@ func (r *Resolver) find(name string) ([]*blixardv1.VM, error) {
 		return nil, err
 	}
 
-	isOwn := exact != nil && ProjectOf(exact) == r.here.Project
-	if r.here.Project != "" && !isOwn {
+	isUnambiguous := exact != nil && (ProjectOf(exact) == r.here.Project || ProjectOf(exact) == "")
+	if r.here.Project != "" && !isUnambiguous {
 		own, err := r.own()
 		if err != nil {
 			return nil, err
 		}
 		if replicas := ReplicasOf(own, name); len(replicas) > 0 {
+			if exact != nil && r.deletes {
+				return nil, &failure.Failure{
+					Code: failure.ExitConflict,
+					What: fmt.Sprintf("%s is a service of the project %s, and a VM of the project %s", name, r.here.Project, ProjectOf(exact)),
+					Next: fmt.Sprintf("use 'blixard compose rm -s %s' for the service, or 'blixard vm delete %[1]s' for the VM", name),
+				}
+			}
 			if exact != nil {
 				fmt.Fprintf(r.notes, "In this directory, %s stands for %s.\n", name, strings.Join(session.Names(replicas), ", "))
 			}
@@ -182,7 +191,7 @@ func (r *Resolver) checkProject(name string, vm *blixardv1.VM) error {
 	if owner == "" || owner == r.here.Project || isFromThisFile {
 		return nil
 	}
-	if !slices.Contains(r.here.Names, name) {
+	if !slices.Contains(r.here.Names, name) && !r.here.IsPartial {
 		return r.hereErr
 	}
 	return &failure.Failure{
@@ -268,6 +277,7 @@ func nameIn(words []string) *string {
 // ResolveNames accepts the name of a service only in the directory of its project. Scripts begin with 'rm -f web'
 // for a VM that may not exist, and must not delete the replicas of some project.
 func (c *RmCmd) ResolveNames(r *Resolver) error {
+	r.deletes = true
 	r.all = func() ([]*blixardv1.VM, error) { return nil, nil }
 	return r.expand(&c.Names)
 }

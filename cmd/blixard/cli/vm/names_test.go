@@ -77,6 +77,13 @@ func TestExecChoosesReplicaByIndex(t *testing.T) {
 	}
 }
 
+func TestRmRefusesNameWithTwoMeanings(t *testing.T) {
+	rm := RmCmd{Names: []string{"db"}}
+	if err := rm.ResolveNames(resolverIn("blog")); err == nil {
+		t.Errorf("got %v", rm.Names)
+	}
+}
+
 func TestRmFindsNoServiceOfAnotherDirectory(t *testing.T) {
 	rm := RmCmd{Names: []string{"queue"}}
 	if err := rm.ResolveNames(resolverIn("")); err != nil || rm.Names[0] != "queue" {

@@ -50,11 +50,17 @@ func NearestComposeFiles() ([]string, error) {
 
 	for len(files) == 0 && dir != "/" {
 		dir = filepath.Dir(dir)
-		if findComposeFile(dir, "") != "" {
+		if findComposeFile(dir, "") != "" && !IsPublicDirectory(dir) {
 			return ComposeFiles(dir)
 		}
 	}
 	return files, nil
+}
+
+// IsPublicDirectory reports whether any user could have put a compose file into a directory, as into /tmp.
+func IsPublicDirectory(dir string) bool {
+	info, err := os.Stat(dir)
+	return err == nil && info.Mode()&os.ModeSticky != 0
 }
 
 // ReadOutline returns the names in compose files.

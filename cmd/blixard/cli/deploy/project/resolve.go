@@ -1,6 +1,7 @@
 package project
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"slices"
 
@@ -34,6 +35,7 @@ func Resolve(s *session.Session, project *specfile.Project, existing map[string]
 		}
 		if service.IsFromCompose() {
 			draft.BundleUploads(&service.VM)
+			recordMounts(project, service)
 		}
 
 		vm := &draft.VM{VM: service.VM}
@@ -133,9 +135,28 @@ func CheckSharing(project *specfile.Project) error {
 	return explain(compose.SharedVolumes(project).Err())
 }
 
+// mountsAnnotation has a hash of the local paths that a service mounts. A command with other files or variables
+// than the deploy may find other paths, such as dev.conf in place of prod.conf.
+const mountsAnnotation = "blixard/mounts"
+
+func recordMounts(project *specfile.Project, service *specfile.Service) {
+	var pairs []string
+	for _, mount := range service.Mounts {
+		if mount.Source != "" && !mount.IsSystemFile {
+			pairs = append(pairs, project.Relative(mount.Source), mount.Target)
+		} else if mount.File != nil {
+			pairs = append(pairs, mount.File.Origin, mount.Target)
+		}
+	}
+	if len(pairs) > 0 {
+		service.Annotations[mountsAnnotation] = fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", pairs)))
+	}
+}
+
 // RefreshUploads gives the VMs of a service the present content of its uploads, from their next start on. In Compose,
 // a restart finds the edits of mounted files, but no other change. The call completes the spec of the service.
 func RefreshUploads(s *session.Session, project *specfile.Project, service *specfile.Service, vms []*blixardv1.VM) error {
+	recordMounts(project, service)
 	mounts := mounter{s: s, project: project, service: service, existing: map[string]*blixardv1.VM{service.Name: vms[0]}}
 	if err := mounts.addAll(); err != nil {
 		return err
@@ -147,7 +168,8 @@ func RefreshUploads(s *session.Session, project *specfile.Project, service *spec
 
 	for _, vm := range vms {
 		spec := proto.CloneOf(vm.Spec)
-		if !replaceUploads(spec.GetImage(), service) {
+		hasSameSources := vm.Annotations[mountsAnnotation] == service.Annotations[mountsAnnotation]
+		if !hasSameSources || !replaceUploads(spec.GetImage(), service) {
 			fmt.Fprintf(s.Err, "Warning: %s keeps its old files until 'blixard compose up -d'.\n", vm.Name)
 			continue
 		}
@@ -174,7 +196,7 @@ func replaceUploads(image *blixardv1.ContainerImage, service *specfile.Service) 
 
 	// An inline config stays, because this command may lack the variables of the deploy.
 	for _, mount := range service.Mounts {
-		if mount.File == nil || !mount.File.IsInline {
+		if mount.File == nil || mount.File.Origin != "" || mount.IsSystemFile {
 			continue
 		}
 		i := slices.IndexFunc(old, func(files *blixardv1.MountedFiles) bool { return files.MountPoint == mount.Target })

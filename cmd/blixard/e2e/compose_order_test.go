@@ -104,6 +104,7 @@ func startOnOneMachine(t *testing.T) firstWeek {
 
 	orPanic(0, w.Node(1).Start().Await().Init(testContext(t), resource.Settings(patientLease())))
 	t.Cleanup(w.explainFailure)
+	w.third = w.Node(1)
 	w.importImage("debian:12")
 	putFile(t, w.dir+"/compose.yaml", impatientProject)
 	return w
@@ -146,7 +147,7 @@ func (w firstWeek) awaitOrderedStart(replica string) {
 		if strings.Contains(shown, "Exited") {
 			w.t.Fatalf("%s has started too early:\n%s", replica, shown)
 		}
-		if strings.Count(shown, "waiting for shop/db to be healthy") < 2 {
+		if !strings.Contains(shown, "Pending (waiting for shop/db to be healthy)") || !strings.Contains(shown, "the VM is waiting for shop/db") {
 			return fmt.Errorf("ps and vm explain show:\n%s", shown)
 		}
 		w.t.Log(shown)

@@ -123,7 +123,10 @@ func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Option
 	mistakes, _ := errors.AsType[specfile.Errors](err)
 	invalid, _ := errors.AsType[specfile.Errors](compose.Validate(project))
 	invalid = slices.DeleteFunc(invalid, func(e *specfile.Error) bool {
-		return slices.ContainsFunc(mistakes, func(refusal *specfile.Error) bool { return refusal.Position == e.Position })
+		return slices.ContainsFunc(mistakes, func(refusal *specfile.Error) bool {
+			isUnreadSecret := strings.HasPrefix(e.Field, "secrets.") && strings.HasPrefix(refusal.Field, e.Field+".")
+			return refusal.Position == e.Position || isUnreadSecret
+		})
 	})
 	mistakes = append(mistakes, invalid...)
 	if len(mistakes) > 0 {

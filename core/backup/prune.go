@@ -13,7 +13,7 @@ import (
 // maxSilence is how long a writer counts as living after its last backup. It exceeds the longest schedule.
 const maxSilence = calendar.Week + calendar.Day
 
-// Prune returns the ids of the backups that the retention does not keep. stored has all complete backups of the
+// Prune returns the ids of the backups that the retention does not keep. stored has all backups of the
 // repository, in any order. If another cluster or generation still writes there, Prune returns that writer instead,
 // and the caller must delete nothing, not even unused data.
 //
@@ -121,6 +121,11 @@ func Exists(s State, uid string) bool {
 func (s *series) keep(kept map[string]bool, retention *logv1.BackupRetention, clock Clock) {
 	if s.exists || s.isLasting {
 		kept[s.backups[0].Id] = true
+
+		// The last complete backup may have the only copy of a secret or an image that the newer ones lack.
+		if i := slices.IndexFunc(s.backups, func(b *logv1.BackupSummary) bool { return !b.Incomplete }); i >= 0 {
+			kept[s.backups[i].Id] = true
+		}
 	}
 
 	recent := clock.Now - int64(retention.GetHours())*calendar.Hour

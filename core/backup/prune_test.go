@@ -154,3 +154,14 @@ func TestPruneBesideOtherWriters(t *testing.T) {
 		})
 	}
 }
+
+func TestIncompleteBackupsDoNotDisplaceTheLastCompleteOne(t *testing.T) {
+	s := &shelf{t: t}
+	s.add(day(1), "living")
+	s.add(day(2), "living")
+	s.add(day(3), "living").Incomplete = true
+	s.add(day(4), "living").Incomplete = true
+
+	s.prune(day(5))
+	s.want("Jan2 Jan4")
+}

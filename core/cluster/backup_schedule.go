@@ -77,6 +77,9 @@ func (s *State) checkEnableBackups(op *logv1.EnableBackupsOp, isNewRepository bo
 	if !backup.HasServer(s, op.Settings) {
 		return text.FailedPrecondition("server", text.BackupServerMissing, op.Settings.Server)
 	}
+	if isNewRepository && s.BackupConfig() != nil && s.HasUnfilledVolumes() {
+		return text.FailedPrecondition("target", text.RepositoryStillNeeded)
+	}
 	if isNewRepository && len(op.EncryptedCredentials) == 0 {
 		return text.Invalid("credentials", text.BackupSettingMissing)
 	}

@@ -131,3 +131,12 @@ func TestVolumeIsFilledAlthoughItsVMHasLostAShare(t *testing.T) {
 	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
 	s.wantHost("web", "bee")
 }
+
+func TestRepositoryStaysUntilAllVolumesAreFilled(t *testing.T) {
+	s := storeScene(t)
+	s.accept(enableOp("first"))
+	s = s.recovered("store", "logs")
+
+	s.refuse(enableOp("second"), codePrecondition, text.RepositoryStillNeeded)
+	s.accept(enableOp("first"))
+}

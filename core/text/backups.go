@@ -15,12 +15,15 @@ var (
 	BackupOfOwnDisk = define("BackupOfOwnDisk",
 		"the volume %[1]s is a disk of the VM %[2]s, and is backed up with it",
 		"use 'blixard vm update %[2]s --backup SCHEDULE'")
-	BackupPolicyInvalid  = define("BackupPolicyInvalid", "%[1]q is not a schedule", "use off, "+scheduleForms)
-	BackupServerMissing  = define("BackupServerMissing", "there is no server named %[1]q", "'blixard node list' shows the servers")
-	BackupSettingMissing = define("BackupSettingMissing", "backups require this setting", "give it a value")
-	BackupWithoutLock    = define("BackupWithoutLock", "the session does not have the lock of the backups", "create a session with that lock")
-	BackupsNotEnabled    = define("BackupsNotEnabled", "backups are not enabled", "run 'blixard backup enable TARGET'")
-	NotBackedUp          = define("NotBackedUp",
+	BackupPolicyInvalid   = define("BackupPolicyInvalid", "%[1]q is not a schedule", "use off, "+scheduleForms)
+	BackupServerMissing   = define("BackupServerMissing", "there is no server named %[1]q", "'blixard node list' shows the servers")
+	BackupSettingMissing  = define("BackupSettingMissing", "backups require this setting", "give it a value")
+	BackupWithoutLock     = define("BackupWithoutLock", "the session does not have the lock of the backups", "create a session with that lock")
+	RepositoryStillNeeded = define("RepositoryStillNeeded",
+		"the repository can't be changed, because volumes still wait for their data from the present one",
+		"'blixard cluster restore' lists them; add hosts for them, or delete them")
+	BackupsNotEnabled = define("BackupsNotEnabled", "backups are not enabled", "run 'blixard backup enable TARGET'")
+	NotBackedUp       = define("NotBackedUp",
 		"%[1]s has no data yet, or is excluded from backups",
 		"'blixard backup status' shows what is not covered")
 	ScheduleInvalid = define("ScheduleInvalid", "%[1]q is not a schedule", "use "+scheduleForms)

@@ -16,11 +16,13 @@ import (
 
 func backupStatus(view *cluster.State) *blixardv1.BackupStatus {
 	now := time.Now()
+	pruning := view.BackupStatus(corebackup.PruningUID).GetSaved()
 	status := &blixardv1.BackupStatus{
 		Enabled:          corebackup.IsEnabled(view),
 		Settings:         resource.BackupSettings(view.BackupConfig().GetSettings()),
 		Alerts:           alert.OfBackups(view, now),
-		RefusesDeletions: view.BackupStatus(corebackup.PruningUID).GetSaved().GetRefusesDeletions(),
+		RefusesDeletions: pruning.GetRefusesDeletions(),
+		PruningWarning:   pruning.GetWarning(),
 		HasWebhook:       view.AlertWebhook() != nil,
 		Revision:         view.Revision(),
 	}

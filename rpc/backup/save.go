@@ -55,8 +55,7 @@ type draft struct {
 	state   bytes.Buffer
 	keyring []string
 
-	warnings     []string
-	missedChange bool
+	warnings []string
 	// gap is why the backup lacks an image, a secret or a host key, or nil.
 	gap error
 }
@@ -87,6 +86,7 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 	if err != nil {
 		return nil, err
 	}
+	summary.MissedChange = d.hasUnreportedChange()
 	if err := d.addVolumes(ctx, task.Volumes, task.ReadAll); err != nil {
 		return nil, err
 	}
@@ -97,6 +97,7 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 		return nil, err
 	}
 
+	summary.Incomplete = d.gap != nil
 	summary.Duration = durationpb.New(time.Since(start))
 	if err := d.commit(ctx); err != nil {
 		return nil, err
@@ -105,6 +106,17 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 		return nil, fmt.Errorf("the backup %.8s has all other data, but %w", summary.Id, d.gap)
 	}
 	return d.result(), nil
+}
+
+// hasUnreportedChange reports whether the subject's previous backup has found a missed change, and its result has not
+// reached the state. No later backup could find that change again.
+func (d *draft) hasUnreportedChange() bool {
+	for _, previous := range backup.Lineage(d.view.Meta(), d.listing.Backups) {
+		if previous.Kind == d.summary.Kind && previous.Uid == d.summary.Uid {
+			return previous.MissedChange && previous.Id != d.view.BackupStatus(previous.Uid).GetSaved().GetBackupId()
+		}
+	}
+	return false
 }
 
 func (d *draft) commit(ctx context.Context) error {
@@ -127,7 +139,7 @@ func (d *draft) result() *logv1.BackupResult {
 		ReadBytes:    d.summary.ReadBytes,
 		StoredBytes:  d.summary.AddedBytes,
 		ReadAll:      d.summary.ReadAll,
-		MissedChange: d.missedChange,
+		MissedChange: d.summary.MissedChange,
 		Warning:      strings.Join(d.warnings, "; "),
 	}
 }

@@ -184,6 +184,20 @@ func TestReadAllFindsMissedChange(t *testing.T) {
 	s.wantNewest("aXYd")
 }
 
+func TestMissedChangeOutlastsAnUnrecordedResult(t *testing.T) {
+	s := newSaveScene(t)
+	task := s.volumeTask()
+	task.ReadAll = true
+	s.save(task)
+	*s.host = letterHost{content: "aXcd", missesChanges: true}
+	s.save(task)
+
+	// No result has reached the state, as after the loss of the server.
+	if result := s.save(task); !result.MissedChange {
+		t.Errorf("the repeated backup returns %v", result)
+	}
+}
+
 func TestBackupDoesNotBuildOnDamagedParent(t *testing.T) {
 	s := newSaveScene(t)
 	s.save(s.volumeTask())
@@ -215,8 +229,8 @@ func TestUndecryptableSecretFailsTheBackup(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "secret create --replace password") {
 		t.Errorf("the backup returns %v", err)
 	}
-	if listing, err := s.Repository.List(t.Context()); err != nil || !listing.HasCluster("test") {
-		t.Errorf("the rest of the state is not saved: %v", err)
+	if listing, err := s.Repository.List(t.Context()); err != nil || !listing.HasCluster("test") || !listing.Backups[0].Incomplete {
+		t.Errorf("the rest of the state is not saved as an incomplete backup: %v", err)
 	}
 }
 

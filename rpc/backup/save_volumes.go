@@ -158,7 +158,7 @@ func (c *capture) finishVolume(ctx context.Context) error {
 		return err
 	}
 	if c.volume.Tracked && slices.ContainsFunc(index.Differences(c.parents[c.volume.Uid]), c.volume.IsUnchanged) {
-		c.missedChange = true
+		c.summary.MissedChange = true
 	}
 
 	record := c.view.VolumeByUID(c.volume.Uid)

@@ -95,6 +95,9 @@ func Backup(summary *logv1.BackupSummary) *blixardv1.Backup {
 		out.DataBytes += volume.DataBytes
 	}
 
+	if summary.Incomplete {
+		out.Notes = append(out.Notes, "the backup lacks an image, a secret or a host key")
+	}
 	if summary.WhyNotFrozen != "" {
 		out.Notes = append(out.Notes, "the disks are as after a power failure: "+summary.WhyNotFrozen)
 	}

@@ -434,9 +434,11 @@ type BackupStatus struct {
 	// The cluster has a webhook for its alerts.
 	HasWebhook bool `protobuf:"varint,7,opt,name=has_webhook,json=hasWebhook,proto3" json:"has_webhook,omitempty"`
 	// The revision of the status. In the answer to a change, the revision of that change.
-	Revision      uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	// What the last pruning has left undone, for people; empty: nothing.
+	PruningWarning string `protobuf:"bytes,9,opt,name=pruning_warning,json=pruningWarning,proto3" json:"pruning_warning,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BackupStatus) Reset() {
@@ -523,6 +525,13 @@ func (x *BackupStatus) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *BackupStatus) GetPruningWarning() string {
+	if x != nil {
+		return x.PruningWarning
+	}
+	return ""
 }
 
 // BackupSubject is a VM, a volume or the cluster, with the results of its newest backups.
@@ -1275,7 +1284,7 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\tR\x06server\x12?\n" +
-	"\vcredentials\x18\x04 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"\xca\x02\n" +
+	"\vcredentials\x18\x04 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"\xf3\x02\n" +
 	"\fBackupStatus\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x126\n" +
 	"\bsettings\x18\x02 \x01(\v2\x1a.blixard.v1.BackupSettingsR\bsettings\x125\n" +
@@ -1285,7 +1294,8 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x11refuses_deletions\x18\x06 \x01(\bR\x10refusesDeletions\x12\x1f\n" +
 	"\vhas_webhook\x18\a \x01(\bR\n" +
 	"hasWebhook\x12\x1a\n" +
-	"\brevision\x18\b \x01(\x04R\brevision\"\xf3\x02\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\x12'\n" +
+	"\x0fpruning_warning\x18\t \x01(\tR\x0epruningWarning\"\xf3\x02\n" +
 	"\rBackupSubject\x12*\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x16.blixard.v1.BackupKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

@@ -116,6 +116,11 @@ func (v savedVersion) isOf(volume *logv1.ClusterVolume, generation uint64) bool 
 		return true
 	}
 
+	// The user of an unfinished recovery may have rejected the newer backups.
+	if volume.Fill != nil {
+		return v.backup.Id == volume.Fill.BackupId
+	}
+
 	// An earlier recovery has changed the uid, and the cluster may have been lost again before the volume's next
 	// backup. A backup from before the creation is that of a deleted namesake.
 	isAfterCreation := v.backup.Time.AsTime().After(volume.CreateTime.AsTime())

@@ -29,6 +29,11 @@ func TestChoiceOfBackup(t *testing.T) {
 		"the backup from before an earlier recovery counts": {
 			volume: used, versions: []savedVersion{version("first", "1-9", 1, 200)}, wantBackup: "first",
 		},
+		"an unfinished recovery keeps the older backup that its user chose": {
+			volume:     &logv1.ClusterVolume{Uid: "2-5", CreateTime: created, Fill: &logv1.VolumeFill{BackupId: "chosen"}},
+			versions:   []savedVersion{version("rejected", "1-9", 1, 300), version("chosen", "1-9", 1, 200)},
+			wantBackup: "chosen",
+		},
 		"a deleted namesake does not count":          {volume: used, versions: []savedVersion{version("other", "1-3", 1, 50)}},
 		"data that a user has replaced do not count": {volume: used, versions: []savedVersion{version("replaced", "2-3", 2, 200)}},
 		"a used volume without a backup waits":       {volume: used},

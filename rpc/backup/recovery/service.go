@@ -199,6 +199,9 @@ func (from *source) planState(ctx context.Context, backups []*logv1.BackupSummar
 		return nil, apierr.NotFound("found no backup of the state of the cluster "+from.sheet.ClusterId,
 			"check the cluster and the target in the sheet, and the values of --at and --generation")
 	}
+	if backup.Incomplete {
+		warnings = append(warnings, "the cluster had lost an image, a secret or a host key before this backup; an earlier one, with --at, may have it")
+	}
 
 	encoded, keyring, err := from.repository.ReadCluster(ctx, backup.Id)
 	if err != nil {

@@ -386,3 +386,17 @@ func TestNixosVMIsBuiltFromTheInputsOfItsBackup(t *testing.T) {
 		t.Errorf("a duplicate gets %v", other)
 	}
 }
+
+func TestVMKeepsItsPresentSchedule(t *testing.T) {
+	s := newSite(t)
+	s.addVM("db", withDisk+`backup: "hourly"`)
+	manifest := s.backUp("db")
+	manifest.Vm = logv1.Clone(manifest.Vm)
+	manifest.Vm.Spec.Backup = "weekly"
+
+	for _, spec := range s.wantPlan(`name: "db"`, "db@1").vms[0].specs() {
+		if spec.Backup != "hourly" {
+			t.Errorf("the VM gets the schedule %q", spec.Backup)
+		}
+	}
+}

@@ -102,6 +102,9 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 		}
 		vm.op.Uid = vm.present.Uid
 		vm.starts = shouldRun(vm.present)
+		for _, spec := range vm.specs() {
+			spec.Backup = vm.present.Spec.Backup // as in a rollback
+		}
 	}
 	vm.op.Tags.Annotations = rollout.AfterRestore(vm.op.Tags.Annotations, vm.present.GetTags().GetAnnotations())
 

@@ -17,6 +17,10 @@ func (p *prediction) scheduleOp(op proto.Message) {
 		server := p.NodeByName(name)
 		p.must(text.BackupServerMissing, name != "" && (server.GetServer() == 0 || server.Lost))
 		p.must(text.KeysChanged, p.isRetired(op.EncryptedCredentials))
+
+		present := p.BackupConfig().GetSettings()
+		changesRepository := present != nil && present.RepositoryId != op.Settings.GetRepositoryId()
+		p.must(text.RepositoryStillNeeded, changesRepository && p.HasUnfilledVolumes())
 	case *logv1.RequestBackupsOp:
 		p.requestBackups(op)
 	case *logv1.RecordBackupOp:

@@ -70,6 +70,9 @@ func printGaps(to io.Writer, status *blixardv1.BackupStatus) {
 	for _, gap := range status.Uncovered {
 		fmt.Fprintf(to, "Not covered: %s.\n", output.OneLine(gap))
 	}
+	if status.PruningWarning != "" {
+		fmt.Fprintf(to, "Warning: %s.\n", output.OneLine(status.PruningWarning))
+	}
 	if !status.HasWebhook {
 		fmt.Fprintln(to, cluster.NoWebhookNote)
 	}

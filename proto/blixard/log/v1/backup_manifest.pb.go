@@ -227,9 +227,13 @@ type BackupSummary struct {
 	// No piece was taken from an earlier backup without being read.
 	ReadAll bool `protobuf:"varint,16,opt,name=read_all,json=readAll,proto3" json:"read_all,omitempty"`
 	// As in blixard.host.v1.CaptureMoment.
-	WhyNotFrozen  string `protobuf:"bytes,17,opt,name=why_not_frozen,json=whyNotFrozen,proto3" json:"why_not_frozen,omitempty"`
-	PausedMs      uint32 `protobuf:"varint,18,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
-	WhyLongPause  string `protobuf:"bytes,19,opt,name=why_long_pause,json=whyLongPause,proto3" json:"why_long_pause,omitempty"`
+	WhyNotFrozen string `protobuf:"bytes,17,opt,name=why_not_frozen,json=whyNotFrozen,proto3" json:"why_not_frozen,omitempty"`
+	PausedMs     uint32 `protobuf:"varint,18,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
+	WhyLongPause string `protobuf:"bytes,19,opt,name=why_long_pause,json=whyLongPause,proto3" json:"why_long_pause,omitempty"`
+	// The backup lacks an image, a secret or a host key that the cluster could not provide.
+	Incomplete bool `protobuf:"varint,20,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	// As BackupResult.missed_change.
+	MissedChange  bool `protobuf:"varint,21,opt,name=missed_change,json=missedChange,proto3" json:"missed_change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -395,6 +399,20 @@ func (x *BackupSummary) GetWhyLongPause() string {
 		return x.WhyLongPause
 	}
 	return ""
+}
+
+func (x *BackupSummary) GetIncomplete() bool {
+	if x != nil {
+		return x.Incomplete
+	}
+	return false
+}
+
+func (x *BackupSummary) GetMissedChange() bool {
+	if x != nil {
+		return x.MissedChange
+	}
+	return false
 }
 
 // SavedVolume is the content of one volume in a backup.
@@ -708,7 +726,7 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"\x0fssh_known_hosts\x18\x06 \x01(\tR\rsshKnownHosts\x12\x1b\n" +
 	"\trest_user\x18\a \x01(\tR\brestUser\x12#\n" +
 	"\rrest_password\x18\b \x01(\tR\frestPassword\x12'\n" +
-	"\x0fca_certificates\x18\t \x01(\tR\x0ecaCertificates\"\xfd\x04\n" +
+	"\x0fca_certificates\x18\t \x01(\tR\x0ecaCertificates\"\xc2\x05\n" +
 	"\rBackupSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12/\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1b.blixard.log.v1.SubjectKindR\x04kind\x12\x12\n" +
@@ -734,7 +752,11 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"\bread_all\x18\x10 \x01(\bR\areadAll\x12$\n" +
 	"\x0ewhy_not_frozen\x18\x11 \x01(\tR\fwhyNotFrozen\x12\x1b\n" +
 	"\tpaused_ms\x18\x12 \x01(\rR\bpausedMs\x12$\n" +
-	"\x0ewhy_long_pause\x18\x13 \x01(\tR\fwhyLongPause\"\xa8\x02\n" +
+	"\x0ewhy_long_pause\x18\x13 \x01(\tR\fwhyLongPause\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x14 \x01(\bR\n" +
+	"incomplete\x12#\n" +
+	"\rmissed_change\x18\x15 \x01(\bR\fmissedChange\"\xa8\x02\n" +
 	"\vSavedVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +

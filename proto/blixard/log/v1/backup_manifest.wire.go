@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_backup_manifest_proto_rawDesc)-2270) + uint(2270-len(file_blixard_log_v1_backup_manifest_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_backup_manifest_proto_rawDesc)-2339) + uint(2339-len(file_blixard_log_v1_backup_manifest_proto_rawDesc))
 
 func (x *RepositoryCredentials) SizeWire() (n int) {
 	if x == nil {
@@ -218,6 +218,12 @@ func (x *BackupSummary) SizeWire() (n int) {
 	if len(x.WhyLongPause) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.WhyLongPause))
 	}
+	if x.Incomplete {
+		n += 2 + 1
+	}
+	if x.MissedChange {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -227,6 +233,14 @@ func (x *BackupSummary) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.MissedChange {
+		i = wire.PutBool(b, i, x.MissedChange)
+		i = wire.PutVarint(b, i, 168)
+	}
+	if x.Incomplete {
+		i = wire.PutBool(b, i, x.Incomplete)
+		i = wire.PutVarint(b, i, 160)
+	}
 	if len(x.WhyLongPause) > 0 {
 		i = wire.PutString(b, i, x.WhyLongPause)
 		i = wire.PutVarint(b, i, 154)
@@ -361,6 +375,10 @@ func (x *BackupSummary) ReadWire(r wire.Reader) {
 			x.PausedMs = uint32(r.Varint())
 		case 154:
 			x.WhyLongPause = r.Text()
+		case 160:
+			x.Incomplete = r.Varint() != 0
+		case 168:
+			x.MissedChange = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -391,6 +409,8 @@ func (x *BackupSummary) ShallowCopy() *BackupSummary {
 		WhyNotFrozen:  x.WhyNotFrozen,
 		PausedMs:      x.PausedMs,
 		WhyLongPause:  x.WhyLongPause,
+		Incomplete:    x.Incomplete,
+		MissedChange:  x.MissedChange,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -444,6 +464,8 @@ func (x *BackupSummary) EqualTo(y *BackupSummary) bool {
 		x.WhyNotFrozen == y.WhyNotFrozen &&
 		x.PausedMs == y.PausedMs &&
 		x.WhyLongPause == y.WhyLongPause &&
+		x.Incomplete == y.Incomplete &&
+		x.MissedChange == y.MissedChange &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

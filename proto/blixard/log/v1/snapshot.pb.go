@@ -88,9 +88,8 @@ type VMSnapshot struct {
 	// Follows the rules of VM.name, and is unique in the cluster.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX" of the entry that ordered it.
-	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	Vm  string `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
-	// Empty: the snapshot was uploaded.
+	Uid   string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	Vm    string `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
 	VmUid string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	// The spec that the VM was running.
 	Spec           *v1.VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
@@ -113,7 +112,7 @@ type VMSnapshot struct {
 	Revision uint64 `protobuf:"varint,16,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The instance from which the snapshot is taken.
 	Incarnation *Incarnation `protobuf:"bytes,17,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// The volumes of spec, named and own ones. An uploaded snapshot lists none.
+	// The volumes of spec, named and own ones.
 	Volumes []*SnapshotVolume `protobuf:"bytes,30,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	Tags    *Tags             `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.

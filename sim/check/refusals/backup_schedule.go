@@ -18,9 +18,9 @@ func (p *prediction) scheduleOp(op proto.Message) {
 		p.must(text.BackupServerMissing, name != "" && (server.GetServer() == 0 || server.Lost))
 		p.must(text.KeysChanged, p.isRetired(op.EncryptedCredentials))
 
-		present := p.BackupConfig().GetSettings()
+		present := newest.Named[*logv1.BackupConfig](p.Records, "").GetSettings()
 		changesRepository := present != nil && present.RepositoryId != op.Settings.GetRepositoryId()
-		p.must(text.RepositoryStillNeeded, changesRepository && p.HasUnfilledVolumes())
+		p.must(text.RepositoryStillNeeded, changesRepository && p.anyVolume(func(v *logv1.ClusterVolume) bool { return v.Fill != nil }))
 	case *logv1.RequestBackupsOp:
 		p.requestBackups(op)
 	case *logv1.RecordBackupOp:

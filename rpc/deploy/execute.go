@@ -178,9 +178,10 @@ func wait(ctx context.Context, api client.API, req *blixardv1.WaitVMRequest) rol
 		return rollout.Result{Err: fmt.Errorf("VM %s: %w: %w", req.Name, context.Cause(ctx), ctx.Err())}
 	}
 
-	code := connect.CodeOf(err)
-	if code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
-		vm, _ = api.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: req.Name}) // the next WaitVM reports an error
+	if err != nil {
+		vm, _ = api.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: req.Name}) // the state only adds to the result of the wait
+	}
+	if code := connect.CodeOf(err); code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
 		return rollout.Result{VM: vm, TimedOut: true}
 	}
 	return rollout.Result{VM: vm, Err: err}

@@ -114,6 +114,8 @@ type Options struct {
 	BuildHere bool
 	// StartEnded also starts the VMs that were stopped or have ended.
 	StartEnded bool
+	// AllowFailedPrograms only reports a program that ends or is unhealthy, unless its service was up before or another one needs it.
+	AllowFailedPrograms bool
 	// NoDependencies starts services without the skipped ones that they depend on.
 	NoDependencies bool
 	// RenewUnnamed replaces the unnamed volumes of services with RecreateAlways by empty ones.

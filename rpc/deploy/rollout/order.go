@@ -44,6 +44,8 @@ type task struct {
 	request proto.Message
 	// optional means that a failure is only reported.
 	optional bool
+	// isPrerequisite is set if another service waits for the health or the completion of the VM.
+	isPrerequisite bool
 	// overtakes is set for the check of a replica that restarts later. If that is down, it restarts in the place of this one.
 	overtakes *Change
 }
@@ -260,7 +262,7 @@ func (p *Plan) scheduleDependencies(s *schedule, g *Group) {
 			await = awaitStarted
 		}
 		for _, c := range reject(other.VMs, (*Change).deletes) {
-			s.tasks = append(s.tasks, task{verb: await, Change: c, optional: dependency.Optional})
+			s.tasks = append(s.tasks, task{verb: await, Change: c, optional: dependency.Optional, isPrerequisite: await == awaitUp})
 		}
 	}
 }

@@ -52,7 +52,7 @@ func (r *Rollout) beginRecovery(t task, err *Error) {
 	r.failed = t.Change
 
 	s := &schedule{}
-	if t.verb == awaitStarted || t.verb == awaitUp || t.verb == awaitStable {
+	if t.awaitsStart() {
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
 		err.Next = r.adviceAfterFailedStart(t.Change)
 	}

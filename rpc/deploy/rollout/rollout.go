@@ -41,7 +41,7 @@ type Event struct {
 type Result struct {
 	// NowMs is the time of a monotonic clock.
 	NowMs int64
-	// VM is the answer to a request about a VM. With TimedOut, it is the VM's present state, or nil.
+	// VM is the answer to a request about a VM. After a wait that has timed out or failed, it is the VM's present state, or nil.
 	VM *blixardv1.VM
 	// TimedOut means that the condition of a wait does not hold yet, or that the volume of a GetVolumeRequest may still exist.
 	TimedOut bool
@@ -118,9 +118,12 @@ func (r *Rollout) takeResult(res Result) bool {
 	}
 
 	r.tasks = r.tasks[1:]
-	if err != nil {
+	switch {
+	case err != nil && r.toleratesFailure(t, res.VM):
+		r.continueWithout(t.Change, err)
+	case err != nil:
 		r.fail(t, err)
-	} else if t.verb == inspect {
+	case t.verb == inspect:
 		r.tasks = append(r.recoverVM(t.Change), r.tasks...)
 	}
 	return true

@@ -69,12 +69,13 @@ func (c *upCmd) Run(ctx context.Context, parsed *kong.Context, parent *Cmd, flag
 	o.NoRecreate = c.NoRecreate
 	o.RenewAnonVolumes = c.RenewAnonVolumes
 	o.Scale = c.Scale
+	o.Wait = slices.Contains(parsed.Args, "--wait") // the flag is the default of every command
 	if err := cmd.Up(ctx, flags, open, o); err != nil {
 		return err
 	}
 
-	// --wait is the default of every command. As in Compose, it implies --detach if it is given.
-	if c.Detach || c.DryRun || slices.Contains(parsed.Args, "--wait") {
+	// As in Compose, --wait implies --detach.
+	if c.Detach || c.DryRun || o.Wait {
 		return nil
 	}
 	s, err := open()

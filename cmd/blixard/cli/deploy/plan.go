@@ -52,19 +52,20 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 
 func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 	options := rollout.Options{
-		Owner:            rollout.Owner{Source: src.origin},
-		Down:             c.Down,
-		Rollback:         c.Rollback,
-		Prune:            c.Prune,
-		DeleteData:       c.Volumes,
-		BuildHere:        c.BuildHere,
-		KeepDirectories:  c.keepsDirectories,
-		StartEnded:       c.up.startsEnded,
-		NoDependencies:   c.up.NoDeps,
-		RenewUnnamed:     c.up.RenewAnonVolumes,
-		NoBootCheck:      !c.BootCheck,
-		AllowFailedUnits: c.AllowFailedUnits,
-		BootTimeoutMs:    c.BootTimeout.Milliseconds(),
+		Owner:               rollout.Owner{Source: src.origin},
+		Down:                c.Down,
+		Rollback:            c.Rollback,
+		Prune:               c.Prune,
+		DeleteData:          c.Volumes,
+		BuildHere:           c.BuildHere,
+		KeepDirectories:     c.keepsDirectories,
+		StartEnded:          c.up.isCompose,
+		AllowFailedPrograms: c.up.isCompose && !c.up.Wait,
+		NoDependencies:      c.up.NoDeps,
+		RenewUnnamed:        c.up.RenewAnonVolumes,
+		NoBootCheck:         !c.BootCheck,
+		AllowFailedUnits:    c.AllowFailedUnits,
+		BootTimeoutMs:       c.BootTimeout.Milliseconds(),
 	}
 	if c.Copies != nil {
 		options.Copies = *c.Copies

@@ -25,8 +25,10 @@ type UpOptions struct {
 	ForceRecreate, NoRecreate, RenewAnonVolumes bool
 	Scale                                       map[string]uint32
 	Images                                      project.ImageOptions
+	// Wait makes any service that fails an error of the command.
+	Wait bool
 
-	startsEnded bool
+	isCompose bool
 	// oneOff gets the result, if the only service is prepared instead of deployed.
 	oneOff *OneOff
 }
@@ -34,7 +36,7 @@ type UpOptions struct {
 // Up deploys compose files, and also starts the services that were stopped or have ended.
 func (c *Cmd) Up(ctx context.Context, flags *session.Flags, open session.Opener, o UpOptions) error {
 	c.up = o
-	c.up.startsEnded = true
+	c.up.isCompose = true
 	return c.Run(ctx, flags, open, nil)
 }
 

@@ -268,7 +268,7 @@ func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
 }
 
 func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk {
-	orphan := v.orphanOf(report.Uid, "the cluster has no record of this volume")
+	orphan := v.orphanOf(report.Uid, "the cluster has no record of this volume; a restore may have replaced it")
 	switch {
 	case report.Replication != nil && report.Label.GetWrote() != nil:
 		orphan.Reason = "an earlier writer of this volume, which may be older or newer than the present one: see 'blixard events'"

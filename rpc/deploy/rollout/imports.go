@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"slices"
+	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -29,6 +30,14 @@ func (p *Plan) postponesVolume(name string) bool {
 		return false
 	}
 	return len(p.Project.Skipped) > 0 && !isMounted && named(p.cluster.Volumes, name) == nil
+}
+
+// warnOfMisnamedImport warns if the data for a new volume seem to be imported under its short name in the compose file.
+func (p *Plan) warnOfMisnamedImport(name string) {
+	other := named(p.cluster.Volumes, strings.TrimPrefix(name, p.Project.Name+"_"))
+	if other.GetAnnotations()[ImportAnnotation] != "" && len(other.Status.GetUsers()) == 0 {
+		addOnce(&p.Warnings, "The volume %s begins empty. If it should have the files of the imported volume %s, import them as %[1]s.", name, other.Name)
+	}
 }
 
 // Replica returns the number of the VM in its service, from 1.

@@ -57,3 +57,14 @@ func TestVolumeOfSkippedServiceIsNotCreated(t *testing.T) {
 	project.Skipped = []string{"db"}
 	newFake(t, 1).expect(project, Options{}, "+web up:web")
 }
+
+func TestPlanWarnsOfImportWithoutTheProjectsPrefix(t *testing.T) {
+	c := newFake(t, 1)
+	c.Volumes = []*blixardv1.Volume{importedVolume("data", "2026-01-01T00:00:00Z")}
+	project := shop(service("db", "d:1", "shop_data"))
+	project.Volumes[0].Create.Name = "shop_data"
+
+	if warnings := c.planOf(project).Warnings; len(warnings) != 1 {
+		t.Errorf("db would start without its data, and the warnings are %q", warnings)
+	}
+}

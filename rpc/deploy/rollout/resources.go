@@ -211,6 +211,7 @@ func (p *Plan) planVolume(name string, volume Resource[*blixardv1.CreateVolumeRe
 		next := fmt.Sprintf("run 'blixard volume create %s', or 'blixard volume import %[1]s docker:%[1]s' if Docker has its data", name)
 		return refuse(next, "the external volume %s does not exist", name)
 	case old == nil:
+		p.warnOfMisnamedImport(name)
 		p.createVolume(name, volume.Create)
 		return nil
 	case volume.External:

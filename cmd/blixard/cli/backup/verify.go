@@ -101,11 +101,20 @@ func verifyVM(s *session.Session, item *blixardv1.RestoreItem) (result string, _
 			Code: failure.ExitError,
 			What: fmt.Sprintf("%s from the backup %.8s does not work in isolation", item.OriginalName, item.BackupId),
 			Why:  withLastLines(s, item.Name, watch.problem),
-			Next: fmt.Sprintf("look into it with 'blixard backup restore vm/%s --at %.8s --name NAME', or try another backup with --at",
-				item.OriginalName, item.BackupId),
+			Next: adviceAfterFailure(s, item),
 		}
 	}
 	return watch.success, nil
+}
+
+func adviceAfterFailure(s *session.Session, item *blixardv1.RestoreItem) string {
+	original, _ := s.GetVM(item.OriginalName) // it may have been deleted
+	if shares := original.GetSpec().GetShares(); len(shares) > 0 {
+		return fmt.Sprintf("no backup has the share %s; if %s needs those files, keep them in a volume or in a read-only upload",
+			output.OneLine(shares[0].Source), item.OriginalName)
+	}
+	return fmt.Sprintf("look into it with 'blixard backup restore vm/%s --at %.8s --name NAME', or try another backup with --at",
+		item.OriginalName, item.BackupId)
 }
 
 // bootWatch judges the first start of an isolated VM.

@@ -1,15 +1,22 @@
 package vm
 
 import (
+	"strings"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
 // WithTemporary boots a VM for the work of another command, calls use, and deletes the VM. Its program starts when use attaches.
 func WithTemporary(s *session.Session, namePrefix string, spec *blixardv1.VMSpec, use func(*blixardv1.VM) error) error {
 	vm, err := s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: namePrefix, Spec: spec, AwaitClient: true})
 	if err != nil {
-		return err
+		// The user has written no spec, so the name of its field would only confuse.
+		refusal := failure.AsFailure(err)
+		refusal.What = strings.TrimPrefix(refusal.What, client.ErrorDetail(err).GetField()+": ")
+		return refusal
 	}
 
 	// Without its status, the VM has no unnamed volumes for undo to delete. They would be those of another VM.

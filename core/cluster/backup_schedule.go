@@ -78,7 +78,7 @@ func (s *State) checkEnableBackups(op *logv1.EnableBackupsOp, isNewRepository bo
 		return text.FailedPrecondition("server", text.BackupServerMissing, op.Settings.Server)
 	}
 	if isNewRepository && s.BackupConfig() != nil && s.HasUnfilledVolumes() {
-		return text.FailedPrecondition("target", text.RepositoryStillNeeded)
+		return text.FailedPrecondition("", text.RepositoryStillNeeded)
 	}
 	if isNewRepository && len(op.EncryptedCredentials) == 0 {
 		return text.Invalid("credentials", text.BackupSettingMissing)

@@ -107,7 +107,7 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 
 	c.Must("deploy", "--down", "--project", "shop", "-y")
 	c.Eventually(time.Minute, "the disk with copies is orphaned", func() error {
-		if r := c.Run("disk", "list", "--orphaned"); !strings.Contains(r.out, "db.") {
+		if r := c.Run("disk", "list", "--orphaned"); !regexp.MustCompile(` db +data\.img `).MatchString(r.out) {
 			return fmt.Errorf("%v", r)
 		}
 		return nil

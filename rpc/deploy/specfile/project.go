@@ -29,11 +29,11 @@ type Project struct {
 }
 
 // Service returns the service with a name, or nil. The project may be nil.
-func (p *Project) Service(name string) *Service {
-	if p == nil {
+func (f *Project) Service(name string) *Service {
+	if f == nil {
 		return nil
 	}
-	for _, service := range p.Services {
+	for _, service := range f.Services {
 		if service.Name == name {
 			return service
 		}

@@ -36,6 +36,8 @@
         memory = 1024;
         require.zone = "a";
         copies = 2;
+        dependsOn.db = "healthy";
+        backup = "hourly";
         health = { tcp = { host = "10.0.0.5"; port = 80; }; interval = "5s"; };
         networks = [ { type = "tap"; id = "vm-web"; mac = "02:00:00:00:00:01"; } { tap.id = "vm-web2"; } ];
         nixosModules = [

@@ -70,6 +70,10 @@ func TestMatrixProject(t *testing.T) {
 	if !slices.ContainsFunc(e.Vms[2].BuildInputs, func(p string) bool { return strings.HasPrefix(p, "nginx 1.") }) {
 		t.Errorf("web is built from %q", e.Vms[2].BuildInputs)
 	}
+	healthyDB := &blixardv1.Dependency{Name: "db", Condition: blixardv1.DependencyCondition_DEPENDENCY_CONDITION_HEALTHY}
+	if got := e.Vms[2].DependsOn; len(got) != 1 || !proto.Equal(got[0], healthyDB) {
+		t.Errorf("web depends on %v", got)
+	}
 
 	// The flake that a host builds accepts the evaluated values.
 	mail := proto.CloneOf(e.Vms[1].Spec)
@@ -93,7 +97,7 @@ func TestMatrixProject(t *testing.T) {
 			host_paths: "/srv/mail" other_storage: "/srv/mail" has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
 		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"]
 			has_interfaces: true stateless: true } }
-			copies: 2 require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
+			copies: 2 backup: "hourly" require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
 	} {
 		got := e.Vms[i].Spec
 		want := &blixardv1.VMSpec{}

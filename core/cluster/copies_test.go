@@ -274,6 +274,16 @@ func TestLostOwnVolumeCanBeGivenUp(t *testing.T) {
 	s.wantInSync("bee", "cat")
 }
 
+// Seed 1771376: the guest still had the volume open when a request gave it up.
+func TestVolumeOfRunningGuestIsNotGivenUp(t *testing.T) {
+	s := copiesScene(t)
+	root := s.diskOf("db", "root").Name
+	s.changeInSyncCopies(root, dropCopy, "bee")
+	s.loseWriter(root)
+
+	s.refuse(&logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"root"}}, codePrecondition, text.DiskMayReturn, "db", "root")
+}
+
 func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
 	s := copiesScene(t)
 	revision, _ := s.VolumeOrders(s.id("bee"))

@@ -540,9 +540,9 @@ func checkNamedDisksAreMissing(vm *logv1.VM, names []string, missing []*logv1.Cl
 	return nil
 }
 
-// checkCannotStartWith refuses to give up a plain disk until the host has confirmed the stop of its VM. A host starts the
+// checkCannotStartWith refuses to give up a disk until the host has confirmed the stop of its VM. A host starts the
 // VM as soon as the file is back, and before the state shows that. The guest would then write to an orphaned disk.
-// A replicated volume needs no such rule, because the log opens each of its sessions.
+// So would a guest whose replicated volume was lost during its session.
 func (s *State) checkCannotStartWith(vm *logv1.VM, missing []*logv1.ClusterVolume) *logv1.Response {
 	mayRun := vm.Placement != nil && !vm.Deallocated
 	if !mayRun || s.Node(vm.Placement.NodeId).GetLost() {
@@ -550,7 +550,7 @@ func (s *State) checkCannotStartWith(vm *logv1.VM, missing []*logv1.ClusterVolum
 	}
 
 	for _, volume := range missing {
-		if isPlainDisk(volume) && volume.NodeId == vm.Placement.NodeId {
+		if volume.NodeId == vm.Placement.NodeId {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.DiskMayReturn, vm.Name, volume.Disk)
 		}
 	}

@@ -223,7 +223,7 @@ func (p *prediction) newDisks(vm *logv1.VM, names []string) {
 
 			// The host may have the file again, and start the VM with it.
 			isAssignedThere := vm.Placement != nil && !vm.Deallocated && vm.Placement.NodeId == volume.NodeId
-			mayOpen := isAssignedThere && volume.Replication == nil && !p.Node(volume.NodeId).GetLost()
+			mayOpen := isAssignedThere && !p.Node(volume.NodeId).GetLost()
 			p.must(text.DiskMayReturn, mayOpen && slices.Contains(names, volume.Disk))
 		}
 	}

@@ -189,6 +189,9 @@ func TestMissedChangeOutlastsAnUnrecordedResult(t *testing.T) {
 	task := s.volumeTask()
 	task.ReadAll = true
 	s.save(task)
+
+	// The log orders backups, and a worker adds entries between any two.
+	s.world.AnnounceKernel()
 	*s.host = letterHost{content: "aXcd", missesChanges: true}
 	s.save(task)
 

@@ -30,7 +30,10 @@ func (t task) awaitsStart() bool {
 
 // hasProgramFailed reports whether the program of a VM was started, and has then ended or become unhealthy.
 func hasProgramFailed(vm *blixardv1.VM) bool {
-	const notExecutable, notFound = 126, 127
+	const (
+		notExecutable = 126
+		notFound      = 127
+	)
 
 	status := vm.GetStatus()
 	if status.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {

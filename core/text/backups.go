@@ -16,7 +16,7 @@ var (
 		"the volume %[1]s is a disk of the VM %[2]s, and is backed up with it",
 		"use 'blixard vm update %[2]s --backup SCHEDULE'")
 	BackupPolicyInvalid   = define("BackupPolicyInvalid", "%[1]q is not a schedule", "use off, "+scheduleForms)
-	BackupServerMissing   = define("BackupServerMissing", "there is no server named %[1]q", "'blixard node list' shows the servers")
+	BackupServerMissing   = define("BackupServerMissing", "the cluster has no server named %[1]q", "'blixard node list' shows the servers")
 	BackupSettingMissing  = define("BackupSettingMissing", "backups require this setting", "give it a value")
 	BackupWithoutLock     = define("BackupWithoutLock", "the session does not have the lock of the backups", "create a session with that lock")
 	RepositoryStillNeeded = define("RepositoryStillNeeded",

@@ -77,7 +77,7 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 			return locateVolume(view, v)
 		}
 	}
-	return "", nil, apierr.NotFound(fmt.Sprintf("there is no disk %q of a VM %q on any host", disk, name),
+	return "", nil, apierr.NotFound(fmt.Sprintf("found no disk %q of a VM %q on any host", disk, name),
 		"'blixard vm get "+name+" -o yaml' shows its disks")
 }
 

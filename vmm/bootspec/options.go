@@ -191,10 +191,10 @@ func (b Bind) String() string {
 }
 
 // ParseBind parses SOURCE:TARGET[:ro]. It does not check the paths.
-func ParseBind(text string) (b Bind, ok bool) {
-	text, b.ReadOnly = strings.CutSuffix(text, ":ro")
-	b.Source, b.Target, ok = strings.Cut(text, ":")
-	return b, ok
+func ParseBind(text string) (Bind, bool) {
+	paths, isReadOnly := strings.CutSuffix(text, ":ro")
+	source, target, hasTarget := strings.Cut(paths, ":")
+	return Bind{Source: source, Target: target, ReadOnly: isReadOnly}, hasTarget
 }
 
 // HasGuestMount reports whether a tmpfs or a bind mount is at a path. options may be nil.

@@ -68,7 +68,7 @@ func (f IndexFlag) Choose(replicas []*blixardv1.VM) (string, error) {
 	}
 	return "", &failure.Failure{
 		Code: failure.ExitNotFound,
-		What: fmt.Sprintf("there is no replica %d", f.Index),
+		What: fmt.Sprintf("found no replica %d", f.Index),
 		Why:  "the name stands for " + strings.Join(session.Names(replicas), ", "),
 		Next: "correct --index",
 	}

@@ -25,7 +25,7 @@ func (v Volume) Exists(ctx context.Context) (bool, error) {
 			Code: failure.ExitError,
 			What: "cannot list the volumes of Docker",
 			Why:  err.Error(),
-			Next: "repeat the command as a user for whom 'docker volume ls' works",
+			Next: "repeat the command as a user who can run 'docker volume ls'",
 		}
 	}
 	return slices.Contains(names, string(v)), nil

@@ -6,6 +6,7 @@ type ItemKind string
 // The kinds of resources that a project has.
 const (
 	KindService ItemKind = "service"
+	KindPod     ItemKind = "pod"
 	KindVolume  ItemKind = "volume"
 	KindNetwork ItemKind = "network"
 	KindSecret  ItemKind = "secret"

@@ -99,6 +99,7 @@ const (
 	PortTaken     VMReason = "PortTaken"     // another program uses a forwarded host port
 	CopyLost      VMReason = "CopyLost"      // the start found a copy shrunk or outdated, so the VM moves to another copy, if there is one
 	Starved       VMReason = "Starved"       // the instance exceeded its memory limit on the host
+	Displaced     VMReason = "Displaced"     // the host ran short of memory, and the instance was furthest above its reservation
 	NotArrived    VMReason = "NotArrived"    // an incoming migration failed
 	ShareLost     VMReason = "ShareLost"     // virtiofsd exited
 	Interrupted   VMReason = "Interrupted"   // the daemon exited while loading a template

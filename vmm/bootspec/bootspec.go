@@ -19,13 +19,13 @@ const (
 
 // SharedDisks returns the disks of an image for which all VMs of a host read the same file.
 func SharedDisks(i *blixardv1.BootImage) (list []*blixardv1.Disk) {
-	if i.GetProgram() == nil {
+	if !HasPrograms(i) {
 		return nil
 	}
 
 	for _, disk := range i.GetDisks() {
 		isReadOnlyImage := disk.Source != nil && disk.ReadOnly
-		hasSharedName := disk.Name == RootDisk || disk.Name == ModulesDisk
+		hasSharedName := disk.Name == RootDisk || disk.Name == ModulesDisk || strings.HasPrefix(disk.Name, rootPrefix)
 		if isReadOnlyImage && hasSharedName {
 			list = append(list, disk)
 		}
@@ -55,7 +55,7 @@ func KernelFiles(k *logv1.GuestKernel) []*blixardv1.ImageRef {
 // WritableLayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
 // hosts overcommit this space.
 func WritableLayerMiB(i *blixardv1.BootImage) (mib uint64) {
-	if i.GetProgram() == nil {
+	if !HasPrograms(i) {
 		return 0
 	}
 
@@ -131,7 +131,7 @@ const filesPrefix = "files-"
 
 // IsFilesDisk reports whether a disk has mounted files. They may be private, so each VM has its own copy.
 func IsFilesDisk(i *blixardv1.BootImage, d *blixardv1.Disk) bool {
-	if i.GetProgram() == nil {
+	if !HasPrograms(i) {
 		return false
 	}
 	isReadOnlyImage := d.Source != nil && d.ReadOnly

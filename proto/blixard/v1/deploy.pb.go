@@ -122,7 +122,7 @@ func (x *DeployPlan) GetVms() []*VM {
 // DeployItem is one line of a plan.
 type DeployItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// service, volume, network or secret.
+	// service, pod, volume, network or secret.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Such as new, changed, unchanged, removed or skipped.

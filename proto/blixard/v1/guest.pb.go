@@ -177,7 +177,10 @@ type ExecVMStart struct {
 	// The main program continues when the client leaves. Only name, uid and terminal may also be set.
 	Attach bool `protobuf:"varint,8,opt,name=attach,proto3" json:"attach,omitempty"`
 	// Run the program in the background, without input and output. The exit code is 0 once it has started.
-	Detach        bool `protobuf:"varint,41,opt,name=detach,proto3" json:"detach,omitempty"`
+	Detach bool `protobuf:"varint,41,opt,name=detach,proto3" json:"detach,omitempty"`
+	// Run the program in a temporary container, which has the image, mounts, secrets and network of the named one, and its
+	// own processes and writable layer. The named container need not run, but its VM must.
+	OneOff        bool `protobuf:"varint,42,opt,name=one_off,json=oneOff,proto3" json:"one_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,6 +274,13 @@ func (x *ExecVMStart) GetAttach() bool {
 func (x *ExecVMStart) GetDetach() bool {
 	if x != nil {
 		return x.Detach
+	}
+	return false
+}
+
+func (x *ExecVMStart) GetOneOff() bool {
+	if x != nil {
+		return x.OneOff
 	}
 	return false
 }
@@ -1205,7 +1215,8 @@ func (*WriteVMConsoleResponse) Descriptor() ([]byte, []int) {
 
 type ListVMStatsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Names of VMs; empty: all running VMs.
+	// Names of VMs; empty: all running VMs. For VM/CONTAINER, the answer has the CPU time, memory, network and
+	// processes of that container, as its guest reports them.
 	Names         []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1322,8 +1333,12 @@ type VMStats struct {
 	// Processes on the host.
 	ProcessCount uint32 `protobuf:"varint,13,opt,name=process_count,json=processCount,proto3" json:"process_count,omitempty"`
 	// The size of the VM.
-	Vcpus         uint32 `protobuf:"varint,14,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	MemoryBytes   uint64 `protobuf:"varint,15,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	Vcpus       uint32 `protobuf:"varint,14,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
+	MemoryBytes uint64 `protobuf:"varint,15,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The part of memory_bytes that the host keeps for the VM.
+	MemoryReservedBytes uint64 `protobuf:"varint,790,opt,name=memory_reserved_bytes,json=memoryReservedBytes,proto3" json:"memory_reserved_bytes,omitempty"`
+	// As in VMStatus.
+	MemoryExcess  *MemoryExcess `protobuf:"bytes,791,opt,name=memory_excess,json=memoryExcess,proto3" json:"memory_excess,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1463,19 +1478,33 @@ func (x *VMStats) GetMemoryBytes() uint64 {
 	return 0
 }
 
+func (x *VMStats) GetMemoryReservedBytes() uint64 {
+	if x != nil {
+		return x.MemoryReservedBytes
+	}
+	return 0
+}
+
+func (x *VMStats) GetMemoryExcess() *MemoryExcess {
+	if x != nil {
+		return x.MemoryExcess
+	}
+	return nil
+}
+
 var File_blixard_v1_guest_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/guest.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xcd\x01\n" +
+	"blixard.v1\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\"\xcd\x01\n" +
 	"\rExecVMRequest\x12/\n" +
 	"\x05start\x18\x01 \x01(\v2\x17.blixard.v1.ExecVMStartH\x00R\x05start\x12\x16\n" +
 	"\x05stdin\x18\x02 \x01(\fH\x00R\x05stdin\x12\x1d\n" +
 	"\tstdin_end\x18\x03 \x01(\bH\x00R\bstdinEnd\x122\n" +
 	"\x06resize\x18\x04 \x01(\v2\x18.blixard.v1.TerminalSizeH\x00R\x06resize\x12\x18\n" +
 	"\x06signal\x18\x05 \x01(\tH\x00R\x06signalB\x06\n" +
-	"\x04part\"\xce\x02\n" +
+	"\x04part\"\xe7\x02\n" +
 	"\vExecVMStart\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
@@ -1486,7 +1515,8 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x124\n" +
 	"\bterminal\x18\a \x01(\v2\x18.blixard.v1.TerminalSizeR\bterminal\x12\x16\n" +
 	"\x06attach\x18\b \x01(\bR\x06attach\x12\x16\n" +
-	"\x06detach\x18) \x01(\bR\x06detach\x1a6\n" +
+	"\x06detach\x18) \x01(\bR\x06detach\x12\x17\n" +
+	"\aone_off\x18* \x01(\bR\x06oneOff\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
@@ -1550,7 +1580,7 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"i\n" +
 	"\x13ListVMStatsResponse\x12%\n" +
 	"\x03vms\x18\x01 \x03(\v2\x13.blixard.v1.VMStatsR\x03vms\x12+\n" +
-	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"\x85\x05\n" +
+	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"\xfa\x05\n" +
 	"\aVMStats\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
@@ -1567,7 +1597,9 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x12network_sent_bytes\x18\f \x01(\x04R\x10networkSentBytes\x12#\n" +
 	"\rprocess_count\x18\r \x01(\rR\fprocessCount\x12\x14\n" +
 	"\x05vcpus\x18\x0e \x01(\rR\x05vcpus\x12!\n" +
-	"\fmemory_bytes\x18\x0f \x01(\x04R\vmemoryBytesB\x12\n" +
+	"\fmemory_bytes\x18\x0f \x01(\x04R\vmemoryBytes\x123\n" +
+	"\x15memory_reserved_bytes\x18\x96\x06 \x01(\x04R\x13memoryReservedBytes\x12>\n" +
+	"\rmemory_excess\x18\x97\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcessB\x12\n" +
 	"\x10_disk_read_bytesB\x15\n" +
 	"\x13_disk_written_bytes2\xc1\x04\n" +
 	"\fGuestService\x12C\n" +
@@ -1616,6 +1648,7 @@ var file_blixard_v1_guest_proto_goTypes = []any{
 	(*VMStats)(nil),                 // 19: blixard.v1.VMStats
 	nil,                             // 20: blixard.v1.ExecVMStart.EnvEntry
 	(*durationpb.Duration)(nil),     // 21: google.protobuf.Duration
+	(*MemoryExcess)(nil),            // 22: blixard.v1.MemoryExcess
 }
 var file_blixard_v1_guest_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.ExecVMRequest.start:type_name -> blixard.v1.ExecVMStart
@@ -1630,25 +1663,26 @@ var file_blixard_v1_guest_proto_depIdxs = []int32{
 	19, // 9: blixard.v1.ListVMStatsResponse.vms:type_name -> blixard.v1.VMStats
 	21, // 10: blixard.v1.VMStats.clock:type_name -> google.protobuf.Duration
 	21, // 11: blixard.v1.VMStats.cpu_time:type_name -> google.protobuf.Duration
-	0,  // 12: blixard.v1.GuestService.ExecVM:input_type -> blixard.v1.ExecVMRequest
-	5,  // 13: blixard.v1.GuestService.SignalVM:input_type -> blixard.v1.SignalVMRequest
-	7,  // 14: blixard.v1.GuestService.ListVMProcesses:input_type -> blixard.v1.ListVMProcessesRequest
-	10, // 15: blixard.v1.GuestService.CopyToVM:input_type -> blixard.v1.CopyToVMRequest
-	13, // 16: blixard.v1.GuestService.CopyFromVM:input_type -> blixard.v1.CopyFromVMRequest
-	15, // 17: blixard.v1.GuestService.WriteVMConsole:input_type -> blixard.v1.WriteVMConsoleRequest
-	17, // 18: blixard.v1.GuestService.ListVMStats:input_type -> blixard.v1.ListVMStatsRequest
-	3,  // 19: blixard.v1.GuestService.ExecVM:output_type -> blixard.v1.ExecVMResponse
-	6,  // 20: blixard.v1.GuestService.SignalVM:output_type -> blixard.v1.SignalVMResponse
-	8,  // 21: blixard.v1.GuestService.ListVMProcesses:output_type -> blixard.v1.ListVMProcessesResponse
-	12, // 22: blixard.v1.GuestService.CopyToVM:output_type -> blixard.v1.CopyToVMResponse
-	14, // 23: blixard.v1.GuestService.CopyFromVM:output_type -> blixard.v1.CopyFromVMResponse
-	16, // 24: blixard.v1.GuestService.WriteVMConsole:output_type -> blixard.v1.WriteVMConsoleResponse
-	18, // 25: blixard.v1.GuestService.ListVMStats:output_type -> blixard.v1.ListVMStatsResponse
-	19, // [19:26] is the sub-list for method output_type
-	12, // [12:19] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	22, // 12: blixard.v1.VMStats.memory_excess:type_name -> blixard.v1.MemoryExcess
+	0,  // 13: blixard.v1.GuestService.ExecVM:input_type -> blixard.v1.ExecVMRequest
+	5,  // 14: blixard.v1.GuestService.SignalVM:input_type -> blixard.v1.SignalVMRequest
+	7,  // 15: blixard.v1.GuestService.ListVMProcesses:input_type -> blixard.v1.ListVMProcessesRequest
+	10, // 16: blixard.v1.GuestService.CopyToVM:input_type -> blixard.v1.CopyToVMRequest
+	13, // 17: blixard.v1.GuestService.CopyFromVM:input_type -> blixard.v1.CopyFromVMRequest
+	15, // 18: blixard.v1.GuestService.WriteVMConsole:input_type -> blixard.v1.WriteVMConsoleRequest
+	17, // 19: blixard.v1.GuestService.ListVMStats:input_type -> blixard.v1.ListVMStatsRequest
+	3,  // 20: blixard.v1.GuestService.ExecVM:output_type -> blixard.v1.ExecVMResponse
+	6,  // 21: blixard.v1.GuestService.SignalVM:output_type -> blixard.v1.SignalVMResponse
+	8,  // 22: blixard.v1.GuestService.ListVMProcesses:output_type -> blixard.v1.ListVMProcessesResponse
+	12, // 23: blixard.v1.GuestService.CopyToVM:output_type -> blixard.v1.CopyToVMResponse
+	14, // 24: blixard.v1.GuestService.CopyFromVM:output_type -> blixard.v1.CopyFromVMResponse
+	16, // 25: blixard.v1.GuestService.WriteVMConsole:output_type -> blixard.v1.WriteVMConsoleResponse
+	18, // 26: blixard.v1.GuestService.ListVMStats:output_type -> blixard.v1.ListVMStatsResponse
+	20, // [20:27] is the sub-list for method output_type
+	13, // [13:20] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_guest_proto_init() }
@@ -1656,6 +1690,7 @@ func file_blixard_v1_guest_proto_init() {
 	if File_blixard_v1_guest_proto != nil {
 		return
 	}
+	file_blixard_v1_vm_proto_init()
 	file_blixard_v1_guest_proto_msgTypes[0].OneofWrappers = []any{
 		(*ExecVMRequest_Start)(nil),
 		(*ExecVMRequest_Stdin)(nil),

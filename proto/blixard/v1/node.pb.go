@@ -2042,8 +2042,11 @@ type Loss struct {
 	// The hosts of the listed VMs that can't freeze. They kill a VM at the end of its lease, which is
 	// therefore at least 15 s by default.
 	NonFreezingNodes []string `protobuf:"bytes,11,rep,name=non_freezing_nodes,json=nonFreezingNodes,proto3" json:"non_freezing_nodes,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The VMs that stay above their memory reservations, among those that would start on another host and those that
+	// run there already, by name. The forecast covers only the reservations.
+	MemoryExcesses []*MemoryExcess `protobuf:"bytes,790,rep,name=memory_excesses,json=memoryExcesses,proto3" json:"memory_excesses,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Loss) Reset() {
@@ -2149,6 +2152,13 @@ func (x *Loss) GetAbsentNodes() []string {
 func (x *Loss) GetNonFreezingNodes() []string {
 	if x != nil {
 		return x.NonFreezingNodes
+	}
+	return nil
+}
+
+func (x *Loss) GetMemoryExcesses() []*MemoryExcess {
+	if x != nil {
+		return x.MemoryExcesses
 	}
 	return nil
 }
@@ -2662,7 +2672,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x14RehearseLossResponse\x12(\n" +
 	"\x06losses\x18\x01 \x03(\v2\x10.blixard.v1.LossR\x06losses\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x99\x03\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xdd\x03\n" +
 	"\x04Loss\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x1a\n" +
@@ -2675,7 +2685,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x10degraded_volumes\x18\t \x03(\tR\x0fdegradedVolumes\x12!\n" +
 	"\fabsent_nodes\x18\n" +
 	" \x03(\tR\vabsentNodes\x12,\n" +
-	"\x12non_freezing_nodes\x18\v \x03(\tR\x10nonFreezingNodes\"\xda\x01\n" +
+	"\x12non_freezing_nodes\x18\v \x03(\tR\x10nonFreezingNodes\x12B\n" +
+	"\x0fmemory_excesses\x18\x96\x06 \x03(\v2\x18.blixard.v1.MemoryExcessR\x0ememoryExcesses\"\xda\x01\n" +
 	"\x06LossVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x121\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x17.blixard.v1.LossOutcomeR\aoutcome\x12\x12\n" +
@@ -2803,7 +2814,8 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
 	(*VMDevice)(nil),              // 38: blixard.v1.VMDevice
 	(Hypervisor)(0),               // 39: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),   // 40: google.protobuf.Duration
+	(*MemoryExcess)(nil),          // 40: blixard.v1.MemoryExcess
+	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
 	32, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
@@ -2834,39 +2846,40 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	26, // 25: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
 	27, // 26: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
 	28, // 27: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
-	3,  // 28: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
-	40, // 29: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
-	37, // 30: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	40, // 31: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
-	13, // 32: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	14, // 33: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	16, // 34: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	17, // 35: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	18, // 36: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	19, // 37: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	22, // 38: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	24, // 39: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
-	29, // 40: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	20, // 41: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	21, // 42: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	30, // 43: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
-	4,  // 44: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	15, // 45: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 46: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 47: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 48: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 49: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	23, // 50: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	25, // 51: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 52: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 53: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 54: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	31, // 55: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	44, // [44:56] is the sub-list for method output_type
-	32, // [32:44] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	40, // 28: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
+	3,  // 29: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
+	41, // 30: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
+	37, // 31: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	41, // 32: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
+	13, // 33: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	14, // 34: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	16, // 35: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	17, // 36: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	18, // 37: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	19, // 38: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	22, // 39: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	24, // 40: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	29, // 41: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	20, // 42: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	21, // 43: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	30, // 44: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
+	4,  // 45: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	15, // 46: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 47: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 48: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 49: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 50: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	23, // 51: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	25, // 52: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 53: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 54: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 55: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	31, // 56: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	45, // [45:57] is the sub-list for method output_type
+	33, // [33:45] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }

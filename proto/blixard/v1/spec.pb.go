@@ -139,7 +139,8 @@ func (Hypervisor) EnumDescriptor() ([]byte, []int) {
 type Machine int32
 
 const (
-	// MACHINE_Q35 for VMs with PCI devices, MACHINE_MICROVM for the others.
+	// MACHINE_Q35 for VMs with PCI devices, and for containers with more than 22 disks, interfaces and
+	// shares in one VM. MACHINE_MICROVM for the others.
 	Machine_MACHINE_UNSPECIFIED Machine = 0
 	// Without a PCI bus. It boots fastest.
 	Machine_MACHINE_MICROVM Machine = 1
@@ -517,11 +518,18 @@ type VMSpec struct {
 	// A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB). With image, this is the memory
 	// of the program, from 6 MiB. VM.effective_spec adds what the guest itself needs.
 	MemoryBytes uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The part of memory_bytes that the host keeps for the VM, a multiple of 1 MiB (default: all). A host that runs short
+	// restarts the VM that is furthest above its reservation. A host without the cgroup controller memory reserves all.
+	// With image or pod, VM.effective_spec adds what the guest itself needs.
+	MemoryReservationBytes uint64 `protobuf:"varint,790,opt,name=memory_reservation_bytes,json=memoryReservationBytes,proto3" json:"memory_reservation_bytes,omitempty"`
+	// The number of vCPUs that count for placement, and for the VM's weight while VMs compete for CPU time (default: all).
+	VcpuReservation uint32 `protobuf:"varint,791,opt,name=vcpu_reservation,json=vcpuReservation,proto3" json:"vcpu_reservation,omitempty"`
 	// The system that the VM runs. An update can't change the kind of source.
 	//
 	// Types that are valid to be assigned to Source:
 	//
 	//	*VMSpec_Image
+	//	*VMSpec_Pod
 	//	*VMSpec_Boot
 	//	*VMSpec_Process
 	//	*VMSpec_Nixos
@@ -530,8 +538,8 @@ type VMSpec struct {
 	// Network interfaces, at most 8 (default: one on the network default, unless the VM is a process or
 	// its flake has interfaces). In the guest and in VM.effective_spec, those on networks are last.
 	Interfaces []*Interface `protobuf:"bytes,8,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
-	// Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
-	// disks. The VM runs on the host that has them.
+	// Volumes, which the guest sees as disks. Only with image or boot. At most 16 with the VM's own
+	// disks, and 128 for containers. The VM runs on the host that has them.
 	Volumes []*VolumeMount `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// Directories of the host. At most 16.
 	Shares []*Share `protobuf:"bytes,10,rep,name=shares,proto3" json:"shares,omitempty"`
@@ -641,6 +649,20 @@ func (x *VMSpec) GetMemoryBytes() uint64 {
 	return 0
 }
 
+func (x *VMSpec) GetMemoryReservationBytes() uint64 {
+	if x != nil {
+		return x.MemoryReservationBytes
+	}
+	return 0
+}
+
+func (x *VMSpec) GetVcpuReservation() uint32 {
+	if x != nil {
+		return x.VcpuReservation
+	}
+	return 0
+}
+
 func (x *VMSpec) GetSource() isVMSpec_Source {
 	if x != nil {
 		return x.Source
@@ -652,6 +674,15 @@ func (x *VMSpec) GetImage() *ContainerImage {
 	if x != nil {
 		if x, ok := x.Source.(*VMSpec_Image); ok {
 			return x.Image
+		}
+	}
+	return nil
+}
+
+func (x *VMSpec) GetPod() *Pod {
+	if x != nil {
+		if x, ok := x.Source.(*VMSpec_Pod); ok {
+			return x.Pod
 		}
 	}
 	return nil
@@ -870,6 +901,11 @@ type VMSpec_Image struct {
 	Image *ContainerImage `protobuf:"bytes,23,opt,name=image,proto3,oneof"`
 }
 
+type VMSpec_Pod struct {
+	// Several containers that share the VM's kernel, and so can share volumes.
+	Pod *Pod `protobuf:"bytes,780,opt,name=pod,proto3,oneof"`
+}
+
 type VMSpec_Boot struct {
 	// A kernel, with an initrd and disks.
 	Boot *BootImage `protobuf:"bytes,4,opt,name=boot,proto3,oneof"`
@@ -889,6 +925,8 @@ type VMSpec_Flake struct {
 
 func (*VMSpec_Image) isVMSpec_Source() {}
 
+func (*VMSpec_Pod) isVMSpec_Source() {}
+
 func (*VMSpec_Boot) isVMSpec_Source() {}
 
 func (*VMSpec_Process) isVMSpec_Source() {}
@@ -896,6 +934,340 @@ func (*VMSpec_Process) isVMSpec_Source() {}
 func (*VMSpec_Nixos) isVMSpec_Source() {}
 
 func (*VMSpec_Flake) isVMSpec_Source() {}
+
+// Pod is several containers in one VM. They are placed, moved, copied and backed up together.
+//
+// Each container has its own interfaces, volumes, shares, secrets, health check and service, so the VM has none of these
+// fields. By default, the VM has the memory of all containers, and the vCPUs of the largest. A container without
+// a limit counts as 512 MiB. The writable layers share one disk, which has the largest of their sizes.
+type Pod struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 64, with at most 512 KiB together.
+	Containers    []*Container `protobuf:"bytes,1,rep,name=containers,proto3" json:"containers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pod) Reset() {
+	*x = Pod{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pod) ProtoMessage() {}
+
+func (x *Pod) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pod.ProtoReflect.Descriptor instead.
+func (*Pod) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Pod) GetContainers() []*Container {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
+// Container is a member of a pod. The fields mean what they mean in the VMSpec of a container image.
+// Requests name a container as VM/CONTAINER.
+type Container struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unique in the pod. The rules are those of a VM's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Types that are valid to be assigned to Source:
+	//
+	//	*Container_Image
+	//	*Container_Program
+	Source isContainer_Source `protobuf_oneof:"source"`
+	// Only with program: the disks root and files-N. The VM has one disk for each distinct source.
+	Disks []*Disk `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
+	// The CPUs that the container may use (default: all of the VM).
+	Vcpus uint32 `protobuf:"varint,5,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
+	// The memory that the container may use (default: all of the VM).
+	MemoryBytes uint64 `protobuf:"varint,6,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The container's part of the VM's reservation (default: its part of the VM's memory).
+	MemoryReservationBytes uint64 `protobuf:"varint,790,opt,name=memory_reservation_bytes,json=memoryReservationBytes,proto3" json:"memory_reservation_bytes,omitempty"`
+	// The VM reserves the largest number of its containers (default: vcpus).
+	VcpuReservation uint32       `protobuf:"varint,791,opt,name=vcpu_reservation,json=vcpuReservation,proto3" json:"vcpu_reservation,omitempty"`
+	CpuShares       uint32       `protobuf:"varint,7,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
+	Interfaces      []*Interface `protobuf:"bytes,8,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
+	// Several containers of a pod can write one volume.
+	Volumes []*VolumeMount `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Shares  []*Share       `protobuf:"bytes,10,rep,name=shares,proto3" json:"shares,omitempty"`
+	Secrets []*SecretMount `protobuf:"bytes,11,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	// The end of a container does not affect the others.
+	RestartPolicy RestartPolicy        `protobuf:"varint,12,opt,name=restart_policy,json=restartPolicy,proto3,enum=blixard.v1.RestartPolicy" json:"restart_policy,omitempty"`
+	MaxRestarts   uint32               `protobuf:"varint,13,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
+	StopGrace     *durationpb.Duration `protobuf:"bytes,14,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
+	Health        *Health              `protobuf:"bytes,15,opt,name=health,proto3" json:"health,omitempty"`
+	Service       string               `protobuf:"bytes,16,opt,name=service,proto3" json:"service,omitempty"`
+	// Other containers of the pod, without a cycle. The wait has no time limit, and DEPENDENCY_CONDITION_COMPLETED
+	// requires the exit code 0. VMSpec.start_after has what the whole pod waits for.
+	StartAfter []*Dependency `protobuf:"bytes,17,rep,name=start_after,json=startAfter,proto3" json:"start_after,omitempty"`
+	// Another container whose interfaces and ports this one uses, in place of its own.
+	NetworkOf string `protobuf:"bytes,18,opt,name=network_of,json=networkOf,proto3" json:"network_of,omitempty"`
+	// Another container whose processes this one sees. The end of that container also ends this one.
+	PidOf string `protobuf:"bytes,19,opt,name=pid_of,json=pidOf,proto3" json:"pid_of,omitempty"`
+	// Another container whose IPC objects and /dev/shm this one uses.
+	IpcOf string `protobuf:"bytes,20,opt,name=ipc_of,json=ipcOf,proto3" json:"ipc_of,omitempty"`
+	// Other containers whose volumes, shares and files this one also mounts, as NAME or NAME:ro.
+	VolumesFrom []string `protobuf:"bytes,21,rep,name=volumes_from,json=volumesFrom,proto3" json:"volumes_from,omitempty"`
+	// Added to those of the VM where the container is shown.
+	Labels        map[string]string `protobuf:"bytes,22,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations   map[string]string `protobuf:"bytes,23,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Container) Reset() {
+	*x = Container{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Container) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Container) ProtoMessage() {}
+
+func (x *Container) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Container.ProtoReflect.Descriptor instead.
+func (*Container) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Container) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Container) GetSource() isContainer_Source {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *Container) GetImage() *ContainerImage {
+	if x != nil {
+		if x, ok := x.Source.(*Container_Image); ok {
+			return x.Image
+		}
+	}
+	return nil
+}
+
+func (x *Container) GetProgram() *Program {
+	if x != nil {
+		if x, ok := x.Source.(*Container_Program); ok {
+			return x.Program
+		}
+	}
+	return nil
+}
+
+func (x *Container) GetDisks() []*Disk {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+func (x *Container) GetVcpus() uint32 {
+	if x != nil {
+		return x.Vcpus
+	}
+	return 0
+}
+
+func (x *Container) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *Container) GetMemoryReservationBytes() uint64 {
+	if x != nil {
+		return x.MemoryReservationBytes
+	}
+	return 0
+}
+
+func (x *Container) GetVcpuReservation() uint32 {
+	if x != nil {
+		return x.VcpuReservation
+	}
+	return 0
+}
+
+func (x *Container) GetCpuShares() uint32 {
+	if x != nil {
+		return x.CpuShares
+	}
+	return 0
+}
+
+func (x *Container) GetInterfaces() []*Interface {
+	if x != nil {
+		return x.Interfaces
+	}
+	return nil
+}
+
+func (x *Container) GetVolumes() []*VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *Container) GetShares() []*Share {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+func (x *Container) GetSecrets() []*SecretMount {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+func (x *Container) GetRestartPolicy() RestartPolicy {
+	if x != nil {
+		return x.RestartPolicy
+	}
+	return RestartPolicy_RESTART_POLICY_UNSPECIFIED
+}
+
+func (x *Container) GetMaxRestarts() uint32 {
+	if x != nil {
+		return x.MaxRestarts
+	}
+	return 0
+}
+
+func (x *Container) GetStopGrace() *durationpb.Duration {
+	if x != nil {
+		return x.StopGrace
+	}
+	return nil
+}
+
+func (x *Container) GetHealth() *Health {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+func (x *Container) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Container) GetStartAfter() []*Dependency {
+	if x != nil {
+		return x.StartAfter
+	}
+	return nil
+}
+
+func (x *Container) GetNetworkOf() string {
+	if x != nil {
+		return x.NetworkOf
+	}
+	return ""
+}
+
+func (x *Container) GetPidOf() string {
+	if x != nil {
+		return x.PidOf
+	}
+	return ""
+}
+
+func (x *Container) GetIpcOf() string {
+	if x != nil {
+		return x.IpcOf
+	}
+	return ""
+}
+
+func (x *Container) GetVolumesFrom() []string {
+	if x != nil {
+		return x.VolumesFrom
+	}
+	return nil
+}
+
+func (x *Container) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *Container) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+type isContainer_Source interface {
+	isContainer_Source()
+}
+
+type Container_Image struct {
+	Image *ContainerImage `protobuf:"bytes,2,opt,name=image,proto3,oneof"`
+}
+
+type Container_Program struct {
+	// Only in BootImage.containers.
+	Program *Program `protobuf:"bytes,3,opt,name=program,proto3,oneof"`
+}
+
+func (*Container_Image) isContainer_Source() {}
+
+func (*Container_Program) isContainer_Source() {}
 
 // Dependency is a service or a VM that starts before another VM.
 type Dependency struct {
@@ -912,7 +1284,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1296,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1309,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Dependency) GetName() string {
@@ -982,7 +1354,7 @@ type SecretMount struct {
 
 func (x *SecretMount) Reset() {
 	*x = SecretMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -994,7 +1366,7 @@ func (x *SecretMount) String() string {
 func (*SecretMount) ProtoMessage() {}
 
 func (x *SecretMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1007,7 +1379,7 @@ func (x *SecretMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMount.ProtoReflect.Descriptor instead.
 func (*SecretMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SecretMount) GetSecret() string {
@@ -1064,7 +1436,7 @@ type ImageRef struct {
 
 func (x *ImageRef) Reset() {
 	*x = ImageRef{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1448,7 @@ func (x *ImageRef) String() string {
 func (*ImageRef) ProtoMessage() {}
 
 func (x *ImageRef) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1461,7 @@ func (x *ImageRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageRef.ProtoReflect.Descriptor instead.
 func (*ImageRef) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ImageRef) GetDigest() string {
@@ -1127,7 +1499,7 @@ type ContainerImage struct {
 	// How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
 	// as the VM writes.
 	SizeBytes uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Uploads of local files and directories, at most 8.
+	// Uploads of local files and directories, at most 64.
 	Files []*MountedFiles `protobuf:"bytes,60,rep,name=files,proto3" json:"files,omitempty"`
 	// Start the program on a terminal.
 	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
@@ -1146,7 +1518,7 @@ type ContainerImage struct {
 
 func (x *ContainerImage) Reset() {
 	*x = ContainerImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1530,7 @@ func (x *ContainerImage) String() string {
 func (*ContainerImage) ProtoMessage() {}
 
 func (x *ContainerImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1543,7 @@ func (x *ContainerImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerImage.ProtoReflect.Descriptor instead.
 func (*ContainerImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ContainerImage) GetReference() string {
@@ -1285,7 +1657,7 @@ type MountedFiles struct {
 
 func (x *MountedFiles) Reset() {
 	*x = MountedFiles{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +1669,7 @@ func (x *MountedFiles) String() string {
 func (*MountedFiles) ProtoMessage() {}
 
 func (x *MountedFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +1682,7 @@ func (x *MountedFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountedFiles.ProtoReflect.Descriptor instead.
 func (*MountedFiles) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MountedFiles) GetSource() *ImageRef {
@@ -1361,7 +1733,7 @@ type Program struct {
 
 func (x *Program) Reset() {
 	*x = Program{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1373,7 +1745,7 @@ func (x *Program) String() string {
 func (*Program) ProtoMessage() {}
 
 func (x *Program) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1386,7 +1758,7 @@ func (x *Program) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Program.ProtoReflect.Descriptor instead.
 func (*Program) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Program) GetArgv() []string {
@@ -1513,14 +1885,21 @@ type GuestOptions struct {
 	PidsLimit uint32 `protobuf:"varint,17,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
 	// Files and directories of the guest that also appear at a second path, as SOURCE:TARGET or SOURCE:TARGET:ro.
 	// SOURCE may be in a volume or in an upload, so that one disk serves several paths.
-	Binds         []string `protobuf:"bytes,18,rep,name=binds,proto3" json:"binds,omitempty"`
+	Binds []string `protobuf:"bytes,18,rep,name=binds,proto3" json:"binds,omitempty"`
+	// A container of a pod gets all capabilities, devices and system calls of the guest, so it can reach the other
+	// containers. The only container of a VM always has them.
+	Privileged bool `protobuf:"varint,19,opt,name=privileged,proto3" json:"privileged,omitempty"`
+	// A container of a pod runs without Docker's default filter of system calls.
+	SeccompUnconfined bool `protobuf:"varint,20,opt,name=seccomp_unconfined,json=seccompUnconfined,proto3" json:"seccomp_unconfined,omitempty"`
+	// Devices of the guest that a container of a pod may open, such as /dev/fuse or /dev/net/tun.
+	Devices       []string `protobuf:"bytes,21,rep,name=devices,proto3" json:"devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GuestOptions) Reset() {
 	*x = GuestOptions{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1532,7 +1911,7 @@ func (x *GuestOptions) String() string {
 func (*GuestOptions) ProtoMessage() {}
 
 func (x *GuestOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1545,7 +1924,7 @@ func (x *GuestOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestOptions.ProtoReflect.Descriptor instead.
 func (*GuestOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GuestOptions) GetHostname() string {
@@ -1674,6 +2053,27 @@ func (x *GuestOptions) GetBinds() []string {
 	return nil
 }
 
+func (x *GuestOptions) GetPrivileged() bool {
+	if x != nil {
+		return x.Privileged
+	}
+	return false
+}
+
+func (x *GuestOptions) GetSeccompUnconfined() bool {
+	if x != nil {
+		return x.SeccompUnconfined
+	}
+	return false
+}
+
+func (x *GuestOptions) GetDevices() []string {
+	if x != nil {
+		return x.Devices
+	}
+	return nil
+}
+
 // BootImage boots a kernel.
 type BootImage struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1683,14 +2083,17 @@ type BootImage struct {
 	Cmdline string  `protobuf:"bytes,3,opt,name=cmdline,proto3" json:"cmdline,omitempty"`
 	Disks   []*Disk `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	// Only with an initrd that has Blixard's agent.
-	Program       *Program `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"`
+	Program *Program `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"`
+	// In place of program: the containers of a pod, each with its program. Only in VM.effective_spec, whose
+	// interfaces and secrets are those of all containers in this order. It has each volume and share once.
+	Containers    []*Container `protobuf:"bytes,6,rep,name=containers,proto3" json:"containers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BootImage) Reset() {
 	*x = BootImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +2105,7 @@ func (x *BootImage) String() string {
 func (*BootImage) ProtoMessage() {}
 
 func (x *BootImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +2118,7 @@ func (x *BootImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootImage.ProtoReflect.Descriptor instead.
 func (*BootImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BootImage) GetKernel() *ImageRef {
@@ -1753,6 +2156,13 @@ func (x *BootImage) GetProgram() *Program {
 	return nil
 }
 
+func (x *BootImage) GetContainers() []*Container {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
 // Disk is a disk that belongs to one VM.
 type Disk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1770,7 +2180,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +2192,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +2205,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Disk) GetName() string {
@@ -1845,7 +2255,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1857,7 +2267,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1870,7 +2280,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -1899,7 +2309,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2321,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2334,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Process) GetArgv() []string {
@@ -1962,7 +2372,7 @@ type Nixos struct {
 
 func (x *Nixos) Reset() {
 	*x = Nixos{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1974,7 +2384,7 @@ func (x *Nixos) String() string {
 func (*Nixos) ProtoMessage() {}
 
 func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1987,7 +2397,7 @@ func (x *Nixos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
 func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Nixos) GetDisks() []*NixosDisk {
@@ -2049,7 +2459,7 @@ type NixosDisk struct {
 
 func (x *NixosDisk) Reset() {
 	*x = NixosDisk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2471,7 @@ func (x *NixosDisk) String() string {
 func (*NixosDisk) ProtoMessage() {}
 
 func (x *NixosDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2484,7 @@ func (x *NixosDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosDisk.ProtoReflect.Descriptor instead.
 func (*NixosDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NixosDisk) GetPath() string {
@@ -2120,7 +2530,7 @@ type NixosModule struct {
 
 func (x *NixosModule) Reset() {
 	*x = NixosModule{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2132,7 +2542,7 @@ func (x *NixosModule) String() string {
 func (*NixosModule) ProtoMessage() {}
 
 func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2145,7 +2555,7 @@ func (x *NixosModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
 func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NixosModule) GetSource() isNixosModule_Source {
@@ -2220,7 +2630,7 @@ type Kernel struct {
 
 func (x *Kernel) Reset() {
 	*x = Kernel{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2642,7 @@ func (x *Kernel) String() string {
 func (*Kernel) ProtoMessage() {}
 
 func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2655,7 @@ func (x *Kernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
 func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Kernel) GetPackage() string {
@@ -2284,7 +2694,7 @@ type Flake struct {
 
 func (x *Flake) Reset() {
 	*x = Flake{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2706,7 @@ func (x *Flake) String() string {
 func (*Flake) ProtoMessage() {}
 
 func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2719,7 @@ func (x *Flake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flake.ProtoReflect.Descriptor instead.
 func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Flake) GetFrom() isFlake_From {
@@ -2429,7 +2839,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2441,7 +2851,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2454,7 +2864,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -2574,7 +2984,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2586,7 +2996,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2599,7 +3009,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -2643,7 +3053,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2655,7 +3065,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2668,7 +3078,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -2782,7 +3192,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +3204,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +3217,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 // TapInterface is an interface of the host.
@@ -2823,7 +3233,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +3245,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +3258,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TapInterface) GetName() string {
@@ -2878,7 +3288,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +3300,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +3313,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -2937,7 +3347,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3359,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3372,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3014,14 +3424,16 @@ type VolumeMount struct {
 	// ext4 file system. Only with a container image.
 	MountPoint string `protobuf:"bytes,5,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
 	// An empty volume does not get the files that the image has at the mount point.
-	NoCopy        bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
+	NoCopy bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
+	// A relative path in the volume that is mounted in place of the whole volume. A missing one becomes a directory.
+	Subpath       string `protobuf:"bytes,7,opt,name=subpath,proto3" json:"subpath,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3033,7 +3445,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3046,7 +3458,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3091,6 +3503,13 @@ func (x *VolumeMount) GetNoCopy() bool {
 	return false
 }
 
+func (x *VolumeMount) GetSubpath() string {
+	if x != nil {
+		return x.Subpath
+	}
+	return ""
+}
+
 // Share is a directory of the host that the guest can mount.
 type Share struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3110,7 +3529,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3541,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3554,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Share) GetTag() string {
@@ -3186,7 +3605,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3198,7 +3617,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3211,7 +3630,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -3258,7 +3677,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3270,7 +3689,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3283,7 +3702,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3424,7 +3843,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3855,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3868,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -3461,7 +3880,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3892,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3905,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 // CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
@@ -3503,7 +3922,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3515,7 +3934,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3528,7 +3947,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -3550,7 +3969,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3981,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3994,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3608,7 +4027,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3620,7 +4039,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3633,7 +4052,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3669,14 +4088,17 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xec\v\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xf9\f\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x14\n" +
 	"\x05vcpus\x18\x02 \x01(\rR\x05vcpus\x12!\n" +
-	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x122\n" +
-	"\x05image\x18\x17 \x01(\v2\x1a.blixard.v1.ContainerImageH\x00R\x05image\x12+\n" +
+	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x129\n" +
+	"\x18memory_reservation_bytes\x18\x96\x06 \x01(\x04R\x16memoryReservationBytes\x12*\n" +
+	"\x10vcpu_reservation\x18\x97\x06 \x01(\rR\x0fvcpuReservation\x122\n" +
+	"\x05image\x18\x17 \x01(\v2\x1a.blixard.v1.ContainerImageH\x00R\x05image\x12$\n" +
+	"\x03pod\x18\x8c\x06 \x01(\v2\x0f.blixard.v1.PodH\x00R\x03pod\x12+\n" +
 	"\x04boot\x18\x04 \x01(\v2\x15.blixard.v1.BootImageH\x00R\x04boot\x12/\n" +
 	"\aprocess\x18\x05 \x01(\v2\x13.blixard.v1.ProcessH\x00R\aprocess\x12)\n" +
 	"\x05nixos\x18\x06 \x01(\v2\x11.blixard.v1.NixosH\x00R\x05nixos\x12)\n" +
@@ -3714,6 +4136,50 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\vstart_after\x18\x82\x06 \x03(\v2\x16.blixard.v1.DependencyR\n" +
 	"startAfter\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
+	"\x06source\"<\n" +
+	"\x03Pod\x125\n" +
+	"\n" +
+	"containers\x18\x01 \x03(\v2\x15.blixard.v1.ContainerR\n" +
+	"containers\"\xcb\t\n" +
+	"\tContainer\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x122\n" +
+	"\x05image\x18\x02 \x01(\v2\x1a.blixard.v1.ContainerImageH\x00R\x05image\x12/\n" +
+	"\aprogram\x18\x03 \x01(\v2\x13.blixard.v1.ProgramH\x00R\aprogram\x12&\n" +
+	"\x05disks\x18\x04 \x03(\v2\x10.blixard.v1.DiskR\x05disks\x12\x14\n" +
+	"\x05vcpus\x18\x05 \x01(\rR\x05vcpus\x12!\n" +
+	"\fmemory_bytes\x18\x06 \x01(\x04R\vmemoryBytes\x129\n" +
+	"\x18memory_reservation_bytes\x18\x96\x06 \x01(\x04R\x16memoryReservationBytes\x12*\n" +
+	"\x10vcpu_reservation\x18\x97\x06 \x01(\rR\x0fvcpuReservation\x12\x1d\n" +
+	"\n" +
+	"cpu_shares\x18\a \x01(\rR\tcpuShares\x125\n" +
+	"\n" +
+	"interfaces\x18\b \x03(\v2\x15.blixard.v1.InterfaceR\n" +
+	"interfaces\x121\n" +
+	"\avolumes\x18\t \x03(\v2\x17.blixard.v1.VolumeMountR\avolumes\x12)\n" +
+	"\x06shares\x18\n" +
+	" \x03(\v2\x11.blixard.v1.ShareR\x06shares\x121\n" +
+	"\asecrets\x18\v \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x12@\n" +
+	"\x0erestart_policy\x18\f \x01(\x0e2\x19.blixard.v1.RestartPolicyR\rrestartPolicy\x12!\n" +
+	"\fmax_restarts\x18\r \x01(\rR\vmaxRestarts\x128\n" +
+	"\n" +
+	"stop_grace\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12*\n" +
+	"\x06health\x18\x0f \x01(\v2\x12.blixard.v1.HealthR\x06health\x12\x18\n" +
+	"\aservice\x18\x10 \x01(\tR\aservice\x127\n" +
+	"\vstart_after\x18\x11 \x03(\v2\x16.blixard.v1.DependencyR\n" +
+	"startAfter\x12\x1d\n" +
+	"\n" +
+	"network_of\x18\x12 \x01(\tR\tnetworkOf\x12\x15\n" +
+	"\x06pid_of\x18\x13 \x01(\tR\x05pidOf\x12\x15\n" +
+	"\x06ipc_of\x18\x14 \x01(\tR\x05ipcOf\x12!\n" +
+	"\fvolumes_from\x18\x15 \x03(\tR\vvolumesFrom\x129\n" +
+	"\x06labels\x18\x16 \x03(\v2!.blixard.v1.Container.LabelsEntryR\x06labels\x12H\n" +
+	"\vannotations\x18\x17 \x03(\v2&.blixard.v1.Container.AnnotationsEntryR\vannotations\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
 	"\x06source\"{\n" +
@@ -3781,7 +4247,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x14kept_writable_layers\x18H \x03(\x04R\x12keptWritableLayers\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\x8c\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xf5\x04\n" +
 	"\fGuestOptions\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
 	"\vdomain_name\x18\x02 \x01(\tR\n" +
@@ -3806,13 +4272,21 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\x12\x1d\n" +
 	"\n" +
 	"pids_limit\x18\x11 \x01(\rR\tpidsLimit\x12\x14\n" +
-	"\x05binds\x18\x12 \x03(\tR\x05binds\"\xd8\x01\n" +
+	"\x05binds\x18\x12 \x03(\tR\x05binds\x12\x1e\n" +
+	"\n" +
+	"privileged\x18\x13 \x01(\bR\n" +
+	"privileged\x12-\n" +
+	"\x12seccomp_unconfined\x18\x14 \x01(\bR\x11seccompUnconfined\x12\x18\n" +
+	"\adevices\x18\x15 \x03(\tR\adevices\"\x8f\x02\n" +
 	"\tBootImage\x12,\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
 	"\x06initrd\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12&\n" +
 	"\x05disks\x18\x04 \x03(\v2\x10.blixard.v1.DiskR\x05disks\x12-\n" +
-	"\aprogram\x18\x05 \x01(\v2\x13.blixard.v1.ProgramR\aprogram\"\xb1\x01\n" +
+	"\aprogram\x18\x05 \x01(\v2\x13.blixard.v1.ProgramR\aprogram\x125\n" +
+	"\n" +
+	"containers\x18\x06 \x03(\v2\x15.blixard.v1.ContainerR\n" +
+	"containers\"\xb1\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x06source\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06source\x12\x1d\n" +
@@ -3913,7 +4387,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"guest_port\x18\x03 \x01(\rR\tguestPort\x120\n" +
 	"\bprotocol\x18\x04 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\rR\x05count\"\xbd\x01\n" +
+	"\x05count\x18\x05 \x01(\rR\x05count\"\xd7\x01\n" +
 	"\vVolumeMount\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x12\n" +
@@ -3921,7 +4395,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\x12\x1f\n" +
 	"\vmount_point\x18\x05 \x01(\tR\n" +
 	"mountPoint\x12\x17\n" +
-	"\ano_copy\x18\x06 \x01(\bR\x06noCopy\"\x83\x01\n" +
+	"\ano_copy\x18\x06 \x01(\bR\x06noCopy\x12\x18\n" +
+	"\asubpath\x18\a \x01(\tR\asubpath\"\x83\x01\n" +
 	"\x05Share\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +
@@ -4015,7 +4490,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(DependencyCondition)(0),    // 0: blixard.v1.DependencyCondition
 	(Hypervisor)(0),             // 1: blixard.v1.Hypervisor
@@ -4027,112 +4502,132 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(OnUpdate)(0),               // 7: blixard.v1.OnUpdate
 	(Protocol)(0),               // 8: blixard.v1.Protocol
 	(*VMSpec)(nil),              // 9: blixard.v1.VMSpec
-	(*Dependency)(nil),          // 10: blixard.v1.Dependency
-	(*SecretMount)(nil),         // 11: blixard.v1.SecretMount
-	(*ImageRef)(nil),            // 12: blixard.v1.ImageRef
-	(*ContainerImage)(nil),      // 13: blixard.v1.ContainerImage
-	(*MountedFiles)(nil),        // 14: blixard.v1.MountedFiles
-	(*Program)(nil),             // 15: blixard.v1.Program
-	(*GuestOptions)(nil),        // 16: blixard.v1.GuestOptions
-	(*BootImage)(nil),           // 17: blixard.v1.BootImage
-	(*Disk)(nil),                // 18: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 19: blixard.v1.DiskLimit
-	(*Process)(nil),             // 20: blixard.v1.Process
-	(*Nixos)(nil),               // 21: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 22: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 23: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 24: blixard.v1.Kernel
-	(*Flake)(nil),               // 25: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 26: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 27: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 28: blixard.v1.Interface
-	(*UserInterface)(nil),       // 29: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 30: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 31: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 32: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 33: blixard.v1.VolumeMount
-	(*Share)(nil),               // 34: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 35: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 36: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 37: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 38: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 39: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 40: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 41: blixard.v1.HTTPProbe
-	nil,                         // 42: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 43: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 44: blixard.v1.Program.EnvEntry
-	nil,                         // 45: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 46: google.protobuf.Duration
+	(*Pod)(nil),                 // 10: blixard.v1.Pod
+	(*Container)(nil),           // 11: blixard.v1.Container
+	(*Dependency)(nil),          // 12: blixard.v1.Dependency
+	(*SecretMount)(nil),         // 13: blixard.v1.SecretMount
+	(*ImageRef)(nil),            // 14: blixard.v1.ImageRef
+	(*ContainerImage)(nil),      // 15: blixard.v1.ContainerImage
+	(*MountedFiles)(nil),        // 16: blixard.v1.MountedFiles
+	(*Program)(nil),             // 17: blixard.v1.Program
+	(*GuestOptions)(nil),        // 18: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 19: blixard.v1.BootImage
+	(*Disk)(nil),                // 20: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 21: blixard.v1.DiskLimit
+	(*Process)(nil),             // 22: blixard.v1.Process
+	(*Nixos)(nil),               // 23: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 24: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 25: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 26: blixard.v1.Kernel
+	(*Flake)(nil),               // 27: blixard.v1.Flake
+	(*MicrovmConfig)(nil),       // 28: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 29: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 30: blixard.v1.Interface
+	(*UserInterface)(nil),       // 31: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 32: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 33: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 34: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 35: blixard.v1.VolumeMount
+	(*Share)(nil),               // 36: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 37: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 38: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 39: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 40: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 41: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 42: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 43: blixard.v1.HTTPProbe
+	nil,                         // 44: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 45: blixard.v1.Container.LabelsEntry
+	nil,                         // 46: blixard.v1.Container.AnnotationsEntry
+	nil,                         // 47: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 48: blixard.v1.Program.EnvEntry
+	nil,                         // 49: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 50: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
-	13, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	17, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	20, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	21, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	25, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	28, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	33, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	34, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	35, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
-	2,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
-	3,  // 11: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
-	4,  // 12: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
-	5,  // 13: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
-	7,  // 14: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	36, // 15: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	42, // 16: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	46, // 17: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	6,  // 18: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
-	46, // 19: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	11, // 20: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
-	10, // 21: blixard.v1.VMSpec.start_after:type_name -> blixard.v1.Dependency
-	0,  // 22: blixard.v1.Dependency.condition:type_name -> blixard.v1.DependencyCondition
-	43, // 23: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	16, // 24: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
-	14, // 25: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
-	12, // 26: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	44, // 27: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	16, // 28: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
-	12, // 29: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	12, // 30: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	18, // 31: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	15, // 32: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	12, // 33: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	19, // 34: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	45, // 35: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	22, // 36: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	23, // 37: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	24, // 38: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	12, // 39: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	12, // 40: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	12, // 41: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	26, // 42: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	1,  // 43: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	32, // 44: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	27, // 45: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	29, // 46: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	30, // 47: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	32, // 48: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	31, // 49: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	31, // 50: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	8,  // 51: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	19, // 52: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	37, // 53: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	38, // 54: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	40, // 55: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	41, // 56: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	39, // 57: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	46, // 58: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	46, // 59: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	46, // 60: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	46, // 61: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	62, // [62:62] is the sub-list for method output_type
-	62, // [62:62] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	15, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
+	10, // 2: blixard.v1.VMSpec.pod:type_name -> blixard.v1.Pod
+	19, // 3: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	22, // 4: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	23, // 5: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	27, // 6: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	30, // 7: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	35, // 8: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	36, // 9: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	37, // 10: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	2,  // 11: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
+	3,  // 12: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
+	4,  // 13: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
+	5,  // 14: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
+	7,  // 15: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
+	38, // 16: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	44, // 17: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	50, // 18: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	6,  // 19: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
+	50, // 20: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	13, // 21: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
+	12, // 22: blixard.v1.VMSpec.start_after:type_name -> blixard.v1.Dependency
+	11, // 23: blixard.v1.Pod.containers:type_name -> blixard.v1.Container
+	15, // 24: blixard.v1.Container.image:type_name -> blixard.v1.ContainerImage
+	17, // 25: blixard.v1.Container.program:type_name -> blixard.v1.Program
+	20, // 26: blixard.v1.Container.disks:type_name -> blixard.v1.Disk
+	30, // 27: blixard.v1.Container.interfaces:type_name -> blixard.v1.Interface
+	35, // 28: blixard.v1.Container.volumes:type_name -> blixard.v1.VolumeMount
+	36, // 29: blixard.v1.Container.shares:type_name -> blixard.v1.Share
+	13, // 30: blixard.v1.Container.secrets:type_name -> blixard.v1.SecretMount
+	4,  // 31: blixard.v1.Container.restart_policy:type_name -> blixard.v1.RestartPolicy
+	50, // 32: blixard.v1.Container.stop_grace:type_name -> google.protobuf.Duration
+	38, // 33: blixard.v1.Container.health:type_name -> blixard.v1.Health
+	12, // 34: blixard.v1.Container.start_after:type_name -> blixard.v1.Dependency
+	45, // 35: blixard.v1.Container.labels:type_name -> blixard.v1.Container.LabelsEntry
+	46, // 36: blixard.v1.Container.annotations:type_name -> blixard.v1.Container.AnnotationsEntry
+	0,  // 37: blixard.v1.Dependency.condition:type_name -> blixard.v1.DependencyCondition
+	47, // 38: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	18, // 39: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	16, // 40: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
+	14, // 41: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
+	48, // 42: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	18, // 43: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	14, // 44: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	14, // 45: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	20, // 46: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	17, // 47: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	11, // 48: blixard.v1.BootImage.containers:type_name -> blixard.v1.Container
+	14, // 49: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	21, // 50: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	49, // 51: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	24, // 52: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	25, // 53: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	26, // 54: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	14, // 55: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	14, // 56: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
+	14, // 57: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	28, // 58: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	1,  // 59: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	34, // 60: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	29, // 61: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	31, // 62: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	32, // 63: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	34, // 64: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	33, // 65: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	33, // 66: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	8,  // 67: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	21, // 68: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	39, // 69: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	40, // 70: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	42, // 71: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	43, // 72: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	41, // 73: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	50, // 74: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	50, // 75: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	50, // 76: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	50, // 77: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	78, // [78:78] is the sub-list for method output_type
+	78, // [78:78] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -4142,27 +4637,32 @@ func file_blixard_v1_spec_proto_init() {
 	}
 	file_blixard_v1_spec_proto_msgTypes[0].OneofWrappers = []any{
 		(*VMSpec_Image)(nil),
+		(*VMSpec_Pod)(nil),
 		(*VMSpec_Boot)(nil),
 		(*VMSpec_Process)(nil),
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[14].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[2].OneofWrappers = []any{
+		(*Container_Image)(nil),
+		(*Container_Program)(nil),
+	}
+	file_blixard_v1_spec_proto_msgTypes[16].OneofWrappers = []any{
 		(*NixosModule_Inline)(nil),
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[16].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[18].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[19].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[21].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[27].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[29].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -4175,7 +4675,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   37,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-8566) + uint(8566-len(file_blixard_v1_spec_proto_rawDesc))
+const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-10185) + uint(10185-len(file_blixard_v1_spec_proto_rawDesc))
 
 func (x *VMSpec) SizeWire() (n int) {
 	if x == nil {
@@ -96,9 +96,17 @@ func (x *VMSpec) SizeWire() (n int) {
 	for _, v := range x.StartAfter {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
+	if x.MemoryReservationBytes != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.MemoryReservationBytes))
+	}
+	if x.VcpuReservation != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.VcpuReservation))
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 2 + protowire.SizeBytes(o.Image.SizeWire())
+	case *VMSpec_Pod:
+		n += 2 + protowire.SizeBytes(o.Pod.SizeWire())
 	case *VMSpec_Boot:
 		n += 1 + protowire.SizeBytes(o.Boot.SizeWire())
 	case *VMSpec_Process:
@@ -125,6 +133,13 @@ func (x *VMSpec) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 186)
+	case *VMSpec_Pod:
+		{
+			end := i
+			i = o.Pod.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
 	case *VMSpec_Boot:
 		{
 			end := i
@@ -153,6 +168,14 @@ func (x *VMSpec) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 58)
+	}
+	if x.VcpuReservation != 0 {
+		i = wire.PutVarint(b, i, uint64(x.VcpuReservation))
+		i = wire.PutVarint(b, i, 6328)
+	}
+	if x.MemoryReservationBytes != 0 {
+		i = wire.PutVarint(b, i, uint64(x.MemoryReservationBytes))
+		i = wire.PutVarint(b, i, 6320)
 	}
 	for k := len(x.StartAfter) - 1; k >= 0; k-- {
 		{
@@ -318,9 +341,16 @@ func (x *VMSpec) ReadWire(r wire.Reader) {
 			x.Vcpus = uint32(r.Varint())
 		case 24:
 			x.MemoryBytes = uint64(r.Varint())
+		case 6320:
+			x.MemoryReservationBytes = uint64(r.Varint())
+		case 6328:
+			x.VcpuReservation = uint32(r.Varint())
 		case 186:
 			r.Require(x.Source == nil)
 			x.Source = &VMSpec_Image{wire.ReadInto(new(ContainerImage), r.Nested())}
+		case 6242:
+			r.Require(x.Source == nil)
+			x.Source = &VMSpec_Pod{wire.ReadInto(new(Pod), r.Nested())}
 		case 34:
 			r.Require(x.Source == nil)
 			x.Source = &VMSpec_Boot{wire.ReadInto(new(BootImage), r.Nested())}
@@ -395,35 +425,37 @@ func (x *VMSpec) ShallowCopy() *VMSpec {
 		return nil
 	}
 	return &VMSpec{
-		Hypervisor:     x.Hypervisor,
-		Vcpus:          x.Vcpus,
-		MemoryBytes:    x.MemoryBytes,
-		Interfaces:     wire.CloneList(x.Interfaces),
-		Volumes:        wire.CloneList(x.Volumes),
-		Shares:         wire.CloneList(x.Shares),
-		Devices:        wire.CloneList(x.Devices),
-		Machine:        x.Machine,
-		Template:       x.Template,
-		RestartPolicy:  x.RestartPolicy,
-		OnHostLoss:     x.OnHostLoss,
-		OnUpdate:       x.OnUpdate,
-		Health:         x.Health,
-		Require:        x.Require,
-		Priority:       x.Priority,
-		Lease:          x.Lease,
-		StopGrace:      x.StopGrace,
-		Prebuild:       x.Prebuild,
-		DeleteAfterEnd: x.DeleteAfterEnd,
-		Copies:         x.Copies,
-		OnLeaseEnd:     x.OnLeaseEnd,
-		MaxRestarts:    x.MaxRestarts,
-		CpuShares:      x.CpuShares,
-		Secrets:        wire.CloneList(x.Secrets),
-		Service:        x.Service,
-		Backup:         x.Backup,
-		StartAfter:     wire.CloneList(x.StartAfter),
-		Source:         x.Source,
-		unknownFields:  wire.CloneList(x.unknownFields),
+		Hypervisor:             x.Hypervisor,
+		Vcpus:                  x.Vcpus,
+		MemoryBytes:            x.MemoryBytes,
+		Interfaces:             wire.CloneList(x.Interfaces),
+		Volumes:                wire.CloneList(x.Volumes),
+		Shares:                 wire.CloneList(x.Shares),
+		Devices:                wire.CloneList(x.Devices),
+		Machine:                x.Machine,
+		Template:               x.Template,
+		RestartPolicy:          x.RestartPolicy,
+		OnHostLoss:             x.OnHostLoss,
+		OnUpdate:               x.OnUpdate,
+		Health:                 x.Health,
+		Require:                x.Require,
+		Priority:               x.Priority,
+		Lease:                  x.Lease,
+		StopGrace:              x.StopGrace,
+		Prebuild:               x.Prebuild,
+		DeleteAfterEnd:         x.DeleteAfterEnd,
+		Copies:                 x.Copies,
+		OnLeaseEnd:             x.OnLeaseEnd,
+		MaxRestarts:            x.MaxRestarts,
+		CpuShares:              x.CpuShares,
+		Secrets:                wire.CloneList(x.Secrets),
+		Service:                x.Service,
+		Backup:                 x.Backup,
+		StartAfter:             wire.CloneList(x.StartAfter),
+		MemoryReservationBytes: x.MemoryReservationBytes,
+		VcpuReservation:        x.VcpuReservation,
+		Source:                 x.Source,
+		unknownFields:          wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -456,6 +488,8 @@ func (x *VMSpec) DeepCopy() *VMSpec {
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		x.Source = &VMSpec_Image{o.Image.DeepCopy()}
+	case *VMSpec_Pod:
+		x.Source = &VMSpec_Pod{o.Pod.DeepCopy()}
 	case *VMSpec_Boot:
 		x.Source = &VMSpec_Boot{o.Boot.DeepCopy()}
 	case *VMSpec_Process:
@@ -525,6 +559,10 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 		if p, ok := y.Source.(*VMSpec_Image); !ok || !(o.Image.EqualTo(p.Image)) {
 			return false
 		}
+	case *VMSpec_Pod:
+		if p, ok := y.Source.(*VMSpec_Pod); !ok || !(o.Pod.EqualTo(p.Pod)) {
+			return false
+		}
 	case *VMSpec_Boot:
 		if p, ok := y.Source.(*VMSpec_Boot); !ok || !(o.Boot.EqualTo(p.Boot)) {
 			return false
@@ -567,6 +605,554 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 		x.CpuShares == y.CpuShares &&
 		x.Service == y.Service &&
 		x.Backup == y.Backup &&
+		x.MemoryReservationBytes == y.MemoryReservationBytes &&
+		x.VcpuReservation == y.VcpuReservation &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Pod) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	for _, v := range x.Containers {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Pod) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Containers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Containers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Pod) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Containers = append(x.Containers, wire.ReadInto(new(Container), r.Nested()))
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *Pod) ShallowCopy() *Pod {
+	if x == nil {
+		return nil
+	}
+	return &Pod{
+		Containers:    wire.CloneList(x.Containers),
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *Pod) DeepCopy() *Pod {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	for i, v := range x.Containers {
+		x.Containers[i] = v.DeepCopy()
+	}
+	return x
+}
+
+func (x *Pod) EqualTo(y *Pod) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Containers) != len(y.Containers) {
+		return false
+	}
+	for i, v := range x.Containers {
+		if !(v.EqualTo(y.Containers[i])) {
+			return false
+		}
+	}
+	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Container) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	for _, v := range x.Disks {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.Vcpus != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Vcpus))
+	}
+	if x.MemoryBytes != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.MemoryBytes))
+	}
+	if x.CpuShares != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.CpuShares))
+	}
+	for _, v := range x.Interfaces {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	for _, v := range x.Volumes {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	for _, v := range x.Shares {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	for _, v := range x.Secrets {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.RestartPolicy != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.RestartPolicy))
+	}
+	if x.MaxRestarts != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.MaxRestarts))
+	}
+	if x.StopGrace != nil {
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.StopGrace))
+	}
+	if x.Health != nil {
+		n += 1 + protowire.SizeBytes(x.Health.SizeWire())
+	}
+	if len(x.Service) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Service))
+	}
+	for _, v := range x.StartAfter {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
+	if len(x.NetworkOf) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.NetworkOf))
+	}
+	if len(x.PidOf) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.PidOf))
+	}
+	if len(x.IpcOf) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.IpcOf))
+	}
+	for _, v := range x.VolumesFrom {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
+	for k, v := range x.Labels {
+		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
+		n += 2 + protowire.SizeBytes(e)
+	}
+	for k, v := range x.Annotations {
+		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
+		n += 2 + protowire.SizeBytes(e)
+	}
+	if x.MemoryReservationBytes != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.MemoryReservationBytes))
+	}
+	if x.VcpuReservation != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.VcpuReservation))
+	}
+	switch o := x.Source.(type) {
+	case *Container_Image:
+		n += 1 + protowire.SizeBytes(o.Image.SizeWire())
+	case *Container_Program:
+		n += 1 + protowire.SizeBytes(o.Program.SizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Container) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	switch o := x.Source.(type) {
+	case *Container_Image:
+		{
+			end := i
+			i = o.Image.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 18)
+	case *Container_Program:
+		{
+			end := i
+			i = o.Program.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 26)
+	}
+	if x.VcpuReservation != 0 {
+		i = wire.PutVarint(b, i, uint64(x.VcpuReservation))
+		i = wire.PutVarint(b, i, 6328)
+	}
+	if x.MemoryReservationBytes != 0 {
+		i = wire.PutVarint(b, i, uint64(x.MemoryReservationBytes))
+		i = wire.PutVarint(b, i, 6320)
+	}
+	if len(x.Annotations) > 0 {
+		var few [8]string
+		for _, k := range wire.Backward(few[:0], x.Annotations) {
+			end := i
+			i = wire.PutString(b, i, x.Annotations[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 186)
+		}
+	}
+	if len(x.Labels) > 0 {
+		var few [8]string
+		for _, k := range wire.Backward(few[:0], x.Labels) {
+			end := i
+			i = wire.PutString(b, i, x.Labels[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 178)
+		}
+	}
+	for k := len(x.VolumesFrom) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.VolumesFrom[k])
+		i = wire.PutVarint(b, i, 170)
+	}
+	if len(x.IpcOf) > 0 {
+		i = wire.PutString(b, i, x.IpcOf)
+		i = wire.PutVarint(b, i, 162)
+	}
+	if len(x.PidOf) > 0 {
+		i = wire.PutString(b, i, x.PidOf)
+		i = wire.PutVarint(b, i, 154)
+	}
+	if len(x.NetworkOf) > 0 {
+		i = wire.PutString(b, i, x.NetworkOf)
+		i = wire.PutVarint(b, i, 146)
+	}
+	for k := len(x.StartAfter) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.StartAfter[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 138)
+	}
+	if len(x.Service) > 0 {
+		i = wire.PutString(b, i, x.Service)
+		i = wire.PutVarint(b, i, 130)
+	}
+	if x.Health != nil {
+		{
+			end := i
+			i = x.Health.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 122)
+	}
+	if x.StopGrace != nil {
+		{
+			end := i
+			i = wire.WriteTime(b, i, x.StopGrace)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 114)
+	}
+	if x.MaxRestarts != 0 {
+		i = wire.PutVarint(b, i, uint64(x.MaxRestarts))
+		i = wire.PutVarint(b, i, 104)
+	}
+	if x.RestartPolicy != 0 {
+		i = wire.PutVarint(b, i, uint64(x.RestartPolicy))
+		i = wire.PutVarint(b, i, 96)
+	}
+	for k := len(x.Secrets) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Secrets[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 90)
+	}
+	for k := len(x.Shares) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Shares[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 82)
+	}
+	for k := len(x.Volumes) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Volumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 74)
+	}
+	for k := len(x.Interfaces) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Interfaces[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 66)
+	}
+	if x.CpuShares != 0 {
+		i = wire.PutVarint(b, i, uint64(x.CpuShares))
+		i = wire.PutVarint(b, i, 56)
+	}
+	if x.MemoryBytes != 0 {
+		i = wire.PutVarint(b, i, uint64(x.MemoryBytes))
+		i = wire.PutVarint(b, i, 48)
+	}
+	if x.Vcpus != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Vcpus))
+		i = wire.PutVarint(b, i, 40)
+	}
+	for k := len(x.Disks) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Disks[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 34)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Container) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Name = r.Text()
+		case 18:
+			r.Require(x.Source == nil)
+			x.Source = &Container_Image{wire.ReadInto(new(ContainerImage), r.Nested())}
+		case 26:
+			r.Require(x.Source == nil)
+			x.Source = &Container_Program{wire.ReadInto(new(Program), r.Nested())}
+		case 34:
+			x.Disks = append(x.Disks, wire.ReadInto(new(Disk), r.Nested()))
+		case 40:
+			x.Vcpus = uint32(r.Varint())
+		case 48:
+			x.MemoryBytes = uint64(r.Varint())
+		case 6320:
+			x.MemoryReservationBytes = uint64(r.Varint())
+		case 6328:
+			x.VcpuReservation = uint32(r.Varint())
+		case 56:
+			x.CpuShares = uint32(r.Varint())
+		case 66:
+			x.Interfaces = append(x.Interfaces, wire.ReadInto(new(Interface), r.Nested()))
+		case 74:
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeMount), r.Nested()))
+		case 82:
+			x.Shares = append(x.Shares, wire.ReadInto(new(Share), r.Nested()))
+		case 90:
+			x.Secrets = append(x.Secrets, wire.ReadInto(new(SecretMount), r.Nested()))
+		case 96:
+			x.RestartPolicy = RestartPolicy(r.Varint())
+		case 104:
+			x.MaxRestarts = uint32(r.Varint())
+		case 114:
+			r.Require(x.StopGrace == nil)
+			x.StopGrace = r.Duration()
+		case 122:
+			r.Require(x.Health == nil)
+			x.Health = wire.ReadInto(new(Health), r.Nested())
+		case 130:
+			x.Service = r.Text()
+		case 138:
+			x.StartAfter = append(x.StartAfter, wire.ReadInto(new(Dependency), r.Nested()))
+		case 146:
+			x.NetworkOf = r.Text()
+		case 154:
+			x.PidOf = r.Text()
+		case 162:
+			x.IpcOf = r.Text()
+		case 170:
+			x.VolumesFrom = append(x.VolumesFrom, r.Text())
+		case 178:
+			r.MapEntry(&x.Labels)
+		case 186:
+			r.MapEntry(&x.Annotations)
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *Container) ShallowCopy() *Container {
+	if x == nil {
+		return nil
+	}
+	return &Container{
+		Name:                   x.Name,
+		Disks:                  wire.CloneList(x.Disks),
+		Vcpus:                  x.Vcpus,
+		MemoryBytes:            x.MemoryBytes,
+		CpuShares:              x.CpuShares,
+		Interfaces:             wire.CloneList(x.Interfaces),
+		Volumes:                wire.CloneList(x.Volumes),
+		Shares:                 wire.CloneList(x.Shares),
+		Secrets:                wire.CloneList(x.Secrets),
+		RestartPolicy:          x.RestartPolicy,
+		MaxRestarts:            x.MaxRestarts,
+		StopGrace:              x.StopGrace,
+		Health:                 x.Health,
+		Service:                x.Service,
+		StartAfter:             wire.CloneList(x.StartAfter),
+		NetworkOf:              x.NetworkOf,
+		PidOf:                  x.PidOf,
+		IpcOf:                  x.IpcOf,
+		VolumesFrom:            wire.CloneList(x.VolumesFrom),
+		Labels:                 x.Labels,
+		Annotations:            x.Annotations,
+		MemoryReservationBytes: x.MemoryReservationBytes,
+		VcpuReservation:        x.VcpuReservation,
+		Source:                 x.Source,
+		unknownFields:          wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *Container) DeepCopy() *Container {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	for i, v := range x.Disks {
+		x.Disks[i] = v.DeepCopy()
+	}
+	for i, v := range x.Interfaces {
+		x.Interfaces[i] = v.DeepCopy()
+	}
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.DeepCopy()
+	}
+	for i, v := range x.Shares {
+		x.Shares[i] = v.DeepCopy()
+	}
+	for i, v := range x.Secrets {
+		x.Secrets[i] = v.DeepCopy()
+	}
+	x.StopGrace = wire.CloneDuration(x.StopGrace)
+	x.Health = x.Health.DeepCopy()
+	for i, v := range x.StartAfter {
+		x.StartAfter[i] = v.DeepCopy()
+	}
+	x.Labels = wire.CloneMap(x.Labels)
+	x.Annotations = wire.CloneMap(x.Annotations)
+	switch o := x.Source.(type) {
+	case *Container_Image:
+		x.Source = &Container_Image{o.Image.DeepCopy()}
+	case *Container_Program:
+		x.Source = &Container_Program{o.Program.DeepCopy()}
+	}
+	return x
+}
+
+func (x *Container) EqualTo(y *Container) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Disks) != len(y.Disks) {
+		return false
+	}
+	for i, v := range x.Disks {
+		if !(v.EqualTo(y.Disks[i])) {
+			return false
+		}
+	}
+	if len(x.Interfaces) != len(y.Interfaces) {
+		return false
+	}
+	for i, v := range x.Interfaces {
+		if !(v.EqualTo(y.Interfaces[i])) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.EqualTo(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.Shares) != len(y.Shares) {
+		return false
+	}
+	for i, v := range x.Shares {
+		if !(v.EqualTo(y.Shares[i])) {
+			return false
+		}
+	}
+	if len(x.Secrets) != len(y.Secrets) {
+		return false
+	}
+	for i, v := range x.Secrets {
+		if !(v.EqualTo(y.Secrets[i])) {
+			return false
+		}
+	}
+	if len(x.StartAfter) != len(y.StartAfter) {
+		return false
+	}
+	for i, v := range x.StartAfter {
+		if !(v.EqualTo(y.StartAfter[i])) {
+			return false
+		}
+	}
+	if len(x.VolumesFrom) != len(y.VolumesFrom) {
+		return false
+	}
+	for i, v := range x.VolumesFrom {
+		if !(v == y.VolumesFrom[i]) {
+			return false
+		}
+	}
+	switch o := x.Source.(type) {
+	case *Container_Image:
+		if p, ok := y.Source.(*Container_Image); !ok || !(o.Image.EqualTo(p.Image)) {
+			return false
+		}
+	case *Container_Program:
+		if p, ok := y.Source.(*Container_Program); !ok || !(o.Program.EqualTo(p.Program)) {
+			return false
+		}
+	default:
+		if y.Source != nil {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Vcpus == y.Vcpus &&
+		x.MemoryBytes == y.MemoryBytes &&
+		x.CpuShares == y.CpuShares &&
+		x.RestartPolicy == y.RestartPolicy &&
+		x.MaxRestarts == y.MaxRestarts &&
+		wire.EqualTime(x.StopGrace, y.StopGrace) &&
+		x.Health.EqualTo(y.Health) &&
+		x.Service == y.Service &&
+		x.NetworkOf == y.NetworkOf &&
+		x.PidOf == y.PidOf &&
+		x.IpcOf == y.IpcOf &&
+		wire.EqualMap(x.Labels, y.Labels) &&
+		wire.EqualMap(x.Annotations, y.Annotations) &&
+		x.MemoryReservationBytes == y.MemoryReservationBytes &&
+		x.VcpuReservation == y.VcpuReservation &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1449,6 +2035,15 @@ func (x *GuestOptions) SizeWire() (n int) {
 	for _, v := range x.Binds {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
+	if x.Privileged {
+		n += 2 + 1
+	}
+	if x.SeccompUnconfined {
+		n += 2 + 1
+	}
+	for _, v := range x.Devices {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1458,6 +2053,18 @@ func (x *GuestOptions) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Devices) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.Devices[k])
+		i = wire.PutVarint(b, i, 170)
+	}
+	if x.SeccompUnconfined {
+		i = wire.PutBool(b, i, x.SeccompUnconfined)
+		i = wire.PutVarint(b, i, 160)
+	}
+	if x.Privileged {
+		i = wire.PutBool(b, i, x.Privileged)
+		i = wire.PutVarint(b, i, 152)
+	}
 	for k := len(x.Binds) - 1; k >= 0; k-- {
 		i = wire.PutString(b, i, x.Binds[k])
 		i = wire.PutVarint(b, i, 146)
@@ -1572,6 +2179,12 @@ func (x *GuestOptions) ReadWire(r wire.Reader) {
 			x.PidsLimit = uint32(r.Varint())
 		case 146:
 			x.Binds = append(x.Binds, r.Text())
+		case 152:
+			x.Privileged = r.Varint() != 0
+		case 160:
+			x.SeccompUnconfined = r.Varint() != 0
+		case 170:
+			x.Devices = append(x.Devices, r.Text())
 		default:
 			r.Require(false)
 		}
@@ -1583,25 +2196,28 @@ func (x *GuestOptions) ShallowCopy() *GuestOptions {
 		return nil
 	}
 	return &GuestOptions{
-		Hostname:        x.Hostname,
-		DomainName:      x.DomainName,
-		ExtraHosts:      wire.CloneList(x.ExtraHosts),
-		Dns:             wire.CloneList(x.Dns),
-		DnsSearch:       wire.CloneList(x.DnsSearch),
-		DnsOptions:      wire.CloneList(x.DnsOptions),
-		Tmpfs:           wire.CloneList(x.Tmpfs),
-		ReadOnly:        x.ReadOnly,
-		Ulimits:         wire.CloneList(x.Ulimits),
-		ShmSizeBytes:    x.ShmSizeBytes,
-		Init:            x.Init,
-		Groups:          wire.CloneList(x.Groups),
-		Sysctls:         wire.CloneList(x.Sysctls),
-		CapDrop:         wire.CloneList(x.CapDrop),
-		CapAdd:          wire.CloneList(x.CapAdd),
-		NoNewPrivileges: x.NoNewPrivileges,
-		PidsLimit:       x.PidsLimit,
-		Binds:           wire.CloneList(x.Binds),
-		unknownFields:   wire.CloneList(x.unknownFields),
+		Hostname:          x.Hostname,
+		DomainName:        x.DomainName,
+		ExtraHosts:        wire.CloneList(x.ExtraHosts),
+		Dns:               wire.CloneList(x.Dns),
+		DnsSearch:         wire.CloneList(x.DnsSearch),
+		DnsOptions:        wire.CloneList(x.DnsOptions),
+		Tmpfs:             wire.CloneList(x.Tmpfs),
+		ReadOnly:          x.ReadOnly,
+		Ulimits:           wire.CloneList(x.Ulimits),
+		ShmSizeBytes:      x.ShmSizeBytes,
+		Init:              x.Init,
+		Groups:            wire.CloneList(x.Groups),
+		Sysctls:           wire.CloneList(x.Sysctls),
+		CapDrop:           wire.CloneList(x.CapDrop),
+		CapAdd:            wire.CloneList(x.CapAdd),
+		NoNewPrivileges:   x.NoNewPrivileges,
+		PidsLimit:         x.PidsLimit,
+		Binds:             wire.CloneList(x.Binds),
+		Privileged:        x.Privileged,
+		SeccompUnconfined: x.SeccompUnconfined,
+		Devices:           wire.CloneList(x.Devices),
+		unknownFields:     wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -1704,6 +2320,14 @@ func (x *GuestOptions) EqualTo(y *GuestOptions) bool {
 			return false
 		}
 	}
+	if len(x.Devices) != len(y.Devices) {
+		return false
+	}
+	for i, v := range x.Devices {
+		if !(v == y.Devices[i]) {
+			return false
+		}
+	}
 	return x.Hostname == y.Hostname &&
 		x.DomainName == y.DomainName &&
 		x.ReadOnly == y.ReadOnly &&
@@ -1711,6 +2335,8 @@ func (x *GuestOptions) EqualTo(y *GuestOptions) bool {
 		x.Init == y.Init &&
 		x.NoNewPrivileges == y.NoNewPrivileges &&
 		x.PidsLimit == y.PidsLimit &&
+		x.Privileged == y.Privileged &&
+		x.SeccompUnconfined == y.SeccompUnconfined &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1733,6 +2359,9 @@ func (x *BootImage) SizeWire() (n int) {
 	if x.Program != nil {
 		n += 1 + protowire.SizeBytes(x.Program.SizeWire())
 	}
+	for _, v := range x.Containers {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1742,6 +2371,14 @@ func (x *BootImage) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Containers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Containers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 50)
+	}
 	if x.Program != nil {
 		{
 			end := i
@@ -1797,6 +2434,8 @@ func (x *BootImage) ReadWire(r wire.Reader) {
 		case 42:
 			r.Require(x.Program == nil)
 			x.Program = wire.ReadInto(new(Program), r.Nested())
+		case 50:
+			x.Containers = append(x.Containers, wire.ReadInto(new(Container), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -1813,6 +2452,7 @@ func (x *BootImage) ShallowCopy() *BootImage {
 		Cmdline:       x.Cmdline,
 		Disks:         wire.CloneList(x.Disks),
 		Program:       x.Program,
+		Containers:    wire.CloneList(x.Containers),
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -1827,6 +2467,9 @@ func (x *BootImage) DeepCopy() *BootImage {
 		x.Disks[i] = v.DeepCopy()
 	}
 	x.Program = x.Program.DeepCopy()
+	for i, v := range x.Containers {
+		x.Containers[i] = v.DeepCopy()
+	}
 	return x
 }
 
@@ -1839,6 +2482,14 @@ func (x *BootImage) EqualTo(y *BootImage) bool {
 	}
 	for i, v := range x.Disks {
 		if !(v.EqualTo(y.Disks[i])) {
+			return false
+		}
+	}
+	if len(x.Containers) != len(y.Containers) {
+		return false
+	}
+	for i, v := range x.Containers {
+		if !(v.EqualTo(y.Containers[i])) {
 			return false
 		}
 	}
@@ -3578,6 +4229,9 @@ func (x *VolumeMount) SizeWire() (n int) {
 	if x.NoCopy {
 		n += 1 + 1
 	}
+	if len(x.Subpath) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Subpath))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3587,6 +4241,10 @@ func (x *VolumeMount) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Subpath) > 0 {
+		i = wire.PutString(b, i, x.Subpath)
+		i = wire.PutVarint(b, i, 58)
+	}
 	if x.NoCopy {
 		i = wire.PutBool(b, i, x.NoCopy)
 		i = wire.PutVarint(b, i, 48)
@@ -3634,6 +4292,8 @@ func (x *VolumeMount) ReadWire(r wire.Reader) {
 			x.MountPoint = r.Text()
 		case 48:
 			x.NoCopy = r.Varint() != 0
+		case 58:
+			x.Subpath = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -3651,6 +4311,7 @@ func (x *VolumeMount) ShallowCopy() *VolumeMount {
 		Limit:         x.Limit,
 		MountPoint:    x.MountPoint,
 		NoCopy:        x.NoCopy,
+		Subpath:       x.Subpath,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -3673,6 +4334,7 @@ func (x *VolumeMount) EqualTo(y *VolumeMount) bool {
 		x.Limit.EqualTo(y.Limit) &&
 		x.MountPoint == y.MountPoint &&
 		x.NoCopy == y.NoCopy &&
+		x.Subpath == y.Subpath &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -458,6 +458,9 @@ type VM struct {
 	// The revision at which the VM was paused; 0: it is not paused. The VM was not resumed in
 	// between if the revision is still the same.
 	PauseRevision uint64 `protobuf:"varint,12,opt,name=pause_revision,json=pauseRevision,proto3" json:"pause_revision,omitempty"`
+	// The containers of a pod, each as if it were a VM with the name VM/CONTAINER. They have the uid, the revision and the
+	// generation of the pod.
+	Containers    []*VM `protobuf:"bytes,13,rep,name=containers,proto3" json:"containers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -576,6 +579,13 @@ func (x *VM) GetPauseRevision() uint64 {
 	return 0
 }
 
+func (x *VM) GetContainers() []*VM {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
 // BootReport is what a running guest has reported about its current boot. A guest can report anything.
 type BootReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -689,7 +699,9 @@ type VMStatus struct {
 	// The VM is a healthy replica of its service, and no stop or restart is ordered.
 	InService bool `protobuf:"varint,70,opt,name=in_service,json=inService,proto3" json:"in_service,omitempty"`
 	// The suspensions after which the running instance has continued; unset: none. A present one has the reason Suspended.
-	Suspensions   *VMSuspensions `protobuf:"bytes,31,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	Suspensions *VMSuspensions `protobuf:"bytes,31,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	// Set while the VM stays above its memory reservation.
+	MemoryExcess  *MemoryExcess `protobuf:"bytes,790,opt,name=memory_excess,json=memoryExcess,proto3" json:"memory_excess,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -962,6 +974,85 @@ func (x *VMStatus) GetSuspensions() *VMSuspensions {
 	return nil
 }
 
+func (x *VMStatus) GetMemoryExcess() *MemoryExcess {
+	if x != nil {
+		return x.MemoryExcess
+	}
+	return nil
+}
+
+// MemoryExcess describes a VM that has used more memory than its reservation for several minutes, as its host measures it.
+type MemoryExcess struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Vm string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The least use in that time, rounded up. Both sizes include the guest's kernel and the hypervisor.
+	UsedBytes     uint64 `protobuf:"varint,2,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	ReservedBytes uint64 `protobuf:"varint,3,opt,name=reserved_bytes,json=reservedBytes,proto3" json:"reserved_bytes,omitempty"`
+	// A value for memory_reservation_bytes of VM.spec that covers the use. For a pod, the sum for its containers.
+	ProposedBytes uint64 `protobuf:"varint,4,opt,name=proposed_bytes,json=proposedBytes,proto3" json:"proposed_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemoryExcess) Reset() {
+	*x = MemoryExcess{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemoryExcess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemoryExcess) ProtoMessage() {}
+
+func (x *MemoryExcess) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemoryExcess.ProtoReflect.Descriptor instead.
+func (*MemoryExcess) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MemoryExcess) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *MemoryExcess) GetUsedBytes() uint64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *MemoryExcess) GetReservedBytes() uint64 {
+	if x != nil {
+		return x.ReservedBytes
+	}
+	return 0
+}
+
+func (x *MemoryExcess) GetProposedBytes() uint64 {
+	if x != nil {
+		return x.ProposedBytes
+	}
+	return 0
+}
+
 // VMSuspensions describes how often and how long an instance was frozen because its lease had ended.
 type VMSuspensions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -976,7 +1067,7 @@ type VMSuspensions struct {
 
 func (x *VMSuspensions) Reset() {
 	*x = VMSuspensions{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +1079,7 @@ func (x *VMSuspensions) String() string {
 func (*VMSuspensions) ProtoMessage() {}
 
 func (x *VMSuspensions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,7 +1092,7 @@ func (x *VMSuspensions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSuspensions.ProtoReflect.Descriptor instead.
 func (*VMSuspensions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *VMSuspensions) GetCount() uint32 {
@@ -1040,7 +1131,7 @@ type VMFailure struct {
 
 func (x *VMFailure) Reset() {
 	*x = VMFailure{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +1143,7 @@ func (x *VMFailure) String() string {
 func (*VMFailure) ProtoMessage() {}
 
 func (x *VMFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +1156,7 @@ func (x *VMFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMFailure.ProtoReflect.Descriptor instead.
 func (*VMFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VMFailure) GetStart() uint32 {
@@ -1121,7 +1212,7 @@ type VMInterface struct {
 
 func (x *VMInterface) Reset() {
 	*x = VMInterface{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1133,7 +1224,7 @@ func (x *VMInterface) String() string {
 func (*VMInterface) ProtoMessage() {}
 
 func (x *VMInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1237,7 @@ func (x *VMInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMInterface.ProtoReflect.Descriptor instead.
 func (*VMInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VMInterface) GetNetwork() string {
@@ -1206,7 +1297,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1309,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1322,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PortConflict) GetNode() string {
@@ -1280,7 +1371,7 @@ type VMVolume struct {
 
 func (x *VMVolume) Reset() {
 	*x = VMVolume{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1383,7 @@ func (x *VMVolume) String() string {
 func (*VMVolume) ProtoMessage() {}
 
 func (x *VMVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1396,7 @@ func (x *VMVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
 func (*VMVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VMVolume) GetVolume() string {
@@ -1374,7 +1465,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1477,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1490,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VMDisk) GetName() string {
@@ -1463,7 +1554,7 @@ type VMDevice struct {
 
 func (x *VMDevice) Reset() {
 	*x = VMDevice{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1475,7 +1566,7 @@ func (x *VMDevice) String() string {
 func (*VMDevice) ProtoMessage() {}
 
 func (x *VMDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1488,7 +1579,7 @@ func (x *VMDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDevice.ProtoReflect.Descriptor instead.
 func (*VMDevice) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VMDevice) GetKind() string {
@@ -1525,7 +1616,7 @@ type VMBuild struct {
 
 func (x *VMBuild) Reset() {
 	*x = VMBuild{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1537,7 +1628,7 @@ func (x *VMBuild) String() string {
 func (*VMBuild) ProtoMessage() {}
 
 func (x *VMBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1550,7 +1641,7 @@ func (x *VMBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMBuild.ProtoReflect.Descriptor instead.
 func (*VMBuild) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VMBuild) GetGeneration() uint32 {
@@ -1618,7 +1709,7 @@ type VMMigration struct {
 
 func (x *VMMigration) Reset() {
 	*x = VMMigration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1721,7 @@ func (x *VMMigration) String() string {
 func (*VMMigration) ProtoMessage() {}
 
 func (x *VMMigration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1734,7 @@ func (x *VMMigration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMMigration.ProtoReflect.Descriptor instead.
 func (*VMMigration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VMMigration) GetId() uint64 {
@@ -1742,14 +1833,16 @@ type CreateVMRequest struct {
 	// As in StartVMRequest.
 	AwaitClient bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	// With validate_only: accept images that the cluster does not have yet.
-	BeforeUpload  bool `protobuf:"varint,70,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BeforeUpload bool `protobuf:"varint,70,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
+	// Containers of a pod that start only after StartVM.
+	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *CreateVMRequest) Reset() {
 	*x = CreateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1761,7 +1854,7 @@ func (x *CreateVMRequest) String() string {
 func (*CreateVMRequest) ProtoMessage() {}
 
 func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1774,7 +1867,7 @@ func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMRequest.ProtoReflect.Descriptor instead.
 func (*CreateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CreateVMRequest) GetRequestId() string {
@@ -1854,6 +1947,13 @@ func (x *CreateVMRequest) GetBeforeUpload() bool {
 	return false
 }
 
+func (x *CreateVMRequest) GetStoppedContainers() []string {
+	if x != nil {
+		return x.StoppedContainers
+	}
+	return nil
+}
+
 type BatchCreateVMsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Each request without an id gets one that is derived from this id and from its position.
@@ -1866,7 +1966,7 @@ type BatchCreateVMsRequest struct {
 
 func (x *BatchCreateVMsRequest) Reset() {
 	*x = BatchCreateVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1878,7 +1978,7 @@ func (x *BatchCreateVMsRequest) String() string {
 func (*BatchCreateVMsRequest) ProtoMessage() {}
 
 func (x *BatchCreateVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1891,7 +1991,7 @@ func (x *BatchCreateVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchCreateVMsRequest.ProtoReflect.Descriptor instead.
 func (*BatchCreateVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *BatchCreateVMsRequest) GetRequestId() string {
@@ -1918,7 +2018,7 @@ type BatchCreateVMsResponse struct {
 
 func (x *BatchCreateVMsResponse) Reset() {
 	*x = BatchCreateVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2030,7 @@ func (x *BatchCreateVMsResponse) String() string {
 func (*BatchCreateVMsResponse) ProtoMessage() {}
 
 func (x *BatchCreateVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2043,7 @@ func (x *BatchCreateVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchCreateVMsResponse.ProtoReflect.Descriptor instead.
 func (*BatchCreateVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *BatchCreateVMsResponse) GetResults() []*CreateVMResult {
@@ -1968,7 +2068,7 @@ type CreateVMResult struct {
 
 func (x *CreateVMResult) Reset() {
 	*x = CreateVMResult{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1980,7 +2080,7 @@ func (x *CreateVMResult) String() string {
 func (*CreateVMResult) ProtoMessage() {}
 
 func (x *CreateVMResult) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1993,7 +2093,7 @@ func (x *CreateVMResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMResult.ProtoReflect.Descriptor instead.
 func (*CreateVMResult) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CreateVMResult) GetRequestId() string {
@@ -2038,7 +2138,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2050,7 +2150,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2063,7 +2163,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -2091,7 +2191,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +2203,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +2216,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -2157,7 +2257,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2269,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2282,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -2254,7 +2354,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2266,7 +2366,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2279,7 +2379,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -2323,14 +2423,17 @@ type UpdateVMRequest struct {
 	// Look up the name of the container image again, even if it has not changed. The VM then follows a moved tag.
 	ResolveImage bool `protobuf:"varint,71,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
 	// Paths of unnamed volumes that the update may detach. Otherwise an update that leaves one unused is refused.
-	DetachPaths   []string `protobuf:"bytes,72,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// In a pod, a path applies to all containers.
+	DetachPaths []string `protobuf:"bytes,72,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
+	// Containers that this update adds to a pod, and that start only after StartVM.
+	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2445,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2458,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -2442,6 +2545,13 @@ func (x *UpdateVMRequest) GetDetachPaths() []string {
 	return nil
 }
 
+func (x *UpdateVMRequest) GetStoppedContainers() []string {
+	if x != nil {
+		return x.StoppedContainers
+	}
+	return nil
+}
+
 type DeleteVMRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -2460,7 +2570,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2582,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2595,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -2554,7 +2664,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2566,7 +2676,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2579,7 +2689,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -2639,7 +2749,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2651,7 +2761,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2664,7 +2774,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -2718,7 +2828,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2730,7 +2840,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2743,7 +2853,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -2800,7 +2910,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2812,7 +2922,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2825,7 +2935,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -2868,7 +2978,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +2990,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +3003,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -2942,7 +3052,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2954,7 +3064,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2967,7 +3077,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -3037,7 +3147,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3049,7 +3159,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3062,7 +3172,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -3135,7 +3245,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3257,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3270,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -3233,7 +3343,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3355,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3368,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -3312,7 +3422,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3434,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3447,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -3386,7 +3496,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3508,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3521,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -3438,7 +3548,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3450,7 +3560,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3463,7 +3573,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -3486,6 +3596,7 @@ type VMGeneration struct {
 	// As VM.effective_spec. Only set for the generation with which the VM was last started.
 	EffectiveSpec *VMSpec `protobuf:"bytes,5,opt,name=effective_spec,json=effectiveSpec,proto3" json:"effective_spec,omitempty"`
 	// As Program.writable_layer. A rollback to a generation with another writable layer hides the files of the present one.
+	// A pod has the sum for its containers.
 	WritableLayer uint64 `protobuf:"varint,6,opt,name=writable_layer,json=writableLayer,proto3" json:"writable_layer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3493,7 +3604,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3616,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3629,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -3583,7 +3694,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3595,7 +3706,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3608,7 +3719,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -3643,7 +3754,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3655,7 +3766,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3668,7 +3779,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -3703,7 +3814,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3715,7 +3826,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3728,7 +3839,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -3790,7 +3901,7 @@ type PlanVMsRequest struct {
 
 func (x *PlanVMsRequest) Reset() {
 	*x = PlanVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +3913,7 @@ func (x *PlanVMsRequest) String() string {
 func (*PlanVMsRequest) ProtoMessage() {}
 
 func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +3926,7 @@ func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsRequest.ProtoReflect.Descriptor instead.
 func (*PlanVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PlanVMsRequest) GetChanges() []*VMChange {
@@ -3864,7 +3975,7 @@ type VMChange struct {
 
 func (x *VMChange) Reset() {
 	*x = VMChange{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3876,7 +3987,7 @@ func (x *VMChange) String() string {
 func (*VMChange) ProtoMessage() {}
 
 func (x *VMChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3889,7 +4000,7 @@ func (x *VMChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMChange.ProtoReflect.Descriptor instead.
 func (*VMChange) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *VMChange) GetRequest() isVMChange_Request {
@@ -4009,7 +4120,7 @@ type PlanVMsResponse struct {
 
 func (x *PlanVMsResponse) Reset() {
 	*x = PlanVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4132,7 @@ func (x *PlanVMsResponse) String() string {
 func (*PlanVMsResponse) ProtoMessage() {}
 
 func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4145,7 @@ func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsResponse.ProtoReflect.Descriptor instead.
 func (*PlanVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
@@ -4077,7 +4188,7 @@ type HostLossForecast struct {
 
 func (x *HostLossForecast) Reset() {
 	*x = HostLossForecast{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4089,7 +4200,7 @@ func (x *HostLossForecast) String() string {
 func (*HostLossForecast) ProtoMessage() {}
 
 func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4102,7 +4213,7 @@ func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLossForecast.ProtoReflect.Descriptor instead.
 func (*HostLossForecast) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HostLossForecast) GetVm() string {
@@ -4166,7 +4277,7 @@ type VMOutcome struct {
 
 func (x *VMOutcome) Reset() {
 	*x = VMOutcome{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4289,7 @@ func (x *VMOutcome) String() string {
 func (*VMOutcome) ProtoMessage() {}
 
 func (x *VMOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4302,7 @@ func (x *VMOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
 func (*VMOutcome) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VMOutcome) GetNode() string {
@@ -4253,7 +4364,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4265,7 +4376,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4278,7 +4389,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -4343,7 +4454,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4466,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4479,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -4390,7 +4501,7 @@ var File_blixard_v1_vm_proto protoreflect.FileDescriptor
 const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"\x13blixard/v1/vm.proto\x12\n" +
-	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x18blixard/v1/network.proto\x1a\x17blixard/v1/secret.proto\x1a\x15blixard/v1/spec.proto\x1a\x17blixard/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x05\n" +
+	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x18blixard/v1/network.proto\x1a\x17blixard/v1/secret.proto\x1a\x15blixard/v1/spec.proto\x1a\x17blixard/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbc\x05\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x122\n" +
@@ -4407,7 +4518,10 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\rdesired_state\x18\n" +
 	" \x01(\x0e2\x18.blixard.v1.DesiredStateR\fdesiredState\x12,\n" +
 	"\x06status\x18\v \x01(\v2\x14.blixard.v1.VMStatusR\x06status\x12%\n" +
-	"\x0epause_revision\x18\f \x01(\x04R\rpauseRevision\x1a9\n" +
+	"\x0epause_revision\x18\f \x01(\x04R\rpauseRevision\x12.\n" +
+	"\n" +
+	"containers\x18\r \x03(\v2\x0e.blixard.v1.VMR\n" +
+	"containers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4417,7 +4531,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xbc\v\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xfc\v\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -4463,10 +4577,17 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\bfinished\x18) \x01(\bR\bfinished\x12\x1d\n" +
 	"\n" +
 	"in_service\x18F \x01(\bR\tinService\x12;\n" +
-	"\vsuspensions\x18\x1f \x01(\v2\x19.blixard.v1.VMSuspensionsR\vsuspensionsB\f\n" +
+	"\vsuspensions\x18\x1f \x01(\v2\x19.blixard.v1.VMSuspensionsR\vsuspensions\x12>\n" +
+	"\rmemory_excess\x18\x96\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcessB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
-	"\r_memory_bytes\"\x89\x01\n" +
+	"\r_memory_bytes\"\x8b\x01\n" +
+	"\fMemoryExcess\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x02 \x01(\x04R\tusedBytes\x12%\n" +
+	"\x0ereserved_bytes\x18\x03 \x01(\x04R\rreservedBytes\x12%\n" +
+	"\x0eproposed_bytes\x18\x04 \x01(\x04R\rproposedBytes\"\x89\x01\n" +
 	"\rVMSuspensions\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12-\n" +
 	"\x04last\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04last\x123\n" +
@@ -4533,7 +4654,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"sent_bytes\x18\t \x01(\x04R\tsentBytes\x12'\n" +
 	"\x0fremaining_bytes\x18\n" +
 	" \x01(\x04R\x0eremainingBytes\x125\n" +
-	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xd3\x04\n" +
+	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\x83\x05\n" +
 	"\x0fCreateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4547,7 +4668,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\ttake_over\x18\x14 \x01(\v2\x14.blixard.v1.TakeOverR\btakeOver\x12\x18\n" +
 	"\astopped\x18) \x01(\bR\astopped\x12!\n" +
 	"\fawait_client\x18* \x01(\bR\vawaitClient\x12#\n" +
-	"\rbefore_upload\x18F \x01(\bR\fbeforeUpload\x1a9\n" +
+	"\rbefore_upload\x18F \x01(\bR\fbeforeUpload\x12.\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4588,7 +4710,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0fListVMsResponse\x12 \n" +
 	"\x03vms\x18\x01 \x03(\v2\x0e.blixard.v1.VMR\x03vms\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xce\x04\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xfe\x04\n" +
 	"\x0fUpdateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4604,7 +4726,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\arestart\x18\n" +
 	" \x01(\bR\arestart\x12#\n" +
 	"\rresolve_image\x18G \x01(\bR\fresolveImage\x12!\n" +
-	"\fdetach_paths\x18H \x03(\tR\vdetachPaths\x1a9\n" +
+	"\fdetach_paths\x18H \x03(\tR\vdetachPaths\x12.\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4873,7 +4996,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -4884,182 +5007,185 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VM)(nil),                        // 6: blixard.v1.VM
 	(*BootReport)(nil),                // 7: blixard.v1.BootReport
 	(*VMStatus)(nil),                  // 8: blixard.v1.VMStatus
-	(*VMSuspensions)(nil),             // 9: blixard.v1.VMSuspensions
-	(*VMFailure)(nil),                 // 10: blixard.v1.VMFailure
-	(*VMInterface)(nil),               // 11: blixard.v1.VMInterface
-	(*PortConflict)(nil),              // 12: blixard.v1.PortConflict
-	(*VMVolume)(nil),                  // 13: blixard.v1.VMVolume
-	(*VMDisk)(nil),                    // 14: blixard.v1.VMDisk
-	(*VMDevice)(nil),                  // 15: blixard.v1.VMDevice
-	(*VMBuild)(nil),                   // 16: blixard.v1.VMBuild
-	(*VMMigration)(nil),               // 17: blixard.v1.VMMigration
-	(*CreateVMRequest)(nil),           // 18: blixard.v1.CreateVMRequest
-	(*BatchCreateVMsRequest)(nil),     // 19: blixard.v1.BatchCreateVMsRequest
-	(*BatchCreateVMsResponse)(nil),    // 20: blixard.v1.BatchCreateVMsResponse
-	(*CreateVMResult)(nil),            // 21: blixard.v1.CreateVMResult
-	(*TakeOver)(nil),                  // 22: blixard.v1.TakeOver
-	(*GetVMRequest)(nil),              // 23: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 24: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 25: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 26: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 27: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 28: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 29: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 30: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 31: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 32: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 33: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 34: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 35: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 36: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 37: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 38: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 39: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 40: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 41: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 42: blixard.v1.ExplainVMResponse
-	(*PlacementVerdict)(nil),          // 43: blixard.v1.PlacementVerdict
-	(*PlanVMsRequest)(nil),            // 44: blixard.v1.PlanVMsRequest
-	(*VMChange)(nil),                  // 45: blixard.v1.VMChange
-	(*PlanVMsResponse)(nil),           // 46: blixard.v1.PlanVMsResponse
-	(*HostLossForecast)(nil),          // 47: blixard.v1.HostLossForecast
-	(*VMOutcome)(nil),                 // 48: blixard.v1.VMOutcome
-	(*StreamVMLogsRequest)(nil),       // 49: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 50: blixard.v1.StreamVMLogsResponse
-	nil,                               // 51: blixard.v1.VM.LabelsEntry
-	nil,                               // 52: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 53: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 54: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 55: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 56: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 57: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 58: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 60: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 61: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 62: google.protobuf.Duration
-	(Protocol)(0),                     // 63: blixard.v1.Protocol
-	(*Replication)(nil),               // 64: blixard.v1.Replication
-	(*Error)(nil),                     // 65: blixard.v1.Error
-	(*CreateVolumeRequest)(nil),       // 66: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 67: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 68: blixard.v1.CreateSecretRequest
+	(*MemoryExcess)(nil),              // 9: blixard.v1.MemoryExcess
+	(*VMSuspensions)(nil),             // 10: blixard.v1.VMSuspensions
+	(*VMFailure)(nil),                 // 11: blixard.v1.VMFailure
+	(*VMInterface)(nil),               // 12: blixard.v1.VMInterface
+	(*PortConflict)(nil),              // 13: blixard.v1.PortConflict
+	(*VMVolume)(nil),                  // 14: blixard.v1.VMVolume
+	(*VMDisk)(nil),                    // 15: blixard.v1.VMDisk
+	(*VMDevice)(nil),                  // 16: blixard.v1.VMDevice
+	(*VMBuild)(nil),                   // 17: blixard.v1.VMBuild
+	(*VMMigration)(nil),               // 18: blixard.v1.VMMigration
+	(*CreateVMRequest)(nil),           // 19: blixard.v1.CreateVMRequest
+	(*BatchCreateVMsRequest)(nil),     // 20: blixard.v1.BatchCreateVMsRequest
+	(*BatchCreateVMsResponse)(nil),    // 21: blixard.v1.BatchCreateVMsResponse
+	(*CreateVMResult)(nil),            // 22: blixard.v1.CreateVMResult
+	(*TakeOver)(nil),                  // 23: blixard.v1.TakeOver
+	(*GetVMRequest)(nil),              // 24: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 25: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 26: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 27: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 28: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 29: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 30: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 31: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 32: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 33: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 34: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 35: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 36: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 37: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 38: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 39: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 40: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 41: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 42: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 43: blixard.v1.ExplainVMResponse
+	(*PlacementVerdict)(nil),          // 44: blixard.v1.PlacementVerdict
+	(*PlanVMsRequest)(nil),            // 45: blixard.v1.PlanVMsRequest
+	(*VMChange)(nil),                  // 46: blixard.v1.VMChange
+	(*PlanVMsResponse)(nil),           // 47: blixard.v1.PlanVMsResponse
+	(*HostLossForecast)(nil),          // 48: blixard.v1.HostLossForecast
+	(*VMOutcome)(nil),                 // 49: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 50: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 51: blixard.v1.StreamVMLogsResponse
+	nil,                               // 52: blixard.v1.VM.LabelsEntry
+	nil,                               // 53: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 54: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 55: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 56: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 57: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 58: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 59: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 60: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 61: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 62: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 63: google.protobuf.Duration
+	(Protocol)(0),                     // 64: blixard.v1.Protocol
+	(*Replication)(nil),               // 65: blixard.v1.Replication
+	(*Error)(nil),                     // 66: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 67: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 68: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 69: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	51, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	52, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	59, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	60, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	60, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	52, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	53, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	60, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	61, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	61, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
-	3,  // 7: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
-	1,  // 8: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	59, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	61, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
-	10, // 11: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
-	2,  // 12: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
-	7,  // 13: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
-	11, // 14: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
-	13, // 15: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
-	15, // 16: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
-	17, // 17: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
-	16, // 18: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
-	14, // 19: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
-	12, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
-	9,  // 21: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
-	62, // 22: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
-	62, // 23: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
-	59, // 24: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	63, // 25: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	64, // 26: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	64, // 27: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
-	4,  // 28: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	59, // 29: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	59, // 30: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	62, // 31: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	53, // 32: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	54, // 33: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	60, // 34: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	22, // 35: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	18, // 36: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
-	21, // 37: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
-	6,  // 38: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
-	65, // 39: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
-	55, // 40: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	6,  // 41: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	60, // 42: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	56, // 43: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	57, // 44: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	62, // 45: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	62, // 46: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	62, // 47: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	58, // 48: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	62, // 49: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 50: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	62, // 51: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	40, // 52: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	60, // 53: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	59, // 54: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	16, // 55: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	60, // 56: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	43, // 57: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	45, // 58: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	18, // 59: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	26, // 60: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	66, // 61: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	67, // 62: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	68, // 63: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
-	27, // 64: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
-	48, // 65: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	35, // 66: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
-	47, // 67: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
-	65, // 68: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	18, // 69: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	19, // 70: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
-	23, // 71: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	24, // 72: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	26, // 73: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	27, // 74: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	28, // 75: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	29, // 76: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	30, // 77: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	31, // 78: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	32, // 79: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	33, // 80: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	34, // 81: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	35, // 82: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	36, // 83: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	37, // 84: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	38, // 85: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	41, // 86: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	44, // 87: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	49, // 88: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 89: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	20, // 90: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
-	6,  // 91: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	25, // 92: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 93: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 94: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 95: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 96: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 97: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 98: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 99: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 100: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 101: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 102: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 103: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 104: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	39, // 105: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	42, // 106: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	46, // 107: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	50, // 108: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	89, // [89:109] is the sub-list for method output_type
-	69, // [69:89] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	6,  // 7: blixard.v1.VM.containers:type_name -> blixard.v1.VM
+	3,  // 8: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
+	1,  // 9: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
+	60, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	62, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	11, // 12: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
+	2,  // 13: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
+	7,  // 14: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
+	12, // 15: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
+	14, // 16: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
+	16, // 17: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
+	18, // 18: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
+	17, // 19: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
+	15, // 20: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
+	13, // 21: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
+	10, // 22: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
+	9,  // 23: blixard.v1.VMStatus.memory_excess:type_name -> blixard.v1.MemoryExcess
+	63, // 24: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
+	63, // 25: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
+	60, // 26: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	64, // 27: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	65, // 28: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	65, // 29: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	4,  // 30: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
+	60, // 31: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	60, // 32: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	63, // 33: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	54, // 34: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	55, // 35: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	61, // 36: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	23, // 37: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	19, // 38: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
+	22, // 39: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
+	6,  // 40: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
+	66, // 41: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	56, // 42: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,  // 43: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	61, // 44: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	57, // 45: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	58, // 46: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	63, // 47: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	63, // 48: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	63, // 49: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	59, // 50: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	63, // 51: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 52: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	63, // 53: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	41, // 54: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	61, // 55: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	60, // 56: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	17, // 57: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	61, // 58: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	44, // 59: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	46, // 60: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	19, // 61: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	27, // 62: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	67, // 63: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	68, // 64: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	69, // 65: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	28, // 66: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
+	49, // 67: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	36, // 68: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
+	48, // 69: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
+	66, // 70: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	19, // 71: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	20, // 72: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	24, // 73: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	25, // 74: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	27, // 75: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	28, // 76: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	29, // 77: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	30, // 78: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	31, // 79: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	32, // 80: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	33, // 81: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	34, // 82: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	35, // 83: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	36, // 84: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	37, // 85: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	38, // 86: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	39, // 87: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	42, // 88: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	45, // 89: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	50, // 90: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 91: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	21, // 92: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,  // 93: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	26, // 94: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 95: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 96: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 97: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 98: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 99: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 100: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 101: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 102: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 103: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 104: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 105: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 106: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	40, // 107: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	43, // 108: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	47, // 109: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	51, // 110: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	91, // [91:111] is the sub-list for method output_type
+	71, // [71:91] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -5073,9 +5199,9 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[4].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[28].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[39].OneofWrappers = []any{
+	file_blixard_v1_vm_proto_msgTypes[5].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[29].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[40].OneofWrappers = []any{
 		(*VMChange_Create)(nil),
 		(*VMChange_Update)(nil),
 		(*VMChange_CreateVolume)(nil),
@@ -5089,7 +5215,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   53,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -90,7 +90,9 @@ type ReadLogRequest struct {
 	// beginning.
 	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
 	// As StreamVMLogsRequest.timestamps.
-	Timestamps    bool `protobuf:"varint,6,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
+	Timestamps bool `protobuf:"varint,6,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
+	// Selects the log of one container of a pod.
+	Container     string `protobuf:"bytes,7,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -165,6 +167,13 @@ func (x *ReadLogRequest) GetTimestamps() bool {
 		return x.Timestamps
 	}
 	return false
+}
+
+func (x *ReadLogRequest) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
 }
 
 type ReadDiskRequest struct {
@@ -1345,7 +1354,7 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\tR\bposition\"\xb0\x01\n" +
+	"\bposition\x18\x02 \x01(\tR\bposition\"\xce\x01\n" +
 	"\x0eReadLogRequest\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x14\n" +
 	"\x05build\x18\x02 \x01(\bR\x05build\x12\x16\n" +
@@ -1355,7 +1364,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x12\x1e\n" +
 	"\n" +
 	"timestamps\x18\x06 \x01(\bR\n" +
-	"timestamps\"0\n" +
+	"timestamps\x12\x1c\n" +
+	"\tcontainer\x18\a \x01(\tR\tcontainer\"0\n" +
 	"\x0fReadDiskRequest\x12\x1d\n" +
 	"\n" +
 	"volume_uid\x18\x01 \x01(\tR\tvolumeUid\"B\n" +

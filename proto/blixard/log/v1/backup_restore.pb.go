@@ -304,9 +304,11 @@ type RestoredVM struct {
 	Generation *Generation `protobuf:"bytes,3,opt,name=generation,proto3" json:"generation,omitempty"`
 	Tags       *Tags       `protobuf:"bytes,4,opt,name=tags,proto3" json:"tags,omitempty"`
 	// An own disk of the spec that is not listed keeps its data, or begins empty if the VM does not have it.
-	Disks         []*RestoredVolume `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Disks []*RestoredVolume `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
+	// For a pod: the stopped and the finished containers stay so.
+	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *RestoredVM) Reset() {
@@ -374,6 +376,13 @@ func (x *RestoredVM) GetDisks() []*RestoredVolume {
 	return nil
 }
 
+func (x *RestoredVM) GetContainerOrders() []*ContainerOrder {
+	if x != nil {
+		return x.ContainerOrders
+	}
+	return nil
+}
+
 var File_blixard_log_v1_backup_restore_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
@@ -397,7 +406,7 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
 	"\freplaces_uid\x18\x03 \x01(\tR\vreplacesUid\x12.\n" +
 	"\x04spec\x18\x04 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12(\n" +
-	"\x04tags\x18\x05 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\"\xce\x01\n" +
+	"\x04tags\x18\x05 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\"\x9a\x02\n" +
 	"\n" +
 	"RestoredVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -406,7 +415,8 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\v2\x1a.blixard.log.v1.GenerationR\n" +
 	"generation\x12(\n" +
 	"\x04tags\x18\x04 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x124\n" +
-	"\x05disks\x18\x05 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\x05disksB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x05disks\x18\x05 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\x05disks\x12J\n" +
+	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrdersB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_backup_restore_proto_rawDescOnce sync.Once
@@ -432,6 +442,7 @@ var file_blixard_log_v1_backup_restore_proto_goTypes = []any{
 	(*VolumeSpec)(nil),      // 7: blixard.log.v1.VolumeSpec
 	(*Tags)(nil),            // 8: blixard.log.v1.Tags
 	(*Generation)(nil),      // 9: blixard.log.v1.Generation
+	(*ContainerOrder)(nil),  // 10: blixard.log.v1.ContainerOrder
 }
 var file_blixard_log_v1_backup_restore_proto_depIdxs = []int32{
 	1,  // 0: blixard.log.v1.StageVolumesOp.volumes:type_name -> blixard.log.v1.StagedVolume
@@ -444,11 +455,12 @@ var file_blixard_log_v1_backup_restore_proto_depIdxs = []int32{
 	9,  // 7: blixard.log.v1.RestoredVM.generation:type_name -> blixard.log.v1.Generation
 	8,  // 8: blixard.log.v1.RestoredVM.tags:type_name -> blixard.log.v1.Tags
 	3,  // 9: blixard.log.v1.RestoredVM.disks:type_name -> blixard.log.v1.RestoredVolume
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	10, // 10: blixard.log.v1.RestoredVM.container_orders:type_name -> blixard.log.v1.ContainerOrder
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_backup_restore_proto_init() }

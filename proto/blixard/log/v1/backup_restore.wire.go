@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_backup_restore_proto_rawDesc)-1013) + uint(1013-len(file_blixard_log_v1_backup_restore_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_backup_restore_proto_rawDesc)-1089) + uint(1089-len(file_blixard_log_v1_backup_restore_proto_rawDesc))
 
 func (x *StageVolumesOp) SizeWire() (n int) {
 	if x == nil {
@@ -436,6 +436,9 @@ func (x *RestoredVM) SizeWire() (n int) {
 	for _, v := range x.Disks {
 		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
+	for _, v := range x.ContainerOrders {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -445,6 +448,14 @@ func (x *RestoredVM) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.ContainerOrders) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.ContainerOrders[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
 	for k := len(x.Disks) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -495,6 +506,8 @@ func (x *RestoredVM) ReadWire(r wire.Reader) {
 			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 42:
 			x.Disks = append(x.Disks, wire.ReadInto(new(RestoredVolume), r.Nested()))
+		case 6242:
+			x.ContainerOrders = append(x.ContainerOrders, wire.ReadInto(new(ContainerOrder), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -506,12 +519,13 @@ func (x *RestoredVM) ShallowCopy() *RestoredVM {
 		return nil
 	}
 	return &RestoredVM{
-		Name:          x.Name,
-		Uid:           x.Uid,
-		Generation:    x.Generation,
-		Tags:          x.Tags,
-		Disks:         wire.CloneList(x.Disks),
-		unknownFields: wire.CloneList(x.unknownFields),
+		Name:            x.Name,
+		Uid:             x.Uid,
+		Generation:      x.Generation,
+		Tags:            x.Tags,
+		Disks:           wire.CloneList(x.Disks),
+		ContainerOrders: wire.CloneList(x.ContainerOrders),
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -523,6 +537,9 @@ func (x *RestoredVM) DeepCopy() *RestoredVM {
 	x.Tags = x.Tags.DeepCopy()
 	for i, v := range x.Disks {
 		x.Disks[i] = v.DeepCopy()
+	}
+	for i, v := range x.ContainerOrders {
+		x.ContainerOrders[i] = v.DeepCopy()
 	}
 	return x
 }
@@ -536,6 +553,14 @@ func (x *RestoredVM) EqualTo(y *RestoredVM) bool {
 	}
 	for i, v := range x.Disks {
 		if !(v.EqualTo(y.Disks[i])) {
+			return false
+		}
+	}
+	if len(x.ContainerOrders) != len(y.ContainerOrders) {
+		return false
+	}
+	for i, v := range x.ContainerOrders {
+		if !(v.EqualTo(y.ContainerOrders[i])) {
 			return false
 		}
 	}

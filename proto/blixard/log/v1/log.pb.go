@@ -2004,9 +2004,11 @@ type CreateVMOp struct {
 	// With validate_only: accept artifacts that the cluster does not have yet.
 	BeforeUpload bool `protobuf:"varint,700,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
 	// The first value of VM.share_node_id: the host whose user has granted the shares of the spec; 0: none.
-	ShareNodeId   uint64 `protobuf:"varint,771,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ShareNodeId uint64 `protobuf:"varint,771,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
+	// See CreateVMRequest.
+	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *CreateVMOp) Reset() {
@@ -2102,6 +2104,13 @@ func (x *CreateVMOp) GetShareNodeId() uint64 {
 	return 0
 }
 
+func (x *CreateVMOp) GetStoppedContainers() []string {
+	if x != nil {
+		return x.StoppedContainers
+	}
+	return nil
+}
+
 type UpdateVMOp struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2115,10 +2124,11 @@ type UpdateVMOp struct {
 	// With merge: the fields, such as image.disks; none: those that are set in spec.
 	Fields []string `protobuf:"bytes,231,rep,name=fields,proto3" json:"fields,omitempty"`
 	// See UpdateVMRequest.
-	ResolveImage  bool     `protobuf:"varint,710,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
-	DetachPaths   []string `protobuf:"bytes,711,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ResolveImage      bool     `protobuf:"varint,710,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
+	DetachPaths       []string `protobuf:"bytes,711,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
+	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *UpdateVMOp) Reset() {
@@ -2217,6 +2227,13 @@ func (x *UpdateVMOp) GetResolveImage() bool {
 func (x *UpdateVMOp) GetDetachPaths() []string {
 	if x != nil {
 		return x.DetachPaths
+	}
+	return nil
+}
+
+func (x *UpdateVMOp) GetStoppedContainers() []string {
+	if x != nil {
+		return x.StoppedContainers
 	}
 	return nil
 }
@@ -2893,8 +2910,10 @@ type PowerOp struct {
 	// With run: ClusterVolume.disk of the disks that the user gives up. The VM gets new, empty ones.
 	NewDisks []string `protobuf:"bytes,200,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
 	// See PowerOrder.
-	StopGraceMs   *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
-	AwaitClient   bool    `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
+	AwaitClient bool    `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	// The order is only for this container of a pod.
+	Container     string `protobuf:"bytes,780,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2969,6 +2988,13 @@ func (x *PowerOp) GetAwaitClient() bool {
 		return x.AwaitClient
 	}
 	return false
+}
+
+func (x *PowerOp) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
 }
 
 type PauseOp struct {
@@ -4926,10 +4952,11 @@ type Observation struct {
 	// place.
 	Restored uint64 `protobuf:"varint,141,opt,name=restored,proto3" json:"restored,omitempty"`
 	// See VMStatus.
-	BootedMemoryMib uint64 `protobuf:"varint,160,opt,name=booted_memory_mib,json=bootedMemoryMib,proto3" json:"booted_memory_mib,omitempty"`
-	MemoryMib       uint64 `protobuf:"varint,161,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
-	MemoryMessage   string `protobuf:"bytes,162,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
-	FromTemplate    bool   `protobuf:"varint,180,opt,name=from_template,json=fromTemplate,proto3" json:"from_template,omitempty"`
+	BootedMemoryMib    uint64 `protobuf:"varint,160,opt,name=booted_memory_mib,json=bootedMemoryMib,proto3" json:"booted_memory_mib,omitempty"`
+	MemoryMib          uint64 `protobuf:"varint,161,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
+	MemoryMessage      string `protobuf:"bytes,162,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
+	SustainedMemoryMib uint64 `protobuf:"varint,790,opt,name=sustained_memory_mib,json=sustainedMemoryMib,proto3" json:"sustained_memory_mib,omitempty"`
+	FromTemplate       bool   `protobuf:"varint,180,opt,name=from_template,json=fromTemplate,proto3" json:"from_template,omitempty"`
 	// The cluster fills in the time.
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
 	// The host's progress in the migration of this assignment.
@@ -4940,7 +4967,8 @@ type Observation struct {
 	Finished bool         `protobuf:"varint,245,opt,name=finished,proto3" json:"finished,omitempty"`
 	Replica  ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
 	// The suspensions of the instance that have ended; unset: none.
-	Suspensions   *Suspensions `protobuf:"bytes,18,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	Suspensions   *Suspensions       `protobuf:"bytes,18,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	Containers    []*ContainerStatus `protobuf:"bytes,780,rep,name=containers,proto3" json:"containers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5150,6 +5178,13 @@ func (x *Observation) GetMemoryMessage() string {
 	return ""
 }
 
+func (x *Observation) GetSustainedMemoryMib() uint64 {
+	if x != nil {
+		return x.SustainedMemoryMib
+	}
+	return 0
+}
+
 func (x *Observation) GetFromTemplate() bool {
 	if x != nil {
 		return x.FromTemplate
@@ -5195,6 +5230,13 @@ func (x *Observation) GetReplica() ReplicaState {
 func (x *Observation) GetSuspensions() *Suspensions {
 	if x != nil {
 		return x.Suspensions
+	}
+	return nil
+}
+
+func (x *Observation) GetContainers() []*ContainerStatus {
+	if x != nil {
+		return x.Containers
 	}
 	return nil
 }
@@ -7428,7 +7470,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
 	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
 	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\x12!\n" +
-	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xd1\x02\n" +
+	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\x81\x03\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
@@ -7440,7 +7482,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\astopped\x18\x9a\x03 \x01(\bR\astopped\x12\"\n" +
 	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12$\n" +
 	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\x12#\n" +
-	"\rshare_node_id\x18\x83\x06 \x01(\x04R\vshareNodeId\"\xbc\x02\n" +
+	"\rshare_node_id\x18\x83\x06 \x01(\x04R\vshareNodeId\x12.\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\"\xec\x02\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
@@ -7452,7 +7495,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05merge\x18\xe6\x01 \x01(\bR\x05merge\x12\x17\n" +
 	"\x06fields\x18\xe7\x01 \x03(\tR\x06fields\x12$\n" +
 	"\rresolve_image\x18\xc6\x05 \x01(\bR\fresolveImage\x12\"\n" +
-	"\fdetach_paths\x18\xc7\x05 \x03(\tR\vdetachPaths\"e\n" +
+	"\fdetach_paths\x18\xc7\x05 \x03(\tR\vdetachPaths\x12.\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\"e\n" +
 	"\fRollbackVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
 	"\x0fspec_generation\x18\x02 \x01(\rR\x0especGeneration\x12\x18\n" +
@@ -7501,14 +7545,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12\x1e\n" +
 	"\n" +
 	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisksB\x10\n" +
-	"\x0e_stop_grace_ms\"\xc7\x01\n" +
+	"\x0e_stop_grace_ms\"\xe6\x01\n" +
 	"\aPowerOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\bR\x03run\x12\x18\n" +
 	"\arestart\x18\x03 \x01(\bR\arestart\x12\x1c\n" +
 	"\tnew_disks\x18\xc8\x01 \x03(\tR\bnewDisks\x12(\n" +
 	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12\"\n" +
-	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClientB\x10\n" +
+	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12\x1d\n" +
+	"\tcontainer\x18\x8c\x06 \x01(\tR\tcontainerB\x10\n" +
 	"\x0e_stop_grace_ms\"5\n" +
 	"\aPauseOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -7635,8 +7680,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\x9e\n" +
-	"\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\x93\v\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -7664,14 +7708,18 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x11booted_memory_mib\x18\xa0\x01 \x01(\x04R\x0fbootedMemoryMib\x12\x1e\n" +
 	"\n" +
 	"memory_mib\x18\xa1\x01 \x01(\x04R\tmemoryMib\x12&\n" +
-	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12$\n" +
+	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x121\n" +
+	"\x14sustained_memory_mib\x18\x96\x06 \x01(\x04R\x12sustainedMemoryMib\x12$\n" +
 	"\rfrom_template\x18\xb4\x01 \x01(\bR\ffromTemplate\x12:\n" +
 	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12=\n" +
 	"\tmigration\x18d \x01(\v2\x1f.blixard.log.v1.MigrationReportR\tmigration\x12\x1c\n" +
 	"\tnever_run\x18\xf0\x01 \x01(\bR\bneverRun\x12\x1b\n" +
 	"\bfinished\x18\xf5\x01 \x01(\bR\bfinished\x127\n" +
 	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12=\n" +
-	"\vsuspensions\x18\x12 \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\"\xad\x01\n" +
+	"\vsuspensions\x18\x12 \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\x12@\n" +
+	"\n" +
+	"containers\x18\x8c\x06 \x03(\v2\x1f.blixard.log.v1.ContainerStatusR\n" +
+	"containers\"\xad\x01\n" +
 	"\x0fMigrationReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationStepR\x04step\x12\x18\n" +
@@ -8018,22 +8066,23 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*Failure)(nil),                 // 124: blixard.log.v1.Failure
 	(ReplicaState)(0),               // 125: blixard.log.v1.ReplicaState
 	(*Suspensions)(nil),             // 126: blixard.log.v1.Suspensions
-	(*MigrationProgress)(nil),       // 127: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 128: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 129: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 130: blixard.log.v1.VM
-	(*Node)(nil),                    // 131: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 132: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 133: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 134: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 135: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 136: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 137: blixard.log.v1.Token
-	(*User)(nil),                    // 138: blixard.log.v1.User
-	(*Session)(nil),                 // 139: blixard.log.v1.Session
-	(*Secret)(nil),                  // 140: blixard.log.v1.Secret
-	(*Generation)(nil),              // 141: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 142: google.protobuf.Timestamp
+	(*ContainerStatus)(nil),         // 127: blixard.log.v1.ContainerStatus
+	(*MigrationProgress)(nil),       // 128: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 129: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 130: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 131: blixard.log.v1.VM
+	(*Node)(nil),                    // 132: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 133: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 134: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 135: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 136: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 137: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 138: blixard.log.v1.Token
+	(*User)(nil),                    // 139: blixard.log.v1.User
+	(*Session)(nil),                 // 140: blixard.log.v1.Session
+	(*Secret)(nil),                  // 141: blixard.log.v1.Secret
+	(*Generation)(nil),              // 142: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 143: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -8154,42 +8203,43 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	56,  // 115: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
 	125, // 116: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
 	126, // 117: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	1,   // 118: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	127, // 119: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	128, // 120: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	129, // 121: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 122: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	67,  // 123: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	130, // 124: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	131, // 125: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	132, // 126: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	105, // 127: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	133, // 128: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	134, // 129: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	135, // 130: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	136, // 131: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	137, // 132: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	138, // 133: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	139, // 134: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	129, // 135: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	140, // 136: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	141, // 137: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	68,  // 138: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	105, // 139: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	108, // 140: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	75,  // 141: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	74,  // 142: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	131, // 143: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	84,  // 144: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	142, // 145: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	131, // 146: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	78,  // 147: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	81,  // 148: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	149, // [149:149] is the sub-list for method output_type
-	149, // [149:149] is the sub-list for method input_type
-	149, // [149:149] is the sub-list for extension type_name
-	149, // [149:149] is the sub-list for extension extendee
-	0,   // [0:149] is the sub-list for field type_name
+	127, // 118: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
+	1,   // 119: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	128, // 120: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	129, // 121: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	130, // 122: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 123: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	67,  // 124: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	131, // 125: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	132, // 126: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	133, // 127: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	105, // 128: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	134, // 129: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	135, // 130: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	136, // 131: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	137, // 132: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	138, // 133: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	139, // 134: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	140, // 135: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	130, // 136: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	141, // 137: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	142, // 138: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	68,  // 139: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	105, // 140: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	108, // 141: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	75,  // 142: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	74,  // 143: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	132, // 144: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	84,  // 145: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	143, // 146: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	132, // 147: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	78,  // 148: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	81,  // 149: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	150, // [150:150] is the sub-list for method output_type
+	150, // [150:150] is the sub-list for method input_type
+	150, // [150:150] is the sub-list for extension type_name
+	150, // [150:150] is the sub-list for extension extendee
+	0,   // [0:150] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }

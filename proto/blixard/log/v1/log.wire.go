@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18358) + uint(18358-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18602) + uint(18602-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -2139,6 +2139,9 @@ func (x *CreateVMOp) SizeWire() (n int) {
 	if x.ShareNodeId != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ShareNodeId))
 	}
+	for _, v := range x.StoppedContainers {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2148,6 +2151,10 @@ func (x *CreateVMOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.StoppedContainers) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.StoppedContainers[k])
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.ShareNodeId != 0 {
 		i = wire.PutVarint(b, i, uint64(x.ShareNodeId))
 		i = wire.PutVarint(b, i, 6168)
@@ -2218,6 +2225,8 @@ func (x *CreateVMOp) ReadWire(r wire.Reader) {
 			x.BeforeUpload = r.Varint() != 0
 		case 6168:
 			x.ShareNodeId = uint64(r.Varint())
+		case 6242:
+			x.StoppedContainers = append(x.StoppedContainers, r.Text())
 		default:
 			r.Require(false)
 		}
@@ -2229,16 +2238,17 @@ func (x *CreateVMOp) ShallowCopy() *CreateVMOp {
 		return nil
 	}
 	return &CreateVMOp{
-		Name:          x.Name,
-		Spec:          x.Spec,
-		ValidateOnly:  x.ValidateOnly,
-		NamePrefix:    x.NamePrefix,
-		TakeOver:      x.TakeOver,
-		Stopped:       x.Stopped,
-		AwaitClient:   x.AwaitClient,
-		BeforeUpload:  x.BeforeUpload,
-		ShareNodeId:   x.ShareNodeId,
-		unknownFields: wire.CloneList(x.unknownFields),
+		Name:              x.Name,
+		Spec:              x.Spec,
+		ValidateOnly:      x.ValidateOnly,
+		NamePrefix:        x.NamePrefix,
+		TakeOver:          x.TakeOver,
+		Stopped:           x.Stopped,
+		AwaitClient:       x.AwaitClient,
+		BeforeUpload:      x.BeforeUpload,
+		ShareNodeId:       x.ShareNodeId,
+		StoppedContainers: wire.CloneList(x.StoppedContainers),
+		unknownFields:     wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -2254,6 +2264,14 @@ func (x *CreateVMOp) DeepCopy() *CreateVMOp {
 func (x *CreateVMOp) EqualTo(y *CreateVMOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
+	}
+	if len(x.StoppedContainers) != len(y.StoppedContainers) {
+		return false
+	}
+	for i, v := range x.StoppedContainers {
+		if !(v == y.StoppedContainers[i]) {
+			return false
+		}
 	}
 	return x.Name == y.Name &&
 		x.Spec.EqualTo(y.Spec) &&
@@ -2301,6 +2319,9 @@ func (x *UpdateVMOp) SizeWire() (n int) {
 	for _, v := range x.DetachPaths {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
+	for _, v := range x.StoppedContainers {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2310,6 +2331,10 @@ func (x *UpdateVMOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.StoppedContainers) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.StoppedContainers[k])
+		i = wire.PutVarint(b, i, 6242)
+	}
 	for k := len(x.DetachPaths) - 1; k >= 0; k-- {
 		i = wire.PutString(b, i, x.DetachPaths[k])
 		i = wire.PutVarint(b, i, 5690)
@@ -2381,6 +2406,8 @@ func (x *UpdateVMOp) ReadWire(r wire.Reader) {
 			x.ResolveImage = r.Varint() != 0
 		case 5690:
 			x.DetachPaths = append(x.DetachPaths, r.Text())
+		case 6242:
+			x.StoppedContainers = append(x.StoppedContainers, r.Text())
 		default:
 			r.Require(false)
 		}
@@ -2392,17 +2419,18 @@ func (x *UpdateVMOp) ShallowCopy() *UpdateVMOp {
 		return nil
 	}
 	return &UpdateVMOp{
-		Name:           x.Name,
-		Spec:           x.Spec,
-		ValidateOnly:   x.ValidateOnly,
-		Restart:        x.Restart,
-		Uid:            x.Uid,
-		SpecGeneration: x.SpecGeneration,
-		Merge:          x.Merge,
-		Fields:         wire.CloneList(x.Fields),
-		ResolveImage:   x.ResolveImage,
-		DetachPaths:    wire.CloneList(x.DetachPaths),
-		unknownFields:  wire.CloneList(x.unknownFields),
+		Name:              x.Name,
+		Spec:              x.Spec,
+		ValidateOnly:      x.ValidateOnly,
+		Restart:           x.Restart,
+		Uid:               x.Uid,
+		SpecGeneration:    x.SpecGeneration,
+		Merge:             x.Merge,
+		Fields:            wire.CloneList(x.Fields),
+		ResolveImage:      x.ResolveImage,
+		DetachPaths:       wire.CloneList(x.DetachPaths),
+		StoppedContainers: wire.CloneList(x.StoppedContainers),
+		unknownFields:     wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -2431,6 +2459,14 @@ func (x *UpdateVMOp) EqualTo(y *UpdateVMOp) bool {
 	}
 	for i, v := range x.DetachPaths {
 		if !(v == y.DetachPaths[i]) {
+			return false
+		}
+	}
+	if len(x.StoppedContainers) != len(y.StoppedContainers) {
+		return false
+	}
+	for i, v := range x.StoppedContainers {
+		if !(v == y.StoppedContainers[i]) {
 			return false
 		}
 	}
@@ -3384,6 +3420,9 @@ func (x *PowerOp) SizeWire() (n int) {
 	if x.AwaitClient {
 		n += 2 + 1
 	}
+	if len(x.Container) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Container))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3393,6 +3432,10 @@ func (x *PowerOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Container) > 0 {
+		i = wire.PutString(b, i, x.Container)
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.AwaitClient {
 		i = wire.PutBool(b, i, x.AwaitClient)
 		i = wire.PutVarint(b, i, 3288)
@@ -3435,6 +3478,8 @@ func (x *PowerOp) ReadWire(r wire.Reader) {
 			x.StopGraceMs = new(uint32(r.Varint()))
 		case 3288:
 			x.AwaitClient = r.Varint() != 0
+		case 6242:
+			x.Container = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -3452,6 +3497,7 @@ func (x *PowerOp) ShallowCopy() *PowerOp {
 		NewDisks:      wire.CloneList(x.NewDisks),
 		StopGraceMs:   x.StopGraceMs,
 		AwaitClient:   x.AwaitClient,
+		Container:     x.Container,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -3481,6 +3527,7 @@ func (x *PowerOp) EqualTo(y *PowerOp) bool {
 		x.Restart == y.Restart &&
 		wire.EqualOptional(x.StopGraceMs, y.StopGraceMs) &&
 		x.AwaitClient == y.AwaitClient &&
+		x.Container == y.Container &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -6238,6 +6285,12 @@ func (x *Observation) SizeWire() (n int) {
 	if x.Replica != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Replica))
 	}
+	for _, v := range x.Containers {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.SustainedMemoryMib != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.SustainedMemoryMib))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -6247,6 +6300,18 @@ func (x *Observation) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.SustainedMemoryMib != 0 {
+		i = wire.PutVarint(b, i, uint64(x.SustainedMemoryMib))
+		i = wire.PutVarint(b, i, 6320)
+	}
+	for k := len(x.Containers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Containers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.Replica != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Replica))
 		i = wire.PutVarint(b, i, 5680)
@@ -6462,6 +6527,8 @@ func (x *Observation) ReadWire(r wire.Reader) {
 			x.MemoryMib = uint64(r.Varint())
 		case 1298:
 			x.MemoryMessage = r.Text()
+		case 6320:
+			x.SustainedMemoryMib = uint64(r.Varint())
 		case 1440:
 			x.FromTemplate = r.Varint() != 0
 		case 562:
@@ -6479,6 +6546,8 @@ func (x *Observation) ReadWire(r wire.Reader) {
 		case 146:
 			r.Require(x.Suspensions == nil)
 			x.Suspensions = wire.ReadInto(new(Suspensions), r.Nested())
+		case 6242:
+			x.Containers = append(x.Containers, wire.ReadInto(new(ContainerStatus), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -6522,6 +6591,8 @@ func (x *Observation) ShallowCopy() *Observation {
 		NeverRun:           x.NeverRun,
 		Finished:           x.Finished,
 		Replica:            x.Replica,
+		Containers:         wire.CloneList(x.Containers),
+		SustainedMemoryMib: x.SustainedMemoryMib,
 		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
@@ -6539,6 +6610,9 @@ func (x *Observation) DeepCopy() *Observation {
 	for i, v := range x.Snapshots {
 		x.Snapshots[i] = v.DeepCopy()
 	}
+	for i, v := range x.Containers {
+		x.Containers[i] = v.DeepCopy()
+	}
 	return x
 }
 
@@ -6551,6 +6625,14 @@ func (x *Observation) EqualTo(y *Observation) bool {
 	}
 	for i, v := range x.Snapshots {
 		if !(v.EqualTo(y.Snapshots[i])) {
+			return false
+		}
+	}
+	if len(x.Containers) != len(y.Containers) {
+		return false
+	}
+	for i, v := range x.Containers {
+		if !(v.EqualTo(y.Containers[i])) {
 			return false
 		}
 	}
@@ -6585,6 +6667,7 @@ func (x *Observation) EqualTo(y *Observation) bool {
 		x.NeverRun == y.NeverRun &&
 		x.Finished == y.Finished &&
 		x.Replica == y.Replica &&
+		x.SustainedMemoryMib == y.SustainedMemoryMib &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -985,6 +985,11 @@ type Endpoint struct {
 	Replica ReplicaState `protobuf:"varint,7,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
 	// Only for a replica that is being deleted: hosts don't offer its ports, and carry their open connections.
 	PortsReleased bool `protobuf:"varint,8,opt,name=ports_released,json=portsReleased,proto3" json:"ports_released,omitempty"`
+	// For a pod, in place of interfaces: a row for each container that has or had an interface. Such a row has
+	// the uid of the pod, and the name CONTAINER.POD.
+	Containers []*Endpoint `protobuf:"bytes,9,rep,name=containers,proto3" json:"containers,omitempty"`
+	// In the row of a container: its name in the pod.
+	Container     string `protobuf:"bytes,10,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1073,6 +1078,20 @@ func (x *Endpoint) GetPortsReleased() bool {
 		return x.PortsReleased
 	}
 	return false
+}
+
+func (x *Endpoint) GetContainers() []*Endpoint {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
+func (x *Endpoint) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
 }
 
 // EndpointInterface is an interface of a VM on a network, which may be routed or a bridge.
@@ -1391,7 +1410,7 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x0etunnel_address\x18\t \x01(\tR\rtunnelAddress\x12'\n" +
 	"\x0ftunnel_address6\x18\n" +
 	" \x01(\tR\x0etunnelAddress6\x12\x18\n" +
-	"\asuspect\x18\v \x01(\bR\asuspect\"\x9f\x02\n" +
+	"\asuspect\x18\v \x01(\bR\asuspect\"\xf7\x02\n" +
 	"\bEndpoint\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
@@ -1402,7 +1421,12 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\astopped\x18\x05 \x01(\bR\astopped\x12\x18\n" +
 	"\aservice\x18\x06 \x01(\tR\aservice\x126\n" +
 	"\areplica\x18\a \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12%\n" +
-	"\x0eports_released\x18\b \x01(\bR\rportsReleased\"\xae\x02\n" +
+	"\x0eports_released\x18\b \x01(\bR\rportsReleased\x128\n" +
+	"\n" +
+	"containers\x18\t \x03(\v2\x18.blixard.log.v1.EndpointR\n" +
+	"containers\x12\x1c\n" +
+	"\tcontainer\x18\n" +
+	" \x01(\tR\tcontainer\"\xae\x02\n" +
 	"\x11EndpointInterface\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x10\n" +
 	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x18\n" +
@@ -1481,15 +1505,16 @@ var file_blixard_log_v1_network_proto_depIdxs = []int32{
 	0,  // 15: blixard.log.v1.Peer.mode:type_name -> blixard.log.v1.NetworkMode
 	11, // 16: blixard.log.v1.Endpoint.interfaces:type_name -> blixard.log.v1.EndpointInterface
 	18, // 17: blixard.log.v1.Endpoint.replica:type_name -> blixard.log.v1.ReplicaState
-	19, // 18: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.v1.PortForward
-	12, // 19: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
-	12, // 20: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
-	7,  // 21: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	10, // 18: blixard.log.v1.Endpoint.containers:type_name -> blixard.log.v1.Endpoint
+	19, // 19: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.v1.PortForward
+	12, // 20: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
+	12, // 21: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
+	7,  // 22: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_network_proto_init() }

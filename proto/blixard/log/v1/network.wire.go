@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3464) + uint(3464-len(file_blixard_log_v1_network_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3552) + uint(3552-len(file_blixard_log_v1_network_proto_rawDesc))
 
 func (x *NetworkSpec) SizeWire() (n int) {
 	if x == nil {
@@ -1374,6 +1374,12 @@ func (x *Endpoint) SizeWire() (n int) {
 	if x.PortsReleased {
 		n += 1 + 1
 	}
+	for _, v := range x.Containers {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	if len(x.Container) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Container))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1383,6 +1389,18 @@ func (x *Endpoint) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Container) > 0 {
+		i = wire.PutString(b, i, x.Container)
+		i = wire.PutVarint(b, i, 82)
+	}
+	for k := len(x.Containers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Containers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 74)
+	}
 	if x.PortsReleased {
 		i = wire.PutBool(b, i, x.PortsReleased)
 		i = wire.PutVarint(b, i, 64)
@@ -1441,6 +1459,10 @@ func (x *Endpoint) ReadWire(r wire.Reader) {
 			x.Replica = ReplicaState(r.Varint())
 		case 64:
 			x.PortsReleased = r.Varint() != 0
+		case 74:
+			x.Containers = append(x.Containers, wire.ReadInto(new(Endpoint), r.Nested()))
+		case 82:
+			x.Container = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -1460,6 +1482,8 @@ func (x *Endpoint) ShallowCopy() *Endpoint {
 		Service:       x.Service,
 		Replica:       x.Replica,
 		PortsReleased: x.PortsReleased,
+		Containers:    wire.CloneList(x.Containers),
+		Container:     x.Container,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -1470,6 +1494,9 @@ func (x *Endpoint) DeepCopy() *Endpoint {
 	}
 	for i, v := range x.Interfaces {
 		x.Interfaces[i] = v.DeepCopy()
+	}
+	for i, v := range x.Containers {
+		x.Containers[i] = v.DeepCopy()
 	}
 	return x
 }
@@ -1486,6 +1513,14 @@ func (x *Endpoint) EqualTo(y *Endpoint) bool {
 			return false
 		}
 	}
+	if len(x.Containers) != len(y.Containers) {
+		return false
+	}
+	for i, v := range x.Containers {
+		if !(v.EqualTo(y.Containers[i])) {
+			return false
+		}
+	}
 	return x.Uid == y.Uid &&
 		x.Name == y.Name &&
 		x.NodeId == y.NodeId &&
@@ -1493,6 +1528,7 @@ func (x *Endpoint) EqualTo(y *Endpoint) bool {
 		x.Service == y.Service &&
 		x.Replica == y.Replica &&
 		x.PortsReleased == y.PortsReleased &&
+		x.Container == y.Container &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

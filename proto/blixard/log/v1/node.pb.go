@@ -217,10 +217,12 @@ func (DrainStep) EnumDescriptor() ([]byte, []int) {
 
 // Resources of a host.
 type Resources struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vcpus         uint32                 `protobuf:"varint,1,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	MemoryMib     uint64                 `protobuf:"varint,2,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
-	DiskMib       uint64                 `protobuf:"varint,3,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Vcpus     uint32                 `protobuf:"varint,1,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
+	MemoryMib uint64                 `protobuf:"varint,2,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
+	DiskMib   uint64                 `protobuf:"varint,3,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
+	// Only in HostState.allocated: the sum of Placement.growth_mib.
+	GrowthMib     uint64 `protobuf:"varint,790,opt,name=growth_mib,json=growthMib,proto3" json:"growth_mib,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -272,6 +274,13 @@ func (x *Resources) GetMemoryMib() uint64 {
 func (x *Resources) GetDiskMib() uint64 {
 	if x != nil {
 		return x.DiskMib
+	}
+	return 0
+}
+
+func (x *Resources) GetGrowthMib() uint64 {
+	if x != nil {
+		return x.GrowthMib
 	}
 	return 0
 }
@@ -1682,12 +1691,14 @@ var File_blixard_log_v1_node_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/node.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/network.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"[\n" +
+	"\x19blixard/log/v1/node.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/network.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"{\n" +
 	"\tResources\x12\x14\n" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xcc\b\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\x12\x1e\n" +
+	"\n" +
+	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\xcc\b\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +

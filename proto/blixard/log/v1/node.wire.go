@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4987) + uint(4987-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-5019) + uint(5019-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) SizeWire() (n int) {
 	if x == nil {
@@ -24,6 +24,9 @@ func (x *Resources) SizeWire() (n int) {
 	if x.DiskMib != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.DiskMib))
 	}
+	if x.GrowthMib != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.GrowthMib))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -33,6 +36,10 @@ func (x *Resources) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.GrowthMib != 0 {
+		i = wire.PutVarint(b, i, uint64(x.GrowthMib))
+		i = wire.PutVarint(b, i, 6320)
+	}
 	if x.DiskMib != 0 {
 		i = wire.PutVarint(b, i, uint64(x.DiskMib))
 		i = wire.PutVarint(b, i, 24)
@@ -57,6 +64,8 @@ func (x *Resources) ReadWire(r wire.Reader) {
 			x.MemoryMib = uint64(r.Varint())
 		case 24:
 			x.DiskMib = uint64(r.Varint())
+		case 6320:
+			x.GrowthMib = uint64(r.Varint())
 		default:
 			r.Require(false)
 		}
@@ -71,6 +80,7 @@ func (x *Resources) ShallowCopy() *Resources {
 		Vcpus:         x.Vcpus,
 		MemoryMib:     x.MemoryMib,
 		DiskMib:       x.DiskMib,
+		GrowthMib:     x.GrowthMib,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -89,6 +99,7 @@ func (x *Resources) EqualTo(y *Resources) bool {
 	return x.Vcpus == y.Vcpus &&
 		x.MemoryMib == y.MemoryMib &&
 		x.DiskMib == y.DiskMib &&
+		x.GrowthMib == y.GrowthMib &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -520,7 +520,7 @@ type Sync struct {
 	NetworkCursor *NetworkCursor `protobuf:"bytes,81,opt,name=network_cursor,json=networkCursor,proto3" json:"network_cursor,omitempty"`
 	// The revision of the NetworkTable that the host's router has carried out.
 	RoutedRevision uint64 `protobuf:"varint,82,opt,name=routed_revision,json=routedRevision,proto3" json:"routed_revision,omitempty"`
-	// The uids of the replicas that wait for Grant.withdrawn before they stop.
+	// The replicas that wait for Grant.withdrawn before they stop, as UID or UID/CONTAINER.
 	Withdrawing []string `protobuf:"bytes,83,rep,name=withdrawing,proto3" json:"withdrawing,omitempty"`
 	// The uids of the VMs that wait for Grant.turns before they start.
 	Starting      []string `protobuf:"bytes,84,rep,name=starting,proto3" json:"starting,omitempty"`
@@ -785,7 +785,7 @@ type Grant struct {
 	Network *NetworkPage `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
 	// The state has this host as a server, and its daemon has not started as one yet.
 	Promoted bool `protobuf:"varint,440,opt,name=promoted,proto3" json:"promoted,omitempty"`
-	// The uids in Sync.withdrawing to which no responding host leads new connections.
+	// The entries of Sync.withdrawing to which no responding host leads new connections.
 	Withdrawn []string `protobuf:"bytes,81,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	// With granted: silent hosts. The recipient finds out whether their machines still answer: see Sync.heard.
 	Knock []*Knock `protobuf:"bytes,17,rep,name=knock,proto3" json:"knock,omitempty"`
@@ -1287,9 +1287,11 @@ type Assignment struct {
 	Abandon bool `protobuf:"varint,431,opt,name=abandon,proto3" json:"abandon,omitempty"`
 	// With remove: a user has deleted the VM with its disks. Otherwise the host keeps stray files in the VM's
 	// directory as an orphaned disk. Volumes have their own orders.
-	Deleted       bool `protobuf:"varint,201,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Deleted bool `protobuf:"varint,201,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// See VM.
+	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1537,6 +1539,13 @@ func (x *Assignment) GetDeleted() bool {
 		return x.Deleted
 	}
 	return false
+}
+
+func (x *Assignment) GetContainerOrders() []*ContainerOrder {
+	if x != nil {
+		return x.ContainerOrders
+	}
+	return nil
 }
 
 // MigrationOrder is what a host has to do for a live migration.
@@ -1998,8 +2007,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xbb\n" +
-	"\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\x87\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2039,7 +2047,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
 	"powerOrder\x12\x19\n" +
 	"\aabandon\x18\xaf\x03 \x01(\bR\aabandon\x12\x19\n" +
-	"\adeleted\x18\xc9\x01 \x01(\bR\adeleted\"\xe1\x01\n" +
+	"\adeleted\x18\xc9\x01 \x01(\bR\adeleted\x12J\n" +
+	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\"\xe1\x01\n" +
 	"\x0eMigrationOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +
@@ -2128,8 +2137,9 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*SnapshotOrder)(nil),   // 37: blixard.log.v1.SnapshotOrder
 	(*RestoreFrom)(nil),     // 38: blixard.log.v1.RestoreFrom
 	(*PowerOrder)(nil),      // 39: blixard.log.v1.PowerOrder
-	(*v1.DiskLimit)(nil),    // 40: blixard.v1.DiskLimit
-	(*Command)(nil),         // 41: blixard.log.v1.Command
+	(*ContainerOrder)(nil),  // 40: blixard.log.v1.ContainerOrder
+	(*v1.DiskLimit)(nil),    // 41: blixard.v1.DiskLimit
+	(*Command)(nil),         // 42: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
@@ -2173,16 +2183,17 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	38, // 38: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
 	10, // 39: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
 	39, // 40: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
-	0,  // 41: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	23, // 42: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	40, // 43: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	23, // 44: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
-	41, // 45: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	40, // 41: blixard.log.v1.Assignment.container_orders:type_name -> blixard.log.v1.ContainerOrder
+	0,  // 42: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	23, // 43: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	41, // 44: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
+	23, // 45: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
+	42, // 46: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	47, // [47:47] is the sub-list for method output_type
+	47, // [47:47] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }

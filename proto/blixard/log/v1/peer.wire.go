@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5952) + uint(5952-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6028) + uint(6028-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
@@ -1830,6 +1830,9 @@ func (x *Assignment) SizeWire() (n int) {
 	if x.Abandon {
 		n += 2 + 1
 	}
+	for _, v := range x.ContainerOrders {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1839,6 +1842,14 @@ func (x *Assignment) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.ContainerOrders) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.ContainerOrders[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.Abandon {
 		i = wire.PutBool(b, i, x.Abandon)
 		i = wire.PutVarint(b, i, 3448)
@@ -2096,6 +2107,8 @@ func (x *Assignment) ReadWire(r wire.Reader) {
 			x.Abandon = r.Varint() != 0
 		case 1608:
 			x.Deleted = r.Varint() != 0
+		case 6242:
+			x.ContainerOrders = append(x.ContainerOrders, wire.ReadInto(new(ContainerOrder), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -2138,6 +2151,7 @@ func (x *Assignment) ShallowCopy() *Assignment {
 		UnlessRun:        x.UnlessRun,
 		PowerOrder:       x.PowerOrder,
 		Abandon:          x.Abandon,
+		ContainerOrders:  wire.CloneList(x.ContainerOrders),
 		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
@@ -2170,6 +2184,9 @@ func (x *Assignment) DeepCopy() *Assignment {
 	}
 	x.Restore = x.Restore.DeepCopy()
 	x.PowerOrder = x.PowerOrder.DeepCopy()
+	for i, v := range x.ContainerOrders {
+		x.ContainerOrders[i] = v.DeepCopy()
+	}
 	return x
 }
 
@@ -2222,6 +2239,14 @@ func (x *Assignment) EqualTo(y *Assignment) bool {
 	}
 	for i, v := range x.Snapshots {
 		if !(v.EqualTo(y.Snapshots[i])) {
+			return false
+		}
+	}
+	if len(x.ContainerOrders) != len(y.ContainerOrders) {
+		return false
+	}
+	for i, v := range x.ContainerOrders {
+		if !(v.EqualTo(y.ContainerOrders[i])) {
 			return false
 		}
 	}

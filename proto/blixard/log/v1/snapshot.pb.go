@@ -118,10 +118,12 @@ type VMSnapshot struct {
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// If Nix builds the VM: those of the spec. A clone starts with the same system.
-	Pins          *Pins   `protobuf:"bytes,18,opt,name=pins,proto3" json:"pins,omitempty"`
-	Runner        *Runner `protobuf:"bytes,19,opt,name=runner,proto3" json:"runner,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Pins   *Pins   `protobuf:"bytes,18,opt,name=pins,proto3" json:"pins,omitempty"`
+	Runner *Runner `protobuf:"bytes,19,opt,name=runner,proto3" json:"runner,omitempty"`
+	// For a pod: VM.container_orders, which the saved guest has followed.
+	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VMSnapshot) Reset() {
@@ -304,6 +306,13 @@ func (x *VMSnapshot) GetPins() *Pins {
 func (x *VMSnapshot) GetRunner() *Runner {
 	if x != nil {
 		return x.Runner
+	}
+	return nil
+}
+
+func (x *VMSnapshot) GetContainerOrders() []*ContainerOrder {
+	if x != nil {
+		return x.ContainerOrders
 	}
 	return nil
 }
@@ -579,7 +588,7 @@ var File_blixard_log_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcc\x06\n" +
+	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x98\a\n" +
 	"\n" +
 	"VMSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -607,7 +616,8 @@ const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12(\n" +
 	"\x04pins\x18\x12 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
-	"\x06runner\x18\x13 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\"z\n" +
+	"\x06runner\x18\x13 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12J\n" +
+	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\"z\n" +
 	"\x0eSnapshotVolume\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -662,7 +672,8 @@ var file_blixard_log_v1_snapshot_proto_goTypes = []any{
 	(*Tags)(nil),                  // 10: blixard.log.v1.Tags
 	(*Pins)(nil),                  // 11: blixard.log.v1.Pins
 	(*Runner)(nil),                // 12: blixard.log.v1.Runner
-	(*VolumeSpec)(nil),            // 13: blixard.log.v1.VolumeSpec
+	(*ContainerOrder)(nil),        // 13: blixard.log.v1.ContainerOrder
+	(*VolumeSpec)(nil),            // 14: blixard.log.v1.VolumeSpec
 }
 var file_blixard_log_v1_snapshot_proto_depIdxs = []int32{
 	6,  // 0: blixard.log.v1.VMSnapshot.spec:type_name -> blixard.v1.VMSpec
@@ -675,13 +686,14 @@ var file_blixard_log_v1_snapshot_proto_depIdxs = []int32{
 	10, // 7: blixard.log.v1.VMSnapshot.tags:type_name -> blixard.log.v1.Tags
 	11, // 8: blixard.log.v1.VMSnapshot.pins:type_name -> blixard.log.v1.Pins
 	12, // 9: blixard.log.v1.VMSnapshot.runner:type_name -> blixard.log.v1.Runner
-	13, // 10: blixard.log.v1.SnapshotVolume.spec:type_name -> blixard.log.v1.VolumeSpec
-	3,  // 11: blixard.log.v1.SnapshotResult.image:type_name -> blixard.log.v1.SnapshotImage
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	13, // 10: blixard.log.v1.VMSnapshot.container_orders:type_name -> blixard.log.v1.ContainerOrder
+	14, // 11: blixard.log.v1.SnapshotVolume.spec:type_name -> blixard.log.v1.VolumeSpec
+	3,  // 12: blixard.log.v1.SnapshotResult.image:type_name -> blixard.log.v1.SnapshotImage
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_snapshot_proto_init() }

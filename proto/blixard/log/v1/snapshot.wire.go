@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1694) + uint(1694-len(file_blixard_log_v1_snapshot_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1770) + uint(1770-len(file_blixard_log_v1_snapshot_proto_rawDesc))
 
 func (x *VMSnapshot) SizeWire() (n int) {
 	if x == nil {
@@ -81,6 +81,9 @@ func (x *VMSnapshot) SizeWire() (n int) {
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
 	}
+	for _, v := range x.ContainerOrders {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -90,6 +93,14 @@ func (x *VMSnapshot) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.ContainerOrders) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.ContainerOrders[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.ChangeRevision != 0 {
 		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
 		i = wire.PutVarint(b, i, 1848)
@@ -268,6 +279,8 @@ func (x *VMSnapshot) ReadWire(r wire.Reader) {
 		case 154:
 			r.Require(x.Runner == nil)
 			x.Runner = wire.ReadInto(new(Runner), r.Nested())
+		case 6242:
+			x.ContainerOrders = append(x.ContainerOrders, wire.ReadInto(new(ContainerOrder), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -279,29 +292,30 @@ func (x *VMSnapshot) ShallowCopy() *VMSnapshot {
 		return nil
 	}
 	return &VMSnapshot{
-		Name:           x.Name,
-		Uid:            x.Uid,
-		Vm:             x.Vm,
-		VmUid:          x.VmUid,
-		Spec:           x.Spec,
-		SpecGeneration: x.SpecGeneration,
-		SpecHash:       x.SpecHash,
-		NodeId:         x.NodeId,
-		Node:           x.Node,
-		State:          x.State,
-		Message:        x.Message,
-		Hypervisor:     x.Hypervisor,
-		Image:          x.Image,
-		DiskMib:        x.DiskMib,
-		CreateTime:     x.CreateTime,
-		Revision:       x.Revision,
-		Incarnation:    x.Incarnation,
-		Pins:           x.Pins,
-		Runner:         x.Runner,
-		Volumes:        wire.CloneList(x.Volumes),
-		Tags:           x.Tags,
-		ChangeRevision: x.ChangeRevision,
-		unknownFields:  wire.CloneList(x.unknownFields),
+		Name:            x.Name,
+		Uid:             x.Uid,
+		Vm:              x.Vm,
+		VmUid:           x.VmUid,
+		Spec:            x.Spec,
+		SpecGeneration:  x.SpecGeneration,
+		SpecHash:        x.SpecHash,
+		NodeId:          x.NodeId,
+		Node:            x.Node,
+		State:           x.State,
+		Message:         x.Message,
+		Hypervisor:      x.Hypervisor,
+		Image:           x.Image,
+		DiskMib:         x.DiskMib,
+		CreateTime:      x.CreateTime,
+		Revision:        x.Revision,
+		Incarnation:     x.Incarnation,
+		Pins:            x.Pins,
+		Runner:          x.Runner,
+		Volumes:         wire.CloneList(x.Volumes),
+		Tags:            x.Tags,
+		ChangeRevision:  x.ChangeRevision,
+		ContainerOrders: wire.CloneList(x.ContainerOrders),
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -320,6 +334,9 @@ func (x *VMSnapshot) DeepCopy() *VMSnapshot {
 		x.Volumes[i] = v.DeepCopy()
 	}
 	x.Tags = x.Tags.DeepCopy()
+	for i, v := range x.ContainerOrders {
+		x.ContainerOrders[i] = v.DeepCopy()
+	}
 	return x
 }
 
@@ -332,6 +349,14 @@ func (x *VMSnapshot) EqualTo(y *VMSnapshot) bool {
 	}
 	for i, v := range x.Volumes {
 		if !(v.EqualTo(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.ContainerOrders) != len(y.ContainerOrders) {
+		return false
+	}
+	for i, v := range x.ContainerOrders {
+		if !(v.EqualTo(y.ContainerOrders[i])) {
 			return false
 		}
 	}

@@ -890,8 +890,10 @@ type Attachment struct {
 	// In a routed network: the address of VMSpec.service. All its replicas have the same values.
 	ServiceAddress  string `protobuf:"bytes,7,opt,name=service_address,json=serviceAddress,proto3" json:"service_address,omitempty"`
 	ServiceAddress6 string `protobuf:"bytes,8,opt,name=service_address6,json=serviceAddress6,proto3" json:"service_address6,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The container of a pod that has the interface.
+	Container     string `protobuf:"bytes,9,opt,name=container,proto3" json:"container,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Attachment) Reset() {
@@ -976,6 +978,13 @@ func (x *Attachment) GetServiceAddress() string {
 func (x *Attachment) GetServiceAddress6() string {
 	if x != nil {
 		return x.ServiceAddress6
+	}
+	return ""
+}
+
+func (x *Attachment) GetContainer() string {
+	if x != nil {
+		return x.Container
 	}
 	return ""
 }
@@ -1437,6 +1446,8 @@ type Placement struct {
 	Vcpus     uint32 `protobuf:"varint,7,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
 	MemoryMib uint64 `protobuf:"varint,8,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
 	DiskMib   uint64 `protobuf:"varint,9,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
+	// The memory that the VM may use beyond memory_mib. Only a host that can't overcommit reserves it too.
+	GrowthMib uint64 `protobuf:"varint,790,opt,name=growth_mib,json=growthMib,proto3" json:"growth_mib,omitempty"`
 	// Name of that node.
 	Node string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
 	// The longest lease under which the instance may be running now, in milliseconds. The host must
@@ -1557,6 +1568,13 @@ func (x *Placement) GetMemoryMib() uint64 {
 func (x *Placement) GetDiskMib() uint64 {
 	if x != nil {
 		return x.DiskMib
+	}
+	return 0
+}
+
+func (x *Placement) GetGrowthMib() uint64 {
+	if x != nil {
+		return x.GrowthMib
 	}
 	return 0
 }
@@ -1688,13 +1706,17 @@ type VMStatus struct {
 	MemoryMib       uint64 `protobuf:"varint,161,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
 	// Why the guest's memory differs from the spec.
 	MemoryMessage string `protobuf:"bytes,162,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
+	// The memory that the instance has used on its host for several minutes, if that exceeds its reservation; otherwise 0.
+	SustainedMemoryMib uint64 `protobuf:"varint,790,opt,name=sustained_memory_mib,json=sustainedMemoryMib,proto3" json:"sustained_memory_mib,omitempty"`
 	// The attempt started from a template.
 	FromTemplate bool `protobuf:"varint,180,opt,name=from_template,json=fromTemplate,proto3" json:"from_template,omitempty"`
 	// The assignment revision that the host had carried out or begun.
 	AssignmentRevision uint64       `protobuf:"varint,230,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	Replica            ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
 	// The suspensions of the instance that have ended; unset: none.
-	Suspensions   *Suspensions `protobuf:"bytes,12,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	Suspensions *Suspensions `protobuf:"bytes,12,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	// The containers of a pod, by the spec of the newest attempt.
+	Containers    []*ContainerStatus `protobuf:"bytes,780,rep,name=containers,proto3" json:"containers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1855,6 +1877,13 @@ func (x *VMStatus) GetMemoryMessage() string {
 	return ""
 }
 
+func (x *VMStatus) GetSustainedMemoryMib() uint64 {
+	if x != nil {
+		return x.SustainedMemoryMib
+	}
+	return 0
+}
+
 func (x *VMStatus) GetFromTemplate() bool {
 	if x != nil {
 		return x.FromTemplate
@@ -1883,6 +1912,266 @@ func (x *VMStatus) GetSuspensions() *Suspensions {
 	return nil
 }
 
+func (x *VMStatus) GetContainers() []*ContainerStatus {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
+// ContainerOrder is the desired state of one container of a pod.
+type ContainerOrder struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// A user has stopped the container.
+	Stopped bool `protobuf:"varint,2,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	// From 1. Raised by each start or restart that a user asks for. A process of another one is stopped and started.
+	RunGeneration uint32 `protobuf:"varint,3,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
+	// The run generation that a host has reported as finished, or 0. No later instance repeats that run.
+	FinishedRun uint32 `protobuf:"varint,4,opt,name=finished_run,json=finishedRun,proto3" json:"finished_run,omitempty"`
+	// The exit code of that run.
+	ExitCode int32 `protobuf:"varint,5,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
+	// Replaces Container.stop_grace for the newest stop or restart.
+	StopGraceMs *uint32 `protobuf:"varint,6,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
+	// Log index of the request that has raised run_generation, or 0.
+	StartRevision uint64 `protobuf:"varint,15,opt,name=start_revision,json=startRevision,proto3" json:"start_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerOrder) Reset() {
+	*x = ContainerOrder{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerOrder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerOrder) ProtoMessage() {}
+
+func (x *ContainerOrder) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerOrder.ProtoReflect.Descriptor instead.
+func (*ContainerOrder) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ContainerOrder) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ContainerOrder) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
+	}
+	return false
+}
+
+func (x *ContainerOrder) GetRunGeneration() uint32 {
+	if x != nil {
+		return x.RunGeneration
+	}
+	return 0
+}
+
+func (x *ContainerOrder) GetFinishedRun() uint32 {
+	if x != nil {
+		return x.FinishedRun
+	}
+	return 0
+}
+
+func (x *ContainerOrder) GetExitCode() int32 {
+	if x != nil {
+		return x.ExitCode
+	}
+	return 0
+}
+
+func (x *ContainerOrder) GetStopGraceMs() uint32 {
+	if x != nil && x.StopGraceMs != nil {
+		return *x.StopGraceMs
+	}
+	return 0
+}
+
+func (x *ContainerOrder) GetStartRevision() uint64 {
+	if x != nil {
+		return x.StartRevision
+	}
+	return 0
+}
+
+// ContainerStatus is what a host has reported about one container of a pod. See VMStatus for the fields.
+type ContainerStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Unspecified in an Observation while the guest has not reported to this daemon. Only name and replica are set then.
+	Phase   Phase  `protobuf:"varint,2,opt,name=phase,proto3,enum=blixard.log.v1.Phase" json:"phase,omitempty"`
+	Reason  string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	// Counts the starts of the container in this instance.
+	Attempt       uint32       `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	ExitCode      int32        `protobuf:"varint,6,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
+	Failures      uint32       `protobuf:"varint,7,opt,name=failures,proto3" json:"failures,omitempty"`
+	Health        HealthState  `protobuf:"varint,8,opt,name=health,proto3,enum=blixard.log.v1.HealthState" json:"health,omitempty"`
+	HealthMessage string       `protobuf:"bytes,9,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
+	Replica       ReplicaState `protobuf:"varint,10,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
+	// ContainerOrder.run_generation of the newest start.
+	RunGeneration uint32 `protobuf:"varint,11,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
+	// The container has ended by itself, and its restart policy does not restart it.
+	Finished    bool     `protobuf:"varint,12,opt,name=finished,proto3" json:"finished,omitempty"`
+	LastFailure *Failure `protobuf:"bytes,13,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
+	// The cluster fills in the time.
+	ChangeTime    *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=change_time,json=changeTime,proto3" json:"change_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerStatus) Reset() {
+	*x = ContainerStatus{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerStatus) ProtoMessage() {}
+
+func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerStatus.ProtoReflect.Descriptor instead.
+func (*ContainerStatus) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ContainerStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ContainerStatus) GetPhase() Phase {
+	if x != nil {
+		return x.Phase
+	}
+	return Phase_PHASE_UNSPECIFIED
+}
+
+func (x *ContainerStatus) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ContainerStatus) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *ContainerStatus) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *ContainerStatus) GetExitCode() int32 {
+	if x != nil {
+		return x.ExitCode
+	}
+	return 0
+}
+
+func (x *ContainerStatus) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *ContainerStatus) GetHealth() HealthState {
+	if x != nil {
+		return x.Health
+	}
+	return HealthState_HEALTH_STATE_UNSPECIFIED
+}
+
+func (x *ContainerStatus) GetHealthMessage() string {
+	if x != nil {
+		return x.HealthMessage
+	}
+	return ""
+}
+
+func (x *ContainerStatus) GetReplica() ReplicaState {
+	if x != nil {
+		return x.Replica
+	}
+	return ReplicaState_REPLICA_STATE_UNSPECIFIED
+}
+
+func (x *ContainerStatus) GetRunGeneration() uint32 {
+	if x != nil {
+		return x.RunGeneration
+	}
+	return 0
+}
+
+func (x *ContainerStatus) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
+func (x *ContainerStatus) GetLastFailure() *Failure {
+	if x != nil {
+		return x.LastFailure
+	}
+	return nil
+}
+
+func (x *ContainerStatus) GetChangeTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ChangeTime
+	}
+	return nil
+}
+
 // Suspensions describes how often and how long an instance was frozen because its lease had ended.
 type Suspensions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1897,7 +2186,7 @@ type Suspensions struct {
 
 func (x *Suspensions) Reset() {
 	*x = Suspensions{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1909,7 +2198,7 @@ func (x *Suspensions) String() string {
 func (*Suspensions) ProtoMessage() {}
 
 func (x *Suspensions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1922,7 +2211,7 @@ func (x *Suspensions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspensions.ProtoReflect.Descriptor instead.
 func (*Suspensions) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Suspensions) GetCount() uint32 {
@@ -1964,7 +2253,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1976,7 +2265,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1989,7 +2278,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -2110,13 +2399,15 @@ type VM struct {
 	ShareNodeId uint64 `protobuf:"varint,122,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
 	// All those directories are within HostFacts.shared_paths of that host, so other hosts may have them too.
 	UsesSharedPaths bool `protobuf:"varint,123,opt,name=uses_shared_paths,json=usesSharedPaths,proto3" json:"uses_shared_paths,omitempty"`
+	// One for each container of a pod.
+	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2128,7 +2419,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2141,7 +2432,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *VM) GetName() string {
@@ -2431,6 +2722,13 @@ func (x *VM) GetUsesSharedPaths() bool {
 	return false
 }
 
+func (x *VM) GetContainerOrders() []*ContainerOrder {
+	if x != nil {
+		return x.ContainerOrders
+	}
+	return nil
+}
+
 // PowerOrder has the options of one request to start, stop, restart or delete a VM. They affect only
 // the instance that the request ends, and the one that it starts.
 type PowerOrder struct {
@@ -2449,7 +2747,7 @@ type PowerOrder struct {
 
 func (x *PowerOrder) Reset() {
 	*x = PowerOrder{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2759,7 @@ func (x *PowerOrder) String() string {
 func (*PowerOrder) ProtoMessage() {}
 
 func (x *PowerOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2772,7 @@ func (x *PowerOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerOrder.ProtoReflect.Descriptor instead.
 func (*PowerOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PowerOrder) GetRevision() uint64 {
@@ -2517,7 +2815,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2827,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2840,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -2573,7 +2871,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2585,7 +2883,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2598,7 +2896,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -2642,7 +2940,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2952,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2965,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -2704,7 +3002,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +3014,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +3027,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -2797,7 +3095,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +3107,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +3120,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -2972,7 +3270,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3282,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3295,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -3038,7 +3336,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3348,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3361,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -3122,7 +3420,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3134,7 +3432,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3147,7 +3445,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -3205,7 +3503,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04node\x18\x05 \x01(\tR\x04node\"P\n" +
 	"\bHostPort\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x120\n" +
-	"\bprotocol\x18\x02 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\x84\x02\n" +
+	"\bprotocol\x18\x02 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\xa2\x02\n" +
 	"\n" +
 	"Attachment\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x18\n" +
@@ -3215,7 +3513,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\tfixed_mac\x18\x05 \x01(\bR\bfixedMac\x12\x1a\n" +
 	"\baddress6\x18\x06 \x01(\tR\baddress6\x12'\n" +
 	"\x0fservice_address\x18\a \x01(\tR\x0eserviceAddress\x12)\n" +
-	"\x10service_address6\x18\b \x01(\tR\x0fserviceAddress6\"\x9f\x01\n" +
+	"\x10service_address6\x18\b \x01(\tR\x0fserviceAddress6\x12\x1c\n" +
+	"\tcontainer\x18\t \x01(\tR\tcontainer\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
 	"\anixpkgs\x18\x01 \x01(\tR\anixpkgs\x12\x1f\n" +
 	"\vflake_parts\x18\x02 \x01(\tR\n" +
@@ -3259,7 +3558,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xae\x06\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xce\x06\n" +
 	"\tPlacement\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12=\n" +
@@ -3272,7 +3571,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05vcpus\x18\a \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\b \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\t \x01(\x04R\adiskMib\x12\x12\n" +
+	"\bdisk_mib\x18\t \x01(\x04R\adiskMib\x12\x1e\n" +
+	"\n" +
+	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\x12\x12\n" +
 	"\x04node\x18\n" +
 	" \x01(\tR\x04node\x12\x19\n" +
 	"\blease_ms\x18\v \x01(\rR\aleaseMs\x12&\n" +
@@ -3287,7 +3588,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
 	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12\x1d\n" +
 	"\tabandoned\x18\xaf\x03 \x01(\bR\tabandoned\x12?\n" +
-	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\x9b\a\n" +
+	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\x90\b\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3309,11 +3610,41 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x11booted_memory_mib\x18\xa0\x01 \x01(\x04R\x0fbootedMemoryMib\x12\x1e\n" +
 	"\n" +
 	"memory_mib\x18\xa1\x01 \x01(\x04R\tmemoryMib\x12&\n" +
-	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12$\n" +
+	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x121\n" +
+	"\x14sustained_memory_mib\x18\x96\x06 \x01(\x04R\x12sustainedMemoryMib\x12$\n" +
 	"\rfrom_template\x18\xb4\x01 \x01(\bR\ffromTemplate\x120\n" +
 	"\x13assignment_revision\x18\xe6\x01 \x01(\x04R\x12assignmentRevision\x127\n" +
 	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12=\n" +
-	"\vsuspensions\x18\f \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\"[\n" +
+	"\vsuspensions\x18\f \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\x12@\n" +
+	"\n" +
+	"containers\x18\x8c\x06 \x03(\v2\x1f.blixard.log.v1.ContainerStatusR\n" +
+	"containers\"\x87\x02\n" +
+	"\x0eContainerOrder\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\astopped\x18\x02 \x01(\bR\astopped\x12%\n" +
+	"\x0erun_generation\x18\x03 \x01(\rR\rrunGeneration\x12!\n" +
+	"\ffinished_run\x18\x04 \x01(\rR\vfinishedRun\x12\x1b\n" +
+	"\texit_code\x18\x05 \x01(\x05R\bexitCode\x12'\n" +
+	"\rstop_grace_ms\x18\x06 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12%\n" +
+	"\x0estart_revision\x18\x0f \x01(\x04R\rstartRevisionB\x10\n" +
+	"\x0e_stop_grace_ms\"\xa7\x04\n" +
+	"\x0fContainerStatus\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
+	"\x05phase\x18\x02 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\x12\x18\n" +
+	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x1b\n" +
+	"\texit_code\x18\x06 \x01(\x05R\bexitCode\x12\x1a\n" +
+	"\bfailures\x18\a \x01(\rR\bfailures\x123\n" +
+	"\x06health\x18\b \x01(\x0e2\x1b.blixard.log.v1.HealthStateR\x06health\x12%\n" +
+	"\x0ehealth_message\x18\t \x01(\tR\rhealthMessage\x126\n" +
+	"\areplica\x18\n" +
+	" \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12%\n" +
+	"\x0erun_generation\x18\v \x01(\rR\rrunGeneration\x12\x1a\n" +
+	"\bfinished\x18\f \x01(\bR\bfinished\x12:\n" +
+	"\flast_failure\x18\r \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12;\n" +
+	"\vchange_time\x18\x0e \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"changeTime\"[\n" +
 	"\vSuspensions\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x17\n" +
 	"\alast_ms\x18\x02 \x01(\x04R\x06lastMs\x12\x1d\n" +
@@ -3324,7 +3655,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xf4\r\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc0\x0e\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3372,7 +3703,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"powerOrder\x124\n" +
 	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12\"\n" +
 	"\rshare_node_id\x18z \x01(\x04R\vshareNodeId\x12*\n" +
-	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPathsJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
+	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12J\n" +
+	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrdersJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
 	"\n" +
 	"PowerOrder\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +
@@ -3531,7 +3863,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Capability)(0),               // 0: blixard.log.v1.Capability
 	(LeaseClass)(0),               // 1: blixard.log.v1.LeaseClass
@@ -3553,84 +3885,93 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Incarnation)(nil),           // 17: blixard.log.v1.Incarnation
 	(*Placement)(nil),             // 18: blixard.log.v1.Placement
 	(*VMStatus)(nil),              // 19: blixard.log.v1.VMStatus
-	(*Suspensions)(nil),           // 20: blixard.log.v1.Suspensions
-	(*Failure)(nil),               // 21: blixard.log.v1.Failure
-	(*VM)(nil),                    // 22: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 23: blixard.log.v1.PowerOrder
-	(*HostLoss)(nil),              // 24: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 25: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 26: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 27: blixard.log.v1.RestartMark
-	(*Migration)(nil),             // 28: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 29: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 30: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 31: blixard.log.v1.Explanation
-	nil,                           // 32: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 33: blixard.log.v1.Tags.AnnotationsEntry
-	(v1.Protocol)(0),              // 34: blixard.v1.Protocol
-	(*v1.ImageRef)(nil),           // 35: blixard.v1.ImageRef
-	(v1.Hypervisor)(0),            // 36: blixard.v1.Hypervisor
-	(*v1.VMSpec)(nil),             // 37: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
+	(*ContainerOrder)(nil),        // 20: blixard.log.v1.ContainerOrder
+	(*ContainerStatus)(nil),       // 21: blixard.log.v1.ContainerStatus
+	(*Suspensions)(nil),           // 22: blixard.log.v1.Suspensions
+	(*Failure)(nil),               // 23: blixard.log.v1.Failure
+	(*VM)(nil),                    // 24: blixard.log.v1.VM
+	(*PowerOrder)(nil),            // 25: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 26: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 27: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 28: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 29: blixard.log.v1.RestartMark
+	(*Migration)(nil),             // 30: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 31: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 32: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 33: blixard.log.v1.Explanation
+	nil,                           // 34: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 35: blixard.log.v1.Tags.AnnotationsEntry
+	(v1.Protocol)(0),              // 36: blixard.v1.Protocol
+	(*v1.ImageRef)(nil),           // 37: blixard.v1.ImageRef
+	(v1.Hypervisor)(0),            // 38: blixard.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 39: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	34, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	34, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
-	35, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	36, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
-	37, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
+	36, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	36, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
+	37, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	38, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
+	39, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
 	13, // 6: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
 	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	38, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	37, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
+	40, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	39, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
 	17, // 10: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
 	1,  // 11: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
 	1,  // 12: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	36, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	38, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
 	11, // 14: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
 	7,  // 15: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
 	9,  // 16: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
 	2,  // 17: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	38, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	40, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
 	3,  // 19: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
 	9,  // 20: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	21, // 21: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	23, // 21: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
 	4,  // 22: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	20, // 23: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
-	38, // 24: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	37, // 25: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	18, // 26: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	19, // 27: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	38, // 28: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	13, // 29: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	14, // 30: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	12, // 31: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	16, // 32: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	28, // 33: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	26, // 34: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	37, // 35: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
-	27, // 36: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	24, // 37: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	25, // 38: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	10, // 39: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	23, // 40: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	8,  // 41: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	38, // 42: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	32, // 43: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	33, // 44: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	6,  // 45: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	18, // 46: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	29, // 47: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	38, // 48: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	38, // 49: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	22, // 50: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	30, // 51: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	22, // 23: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
+	21, // 24: blixard.log.v1.VMStatus.containers:type_name -> blixard.log.v1.ContainerStatus
+	2,  // 25: blixard.log.v1.ContainerStatus.phase:type_name -> blixard.log.v1.Phase
+	3,  // 26: blixard.log.v1.ContainerStatus.health:type_name -> blixard.log.v1.HealthState
+	4,  // 27: blixard.log.v1.ContainerStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	23, // 28: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
+	40, // 29: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
+	40, // 30: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	39, // 31: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	18, // 32: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	19, // 33: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	40, // 34: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	13, // 35: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	14, // 36: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	12, // 37: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	16, // 38: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	30, // 39: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	28, // 40: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	39, // 41: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	29, // 42: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	26, // 43: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	27, // 44: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	10, // 45: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	25, // 46: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	8,  // 47: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	20, // 48: blixard.log.v1.VM.container_orders:type_name -> blixard.log.v1.ContainerOrder
+	40, // 49: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	34, // 50: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	35, // 51: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	6,  // 52: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	18, // 53: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	31, // 54: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	40, // 55: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	40, // 56: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	24, // 57: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	32, // 58: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	59, // [59:59] is the sub-list for method output_type
+	59, // [59:59] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -3638,14 +3979,15 @@ func file_blixard_log_v1_vm_proto_init() {
 	if File_blixard_log_v1_vm_proto != nil {
 		return
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[16].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[13].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9317) + uint(9317-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-10392) + uint(10392-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Device) SizeWire() (n int) {
 	if x == nil {
@@ -462,6 +462,9 @@ func (x *Attachment) SizeWire() (n int) {
 	if len(x.ServiceAddress6) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.ServiceAddress6))
 	}
+	if len(x.Container) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Container))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -471,6 +474,10 @@ func (x *Attachment) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Container) > 0 {
+		i = wire.PutString(b, i, x.Container)
+		i = wire.PutVarint(b, i, 74)
+	}
 	if len(x.ServiceAddress6) > 0 {
 		i = wire.PutString(b, i, x.ServiceAddress6)
 		i = wire.PutVarint(b, i, 66)
@@ -525,6 +532,8 @@ func (x *Attachment) ReadWire(r wire.Reader) {
 			x.ServiceAddress = r.Text()
 		case 66:
 			x.ServiceAddress6 = r.Text()
+		case 74:
+			x.Container = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -544,6 +553,7 @@ func (x *Attachment) ShallowCopy() *Attachment {
 		Address6:        x.Address6,
 		ServiceAddress:  x.ServiceAddress,
 		ServiceAddress6: x.ServiceAddress6,
+		Container:       x.Container,
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -567,6 +577,7 @@ func (x *Attachment) EqualTo(y *Attachment) bool {
 		x.Address6 == y.Address6 &&
 		x.ServiceAddress == y.ServiceAddress &&
 		x.ServiceAddress6 == y.ServiceAddress6 &&
+		x.Container == y.Container &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1259,6 +1270,9 @@ func (x *Placement) SizeWire() (n int) {
 	if x.Abandoned {
 		n += 2 + 1
 	}
+	if x.GrowthMib != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.GrowthMib))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1268,6 +1282,10 @@ func (x *Placement) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.GrowthMib != 0 {
+		i = wire.PutVarint(b, i, uint64(x.GrowthMib))
+		i = wire.PutVarint(b, i, 6320)
+	}
 	if x.Abandoned {
 		i = wire.PutBool(b, i, x.Abandoned)
 		i = wire.PutVarint(b, i, 3448)
@@ -1397,6 +1415,8 @@ func (x *Placement) ReadWire(r wire.Reader) {
 			x.MemoryMib = uint64(r.Varint())
 		case 72:
 			x.DiskMib = uint64(r.Varint())
+		case 6320:
+			x.GrowthMib = uint64(r.Varint())
 		case 82:
 			x.Node = r.Text()
 		case 88:
@@ -1457,6 +1477,7 @@ func (x *Placement) ShallowCopy() *Placement {
 		UnlessRun:     x.UnlessRun,
 		Evacuated:     x.Evacuated,
 		Abandoned:     x.Abandoned,
+		GrowthMib:     x.GrowthMib,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -1516,6 +1537,7 @@ func (x *Placement) EqualTo(y *Placement) bool {
 		x.UnlessRun == y.UnlessRun &&
 		x.Evacuated == y.Evacuated &&
 		x.Abandoned == y.Abandoned &&
+		x.GrowthMib == y.GrowthMib &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1589,6 +1611,12 @@ func (x *VMStatus) SizeWire() (n int) {
 	if x.Replica != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Replica))
 	}
+	for _, v := range x.Containers {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.SustainedMemoryMib != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.SustainedMemoryMib))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1598,6 +1626,18 @@ func (x *VMStatus) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.SustainedMemoryMib != 0 {
+		i = wire.PutVarint(b, i, uint64(x.SustainedMemoryMib))
+		i = wire.PutVarint(b, i, 6320)
+	}
+	for k := len(x.Containers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Containers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.Replica != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Replica))
 		i = wire.PutVarint(b, i, 5680)
@@ -1747,6 +1787,8 @@ func (x *VMStatus) ReadWire(r wire.Reader) {
 			x.MemoryMib = uint64(r.Varint())
 		case 1298:
 			x.MemoryMessage = r.Text()
+		case 6320:
+			x.SustainedMemoryMib = uint64(r.Varint())
 		case 1440:
 			x.FromTemplate = r.Varint() != 0
 		case 1840:
@@ -1756,6 +1798,8 @@ func (x *VMStatus) ReadWire(r wire.Reader) {
 		case 98:
 			r.Require(x.Suspensions == nil)
 			x.Suspensions = wire.ReadInto(new(Suspensions), r.Nested())
+		case 6242:
+			x.Containers = append(x.Containers, wire.ReadInto(new(ContainerStatus), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -1789,6 +1833,8 @@ func (x *VMStatus) ShallowCopy() *VMStatus {
 		FromTemplate:       x.FromTemplate,
 		AssignmentRevision: x.AssignmentRevision,
 		Replica:            x.Replica,
+		Containers:         wire.CloneList(x.Containers),
+		SustainedMemoryMib: x.SustainedMemoryMib,
 		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
@@ -1801,12 +1847,23 @@ func (x *VMStatus) DeepCopy() *VMStatus {
 	x.Suspensions = x.Suspensions.DeepCopy()
 	x.Boot = x.Boot.DeepCopy()
 	x.LastFailure = x.LastFailure.DeepCopy()
+	for i, v := range x.Containers {
+		x.Containers[i] = v.DeepCopy()
+	}
 	return x
 }
 
 func (x *VMStatus) EqualTo(y *VMStatus) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
+	}
+	if len(x.Containers) != len(y.Containers) {
+		return false
+	}
+	for i, v := range x.Containers {
+		if !(v.EqualTo(y.Containers[i])) {
+			return false
+		}
 	}
 	return x.Phase == y.Phase &&
 		x.Reason == y.Reason &&
@@ -1830,6 +1887,347 @@ func (x *VMStatus) EqualTo(y *VMStatus) bool {
 		x.FromTemplate == y.FromTemplate &&
 		x.AssignmentRevision == y.AssignmentRevision &&
 		x.Replica == y.Replica &&
+		x.SustainedMemoryMib == y.SustainedMemoryMib &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *ContainerOrder) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.Stopped {
+		n += 1 + 1
+	}
+	if x.RunGeneration != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.RunGeneration))
+	}
+	if x.FinishedRun != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.FinishedRun))
+	}
+	if x.ExitCode != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.ExitCode))
+	}
+	if x.StopGraceMs != nil {
+		n += 1 + protowire.SizeVarint(uint64(*x.StopGraceMs))
+	}
+	if x.StartRevision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.StartRevision))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ContainerOrder) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.StartRevision != 0 {
+		i = wire.PutVarint(b, i, uint64(x.StartRevision))
+		i = wire.PutVarint(b, i, 120)
+	}
+	if x.StopGraceMs != nil {
+		i = wire.PutVarint(b, i, uint64(*x.StopGraceMs))
+		i = wire.PutVarint(b, i, 48)
+	}
+	if x.ExitCode != 0 {
+		i = wire.PutVarint(b, i, uint64(x.ExitCode))
+		i = wire.PutVarint(b, i, 40)
+	}
+	if x.FinishedRun != 0 {
+		i = wire.PutVarint(b, i, uint64(x.FinishedRun))
+		i = wire.PutVarint(b, i, 32)
+	}
+	if x.RunGeneration != 0 {
+		i = wire.PutVarint(b, i, uint64(x.RunGeneration))
+		i = wire.PutVarint(b, i, 24)
+	}
+	if x.Stopped {
+		i = wire.PutBool(b, i, x.Stopped)
+		i = wire.PutVarint(b, i, 16)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *ContainerOrder) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Name = r.Text()
+		case 16:
+			x.Stopped = r.Varint() != 0
+		case 24:
+			x.RunGeneration = uint32(r.Varint())
+		case 32:
+			x.FinishedRun = uint32(r.Varint())
+		case 40:
+			x.ExitCode = int32(r.Varint())
+		case 48:
+			x.StopGraceMs = new(uint32(r.Varint()))
+		case 120:
+			x.StartRevision = uint64(r.Varint())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *ContainerOrder) ShallowCopy() *ContainerOrder {
+	if x == nil {
+		return nil
+	}
+	return &ContainerOrder{
+		Name:          x.Name,
+		Stopped:       x.Stopped,
+		RunGeneration: x.RunGeneration,
+		FinishedRun:   x.FinishedRun,
+		ExitCode:      x.ExitCode,
+		StopGraceMs:   x.StopGraceMs,
+		StartRevision: x.StartRevision,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *ContainerOrder) DeepCopy() *ContainerOrder {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	x.StopGraceMs = wire.CloneOptional(x.StopGraceMs)
+	return x
+}
+
+func (x *ContainerOrder) EqualTo(y *ContainerOrder) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Stopped == y.Stopped &&
+		x.RunGeneration == y.RunGeneration &&
+		x.FinishedRun == y.FinishedRun &&
+		x.ExitCode == y.ExitCode &&
+		wire.EqualOptional(x.StopGraceMs, y.StopGraceMs) &&
+		x.StartRevision == y.StartRevision &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *ContainerStatus) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.Phase != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Phase))
+	}
+	if len(x.Reason) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Reason))
+	}
+	if len(x.Message) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Message))
+	}
+	if x.Attempt != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Attempt))
+	}
+	if x.ExitCode != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.ExitCode))
+	}
+	if x.Failures != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Failures))
+	}
+	if x.Health != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Health))
+	}
+	if len(x.HealthMessage) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.HealthMessage))
+	}
+	if x.Replica != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Replica))
+	}
+	if x.RunGeneration != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.RunGeneration))
+	}
+	if x.Finished {
+		n += 1 + 1
+	}
+	if x.LastFailure != nil {
+		n += 1 + protowire.SizeBytes(x.LastFailure.SizeWire())
+	}
+	if x.ChangeTime != nil {
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.ChangeTime))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ContainerStatus) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.ChangeTime != nil {
+		{
+			end := i
+			i = wire.WriteTime(b, i, x.ChangeTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 114)
+	}
+	if x.LastFailure != nil {
+		{
+			end := i
+			i = x.LastFailure.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 106)
+	}
+	if x.Finished {
+		i = wire.PutBool(b, i, x.Finished)
+		i = wire.PutVarint(b, i, 96)
+	}
+	if x.RunGeneration != 0 {
+		i = wire.PutVarint(b, i, uint64(x.RunGeneration))
+		i = wire.PutVarint(b, i, 88)
+	}
+	if x.Replica != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Replica))
+		i = wire.PutVarint(b, i, 80)
+	}
+	if len(x.HealthMessage) > 0 {
+		i = wire.PutString(b, i, x.HealthMessage)
+		i = wire.PutVarint(b, i, 74)
+	}
+	if x.Health != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Health))
+		i = wire.PutVarint(b, i, 64)
+	}
+	if x.Failures != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Failures))
+		i = wire.PutVarint(b, i, 56)
+	}
+	if x.ExitCode != 0 {
+		i = wire.PutVarint(b, i, uint64(x.ExitCode))
+		i = wire.PutVarint(b, i, 48)
+	}
+	if x.Attempt != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Attempt))
+		i = wire.PutVarint(b, i, 40)
+	}
+	if len(x.Message) > 0 {
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 34)
+	}
+	if len(x.Reason) > 0 {
+		i = wire.PutString(b, i, x.Reason)
+		i = wire.PutVarint(b, i, 26)
+	}
+	if x.Phase != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Phase))
+		i = wire.PutVarint(b, i, 16)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *ContainerStatus) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Name = r.Text()
+		case 16:
+			x.Phase = Phase(r.Varint())
+		case 26:
+			x.Reason = r.Text()
+		case 34:
+			x.Message = r.Text()
+		case 40:
+			x.Attempt = uint32(r.Varint())
+		case 48:
+			x.ExitCode = int32(r.Varint())
+		case 56:
+			x.Failures = uint32(r.Varint())
+		case 64:
+			x.Health = HealthState(r.Varint())
+		case 74:
+			x.HealthMessage = r.Text()
+		case 80:
+			x.Replica = ReplicaState(r.Varint())
+		case 88:
+			x.RunGeneration = uint32(r.Varint())
+		case 96:
+			x.Finished = r.Varint() != 0
+		case 106:
+			r.Require(x.LastFailure == nil)
+			x.LastFailure = wire.ReadInto(new(Failure), r.Nested())
+		case 114:
+			r.Require(x.ChangeTime == nil)
+			x.ChangeTime = r.Timestamp()
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *ContainerStatus) ShallowCopy() *ContainerStatus {
+	if x == nil {
+		return nil
+	}
+	return &ContainerStatus{
+		Name:          x.Name,
+		Phase:         x.Phase,
+		Reason:        x.Reason,
+		Message:       x.Message,
+		Attempt:       x.Attempt,
+		ExitCode:      x.ExitCode,
+		Failures:      x.Failures,
+		Health:        x.Health,
+		HealthMessage: x.HealthMessage,
+		Replica:       x.Replica,
+		RunGeneration: x.RunGeneration,
+		Finished:      x.Finished,
+		LastFailure:   x.LastFailure,
+		ChangeTime:    x.ChangeTime,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *ContainerStatus) DeepCopy() *ContainerStatus {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	x.LastFailure = x.LastFailure.DeepCopy()
+	x.ChangeTime = wire.CloneTimestamp(x.ChangeTime)
+	return x
+}
+
+func (x *ContainerStatus) EqualTo(y *ContainerStatus) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Phase == y.Phase &&
+		x.Reason == y.Reason &&
+		x.Message == y.Message &&
+		x.Attempt == y.Attempt &&
+		x.ExitCode == y.ExitCode &&
+		x.Failures == y.Failures &&
+		x.Health == y.Health &&
+		x.HealthMessage == y.HealthMessage &&
+		x.Replica == y.Replica &&
+		x.RunGeneration == y.RunGeneration &&
+		x.Finished == y.Finished &&
+		x.LastFailure.EqualTo(y.LastFailure) &&
+		wire.EqualTime(x.ChangeTime, y.ChangeTime) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -2158,6 +2556,9 @@ func (x *VM) SizeWire() (n int) {
 	if x.KeepDisks {
 		n += 2 + 1
 	}
+	for _, v := range x.ContainerOrders {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2167,6 +2568,14 @@ func (x *VM) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.ContainerOrders) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.ContainerOrders[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6242)
+	}
 	if x.KeepDisks {
 		i = wire.PutBool(b, i, x.KeepDisks)
 		i = wire.PutVarint(b, i, 5760)
@@ -2512,6 +2921,8 @@ func (x *VM) ReadWire(r wire.Reader) {
 			x.ShareNodeId = uint64(r.Varint())
 		case 984:
 			x.UsesSharedPaths = r.Varint() != 0
+		case 6242:
+			x.ContainerOrders = append(x.ContainerOrders, wire.ReadInto(new(ContainerOrder), r.Nested()))
 		default:
 			r.Require(false)
 		}
@@ -2564,6 +2975,7 @@ func (x *VM) ShallowCopy() *VM {
 		DeletedBy:          x.DeletedBy,
 		PowerOrder:         x.PowerOrder,
 		KeepDisks:          x.KeepDisks,
+		ContainerOrders:    wire.CloneList(x.ContainerOrders),
 		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
@@ -2597,6 +3009,9 @@ func (x *VM) DeepCopy() *VM {
 		x.StartFailures[i] = v.DeepCopy()
 	}
 	x.PowerOrder = x.PowerOrder.DeepCopy()
+	for i, v := range x.ContainerOrders {
+		x.ContainerOrders[i] = v.DeepCopy()
+	}
 	return x
 }
 
@@ -2649,6 +3064,14 @@ func (x *VM) EqualTo(y *VM) bool {
 	}
 	for i, v := range x.CopyNodes {
 		if !(v == y.CopyNodes[i]) {
+			return false
+		}
+	}
+	if len(x.ContainerOrders) != len(y.ContainerOrders) {
+		return false
+	}
+	for i, v := range x.ContainerOrders {
+		if !(v.EqualTo(y.ContainerOrders[i])) {
 			return false
 		}
 	}

@@ -145,7 +145,7 @@ func (c *Cmd) outline() (compose.Outline, error) {
 	return outline, err
 }
 
-// findVMs returns the VMs of some services (default: all VMs of the project). A service of the file may have none.
+// findVMs returns the VMs and containers of some services (default: all of the project). A service of the file may have none.
 func (c *Cmd) findVMs(s *session.Session, services []string) (found []*blixardv1.VM, _ error) {
 	outline, err := c.outline()
 	if err != nil {
@@ -157,7 +157,8 @@ func (c *Cmd) findVMs(s *session.Session, services []string) (found []*blixardv1
 		return nil, err
 	}
 	if len(services) == 0 {
-		return slices.DeleteFunc(list.Vms, func(member *blixardv1.VM) bool { return vm.ProjectOf(member) == "" }), nil
+		isForeign := func(member *blixardv1.VM) bool { return vm.ProjectOf(member) == "" }
+		return blixardv1.MembersOf(slices.DeleteFunc(list.Vms, isForeign)...), nil
 	}
 
 	for _, name := range services {

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 type logsCmd struct {
@@ -219,7 +220,19 @@ func (c *rmCmd) Run(parent *Cmd, s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	rm := vm.RmCmd{Names: session.Names(slices.DeleteFunc(vms, isAlive))}
+	ended, err := vm.JoinPods(session.Names(slices.DeleteFunc(vms, isAlive)), s.GetVM)
+	if err != nil {
+		return err
+	}
+
+	var rm vm.RmCmd
+	for _, name := range ended {
+		if bootspec.IsContainerName(name) {
+			fmt.Fprintf(s.Err, "%s stays in its pod. 'blixard compose up -d --force-recreate' replaces its files.\n", name)
+			continue
+		}
+		rm.Names = append(rm.Names, name)
+	}
 	if len(rm.Names) == 0 {
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // StartOrder is the order in which the starts of several VMs must be requested, because a VM does not wait for a
@@ -26,8 +27,9 @@ func NewStartOrder(ctx context.Context, api client.API, names []string) StartOrd
 
 	for _, name := range names {
 		vm, _ := api.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
-		if len(vm.GetSpec().GetStartAfter()) > 0 {
-			order.rank[name] = 1 + rollout.RecordOf(vm.Annotations).Order
+		mayWait := len(vm.GetSpec().GetStartAfter()) > 0 || bootspec.IsContainerName(name)
+		if mayWait {
+			order.rank[name] = 1 + rollout.RecordOf(vm.GetAnnotations()).Order
 		}
 	}
 	slices.SortStableFunc(order.Names, func(a, b string) int { return order.rank[a] - order.rank[b] })

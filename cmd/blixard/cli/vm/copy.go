@@ -80,7 +80,9 @@ func splitGuestPath(word string) (vm, path string) {
 	if !found || name == "" {
 		return "", word
 	}
-	if strings.HasPrefix(name, ".") || strings.Contains(name, "/") { // a local path with a colon
+
+	// As in Docker, a local path with a colon must begin with a dot or a slash. The name of a container also has a slash.
+	if strings.HasPrefix(name, ".") || strings.HasPrefix(name, "/") {
 		return "", word
 	}
 	return name, "/" + strings.TrimPrefix(path, "/")

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 type deleteCmd struct {
@@ -214,6 +215,9 @@ func (c *RmCmd) requestDeletion(s *session.Session, requestID, name string) (*bl
 		return nil, err
 	}
 
+	if bootspec.IsContainerName(name) {
+		return nil, refuseRemovalOfContainer(name)
+	}
 	isAlive := !docker.HasEnded(vm) && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED
 	if isAlive && !c.Force {
 		return nil, &failure.Failure{

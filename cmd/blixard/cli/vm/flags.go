@@ -92,6 +92,9 @@ func (f *SpecFlags) complete(s *session.Session, d *draft.VM, validateOnly bool)
 		port.HostPort = freePorts.Take(max(port.Count, 1))
 	}
 
+	if err := f.provideImagesOfPod(s, d, validateOnly); err != nil {
+		return err
+	}
 	if d.Spec.GetImage() == nil {
 		return f.checkContainerFlags(d) // apply has not seen the draft of a file
 	}

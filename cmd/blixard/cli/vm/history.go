@@ -2,12 +2,14 @@ package vm
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 type rollbackCmd struct {
@@ -106,6 +108,8 @@ func sourceText(spec *blixardv1.VMSpec) string {
 		return flakeText(spec.GetFlake())
 	case spec.GetNixos() != nil:
 		return nixosText(spec.GetNixos())
+	case bootspec.IsPod(spec):
+		return podText(spec)
 	case spec.GetImage() != nil:
 		return "image " + spec.GetImage().GetReference()
 	case spec.GetBoot().GetProgram().GetImage() != "":
@@ -145,4 +149,15 @@ func nixosText(nixos *blixardv1.Nixos) string {
 
 func shortDigest(image *blixardv1.ImageRef) string {
 	return fmt.Sprintf("sha256:%.12s", image.GetDigest())
+}
+
+// podText lists the different images of a pod.
+func podText(spec *blixardv1.VMSpec) string {
+	var images []string
+	for _, member := range bootspec.Members(spec) {
+		if image := sourceText(member.Spec); !slices.Contains(images, image) {
+			images = append(images, image)
+		}
+	}
+	return strings.Join(images, ", ")
 }

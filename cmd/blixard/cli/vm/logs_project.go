@@ -24,7 +24,7 @@ func keepProject(vms []*blixardv1.VM, project string) []*blixardv1.VM {
 func (c *LogsCmd) selectVMs(vms []*blixardv1.VM) (selected []*blixardv1.VM) {
 	vms = keepProject(vms, c.Project)
 	if len(c.Services) == 0 {
-		return vms
+		return blixardv1.MembersOf(vms...)
 	}
 	for _, name := range c.Services {
 		selected = append(selected, ReplicasOf(vms, name)...)
@@ -74,18 +74,20 @@ func (c *LogsCmd) showProject(s *session.Session) error {
 func (c *LogsCmd) followProject(s *session.Session, vms []*blixardv1.VM, show func(name string) error) error {
 	s.RestartTimeout(math.MaxInt64) // --timeout does not limit streams
 
-	var followed sync.Map // by uid
+	type logID struct{ uid, name string } // the containers of a pod have one uid
+	var followed sync.Map
 	for {
 		for _, vm := range vms {
 			if vm.Status.StartCount == 0 || vm.Status.Phase == blixardv1.VMPhase_VM_PHASE_UNREACHABLE {
 				continue
 			}
-			if _, isFollowed := followed.LoadOrStore(vm.Uid, true); isFollowed {
+			id := logID{uid: vm.Uid, name: vm.Name}
+			if _, isFollowed := followed.LoadOrStore(id, true); isFollowed {
 				continue
 			}
 			go func() {
 				if err := show(vm.Name); err != nil { // the host may respond in a later round
-					followed.Delete(vm.Uid)
+					followed.Delete(id)
 				}
 			}()
 		}

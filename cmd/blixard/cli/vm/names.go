@@ -15,6 +15,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/compose"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Docker's commands also accept the names that a VM has in its compose file, so that the lines of a guide can be
@@ -28,10 +29,10 @@ func ProjectOf(vm *blixardv1.VM) string {
 	return ""
 }
 
-// ReplicasOf returns the VMs of projects that have a name, in the order of their replicas. The name is that of a
+// ReplicasOf returns the VMs and containers of projects that have a name, in the order of their replicas. The name is that of a
 // service, a container_name, or the one that Compose gives a container, such as shop-web-2.
 func ReplicasOf(vms []*blixardv1.VM, name string) (found []*blixardv1.VM) {
-	for _, vm := range vms {
+	for _, vm := range blixardv1.MembersOf(vms...) {
 		owner := ProjectOf(vm)
 		record := rollout.RecordOf(vm.Annotations)
 		names := []string{
@@ -39,6 +40,9 @@ func ReplicasOf(vms []*blixardv1.VM, name string) (found []*blixardv1.VM) {
 			cmp.Or(vm.Labels[compose.ContainerNameLabel], record.Service),
 			fmt.Sprintf("%s-%s-%d", owner, record.Service, record.Replica),
 			fmt.Sprintf("%s_%s_%d", owner, record.Service, record.Replica),
+		}
+		if _, container := bootspec.SplitName(vm.Name); container != "" {
+			names = append(names, container)
 		}
 		if owner != "" && slices.Contains(names, name) {
 			found = append(found, vm)
@@ -251,10 +255,11 @@ func (c *StartCmd) ResolveNames(r *Resolver) error   { return r.expand(&c.Names)
 func (c *StopCmd) ResolveNames(r *Resolver) error    { return r.expand(&c.Names) }
 func (c *RestartCmd) ResolveNames(r *Resolver) error { return r.expand(&c.Names) }
 func (c *KillCmd) ResolveNames(r *Resolver) error    { return r.expand(&c.Names) }
-func (c *PauseCmd) ResolveNames(r *Resolver) error   { return r.expand(&c.Names) }
-func (c *ResumeCmd) ResolveNames(r *Resolver) error  { return r.expand(&c.Names) }
-func (c *WaitCmd) ResolveNames(r *Resolver) error    { return r.expand(&c.Names) }
 func (c *StatsCmd) ResolveNames(r *Resolver) error   { return r.expand(&c.Names) }
+func (c *WaitCmd) ResolveNames(r *Resolver) error    { return r.expand(&c.Names) }
+
+func (c *PauseCmd) ResolveNames(r *Resolver) error  { return r.expandToWholeVMs(&c.Names) }
+func (c *ResumeCmd) ResolveNames(r *Resolver) error { return r.expandToWholeVMs(&c.Names) }
 
 func (c *AttachCmd) ResolveNames(r *Resolver) error    { return r.choose(&c.Name, IndexFlag{}) }
 func (c *PortCmd) ResolveNames(r *Resolver) error      { return r.choose(&c.Name, IndexFlag{}) }
@@ -279,7 +284,7 @@ func nameIn(words []string) *string {
 func (c *RmCmd) ResolveNames(r *Resolver) error {
 	r.deletes = true
 	r.all = func() ([]*blixardv1.VM, error) { return nil, nil }
-	return r.expand(&c.Names)
+	return r.expandToWholeVMs(&c.Names)
 }
 
 func (c *InspectCmd) ResolveNames(r *Resolver) error {

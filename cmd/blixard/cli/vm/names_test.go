@@ -29,6 +29,11 @@ func resolverIn(project string) *Resolver {
 		member("clone", "blog", "db", 1),
 	}
 	vms[0].Labels = map[string]string{compose.ContainerNameLabel: "shop_postgres"}
+	pod := member("app-pod", "shop", "app-pod", 1)
+	pod.Containers = []*blixardv1.VM{
+		member("app-pod/app", "shop", "app", 1), member("app-pod/worker-1", "shop", "worker", 1), member("app-pod/worker-2", "shop", "worker", 2),
+	}
+	vms = append(vms, pod)
 
 	r := &Resolver{notes: io.Discard}
 	if project != "" {
@@ -54,6 +59,8 @@ func TestResolverNeverChoosesTheWrongProject(t *testing.T) {
 		{"a container_name", "blog", "shop_postgres", "db"},
 		{"Compose's name of a container", "", "shop-web-2", "web-2"},
 		{"the only such service", "", "queue", "queue-1"},
+		{"the replicas in a pod", "shop", "worker", "app-pod/worker-1 app-pod/worker-2"},
+		{"the name of a container", "", "worker-2", "app-pod/worker-2"},
 		{"an unknown name", "shop", "other", "other"},
 		{"two such services", "", "web", "the projects shop and blog both have a service named web"},
 		{"before the first deploy", "wiki", "db", "db of the project wiki is not deployed"},
@@ -88,5 +95,14 @@ func TestRmFindsNoServiceOfAnotherDirectory(t *testing.T) {
 	rm := RmCmd{Names: []string{"queue"}}
 	if err := rm.ResolveNames(resolverIn("")); err != nil || rm.Names[0] != "queue" {
 		t.Errorf("got %v, %v", rm.Names, err)
+	}
+}
+
+func TestRmTakesPodOnlyForAllItsContainers(t *testing.T) {
+	for names, want := range map[string]string{"app worker": "app-pod", "app worker-1": "app-pod/app app-pod/worker-1"} {
+		rm := RmCmd{Names: strings.Fields(names)}
+		if err := rm.ResolveNames(resolverIn("shop")); err != nil || strings.Join(rm.Names, " ") != want {
+			t.Errorf("%s: got %v and %v, want %s", names, rm.Names, err, want)
+		}
 	}
 }

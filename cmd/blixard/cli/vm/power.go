@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
@@ -157,7 +158,7 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 	}
 
 	if docker.HasEnded(vm) {
-		const awaitClient = true
+		awaitClient := !bootspec.IsContainerName(vm.Name)
 		ended := vm
 		err := s.RunChange(func(id string) (err error) {
 			vm, err = c.start(s, id, ended, awaitClient)
@@ -181,6 +182,9 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
 	spec := vm.EffectiveSpec
 	if !s.Flags.Wait || spec.GetBoot().GetProgram() == nil {
+		return false
+	}
+	if bootspec.IsContainerName(vm.Name) { // the host reports the start of its program
 		return false
 	}
 	for _, share := range spec.Shares {

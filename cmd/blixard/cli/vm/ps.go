@@ -35,13 +35,13 @@ func (c *PsCmd) Run(s *session.Session) error {
 	return c.Print(s, list)
 }
 
-// Print shows those VMs of a list that the flags select.
+// Print shows those VMs of a list that the flags select, and the containers of a pod in its place.
 func (c *PsCmd) Print(s *session.Session, list *blixardv1.ListVMsResponse) error {
 	template, err := docker.ParseTemplate(c.Format)
 	if err != nil {
 		return err
 	}
-	list.Vms, err = c.selectVMs(list.Vms)
+	list.Vms, err = c.selectVMs(blixardv1.MembersOf(list.Vms...))
 	if err != nil {
 		return err
 	}

@@ -62,14 +62,14 @@ type usage struct{ before, now *blixardv1.VMStats }
 
 // pairSamples returns the usage of each VM in now, in the same order.
 func pairSamples(before, now *blixardv1.ListVMStatsResponse) (list []usage) {
-	type key struct{ uid, node string }
+	type key struct{ uid, name, node string }
 	earlier := map[key]*blixardv1.VMStats{}
 	for _, sample := range before.GetVms() {
-		earlier[key{sample.GetUid(), sample.GetNode()}] = sample
+		earlier[key{sample.GetUid(), sample.GetName(), sample.GetNode()}] = sample
 	}
 
 	for _, sample := range now.GetVms() {
-		list = append(list, usage{before: earlier[key{sample.GetUid(), sample.GetNode()}], now: sample})
+		list = append(list, usage{before: earlier[key{sample.GetUid(), sample.GetName(), sample.GetNode()}], now: sample})
 	}
 	return list
 }

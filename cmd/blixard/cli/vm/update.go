@@ -193,6 +193,10 @@ func (c *updateCmd) prepare(s *session.Session, d *draft.VM) error {
 // reportWritableLayer tells the user if a change of a VM has replaced its writable layer, or with
 // validateOnly that the change would do so.
 func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM, validateOnly bool) {
+	for _, container := range vm.GetContainers() {
+		reportWritableLayer(s, findSelfOrContainer(old, container.Name), container, validateOnly)
+	}
+
 	before := old.GetEffectiveSpec().GetBoot().GetProgram()
 	after := vm.GetEffectiveSpec().GetBoot().GetProgram()
 	if before == nil || after == nil {
@@ -212,7 +216,7 @@ func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM, validateOnly
 		fmt.Fprintf(s.Err, "The writable layer of %s would be replaced: %s would start with an empty one.\n", vm.Name, after.Image)
 	default:
 		fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
-			"'blixard vm rollback %[1]s' returns to the old image and its writable layer.\n", vm.Name, after.Image)
+			"'blixard vm rollback %[3]s' returns to the old image and its writable layer.\n", vm.Name, after.Image, vmNameOf(vm.Name))
 	}
 }
 

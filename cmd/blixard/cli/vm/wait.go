@@ -89,7 +89,7 @@ func awaitExit(ctx context.Context, s *session.Session, vm *blixardv1.VM, revisi
 	}
 
 	exited := errors.New("exited") // ends the watch
-	request := &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Name: vm.Name, Revision: revision}
+	request := &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Name: vmNameOf(vm.Name), Revision: revision}
 	err := s.FollowResources(ctx, request, func(step *blixardv1.WatchResponse) error {
 		for _, removal := range step.Removed {
 			if removal.Uid == vm.Uid {
@@ -100,7 +100,12 @@ func awaitExit(ctx context.Context, s *session.Session, vm *blixardv1.VM, revisi
 				return exited
 			}
 		}
-		for _, now := range step.Vms {
+		for _, changed := range step.Vms {
+			now := findSelfOrContainer(changed, vm.Name)
+			if now == nil { // an update has removed the container
+				run.exitCode = exitCodeKilled
+				return exited
+			}
 			if run.observe(now) {
 				return exited
 			}

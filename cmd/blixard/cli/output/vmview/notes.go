@@ -10,6 +10,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // StatusNotes returns lines with the details of a VM's status, beyond its phase.
@@ -46,7 +47,8 @@ func (n statusNote) String() string {
 func statusNotes(vm *blixardv1.VM) []statusNote {
 	status := vm.GetStatus()
 	if ShouldPause(vm) && status.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
-		return []statusNote{{text: "Paused by its user (blixard vm resume " + vm.GetName() + ")"}}
+		whole, _ := bootspec.SplitName(vm.GetName())
+		return []statusNote{{text: "Paused by its user (blixard vm resume " + whole + ")"}}
 	}
 
 	var notes []statusNote
@@ -85,7 +87,7 @@ func reasonNote(vm *blixardv1.VM) statusNote {
 	if reason == vocab.BuildFailed && UsesNix(vm) {
 		note += " (blixard logs --build " + vm.GetName() + ")"
 	}
-	if reason == vocab.OutOfMemory {
+	if reason == vocab.OutOfMemory && !bootspec.IsContainerName(vm.GetName()) {
 		note += " (blixard vm resize " + vm.GetName() + " --memory SIZE)"
 	}
 	return statusNote{status.GetReason(), note}
@@ -137,6 +139,23 @@ func migrationText(migration *blixardv1.VMMigration) string {
 		text += fmt.Sprintf(" (%d MiB sent, %d left)", migration.GetSentBytes()>>20, migration.GetRemainingBytes()>>20)
 	}
 	return text
+}
+
+// memberNotes returns the network of a VM. For a pod, it returns the state and the network of each container.
+func memberNotes(vm *blixardv1.VM) (notes []string) {
+	if len(vm.GetContainers()) == 0 {
+		return networkNotes(vm)
+	}
+
+	for _, container := range vm.Containers {
+		notes = append(notes, fmt.Sprintf("Container %s: %s%s", container.Name, Phase(container), ProgramNote(container)))
+		for _, note := range slices.Concat(StatusNotes(container), networkNotes(container)) {
+			if !slices.Contains(StatusNotes(vm), note) {
+				notes = append(notes, "  "+note)
+			}
+		}
+	}
+	return notes
 }
 
 // networkNotes returns a line with the addresses and ports of each interface of a VM.
@@ -193,7 +212,8 @@ func interfaceNote(vm *blixardv1.VM, index int, wanted *blixardv1.Interface) str
 func NetworkWarnings(vm *blixardv1.VM) []string {
 	spec := vm.GetEffectiveSpec()
 	hasInterfaces := len(vm.GetSpec().GetInterfaces()) > 0 || len(spec.GetInterfaces()) > 0
-	if joinsNetworkByDefault(spec) && !hasInterfaces {
+	mayShareNetwork := bootspec.IsContainerName(vm.GetName()) || bootspec.IsPod(spec)
+	if joinsNetworkByDefault(spec) && !hasInterfaces && !mayShareNetwork {
 		return []string{"the VM has no network, because no host has root, and only QEMU can join a network without it"}
 	}
 	return PortConflicts(vm)
@@ -234,7 +254,7 @@ const defaultMemoryBytes = 512 << 20
 
 // SpecMemory returns the memory that a user has asked for. With a container image, that is the part of the program.
 func SpecMemory(vm *blixardv1.VM) uint64 {
-	if vm.GetSpec().GetImage() != nil {
+	if vm.GetSpec().GetImage() != nil && !bootspec.IsContainerName(vm.GetName()) {
 		return cmp.Or(vm.GetSpec().GetMemoryBytes(), defaultMemoryBytes)
 	}
 	return vm.GetEffectiveSpec().GetMemoryBytes()

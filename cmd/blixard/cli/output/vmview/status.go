@@ -2,6 +2,7 @@ package vmview
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/core/record"
@@ -81,7 +82,7 @@ func ProgramNote(vm *blixardv1.VM) string {
 
 // healthText returns the HEALTH column: the result of the probes, or CrashLoop.
 func healthText(vm *blixardv1.VM) string {
-	if isCrashLooping(vm) {
+	if isCrashLooping(vm) || slices.ContainsFunc(vm.GetContainers(), isCrashLooping) {
 		return "CrashLoop"
 	}
 	return output.CamelCase(vm.GetStatus().GetHealth().String(), "HEALTH_STATE_")

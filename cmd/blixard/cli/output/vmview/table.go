@@ -45,7 +45,7 @@ func Details(vm *blixardv1.VM, more ...string) output.Table {
 		suspensionNotes(vm),
 		memoryNotes(vm),
 		buildNotes(vm),
-		networkNotes(vm),
+		memberNotes(vm),
 		volumeNotes(vm),
 		copyNotes(vm),
 		deviceNotes(vm),

@@ -17,8 +17,9 @@ import (
 // Client is a host's connection to an agent. The methods may be called concurrently. They wait for
 // the agent until their context ends.
 type Client struct {
-	conn   *conn
-	lastID atomic.Uint32
+	conn      *conn
+	lastID    *atomic.Uint32
+	container string
 }
 
 // Error is a failure that the agent has reported. The text has no control characters.
@@ -28,7 +29,7 @@ func (e Error) Error() string { return string(e) }
 
 // NewClient begins a connection, without waiting for the agent. The client closes the port.
 func NewClient(port io.ReadWriteCloser) *Client {
-	c := &Client{conn: newConn()}
+	c := &Client{conn: newConn(), lastID: new(atomic.Uint32)}
 	context.AfterFunc(c.conn.ctx, func() { _ = port.Close() }) // interrupts blocked reads and writes
 	go func() { c.conn.fail(c.readFrames(port)) }()
 	return c
@@ -70,6 +71,7 @@ func (c *Client) Closed() bool { return c.conn.ctx.Err() != nil }
 
 // openStream sends a request. The stream is closed when ctx ends, or when it is canceled.
 func (c *Client) openStream(ctx context.Context, req request) (*stream, error) {
+	req.Container = c.container
 	payload := encodeJSON(req)
 	if len(payload) > maxRequest {
 		return nil, fmt.Errorf("the request has %d bytes, and the limit is %d", len(payload), maxRequest)

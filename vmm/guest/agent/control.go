@@ -17,7 +17,8 @@ func (c *Client) SignalMain(ctx context.Context, name string) error {
 	return err
 }
 
-// StopMain asks the main program to end, and has it killed after a time. StopMain does not wait for the end.
+// StopMain asks the main programs of all containers to end, and has them killed after a time. The guest then powers off.
+// StopMain does not wait for the end.
 func (c *Client) StopMain(ctx context.Context, grace time.Duration) error {
 	_, err := c.call(ctx, request{Op: opStop, GraceMS: grace.Milliseconds()}, Output{})
 	return err

@@ -68,16 +68,23 @@ const (
 	opSockets   = "sockets"
 	opSecrets   = "secrets"
 	opIdentity  = "identity"
+
+	opStartContainer = "start_container"
+	opStopContainer  = "stop_container"
+	opWatch          = "watch"
+	opUsage          = "usage"
 )
 
 type request struct {
-	Op       string          `json:"op"`
-	Command  Command         `json:"command,omitzero"`
-	Copy     Copy            `json:"copy,omitzero"`
-	Restored Restored        `json:"restored,omitzero"`
-	Identity json.RawMessage `json:"identity,omitempty"`
-	Signal   string          `json:"signal,omitempty"`
-	GraceMS  int64           `json:"grace_ms,omitempty"`
+	Op        string          `json:"op"`
+	Container string          `json:"container,omitempty"`
+	Start     Start           `json:"start,omitzero"`
+	Command   Command         `json:"command,omitzero"`
+	Copy      Copy            `json:"copy,omitzero"`
+	Restored  Restored        `json:"restored,omitzero"`
+	Identity  json.RawMessage `json:"identity,omitempty"`
+	Signal    string          `json:"signal,omitempty"`
+	GraceMS   int64           `json:"grace_ms,omitempty"`
 }
 
 type result struct {
@@ -85,6 +92,7 @@ type result struct {
 	Exit    Exit    `json:"exit,omitzero"`
 	StepMS  int64   `json:"step_ms,omitempty"`
 	Sockets Sockets `json:"sockets,omitzero"`
+	Usage   Usage   `json:"usage,omitzero"`
 }
 
 // control is a signal or a new size of the terminal.

@@ -278,7 +278,7 @@ func (h *host) planVM(uid string) {
 	}
 
 	h.nextPlanAt = min(h.nextPlanAt, unit.Due())
-	h.network.withdrawing = withMember(h.network.withdrawing, uid, unit.AwaitsWithdrawal())
+	h.trackWithdrawals(unit)
 	h.trackTurn(uid, unit.AwaitsTurn())
 
 	if unit.Idle() {

@@ -5,6 +5,8 @@ import (
 
 	"github.com/blixard/blixard/core/network"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file confirms the withdrawal of replicas: see vmm/service.go. Nothing of it is stored, and a new leader
@@ -34,6 +36,19 @@ func (h *host) takeRouted(revision uint64) {
 	h.network.routedRevision = revision
 }
 
+// trackWithdrawals keeps the entries of a VM in the list for Sync.withdrawing.
+func (h *host) trackWithdrawals(unit *vmm.Unit) {
+	awaited := unit.AwaitedWithdrawals()
+	for _, entry := range h.network.withdrawing {
+		if uid, name := bootspec.SplitName(entry); uid == unit.UID && !slices.Contains(awaited, name) {
+			h.network.withdrawing = withMember(h.network.withdrawing, entry, false)
+		}
+	}
+	for _, name := range awaited {
+		h.network.withdrawing = withMember(h.network.withdrawing, bootspec.JoinName(unit.UID, name), true)
+	}
+}
+
 // withMember returns a sorted list with or without a uid. Sent messages share the list, so a change copies it.
 func withMember(list []string, uid string, isMember bool) []string {
 	at, listed := slices.BinarySearch(list, uid)
@@ -48,9 +63,10 @@ func withMember(list []string, uid string, isMember bool) []string {
 
 // takeWithdrawn passes on the confirmations in the answer to a Sync that was sent at askedAt.
 func (h *host) takeWithdrawn(g *logv1.Grant, askedAt int64) {
-	for _, uid := range g.Withdrawn {
+	for _, entry := range g.Withdrawn {
+		uid, name := bootspec.SplitName(entry)
 		if u := h.units[uid]; u != nil {
-			u.ConfirmWithdrawal(h.now.Boot, askedAt)
+			u.ConfirmWithdrawal(h.now.Boot, askedAt, name)
 			h.planVM(uid)
 		}
 	}

@@ -93,11 +93,19 @@ const (
 	// Knock opens a TCP connection to each of Action.Knocks, and closes it. Observed.Heard reports the machines that
 	// accept or refuse it within a second. The others get no answer.
 	Knock
+	// StartContainer asks the agent of a pod to begin Action.ContainerStart. The agent ignores the order while the container
+	// is alive, and if that attempt has already begun. Done is sent at once, and the order may be lost or late, so only
+	// Report.Pod shows the effect.
+	StartContainer
+	// StopContainer asks the agent to end that attempt, and to kill it after Action.GraceMs. A repetition can only shorten
+	// that time. Done is sent as for StartContainer.
+	StopContainer
 )
 
 var verbNames = [...]string{
 	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume",
 	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon", "Abandon", "Knock",
+	"StartContainer", "StopContainer",
 }
 
 func (v Verb) String() string {
@@ -128,6 +136,11 @@ type Action struct {
 	Preparations []*logv1.Preparation
 	// Knocks are the machines for Knock.
 	Knocks []*logv1.Knock
+	// Container is the name of the container that a Probe, a StartContainer or a StopContainer is for.
+	Container string
+	// ContainerStart is the attempt to start or to stop, and GraceMs is the grace period of a StopContainer.
+	ContainerStart ContainerStart
+	GraceMs        uint32
 	// Health is the check that Probe runs.
 	Health *blixardv1.Health
 	// Inspect makes a Probe ask the agent for Done.Sockets, in place of a check. Done is sent within seconds.
@@ -211,6 +224,8 @@ type Report struct {
 	// Boot is the newest report of a live guest about its current boot, or nil if the guest does not
 	// report. A guest that was taken over begins with Assignment.ArrivingBoot.
 	Boot *logv1.BootReport
+	// Pod is set for a live instance that has containers.
+	Pod *Pod
 	// Paused is set if the guest was ready and is now paused.
 	Paused bool
 	// DiskFull is set if the guest is Paused because the host's disk is full. The runner resumes the
@@ -276,7 +291,7 @@ type Outgoing struct {
 	ExpectedDowntimeMs   uint32
 }
 
-// Exit is how an instance ended.
+// Exit is how an instance or a container ended.
 type Exit struct {
 	// Code is the program's exit code, or 128 + the signal.
 	Code int32
@@ -329,3 +344,6 @@ type Done struct {
 	// it.
 	Unknown bool
 }
+
+// answers reports whether this is the result of the action with an id, which is 0 for no action.
+func (d Done) answers(id uint64) bool { return id != 0 && d.Action == id }

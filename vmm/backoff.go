@@ -5,42 +5,43 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
+// backoff delays the next try of a VM or a container that fails.
+type backoff struct {
+	failures uint32 // without a stable run between them
+	retryAt  int64
+}
+
+// countFailure schedules the next try. Each name gets its own jitter.
+func (b *backoff) countFailure(now int64, name string) {
+	b.failures++
+	b.retryAt = now + backoffDelay(name, b.failures)
+}
+
+// resetBackoff clears the failure count, and allows the next try at once.
+func (b *backoff) resetBackoff() { *b = backoff{} }
+
 // recordFailedAttempt stores the newest exit as the last failure, and begins the backoff.
 func (u *Unit) recordFailedAttempt(now int64) {
-	u.status.lastFailure = &logv1.Failure{
-		Attempt:  u.exitedAttempt,
-		Reason:   string(u.lastExit.Reason),
-		Message:  sanitizeMessage(u.lastExit.Message),
-		ExitCode: u.lastExit.Code,
-	}
+	u.status.lastFailure = u.lastExit.asFailure(u.exitedAttempt)
 	u.failWithBackoff(now, u.lastExit.Reason, u.lastExit.Message)
 }
 
 // failWithBackoff counts a failure, sets the phase to Failed and schedules the next try.
 func (u *Unit) failWithBackoff(now int64, reason vocab.VMReason, message string) {
-	u.failures++
-	u.retryAt = now + backoffDelay(u.UID, u.failures)
+	u.countFailure(now, u.UID)
 	u.setStatus(logv1.Phase_PHASE_FAILED, reason, message)
 }
 
-// resetBackoff clears the failure count, and allows the next try at once.
-func (u *Unit) resetBackoff() {
-	u.failures = 0
-	u.retryAt = 0
-}
-
-// resetFailuresIfStable clears the failure count once the instance has been ready for stableRun. An
-// instance with a health check must also have passed it once.
-func (u *Unit) resetFailuresIfStable(now int64) {
-	if u.failures == 0 || u.readyAt == 0 {
-		return
+// hasBecomeStable reports whether the member has been ready for stableRun. A member with a health check must also have
+// passed it once.
+func (m *member) hasBecomeStable(now int64) bool {
+	if m.readyAt == 0 {
+		return false
 	}
-	if !u.health.everPassed && u.healthCheck() != nil {
-		return
+	if !m.health.everPassed && m.healthCheck() != nil {
+		return false
 	}
-	if !u.waitsUntil(now, u.readyAt+stableRun) {
-		u.failures = 0
-	}
+	return !m.unit.waitsUntil(now, m.readyAt+stableRun)
 }
 
 // backoffDelay returns a delay that doubles with each failure. A jitter of ±10% is derived from the

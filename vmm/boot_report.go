@@ -34,12 +34,12 @@ func (u *Unit) isBooting() bool { return u.Seen.Boot.GetState() == logv1.BootSta
 // isBootOverdue reports whether the guest has been booting for bootOverdueAfter. It notes when a boot begins.
 func (u *Unit) isBootOverdue(now int64) bool {
 	if !u.isBooting() {
-		u.replica.bootingSince = 0
+		u.bootingSince = 0
 		return false
 	}
 
-	if u.replica.bootingSince == 0 {
-		u.replica.bootingSince = now
+	if u.bootingSince == 0 {
+		u.bootingSince = now
 	}
-	return !u.waitsUntil(now, u.replica.bootingSince+bootOverdueAfter)
+	return !u.waitsUntil(now, u.bootingSince+bootOverdueAfter)
 }

@@ -25,6 +25,9 @@
 //	                          │       Paused
 //	                          └► Stopping ◄┘─► Stopped, Deleting
 //
+// The containers of a pod are supervised in the same way, inside a running instance: see pod.go. Health checks and
+// services apply to a member, which is a whole VM or one such container.
+//
 // # Guarantees
 //
 //   - Plan never starts a VM that has a process, or may get one from a pending action. Attempt

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
 
@@ -63,9 +62,9 @@ func (u *Unit) recordExit(now int64) {
 
 // currentEnding returns the facts that recordExit needs after resetInstanceState.
 func (u *Unit) currentEnding(now int64) ending {
-	unhealthy := u.health.mustRestart && u.shouldRun()
-	ranLong := u.readyAt != 0 && now-u.readyAt >= stableRun
-	neverHealthy := unhealthy && !u.health.everPassed
+	unhealthy := u.whole.health.mustRestart && u.shouldRun()
+	ranLong := u.whole.readyAt != 0 && now-u.whole.readyAt >= stableRun
+	neverHealthy := unhealthy && !u.whole.health.everPassed
 
 	return ending{
 		stopping:     u.stopDeadline != 0,
@@ -74,15 +73,15 @@ func (u *Unit) currentEnding(now int64) ending {
 		wasFenced:    u.wasFenced,
 		unhealthy:    unhealthy,
 		stable:       ranLong && !neverHealthy,
-		readyAt:      u.readyAt,
-		health:       u.health,
+		readyAt:      u.whole.readyAt,
+		health:       u.whole.health,
 	}
 }
 
 // resetInstanceState clears the state that belongs to one live instance.
 func (u *Unit) resetInstanceState() {
 	u.aliveAt = 0
-	u.readyAt = 0
+	u.bootingSince = 0
 	u.bootTimedOut = false
 	u.wasFenced = false
 
@@ -90,9 +89,11 @@ func (u *Unit) resetInstanceState() {
 	u.killedAt = 0
 	u.shutdownOrdered = false
 
-	u.health = health{}
+	for m := range u.members {
+		m.resetAttempt()
+	}
 	u.balloon = balloon{}
-	u.replica = u.replica.forNextInstance()
+	u.pause.snapshotResumes = false
 	u.pause.forgetAction()
 	u.lease.rebindFailed = false
 	u.migration.takeOverAt = 0
@@ -124,12 +125,7 @@ func (u *Unit) explainExit(end ending) *Exit {
 
 	hasOtherCause := exit.isBlameless() || exit.isSignalCrash()
 	if end.unhealthy && !hasOtherCause {
-		const format = "the health check failed %d times in a row, so the VM was ended: %s"
-		return &Exit{
-			Code:    max(exit.Code, 1),
-			Reason:  vocab.Unhealthy,
-			Message: fmt.Sprintf(format, end.health.failures, end.health.message),
-		}
+		return end.health.explain(exit, "VM")
 	}
 	return exit
 }
@@ -151,25 +147,12 @@ func (u *Unit) mayRestart() bool {
 	if !u.isRestartUpToPolicy() {
 		return true
 	}
-
-	succeeded := u.lastExit.Code == 0 && u.lastExit.Reason == vocab.Exited
-	policyRestarts := true
-	switch u.Want.GetSpec().GetRestartPolicy() {
-	case blixardv1.RestartPolicy_RESTART_POLICY_NEVER:
-		policyRestarts = false
-	case blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE:
-		policyRestarts = !succeeded
-	}
-	if policyRestarts && u.hasRestartsLeft() {
+	if restartsAfter(u.lastExit, u.Want.GetSpec(), u.restarts) {
 		return true
 	}
 
 	// The policy of an earlier spec may have begun a restart and changed the status.
-	phase := logv1.Phase_PHASE_FAILED
-	if succeeded {
-		phase = logv1.Phase_PHASE_STOPPED
-	}
-	u.setStatus(phase, u.lastExit.Reason, u.lastExit.Message)
+	u.setStatus(u.lastExit.finalPhase(), u.lastExit.Reason, u.lastExit.Message)
 	return false
 }
 
@@ -187,4 +170,23 @@ func (u *Unit) isRestartUpToPolicy() bool {
 
 	wasEndedByHost := u.exitOrdered || u.Seen.HandedOver != 0
 	return !wasEndedByHost && !u.lastExit.isBlameless()
+}
+
+// ProgramExit returns the exit of a container whose program has ended with a code.
+func ProgramExit(code int32) *Exit {
+	return &Exit{Code: code, Reason: vocab.Exited, Message: fmt.Sprintf("the program ended with exit code %d", code)}
+}
+
+func (e *Exit) isSuccess() bool { return e.Code == 0 && e.Reason == vocab.Exited }
+
+// finalPhase returns the phase after an exit that no restart follows.
+func (e *Exit) finalPhase() logv1.Phase {
+	if e.isSuccess() {
+		return logv1.Phase_PHASE_STOPPED
+	}
+	return logv1.Phase_PHASE_FAILED
+}
+
+func (e *Exit) asFailure(attempt uint32) *logv1.Failure {
+	return &logv1.Failure{Attempt: attempt, Reason: string(e.Reason), Message: sanitizeMessage(e.Message), ExitCode: e.Code}
 }

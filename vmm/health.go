@@ -1,18 +1,20 @@
 package vmm
 
 import (
+	"fmt"
 	"net/netip"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
-// health is the health check state of a live instance. The state is reset when the instance exits or
+// health is the health check state of a live member. The state is reset when the member exits or
 // the daemon restarts.
 type health struct {
 	state       logv1.HealthState
 	message     string // why the state is UNHEALTHY
-	mustRestart bool   // the instance is being stopped because it is unhealthy
+	mustRestart bool   // the member is being stopped because it is unhealthy
 	everPassed  bool   // at least one probe has succeeded
 
 	probeID             uint64 // ID of the pending Probe, or 0
@@ -30,24 +32,16 @@ const (
 	probeLost = 60 * second
 )
 
-// healthCheck returns the health check in the spec that the live instance was started with. The
-// result is nil if that spec has no probe, or is no longer in the assignment. A replica keeps its
-// check until the daemon restarts.
-func (u *Unit) healthCheck() *blixardv1.Health {
-	var check *blixardv1.Health
-	switch started := u.Seen.SpecGeneration; {
-	case started == u.Want.GetSpecGeneration():
-		check = u.Want.GetSpec().GetHealth()
-	case started == u.Want.GetFallback().GetSpecGeneration():
-		check = u.Want.GetFallback().GetSpec().GetHealth()
-	case u.isReplica():
-		return u.replica.check
-	}
+func (h *health) isHealthy() bool   { return h.state == logv1.HealthState_HEALTH_STATE_HEALTHY }
+func (h *health) isUnhealthy() bool { return h.state == logv1.HealthState_HEALTH_STATE_UNHEALTHY }
 
-	if !usesAgent(check) && !usesNetwork(check) {
-		return nil
+// explain returns the exit of a member that was stopped for its health. noun is "VM" or "container".
+func (h *health) explain(exit *Exit, noun string) *Exit {
+	return &Exit{
+		Code:    max(exit.Code, 1),
+		Reason:  vocab.Unhealthy,
+		Message: fmt.Sprintf("the health check failed %d times in a row, so the %s was ended: %s", h.failures, noun, h.message),
 	}
-	return resolveProbe(check, u.Want.GetInterfaces())
 }
 
 func usesAgent(check *blixardv1.Health) bool {
@@ -59,8 +53,12 @@ func usesNetwork(check *blixardv1.Health) bool {
 }
 
 // resolveProbe returns check with the address at which this host reaches the guest. A probe without an
-// address uses the first interface whose address the cluster has chosen.
+// address uses the first interface whose address the cluster has chosen. The result is nil if check needs no probes.
 func resolveProbe(check *blixardv1.Health, interfaces []*logv1.InterfaceConfig) *blixardv1.Health {
+	if !usesAgent(check) && !usesNetwork(check) {
+		return nil
+	}
+
 	hasAddress := check.GetTcp().GetHost() != "" || check.GetHttp().GetHost() != ""
 	if usesAgent(check) || hasAddress {
 		return check
@@ -85,124 +83,123 @@ func resolveProbe(check *blixardv1.Health, interfaces []*logv1.InterfaceConfig) 
 
 // planHealth orders a Probe when one is due. A guest that is starting, paused or migrating is not
 // probed.
-func (u *Unit) planHealth(now int64, c Context) *Action {
-	check := u.healthCheck()
+func (m *member) planHealth(now int64, c Context) *Action {
+	check := m.healthCheck()
 	if check == nil {
-		u.health = health{}
+		m.health = health{}
 		return nil
 	}
-	if u.health.state == logv1.HealthState_HEALTH_STATE_UNSPECIFIED {
-		u.health.state = logv1.HealthState_HEALTH_STATE_UNKNOWN
+	if m.health.state == logv1.HealthState_HEALTH_STATE_UNSPECIFIED {
+		m.health.state = logv1.HealthState_HEALTH_STATE_UNKNOWN
 	}
 
-	isRunning := u.Seen.Ready && !u.Seen.Paused
-	mayPauseSoon := u.Want.Paused || u.isMigratingOut()
-	if !isRunning || mayPauseSoon {
-		u.health.probeID = 0 // ignore the result of a pending probe
+	mayPauseSoon := m.unit.Want.Paused || m.unit.isMigratingOut()
+	if !m.unit.isGuestRunning() || mayPauseSoon {
+		m.health.probeID = 0 // ignore the result of a pending probe
 		return nil
 	}
-	if u.mayBeFrozen(now, c) {
-		u.ignorePendingProbes(now)
+	if m.unit.mayBeFrozen(now, c) {
+		m.ignorePendingProbes(now)
 		return nil
 	}
 
 	// As in Docker, a program has one interval for its start.
-	interval := u.probeInterval(now, check)
-	if check.GetCommand() != nil && u.health.nextProbeAt == 0 {
-		u.health.nextProbeAt = u.readyAt + interval
+	interval := m.probeInterval(now, check)
+	if check.GetCommand() != nil && m.health.nextProbeAt == 0 {
+		m.health.nextProbeAt = m.readyAt + interval
 	}
 
-	if u.health.probeID != 0 && u.waitsUntil(now, u.probeDeadline(check)+probeLost) {
+	if m.health.probeID != 0 && m.unit.waitsUntil(now, m.probeDeadline(check)+probeLost) {
 		return nil
 	}
-	if u.waitsUntil(now, u.health.nextProbeAt) {
+	if m.unit.waitsUntil(now, m.health.nextProbeAt) {
 		return nil
 	}
 
-	action := u.newAction(c, Probe)
+	action := m.newAction(c, Probe)
 	action.Health = check
-	action.MayBoot = !u.health.everPassed && u.mayStillBoot(now)
+	action.MayBoot = !m.health.everPassed && m.mayStillBoot(now)
 
-	u.health.probeID = action.ID
-	u.health.probedAt = now
-	u.health.nextProbeAt = now + interval
+	m.health.probeID = action.ID
+	m.health.probedAt = now
+	m.health.nextProbeAt = now + interval
 	return action
 }
 
 // probeInterval returns the time between two probes, which may be shorter during the start period.
-func (u *Unit) probeInterval(now int64, check *blixardv1.Health) int64 {
+func (m *member) probeInterval(now int64, check *blixardv1.Health) int64 {
 	intervalMs := max(check.IntervalMs(), 1)
-	if check.StartIntervalMs() != 0 && u.isInStartPeriod(now, check) {
+	if check.StartIntervalMs() != 0 && m.isInStartPeriod(now, check) {
 		intervalMs = min(intervalMs, check.StartIntervalMs())
 	}
 	return int64(intervalMs) * milli
 }
 
 // probeDeadline returns when the timeout of the newest Probe ends.
-func (u *Unit) probeDeadline(check *blixardv1.Health) int64 {
-	return u.health.probedAt + int64(check.TimeoutMs())*milli
+func (m *member) probeDeadline(check *blixardv1.Health) int64 {
+	return m.health.probedAt + int64(check.TimeoutMs())*milli
 }
 
-// mayStillBoot reports whether the hypervisor became ready so recently that the guest may be booting.
-func (u *Unit) mayStillBoot(now int64) bool { return now-u.readyAt < bootTimeout }
+// mayStillBoot reports whether the member became ready so recently that it may be booting.
+func (m *member) mayStillBoot(now int64) bool { return now-m.readyAt < bootTimeout }
 
 // isInStartPeriod reports whether failed probes are still ignored. The first success ends that period.
-func (u *Unit) isInStartPeriod(now int64, check *blixardv1.Health) bool {
-	begunAt := max(u.readyAt, u.health.bootingAt)
-	return !u.health.everPassed && now-begunAt < int64(check.StartPeriodMs())*milli
+func (m *member) isInStartPeriod(now int64, check *blixardv1.Health) bool {
+	begunAt := max(m.readyAt, m.health.bootingAt)
+	return !m.health.everPassed && now-begunAt < int64(check.StartPeriodMs())*milli
 }
 
 // finishProbe updates the health state with the result of a Probe.
-func (u *Unit) finishProbe(now int64, d Done) {
-	u.health.probeID = 0
-	check := u.healthCheck()
-	isReady := u.Seen.Liveness == Alive && u.Seen.Ready
-	if check == nil || !isReady || u.isMigratingOut() {
+func (m *member) finishProbe(now int64, d Done) {
+	m.health.probeID = 0
+	check := m.healthCheck()
+	isReady := m.unit.Seen.Liveness == Alive && m.unit.Seen.Ready
+	if check == nil || !isReady || m.unit.isMigratingOut() {
 		return
 	}
 
 	// As in Docker, the start period is the program's. So the period begins again while the guest can't run the command.
 	couldNotRun := d.Unknown && check.GetCommand() != nil
-	if couldNotRun && u.mayStillBoot(now) {
-		u.health.bootingAt = now
+	if couldNotRun && m.mayStillBoot(now) {
+		m.health.bootingAt = now
 	}
 
 	if d.Err == "" {
-		u.countPassedProbe(check)
+		m.countPassedProbe(check)
 		return
 	}
 
-	hostStalled := now > u.probeDeadline(check)+probeSlack
+	hostStalled := now > m.probeDeadline(check)+probeSlack
 	isInconclusive := d.Unknown || hostStalled
-	if isInconclusive || u.isInStartPeriod(now, check) {
+	if isInconclusive || m.isInStartPeriod(now, check) {
 		return
 	}
-	u.countFailedProbe(check, d.Err)
+	m.countFailedProbe(check, d.Err)
 }
 
-func (u *Unit) countPassedProbe(check *blixardv1.Health) {
-	u.health.successes++
-	u.health.failures = 0
-	u.health.everPassed = true
+func (m *member) countPassedProbe(check *blixardv1.Health) {
+	m.health.successes++
+	m.health.failures = 0
+	m.health.everPassed = true
 
-	if u.health.successes >= check.HealthyThreshold {
-		u.health.state = logv1.HealthState_HEALTH_STATE_HEALTHY
-		u.health.message = ""
+	if m.health.successes >= check.HealthyThreshold {
+		m.health.state = logv1.HealthState_HEALTH_STATE_HEALTHY
+		m.health.message = ""
 	}
 }
 
-func (u *Unit) countFailedProbe(check *blixardv1.Health, why string) {
-	u.health.successes = 0
-	u.health.failures++
+func (m *member) countFailedProbe(check *blixardv1.Health, why string) {
+	m.health.successes = 0
+	m.health.failures++
 
-	isUnhealthy := u.health.failures >= check.UnhealthyThreshold
-	if isUnhealthy && u.health.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
-		u.health.state = logv1.HealthState_HEALTH_STATE_UNHEALTHY
-		u.health.message = sanitizeMessage(why)
+	isUnhealthy := m.health.failures >= check.UnhealthyThreshold
+	if isUnhealthy && !m.health.isUnhealthy() {
+		m.health.state = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+		m.health.message = sanitizeMessage(why)
 	}
 
 	// As in Docker, a failing command only changes the state.
-	policy := u.Want.GetSpec().GetRestartPolicy()
+	policy := m.spec().GetRestartPolicy()
 	causesRestart := policy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && check.GetCommand() == nil
-	u.health.mustRestart = isUnhealthy && causesRestart
+	m.health.mustRestart = isUnhealthy && causesRestart
 }

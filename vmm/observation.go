@@ -55,15 +55,16 @@ func (u *Unit) Observation() *logv1.Observation {
 		Lease:         lease.class,
 		LeaseMs:       lease.ms,
 		BuildMessage:  u.build.failed.message,
-		Health:        u.health.state,
-		HealthMessage: u.health.message,
+		Health:        u.whole.health.state,
+		HealthMessage: u.whole.health.message,
 		Migration:     u.migrationReport(),
-		Replica:       u.replicaState(),
+		Replica:       u.whole.replicaState(),
 		Snapshots:     u.snapshotResults(),
 		Restored:      u.restoredIndex,
 	}
 	u.addGenerations(o)
 	u.addGuest(o)
+	u.addContainers(o)
 	return o
 }
 

@@ -10,6 +10,9 @@ type pauseState struct {
 	retryAt int64          // when that action may be repeated
 	reason  vocab.VMReason // PauseFailed or ResumeFailed, if that action failed
 	message string         // why it failed
+
+	// snapshotResumes is set from the order of a Snapshot that ends with a running guest, until that of a Pause.
+	snapshotResumes bool
 }
 
 // forgetAction clears the failure and the retry time of the newest Pause or Resume.
@@ -18,6 +21,9 @@ func (p *pauseState) forgetAction() {
 	p.message = ""
 	p.retryAt = 0
 }
+
+// isGuestRunning reports whether the guest is ready, and not paused.
+func (u *Unit) isGuestRunning() bool { return u.Seen.Ready && !u.Seen.Paused }
 
 // planPause orders Pause or Resume if the guest's state differs from the assignment.
 func (u *Unit) planPause(now int64, c Context) *Action {
@@ -36,7 +42,7 @@ func (u *Unit) planPause(now int64, c Context) *Action {
 	u.pause.ordered = u.Want.Paused
 	u.pause.retryAt = now + pauseRetry
 	if u.Want.Paused {
-		u.replica.snapshotResumes = false
+		u.pause.snapshotResumes = false
 		return u.blockingAction(c, Pause)
 	}
 	return u.blockingAction(c, Resume)

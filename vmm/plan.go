@@ -121,7 +121,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		return u.planStop(now, c)
 	case u.stopsForShutdown(c):
 		return u.planShutdown(now, c)
-	case u.health.mustRestart:
+	case u.whole.health.mustRestart:
 		return u.planStop(now, c)
 	}
 
@@ -145,7 +145,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 
 // planRunning plans for a live instance that is to keep running. It returns the first action that is due.
 func (u *Unit) planRunning(now int64, c Context) *Action {
-	u.replica.withdrawal = withdrawal{} // no stop is wanted any more
+	u.cancelWithdrawals()
 	if action := u.planBuild(now, c); action != nil {
 		return action
 	}
@@ -165,7 +165,9 @@ func (u *Unit) planRunning(now int64, c Context) *Action {
 	}
 
 	u.setRunningStatus(now)
-	u.resetFailuresIfStable(now)
+	if u.failures != 0 && u.whole.hasBecomeStable(now) {
+		u.failures = 0
+	}
 
 	if action := u.planRebind(now, c); action != nil {
 		return action
@@ -182,10 +184,10 @@ func (u *Unit) planRunning(now int64, c Context) *Action {
 	if action := u.planSnapshot(c); action != nil {
 		return action
 	}
-	if action := u.planReplica(now, c); action != nil {
+	if action := u.whole.planProbes(now, c); action != nil {
 		return action
 	}
-	return u.planHealth(now, c)
+	return u.planContainers(now, c)
 }
 
 // hasBootTimedOut reports whether the live instance was not ready within bootTimeout, even if it is ready now.

@@ -2,6 +2,7 @@ package vmm
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // FlushTime is how long a guest may write its files after the grace period of a PowerOrder, in nanoseconds.
@@ -47,8 +48,17 @@ func (u *Unit) countStart(assignment *logv1.Assignment) (isFirst bool) {
 	return false
 }
 
-// hasRestartsLeft reports whether max_restarts, where 0 is no limit, allows another restart.
-func (u *Unit) hasRestartsLeft() bool {
-	limit := u.Want.GetSpec().GetMaxRestarts()
-	return limit == 0 || u.restarts < limit
+// restartsAfter reports whether the restart policy of a spec follows an exit with another attempt, in a run that has had
+// a number of restarts.
+func restartsAfter(exit *Exit, spec *blixardv1.VMSpec, restarts uint32) bool {
+	policy := spec.GetRestartPolicy()
+	if policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
+		return false
+	}
+	if policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && exit.isSuccess() {
+		return false
+	}
+
+	limit := spec.GetMaxRestarts()
+	return limit == 0 || restarts < limit
 }

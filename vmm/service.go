@@ -24,12 +24,10 @@ type Sockets struct {
 	Connections int
 }
 
-// replica is the state of the live instance as a replica.
+// replica is the state of a live member as a replica.
 type replica struct {
 	check       *blixardv1.Health // of the spec that the instance was started with
 	hadListened bool              // an earlier instance has listened
-	// snapshotResumes is set from the order of a Snapshot that ends with a running guest, until that of a Pause.
-	snapshotResumes bool
 
 	inspectID     uint64 // ID of the pending Probe, or 0
 	nextInspectAt int64
@@ -39,7 +37,6 @@ type replica struct {
 	listensAt     int64 // since when
 	takesClients  bool  // clients no longer wait for the first result of the health check
 	overdue       bool  // the guest has had its time to listen
-	bootingSince  int64 // since when the guest reports that it boots, or 0
 	withdrawal
 }
 
@@ -48,13 +45,6 @@ type replica struct {
 func (r replica) forNextInstance() replica {
 	mayListenAgain := r.hadListened && !r.overdue
 	return replica{hadListened: r.listens || mayListenAgain}
-}
-
-// withdrawal is the progress of a replica that is to stop.
-type withdrawal struct {
-	begunAt     int64 // when the withdrawal began, or 0
-	confirmedAt int64 // when no host led connections to the VM any more
-	idle        bool  // the guest had no connections after that
 }
 
 const (
@@ -72,35 +62,34 @@ const (
 	shortWithdrawal = 5 * second
 )
 
-func (u *Unit) isReplica() bool { return u.Want.GetSpec().GetService() != "" }
+func (m *member) isReplica() bool { return m.spec().GetService() != "" }
 
 // replicaState returns Observation.replica.
-func (u *Unit) replicaState() logv1.ReplicaState {
-	if !u.isReplica() || !u.isCurrent() {
+func (m *member) replicaState() logv1.ReplicaState {
+	if !m.isReplica() || !m.unit.isCurrent() || !m.mayBeAlive() {
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
 	}
-	if u.Seen.Liveness != Alive && !u.isHandedOver() {
+	if m.unit.Seen.Liveness != Alive && !m.unit.isHandedOver() {
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
 	}
 
-	r := &u.replica
-	isUnhealthy := u.health.state == logv1.HealthState_HEALTH_STATE_UNHEALTHY
-	hasBootFailed := u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED
-	isStopping := r.begunAt != 0 || u.stopDeadline != 0
-	isPausing := u.Want.Paused || u.Seen.DiskFull
+	r := &m.replica
+	hasBootFailed := m.unit.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED
+	isStopping := r.begunAt != 0 || m.wasAskedToStop()
+	isPausing := m.unit.Want.Paused || m.unit.Seen.DiskFull
 	switch {
 	case hasBootFailed:
 		return logv1.ReplicaState_REPLICA_STATE_DOWN
 	case isStopping || isPausing:
 		return logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
-	case isUnhealthy:
+	case m.health.isUnhealthy():
 		return logv1.ReplicaState_REPLICA_STATE_FALLBACK
-	case u.health.state == logv1.HealthState_HEALTH_STATE_HEALTHY:
+	case m.health.isHealthy():
 		return logv1.ReplicaState_REPLICA_STATE_SERVING
 	}
 
 	// Without a health check, the guest's ports decide.
-	if u.healthCheck() == nil {
+	if m.healthCheck() == nil {
 		switch {
 		case r.listens, r.overdue && r.mayListen:
 			return logv1.ReplicaState_REPLICA_STATE_SERVING
@@ -119,39 +108,38 @@ func (u *Unit) replicaState() logv1.ReplicaState {
 }
 
 // planReplica inspects a replica that is to keep running, until it listens.
-func (u *Unit) planReplica(now int64, c Context) *Action {
-	r := &u.replica
-	r.check = u.healthCheck()
+func (m *member) planReplica(now int64, c Context) *Action {
+	r := &m.replica
+	r.check = m.healthCheck()
 
-	isRunning := u.Seen.Ready && !u.Seen.Paused
-	if !u.isReplica() || !isRunning {
+	if !m.isReplica() || !m.unit.isGuestRunning() {
 		return nil
 	}
 
 	// A guest without an interface gets no connections, so it is not inspected.
-	if len(u.Want.Interfaces) == 0 {
-		r.overdue = !u.isBooting() && !u.waitsUntil(now, u.readyAt+listenWait)
+	if len(m.interfaces()) == 0 {
+		r.overdue = !m.unit.isBooting() && !m.unit.waitsUntil(now, m.readyAt+listenWait)
 		return nil
 	}
 	if r.listens && r.check != nil {
-		r.takesClients = !r.hadListened || !u.waitsUntil(now, r.listensAt+checkWait)
+		r.takesClients = !r.hadListened || !m.unit.waitsUntil(now, r.listensAt+checkWait)
 	}
-	if r.listens || u.replicaState() == logv1.ReplicaState_REPLICA_STATE_SERVING {
+	if r.listens || m.replicaState() == logv1.ReplicaState_REPLICA_STATE_SERVING {
 		return nil
 	}
 
 	if !r.overdue && r.upAt != 0 {
-		r.overdue = !u.waitsUntil(now, r.upAt+u.timeToListen())
+		r.overdue = !m.unit.waitsUntil(now, r.upAt+m.timeToListen())
 	}
-	return u.planInspect(now, c)
+	return m.planInspect(now, c)
 }
 
 // timeToListen returns how long a replica may take to listen after it has booted.
-func (u *Unit) timeToListen() int64 {
+func (m *member) timeToListen() int64 {
 	switch {
-	case u.replica.hadListened:
+	case m.replica.hadListened:
 		return repeatedListenWait
-	case len(publishedPorts(u.Want.GetSpec())) > 0:
+	case len(publishedPorts(m.spec())) > 0:
 		return publishedListenWait
 	}
 	return listenWait
@@ -165,31 +153,31 @@ func publishedPorts(spec *blixardv1.VMSpec) (list []*blixardv1.PortForward) {
 }
 
 // planInspect asks the guest for its sockets, when that is due.
-func (u *Unit) planInspect(now int64, c Context) *Action {
-	if u.mayBeFrozen(now, c) {
-		u.ignorePendingProbes(now)
+func (m *member) planInspect(now int64, c Context) *Action {
+	if m.unit.mayBeFrozen(now, c) {
+		m.ignorePendingProbes(now)
 		return nil
 	}
-	if u.waitsUntil(now, u.replica.nextInspectAt) {
+	if m.unit.waitsUntil(now, m.replica.nextInspectAt) {
 		return nil
 	}
 
-	action := u.newAction(c, Probe)
+	action := m.newAction(c, Probe)
 	action.Inspect = true
-	u.replica.inspectID = action.ID
-	u.replica.nextInspectAt = now + probeLost // the result sets an earlier time
+	m.replica.inspectID = action.ID
+	m.replica.nextInspectAt = now + probeLost // the result sets an earlier time
 	return action
 }
 
 // finishInspect records the sockets of the guest.
-func (u *Unit) finishInspect(now int64, d Done) {
-	r := &u.replica
+func (m *member) finishInspect(now int64, d Done) {
+	r := &m.replica
 	r.inspectID = 0
 	r.nextInspectAt = now + r.inspectDelay(now)
 
 	// A guest with a program has an agent, which will respond later. For other guests, a failure shows that they have none.
 	failed := d.Err != ""
-	if failed && u.Want.GetSpec().GetBoot().GetProgram() != nil {
+	if failed && m.spec().GetBoot().GetProgram() != nil {
 		return
 	}
 
@@ -199,16 +187,16 @@ func (u *Unit) finishInspect(now int64, d Done) {
 	mayHaveConnections := failed && now-r.confirmedAt < shortWithdrawal
 	r.idle = isConfirmed && !hasConnections && !mayHaveConnections
 
-	bootedWithoutAgent := failed && !u.isBooting()
+	bootedWithoutAgent := failed && !m.unit.isBooting()
 	r.mayListen = len(d.Sockets.Listening) > 0 || bootedWithoutAgent
-	if u.isBooting() {
+	if m.unit.isBooting() {
 		return
 	}
 
 	if r.upAt == 0 {
 		r.upAt = now
 	}
-	if !r.listens && hasReadyPort(d.Sockets.Listening, publishedPorts(u.Want.GetSpec())) {
+	if !r.listens && hasReadyPort(d.Sockets.Listening, publishedPorts(m.spec())) {
 		r.listens = true
 		r.listensAt = now
 	}
@@ -240,83 +228,4 @@ func hasReadyPort(listening []uint16, published []*blixardv1.PortForward) bool {
 		}
 	}
 	return false
-}
-
-// planWithdrawal reports whether the stop of a replica must wait, and returns an action for that time, or nil.
-func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
-	if !u.needsWithdrawal() {
-		return nil, false
-	}
-
-	r := &u.replica
-	if r.begunAt == 0 {
-		r.begunAt = now
-	}
-	if r.idle || !u.waitsUntil(now, r.begunAt+u.withdrawalLimit(c)) {
-		return nil, false
-	}
-
-	// For a migration that the cluster has ended, planSend orders Unsend.
-	hasStaleSend := u.isMigratingOut() && u.Want.Migration == nil
-	if hasStaleSend && !u.isBusy() {
-		return u.planSend(now, c), true
-	}
-
-	// The number of connections means nothing while other hosts may add to it, and a frozen guest can't tell it.
-	if r.confirmedAt == 0 || u.isSuspended() {
-		return nil, true
-	}
-	return u.planInspect(now, c), true
-}
-
-// needsWithdrawal reports whether the instance is a replica that may finish connections before its stop.
-func (u *Unit) needsWithdrawal() bool {
-	if !u.isReplica() || len(u.Want.Spec.NetworkInterfaces()) == 0 {
-		return false
-	}
-	if u.stopDeadline != 0 || u.health.mustRestart {
-		return false
-	}
-	return !u.Seen.Paused || u.mayResume()
-}
-
-// mayResume reports whether a guest that is reported as paused may continue without another action.
-func (u *Unit) mayResume() bool {
-	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
-	if wasResumed || u.isMigratingOut() {
-		return true
-	}
-
-	isStuckOnDisk := u.Seen.DiskFull && u.pendingVerb != Snapshot
-	return u.replica.snapshotResumes && !isStuckOnDisk
-}
-
-// withdrawalLimit returns how long the whole withdrawal may take.
-func (u *Unit) withdrawalLimit(c Context) int64 {
-	limit := int64(u.Want.Spec.StopGraceMs()) * milli
-	if order := u.stopOrder(); order != nil {
-		limit = int64(order.GetStopGraceMs()) * milli
-	}
-	if c.ShutdownAt != 0 {
-		limit = min(limit, shortWithdrawal)
-	}
-	return limit
-}
-
-// AwaitsWithdrawal reports whether the VM's stop waits for ConfirmWithdrawal.
-func (u *Unit) AwaitsWithdrawal() bool {
-	return u.replica.begunAt != 0 && u.replica.confirmedAt == 0 && u.stopDeadline == 0
-}
-
-// ConfirmWithdrawal records that no host leads new connections to the VM. The leader was asked at askedAt.
-func (u *Unit) ConfirmWithdrawal(now, askedAt int64) {
-	// An answer to an earlier question confirms an earlier withdrawal.
-	if !u.AwaitsWithdrawal() || askedAt < u.replica.begunAt {
-		return
-	}
-
-	// A handshake may still be on its way, so only a later inspection counts.
-	u.replica.confirmedAt = now
-	u.replica.inspectID = 0
-	u.replica.nextInspectAt = now + inspectInterval
 }

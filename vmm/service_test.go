@@ -118,9 +118,9 @@ func TestReplicaIsWithdrawnBeforeEachStop(t *testing.T) {
 		order(r)
 		r.wantOrders()
 		r.wantReplica("WITHDRAWN")
-		r.ConfirmWithdrawal(r.now, r.now-1) // of an earlier withdrawal
+		r.ConfirmWithdrawal(r.now, r.now-1, "") // of an earlier withdrawal
 		r.wantNoOrdersFor(second)
-		r.ConfirmWithdrawal(r.now, r.now)
+		r.ConfirmWithdrawal(r.now, r.now, "")
 		for _, connections := range []int{1, 0} {
 			r.wantOrdersAfter(inspectInterval, Probe)
 			r.reportSockets(connections, 80)

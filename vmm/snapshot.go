@@ -75,9 +75,11 @@ func (u *Unit) planSnapshot(c Context) *Action {
 			continue
 		}
 
-		u.health.probeID = 0 // a pending probe could fail because of the pause
+		for m := range u.members {
+			m.health.probeID = 0 // a pending probe could fail because of the pause
+		}
 		staysPaused := u.Seen.Paused && u.Want.Paused
-		u.replica.snapshotResumes = !staysPaused
+		u.pause.snapshotResumes = !staysPaused
 		u.pendingSnapshot = order.Uid
 
 		action := u.blockingAction(c, Snapshot)

@@ -3,6 +3,7 @@ package vmm
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // stopState tracks the stop of the live instance.
@@ -16,8 +17,8 @@ type stopState struct {
 // planStop withdraws a replica, presses the power button, and kills the instance after the grace period.
 func (u *Unit) planStop(now int64, c Context) *Action {
 	phase, reason := u.stopStatus()
-	if action, waits := u.planWithdrawal(now, c); waits {
-		u.setStatus(phase, reason, "the replica gets no new connections, and finishes its open ones")
+	if action, waits := u.planWithdrawals(now, c); waits {
+		u.setStatus(phase, reason, withdrawingMessage)
 		if action != nil {
 			return action
 		}
@@ -62,7 +63,7 @@ func (u *Unit) stopStatus() (logv1.Phase, vocab.VMReason) {
 		return logv1.Phase_PHASE_DELETING, vocab.Deleting
 	case u.shutdownOrdered:
 		return logv1.Phase_PHASE_STOPPING, vocab.HostShutdown
-	case u.health.mustRestart && u.Want.GetRun():
+	case u.whole.health.mustRestart && u.Want.GetRun():
 		return logv1.Phase_PHASE_STOPPING, vocab.Unhealthy
 	}
 	return logv1.Phase_PHASE_STOPPING, vocab.Stopping
@@ -72,7 +73,7 @@ func (u *Unit) stopStatus() (logv1.Phase, vocab.VMReason) {
 func (u *Unit) gracePeriod() int64 {
 	if order := u.stopOrder(); order != nil {
 		grace := int64(order.GetStopGraceMs()) * milli
-		if u.Want.Spec.GetBoot().GetProgram() != nil {
+		if bootspec.HasPrograms(u.Want.Spec.GetBoot()) {
 			grace += FlushTime
 		}
 		return max(grace, 1)

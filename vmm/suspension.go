@@ -32,14 +32,21 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 		return
 	}
 
-	u.ignorePendingProbes(now)
+	for m := range u.members {
+		m.ignorePendingProbes(now)
+	}
 	if next.Total <= previous.Total {
 		return
 	}
 	lost := int64(next.Total - previous.Total)
 
+	times := []*int64{&u.aliveAt, &u.migration.takeOverAt}
+	for m := range u.members {
+		times = append(times, &m.readyAt, &m.health.bootingAt)
+	}
+
 	// A daemon that has started during the suspension has counted only a part of it.
-	for _, at := range []*int64{&u.aliveAt, &u.readyAt, &u.health.bootingAt, &u.migration.takeOverAt} {
+	for _, at := range times {
 		if *at != 0 {
 			*at = min(*at+lost, now)
 		}
@@ -50,11 +57,11 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 }
 
 // ignorePendingProbes discards the results of the probes that are under way, because they may have waited for a frozen guest.
-func (u *Unit) ignorePendingProbes(now int64) {
-	u.health.probeID = 0
-	if u.replica.inspectID != 0 {
-		u.replica.inspectID = 0
-		u.replica.nextInspectAt = now
+func (m *member) ignorePendingProbes(now int64) {
+	m.health.probeID = 0
+	if m.replica.inspectID != 0 {
+		m.replica.inspectID = 0
+		m.replica.nextInspectAt = now
 	}
 }
 

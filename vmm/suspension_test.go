@@ -58,7 +58,7 @@ func TestSuspendedReplicaIsNotInspectedAndItsLastInspectionIsIgnored(t *testing.
 	r.reportSockets(0, 80)
 	r.stopVM()
 	r.wantOrders()
-	r.ConfirmWithdrawal(r.now, r.now)
+	r.ConfirmWithdrawal(r.now, r.now, "")
 	r.wantOrdersAfter(inspectInterval, Probe)
 
 	r.suspendGuest()

@@ -31,13 +31,14 @@ type Unit struct {
 	pause     pauseState
 	disks     diskState
 	status    status
-	health    health
 	migration migration
 	balloon   balloon
-	replica   replica
 	turn      turn
 
 	abandonment abandonment
+
+	whole      member
+	containers []*container // of the newest instance, if that is a pod
 
 	pendingSnapshot string                           // uid of the Snapshot in progress
 	snapshots       map[string]*logv1.SnapshotResult // results, by uid
@@ -56,13 +57,12 @@ type Unit struct {
 	lastExit        *Exit  // how exitedAttempt ended
 	exitOrdered     bool   // Plan ordered that exit, and not for bad health or a boot timeout
 	exitForced      bool   // that exit needed a Kill
-	readyAt         int64  // when the live attempt became ready, or 0
+	bootingSince    int64  // since when the guest reports that it boots, or 0
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
 	wasFenced       bool   // the attempt is being killed because it was suspended in an epoch that has ended
 	stopState
-	failures uint32
-	retryAt  int64
+	backoff
 	due      int64 // see Due
 	starved  bool  // see Starved
 	finished bool  // the newest Plan found that the restart policy forbids another attempt
@@ -96,7 +96,11 @@ const (
 )
 
 // NewUnit returns a Unit without an assignment or a report.
-func NewUnit(uid string) *Unit { return &Unit{UID: uid} }
+func NewUnit(uid string) *Unit {
+	u := &Unit{UID: uid}
+	u.whole = member{unit: u, subject: wholeVM{u}}
+	return u
+}
 
 // Observe records a new report from the runner.
 func (u *Unit) Observe(now int64, r Report) {
@@ -123,6 +127,7 @@ func (u *Unit) Observe(now int64, r Report) {
 	expectsInstance := u.isBusy() || u.reportDeadline != 0
 	if r.Liveness == Alive {
 		u.observeAlive(now, r)
+		u.observePod(now, r)
 	} else if !expectsInstance {
 		u.lease.ordered = leaseBound{}
 	}
@@ -143,26 +148,24 @@ func (u *Unit) observeAlive(now int64, r Report) {
 		u.aliveAt = now
 	}
 
-	if r.Ready && u.readyAt == 0 {
-		u.readyAt = now
+	if r.Ready && u.whole.readyAt == 0 {
+		u.whole.readyAt = now
 	}
 }
 
 // Finish records the result of an action. Results that the unit is not waiting for are ignored.
 func (u *Unit) Finish(now int64, d Done) {
-	answers := func(id uint64) bool { return id != 0 && d.Action == id }
-
 	switch {
-	case answers(u.build.id):
+	case d.answers(u.build.id):
 		u.finishBuild(now, d)
-	case answers(u.replica.inspectID):
-		u.finishInspect(now, d)
-	case answers(u.health.probeID):
-		u.finishProbe(now, d)
-	case answers(u.abandonment.actionID):
+	case d.answers(u.abandonment.actionID):
 		u.finishAbandon(now, d)
 	case u.isBusy() && d.Action == u.pendingID:
 		u.finishBlockingAction(now, d)
+	default:
+		for m := range u.members {
+			m.finishProbes(now, d)
+		}
 	}
 }
 

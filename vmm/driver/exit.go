@@ -89,16 +89,18 @@ func (d Dir) ProgramExit() *vmm.Exit {
 	if err := json.Unmarshal(data, &report); err != nil {
 		return nil
 	}
+	return ExitOf(report)
+}
 
-	exit := &vmm.Exit{Code: int32(report.Code), Reason: vocab.Exited}
+// ExitOf converts an agent's report about the end of a program.
+func ExitOf(report agent.Exit) *vmm.Exit {
+	exit := vmm.ProgramExit(int32(report.Code))
 	switch {
 	case report.Message != "":
 		exit.Message = fmt.Sprintf("the program did not start: %.300s", agent.Printable(report.Message))
 	case report.OutOfMemory && report.Code != 0:
 		exit.Reason = vocab.OutOfMemory
 		exit.Message = fmt.Sprintf("the guest's kernel killed a process for lack of memory, and the program ended with exit code %d", report.Code)
-	default:
-		exit.Message = fmt.Sprintf("the program ended with exit code %d", report.Code)
 	}
 	return exit
 }

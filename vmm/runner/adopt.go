@@ -143,6 +143,7 @@ func (v *vm) adoptInstance() {
 		return
 	}
 
+	v.h.warnIfError("failed to read the containers of a pod, which are not supervised until it restarts", v.loadPod())
 	v.h.volumes.Adopt(v.uid, rec.Volumes)
 	if !v.belongsElsewhere() {
 		v.h.volumes.BeginSessions(v.uid, nil)

@@ -24,6 +24,7 @@
 //	    qmp con agent            QEMU's sockets
 //	    disk0, disk1, ...        the sockets or files of its block servers
 //	    guest.json               the last report about the guest: see suspension.go
+//	    pod.pb                   the containers of a pod: see pod.go
 //	    qemu.log                 QEMU's own output
 //	    api vmm.log              socket and log of cloud-hypervisor or Firecracker
 //	    events                   output of cloud-hypervisor's event monitor

@@ -29,8 +29,8 @@ import (
 
 const hostFile = "host.json"
 
-// maxRecordBytes limits the size of host.json and of instance.json.
-const maxRecordBytes = 64 << 10
+// maxRecordBytes limits the size of host.json and of instance.json, which lists the devices and secrets of a whole pod.
+const maxRecordBytes = 4 << 20
 
 // hostRecord is the content of host.json.
 type hostRecord struct {

@@ -35,6 +35,7 @@ func (v *vm) watchInstance() {
 	v.bootWatcher = v.watchBoot(ctx)
 	v.watchExit(ctx)
 	v.watchSuspension(ctx)
+	v.followContainers()
 }
 
 // openSession connects to the hypervisor, whose states then arrive at onGuestState.
@@ -197,6 +198,7 @@ func (v *vm) stopWatching() {
 		v.stopDelivery = nil
 	}
 
+	v.unfollowContainers()
 	v.setDiskStats(nil)
 	if v.session != nil {
 		v.session.Close()

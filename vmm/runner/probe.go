@@ -46,7 +46,7 @@ func (h *Host) runProbe(action vmm.Action) {
 
 	meter := newStallMeter()
 	begin := time.Now()
-	err := h.agents.CheckHealth(ctx, action.Health, h.paths.runOf(uid), h.dialGuest)
+	err := h.agents.CheckHealth(ctx, action.Health, h.paths.runOf(uid), action.Container, h.dialGuest)
 	stall := meter.stopAndMeasure()
 	if h.ctx.Err() != nil {
 		return // the host is closing

@@ -11,6 +11,7 @@ func (v *vm) sendReport() { v.sendWithReports(vmm.Observed{Reports: []vmm.Report
 
 // sendWithReports sends an observation that may have reports of the VM.
 func (v *vm) sendWithReports(observed vmm.Observed) {
+	v.followContainers() // each change of the guest is reported
 	for _, report := range observed.Reports {
 		v.storeGuestState(report)
 	}
@@ -61,6 +62,7 @@ func (v *vm) describeGuest(report *vmm.Report) {
 	report.Paused = report.Ready && v.paused
 	report.DiskFull = report.Paused && v.diskFull
 
+	report.Pod = v.pod
 	report.FromTemplate = v.rec.Template != ""
 	report.BootMiB = v.rec.BootMiB
 	report.MemoryMiB = v.rec.MemoryMiB

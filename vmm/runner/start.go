@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/durable"
@@ -144,7 +145,7 @@ func (v *vm) newRecord(drv driver.Driver, action vmm.Action) *record {
 		rec.Machine = restorer.MachineName(assignment.Spec)
 		rec.HypervisorVersion = v.h.installed(rec.Hypervisor).version
 	}
-	if assignment.Spec.GetBoot().GetProgram() != nil {
+	if bootspec.HasPrograms(assignment.Spec.GetBoot()) {
 		rec.Token = rand.Text()
 	}
 
@@ -345,6 +346,9 @@ func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start,
 	}
 	if err := v.rec.expectBoot(v.paths); err != nil {
 		return shim.Start{}, fmt.Errorf("prepare for the guest's boot report: %w", err)
+	}
+	if err := v.storePod(action.Assignment); err != nil {
+		return shim.Start{}, fmt.Errorf("record the containers of the pod: %w", err)
 	}
 
 	if err := v.grantFileAccess(action, command); err != nil {

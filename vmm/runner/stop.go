@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/shim"
@@ -98,7 +99,7 @@ const stopProgramTimeout = 5 * time.Second
 
 // stopProgram passes the grace period of a Stop to the agent, which otherwise uses that of its start.
 func (v *vm) stopProgram(ctx context.Context, action vmm.Action) {
-	if action.StopOrder == nil || action.Assignment.GetSpec().GetBoot().GetProgram() == nil {
+	if action.StopOrder == nil || !bootspec.HasPrograms(action.Assignment.GetSpec().GetBoot()) {
 		return
 	}
 

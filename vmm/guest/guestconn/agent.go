@@ -125,10 +125,6 @@ func (a *Agents) WaitUntilUp(ctx context.Context, run string, alive func() bool)
 		if ctx.Err() != nil || !alive() {
 			return err
 		}
-
-		select {
-		case <-ctx.Done():
-		case <-time.After(agentRetry):
-		}
+		pause(ctx, agentRetry)
 	}
 }

@@ -141,7 +141,7 @@ func TestCommandCheckReportsEndOfOutput(t *testing.T) {
 		"printf '%9999s\\033no' >&2; false": "the command ended with exit code 1:  no",
 	} {
 		h := &blixardv1.Health{Probe: &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"sh", "-c", script}}}}
-		if err := a.CheckHealth(t.Context(), h, g.at, nil); fmt.Sprint(err) != want {
+		if err := a.CheckHealth(t.Context(), h, g.at, "", nil); fmt.Sprint(err) != want {
 			t.Errorf("%s: got %v, want %s", script, err, want)
 		}
 	}

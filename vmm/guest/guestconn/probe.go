@@ -18,8 +18,8 @@ import (
 // Dialer opens a connection to a guest, like net.Dialer.DialContext.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-// CheckHealth runs one check, and returns nil if the guest is healthy.
-func (a *Agents) CheckHealth(ctx context.Context, health *blixardv1.Health, run string, dial Dialer) error {
+// CheckHealth runs one check, and returns nil if the guest is healthy. container is empty for a whole VM.
+func (a *Agents) CheckHealth(ctx context.Context, health *blixardv1.Health, run, container string, dial Dialer) error {
 	usesNetwork := health.GetTcp() != nil || health.GetHttp() != nil
 	hasHost := health.GetTcp().GetHost() != "" || health.GetHttp().GetHost() != ""
 	if usesNetwork && !hasHost { // an empty host would mean this host
@@ -31,7 +31,7 @@ func (a *Agents) CheckHealth(ctx context.Context, health *blixardv1.Health, run 
 		return a.Ping(ctx, run)
 	case *blixardv1.Health_Command:
 		return a.WithConn(ctx, run, func(c *agent.Client) error {
-			return probeCommand(ctx, c, probe.Command.Argv)
+			return probeCommand(ctx, c.Container(container), probe.Command.Argv)
 		})
 	case *blixardv1.Health_Tcp:
 		return probeTCP(ctx, joinHostPort(probe.Tcp.Host, probe.Tcp.Port), dial)
@@ -48,7 +48,7 @@ func (a *Agents) Inspect(ctx context.Context, action vmm.Action, run string) vmm
 
 	done := vmm.Done{Action: action.ID, UID: action.Instance.UID}
 	err := a.WithConn(ctx, run, func(c *agent.Client) error {
-		sockets, err := c.ListSockets(ctx)
+		sockets, err := c.Container(action.Container).ListSockets(ctx)
 		done.Sockets = vmm.Sockets(sockets)
 		return err
 	})

@@ -78,7 +78,7 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 		{get("/", 204), "returned 200 OK"},
 		{get("/slow", 0), "deadline exceeded"},
 	} {
-		err := new(Agents).CheckHealth(probeContext(t, c.want), c.health, "", new(net.Dialer).DialContext)
+		err := new(Agents).CheckHealth(probeContext(t, c.want), c.health, "", "", new(net.Dialer).DialContext)
 		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%v: got %v, want %q", c.health, err, c.want)
 		}
@@ -86,7 +86,7 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 			t.Errorf("%v: %v is said to be our fault", c.health, err)
 		}
 	}
-	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(Agents).CheckHealth(probeContext(t, ""), &blixardv1.Health{}, "", new(net.Dialer).DialContext)} {
+	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(Agents).CheckHealth(probeContext(t, ""), &blixardv1.Health{}, "", "", new(net.Dialer).DialContext)} {
 		if !CausedByHost(err) {
 			t.Errorf("%v is said to be the guest's fault", err)
 		}
@@ -96,18 +96,18 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 func TestAgentProbeReconnectsAfterTimeout(t *testing.T) {
 	t.Parallel()
 	at := filepath.Join(t.TempDir(), "agent")
-	if err := new(Agents).CheckHealth(probeContext(t, ""), agentProbe, at, new(net.Dialer).DialContext); err == nil || !CausedByHost(err) {
+	if err := new(Agents).CheckHealth(probeContext(t, ""), agentProbe, at, "", new(net.Dialer).DialContext); err == nil || !CausedByHost(err) {
 		t.Errorf("without a socket: %v", err)
 	}
 	g := newGuestAgent(t)
 	a := new(Agents)
 	defer a.Close()
 	g.deaf.Store(true)
-	if err := a.CheckHealth(probeContext(t, "deadline exceeded"), agentProbe, g.at, new(net.Dialer).DialContext); !errors.Is(err, context.DeadlineExceeded) || CausedByHost(err) {
+	if err := a.CheckHealth(probeContext(t, "deadline exceeded"), agentProbe, g.at, "", new(net.Dialer).DialContext); !errors.Is(err, context.DeadlineExceeded) || CausedByHost(err) {
 		t.Errorf("without an answer: %v", err)
 	}
 	g.deaf.Store(false)
-	if err := a.CheckHealth(probeContext(t, ""), agentProbe, g.at, new(net.Dialer).DialContext); err != nil {
+	if err := a.CheckHealth(probeContext(t, ""), agentProbe, g.at, "", new(net.Dialer).DialContext); err != nil {
 		t.Errorf("over a new connection: %v", err)
 	}
 }

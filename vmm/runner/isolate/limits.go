@@ -16,6 +16,7 @@ const (
 	serverMiB    = 64   // for the block server that a volume with copies or backups may have
 	overheadCPU  = 50   // hundredths of a CPU, for threads other than vCPUs
 	vmTasks      = 1024 // threads and processes, besides the vcpus
+	deviceTasks  = 32   // for the block server of a volume, or the virtiofsd of a share
 	programTasks = 4096 // threads and processes of a plain program
 )
 
@@ -35,12 +36,13 @@ func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 	spec := a.GetSpec()
 	vcpus := uint64(max(spec.GetVcpus(), 1))
 	shares := uint64(cmp.Or(spec.GetCpuShares(), defaultShares))
+	helpers := uint64(len(spec.GetVolumes()) + len(spec.GetShares()))
 
 	limits := cgroup.Limits{
 		MemoryBytes: memoryLimitMiB(a, emulates) << 20,
 		CPUs:        vcpus*oneCPU + overheadCPU,
 		Weight:      vcpus * ordinaryWeight * shares / defaultShares,
-		Processes:   vcpus + vmTasks,
+		Processes:   vcpus + vmTasks + helpers*deviceTasks,
 	}
 	if spec.GetProcess() != nil {
 		limits.Processes = programTasks

@@ -61,6 +61,8 @@ func Main(args []string) int {
 			return jailMain(args[1:])
 		}
 	}
+
+	raiseFileLimit() // a hypervisor needs several files for each device, and a shell allows only 1024
 	return shimMain(args)
 }
 

@@ -449,6 +449,14 @@ func isSocket(path string) bool {
 
 // raiseLimits raises the resource limits to those of microvm.nix's units, as far as permitted.
 func raiseLimits() {
+	raiseFileLimit()
+
+	infinity := ^uint64(0)
+	_ = syscall.Setrlimit(unix.RLIMIT_MEMLOCK, &syscall.Rlimit{Cur: infinity, Max: infinity})
+}
+
+// raiseFileLimit lets this process and its children open as many files as a service of systemd, as far as permitted.
+func raiseFileLimit() {
 	const files = 1048576
 
 	err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: files, Max: files})
@@ -459,9 +467,6 @@ func raiseLimits() {
 			_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit)
 		}
 	}
-
-	infinity := ^uint64(0)
-	_ = syscall.Setrlimit(unix.RLIMIT_MEMLOCK, &syscall.Rlimit{Cur: infinity, Max: infinity})
 }
 
 // killChildren kills all descendants when there is no namespace. Orphans become our children, and

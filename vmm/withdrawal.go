@@ -1,0 +1,130 @@
+package vmm
+
+// This file withdraws replicas before they stop: see service.go.
+
+// withdrawal is the progress of a replica that is to stop.
+type withdrawal struct {
+	begunAt     int64 // when the withdrawal began, or 0
+	confirmedAt int64 // when no host led connections to the replica any more
+	idle        bool  // the guest had no connections after that
+}
+
+const withdrawingMessage = "the replica gets no new connections, and finishes its open ones"
+
+// planWithdrawals reports whether the stop of the VM must wait for one of its members, and returns an action for that
+// time, or nil. All members are withdrawn at once.
+func (u *Unit) planWithdrawals(now int64, c Context) (_ *Action, waits bool) {
+	for m := range u.members {
+		action, memberWaits := m.planWithdrawal(now, c, u.withdrawalLimit(m, c))
+		if action != nil {
+			return action, true
+		}
+		waits = waits || memberWaits
+	}
+	return nil, waits
+}
+
+// cancelWithdrawals returns the members of a VM that is to keep running to their services, unless they must stop themselves.
+func (u *Unit) cancelWithdrawals() {
+	u.whole.replica.withdrawal = withdrawal{}
+	for _, container := range u.containers {
+		if container.state() != containerStopping {
+			container.replica.withdrawal = withdrawal{}
+		}
+	}
+}
+
+// planWithdrawal reports whether the stop of a replica must wait, and returns an action for that time, or nil.
+// limit is how long the whole withdrawal may take.
+func (m *member) planWithdrawal(now int64, c Context, limit int64) (_ *Action, waits bool) {
+	if !m.needsWithdrawal() {
+		return nil, false
+	}
+
+	u := m.unit
+	r := &m.replica
+	if r.begunAt == 0 {
+		r.begunAt = now
+	}
+	if r.idle || !u.waitsUntil(now, r.begunAt+limit) {
+		return nil, false
+	}
+
+	// For a migration that the cluster has ended, planSend orders Unsend.
+	hasStaleSend := u.isMigratingOut() && u.Want.Migration == nil
+	if hasStaleSend && !u.isBusy() {
+		return u.planSend(now, c), true
+	}
+
+	// The number of connections means nothing while other hosts may add to it, and a frozen guest can't tell it.
+	if r.confirmedAt == 0 || u.isSuspended() {
+		return nil, true
+	}
+	return m.planInspect(now, c), true
+}
+
+// needsWithdrawal reports whether the member is a replica that may finish connections before its stop.
+func (m *member) needsWithdrawal() bool {
+	if !m.isReplica() || len(m.spec().NetworkInterfaces()) == 0 {
+		return false
+	}
+	if !m.mayBeAlive() || m.wasAskedToStop() {
+		return false
+	}
+	if m.health.mustRestart || m.unit.whole.health.mustRestart {
+		return false
+	}
+	return !m.unit.Seen.Paused || m.unit.mayResume()
+}
+
+// mayResume reports whether a guest that is reported as paused may continue without another action.
+func (u *Unit) mayResume() bool {
+	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
+	if wasResumed || u.isMigratingOut() {
+		return true
+	}
+
+	isStuckOnDisk := u.Seen.DiskFull && u.pendingVerb != Snapshot
+	return u.pause.snapshotResumes && !isStuckOnDisk
+}
+
+// withdrawalLimit returns how long the withdrawal of a member may delay the stop of the VM.
+func (u *Unit) withdrawalLimit(m *member, c Context) int64 {
+	limit := int64(m.spec().StopGraceMs()) * milli
+	if order := u.stopOrder(); order != nil {
+		limit = int64(order.GetStopGraceMs()) * milli
+	}
+	if c.ShutdownAt != 0 {
+		limit = min(limit, shortWithdrawal)
+	}
+	return limit
+}
+
+func (m *member) isWithdrawing() bool { return m.replica.begunAt != 0 && !m.wasAskedToStop() }
+
+func (m *member) awaitsConfirmation() bool { return m.isWithdrawing() && m.replica.confirmedAt == 0 }
+
+// AwaitedWithdrawals returns the names of the members whose stops wait for ConfirmWithdrawal. A whole VM has the empty name.
+func (u *Unit) AwaitedWithdrawals() (names []string) {
+	for m := range u.members {
+		if m.awaitsConfirmation() {
+			names = append(names, m.name)
+		}
+	}
+	return names
+}
+
+// ConfirmWithdrawal records that no host leads new connections to a member. The leader was asked at askedAt.
+func (u *Unit) ConfirmWithdrawal(now, askedAt int64, name string) {
+	for m := range u.members {
+		// An answer to an earlier question confirms an earlier withdrawal.
+		if m.name != name || !m.awaitsConfirmation() || askedAt < m.replica.begunAt {
+			continue
+		}
+
+		// A handshake may still be on its way, so only a later inspection counts.
+		m.replica.confirmedAt = now
+		m.replica.inspectID = 0
+		m.replica.nextInspectAt = now + inspectInterval
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -17,12 +18,14 @@ const withdrawalSyncInterval = 200 * milli
 
 // noteWithdrawals makes the host report at once when its router has carried out a change for which a stop may wait.
 func (h *host) noteWithdrawals(change *logv1.NetworkTable) {
-	isWithdrawn := func(e *logv1.Endpoint) bool {
-		return e.GetService() != "" && e.Replica <= logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
-	}
-	if slices.ContainsFunc(change.GetEndpoints(), isWithdrawn) {
+	if slices.ContainsFunc(change.GetEndpoints(), hasWithdrawnReplica) {
 		h.network.awaitedRevision = change.Revision
 	}
+}
+
+func hasWithdrawnReplica(row *logv1.Endpoint) bool {
+	isWithdrawn := row.GetService() != "" && row.Replica <= logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
+	return isWithdrawn || slices.ContainsFunc(row.GetContainers(), hasWithdrawnReplica)
 }
 
 // takeRouted notes the revision of the table that the router has carried out. 0 stands for no report.
@@ -89,10 +92,11 @@ func (l *leader) confirmWithdrawals(sync *logv1.Sync, host *logv1.HostState) []s
 	}
 
 	var confirmed []string
-	for _, uid := range sync.Withdrawing {
+	for _, entry := range sync.Withdrawing {
+		uid, container := bootspec.SplitName(entry)
 		vm := l.state.VMByUID(uid)
-		if network.IsWithdrawn(vm) && vm.GetEndpointRevision() <= l.routedEverywhere {
-			confirmed = append(confirmed, uid)
+		if network.IsWithdrawn(record.Member(vm, container)) && vm.GetEndpointRevision() <= l.routedEverywhere {
+			confirmed = append(confirmed, entry)
 		}
 	}
 	return confirmed

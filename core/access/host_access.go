@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Only admins may change a VM that reaches its host. This file has the changes that arrive at such a VM
@@ -26,7 +27,7 @@ type Surroundings interface {
 }
 
 // deployAnnotations make 'blixard deploy', which only admins run, take over or delete a VM.
-var deployAnnotations = []string{vmspec.ProjectAnnotation, vmspec.RecordAnnotation}
+var deployAnnotations = []string{vmspec.ProjectAnnotation, vmspec.RecordAnnotation, vmspec.ContainerAnnotation}
 
 // IsGuarded reports whether a VM reaches its host, or still runs with a spec that does. The VM may be nil.
 func IsGuarded(s Records, vm *logv1.VM) bool {
@@ -252,8 +253,25 @@ func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
 	return config
 }
 
-// oversteps reports whether a spec writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
+// oversteps reports whether a spec has something that only an admin may add to the spec old, which may be nil.
 func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
+	for _, member := range bootspec.Members(spec) {
+		for _, key := range deployAnnotations {
+			value, isSet := member.Container.GetAnnotations()[key]
+			oldValue, wasSet := vmspec.ContainerNamed(old, member.Name).GetAnnotations()[key]
+			if isSet && (!wasSet || value != oldValue) {
+				return true
+			}
+		}
+		if memberOversteps(s, member.Spec, vmspec.MemberSpec(old, member.Name)) {
+			return true
+		}
+	}
+	return false
+}
+
+// memberOversteps reports whether a member writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
+func memberOversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 	for _, mount := range spec.GetVolumes() {
 		if !mount.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, mount.GetVolume()) {
 			return true

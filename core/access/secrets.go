@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file decides which VMs use a secret, and how a request changes the record of a secret.
@@ -72,9 +73,12 @@ func (s SecretSite) IsFor(vm *logv1.VM, name string) bool {
 
 // CheckSpec returns an error if a spec names a secret that does not exist.
 func (s SecretSite) CheckSpec(spec *blixardv1.VMSpec) *logv1.Error {
-	for i, m := range spec.GetSecrets() {
-		if s.Secret(m.Secret) == nil {
-			return text.FailedPrecondition(fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)
+	for _, member := range bootspec.Members(spec) {
+		for i, m := range member.Spec.GetSecrets() {
+			if s.Secret(m.Secret) == nil {
+				field := vmspec.MemberField(spec, member.Name, fmt.Sprintf("spec.secrets[%d]", i))
+				return text.FailedPrecondition(field, text.SpecSecretNotFound, m.Secret)
+			}
 		}
 	}
 	return nil

@@ -43,6 +43,8 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		LeaseMs:       placed.TargetLeaseMs,
 		Hypervisor:    placed.Hypervisor,
 		PowerOrder:    vm.PowerOrder,
+
+		ContainerOrders: s.assignedOrders(vm),
 	}
 
 	// A standby placement is the other end of a migration. Running the VM there would create a second

@@ -91,7 +91,21 @@ func (tx *tx) assumeRunning(vm *logv1.VM) {
 	if isDown(vm) {
 		return
 	}
+
+	var containers []*logv1.ContainerStatus
+	for _, order := range vm.ContainerOrders {
+		if isToRun(order) {
+			containers = append(containers, &logv1.ContainerStatus{
+				Name:          order.Name,
+				Phase:         logv1.Phase_PHASE_RUNNING,
+				Attempt:       1,
+				RunGeneration: order.RunGeneration,
+				Replica:       logv1.ReplicaState_REPLICA_STATE_SERVING,
+			})
+		}
+	}
 	tx.assumeObserved(vm, &logv1.Observation{
+		Containers:      containers,
 		Phase:           logv1.Phase_PHASE_RUNNING,
 		Reason:          string(vocab.Running),
 		Attempt:         vm.Status.GetAttempt() + 1,

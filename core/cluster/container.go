@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Users name a container image, such as nginx:1.29, and the registry may give that name to
@@ -20,54 +21,83 @@ import (
 // placeholderName is a valid name for a VM or a volume. It is passed to a validation of which only the spec matters.
 const placeholderName = "a"
 
-// resolveContainer returns spec with its container reference replaced by the image's files and a
-// kernel. An existing VM keeps its kernel. op is nil for a new VM.
-func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (*blixardv1.VMSpec, *logv1.Response) {
+// resolveImages returns spec with the files of its container images and a kernel in place of their names. An existing VM
+// keeps its kernel. op is nil for a new VM. The missing volumes of the images are added to unnamed, unless that is nil.
+func (s *State) resolveImages(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Response) {
 	old := s.VM(op.GetName()) // nil for a new VM
-	wanted := spec.GetImage()
-	if wanted == nil {
-		// A container stays a container, because a plain spec could name another kernel.
-		if record.WrittenSpec(old).GetImage() != nil {
-			return nil, &logv1.Response{Error: text.Invalid("spec", text.KindChanged)}
-		}
+
+	// A container stays a container, because a plain spec could name another kernel.
+	becomesPlain := vmspec.NamesImages(record.WrittenSpec(old)) && !vmspec.NamesImages(spec)
+	formsOrSplitsPod := old != nil && bootspec.IsPod(old.Spec) != bootspec.IsPod(spec)
+	if becomesPlain || formsOrSplitsPod {
+		return nil, &logv1.Response{Error: text.Invalid("spec", text.KindChanged)}
+	}
+	if !vmspec.NamesImages(spec) {
 		return spec, nil
 	}
 
-	image := s.imageForContainer(wanted.Reference, old, op)
-	if image.GetContainer() == nil {
-		return nil, refuseField("spec.image.reference", text.ContainerMissing, wanted.Reference)
+	resolved, err := vmspec.Resolve(spec, func(member bootspec.Member) (*blixardv1.VMSpec, *logv1.Error) {
+		return s.resolveMember(member, old, op, unnamed)
+	})
+	if err != nil {
+		return nil, &logv1.Response{Error: err}
 	}
-	kernel := s.kernelForContainer(old)
-	if kernel == nil {
-		return nil, refuseField("spec.image", text.GuestKernelMissing)
-	}
-
-	imageFile := &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}
-	resolved := vmspec.WithImage(spec, imageFile, image.Container, kernel)
 
 	if old != nil {
-		change := record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
-		change.Update(resolved, wanted) // sets the writable layers in resolved
-
-		// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
-		paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)
-		unused := change.KeepVolumes(resolved, paths, op.DetachPaths, s.Volume)
-		if unused != nil {
-			return nil, refuseField("spec.image.volumes", text.UnnamedVolumeUnused, unused.Volume, unused.MountPoint)
+		vmspec.KeepLayerSize(resolved, old.Spec)
+		if unused := s.imageChange(old).AbandonedVolume(resolved, op.DetachPaths); unused != nil {
+			return nil, refuseField("spec.pod.containers", text.UnnamedVolumeUnused, unused.Volume, unused.MountPoint)
 		}
 	}
 
-	// The user's spec was validated before, but the values from the image were not.
-	if len(resolved.GetBoot().Program.Argv) == 0 {
-		return nil, refuseField("spec.image.args", text.ContainerHasNoCommand, wanted.Reference)
-	}
+	// The user's spec was validated before, but the values from the images were not.
 	if err := vmspec.ValidateVM(placeholderName, resolved); err != nil {
 		return nil, &logv1.Response{Error: err}
 	}
 	return resolved, nil
 }
 
-// imageForContainer returns the image that a VM gets for the reference in its spec, or nil. old and op are nil for a new VM.
+func (s *State) imageChange(old *logv1.VM) record.ImageChange {
+	return record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
+}
+
+// resolveMember is resolveImages for one member of the VM old.
+func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Error) {
+	wanted := member.Spec.GetImage()
+	image := s.imageForContainer(wanted.Reference, record.Member(old, member.Name), op)
+	if image.GetContainer() == nil {
+		return nil, text.FailedPrecondition("spec.image.reference", text.ContainerMissing, wanted.Reference)
+	}
+	kernel := s.kernelForContainer(old)
+	if kernel == nil {
+		return nil, text.FailedPrecondition("spec.image", text.GuestKernelMissing)
+	}
+
+	imageFile := &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}
+	resolved := vmspec.WithImage(member.Spec, imageFile, image.Container, kernel)
+	paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)
+
+	if old != nil {
+		change := s.imageChange(old).Of(member.Name)
+		change.Update(resolved, wanted) // sets the writable layers in resolved
+
+		// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
+		unused := change.KeepVolumes(resolved, paths, op.DetachPaths, s.Volume)
+		if unused != nil {
+			return nil, text.FailedPrecondition("spec.image.volumes", text.UnnamedVolumeUnused, unused.Volume, unused.MountPoint)
+		}
+	}
+
+	if len(resolved.GetBoot().Program.Argv) == 0 {
+		return nil, text.FailedPrecondition("spec.image.args", text.ContainerHasNoCommand, wanted.Reference)
+	}
+	if unnamed == nil {
+		return resolved, nil
+	}
+	return resolved, unnamed.addMissing(resolved, paths)
+}
+
+// imageForContainer returns the image that a member gets for the reference in its spec, or nil. old is nil for a new member.
 func (s *State) imageForContainer(reference string, old *logv1.VM, op *logv1.UpdateVMOp) *logv1.ArtifactRecord {
 	// The reference may name another image by now. An update of something else, such as the memory, must
 	// not switch the VM to that image, so the reference is looked up again only on request.

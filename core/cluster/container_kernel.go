@@ -22,7 +22,7 @@ func (s *State) Kernels() []*logv1.GuestKernel {
 // cluster has none. old is nil for a new VM.
 func (s *State) kernelForContainer(old *logv1.VM) *logv1.GuestKernel {
 	// The resolved spec is checked and not the written one, because a VM from a restored backup has only a plain spec.
-	if boot := old.GetSpec().GetBoot(); boot.GetProgram() != nil {
+	if boot := old.GetSpec().GetBoot(); bootspec.HasPrograms(boot) {
 		return bootspec.KernelOf(boot)
 	}
 

@@ -6,54 +6,53 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Each path that a container image declares as VOLUME gets a volume when a VM gets the image, unless the
 // user mounts something there. These volumes are in VM.spec, and not in VM.written_spec.
 
-// addImageVolumes adds the missing volumes of its image to the spec of a VM, and returns them. They are not
-// stored yet.
-func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
-	written := vm.WrittenSpec.GetImage()
-	if written == nil {
-		return nil, nil
-	}
+// unnamedVolumes collects the volumes that one entry creates for the images of a VM. They are not stored yet.
+type unnamedVolumes struct {
+	tx            *tx
+	vmName, vmUID string // vmUID is empty for a new VM
+	paths         int    // of all members so far
+	created       []*logv1.ClusterVolume
+}
 
+// addMissing mounts a new volume at each of the paths at which the spec of a member has no mount.
+func (u *unnamedVolumes) addMissing(spec *blixardv1.VMSpec, paths []string) *logv1.Error {
 	// Names and uids contain this entry, which makes them unique. For a new VM, the VM's uid is the entry already.
-	entry := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
-	uidPrefix := vm.Uid
-	if vm.Uid != entry {
-		uidPrefix += "." + entry
+	entry := u.tx.uidOfEntry()
+	uidPrefix := entry
+	if u.vmUID != "" {
+		uidPrefix = u.vmUID + "." + entry
 	}
 
 	// With its dots, a name such as pg-16.2.1 would give the form that is reserved for own volumes.
 	const maxNamePrefixLength = 36
-	namePrefix := strings.ReplaceAll(vm.Name, ".", "-")
+	namePrefix := strings.ReplaceAll(u.vmName, ".", "-")
 
-	image := tx.Artifact(record.ImageOf(vm.Spec))
-	for i, path := range vmspec.VolumePaths(image.Container, written.Volumes...) {
-		name := fmt.Sprintf("%.*s-%s-%d", maxNamePrefixLength, namePrefix, entry, i)
-		isAdded := record.AddImageVolume(vm.Spec, name, path, i)
+	for _, path := range paths {
+		number := u.paths
+		u.paths++
+
+		name := fmt.Sprintf("%.*s-%s-%d", maxNamePrefixLength, namePrefix, entry, number)
+		isAdded := record.AddImageVolume(spec, name, path, number)
 		if !isAdded { // the path has a mount already
 			continue
 		}
-		if tx.Volume(name) != nil {
-			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
+		if u.tx.Volume(name) != nil {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.VolumeExists, name)
 		}
 
-		addedMount := vm.Spec.Volumes[len(vm.Spec.Volumes)-1]
-		spec := &logv1.VolumeSpec{SizeMib: record.ImageVolumeMiB(vm.Spec, addedMount)}
-		uid := fmt.Sprintf("%s.%d", uidPrefix, i)
-		volumes = append(volumes, tx.newVolume(name, uid, spec))
+		addedMount := spec.Volumes[len(spec.Volumes)-1]
+		size := &logv1.VolumeSpec{SizeMib: record.ImageVolumeMiB(spec, addedMount)}
+		uid := fmt.Sprintf("%s.%d", uidPrefix, number)
+		u.created = append(u.created, u.tx.newVolume(name, uid, size))
 	}
-
-	// The spec was valid, but the added mounts may have changed that.
-	if err := vmspec.ValidateVM(vm.Name, vm.Spec); err != nil {
-		return nil, &logv1.Response{Error: err}
-	}
-	return volumes, nil
+	return nil
 }
 
 // newVolume returns a volume without a host, which is not stored yet. The default format is raw.

@@ -595,8 +595,7 @@ func (tx *tx) touchLayer(vm *logv1.VM) {
 
 // outdatedLayer returns the writable layer of a VM if ClusterVolume.idle must change. The VM may be nil.
 func (s *State) outdatedLayer(vm *logv1.VM) *logv1.ClusterVolume {
-	isContainer := vm.GetSpec().GetBoot().GetProgram() != nil
-	if !isContainer {
+	if !bootspec.HasPrograms(vm.GetSpec().GetBoot()) {
 		return nil
 	}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
@@ -151,7 +152,7 @@ func (tx *tx) touchDrains(changed proto.Message) {
 
 	// A drain may wait for a replica on any host.
 	vm, _ := changed.(*logv1.VM)
-	isReplica := vm.GetSpec().GetService() != ""
+	isReplica := len(vmspec.Services(vm.GetSpec())) > 0
 	if isReplica {
 		tx.retryDrains()
 		return

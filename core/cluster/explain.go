@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
@@ -249,6 +250,9 @@ func explainGuestCondition(vm *logv1.VM) string {
 	if crashLoop := record.DescribeCrashLoop(vm); crashLoop != "" {
 		return crashLoop
 	}
+	if failed := record.DescribeFailedContainer(vm); failed != "" {
+		return failed
+	}
 	if hostLoss := record.DescribeHostLoss(vm); hostLoss != "" {
 		return hostLoss
 	}
@@ -307,7 +311,7 @@ func (s *State) explainHostChoice(vm *logv1.VM, node *logv1.Node) string {
 	if local := s.vmNeed(vm).Local; len(local) > 0 {
 		return fmt.Sprintf("the VM was placed on %s, which has its %s (log entry %d)", node.GetName(), local[0].What, entry)
 	}
-	if service := vm.Spec.GetService(); service != "" {
+	if service := record.DescribeNames(vmspec.Services(vm.Spec)); service != "" {
 		return fmt.Sprintf("the VM was placed on %s, the suitable host with the fewest replicas of %s, and then the most free resources (log entry %d)",
 			node.GetName(), service, entry)
 	}

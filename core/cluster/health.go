@@ -5,6 +5,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Hosts run the health checks (package vmm). This file adds events for changes, and describes failures.
@@ -17,9 +18,9 @@ func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 
 	switch {
 	case isUnhealthy && !isShownUnhealthy(vm, o.Attempt):
-		tx.addEvent(vocab.EventVMUnhealthy, vm.Name, n.Name, o.HealthMessage)
+		tx.addMemberEvent(vocab.EventVMUnhealthy, vm, n, o.HealthMessage)
 	case isHealthy && wasUnhealthy:
-		tx.addEvent(vocab.EventVMHealthy, vm.Name, n.Name, text.VMHealthy.With())
+		tx.addMemberEvent(vocab.EventVMHealthy, vm, n, text.VMHealthy.With())
 	}
 }
 
@@ -40,9 +41,9 @@ func (tx *tx) recordDiskFull(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) 
 	}
 }
 
-// recordFailure stores a newly reported failure in status, and adds events for it and for the start of a
+// recordFailure returns the last failure of a member, and adds events for a new one and for the start of a
 // crash loop.
-func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) {
+func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) *logv1.Failure {
 	// Each observation repeats the last failure.
 	failure := observed.LastFailure
 	known := vm.GetStatus().GetLastFailure()
@@ -50,27 +51,32 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 	if isNew {
 		failure = clone(failure)
 		failure.Time = tx.wallTime()
-		status.LastFailure = failure
+		known = failure
 		tx.addEndEvents(node, vm, failure)
 	}
 
 	beginsCrashLoop := observed.Failures >= record.CrashLoops && vm.GetStatus().GetFailures() < record.CrashLoops
 	if vm.Run && beginsCrashLoop {
-		tx.addEvent(vocab.EventVMCrashLoop, vm.Name, node.Name, text.VMCrashLoop.With(observed.Failures))
+		sentence := text.VMCrashLoop
+		if bootspec.IsContainerName(vm.Name) {
+			sentence = text.ContainerCrashLoop
+		}
+		tx.addMemberEvent(vocab.EventVMCrashLoop, vm, node, sentence.With(observed.Failures))
 	}
+	return known
 }
 
 // addEndEvents adds the events for an attempt that has ended without an order.
 func (tx *tx) addEndEvents(node *logv1.Node, vm *logv1.VM, failure *logv1.Failure) {
 	if record.IsCleanExit(vocab.ReasonOf(failure), failure.ExitCode) {
-		tx.addEvent(vocab.EventVMExited, vm.Name, node.Name, text.VMExited.With(failure.Attempt))
+		tx.addMemberEvent(vocab.EventVMExited, vm, node, text.VMExited.With(failure.Attempt))
 		return
 	}
 
 	// A host sends only its newest observation, and it may end an unhealthy VM between two Syncs.
 	message := record.FirstLine(failure.Message)
 	if vocab.ReasonOf(failure) == vocab.Unhealthy && !isShownUnhealthy(vm, failure.Attempt) {
-		tx.addEvent(vocab.EventVMUnhealthy, vm.Name, node.Name, message)
+		tx.addMemberEvent(vocab.EventVMUnhealthy, vm, node, message)
 	}
-	tx.addEvent(vocab.EventVMFailed, vm.Name, node.Name, text.VMFailed.With(failure.Attempt, failure.Reason, message))
+	tx.addMemberEvent(vocab.EventVMFailed, vm, node, text.VMFailed.With(failure.Attempt, failure.Reason, message))
 }

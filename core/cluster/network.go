@@ -130,11 +130,8 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 	stored := s.VM(vm.Name)
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
-		joinsService := stored.GetSpec().GetService() != vm.Spec.Service
-		if joinsService {
-			if err := network.CheckServiceJoin(s.otherReplicas(vm), rules.Lowest, vmspec.ReachesHost); err != nil {
-				return &logv1.Response{Error: err}
-			}
+		if err := s.checkServiceJoins(vm, stored, rules.Lowest); err != nil {
+			return &logv1.Response{Error: err}
 		}
 	}
 

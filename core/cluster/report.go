@@ -127,7 +127,8 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	}
 
 	status := tx.observedStatus(vm, observed)
-	tx.recordFailure(node, vm, observed, status)
+	status.LastFailure = tx.recordFailure(node, vm, observed)
+	status.Containers = tx.observeContainers(node, vm, observed)
 	tx.recordHealthChange(node, vm, observed)
 	tx.recordDiskFull(node, vm, observed)
 	tx.recordContinuation(node, vm, observed)
@@ -157,6 +158,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 		}
 		tx.deleteAfterEnd(node, vm)
 	}
+	tx.recordFinishedContainers(node, vm, observed)
 	if vm.Deleting {
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	}
@@ -220,10 +222,9 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 		Sequence:           observed.Sequence,
 		AssignmentRevision: observed.AssignmentRevision,
 
-		Attempt:     observed.Attempt,
-		ExitCode:    observed.ExitCode,
-		Failures:    observed.Failures,
-		LastFailure: vm.GetStatus().GetLastFailure(), // recordFailure replaces it
+		Attempt:  observed.Attempt,
+		ExitCode: observed.ExitCode,
+		Failures: observed.Failures,
 
 		SpecGeneration:  observed.SpecGeneration,
 		BuiltGeneration: observed.BuiltGeneration,

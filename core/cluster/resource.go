@@ -276,6 +276,8 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 		Restart:        op.Restart,
 		ResolveImage:   op.ResolveImage,
 		DetachPaths:    op.DetachPaths,
+
+		StoppedContainers: op.StoppedContainers,
 	}, nil
 }
 

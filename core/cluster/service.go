@@ -5,19 +5,47 @@ import (
 
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// otherReplicas returns the other VMs of a VM's service, as Shown does.
-func (s *State) otherReplicas(vm *logv1.VM) (list []*logv1.VM) {
-	for _, name := range s.addresses.Replicas(vm.Spec.GetService()) {
-		if name != vm.Name {
-			list = append(list, s.Shown(s.VM(name)))
+// replicasOf returns the members that have a service as Shown does, except those of one VM.
+func (s *State) replicasOf(service, except string) (list []*logv1.VM) {
+	for _, replica := range s.addresses.Replicas(service) {
+		if name, container := bootspec.SplitName(replica); name != except {
+			list = append(list, record.Member(s.Shown(s.VM(name)), container))
 		}
 	}
 	return list
+}
+
+// otherReplicas returns the replicas that other VMs have of a VM's services, as Shown does. The replicas in one pod
+// stop together, so they can neither wait for each other nor be spread.
+func (s *State) otherReplicas(vm *logv1.VM) (list []*logv1.VM) {
+	for _, service := range vmspec.Services(vm.Spec) {
+		list = append(list, s.replicasOf(service, vm.Name)...)
+	}
+	return list
+}
+
+// checkServiceJoins returns an error if only an admin may add a VM to one of its new services. stored may be nil.
+func (s *State) checkServiceJoins(vm, stored *logv1.VM, lowestPort uint32) *logv1.Error {
+	// The containers of a pod share a kernel, so the access of one counts for all.
+	reachesHost := func(replica *logv1.VM) bool { return vmspec.ReachesHost(s.VM(record.VMName(replica)).Spec) }
+
+	for _, service := range vmspec.Services(vm.Spec) {
+		if slices.Contains(vmspec.Services(stored.GetSpec()), service) {
+			continue
+		}
+		if err := network.CheckServiceJoin(s.replicasOf(service, vm.Name), lowestPort, reachesHost); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // replicaPlaces returns where the other replicas of a VM's service are, for the scheduler.
@@ -33,32 +61,33 @@ func (s *State) awaitsReplica(vm *logv1.VM) bool {
 
 // drainOrder returns the VMs of a host by priority, except that the unhealthy replicas of a service come
 // just before its first healthy one, which would wait for them.
-func (s *State) drainOrder(node uint64) []*logv1.VM {
+func (s *State) drainOrder(node uint64) (list []*logv1.VM) {
 	placed := s.placedByPriority(node)
-	hasHealthyListed := map[string]bool{} // by service
-
-	var list []*logv1.VM
-	for i, vm := range placed {
-		service := vm.Spec.GetService()
-		isHealthy := network.MayServe(vm)
-		if !isHealthy && hasHealthyListed[service] {
-			continue // listed before the first healthy replica
+	unhealthy := map[string][]*logv1.VM{} // by service
+	for _, vm := range placed {
+		for _, member := range record.Members(vm) {
+			if service := member.Spec.GetService(); service != "" && !network.MayServe(member) {
+				unhealthy[service] = append(unhealthy[service], vm)
+			}
 		}
-
-		if isHealthy && !hasHealthyListed[service] {
-			hasHealthyListed[service] = true
-			list = append(list, unhealthyReplicasAmong(placed[i+1:], service)...)
-		}
-		list = append(list, vm)
 	}
-	return list
-}
 
-func unhealthyReplicasAmong(vms []*logv1.VM, service string) (list []*logv1.VM) {
-	for _, vm := range vms {
-		if vm.Spec.GetService() == service && !network.MayServe(vm) {
-			list = append(list, vm)
+	isListed := map[string]bool{}
+	add := func(vms ...*logv1.VM) {
+		for _, vm := range vms {
+			if !isListed[vm.Uid] {
+				isListed[vm.Uid] = true
+				list = append(list, vm)
+			}
 		}
+	}
+	for _, vm := range placed {
+		for _, member := range record.Members(vm) {
+			if network.MayServe(member) {
+				add(unhealthy[member.Spec.Service]...)
+			}
+		}
+		add(vm)
 	}
 	return list
 }
@@ -72,8 +101,7 @@ func predictReplicaStop(move *logv1.DrainMove, vm *logv1.VM, others []*logv1.VM)
 		return
 	}
 
-	isLastInService := network.MayServe(vm) && !slices.ContainsFunc(others, network.InService)
-	if isLastInService {
-		move.Message += "; " + text.DrainInterruptsService.With(vm.Spec.Service)
+	for _, service := range network.InterruptedServices(vm, others) {
+		move.Message += "; " + text.DrainInterruptsService.With(service)
 	}
 }

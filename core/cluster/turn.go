@@ -4,9 +4,11 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A VM waits for those entries of start_after that are on their way to their condition. It does not wait for one that
@@ -19,49 +21,68 @@ const maxDependencyVMs = 4096
 // placed VM is known to be true now.
 func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn {
 	dependencies := slices.Clone(vm.Spec.StartAfter)
-	seen := map[string]bool{vm.Uid: true}
+	seen := map[string]bool{vm.Name: true}
 
 	for i := 0; i < len(dependencies) && i < maxDependencyVMs; i++ {
 		dependency := dependencies[i]
 		members := s.vmsNamed(dependency.Name)
 		awaited := s.awaitedAmong(members, dependency, isCurrent)
 		if awaited != nil && !s.mayDependOn(awaited, vm) {
-			return &logv1.Turn{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(awaited, isCurrent)}
+			return &logv1.Turn{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(s.VMByUID(awaited.Uid), isCurrent)}
 		}
 
 		// A finished job does not run again. A VM that depends only on the migration of a database still needs that database.
 		for _, member := range members {
-			if record.HasFinished(member) && !seen[member.Uid] {
-				seen[member.Uid] = true
-				dependencies = append(dependencies, member.Spec.StartAfter...)
+			if record.HasFinished(member) && !seen[member.Name] {
+				seen[member.Name] = true
+				dependencies = append(dependencies, s.dependenciesOf(member)...)
 			}
 		}
 	}
 	return &logv1.Turn{Uid: vm.Uid}
 }
 
-// vmsNamed returns the replicas of a service, or else the VM with that name.
+// dependenciesOf returns what a member starts after: the dependencies of its VM, and other containers of its pod.
+func (s *State) dependenciesOf(member *logv1.VM) []*blixardv1.Dependency {
+	list := slices.Clone(member.Spec.StartAfter)
+	pod, container := bootspec.SplitName(member.Name)
+	for _, sibling := range vmspec.ContainerNamed(s.VM(pod).Spec, container).GetStartAfter() {
+		sibling = clone(sibling)
+		sibling.Name = bootspec.JoinName(pod, sibling.Name)
+		list = append(list, sibling)
+	}
+	return list
+}
+
+// vmsNamed returns the replicas of a service, or else the VM or the container with that name.
 func (s *State) vmsNamed(name string) (vms []*logv1.VM) {
 	for _, replica := range s.addresses.Replicas(name) {
-		vms = append(vms, s.VM(replica))
+		vms = append(vms, s.memberNamed(replica))
 	}
-	if single := s.VM(name); single != nil && len(vms) == 0 {
+	if single := s.memberNamed(name); single != nil && len(vms) == 0 {
 		vms = append(vms, single)
 	}
 	return vms
+}
+
+// memberNamed returns the VM or the view of a container for the name VM or VM/CONTAINER, or nil.
+func (s *State) memberNamed(name string) *logv1.VM {
+	vm, container := bootspec.SplitName(name)
+	return record.Member(s.VM(vm), container)
 }
 
 // awaitedAmong returns a VM of a dependency that is on its way to the condition, or nil. One ready replica is enough,
 // because it serves the clients of all. A job is never ready, so each of its replicas must end.
 func (s *State) awaitedAmong(members []*logv1.VM, dependency *blixardv1.Dependency, isCurrent func(*logv1.VM) bool) (awaited *logv1.VM) {
 	for _, vm := range members {
-		if !isExpectedToRun(vm) {
+		if !slices.ContainsFunc(record.Members(vm), isExpectedToRun) {
 			continue
 		}
 		if dependency.Optional && s.isTiedToSilentHost(vm) {
 			continue
 		}
-		if isReadyFor(vm, dependency) && isCurrent(vm) {
+		isAwaited := func(member *logv1.VM) bool { return isExpectedToRun(member) && !isReadyFor(member, dependency) }
+		if !slices.ContainsFunc(record.Members(vm), isAwaited) && isCurrent(vm) {
 			return nil
 		}
 		awaited = vm

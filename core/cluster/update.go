@@ -40,15 +40,12 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
-
-	next, resp := tx.generationOfUpdate(vm, op)
-	if resp != nil {
+	if resp := checkStoppedContainers(op.Spec, op.StoppedContainers); resp != nil {
 		return resp
 	}
 
-	// A container image may declare volumes, which this step adds to next.Spec.
-	draft := &logv1.VM{Name: vm.Name, Uid: vm.Uid, Spec: next.Spec, WrittenSpec: op.Spec}
-	volumes, resp := tx.addImageVolumes(draft)
+	unnamed := unnamedVolumes{tx: tx, vmName: vm.Name, vmUID: vm.Uid}
+	next, resp := tx.generationOfUpdate(vm, op, &unnamed)
 	if resp != nil {
 		return resp
 	}
@@ -57,13 +54,14 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		event:        vocab.EventVMUpdated,
 		validateOnly: op.ValidateOnly,
 		restart:      op.Restart || restartsOnUpdate(next.Spec),
-		volumes:      volumes,
+		volumes:      unnamed.created,
+		stopped:      op.StoppedContainers,
 	})
 }
 
 // generationOfUpdate returns the generation that an update gives a VM, with its image and defaults, or a refusal.
-func (tx *tx) generationOfUpdate(vm *logv1.VM, op *logv1.UpdateVMOp) (*logv1.Generation, *logv1.Response) {
-	spec, resp := tx.resolveContainer(op.Spec, op)
+func (tx *tx) generationOfUpdate(vm *logv1.VM, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*logv1.Generation, *logv1.Response) {
+	spec, resp := tx.resolveImages(op.Spec, op, unnamed)
 	if resp != nil {
 		return nil, resp
 	}
@@ -138,8 +136,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return resp
 	}
 
-	imageChange := record.ImageChange{Old: vm, History: history, Meta: tx.meta}
-	next = imageChange.Rollback(next)
+	next = tx.imageChange(vm).Rollback(next)
 	return tx.replaceSpec(vm, next, change{
 		event:   vocab.EventVMRolledBack,
 		restart: op.Restart || restartsOnUpdate(next.Spec),
@@ -238,6 +235,7 @@ type change struct {
 	restart      bool                   // restart the VM as soon as the next spec is built
 	volumes      []*logv1.ClusterVolume // of the next spec, and not stored yet
 	restore      *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
+	stopped      []string               // the added containers that wait for a start
 }
 
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
@@ -267,6 +265,10 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	vm.SpecRevision = tx.index
 	vm.Fresh = options.fresh
 	vm.RestartWhenBuilt = options.restart
+	if options.restart {
+		tx.rerunFinished(vm)
+	}
+	vm.ContainerOrders = ordersFor(spec, vm.ContainerOrders, options.stopped)
 	if options.restore != nil {
 		tx.orderRestore(vm, options.restore)
 	}
@@ -341,8 +343,9 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 	}
 
 	ordersRestart := options.restart && old.Status.GetSpecGeneration() != old.SpecGeneration
-	if ordersRestart {
+	if ordersRestart && !old.RestartWhenBuilt {
 		vm.RestartWhenBuilt = true
+		tx.rerunFinished(vm)
 	}
 	if concernsHost {
 		tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
@@ -489,7 +492,8 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 	// An earlier update may have ordered a restart that has not happened yet. This update must not cancel it.
 	taken := vmspec.TakenAway(s.runningSpec(old), vm.Spec)
 	awaitsRestart := old.RestartWhenBuilt && old.Status.GetSpecGeneration() != old.SpecGeneration
-	if taken != "" && awaitsRestart {
+	hasNewRuns := bootspec.IsPod(old.Spec) // see rerunFinished
+	if awaitsRestart && (taken != "" || hasNewRuns) {
 		vm.RestartWhenBuilt = true
 		return nil
 	}

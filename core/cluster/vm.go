@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
@@ -27,7 +28,8 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		return resp
 	}
 
-	spec, resp := tx.resolveContainer(op.Spec, nil)
+	unnamed := unnamedVolumes{tx: tx, vmName: op.Name}
+	spec, resp := tx.resolveImages(op.Spec, nil, &unnamed)
 	if resp != nil {
 		return resp
 	}
@@ -38,12 +40,12 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 
 	// These steps change only vm, and store nothing. So a refusal leaves the state as it is.
 	vm := tx.newVMRecord(op, spec, from)
+	vm.WrittenSpec = op.Spec
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
-	vm.WrittenSpec = op.Spec
 	vm.SpecRevision = tx.index
-	volumes, resp := tx.planVolumesOfNewVM(vm, op.TakeOver)
+	volumes, resp := tx.planVolumesOfNewVM(vm, unnamed.created, op.TakeOver)
 	if resp != nil {
 		return resp
 	}
@@ -60,6 +62,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	vm.Pins = tx.pinsFor(vm.Spec)
 	if from != nil {
 		inheritBuild(vm, tx.Snapshot(from.Name))
+		vm.ContainerOrders = ordersFor(vm.Spec, tx.Snapshot(from.Name).ContainerOrders, nil)
 	}
 	tx.storeNewVM(vm)
 	return vmResponse(vm)
@@ -69,6 +72,9 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 func (s *State) checkCreateVM(op *logv1.CreateVMOp) *logv1.Response {
 	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
+	}
+	if resp := cmp.Or(checkStoppedContainers(op.Spec, op.StoppedContainers), checkAwaitClient(op.Spec, op.AwaitClient)); resp != nil {
+		return resp
 	}
 
 	if old := s.VM(op.Name); old != nil {
@@ -102,6 +108,8 @@ func (tx *tx) newVMRecord(op *logv1.CreateVMOp, spec *blixardv1.VMSpec, from *lo
 		Restore:        from,
 		ShareNodeId:    op.ShareNodeId,
 		PowerOrder:     record.NewPowerOrder(nil, tx.index, nil, op.AwaitClient),
+
+		ContainerOrders: ordersFor(spec, nil, op.StoppedContainers),
 	}
 
 	// Without this revision, recordUserChange would store the VM a second time only to set it.
@@ -119,13 +127,9 @@ type volumesOfNewVM struct {
 	takeOverHost *logv1.Node // nil unless the VM takes over files of a host
 }
 
-// planVolumesOfNewVM lets vm hold its volumes, and returns the new ones and their copies, or a refusal. takeOver may be nil.
-func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, takeOver *logv1.TakeOver) (volumesOfNewVM, *logv1.Response) {
-	ofImage, resp := tx.addImageVolumes(vm)
-	if resp != nil {
-		return volumesOfNewVM{}, resp
-	}
-
+// planVolumesOfNewVM lets vm hold its volumes, and returns the new ones and their copies, or a refusal. ofImage
+// has its new unnamed volumes, and takeOver may be nil.
+func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, takeOver *logv1.TakeOver) (volumesOfNewVM, *logv1.Response) {
 	startsFromExistingData := vm.Restore != nil || takeOver != nil
 	if !startsFromExistingData {
 		vm.Spec.Copies = tx.defaultCopies(vm.Spec)
@@ -195,8 +199,24 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec.MemoryBytes = cmp.Or(spec.MemoryBytes, 512*blixardv1.MiB)
 	vmspec.CompleteNixos(spec)
 	spec.OnUpdate = cmp.Or(spec.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START)
+	if bootspec.IsPod(spec) {
+		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+		spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(vmspec.DefaultStopGraceMs))
+		spec.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF
+	}
+	vmspec.EditMembers(spec, s.completeMember)
+	vmspec.CompleteMachine(spec)
+
+	// on_host_loss stays unset, because its default depends on the VM's disks at the time of the loss
+	// (vmspec.WaitsForHost).
+	return spec
+}
+
+// completeMember fills in the defaults that each member of a VM has for itself.
+func (s *State) completeMember(member bootspec.Member) {
+	spec := member.Spec
 	spec.RestartPolicy = cmp.Or(spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS)
-	spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(20_000))
+	spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(vmspec.DefaultStopGraceMs))
 	vmspec.CompleteHealth(spec)
 
 	for _, disk := range spec.GetBoot().GetDisks() {
@@ -204,14 +224,14 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 			disk.SizeBytes = s.sourceDiskMiB(disk) * blixardv1.MiB
 		}
 	}
-	vmspec.CompleteInterfaces(spec, s.mayHaveRoot)
 	for _, mount := range spec.GetVolumes() {
 		mount.Disk = vmspec.DiskOf(mount)
 	}
 
-	// on_host_loss stays unset, because its default depends on the VM's disks at the time of the loss
-	// (vmspec.WaitsForHost).
-	return spec
+	// vmspec.Resolve has given a container its default interface, if it gets one.
+	if member.Container == nil || len(spec.Interfaces) > 0 {
+		vmspec.CompleteInterfaces(spec, s.mayHaveRoot)
+	}
 }
 
 func noVM(name string) *logv1.Response {
@@ -328,7 +348,7 @@ func (s *State) describeDeletion(vm *logv1.VM) string {
 	return text.HostIsStoppingIt.With(node.Name)
 }
 
-// powerVM starts, stops or restarts a VM.
+// powerVM starts, stops or restarts a VM, or one container of a pod.
 func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	vm := tx.VM(op.Name)
 	if vm == nil {
@@ -337,11 +357,25 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm.Deleting {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
 	}
-	if !tx.isPowerChange(vm, op) {
-		return vmResponse(vm)
+	if err := record.CheckContainer(vm, op.Container); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	if resp := checkAwaitClient(vm.Spec, op.AwaitClient); resp != nil {
+		return resp
+	}
+
+	orders, ofVM := tx.splitPower(vm, op)
+	if ofVM == nil || !tx.isPowerChange(vm, ofVM) {
+		return tx.orderContainers(vm, orders, op)
 	}
 
 	vm = copyVM(vm)
+	vm.ContainerOrders = orders
+	return tx.changePower(vm, ofVM)
+}
+
+// changePower stores a copy of a VM with the order to start, stop or restart, or returns a refusal.
+func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 	if op.Run {
 		if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
 			return resp
@@ -439,14 +473,21 @@ func (tx *tx) stopUnplacedVM(vm *logv1.VM) {
 }
 
 func (tx *tx) addPowerEvent(vm *logv1.VM, op *logv1.PowerOp) {
-	host := vm.GetPlacement().GetNode()
+	add := func(kind vocab.EventType, ofVM, ofContainer *text.Template) {
+		message := ofVM.With()
+		if op.Container != "" {
+			message = ofContainer.With(op.Container)
+		}
+		tx.addEvent(kind, vm.Name, vm.GetPlacement().GetNode(), message)
+	}
+
 	switch {
 	case op.Restart:
-		tx.addEvent(vocab.EventVMRestartOrdered, vm.Name, host, text.RestartOrdered.With())
+		add(vocab.EventVMRestartOrdered, text.RestartOrdered, text.ContainerRestartOrdered)
 	case op.Run:
-		tx.addEvent(vocab.EventVMStartOrdered, vm.Name, host, text.StartOrdered.With())
+		add(vocab.EventVMStartOrdered, text.StartOrdered, text.ContainerStartOrdered)
 	default:
-		tx.addEvent(vocab.EventVMStopOrdered, vm.Name, host, text.StopOrdered.With())
+		add(vocab.EventVMStopOrdered, text.StopOrdered, text.ContainerStopOrdered)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -186,6 +187,8 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		CreateTime:     tx.wallTime(),
 		Incarnation:    vm.Placement.Incarnation,
 		Volumes:        tx.volumesToSave(vm, spec),
+
+		ContainerOrders: ordersFor(spec, vm.ContainerOrders, nil),
 	}
 	snapshot.Pins, snapshot.Runner = tx.buildOf(vm, snapshot.SpecGeneration)
 
@@ -607,13 +610,17 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	tx.renameCloneVolumes(spec, op.Vm)
 
 	// The original VM may still use its service, addresses, ports and aliases.
-	spec.Service = ""
-	for _, nic := range spec.NetworkInterfaces() {
-		nic.Address = ""
-		nic.Mac = ""
-		nic.Ports = nil
-		nic.Aliases = nil
+	vmspec.EditMembers(spec, func(member bootspec.Member) {
+		member.Spec.Service = ""
+		for _, nic := range member.Spec.NetworkInterfaces() {
+			nic.Address = ""
+			nic.Mac = ""
+			nic.Ports = nil
+			nic.Aliases = nil
+		}
+	})
 
+	for _, nic := range spec.NetworkInterfaces() {
 		// With its memory, the guest keeps the old addresses. A routed network drops such packets, but a bridge doesn't.
 		isBridged := tx.Network(nic.GetNetwork()).GetSpec().GetBridge() != ""
 		if op.Memory && isBridged {

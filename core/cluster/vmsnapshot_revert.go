@@ -7,7 +7,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
 
@@ -31,8 +30,8 @@ func (s *State) generationOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) (*logv1.G
 		Pins:           vm.Pins,
 		Runner:         vm.Runner,
 	}
-	savedLayer := writableLayerOf(snapshot.Spec)
-	if hasGuestOfSnapshot(present, snapshot) && writableLayerOf(vm.Spec) == savedLayer {
+	hasSavedLayers := slices.Equal(record.WritableLayers(vm.Spec), record.WritableLayers(snapshot.Spec))
+	if hasGuestOfSnapshot(present, snapshot) && hasSavedLayers {
 		return nil, nil
 	}
 
@@ -47,8 +46,7 @@ func (s *State) generationOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) (*logv1.G
 		}
 
 		next := vmspec.WithPoliciesAndSizes(generation, vm)
-		imageChange := record.ImageChange{Old: vm, History: history, Meta: s.meta}
-		imageChange.Revert(next.Spec, savedLayer) // sets the writable layers in next.Spec
+		s.imageChange(vm).Revert(next.Spec, snapshot.Spec) // sets the writable layers in next.Spec
 		return next, nil
 	}
 	return nil, refuse(code, text.SnapshotOfOtherSpec, vm.Name, snapshot.Name)
@@ -62,10 +60,6 @@ func hasGuestOfSnapshot(generation *logv1.Generation, snapshot *logv1.VMSnapshot
 
 	hasSameSystem := generation.Runner.GetStorePath() == snapshot.Runner.GetStorePath()
 	return hasSameSystem && vmspec.FitsSnapshot(generation.Spec, snapshot.Spec)
-}
-
-func writableLayerOf(spec *blixardv1.VMSpec) uint64 {
-	return spec.GetBoot().GetProgram().GetWritableLayer()
 }
 
 // startFrom stores a placed VM with the order to start from a snapshot, or returns a refusal. next is the result of generationOf.
@@ -90,6 +84,7 @@ func (tx *tx) orderRestore(vm *logv1.VM, from *logv1.RestoreFrom) {
 	clearPause(vm)
 	vm.RunGeneration++
 	vm.Restore = from
+	vm.ContainerOrders = ordersFor(vm.Spec, tx.Snapshot(from.Name).GetContainerOrders(), nil)
 
 	// A client that waits for this start must not see the old exit.
 	if record.HasEnded(vm) && !vm.Placement.GetHeld() {

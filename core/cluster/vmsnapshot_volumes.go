@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A snapshot contains all volumes of its VM. That includes the read-only ones, because the guest's memory has parts of
@@ -137,6 +138,7 @@ func (tx *tx) planCloneVolumes(vm *logv1.VM, own []*logv1.ClusterVolume) ([]*log
 // taken or invalid.
 func (tx *tx) renameCloneVolumes(spec *blixardv1.VMSpec, vm string) {
 	prefix := strings.ReplaceAll(vm, ".", "-") // dots could give the form that is reserved for own volumes
+	names := map[string]string{}
 	for i, mount := range spec.Volumes {
 		name := prefix + "-" + mount.Disk
 		isUsable := tx.Volume(name) == nil && vmspec.ValidateName(name) == nil
@@ -144,8 +146,14 @@ func (tx *tx) renameCloneVolumes(spec *blixardv1.VMSpec, vm string) {
 			// The prefix is cut to leave room for the numbers.
 			name = fmt.Sprintf("%.36s-%s-%d", prefix, tx.uidOfEntry(), i)
 		}
-		mount.Volume = name
+		names[mount.Volume] = name
 	}
+
+	vmspec.EditMembers(spec, func(member bootspec.Member) {
+		for _, mount := range member.Spec.Volumes {
+			mount.Volume = names[mount.Volume]
+		}
+	})
 }
 
 // isUnfilled reports whether a named volume waits for the first start of a clone, without which it never gets content.

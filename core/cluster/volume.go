@@ -149,7 +149,7 @@ func (s *State) firstHostOfVolume(volume *logv1.ClusterVolume, op *logv1.CreateV
 	beside := op.Beside
 	if beside != nil {
 		// If the image can't be resolved, the spec as it is written serves as an estimate.
-		if resolved, resp := s.resolveContainer(beside, nil); resp == nil {
+		if resolved, resp := s.resolveImages(beside, nil, nil); resp == nil {
 			beside = resolved
 		}
 		beside = s.withDefaults(beside)

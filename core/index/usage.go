@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file indexes the VMs by what they use, so that no request about an image or a secret visits all VMs.
@@ -72,17 +73,21 @@ func (x *Usage) UpdateVM(old, now *logv1.VM) {
 		x.countSpec(old.GetName(), old.GetSpec(), old.GetPins(), -1)
 	}
 
-	oldImage := old.GetWrittenSpec().GetImage().GetReference()
-	newImage := now.GetWrittenSpec().GetImage().GetReference()
-	if oldImage != newImage {
-		x.countReference(now.GetName(), newImage, +1)
-		x.countReference(old.GetName(), oldImage, -1)
+	if old.GetWrittenSpec() != now.GetWrittenSpec() {
+		x.countReferences(now, +1)
+		x.countReferences(old, -1)
 	}
 }
 
-func (x *Usage) countReference(vm, written string, delta int) {
-	if name, _ := vmspec.ImageReference("", written); name != "" {
-		x.count(reference+name, vm, delta)
+// countReferences counts the names of images in the written spec of a VM, which may be nil.
+func (x *Usage) countReferences(vm *logv1.VM, delta int) {
+	if !vmspec.NamesImages(vm.GetWrittenSpec()) {
+		return
+	}
+	for _, member := range bootspec.Members(vm.WrittenSpec) {
+		if name, _ := vmspec.ImageReference("", member.Spec.GetImage().GetReference()); name != "" {
+			x.count(reference+name, vm.Name, delta)
+		}
 	}
 }
 

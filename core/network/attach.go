@@ -8,12 +8,18 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// MaxAttachments limits how many attachments a VM can accumulate through updates.
-const MaxAttachments = 32
+// MaxAttachments limits how many attachments a VM can accumulate through updates. A pod also keeps those of
+// its removed containers.
+const (
+	MaxAttachments    = 32
+	maxPodAttachments = 1024
+)
 
 // Networks returns the network with a name, or nil.
 type Networks func(name string) *logv1.ClusterNetwork
@@ -35,7 +41,11 @@ func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *l
 				continue
 			}
 
-			reusable := slices.IndexFunc(unused, func(a *logv1.Attachment) bool { return matches(a, wanted) })
+			// An address that a user has fixed may pass to another container of the pod.
+			container, _ := bootspec.OwnerOfInterface(vm.Spec, i)
+			reusable := slices.IndexFunc(unused, func(a *logv1.Attachment) bool {
+				return matches(a, wanted) && (a.Container == container || turn != fixedNothing)
+			})
 			if reusable >= 0 {
 				list[i] = logv1.Clone(unused[reusable])
 				unused = slices.Delete(unused, reusable, reusable+1)
@@ -46,14 +56,19 @@ func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *l
 				}
 				list[i] = created
 			}
+			list[i].Container = container
 			list[i].FixedAddress = wanted.Address != ""
 			list[i].FixedMac = wanted.Mac != ""
 		}
 	}
 
 	list = append(list, unused...)
-	if len(list) > MaxAttachments {
-		return nil, text.FailedPrecondition("", text.TooManyAddresses, vm.Name, len(list), MaxAttachments)
+	most := MaxAttachments
+	if bootspec.IsPod(vm.Spec) {
+		most = maxPodAttachments
+	}
+	if len(list) > most {
+		return nil, text.FailedPrecondition("", text.TooManyAddresses, vm.Name, len(list), most)
 	}
 	err := x.attachService(vm, list, networks)
 	return list, err
@@ -99,13 +114,13 @@ func matches(existing *logv1.Attachment, wanted *blixardv1.Interface) bool {
 // interfaceField returns the path of a VM's n-th interface on a network, in the spec that its user has written.
 // An interface that the cluster has added by default follows the written ones.
 func interfaceField(vm *logv1.VM, n int) string {
-	position := n
+	member, position := bootspec.OwnerOfInterface(vm.Spec, n)
 	for i, written := range record.WrittenSpec(vm).GetInterfaces() {
 		if i <= position && !written.IsOnNetwork() {
 			position++
 		}
 	}
-	return fmt.Sprintf("spec.interfaces[%d]", position)
+	return vmspec.MemberField(record.WrittenSpec(vm), member, fmt.Sprintf("spec.interfaces[%d]", position))
 }
 
 // newAttachment allocates the addresses of the VM's interface i. own has the VM's other attachments, which the

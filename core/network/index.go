@@ -26,7 +26,7 @@ type Index struct {
 	portCount int                                       // of all published ranges
 
 	services sorted.Map[string, serviceAddress] // service, network
-	replicas sorted.Map[string, struct{}]       // service, name of a VM
+	replicas sorted.Map[string, struct{}]       // service, name of a member
 
 	networks        sorted.Map[uint32, *logv1.ClusterNetwork] // by the first address of their range
 	ranges, subnets runs                                      // the IPv4 addresses, and the numbers of the IPv6 subnets, of all networks
@@ -95,8 +95,8 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 		x.updateAttachments(old, now)
 	}
 	if attachmentsChanged || specChanged {
-		x.countReplica(old, -1)
-		x.countReplica(now, +1)
+		x.countReplicas(old, -1)
+		x.countReplicas(now, +1)
 	}
 	if attachmentsChanged || specChanged || hostChanged {
 		x.countMember(old, -1)

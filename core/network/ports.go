@@ -8,10 +8,12 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // publishedPorts returns the ports that a VM publishes through an interface of its newest spec.
@@ -41,7 +43,7 @@ func allWanted(vm *logv1.VM) (list []*blixardv1.PortForward) {
 	return list
 }
 
-// publication is a range of ports that the VM with a name has published.
+// publication is a range of ports that the member with a name has published.
 type publication struct {
 	vm, service string
 	ports       *blixardv1.PortForward
@@ -81,35 +83,52 @@ func boundKeys(p *blixardv1.PortForward, vm string) (keys []string) {
 	return keys
 }
 
+// publicationsOf returns the published ports of all members of a VM, which may be nil.
+func publicationsOf(vm *logv1.VM) (list []publication) {
+	for _, member := range record.Members(vm) {
+		for _, ports := range allPublished(member) {
+			list = append(list, publication{vm: member.Name, service: member.Spec.Service, ports: ports})
+		}
+	}
+	return list
+}
+
 func (x *Index) updatePorts(old, now *logv1.VM) {
-	oldPorts := allPublished(old)
-	newPorts := allPublished(now)
-	sameService := old.GetSpec().GetService() == now.GetSpec().GetService()
-	if sameService && slices.EqualFunc(oldPorts, newPorts, logv1.Equal) {
+	before := publicationsOf(old)
+	after := publicationsOf(now)
+	isSame := func(a, b publication) bool {
+		return a.vm == b.vm && a.service == b.service && logv1.Equal(a.ports, b.ports)
+	}
+	if slices.EqualFunc(before, after, isSame) {
 		return
 	}
-	x.portCount += countPorts(newPorts) - countPorts(oldPorts)
+	x.portCount += countPorts(allPublished(now)) - countPorts(allPublished(old))
 
-	for _, p := range oldPorts {
-		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort) + old.Name)
-		for _, key := range boundKeys(p, old.Name) {
+	for _, entry := range before {
+		x.published.Delete(entry.key())
+		for _, key := range boundKeys(entry.ports, entry.vm) {
 			x.bound.Delete(key)
 		}
 	}
 
-	for _, p := range newPorts {
-		entry := publication{vm: now.Name, service: now.Spec.Service, ports: p}
-		x.published.Set(portKey(p.Protocol, p.Address, p.HostPort)+now.Name, entry)
-		for _, key := range boundKeys(p, now.Name) {
+	for _, entry := range after {
+		x.published.Set(entry.key(), entry)
+		for _, key := range boundKeys(entry.ports, entry.vm) {
 			x.bound.Set(key, entry)
 		}
 	}
 }
 
-// isForeignTo reports whether a publication belongs neither to a VM nor to its service. The VM may be nil.
+// key returns the key in Index.published.
+func (p publication) key() string {
+	return portKey(p.ports.Protocol, p.ports.Address, p.ports.HostPort) + p.vm
+}
+
+// isForeignTo reports whether a publication belongs neither to the VM of a member nor to its service. The member may be nil.
 func (p publication) isForeignTo(vm *logv1.VM) bool {
 	sameService := p.service != "" && p.service == vm.GetSpec().GetService()
-	return p.vm != vm.GetName() && !sameService
+	publisher, _ := bootspec.SplitName(p.vm)
+	return publisher != record.VMName(vm) && !sameService
 }
 
 // findOverlap returns a publication that overlaps p, and is not one of a VM or its service. The VM may be nil.
@@ -164,7 +183,7 @@ func (x *Index) PublisherAt(address string) (vm string) {
 	for _, protocol := range []blixardv1.Protocol{blixardv1.Protocol_PROTOCOL_TCP, blixardv1.Protocol_PROTOCOL_UDP} {
 		x.published.Ascend(portKey(protocol, address, 0), func(_ string, first publication) bool {
 			if first.ports.Address == address {
-				vm = first.vm
+				vm, _ = bootspec.SplitName(first.vm)
 			}
 			return false
 		})
@@ -202,14 +221,19 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 
 	isStart := old.GetDeallocated() && !vm.Deallocated
 	for i, iface := range vm.Spec.NetworkInterfaces() {
+		name, _ := bootspec.OwnerOfInterface(vm.Spec, i)
+		member := record.Member(vm, name)
+		oldMember := record.Member(old, name)
+
 		for j, port := range iface.Ports {
 			field := fmt.Sprintf("%s.ports[%d]", interfaceField(vm, i), j)
 			if err := rules.checkNetwork(field, iface.GetNetwork()); err != nil {
 				return err
 			}
 
-			isOld := slices.ContainsFunc(oldPorts, func(other *blixardv1.PortForward) bool { return sameHostPorts(other, port) })
-			isUnchanged := isOld && old.Spec.Service == vm.Spec.Service
+			isSame := func(other *blixardv1.PortForward) bool { return sameHostPorts(other, port) }
+			isOld := slices.ContainsFunc(oldPorts, isSame)
+			isUnchanged := slices.ContainsFunc(allWanted(oldMember), isSame) && oldMember.Spec.Service == member.Spec.Service
 			if isUnchanged && !isStart {
 				continue
 			}
@@ -217,7 +241,7 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 			if !isOld && port.HostPort < rules.Lowest {
 				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, port.HostPort, rules.Lowest)
 			}
-			if err := x.checkAvailable(field, port, vm, rules); err != nil {
+			if err := x.checkAvailable(field, port, member, rules); err != nil {
 				return err
 			}
 		}
@@ -304,8 +328,9 @@ func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
 }
 
 func errPublished(field string, p *blixardv1.PortForward, other publication) *logv1.Error {
+	publisher, _ := bootspec.SplitName(other.vm) // a container keeps its ports until its VM stops
 	shared := &logv1.PortRange{Port: max(p.HostPort, other.ports.HostPort), Protocol: p.Protocol}
-	return text.FailedPrecondition(field, text.PortIsPublished, vmspec.FormatPorts(shared), other.vm)
+	return text.FailedPrecondition(field, text.PortIsPublished, vmspec.FormatPorts(shared), publisher)
 }
 
 func sameHostPorts(a, b *blixardv1.PortForward) bool {
@@ -382,6 +407,12 @@ func (x *Index) Conflicts(vm *logv1.VM) (list []*logv1.PortConflict) {
 		return len(list) < maxShownConflicts
 	})
 	return head(list, maxShownConflicts)
+}
+
+// ConflictsOf returns those conflicts of a VM that concern one of its members.
+func ConflictsOf(member *logv1.VM, conflicts []*logv1.PortConflict) []*logv1.PortConflict {
+	published := allPublished(member)
+	return slices.DeleteFunc(slices.Clone(conflicts), func(c *logv1.PortConflict) bool { return !concernsAny(c, published) })
 }
 
 // concernsAny reports whether the port of a conflict is among those of some forwards.

@@ -93,13 +93,13 @@ func hasRestartPending(vm *logv1.VM) bool {
 
 // CheckServiceJoin returns an error if only an admin may add a VM to the service of some replicas. The VM would get a share of
 // their connections. lowestPort is the lowest port that the caller may publish.
-func CheckServiceJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*blixardv1.VMSpec) bool) *logv1.Error {
+func CheckServiceJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*logv1.VM) bool) *logv1.Error {
 	isPrivileged := func(iface *blixardv1.Interface) bool {
 		return slices.ContainsFunc(iface.Ports, func(p *blixardv1.PortForward) bool { return p.HostPort < lowestPort })
 	}
 
 	for _, replica := range replicas {
-		if reachesHost(replica.Spec) || slices.ContainsFunc(replica.Spec.NetworkInterfaces(), isPrivileged) {
+		if reachesHost(replica) || slices.ContainsFunc(replica.Spec.NetworkInterfaces(), isPrivileged) {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, replica.Spec.Service, replica.Name, lowestPort)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"strings"
 
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -22,7 +24,7 @@ func serviceKey(service, network string) string { return service + " " + network
 // replicaKey returns the key in Index.replicas.
 func replicaKey(service, vm string) string { return service + " " + vm }
 
-// Replicas returns the sorted names of the VMs of a service.
+// Replicas returns the sorted names of the members of a service, as VM or VM/CONTAINER.
 func (x *Index) Replicas(service string) (names []string) {
 	prefix := replicaKey(service, "")
 	x.replicas.Ascend(prefix, func(key string, _ struct{}) bool {
@@ -35,7 +37,14 @@ func (x *Index) Replicas(service string) (names []string) {
 	return names
 }
 
-// countReplica adds a VM, which may be nil, to its service, or removes it.
+// countReplicas adds the members of a VM, which may be nil, to their services, or removes them.
+func (x *Index) countReplicas(vm *logv1.VM, delta int) {
+	for _, member := range record.Members(vm) {
+		x.countReplica(member, delta)
+	}
+}
+
+// countReplica adds a member to its service, or removes it.
 func (x *Index) countReplica(vm *logv1.VM, delta int) {
 	service := vm.GetSpec().GetService()
 	if service == "" {
@@ -68,15 +77,16 @@ func (x *Index) countReplica(vm *logv1.VM, delta int) {
 	}
 }
 
-// attachService replaces the VM's new attachments with copies that have the addresses of its service.
+// attachService replaces the VM's new attachments with copies that have the addresses of their members' services.
 func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks Networks) *logv1.Error {
 	var own []uint32
 	for _, a := range list {
 		own = append(own, numberOf(a.Address))
 	}
 
-	service := vm.Spec.GetService()
+	chosen := map[string]uint32{} // the new addresses, by serviceKey
 	for i := range list {
+		service := vmspec.MemberSpec(vm.Spec, list[i].Container).GetService()
 		attachment := logv1.Clone(list[i])
 		attachment.ServiceAddress = ""
 		attachment.ServiceAddress6 = ""
@@ -89,13 +99,19 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 		}
 
 		network := networks(attachment.Network)
-		address, isAssigned := x.services.Get(serviceKey(service, attachment.Network))
+		key := serviceKey(service, attachment.Network)
+		address, isAssigned := x.services.Get(key)
+		if !isAssigned {
+			address.number, isAssigned = chosen[key]
+		}
 		if !isAssigned {
 			number, found := x.freeForService(poolOf(network.Spec), service, own)
 			if !found {
 				return errFull(network)
 			}
 			address.number = number
+			chosen[key] = number
+			own = append(own, number)
 		}
 		attachment.ServiceAddress = addressOf(address.number).String()
 		attachment.ServiceAddress6 = hostAddress6(network.Spec, attachment.ServiceAddress)

@@ -1,6 +1,8 @@
 package network
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -13,14 +15,12 @@ import (
 // AwaitedReplica returns a replica that must be in service before a drain stops vm, or nil. A broken one is
 // preferred, because it needs the user. others are the other replicas, from State.Shown.
 func AwaitedReplica(vm *logv1.VM, others []*logv1.VM) *logv1.VM {
-	// The service loses nothing with such a replica, and two of them would wait for each other.
-	if !MayServe(vm) {
-		return nil
-	}
+	// A service loses nothing with a replica that does not serve, and two of them would wait for each other.
+	served := servedBy(vm)
 
 	var awaited *logv1.VM
 	for _, other := range others {
-		if !shouldServe(other) || InService(other) {
+		if !slices.Contains(served, other.Spec.Service) || !shouldServe(other) || InService(other) {
 			continue
 		}
 		if IsBroken(other) {
@@ -31,6 +31,23 @@ func AwaitedReplica(vm *logv1.VM, others []*logv1.VM) *logv1.VM {
 		}
 	}
 	return awaited
+}
+
+// servedBy returns the services for which a member of a VM may serve, each once.
+func servedBy(vm *logv1.VM) (services []string) {
+	for _, member := range record.Members(vm) {
+		if MayServe(member) && !slices.Contains(services, member.Spec.Service) {
+			services = append(services, member.Spec.Service)
+		}
+	}
+	return services
+}
+
+// InterruptedServices returns the services of a VM for which none of the other replicas is in service.
+func InterruptedServices(vm *logv1.VM, others []*logv1.VM) []string {
+	return slices.DeleteFunc(servedBy(vm), func(service string) bool {
+		return slices.ContainsFunc(others, func(other *logv1.VM) bool { return other.Spec.Service == service && InService(other) })
+	})
 }
 
 // MayServe reports whether a VM is a replica that was healthy at its last report. Unlike InService, it includes a
@@ -66,13 +83,13 @@ func IsBroken(vm *logv1.VM) bool {
 	return hasFailed || isUnhealthy || replicaStateOf(vm) == down
 }
 
-// StoppedReplicas has the replicas that the earlier steps of a dry run stop. The value reports whether the replica then starts on another host.
+// StoppedReplicas has the VMs that the earlier steps of a dry run stop. The value reports whether the replica then starts on another host.
 type StoppedReplicas map[string]bool
 
 // Apply replaces the stopped ones among replicas with records that have those orders, and returns the list.
 func (s StoppedReplicas) Apply(replicas []*logv1.VM) []*logv1.VM {
 	for i, r := range replicas {
-		if leaves, ok := s[r.Name]; ok {
+		if leaves, ok := s[record.VMName(r)]; ok {
 			replicas[i] = logv1.Clone(r)
 			replicas[i].Placement.Leaving = leaves
 			replicas[i].Placement.Held = !leaves

@@ -154,7 +154,7 @@ func TestOnlyAdminsJoinPrivilegedServices(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			second := replicaWith("web-2")
 			second.Spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("lan"), Ports: []*blixardv1.PortForward{{HostPort: c.port}}}}
-			reachesHost := func(spec *blixardv1.VMSpec) bool { return c.reachesHost && spec == second.Spec }
+			reachesHost := func(replica *logv1.VM) bool { return c.reachesHost && replica == second }
 
 			err := CheckServiceJoin([]*logv1.VM{replicaWith("web-1"), second}, lowestPort, reachesHost)
 			wantEqual(t, err.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, c.wantDenied)

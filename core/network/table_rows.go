@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // RowRevision returns the revision at which the row of a record last changed, or 0 if the record has no row.
@@ -51,7 +52,7 @@ func sameEndpoint(a, b *logv1.VM) bool {
 	if len(b.Attachments) > 0 && replicaStateOf(a) != replicaStateOf(b) {
 		return false
 	}
-	if a != nil && haveSameEndpointFields(a, b) {
+	if a != nil && !bootspec.IsPod(b.Spec) && haveSameEndpointFields(a, b) {
 		return true
 	}
 	return logv1.Equal(endpointOf(a), endpointOf(b))
@@ -94,6 +95,9 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 	if len(vm.GetAttachments()) == 0 {
 		return nil
 	}
+	if bootspec.IsPod(vm.Spec) {
+		return podEndpoint(vm)
+	}
 
 	// The row of a deleted replica still lists its ports, and marks them as released.
 	releasesPorts := vm.Deleting && !vm.Deallocated && vm.Spec.GetService() != ""
@@ -129,6 +133,32 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 		Replica:       replicaStateOf(vm),
 		PortsReleased: releasesPorts,
 	}
+}
+
+// podEndpoint returns the row of a pod, with one for each container that has an attachment.
+func podEndpoint(pod *logv1.VM) *logv1.Endpoint {
+	var names []string
+	attachments := map[string][]*logv1.Attachment{}
+	for _, attachment := range pod.Attachments {
+		if attachments[attachment.Container] == nil {
+			names = append(names, attachment.Container)
+		}
+		attachments[attachment.Container] = append(attachments[attachment.Container], attachment)
+	}
+
+	endpoint := &logv1.Endpoint{Uid: pod.Uid, Name: pod.Name, NodeId: pod.Placement.GetNodeId(), Stopped: isStopped(pod)}
+	for _, name := range names {
+		member := record.Member(pod, name)
+		if member == nil { // a removed container may still be shutting down
+			member = &logv1.VM{Uid: pod.Uid, Placement: pod.Placement, Attachments: attachments[name]}
+		}
+
+		row := endpointOf(member)
+		row.Name = name + "." + pod.Name
+		row.Container = name
+		endpoint.Containers = append(endpoint.Containers, row)
+	}
+	return endpoint
 }
 
 // peerOf returns the row of a node. Without the default network, the row has no tunnel addresses.

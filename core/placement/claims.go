@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -144,7 +145,9 @@ func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id ui
 		}
 	}
 
-	need.Assume(l.replicas[vm.Spec.GetService()])
+	for _, service := range vmspec.Services(vm.Spec) {
+		need.Assume(l.replicas[service])
+	}
 	id, _, ok := schedule.Choose(accepted, need)
 	if !ok {
 		return 0
@@ -169,7 +172,7 @@ func (l *Ledger) addClaim(id uint64, vm *logv1.VM, need schedule.Need) {
 	}
 	l.claims[id] = claimed
 
-	if service := vm.Spec.GetService(); service != "" {
+	for _, service := range vmspec.Services(vm.Spec) {
 		replica := schedule.Replica{UID: vm.Uid, Host: id, Zone: host.Labels[schedule.ZoneLabel]}
 		l.replicas[service] = append(l.replicas[service], replica)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file turns records of the state into the clauses of events, refusals and explanations. Most
@@ -77,6 +78,22 @@ func DescribeCrashLoop(vm *logv1.VM) string {
 		"so the delay before each restart grows to at most 5 minutes; the last time it ended %s; "+
 		"'blixard vm get %s' shows the failure, and 'blixard logs %s' its last output",
 		st.GetFailures(), DescribeLastEnd(st), vm.Name, vm.Name)
+}
+
+// DescribeFailedContainer returns a message with advice if a container of a running pod has failed or keeps failing, or "".
+func DescribeFailedContainer(vm *logv1.VM) string {
+	if !bootspec.IsPod(vm.Spec) || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING {
+		return ""
+	}
+
+	for _, member := range Members(vm) {
+		status := member.Status
+		if member.Run && (status.Phase == logv1.Phase_PHASE_FAILED || status.Failures >= CrashLoops) {
+			return fmt.Sprintf("the container %s has ended %s; 'blixard logs %s' shows its last output",
+				ContainerName(member), DescribeLastEnd(status), member.Name)
+		}
+	}
+	return ""
 }
 
 // DescribeLastEnd returns how a VM ended last, as a clause that follows "it ended". A VM that has never run,

@@ -12,13 +12,18 @@ func NewPowerOrder(vm *logv1.VM, revision uint64, stopGraceMs *uint32, awaitClie
 		return nil
 	}
 
-	order := &logv1.PowerOrder{
+	return &logv1.PowerOrder{
 		Revision:      revision,
 		RunGeneration: vm.GetRunGeneration() + vm.GetPlacement().GetStarts(),
 		AwaitClient:   awaitClient,
+		StopGraceMs:   LimitGrace(stopGraceMs),
 	}
-	if stopGraceMs != nil {
-		order.StopGraceMs = new(min(*stopGraceMs, vmspec.MaxGraceMs))
+}
+
+// LimitGrace returns the nearest valid value for the grace period of a request, which may be nil.
+func LimitGrace(ms *uint32) *uint32 {
+	if ms == nil {
+		return nil
 	}
-	return order
+	return new(min(*ms, vmspec.MaxGraceMs))
 }

@@ -69,7 +69,7 @@ func TrimReservation(vm *logv1.VM) {
 // host's containers share their images. A nearly full host takes no VMs, whatever is reserved.
 func KeptDiskMiB(spec *blixardv1.VMSpec, mib uint64) (kept uint64) {
 	image := spec.GetBoot()
-	if image.GetProgram() == nil {
+	if !bootspec.HasPrograms(image) {
 		return mib
 	}
 

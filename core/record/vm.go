@@ -15,9 +15,10 @@ func HasFinished(vm *logv1.VM) bool {
 }
 
 // HasEnded reports whether a VM's phase is STOPPED or FAILED.
-func HasEnded(vm *logv1.VM) bool {
-	p := vm.GetStatus().GetPhase()
-	return p == logv1.Phase_PHASE_STOPPED || p == logv1.Phase_PHASE_FAILED
+func HasEnded(vm *logv1.VM) bool { return isEnd(vm.GetStatus().GetPhase()) }
+
+func isEnd(phase logv1.Phase) bool {
+	return phase == logv1.Phase_PHASE_STOPPED || phase == logv1.Phase_PHASE_FAILED
 }
 
 // NeedsHost reports whether a VM waits to be placed.
@@ -145,7 +146,8 @@ func ImageMounts(vm *logv1.VM) (mounts []*blixardv1.VolumeMount) {
 // IsImageVolume reports whether a volume of a VM's spec is there because of its image.
 func IsImageVolume(vm *logv1.VM, name string) bool {
 	isNamed := func(m *blixardv1.VolumeMount) bool { return m.Volume == name }
-	return vm.WrittenSpec.GetImage() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, isNamed)
+	namesIt := func(member bootspec.Member) bool { return slices.ContainsFunc(member.Spec.Volumes, isNamed) }
+	return vmspec.NamesImages(vm.WrittenSpec) && !slices.ContainsFunc(bootspec.Members(vm.WrittenSpec), namesIt)
 }
 
 // HostPorts returns the host ports that the flake of a spec forwards, sorted.

@@ -1,6 +1,7 @@
 package record
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -24,6 +25,39 @@ type ImageChange struct {
 	Meta    *logv1.Meta
 }
 
+// Of returns the change as one member sees it. If the change adds a container, Old has no spec.
+func (c ImageChange) Of(member string) ImageChange {
+	if member == "" {
+		return c
+	}
+
+	// The volumes of volumes_from belong to another container, so they count as written ones.
+	writtenSpec := func(spec, written *blixardv1.VMSpec) *blixardv1.VMSpec {
+		own := vmspec.MemberSpec(written, member)
+		if own != nil {
+			own.Volumes = slices.Concat(own.Volumes, vmspec.InheritedVolumes(spec, member))
+		}
+		return own
+	}
+
+	of := ImageChange{Old: cmp.Or(Member(c.Old, member), &logv1.VM{}), Meta: c.Meta}
+	of.Old.WrittenSpec = writtenSpec(c.Old.Spec, c.Old.WrittenSpec)
+	for _, g := range c.History {
+		if spec := vmspec.MemberSpec(g.Spec, member); spec != nil {
+			of.History = append(of.History, &logv1.Generation{Spec: spec, WrittenSpec: writtenSpec(g.Spec, g.WrittenSpec)})
+		}
+	}
+	return of
+}
+
+// WritableLayers returns the writable layer of each member of a spec.
+func WritableLayers(spec *blixardv1.VMSpec) (layers []uint64) {
+	for _, member := range bootspec.Members(spec) {
+		layers = append(layers, programOf(member.Spec).GetWritableLayer())
+	}
+	return layers
+}
+
 func programOf(spec *blixardv1.VMSpec) *blixardv1.Program { return spec.GetBoot().GetProgram() }
 
 // ImageOf returns the digest of the container image of a spec, or "".
@@ -37,8 +71,8 @@ func (c ImageChange) newNumber() uint64 {
 	fromEntry := c.Meta.Generation<<indexBits | c.Meta.Applied
 
 	old := programOf(c.Old.Spec)
-	highest := old.WritableLayer
-	for _, layer := range old.KeptWritableLayers {
+	highest := old.GetWritableLayer()
+	for _, layer := range old.GetKeptWritableLayers() {
 		highest = max(highest, layer)
 	}
 	return max(fromEntry, highest+1)
@@ -79,14 +113,17 @@ func (c ImageChange) keptExcept(layer uint64) []uint64 {
 	return slices.DeleteFunc(c.kept(), func(other uint64) bool { return other == layer })
 }
 
-// Update sets the writable layers of the next spec, which was resolved from written. Another name of the same image changes nothing.
+// Update sets the writable layers in the next spec of a member, which was resolved from written. Another name of the same image changes nothing.
 func (c ImageChange) Update(next *blixardv1.VMSpec, written *blixardv1.ContainerImage) {
 	old := programOf(c.Old.Spec)
+	program := programOf(next)
+	if c.Old.Spec == nil { // the disk may have the layers of an earlier container with this name
+		program.WritableLayer = c.newNumber()
+	}
 	if old == nil {
 		return
 	}
 
-	program := programOf(next)
 	isRecreated := written.Recreations != c.Old.WrittenSpec.GetImage().GetRecreations()
 	if ImageOf(next) == ImageOf(c.Old.Spec) && !isRecreated {
 		program.Image = old.Image
@@ -104,36 +141,68 @@ func (c ImageChange) Update(next *blixardv1.VMSpec, written *blixardv1.Container
 	program.KeptWritableLayers = kept
 }
 
-// Rollback returns an earlier generation with its writable layer, or with a new one if a guest may have deleted that.
+// Rollback returns an earlier generation with its writable layers, or with new ones if a guest may have deleted them.
 func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
-	old := programOf(c.Old.Spec)
-	if old == nil || g.WrittenSpec.GetImage() == nil {
+	if !vmspec.NamesImages(g.WrittenSpec) {
 		return g
 	}
 
 	g = logv1.Clone(g)
-	program := programOf(g.Spec)
+	for _, member := range bootspec.Members(g.Spec) {
+		c.Of(member.Name).rollBack(programOf(member.Spec))
+	}
+	return g
+}
+
+// rollBack sets the writable layers in the earlier program of a member.
+func (c ImageChange) rollBack(program *blixardv1.Program) {
+	old := programOf(c.Old.Spec)
+	if old == nil {
+		return
+	}
+
 	program.KeptWritableLayers = old.KeptWritableLayers
 	if program.WritableLayer == old.WritableLayer {
-		return g
+		return
 	}
 
 	if !slices.Contains(old.KeptWritableLayers, program.WritableLayer) {
 		program.WritableLayer = c.newNumber()
 	}
 	program.KeptWritableLayers = c.keptExcept(program.WritableLayer)
-	return g
 }
 
-// Revert sets the writable layers of the next spec for a snapshot that has the given one. The snapshot brings that
-// layer back even if a guest has deleted it. The present layers are kept, because the revert may be cancelled.
-func (c ImageChange) Revert(next *blixardv1.VMSpec, layer uint64) {
-	program := programOf(next)
-	if program == nil || programOf(c.Old.Spec) == nil {
-		return
+// Revert gives the next spec the writable layers in the spec of a snapshot. The snapshot brings them back even if a
+// guest has deleted them. The present layers are kept, because the revert may be cancelled.
+func (c ImageChange) Revert(next, saved *blixardv1.VMSpec) {
+	for _, member := range bootspec.Members(next) {
+		program := programOf(member.Spec)
+		if program == nil {
+			continue
+		}
+
+		program.WritableLayer = programOf(vmspec.MemberSpec(saved, member.Name)).GetWritableLayer()
+		if change := c.Of(member.Name); programOf(change.Old.Spec) != nil {
+			program.KeptWritableLayers = change.keptExcept(program.WritableLayer)
+		}
 	}
-	program.WritableLayer = layer
-	program.KeptWritableLayers = c.keptExcept(layer)
+}
+
+// AbandonedVolume returns an unnamed volume that becomes unused because the next spec lacks its container, or nil. The
+// volumes at the paths in detach don't count.
+func (c ImageChange) AbandonedVolume(next *blixardv1.VMSpec, detach []string) *blixardv1.VolumeMount {
+	for _, container := range bootspec.Containers(c.Old.Spec) {
+		if vmspec.ContainerNamed(next, container.Name) != nil {
+			continue
+		}
+		for _, mount := range ImageMounts(c.Of(container.Name).Old) {
+			isUsed := slices.ContainsFunc(next.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == mount.Volume })
+			if !isUsed && !slices.Contains(detach, mount.MountPoint) {
+				return mount
+			}
+		}
+	}
+	return nil
 }
 
 // KeepVolumes gives the next spec the unnamed volumes at some paths. The result is one that the spec would leave unused, or nil.

@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Rehearsal is a private copy of the state, with the effects of the commands that were tried.
@@ -145,10 +146,14 @@ func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
 		r.announce(file)
 	}
 
-	container := spec.GetImage()
-	if container == nil {
-		return
+	for _, member := range bootspec.Members(spec) {
+		if container := member.Spec.GetImage(); container != nil {
+			r.assumeContainer(container)
+		}
 	}
+}
+
+func (r *Rehearsal) assumeContainer(container *blixardv1.ContainerImage) {
 	for _, file := range container.Files {
 		r.announce(file.Source)
 	}
@@ -166,8 +171,8 @@ func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
 		return
 	}
 
-	// The revision gives each assumed image a digest of its own.
-	image := &blixardv1.ImageRef{Digest: fmt.Sprintf("%064x", r.state.Revision()), SizeBytes: assumedBytes}
+	// The revision gives each assumed image a digest of its own. A pod names its disks by the first digits.
+	image := &blixardv1.ImageRef{Digest: fmt.Sprintf("%012x%052x", r.state.Revision(), 0), SizeBytes: assumedBytes}
 	r.announce(image)
 	op := &logv1.AddContainerOp{
 		Digest:    image.Digest,

@@ -8,7 +8,9 @@ import (
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // The scheduler spreads VMs only when it places them. So they stay together after machines have joined or returned.
@@ -88,7 +90,7 @@ func (s spread) countAround(vm *logv1.VM) census {
 		}
 
 		c.vms[host.Id]++
-		if vm.Spec.Service == "" || other.Spec.Service != vm.Spec.Service {
+		if !vmspec.ShareService(vm.Spec, other.Spec) {
 			continue
 		}
 		c.replicas[host.Id]++
@@ -96,7 +98,8 @@ func (s spread) countAround(vm *logv1.VM) census {
 			c.replicasInZone[zone]++
 		}
 		if name != vm.Name {
-			c.siblings = append(c.siblings, s.state.Shown(other))
+			isUnrelated := func(member *logv1.VM) bool { return !vmspec.ShareService(vm.Spec, member.Spec) }
+			c.siblings = append(c.siblings, slices.DeleteFunc(record.Members(s.state.Shown(other)), isUnrelated)...)
 		}
 	}
 	return c
@@ -107,8 +110,9 @@ func (s spread) tryMove(vm *logv1.VM) *logv1.MigrateVMOp {
 	counts := s.countAround(vm)
 	targets := s.targetsFor(vm, counts)
 
-	// A move with a restart needs another replica that serves. It would delete the directory of a process.
-	mayRestart := slices.ContainsFunc(counts.siblings, network.InService) && vm.Spec.GetProcess() == nil
+	// A move with a restart needs another replica that serves. It would delete the directory of a process, and
+	// interrupt the other services of a pod.
+	mayRestart := slices.ContainsFunc(counts.siblings, network.InService) && vm.Spec.GetProcess() == nil && !bootspec.IsPod(vm.Spec)
 
 	for _, target := range targets {
 		to := s.state.Node(target.ID).Name

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func checkBoot(boot *blixardv1.BootImage) *logv1.Error {
@@ -28,7 +29,7 @@ func checkBoot(boot *blixardv1.BootImage) *logv1.Error {
 	if err := checkProgram(boot); err != nil {
 		return err
 	}
-	return checkDisks(boot.Disks)
+	return checkDisks(boot)
 }
 
 // ValidateArtifact checks a reference to content of size bytes.
@@ -56,9 +57,19 @@ func checkCmdline(cmdline string) *logv1.Error {
 	return nil
 }
 
-func checkDisks(disks []*blixardv1.Disk) *logv1.Error {
-	if n := len(disks); n > maxDisks {
-		return text.Invalid("spec.boot.disks", text.TooMany, n, maxDisks)
+// mostDisks returns how many disks and volumes a VM can have. Blixard's kernel finds them on PCI too.
+func mostDisks(boot *blixardv1.BootImage) int {
+	const withPrograms = 128
+	if bootspec.HasPrograms(boot) {
+		return withPrograms
+	}
+	return maxDisks
+}
+
+func checkDisks(boot *blixardv1.BootImage) *logv1.Error {
+	disks := boot.Disks
+	if n := len(disks); n > mostDisks(boot) {
+		return text.Invalid("spec.boot.disks", text.TooMany, n, mostDisks(boot))
 	}
 
 	seen := map[string]bool{}
@@ -76,7 +87,7 @@ func checkDisks(disks []*blixardv1.Disk) *logv1.Error {
 		}
 		seen[disk.GetName()] = true
 
-		// The sum can't overflow, because there are at most 16 disks of at most 64 TiB.
+		// The sum can't overflow, because there are at most 128 disks of at most 64 TiB.
 		sourceMiB := Mebibytes(disk.GetSource().GetSizeBytes())
 		totalMiB += max(disk.SizeMiB(), sourceMiB)
 	}

@@ -209,8 +209,8 @@ func checkContainer(container *blixardv1.ContainerImage) *logv1.Error {
 		return err
 	}
 
-	if n := len(container.GetVolumes()); n > maxDisks {
-		return text.Invalid(field+".volumes", text.TooMany, n, maxDisks)
+	if n := len(container.GetVolumes()); n > maxImageVolumes {
+		return text.Invalid(field+".volumes", text.TooMany, n, maxImageVolumes)
 	}
 	seen := map[string]bool{}
 	for i, path := range container.GetVolumes() {

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-const maxFiles = 8
+const maxFiles = 64
 
 // addFiles gives an image with a program a read-only disk for each of the mounted files.
 func addFiles(image *blixardv1.BootImage, files []*blixardv1.MountedFiles) {

@@ -17,16 +17,16 @@ const (
 	maxHostname     = 64      // the limit of Linux
 	maxPids         = 1 << 22 // the limit of Linux
 	// minProgramMiB is the least memory of a container image's program, as in Docker.
-	minProgramMiB = 6
+	minProgramMiB     = 6
+	defaultProgramMiB = 512
 )
 
 // guestMemoryMiB returns the memory of a VM whose program gets the memory of a spec. The rest is for the kernel,
 // the agent, and the tables that grow with the memory and the vCPUs.
 func guestMemoryMiB(s *blixardv1.VMSpec) uint64 {
 	const (
-		defaultProgramMiB = 512
-		baseMiB           = 96
-		perExtraVCPUMiB   = 2
+		baseMiB         = 96
+		perExtraVCPUMiB = 2
 	)
 	program := cmp.Or(s.MemoryMiB(), defaultProgramMiB)
 
@@ -73,6 +73,7 @@ func checkGuestOptions(field string, options *blixardv1.GuestOptions) *logv1.Err
 		{"cap_drop", options.GetCapDrop(), isCapability, text.CapabilityInvalid},
 		{"cap_add", options.GetCapAdd(), isCapability, text.CapabilityInvalid},
 		{"sysctls", options.GetSysctls(), isSysctl, text.SysctlInvalid},
+		{"devices", options.GetDevices(), isGuestDevice, text.GuestDeviceInvalid},
 	}
 	for _, list := range lists {
 		if n := len(list.values); n > maxGuestOptions {
@@ -88,6 +89,8 @@ func checkGuestOptions(field string, options *blixardv1.GuestOptions) *logv1.Err
 }
 
 func isGuestName(s string) bool { return len(s) <= maxHostname && bootspec.IsHostName(s) }
+
+func isGuestDevice(s string) bool { return isGuestPath(s) && strings.HasPrefix(s, "/dev/") }
 
 func isVisibleWord(s string) bool { return s != "" && consistsOf(s, visibleRune) }
 

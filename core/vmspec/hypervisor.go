@@ -1,12 +1,14 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -29,7 +31,7 @@ func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
 	case NixBuilt(s):
 		add(logv1.Capability_CAPABILITY_NIXOS, "spec.hypervisor")
 	}
-	if s.GetBoot().GetProgram() != nil {
+	if bootspec.HasPrograms(s.GetBoot()) {
 		add(logv1.Capability_CAPABILITY_AGENT, "spec.boot.program")
 	}
 
@@ -87,7 +89,7 @@ func Wanted(s *blixardv1.VMSpec) (all hypervisor.Set) {
 	return all
 }
 
-// Kinds returns the hypervisor that a spec names, or else all that support wants. For a flake
+// Kinds returns the hypervisor that a spec names, or else all that support wants and its devices. For a flake
 // without a named hypervisor it returns nil, because the build decides.
 func Kinds(s *blixardv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 	if k := hypervisor.Get(s.GetHypervisor()); k != nil {
@@ -96,7 +98,12 @@ func Kinds(s *blixardv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 	if s.GetFlake() != nil {
 		return nil
 	}
-	return hypervisor.Able(wants)
+
+	able := hypervisor.Able(wants)
+	if needed := slotsOf(s); needed > firecrackerSlots {
+		return slices.DeleteFunc(slices.Clone(able), func(k *hypervisor.Kind) bool { return needed > slotsUnder(k.Hypervisor) })
+	}
+	return able
 }
 
 // checkHypervisor rejects a spec that its hypervisor does not support. Without a named hypervisor,
@@ -151,22 +158,60 @@ func firstUnsupported(s *blixardv1.VMSpec, candidates, able []*hypervisor.Kind) 
 	return nil
 }
 
-// QEMU's microvm has 24 virtio slots, of which two are always used. The balloon is omitted if no
-// slot is left.
-const microvmDevices = 22
+// Each disk, volume, interface and share needs a slot. These numbers remain besides the devices that each VM has.
+const (
+	firecrackerSlots = 16
+	// QEMU's microvm has 24 virtio slots, of which two are always used. The balloon is omitted if no slot is left.
+	microvmDevices       = 22
+	cloudHypervisorSlots = 26
+	// QEMU's q35 has eight functions in each PCI slot.
+	mostSlots = 192
+)
 
-// checkSlots checks that the devices of an image fit QEMU's microvm machine, if the VM may run on it.
-func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
+// slotsOf returns the number of slots that the devices of a spec need.
+func slotsOf(s *blixardv1.VMSpec) int {
+	return len(s.GetBoot().GetDisks()) + len(s.GetVolumes()) + len(s.NetworkInterfaces()) + len(s.AttachedShares())
+}
+
+func slotsUnder(h blixardv1.Hypervisor) int {
+	switch h {
+	case blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+		return firecrackerSlots
+	case blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
+		return cloudHypervisorSlots
+	}
+	return mostSlots
+}
+
+// exceedsMicrovm reports whether a VM may get QEMU's microvm machine, and has too many devices for it.
+func exceedsMicrovm(s *blixardv1.VMSpec) bool {
 	mayBeQEMU := s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
 	defaultsToMicrovm := s.Machine == blixardv1.Machine_MACHINE_UNSPECIFIED && len(s.Devices) == 0
 	isMicrovm := s.Machine == blixardv1.Machine_MACHINE_MICROVM || defaultsToMicrovm
-	if !mayBeQEMU || !isMicrovm {
-		return nil
-	}
+	return mayBeQEMU && isMicrovm && slotsOf(s) > microvmDevices
+}
 
-	devices := len(s.GetBoot().GetDisks()) + len(s.Volumes) + len(s.NetworkInterfaces()) + len(s.AttachedShares())
-	if devices > microvmDevices {
-		return text.Invalid("spec.machine", text.TooManyDevices, devices, microvmDevices)
+// leavesMachineOpen reports whether the cluster may choose q35 for a VM. Another kernel than Blixard's may lack PCI.
+func leavesMachineOpen(s *blixardv1.VMSpec) bool {
+	return s.Machine == blixardv1.Machine_MACHINE_UNSPECIFIED && bootspec.HasPrograms(s.GetBoot())
+}
+
+// CompleteMachine gives containers with many devices the machine that has enough slots.
+func CompleteMachine(s *blixardv1.VMSpec) {
+	if leavesMachineOpen(s) && exceedsMicrovm(s) {
+		s.Machine = blixardv1.Machine_MACHINE_Q35
+	}
+}
+
+// checkSlots checks that the devices of an image fit its hypervisor and its machine.
+func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
+	needed := slotsOf(s)
+	if exceedsMicrovm(s) && !leavesMachineOpen(s) {
+		return text.Invalid("spec.machine", text.TooManyDevices, needed, microvmDevices)
+	}
+	if most := slotsUnder(s.Hypervisor); needed > most && bootspec.HasPrograms(s.GetBoot()) {
+		name := hypervisor.NameOf(cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU))
+		return text.Invalid("spec.hypervisor", text.TooManySlots, needed, name, most)
 	}
 	return nil
 }
@@ -174,5 +219,7 @@ func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
 // ReachesHost reports whether a VM runs programs on its host, or uses the host's files or devices.
 func ReachesHost(spec *blixardv1.VMSpec) bool {
 	runsOnHost := spec.GetProcess() != nil || NixBuilt(spec)
-	return runsOnHost || len(spec.GetShares()) > 0 || len(spec.GetDevices()) > 0
+	hasShares := len(spec.GetShares()) > 0 ||
+		slices.ContainsFunc(bootspec.Containers(spec), func(c *blixardv1.Container) bool { return len(c.GetShares()) > 0 })
+	return runsOnHost || hasShares || len(spec.GetDevices()) > 0
 }

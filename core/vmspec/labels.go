@@ -48,6 +48,8 @@ const (
 	ProjectAnnotation = "blixard/project"
 	// RecordAnnotation has a rollout.Record as JSON.
 	RecordAnnotation = "blixard/deploy"
+	// ContainerAnnotation has the part of that record in which a container differs from its pod.
+	ContainerAnnotation = "blixard/container"
 )
 
 // ValidateAnnotations checks the annotations of a resource. Their keys are visible ASCII, like those of Docker's labels.

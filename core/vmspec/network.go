@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // The names of networks that have a meaning.
@@ -169,7 +170,7 @@ func namesNetwork(s *blixardv1.VMSpec) bool {
 // JoinsDefaultNetwork reports whether a spec leaves the choice of its interfaces to the cluster. The configuration of a
 // guest with interfaces of its own may not expect another one. A flake that is only a runner may not accept one.
 func JoinsDefaultNetwork(s *blixardv1.VMSpec) bool {
-	if len(s.GetInterfaces()) > 0 || s.GetProcess() != nil {
+	if len(s.GetInterfaces()) > 0 || s.GetProcess() != nil || bootspec.IsPod(s) {
 		return false
 	}
 	if flake := s.GetFlake(); flake != nil {
@@ -239,44 +240,71 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 	if cmdline > longestCmdline {
 		return text.Invalid("spec.boot.cmdline", text.CmdlineWithInterfaces, cmdline, len(list), longestCmdline)
 	}
-	return checkEachAttached(s.Interfaces)
+	return checkEachAttached(s)
 }
 
-// checkEachAttached checks the interfaces that are on networks, and that they share no port and no address.
-func checkEachAttached(interfaces []*blixardv1.Interface) *logv1.Error {
-	var earlierPorts []*blixardv1.PortForward
-	macs := map[string]bool{}
-	addresses := map[string]bool{}
-	for i, iface := range interfaces {
-		if !iface.IsOnNetwork() {
-			continue
-		}
-		field := fmt.Sprintf("spec.interfaces[%d]", i)
-		if err := checkAttached(field, iface); err != nil {
-			return err
-		}
-
-		for j, port := range iface.Ports {
-			for _, earlier := range earlierPorts {
-				if ForwardsOverlap(earlier, port) {
-					firstShared := max(port.HostPort, earlier.HostPort)
-					return text.Invalid(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, firstShared)
-				}
+// checkEachAttached checks the interfaces of all members that are on networks, and that they share no port and no address.
+func checkEachAttached(s *blixardv1.VMSpec) *logv1.Error {
+	var used usedByInterfaces
+	for _, member := range bootspec.Members(s) {
+		for i, iface := range member.Spec.Interfaces {
+			if !iface.IsOnNetwork() || HasNoNetwork(member.Spec) {
+				continue
 			}
-			earlierPorts = append(earlierPorts, port)
+			field := MemberField(s, member.Name, fmt.Sprintf("spec.interfaces[%d]", i))
+			if err := checkAttached(field, iface); err != nil {
+				return err
+			}
+			if err := used.add(field, iface, member); err != nil {
+				return err
+			}
 		}
+	}
+	return nil
+}
 
-		mac := strings.ToLower(iface.Mac)
-		if mac != "" && macs[mac] {
+// usedByInterfaces has the ports and the fixed addresses of a VM's interfaces.
+type usedByInterfaces struct {
+	ports           []usedPort
+	macs, addresses []string
+}
+
+type usedPort struct {
+	forward *blixardv1.PortForward
+	member  bootspec.Member
+}
+
+// add adds a valid interface, or returns what an earlier one has too.
+func (u *usedByInterfaces) add(field string, iface *blixardv1.Interface, member bootspec.Member) *logv1.Error {
+	if n := len(u.ports) + len(iface.Ports); n > maxInterfaces*maxForwards {
+		return text.Invalid(field+".ports", text.TooMany, n, maxInterfaces*maxForwards)
+	}
+
+	service := member.Spec.Service
+	for i, port := range iface.Ports {
+		for _, earlier := range u.ports {
+			isOtherReplica := service != "" && earlier.member.Spec.Service == service && earlier.member.Name != member.Name
+			if !isOtherReplica && ForwardsOverlap(earlier.forward, port) {
+				firstShared := max(port.HostPort, earlier.forward.HostPort)
+				return text.Invalid(fmt.Sprintf("%s.ports[%d]", field, i), text.PortForwardedTwice, firstShared)
+			}
+		}
+		u.ports = append(u.ports, usedPort{port, member})
+	}
+
+	if mac := strings.ToLower(iface.Mac); mac != "" {
+		if slices.Contains(u.macs, mac) {
 			return text.Invalid(field+".mac", text.InterfaceValueTaken)
 		}
-		macs[mac] = true
+		u.macs = append(u.macs, mac)
+	}
 
+	if iface.Address != "" {
 		address := networkOf(iface) + " " + iface.Address
-		if iface.Address != "" && addresses[address] {
+		if slices.Contains(u.addresses, address) {
 			return text.Invalid(field+".address", text.InterfaceValueTaken)
 		}
-		addresses[address] = true
+		u.addresses = append(u.addresses, address)
 	}
 	return nil
 }

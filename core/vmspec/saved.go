@@ -20,11 +20,11 @@ func ValidateSaved(name string, saved *logv1.Generation) *logv1.Error {
 
 	// The effective spec of a container has its files and its program in place of the image's name.
 	isResolved := hasSameKind(saved.Spec, saved.WrittenSpec)
-	if saved.WrittenSpec.GetImage() != nil {
-		isResolved = saved.Spec.GetBoot().GetProgram() != nil
+	if NamesImages(saved.WrittenSpec) {
+		isResolved = bootspec.HasPrograms(saved.Spec.GetBoot())
 	}
 	hasStrayRunner := saved.Runner != nil && !NixBuilt(saved.Spec)
-	if !isResolved || hasStrayRunner {
+	if !isResolved || !HaveSameMembers(saved.Spec, saved.WrittenSpec) || hasStrayRunner {
 		return text.Invalid("spec", text.RestoreMalformed)
 	}
 
@@ -34,21 +34,24 @@ func ValidateSaved(name string, saved *logv1.Generation) *logv1.Error {
 	return ValidatePins(saved.Pins)
 }
 
+// HaveSameMembers reports whether the members of two specs have the same names, in the same order.
+func HaveSameMembers(a, b *blixardv1.VMSpec) bool {
+	hasSameName := func(one, other *blixardv1.Container) bool { return one.GetName() == other.GetName() }
+	return slices.EqualFunc(bootspec.Containers(a), bootspec.Containers(b), hasSameName)
+}
+
 // MayRevert reports whether a VM can get the effective spec of a backup, together with its writable disks. That is
 // always so for a backup of the same VM, but the backup may be of an earlier VM with the same name.
 func MayRevert(present, saved *blixardv1.VMSpec) bool {
-	isContainer := func(spec *blixardv1.VMSpec) bool { return spec.GetBoot().GetProgram() != nil }
+	isContainer := func(spec *blixardv1.VMSpec) bool { return bootspec.HasPrograms(spec.GetBoot()) }
 	if !hasSameKind(present, saved) || isContainer(present) != isContainer(saved) {
 		return false
 	}
 
 	// A container never changes its kernel, and each of its writable layers belongs to one image.
 	if isContainer(saved) {
-		now := present.GetBoot()
-		then := saved.GetBoot()
-		hasOtherImage := !logv1.Equal(bootspec.RootOf(now).GetSource(), bootspec.RootOf(then).GetSource())
-		confusesLayers := hasOtherImage && now.Program.WritableLayer == then.Program.WritableLayer
-		if confusesLayers || !logv1.Equal(bootspec.KernelOf(now), bootspec.KernelOf(then)) {
+		hasSameKernel := logv1.Equal(bootspec.KernelOf(present.GetBoot()), bootspec.KernelOf(saved.GetBoot()))
+		if confusesLayers(present, saved) || !hasSameKernel {
 			return false
 		}
 	}
@@ -68,5 +71,18 @@ func MayRevert(present, saved *blixardv1.VMSpec) bool {
 
 // hasSameKind reports whether two specs have the same kind of source.
 func hasSameKind(a, b *blixardv1.VMSpec) bool {
-	return fmt.Sprintf("%T", a.Source) == fmt.Sprintf("%T", b.Source)
+	return fmt.Sprintf("%T", a.Source) == fmt.Sprintf("%T", b.Source) && bootspec.IsPod(a) == bootspec.IsPod(b)
+}
+
+// confusesLayers reports whether a member has the same writable layer in two specs, but different images.
+func confusesLayers(a, b *blixardv1.VMSpec) bool {
+	return slices.ContainsFunc(bootspec.Members(a), func(member bootspec.Member) bool {
+		one := member.Spec.GetBoot()
+		other := MemberSpec(b, member.Name).GetBoot()
+		if one.GetProgram() == nil || other.GetProgram() == nil {
+			return false
+		}
+		hasOtherImage := !logv1.Equal(bootspec.RootOf(one).GetSource(), bootspec.RootOf(other).GetSource())
+		return hasOtherImage && one.Program.WritableLayer == other.Program.WritableLayer
+	})
 }

@@ -2,6 +2,7 @@ package vmspec
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -37,14 +38,16 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 		s = logv1.Clone(s)
 		copyPolicies(s, &blixardv1.VMSpec{})
 		s.OnHostLoss = 0
-		s.Service = ""
-		for _, d := range s.GetBoot().GetDisks() {
-			d.SizeBytes = 0
-		}
-		if program := s.GetBoot().GetProgram(); program != nil {
-			program.WritableLayer = 0
-			program.KeptWritableLayers = nil
-		}
+		EditMembers(s, func(member bootspec.Member) {
+			member.Spec.Service = ""
+			for _, d := range member.Spec.GetBoot().GetDisks() {
+				d.SizeBytes = 0
+			}
+			if program := member.Spec.GetBoot().GetProgram(); program != nil {
+				program.WritableLayer = 0
+				program.KeptWritableLayers = nil
+			}
+		})
 		return s
 	}
 	return SameGuest(guest(spec), guest(saved))
@@ -53,7 +56,9 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 // SameEndpoints reports whether two specs have the same interfaces and the same service. The two belong together,
 // because only replicas of one service may publish the same port.
 func SameEndpoints(a, b *blixardv1.VMSpec) bool {
-	return logv1.Equal(&blixardv1.VMSpec{Interfaces: a.Interfaces, Service: a.Service}, &blixardv1.VMSpec{Interfaces: b.Interfaces, Service: b.Service})
+	return slices.EqualFunc(bootspec.Members(a), bootspec.Members(b), func(one, other bootspec.Member) bool {
+		return one.Spec.Service == other.Spec.Service && slices.EqualFunc(one.Spec.Interfaces, other.Spec.Interfaces, logv1.Equal)
+	})
 }
 
 // copyPolicies copies the fields that tell the cluster how to treat a VM, and that its guest can't see. The callers

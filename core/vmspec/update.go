@@ -32,10 +32,12 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
-		for _, iface := range s.NetworkInterfaces() {
-			iface.Ports = nil
-			iface.Aliases = nil
-		}
+		EditMembers(s, func(member bootspec.Member) {
+			for _, iface := range member.Spec.NetworkInterfaces() {
+				iface.Ports = nil
+				iface.Aliases = nil
+			}
+		})
 		return s
 	}
 	return SameGeneration(bare(a), bare(b))
@@ -60,13 +62,16 @@ func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
 
 	oldBoot := old.GetBoot()
 	nextBoot := next.GetBoot()
-	if oldBoot.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(oldBoot), bootspec.KernelOf(nextBoot)) {
+	if bootspec.HasPrograms(oldBoot) && !logv1.Equal(bootspec.KernelOf(oldBoot), bootspec.KernelOf(nextBoot)) {
 		return text.Invalid("spec.boot.kernel", text.KernelChanged)
 	}
 	for _, disk := range oldBoot.GetDisks() {
 		if !keepsDisk(nextBoot, disk) && !mayReplaceDisk(old, next, disk) {
 			return text.Invalid("spec.boot.disks", text.DiskChanged, disk.Name)
 		}
+	}
+	if confusesLayers(old, next) {
+		return text.Invalid("spec.boot.disks", text.DiskChanged, bootspec.RootDisk)
 	}
 
 	if err := CheckNoDiskShrinks(old, next); err != nil {
@@ -99,12 +104,11 @@ func keepsDisk(boot *blixardv1.BootImage, old *blixardv1.Disk) bool {
 
 // mayReplaceDisk reports whether an update may replace or remove a disk of old.
 func mayReplaceDisk(old, next *blixardv1.VMSpec, disk *blixardv1.Disk) bool {
-	program := next.GetBoot().GetProgram()
-	if program == nil || !followsSource(old, disk) {
+	if !bootspec.HasPrograms(next.GetBoot()) || !followsSource(old, disk) {
 		return false
 	}
 	if disk.Name == bootspec.RootDisk {
-		return program.WritableLayer != old.GetBoot().Program.WritableLayer
+		return next.GetBoot().Program.GetWritableLayer() != old.GetBoot().Program.GetWritableLayer()
 	}
 	return true
 }
@@ -171,7 +175,7 @@ func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// TakenAway names the first disk, volume or secret of old that next lacks, or returns "". A volume that becomes
+// TakenAway names the first container, disk, volume or secret of old that next lacks, or returns "". A volume that becomes
 // read-only counts too.
 func TakenAway(old, next *blixardv1.VMSpec) string {
 	for _, disk := range OwnDisks(old) {
@@ -185,6 +189,20 @@ func TakenAway(old, next *blixardv1.VMSpec) string {
 		}
 	}
 
+	for _, member := range bootspec.Members(old) {
+		kept := MemberSpec(next, member.Name)
+		if kept == nil {
+			return text.ContainerNamed.With(member.Name)
+		}
+		if taken := mountTakenAway(member.Spec, kept); taken != "" {
+			return taken
+		}
+	}
+	return ""
+}
+
+// mountTakenAway is TakenAway for the volumes and secrets of one member.
+func mountTakenAway(old, next *blixardv1.VMSpec) string {
 	for _, had := range old.GetVolumes() {
 		covers := func(m *blixardv1.VolumeMount) bool { return m.Volume == had.Volume && (had.ReadOnly || !m.ReadOnly) }
 		if !slices.ContainsFunc(next.GetVolumes(), covers) {

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Limits of a VM's spec. All other packages must support any spec within them.
@@ -32,6 +33,9 @@ const (
 	MaxGraceMs   = 600000
 	maxPriority  = 1000
 )
+
+// DefaultStopGraceMs is how long a guest or a container may take to stop, unless its spec has a time.
+const DefaultStopGraceMs = 20_000
 
 // ValidateVM returns the first error in a VM's name and spec, or nil. The API calls it to fail
 // early, and Apply calls it again. A change here therefore changes Apply, and needs a new
@@ -56,20 +60,28 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if err := checkVariables(spec); err != nil {
 		return err
 	}
-	if spec.GetImage() != nil {
+
+	switch {
+	case spec.GetPod() != nil:
+		return checkWrittenPod(spec)
+	case bootspec.IsPod(spec):
+		return checkEffectivePod(spec)
+	case spec.GetImage() != nil:
 		if err := checkImage(spec); err != nil {
 			return err
 		}
 		spec = withPlaceholderImage(spec)
 	}
 
-	// The order decides which of several errors is returned.
-	checks := []func(*blixardv1.VMSpec) *logv1.Error{
-		checkEnums, checkSize, checkCopies, CheckInterfaces,
+	return runChecks(spec,
+		checkEnums, checkVCPUs, checkMemory, checkCopies, CheckInterfaces,
 		checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkSecrets,
 		checkHypervisor, checkSource, checkSlots, checkProgramDisks,
-		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService, checkDependencies,
-	}
+		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService, checkDependencies)
+}
+
+// runChecks returns the error of the first check that fails. Each check may rely on the earlier ones.
+func runChecks(spec *blixardv1.VMSpec, checks ...func(*blixardv1.VMSpec) *logv1.Error) *logv1.Error {
 	for _, check := range checks {
 		if err := check(spec); err != nil {
 			return err
@@ -99,10 +111,14 @@ func checkEnums(s *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-func checkSize(s *blixardv1.VMSpec) *logv1.Error {
+func checkVCPUs(s *blixardv1.VMSpec) *logv1.Error {
 	if n := s.GetVcpus(); n > maxVCPUs {
 		return text.Invalid("spec.vcpus", text.OutOfRange, n, 1, maxVCPUs)
 	}
+	return nil
+}
+
+func checkMemory(s *blixardv1.VMSpec) *logv1.Error {
 	if n := s.MemoryMiB(); isSetOutside(n, minMemoryMiB, maxMemoryMiB) {
 		return text.Invalid("spec.memory_bytes", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
 	}

@@ -57,8 +57,8 @@ func checkVolumes(s *blixardv1.VMSpec) *logv1.Error {
 		return text.Invalid("spec.volumes", text.VolumesOfNix)
 	case s.GetBoot() == nil:
 		return text.Invalid("spec.volumes", text.VolumesNeedImage)
-	case len(mounts)+len(ownDisks) > maxDisks:
-		return text.Invalid("spec.volumes", text.TooMany, len(mounts)+len(ownDisks), maxDisks)
+	case len(mounts)+len(ownDisks) > mostDisks(s.GetBoot()):
+		return text.Invalid("spec.volumes", text.TooMany, len(mounts)+len(ownDisks), mostDisks(s.GetBoot()))
 	case s.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		return text.Invalid("spec.on_host_loss", text.VolumesNeedWait)
 	}
@@ -80,6 +80,9 @@ func checkVolumeMount(field string, mount *blixardv1.VolumeMount, earlier []*bli
 	}
 	if err := checkDiskLimit(field, mount.GetLimit()); err != nil {
 		return err
+	}
+	if subpath := mount.Subpath; subpath != "" && (mount.MountPoint == "" || !isGuestPath("/"+subpath)) {
+		return text.Invalid(field+".subpath", text.SubpathInvalid, subpath)
 	}
 	disk := DiskOf(mount)
 	if !isDiskName(disk) {

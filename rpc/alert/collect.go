@@ -81,23 +81,33 @@ func ofNodes(view *cluster.State) (alerts []*blixardv1.Alert) {
 func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
 	view.VMs("", func(vm *logv1.VM) bool {
 		vm = view.Shown(vm)
-		if !isDown(vm) {
+		if isDown(vm) {
+			alerts = append(alerts, downAlert("VM", vm))
 			return true
 		}
 
-		message := "the VM " + vm.Name + " does not run"
-		if why := text.Sentence(vm.Status.GetMessage()); why != "" {
-			message += ": " + why
+		// A pod runs even if its containers keep failing. One that an update has added waits for the next start.
+		for _, reported := range vm.Status.GetContainers() {
+			if container := record.Member(vm, reported.Name); container != nil && isDown(container) {
+				alerts = append(alerts, downAlert("container", container))
+			}
 		}
-		alerts = append(alerts, &blixardv1.Alert{
-			Type:    vmDown,
-			Subject: "vm/" + vm.Name,
-			Message: message,
-			Advice:  fmt.Sprintf("see 'blixard vm explain %[1]s' and 'blixard logs %[1]s'", vm.Name),
-		})
 		return true
 	})
 	return alerts
+}
+
+func downAlert(noun string, vm *logv1.VM) *blixardv1.Alert {
+	message := "the " + noun + " " + vm.Name + " does not run"
+	if why := text.Sentence(vm.Status.GetMessage()); why != "" {
+		message += ": " + why
+	}
+	return &blixardv1.Alert{
+		Type:    vmDown,
+		Subject: "vm/" + vm.Name,
+		Message: message,
+		Advice:  fmt.Sprintf("see 'blixard vm explain %s' and 'blixard logs %s'", record.VMName(vm), vm.Name),
+	}
 }
 
 // isDown reports whether a VM does not run although its user expects that.

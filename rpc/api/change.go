@@ -54,7 +54,7 @@ type namedRequest interface {
 
 // changeVM is submitChange for an existing VM.
 func (s editor) changeVM(ctx context.Context, req namedRequest, cmd *logv1.Command) (*blixardv1.VM, error) {
-	if err := apierr.From(vmspec.ValidateName(req.GetName())); err != nil {
+	if err := apierr.From(vmspec.ValidateVMName(req.GetName())); err != nil {
 		return nil, err
 	}
 	return submitChange(ctx, s.changes, req, cmd, s.vmOf(ctx))

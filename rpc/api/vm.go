@@ -72,6 +72,8 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 		AwaitClient:  req.AwaitClient,
 		ValidateOnly: req.ValidateOnly,
 		BeforeUpload: req.BeforeUpload,
+
+		StoppedContainers: req.StoppedContainers,
 	}
 	if req.TakeOver != nil {
 		op.TakeOver = &logv1.TakeOver{Node: req.TakeOver.Node, Directory: req.TakeOver.Directory}
@@ -80,16 +82,23 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 }
 
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
-	one, err := s.store.VM(ctx, req.Name, req.Stale)
+	name, container, refusal := vmspec.ParseMemberName(req.Name)
+	if refusal != nil {
+		return nil, apierr.From(refusal)
+	}
+	one, err := s.store.VM(ctx, name, req.Stale)
 	if err != nil {
 		return nil, withSuspendedVMs(s.store.Status(), err)
+	}
+	if err := apierr.From(record.CheckContainer(one.VM, container)); err != nil {
+		return nil, err
 	}
 
 	vm := s.convertVM(ctx, one.VM)
 	if req.Stale {
 		showLocalSuspensions(s.store.Status(), vm)
 	}
-	return vm, nil
+	return resource.Member(vm, container), nil
 }
 
 func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
@@ -207,6 +216,8 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 		Restart:      req.Restart,
 		ResolveImage: req.ResolveImage,
 		DetachPaths:  req.DetachPaths,
+
+		StoppedContainers: req.StoppedContainers,
 	}
 	return &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: op}}, nil
 }
@@ -254,8 +265,8 @@ func stopGraceMs(grace *durationpb.Duration) (*uint32, error) {
 }
 
 func (s vmService) StartVM(ctx context.Context, req *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
-	op := &logv1.PowerOp{Name: req.Name, Run: true, NewDisks: req.NewDisks, AwaitClient: req.AwaitClient}
-	return s.changeVM(ctx, req, powerCommand(op))
+	op := &logv1.PowerOp{Run: true, NewDisks: req.NewDisks, AwaitClient: req.AwaitClient}
+	return s.changePower(ctx, req, op)
 }
 
 func (s vmService) StopVM(ctx context.Context, req *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
@@ -263,7 +274,7 @@ func (s vmService) StopVM(ctx context.Context, req *blixardv1.StopVMRequest) (*b
 	if err != nil {
 		return nil, err
 	}
-	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, StopGraceMs: grace}))
+	return s.changePower(ctx, req, &logv1.PowerOp{StopGraceMs: grace})
 }
 
 func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMRequest) (*blixardv1.VM, error) {
@@ -271,12 +282,23 @@ func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMReques
 	if err != nil {
 		return nil, err
 	}
-	op := &logv1.PowerOp{Name: req.Name, Run: true, Restart: true, StopGraceMs: grace, AwaitClient: req.AwaitClient}
-	return s.changeVM(ctx, req, powerCommand(op))
+	op := &logv1.PowerOp{Run: true, Restart: true, StopGraceMs: grace, AwaitClient: req.AwaitClient}
+	return s.changePower(ctx, req, op)
 }
 
-func powerCommand(op *logv1.PowerOp) *logv1.Command {
-	return &logv1.Command{Op: &logv1.Command_Power{Power: op}}
+// changePower submits op for the VM or the container that a request names.
+func (s vmService) changePower(ctx context.Context, req namedRequest, op *logv1.PowerOp) (*blixardv1.VM, error) {
+	name, container, refusal := vmspec.ParseMemberName(req.GetName())
+	if refusal != nil {
+		return nil, apierr.From(refusal)
+	}
+	op.Name = name
+	op.Container = container
+
+	cmd := &logv1.Command{Op: &logv1.Command_Power{Power: op}}
+	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.VM {
+		return resource.Member(s.convertVM(ctx, resp.GetVm()), container)
+	})
 }
 
 func (s vmService) PauseVM(ctx context.Context, req *blixardv1.PauseVMRequest) (*blixardv1.VM, error) {
@@ -333,7 +355,9 @@ func (s vmService) ListVMGenerations(
 }
 
 func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMRequest) (*blixardv1.ExplainVMResponse, error) {
-	view, vm, err := backend.Find(ctx, s.store, req.Name, req.Stale, (*cluster.State).VM, text.VMNotFound)
+	// A container is where its pod is.
+	name, _, _ := vmspec.ParseMemberName(req.Name) // Find reports an invalid name
+	view, vm, err := backend.Find(ctx, s.store, name, req.Stale, (*cluster.State).VM, text.VMNotFound)
 	if err != nil {
 		return nil, err
 	}

@@ -25,6 +25,12 @@ func showLocalSuspensions(st core.Status, vms ...*blixardv1.VM) {
 		vm.Status.Reason = string(vocab.Suspended)
 		vm.Status.Message = fmt.Sprintf("the host %s has no lease, and has suspended the VM; the VM continues unless it starts elsewhere first", vm.Status.Node)
 		vm.Status.InService = false
+
+		for _, container := range vm.Containers {
+			if container.Status.ExitCode == nil {
+				showLocalSuspensions(st, container)
+			}
+		}
 	}
 }
 

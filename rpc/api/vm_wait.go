@@ -32,8 +32,9 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	if timeout < 0 || timeout > maxWait {
 		return nil, apierr.Invalid("timeout", "the value is out of range", "use at most 10 min, and wait again")
 	}
-	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
-		return nil, err
+	name, container, refusal := vmspec.ParseMemberName(req.Name)
+	if refusal != nil {
+		return nil, apierr.From(refusal)
 	}
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
@@ -45,17 +46,18 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	start := time.Now()
 	last := &blixardv1.VM{Name: req.Name, Uid: req.Uid}
 	for {
-		vm := view.VM(req.Name)
-		if vm == nil || !matchesFilter(vm.Uid, req.Uid) {
+		vm := view.VM(name)
+		if record.Member(vm, container) == nil || !matchesFilter(vm.Uid, req.Uid) {
 			return s.endWaitWithoutVM(waiting, view, req.Condition, last)
 		}
 
 		vm = view.Shown(vm)
-		last = resource.VMIn(view, vm)
+		whole := resource.VMIn(view, vm)
+		last = resource.Member(whole, container)
 		isLagging := view.Revision() < req.Revision
-		awaitsCopies := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED && resource.IsCopyingVM(last)
+		awaitsCopies := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED && resource.IsCopyingVM(whole)
 		if !isLagging && !awaitsCopies {
-			if done, refusal := resource.Fulfils(vm, req.Condition, req.Revision); done || refusal != nil {
+			if done, refusal := resource.MemberFulfils(vm, container, req.Condition, req.Revision); done || refusal != nil {
 				return last, apierr.From(refusal)
 			}
 		}

@@ -80,7 +80,7 @@ func (s Store) State(ctx context.Context, stale bool) (*cluster.State, error) {
 
 // VM returns the VM with a name, with its host and history.
 func (s Store) VM(ctx context.Context, name string, stale bool) (*cluster.One, error) {
-	if err := apierr.From(vmspec.ValidateName(name)); err != nil {
+	if err := apierr.From(vmspec.ValidateVMName(name)); err != nil {
 		return nil, err
 	}
 	if err := s.CheckMember(); err != nil {

@@ -14,6 +14,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A share with a user has the rights of that user on the VM's host. No role includes these rights, so
@@ -181,13 +182,12 @@ const rootUID = "0"
 // sharesOfUsers returns the shares in specs that have the rights of a user. A spec may be nil.
 func sharesOfUsers(specs []*blixardv1.VMSpec) (list []*blixardv1.Share) {
 	for _, spec := range specs {
-		for _, share := range spec.AttachedShares() {
-			if share.GetUser() != "" {
-				list = append(list, share)
-			}
+		list = append(list, spec.AttachedShares()...)
+		for _, container := range bootspec.Containers(spec) {
+			list = append(list, container.GetShares()...)
 		}
 	}
-	return list
+	return slices.DeleteFunc(list, func(share *blixardv1.Share) bool { return share.GetUser() == "" })
 }
 
 func refuseShare(share *blixardv1.Share) error {

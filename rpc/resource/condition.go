@@ -11,11 +11,21 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Fulfils reports whether a VM fulfils a condition, after the change with a revision. An error means
 // that the VM will not fulfil it without another change.
 func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
+	done, err := fulfilsAlone(vm, condition, revision)
+	if done && bootspec.IsPod(vm.Spec) && needsProgram(condition) {
+		return containersFulfil(vm, condition, revision)
+	}
+	return done, err
+}
+
+// fulfilsAlone is Fulfils without regard to the containers of a pod.
+func fulfilsAlone(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
 	w := waitedVM{VM: vm, change: min(revision, vm.Revision)}
 	deletesItself := vm.Spec.GetDeleteAfterEnd()
 	if condition == blixardv1.VMCondition_VM_CONDITION_DELETED {
@@ -71,9 +81,17 @@ type waitedVM struct {
 
 // failWait ends a wait. NAME in the advice stands for the name of the VM.
 func (w waitedVM) failWait(problem, advice string) (bool, *logv1.Error) {
+	subject := "VM "
+	if bootspec.IsContainerName(w.Name) {
+		subject = "container "
+		for _, onlyForVMs := range []string{"explain ", "delete ", "resume "} {
+			advice = strings.ReplaceAll(advice, onlyForVMs+"NAME", onlyForVMs+record.VMName(w.VM))
+		}
+	}
+
 	return false, &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
-		Message: "VM " + w.Name + " " + text.Sentence(problem),
+		Message: subject + w.Name + " " + text.Sentence(problem),
 		Advice:  strings.ReplaceAll(advice, "NAME", w.Name),
 	}
 }

@@ -204,6 +204,15 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 			status.Disks = append(status.Disks, ownDisk(view, volume))
 		}
 	}
+
+	for _, container := range out.Containers {
+		container.Status.Generation = status.Generation
+		container.Status.CopyNodes = status.CopyNodes
+		container.Status.SurvivesHostLoss = status.SurvivesHostLoss
+		for _, held := range container.Status.Volumes {
+			held.Replication = Replication(view, view.VolumeByUID(held.Uid))
+		}
+	}
 	return out
 }
 

@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // mib is the unit of sizes in records.
@@ -22,7 +23,7 @@ const mib = 1 << 20
 
 // VM converts a VM as State.Shown returns it. nodeName returns the name of a node.
 func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
-	return &blixardv1.VM{
+	out := &blixardv1.VM{
 		Name:          vm.Name,
 		Uid:           vm.Uid,
 		Labels:        vm.GetTags().GetLabels(),
@@ -36,6 +37,10 @@ func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 		Status:        vmStatus(vm, nodeName),
 		PauseRevision: vm.PauseRevision,
 	}
+	if bootspec.IsPod(vm.Spec) {
+		addContainers(out, vm, nodeName)
+	}
+	return out
 }
 
 func desiredState(vm *logv1.VM) blixardv1.DesiredState {
@@ -311,12 +316,14 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 
 	for _, generation := range slices.Backward(oldestFirst) {
 		out := &blixardv1.VMGeneration{
-			Generation:    generation.SpecGeneration,
-			Spec:          Spec(cmp.Or(generation.WrittenSpec, generation.Spec)),
-			ReplaceTime:   generation.CreateTime,
-			Build:         convertBuild(generation.Runner, generation.SpecGeneration, nodeName),
-			Packages:      packages(generation.Runner),
-			WritableLayer: generation.Spec.GetBoot().GetProgram().GetWritableLayer(),
+			Generation:  generation.SpecGeneration,
+			Spec:        Spec(cmp.Or(generation.WrittenSpec, generation.Spec)),
+			ReplaceTime: generation.CreateTime,
+			Build:       convertBuild(generation.Runner, generation.SpecGeneration, nodeName),
+			Packages:    packages(generation.Runner),
+		}
+		for _, layer := range record.WritableLayers(generation.Spec) {
+			out.WritableLayer += layer
 		}
 
 		// Only the running generation has its effective spec, because all of them could exceed the size limit of gRPC.

@@ -55,6 +55,17 @@ func FindMember(spec *blixardv1.VMSpec, name string) (Member, bool) {
 	return Member{}, false
 }
 
+// OwnerOfInterface returns the member that has the n-th interface of an effective spec, and the position among its own.
+func OwnerOfInterface(spec *blixardv1.VMSpec, n int) (member string, position int) {
+	for _, container := range Containers(spec) {
+		if n < len(container.GetInterfaces()) {
+			return container.Name, n
+		}
+		n -= len(container.GetInterfaces())
+	}
+	return "", n
+}
+
 // Containers returns the containers of a pod's written or effective spec, or nil for another VM.
 func Containers(spec *blixardv1.VMSpec) []*blixardv1.Container {
 	if pod := spec.GetPod(); pod != nil {
@@ -117,7 +128,7 @@ func SpecOf(pod *blixardv1.VMSpec, container *blixardv1.Container) *blixardv1.VM
 		Disks:   slices.Clone(container.Disks),
 	}
 	for _, disk := range pod.GetBoot().GetDisks() {
-		if servesAllContainers(disk) {
+		if ServesAllContainers(disk) {
 			boot.Disks = append(boot.Disks, disk)
 		}
 	}
@@ -141,7 +152,7 @@ func WithSpec(container *blixardv1.Container, spec *blixardv1.VMSpec) *blixardv1
 	next.Health = spec.Health
 	next.Service = spec.Service
 
-	next.Disks = slices.DeleteFunc(slices.Clone(spec.GetBoot().GetDisks()), servesAllContainers)
+	next.Disks = slices.DeleteFunc(slices.Clone(spec.GetBoot().GetDisks()), ServesAllContainers)
 	if program := spec.GetBoot().GetProgram(); program != nil {
 		next.Source = &blixardv1.Container_Program{Program: program}
 	} else {
@@ -150,7 +161,8 @@ func WithSpec(container *blixardv1.Container, spec *blixardv1.VMSpec) *blixardv1
 	return next
 }
 
-func servesAllContainers(disk *blixardv1.Disk) bool {
+// ServesAllContainers reports whether a pod has a disk once, and not for each container.
+func ServesAllContainers(disk *blixardv1.Disk) bool {
 	return disk.GetName() == WritableLayerDisk || disk.GetName() == ModulesDisk
 }
 

@@ -8,6 +8,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	guestboot "github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/network/links"
 )
@@ -22,13 +23,18 @@ type NIC struct {
 }
 
 // NICsOf returns the interfaces of an assignment, and validates them, because another version of
-// Blixard may have accepted the spec. Only the first interface gets a default route.
+// Blixard may have accepted the spec. Only the first interface of each member gets a default route.
 func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
-	if n := len(a.GetInterfaces()); n > guestboot.MaxNets {
-		return nil, fmt.Errorf("the VM has %d interfaces, and this host supports %d", n, guestboot.MaxNets)
+	if n := len(a.GetInterfaces()); n > links.MaxPlugs {
+		return nil, fmt.Errorf("the VM has %d interfaces, and this host supports %d", n, links.MaxPlugs)
 	}
 
 	for i, c := range a.GetInterfaces() {
+		_, position := bootspec.OwnerOfInterface(a.GetSpec(), i)
+		if position >= guestboot.MaxNets {
+			return nil, fmt.Errorf("interface %d: this host supports %d interfaces for a VM or a container", i, guestboot.MaxNets)
+		}
+
 		const ethernetBytes = 6
 		mac, err := net.ParseMAC(c.Mac)
 		if err != nil || len(mac) != ethernetBytes {
@@ -39,9 +45,9 @@ func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("interface %d: %w", i, err)
 		}
-		config.Device = fmt.Sprintf("eth%d", i)
+		config.Device = fmt.Sprintf("eth%d", position)
 		config.MAC = mac.String()
-		if i > 0 {
+		if position > 0 {
 			config.Gateway = netip.Addr{}
 		}
 		list = append(list, NIC{MAC: config.MAC, GuestConfig: config})

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -57,6 +58,7 @@ func (p *plan) tagsFor(saved *logv1.Tags) *logv1.Tags {
 	if !p.isInPlace() {
 		delete(tags.Annotations, vmspec.ProjectAnnotation)
 		delete(tags.Annotations, vmspec.RecordAnnotation)
+		delete(tags.Annotations, vmspec.ContainerAnnotation)
 	}
 	return tags
 }
@@ -69,25 +71,39 @@ func (p *plan) hasOwnNetworks() bool {
 
 // redirectDependencies lets a duplicate wait for the duplicates of its dependencies, because it can't reach the originals.
 func (p *plan) redirectDependencies(vm *plannedVM) {
-	for _, spec := range vm.specs() {
-		// A host reports only of a replica whether its program listens. So a duplicate becomes a service of its own.
-		if vm.saved.Vm.Spec.Service != "" && !p.req.Isolated {
-			spec.Service = vm.op.Name
+	// A host reports only of a replica whether its program listens. So a duplicate becomes a service of its own.
+	vm.editMembers(func(member bootspec.Member, original *logv1.VM) {
+		if original.Spec.Service != "" && !p.req.Isolated {
+			member.Spec.Service = bootspec.JoinName(vm.op.Name, member.Name)
 		}
+	})
 
+	for _, spec := range vm.specs() {
 		saved := spec.StartAfter
 		spec.StartAfter = nil
 		for _, dependency := range saved {
-			isMeant := func(other *plannedVM) bool {
-				return other.saved.Vm.Spec.Service == dependency.Name || other.saved.Vm.Name == dependency.Name
-			}
-			if i := slices.IndexFunc(p.vms, isMeant); i >= 0 {
+			if name := p.duplicateOf(dependency.Name); name != "" {
 				redirected := logv1.Clone(dependency)
-				redirected.Name = p.vms[i].op.Name
+				redirected.Name = name
 				spec.StartAfter = append(spec.StartAfter, redirected)
 			}
 		}
 	}
+}
+
+// duplicateOf returns the new name of the first VM or container that had a name or a service, or "".
+func (p *plan) duplicateOf(name string) string {
+	for _, vm := range p.vms {
+		if vm.saved.Vm.Name == name {
+			return vm.op.Name
+		}
+		for _, member := range record.Members(vm.saved.Vm) {
+			if member.Spec.Service == name || member.Name == name {
+				return bootspec.JoinName(vm.op.Name, record.ContainerName(member))
+			}
+		}
+	}
+	return ""
 }
 
 // adaptDuplicate takes from a VM all that its original may still use, or returns why that is impossible.
@@ -98,27 +114,41 @@ func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	}
 
 	vm.starts = p.req.Isolated && (p.kind == kindVM || shouldRun(original))
-	p.dropShares(vm, func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) })
+	p.dropShares(vm, func(_ string, share *blixardv1.Share) bool { return !bootspec.SharesStore(share) })
 	p.noteDropped(vm)
 
+	vm.editMembers(func(member bootspec.Member, original *logv1.VM) { p.adaptMember(vm.op.Name, member, original) })
 	for _, spec := range vm.specs() {
-		p.adaptInterfaces(spec, original)
-		p.adaptMounts(spec)
 		keepOldName(spec, original.Name)
-		spec.Service = ""
 		spec.Devices = nil
 		spec.DeleteAfterEnd = false
-
-		if !redirectProbe(spec.Health, original) {
-			p.note("%s does not get the health check, which calls an address that is not its own.", vm.op.Name)
-			spec.Health = nil
-		}
 		if p.req.Isolated {
 			spec.Backup = calendar.Off
 			spec.Prebuild = 0
 		}
 	}
 	return nil
+}
+
+// adaptMember is adaptDuplicate for one member of the VM with a name.
+func (p *plan) adaptMember(name string, member bootspec.Member, original *logv1.VM) {
+	spec := member.Spec
+	if member.Container.GetNetworkOf() == "" {
+		p.adaptInterfaces(spec, original)
+	}
+	p.adaptMounts(spec)
+	spec.Service = ""
+
+	if container := member.Container; container != nil {
+		tags := p.tagsFor(&logv1.Tags{Labels: container.Labels, Annotations: container.Annotations})
+		container.Labels = tags.Labels
+		container.Annotations = tags.Annotations
+	}
+
+	if !redirectProbe(spec.Health, original) {
+		p.note("%s does not get the health check, which calls an address that is not its own.", bootspec.JoinName(name, member.Name))
+		spec.Health = nil
+	}
 }
 
 // adviseOnInseparable never sends a user who only wants a check to a command that replaces data.
@@ -162,10 +192,14 @@ func (p *plan) whyInseparable(vm *logv1.VM) string {
 		return "the interfaces and shares of its runner are not known"
 	case config.GetHasInterfaces():
 		return "its flake declares its own network interfaces"
-	case !redirectProbe(logv1.Clone(vm.Spec).Health, vm):
+	case slices.ContainsFunc(record.Members(vm), probesElsewhere):
 		return "its health check calls an address that is not its own"
 	}
 	return ""
+}
+
+func probesElsewhere(member *logv1.VM) bool {
+	return !redirectProbe(logv1.Clone(member.Spec.Health), member)
 }
 
 // noteDropped tells the user which devices, ports and service a duplicate does not get.
@@ -181,8 +215,8 @@ func (p *plan) noteDropped(vm *plannedVM) {
 	if slices.ContainsFunc(spec.Interfaces, func(nic *blixardv1.Interface) bool { return len(nic.Ports) > 0 }) {
 		p.note("%s does not get the published ports of its original.", vm.op.Name)
 	}
-	if spec.Service != "" {
-		p.note("%s does not join the service %s.", vm.op.Name, spec.Service)
+	for _, service := range vmspec.Services(spec) {
+		p.note("%s does not join the service %s.", vm.op.Name, service)
 	}
 }
 
@@ -216,7 +250,7 @@ func (p *plan) adaptInterfaces(spec *blixardv1.VMSpec, original *logv1.VM) {
 // namesOf returns the names under which other VMs have found a VM at one of its interfaces.
 func namesOf(vm *logv1.VM, nic *blixardv1.Interface) (names []string) {
 	service := path.Base(cmp.Or(vm.Spec.Service, vm.Name))
-	for _, name := range slices.Concat([]string{service, vm.Name}, nic.Aliases) {
+	for _, name := range slices.Concat([]string{service, path.Base(vm.Name)}, nic.Aliases) {
 		if !slices.Contains(names, name) && len(names) < vmspec.MaxAliases {
 			names = append(names, name)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/hostkey"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // plannedVM is a VM that gets the spec and the own disks of a backup.
@@ -35,6 +36,13 @@ type plannedVM struct {
 // specs returns the effective and the written spec of the restored VM. Most changes apply to both.
 func (vm *plannedVM) specs() []*blixardv1.VMSpec {
 	return []*blixardv1.VMSpec{vm.op.Generation.Spec, vm.op.Generation.WrittenSpec}
+}
+
+// editMembers calls edit for each member in both specs of the restored VM, with the view of that member in the backup.
+func (vm *plannedVM) editMembers(edit func(member bootspec.Member, original *logv1.VM)) {
+	for _, spec := range vm.specs() {
+		vmspec.EditMembers(spec, func(member bootspec.Member) { edit(member, record.Member(vm.saved.Vm, member.Name)) })
+	}
 }
 
 // addVM plans a VM, with the volumes that its backup has.
@@ -88,7 +96,16 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 	}
 
 	generation := &logv1.Generation{Spec: saved.Spec, WrittenSpec: record.WrittenSpec(saved), Pins: saved.Pins, Runner: saved.Runner}
-	op := &logv1.RestoredVM{Name: p.nameFor(saved.Name), Generation: logv1.Clone(generation), Tags: p.tagsFor(saved.Tags)}
+	if !vmspec.HaveSameMembers(generation.Spec, generation.WrittenSpec) {
+		return nil, errIncomplete(backup)
+	}
+
+	op := &logv1.RestoredVM{
+		Name:            p.nameFor(saved.Name),
+		Generation:      logv1.Clone(generation),
+		Tags:            p.tagsFor(saved.Tags),
+		ContainerOrders: saved.ContainerOrders,
+	}
 	return &plannedVM{backup: backup, saved: manifest, op: op}, nil
 }
 
@@ -109,9 +126,13 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 	vm.op.Tags.Annotations = rollout.AfterRestore(vm.op.Tags.Annotations, vm.present.GetTags().GetAnnotations())
 
 	// With such a share, the author of a backup would get any file of a user.
-	isNewShareOfUser := func(share *blixardv1.Share) bool {
-		isSame := func(other *blixardv1.Share) bool { return logv1.Equal(share, other) }
-		return share.User != "" && !slices.ContainsFunc(vm.present.GetSpec().GetShares(), isSame)
+	isNewShareOfUser := func(member string, share *blixardv1.Share) bool {
+		isSame := func(other *blixardv1.Share) bool {
+			other = logv1.Shallow(other)
+			other.Tag = share.Tag // a pod chooses its own tags
+			return logv1.Equal(share, other)
+		}
+		return share.User != "" && !slices.ContainsFunc(vmspec.MemberSpec(vm.present.GetSpec(), member).GetShares(), isSame)
 	}
 	p.dropShares(vm, isNewShareOfUser)
 
@@ -129,16 +150,19 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 	return nil
 }
 
-// dropShares removes some shares from a VM, with a note for each.
-func (p *plan) dropShares(vm *plannedVM, isDropped func(*blixardv1.Share) bool) {
-	for _, spec := range vm.specs() {
-		for _, share := range spec.Shares {
-			if isDropped(share) {
-				p.note("%s does not get the share of %s.", vm.op.Name, share.Source)
+// dropShares removes some shares from the members of a VM, with a note for each.
+func (p *plan) dropShares(vm *plannedVM, isDropped func(member string, share *blixardv1.Share) bool) {
+	vm.editMembers(func(member bootspec.Member, _ *logv1.VM) {
+		var kept []*blixardv1.Share
+		for _, share := range member.Spec.Shares {
+			if isDropped(member.Name, share) {
+				p.note("%s does not get the share of %s.", bootspec.JoinName(vm.op.Name, member.Name), share.Source)
+			} else {
+				kept = append(kept, share)
 			}
 		}
-		spec.Shares = slices.DeleteFunc(spec.Shares, isDropped)
-	}
+		member.Spec.Shares = kept
+	})
 }
 
 func (p *plan) isFromThisCluster(vm *plannedVM) bool {

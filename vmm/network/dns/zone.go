@@ -108,12 +108,16 @@ func recordHeader(owner string, kind uint16) dns.RR_Header {
 
 // membersNamed returns the members that a label stands for. Each preference applies unless it would leave none:
 //   - An attached interface precedes a detached one.
-//   - The name of a VM or a service precedes an alias.
+//   - In a pod, the name of one of its containers precedes all others.
+//   - The name of a VM or a service precedes an alias, and the name of a container in another pod.
 //   - The client's own project precedes the others on a shared network.
 //   - A running VM precedes a stopped one. Some programs fail to start without the names in their configuration.
 func (z zone) membersNamed(network, label string) []netplan.Member {
 	projectOf := func(vm *logv1.Endpoint) string { return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm)) }
 	isDetached := func(m netplan.Member) bool { return m.Interface.Detached }
+	isNoSibling := func(m netplan.Member) bool {
+		return m.VM.Uid != z.client.Uid || !strings.EqualFold(m.VM.Container, label)
+	}
 	isAlias := func(m netplan.Member) bool {
 		return !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
 	}
@@ -121,7 +125,7 @@ func (z zone) membersNamed(network, label string) []netplan.Member {
 	isStopped := func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 }
 
 	list := z.table.MembersNamed(network, label)
-	for _, isWorse := range []func(netplan.Member) bool{isDetached, isAlias, inOtherProject, isStopped} {
+	for _, isWorse := range []func(netplan.Member) bool{isDetached, isNoSibling, isAlias, inOtherProject, isStopped} {
 		if better := slices.DeleteFunc(slices.Clone(list), isWorse); len(better) > 0 {
 			list = better
 		}

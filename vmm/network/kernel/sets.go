@@ -147,18 +147,18 @@ func portContents(plan *netplan.Plan) contents {
 	return c
 }
 
-// guestContents lets a VM send from all its addresses through each of its taps. A guest with several networks
+// guestContents lets a VM or a container send from all its addresses through each of its taps. A guest with several networks
 // chooses the interface for a reply by the client's address, and not by that of the published port.
 func guestContents(plan *netplan.Plan, guests iter.Seq2[string, netplan.Guest]) contents {
 	c := newContents(sources, targets, stopped)
 
-	addressesByVM := map[string][]netip.Addr{}
+	addressesBySender := map[string][]netip.Addr{}
 	for _, guest := range guests {
-		addressesByVM[guest.UID] = append(addressesByVM[guest.UID], addressesOf(guest)...)
+		addressesBySender[guest.Sender()] = append(addressesBySender[guest.Sender()], addressesOf(guest)...)
 	}
 	onThisHost := map[netip.Addr]bool{}
 	for tap, guest := range guests {
-		for _, address := range addressesByVM[guest.UID] {
+		for _, address := range addressesBySender[guest.Sender()] {
 			key := element(nameBytes(tap), macOf(guest), address.AsSlice())
 			c[sources.of(address)][key] = ""
 			onThisHost[address] = true

@@ -5,8 +5,8 @@
 //
 //	guest ── hypervisor ── tap ── bridge ── the host, and what the operator plugs in
 //
-// The name of a tap identifies its owner: blx, four characters for the daemon, seven for the VM, and
-// the index of the interface. So links that a crash leaves behind are found without any records.
+// The name of a tap identifies its owner: blx, four characters for the daemon, seven for the VM and the tens
+// of the interface's index, and its last digit. So links that a crash leaves behind are found without any records.
 // Links with other names are never changed.
 //
 // An existing bridge of the operator is used unchanged. A bridge that this package creates is
@@ -46,7 +46,7 @@ func New(dir, identity string) *Links {
 
 // Plug is one interface of a VM.
 type Plug struct {
-	// Index of the interface, below 10.
+	// Index of the interface, below MaxPlugs.
 	Index int
 	// Bridge is the bridge to attach to. Without one, the tap stays down until the router sets it up.
 	// Address is the host's address with its prefix length, for a bridge that this package creates.
@@ -62,10 +62,12 @@ const (
 	bridgePrefix = "bb"
 	ifbPrefix    = "blf"
 	mark         = "blixard" // a bridge's alias
-	// tapNameLength includes the index of the interface, which is the last character.
+	// tapNameLength includes the last digit of the index of the interface.
 	tapNameLength = 15
 	// MaxPlugs is the largest number of interfaces of a VM.
-	MaxPlugs = 10
+	MaxPlugs = 200
+	// groupSize is the number of taps whose names differ only in that digit.
+	groupSize = 10
 )
 
 // shortHash returns the first characters of a hash of some strings.
@@ -79,10 +81,12 @@ func shortHash(digits int, words ...string) string {
 
 // Tap returns the name of a VM's tap.
 func (l *Links) Tap(uid string, index int) string {
-	return fmt.Sprintf("%s%d", l.tapNamePrefix(uid), index)
+	return fmt.Sprintf("%s%d", l.tapNamePrefix(uid, index/groupSize), index%groupSize)
 }
 
-func (l *Links) tapNamePrefix(uid string) string { return tapPrefix + l.host + shortHash(7, "vm", uid) }
+func (l *Links) tapNamePrefix(uid string, group int) string {
+	return tapPrefix + l.host + shortHash(7, "vm", uid, fmt.Sprint(group))
+}
 
 // stepHook is called between any two steps; tests end the process there.
 var stepHook = func(string) {}
@@ -91,7 +95,7 @@ var stepHook = func(string) {}
 // start. The taps belong to owner, or to the daemon if owner is nil.
 func (l *Links) Plug(uid string, plugs []Plug, owner *shim.User) error {
 	return l.withLock(func() error {
-		if err := l.removeTaps(uid); err != nil {
+		if err := l.removeTaps(uid, plugs...); err != nil {
 			return err
 		}
 
@@ -134,7 +138,9 @@ func (l *Links) Sweep(uids []string) error {
 func (l *Links) sweep(uids []string) error {
 	kept := map[string]bool{} // the names of taps without their index
 	for _, uid := range uids {
-		kept[l.tapNamePrefix(uid)] = true
+		for group := range MaxPlugs / groupSize {
+			kept[l.tapNamePrefix(uid, group)] = true
+		}
 	}
 
 	all, err := Dump(netlink.LinkList)
@@ -173,6 +179,11 @@ func (l *Links) Check() error {
 		}
 		return errors.Join(removeErr, removeLink(bridge))
 	})
+}
+
+func exists(name string) bool {
+	_, err := netlink.LinkByName(name)
+	return err == nil
 }
 
 // IsUp reports whether an interface exists and is up.
@@ -352,10 +363,20 @@ func (l *Links) createTap(name, uid string, bridge netlink.Link, owner *shim.Use
 	return netlink.LinkSetUp(tap)
 }
 
-// removeTaps removes the taps of a VM, and the bridges that become unused.
-func (l *Links) removeTaps(uid string) error {
+// removeTaps removes the taps of a VM, and the bridges that become unused. next has those that it is about to get.
+func (l *Links) removeTaps(uid string, next ...Plug) error {
+	// Few VMs have a second group, so the search ends with the first one that is not full.
+	count := groupSize
+	for count < MaxPlugs && exists(l.Tap(uid, count-1)) {
+		count += groupSize
+	}
+	for _, plug := range next {
+		count = max(count, plug.Index+1)
+	}
+
+	// The last tap goes first, so that the search finds the others after a crash.
 	var names []string
-	for i := range MaxPlugs {
+	for i := count - 1; i >= 0; i-- {
 		tap := l.Tap(uid, i)
 		names = append(names, tap, ifbName(tap)) // the tap goes first, because it leads to its ifb device
 	}

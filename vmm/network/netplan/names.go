@@ -8,7 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Member is a VM with one of its interfaces.
+// Member is a VM, or a container of a pod, with one of its interfaces.
 type Member struct {
 	VM        *logv1.Endpoint
 	Interface *logv1.EndpointInterface
@@ -51,7 +51,7 @@ func (t *Table) indexMember(m Member, d direction) {
 		}
 	}
 
-	labels := append([]string{m.VM.Name, ServiceLabel(m.VM)}, m.Interface.Aliases...)
+	labels := append([]string{m.VM.Name, m.VM.Container, ServiceLabel(m.VM)}, m.Interface.Aliases...)
 	for _, label := range labels {
 		if label != "" {
 			t.byName.update(name{network: m.Interface.Network, label: strings.ToLower(label)}, m, d)

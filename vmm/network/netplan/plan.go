@@ -135,7 +135,7 @@ type Route struct {
 	Node    uint64
 }
 
-// Guest is an interface of a VM on a routed network.
+// Guest is an interface of a VM on a routed network. The containers of a pod have its UID, and names of their own.
 type Guest struct {
 	UID, Name, Network string
 	// MAC is in lower case, with colons.
@@ -146,6 +146,9 @@ type Guest struct {
 	// Last is set unless a later interface of the VM is on a routed network.
 	Last bool
 }
+
+// Sender identifies the VM, or the container of a pod, that has the interface. Only it may send from the addresses.
+func (g Guest) Sender() string { return g.UID + " " + g.Name }
 
 // Forward is a range of published ports in one address family.
 type Forward struct {
@@ -237,6 +240,10 @@ func (t *Table) advertisedBy(row *logv1.Peer) (addresses []netip.Addr, port uint
 }
 
 func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
+	for _, container := range row.Containers {
+		t.planEndpoint(container, d)
+	}
+
 	isRouted := func(iface *logv1.EndpointInterface) bool { return iface.Address6 != "" }
 	for i, iface := range row.Interfaces {
 		member := Member{VM: row, Interface: iface}

@@ -245,7 +245,7 @@ func (t *Table) planService(members []Member) (plan servicePlan) {
 // holdContests enters the members of one service at all their fronts. The replicas are not yet marked as chosen.
 func (t *Table) holdContests(members []Member) (all contests, replicas []Replica) {
 	all.byFront = map[Front]*contest{}
-	hasSeveral := slices.ContainsFunc(members, func(m Member) bool { return m.VM.Uid != members[0].VM.Uid })
+	hasSeveral := slices.ContainsFunc(members, func(m Member) bool { return m.VM != members[0].VM })
 
 	for _, member := range members {
 		rankAtAddress, rankAtPorts := t.services.ranksOf(member.VM, hasSeveral)
@@ -276,7 +276,7 @@ func (t *Table) holdContests(members []Member) (all contests, replicas []Replica
 }
 
 // ranksOf returns the ranks of a replica at the address of its service, and at its published ports. hasSeveral is set
-// if the service has more than one VM.
+// if the service has more than one replica.
 func (s *services) ranksOf(vm *logv1.Endpoint, hasSeveral bool) (atAddress, atPorts rank) {
 	r := s.rankOf(vm)
 	if r != unchecked {

@@ -58,8 +58,8 @@ type localView struct {
 // attachedGuest is an interface that both the table and a hypervisor have on this host.
 type attachedGuest struct {
 	gateway.Guest
-	uid  string
-	link *link
+	sender string
+	link   *link
 	// published are the ports of the guest that hosts forward to.
 	published []netplan.Ports
 }
@@ -133,7 +133,7 @@ func (b *Backend) newLocalView(s router.State) *localView {
 
 		attached := &attachedGuest{
 			Guest:     gateway.GuestOf(guest, network),
-			uid:       guest.UID,
+			sender:    guest.Sender(),
 			link:      b.links[attachment],
 			published: publishedPorts(s.Table, guest.Address),
 		}

@@ -95,7 +95,7 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 		return
 	}
 	source := view.guests[p.from]
-	if source == nil || source.uid != guest.uid { // the address is forged
+	if source == nil || source.sender != guest.sender { // the address is forged
 		return
 	}
 	b.routePacket(view, guest, source, p)

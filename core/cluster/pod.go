@@ -1,0 +1,186 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// A pod has an order for each container of its newest spec. The orders outlast instances, so a failover starts no
+// stopped container, and repeats no finished run. An order is shared with the stored record, and is replaced as a whole.
+
+// ordersFor returns an order for each container of a spec: its earlier one, or else a first run. The new containers
+// among stopped wait for a start.
+func ordersFor(spec *blixardv1.VMSpec, earlier []*logv1.ContainerOrder, stopped []string) (orders []*logv1.ContainerOrder) {
+	for _, container := range bootspec.Containers(spec) {
+		order := record.Named(earlier, container.Name)
+		if order == nil {
+			order = &logv1.ContainerOrder{Name: container.Name, RunGeneration: 1, Stopped: slices.Contains(stopped, container.Name)}
+		}
+		orders = append(orders, order)
+	}
+	return orders
+}
+
+// assignedOrders returns Assignment.container_orders. The host may still run an earlier spec, whose other containers must stop.
+func (s *State) assignedOrders(vm *logv1.VM) []*logv1.ContainerOrder {
+	orders := slices.Clip(vm.ContainerOrders)
+	if len(orders) == 0 {
+		return nil
+	}
+
+	for _, earlier := range s.History(vm.Name) {
+		for _, container := range bootspec.Containers(earlier.Spec) {
+			if record.Named(orders, container.Name) == nil {
+				orders = append(orders, &logv1.ContainerOrder{Name: container.Name, RunGeneration: 1, Stopped: true})
+			}
+		}
+	}
+	return orders
+}
+
+// restoredOrders returns the orders for the containers of a backup. A repository is not trusted, and its numbers may be
+// those of another cluster, so only their meaning is taken over.
+func restoredOrders(vm *logv1.VM, saved []*logv1.ContainerOrder) (orders []*logv1.ContainerOrder) {
+	for _, present := range vm.ContainerOrders {
+		was := record.Named(saved, present.Name)
+		order := &logv1.ContainerOrder{Name: present.Name, RunGeneration: present.RunGeneration + 1, Stopped: was.GetStopped()}
+		if record.IsRunFinished(was) {
+			order.FinishedRun = order.RunGeneration
+			order.ExitCode = was.ExitCode
+		}
+		orders = append(orders, order)
+	}
+	return orders
+}
+
+// checkStoppedContainers refuses a request that wants to keep a container stopped which its spec lacks.
+func checkStoppedContainers(spec *blixardv1.VMSpec, names []string) *logv1.Response {
+	for _, name := range names {
+		if vmspec.ContainerNamed(spec, name) == nil {
+			return &logv1.Response{Error: text.Invalid("stopped_containers", text.ContainerUnknown, name)}
+		}
+	}
+	return nil
+}
+
+// checkAwaitClient refuses a start that would let a pod wait for a client.
+func checkAwaitClient(spec *blixardv1.VMSpec, awaitClient bool) *logv1.Response {
+	if awaitClient && bootspec.IsPod(spec) {
+		return &logv1.Response{Error: text.Invalid("await_client", text.PodAwaitsNoClient)}
+	}
+	return nil
+}
+
+func isToRun(order *logv1.ContainerOrder) bool { return !order.Stopped && !record.IsRunFinished(order) }
+
+// nextRun returns the order with which a container starts or restarts.
+func (tx *tx) nextRun(order *logv1.ContainerOrder, stopGraceMs *uint32) *logv1.ContainerOrder {
+	return &logv1.ContainerOrder{
+		Name:          order.Name,
+		RunGeneration: order.RunGeneration + 1,
+		StartRevision: tx.index,
+		StopGraceMs:   record.LimitGrace(stopGraceMs),
+	}
+}
+
+func stopOrder(order *logv1.ContainerOrder, stopGraceMs *uint32) *logv1.ContainerOrder {
+	order = clone(order)
+	order.Stopped = true
+	order.StopGraceMs = record.LimitGrace(stopGraceMs)
+	return order
+}
+
+// rerunFinished lets the finished containers of an updated pod run again when it restarts. A job such as the migration
+// of a database belongs to the new spec.
+func (tx *tx) rerunFinished(vm *logv1.VM) {
+	for i, order := range vm.ContainerOrders {
+		// A job that still runs gets a new run too, because it may finish with the old spec before the restart.
+		if !order.Stopped {
+			vm.ContainerOrders[i] = tx.nextRun(order, nil)
+		}
+	}
+}
+
+// splitPower returns the orders that the containers of a VM have after a request, and what the request means for the
+// VM itself, which may be nothing.
+func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (orders []*logv1.ContainerOrder, ofVM *logv1.PowerOp) {
+	orders = slices.Clone(vm.ContainerOrders)
+	if op.Container == "" {
+		// A stop and a start of the whole pod leave each container as it was, unless nothing would run then.
+		startsAll := op.Restart || (op.Run && !slices.ContainsFunc(orders, isToRun))
+		for i, order := range orders {
+			if startsAll {
+				orders[i] = tx.nextRun(order, op.StopGraceMs)
+			}
+		}
+		return orders, op
+	}
+
+	for i, order := range orders {
+		switch {
+		case order.Name == op.Container:
+			orders[i] = tx.orderAfterPower(record.Member(vm, order.Name), order, op)
+		case op.Run && !vm.Run && isToRun(order): // the VM starts for the named container alone
+			orders[i] = stopOrder(order, nil)
+		}
+	}
+
+	if !op.Run && slices.ContainsFunc(orders, isToRun) {
+		return orders, nil
+	}
+	ofVM = clone(op)
+	ofVM.Restart = false
+	return orders, ofVM
+}
+
+// orderAfterPower returns the order of a container after a request that names it. An order that stays is not copied.
+func (tx *tx) orderAfterPower(member *logv1.VM, order *logv1.ContainerOrder, op *logv1.PowerOp) *logv1.ContainerOrder {
+	if !op.Run {
+		if order.Stopped && op.StopGraceMs == nil {
+			return order
+		}
+		return stopOrder(order, op.StopGraceMs)
+	}
+
+	if op.Restart || !member.Run || record.HasEnded(member) {
+		return tx.nextRun(order, op.StopGraceMs)
+	}
+	return order
+}
+
+// orderContainers stores the orders of a request that neither starts nor stops the VM.
+func (tx *tx) orderContainers(vm *logv1.VM, orders []*logv1.ContainerOrder, op *logv1.PowerOp) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	switch {
+	case slices.Equal(orders, vm.ContainerOrders):
+		return vmResponse(vm)
+	case vm.Paused:
+		return refuse(code, text.PodPaused, vm.Name)
+	}
+
+	vm = copyVM(vm)
+	vm.ContainerOrders = orders
+	tx.addPowerEvent(vm, op)
+	if vm.Placement == nil {
+		tx.putRecord(vmKey(vm.Name), vm)
+	} else {
+		tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+	}
+	return vmResponse(vm)
+}
+
+// addMemberEvent adds an event about a member to those of its VM.
+func (tx *tx) addMemberEvent(kind vocab.EventType, member *logv1.VM, node *logv1.Node, message string) {
+	name, container := bootspec.SplitName(member.Name)
+	if container != "" {
+		message = text.AboutContainer.With(container, message)
+	}
+	tx.addEvent(kind, name, node.Name, message)
+}

@@ -1,0 +1,136 @@
+package resource
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// Member returns the container of a converted pod that has a name, or nil. The name "" stands for the VM itself.
+func Member(vm *blixardv1.VM, container string) *blixardv1.VM {
+	if container == "" {
+		return vm
+	}
+	return record.Named(vm.Containers, bootspec.JoinName(vm.Name, container))
+}
+
+// addContainers adds its containers to a converted pod, and sums up their health.
+func addContainers(out *blixardv1.VM, pod *logv1.VM, nodeName func(uint64) string) {
+	var replicas []*logv1.VM
+	for _, member := range record.Members(pod) {
+		member.PortConflicts = network.ConflictsOf(member, pod.PortConflicts)
+		written := vmspec.ContainerNamed(record.WrittenSpec(pod), record.ContainerName(member))
+
+		container := VM(member, nodeName)
+		container.Labels = overlay(container.Labels, written.GetLabels())
+		container.Annotations = overlay(container.Annotations, written.GetAnnotations())
+		out.Containers = append(out.Containers, container)
+
+		if record.IsAtRest(member) {
+			continue
+		}
+		if member.Spec.Service != "" {
+			replicas = append(replicas, member)
+		}
+		if out.Status.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING {
+			addHealth(out.Status, container)
+		}
+	}
+
+	isOutOfService := func(replica *logv1.VM) bool { return !network.InService(replica) }
+	out.Status.InService = len(replicas) > 0 && !slices.ContainsFunc(replicas, isOutOfService)
+}
+
+// overlay returns the entries of two maps, and changes neither. Those of top take precedence.
+func overlay(base, top map[string]string) map[string]string {
+	if len(top) == 0 {
+		return base
+	}
+	both := map[string]string{}
+	maps.Copy(both, base)
+	maps.Copy(both, top)
+	return both
+}
+
+// bestHealthFirst orders the states of health.
+var bestHealthFirst = []blixardv1.HealthState{
+	blixardv1.HealthState_HEALTH_STATE_UNSPECIFIED,
+	blixardv1.HealthState_HEALTH_STATE_HEALTHY,
+	blixardv1.HealthState_HEALTH_STATE_UNKNOWN,
+	blixardv1.HealthState_HEALTH_STATE_UNHEALTHY,
+}
+
+// addHealth gives a running pod the health of a container that should run, if that is worse.
+func addHealth(pod *blixardv1.VMStatus, container *blixardv1.VM) {
+	status := container.Status
+	health := status.Health
+	message := status.HealthMessage
+	if status.Phase == blixardv1.VMPhase_VM_PHASE_FAILED {
+		health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+		message = record.FirstLine(status.Message)
+	} else if status.Phase != blixardv1.VMPhase_VM_PHASE_RUNNING {
+		health = blixardv1.HealthState_HEALTH_STATE_UNKNOWN
+	}
+
+	if slices.Index(bestHealthFirst, health) <= slices.Index(bestHealthFirst, pod.Health) {
+		return
+	}
+	pod.Health = health
+	if health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
+		_, name := bootspec.SplitName(container.Name)
+		pod.HealthMessage = text.Sentence(text.AboutContainer.With(name, message))
+	}
+}
+
+// MemberFulfils is Fulfils for a container that a pod has. The name "" stands for the whole VM.
+func MemberFulfils(vm *logv1.VM, container string, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
+	isAboutProgram := needsProgram(condition) || condition == blixardv1.VMCondition_VM_CONDITION_STOPPED
+	if container == "" || !isAboutProgram {
+		return Fulfils(vm, condition, revision)
+	}
+
+	// A container releases nothing by itself. But a stop that also stops the VM is complete only with that.
+	member := record.Member(vm, container)
+	member.Deallocated = vm.Run || vm.Deallocated
+	if !member.Run && record.HasEnded(member) && record.IsRunFinished(record.Named(vm.ContainerOrders, container)) {
+		member.Status.Phase = logv1.Phase_PHASE_STOPPED
+	}
+	return Fulfils(member, condition, revision)
+}
+
+// needsProgram reports whether a condition requires that the program of a VM has started.
+func needsProgram(condition blixardv1.VMCondition) bool {
+	switch condition {
+	case blixardv1.VMCondition_VM_CONDITION_STARTED, blixardv1.VMCondition_VM_CONDITION_BOOTED,
+		blixardv1.VMCondition_VM_CONDITION_RUNNING, blixardv1.VMCondition_VM_CONDITION_HEALTHY:
+		return true
+	}
+	return false
+}
+
+// containersFulfil reports whether each container of a started pod fulfils a condition, or is not expected to run.
+func containersFulfil(pod *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
+	all := true
+	for _, member := range record.Members(pod) {
+		// An update without a restart has added such a container.
+		isForNextStart := pod.Status.SpecGeneration != pod.SpecGeneration && record.Named(pod.Status.Containers, record.ContainerName(member)) == nil
+		if record.IsAtRest(member) || isForNextStart {
+			continue
+		}
+
+		// The others may wait for a container that has failed, so all are checked.
+		done, err := Fulfils(member, condition, revision)
+		if err != nil {
+			return false, err
+		}
+		all = all && done
+	}
+	return all, nil
+}

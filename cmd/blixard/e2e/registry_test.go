@@ -40,6 +40,8 @@ var testImages = map[string]testImage{
 		links: map[string]string{"var/log/nginx/access.log": "/dev/stdout", "var/log/nginx/error.log": "/dev/stderr", "var/www/html": "/usr/share/nginx/html"}},
 	"python":  {base: "python", config: v1.Config{Cmd: []string{"python3"}}, links: map[string]string{"usr/local/bin/python": "/usr/bin/python3"}},
 	"docker":  {base: "docker", config: v1.Config{Cmd: []string{"bash"}}},
+	"php":     {base: "wordpress", config: v1.Config{Cmd: []string{"php"}}},
+	"mariadb": {base: "mariadb", config: v1.Config{Cmd: []string{"mariadbd"}}},
 	"systemd": {base: "systemd", config: v1.Config{Entrypoint: []string{"/sbin/init"}, StopSignal: "SIGRTMIN+3"}},
 	"postgres": {base: "postgres", programs: map[string]string{"usr/local/bin/docker-entrypoint.sh": postgresEntrypoint}, config: v1.Config{
 		Entrypoint: []string{"docker-entrypoint.sh"}, Cmd: []string{"postgres"}, StopSignal: "SIGINT",

@@ -48,6 +48,15 @@ func migrate(s *strike) {
 
 func restartVM(s *strike) { s.try(operatorTimeout, "vm", "restart", pick(s.random, s.vmNames())) }
 
+// endContainer restarts one container of the pod, or ends its program, so that the restart policy must do that.
+func endContainer(s *strike) {
+	if !slices.Contains(s.vmNames(), ledgerPod) {
+		return
+	}
+	command := pick(s.random, [][]string{{"restart"}, {"kill", "-s", "TERM"}})
+	s.try(operatorTimeout, append(command, pick(s.random, []string{"front", "store"}))...)
+}
+
 func deploy(s *strike) {
 	if s.shop == nil {
 		return

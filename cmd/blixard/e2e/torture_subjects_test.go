@@ -22,6 +22,7 @@ var tortureSubjects = []struct {
 	prepare func(*tortureRun) subject
 }{
 	{"shop", newShopSubject},
+	{"pod", newPodSubject},
 	{"nixos", newNixOSSubject},
 	{"api", newAPISubject},
 	{"backups", newBackupsSubject}, // the last one, because it restores the others

@@ -79,6 +79,14 @@ func VMProblems(vm *blixardv1.VM) (problems []string) {
 		problems = append(problems, fmt.Sprintf("%s is unhealthy: %s", vm.Name, status.GetHealthMessage()))
 	}
 
+	for _, container := range vm.GetContainers() {
+		state := container.GetStatus()
+		hasCompleted := state.GetFinished() && state.GetExitCode() == 0
+		if state.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING && !hasCompleted {
+			problems = append(problems, fmt.Sprintf("%s is in %v: %s", container.Name, state.GetPhase(), state.GetMessage()))
+		}
+	}
+
 	var disks []*blixardv1.Replication
 	for _, volume := range status.GetVolumes() {
 		disks = append(disks, volume.GetReplication())

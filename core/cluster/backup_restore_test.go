@@ -229,3 +229,12 @@ func TestTemporaryRestoreEndsWithItsSession(t *testing.T) {
 	wantEqual(t, s.Secret("password"), nil)
 	wantEqual(t, len(s.volumesOf(s.id("bee"))), 0)
 }
+
+// The restore may have succeeded after the backup of the cluster. The staged file is then the user's disk.
+func TestSessionOfRestoredClusterForgetsStagedVolumes(t *testing.T) {
+	s := stagingScene(t)
+	s.fillAll("ant", s.VM("db"))
+	wantEqual(t, len(s.Session(s.session).Items) > 0, true)
+
+	wantEqual(t, len(s.restored().Session(s.session).GetItems()), 0)
+}

@@ -118,6 +118,14 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreOfOtherVM, old.Name)
 	}
 
+	// Without this check, the next spec would be refused, with a reason that does not name the restore.
+	for _, disk := range restored.Disks {
+		staged := tx.VolumeByUID(disk.StagedUid)
+		if staged != nil && old.Placement != nil && staged.NodeId != old.Placement.NodeId {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreOnOtherHost, staged.Node, old.Name, old.Placement.Node)
+		}
+	}
+
 	tx.orphanAddedDisks(old, saved)
 	if refusal := tx.restoreOwnDisks(old, saved, restored.Disks); refusal != nil {
 		return refusal

@@ -146,14 +146,27 @@ func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
 }
 
 // orphanTemporaryVolumes drops the searched volumes of sessions. A VM may have made such a volume permanent since
-// the backup, so the end of its session must not delete the file.
+// the backup, so the end of its session must not delete the file. The session also forgets the volume, because
+// an operator may accept that file, with its uid, as the disk of another record.
 func (tx *tx) orphanTemporaryVolumes() {
-	for _, session := range slices.Collect(tx.Sessions) {
-		for _, item := range session.Items {
-			if item.Volume != "" {
+	isVolume := func(item *logv1.SessionItem) bool { return item.Volume != "" }
+	for _, old := range slices.Collect(tx.Sessions) {
+		if !slices.ContainsFunc(old.Items, isVolume) {
+			continue
+		}
+
+		session := clone(old)
+		session.Items = nil
+		for _, item := range old.Items {
+			if isVolume(item) {
 				tx.removeItem(item)
 			}
+			isDropped := isVolume(item) && tx.VolumeByUID(item.Uid) == nil // a temporary VM may still hold it
+			if !isDropped {
+				session.Items = append(session.Items, item)
+			}
 		}
+		tx.putRecord(sessionKey(session.Id), session)
 	}
 }
 

@@ -183,6 +183,12 @@ func (d *Daemon) cancelStart(o *actionQueue) {
 		d.finishAction(o.uid, o.building, errCanceled)
 		o.building = 0
 	}
+
+	// The runner also cancels the load of a template, and kills the guest. Only a frozen one would not end its load anyway.
+	dir, ok := d.Machine.Dirs.Get(o.uid)
+	if ok && dir.Guest != nil && dir.Guest.awaitsTemplate && dir.Guest.Suspended {
+		dir.KillProcesses()
+	}
 }
 
 // rootBootRunner adds a root for the runner that an instance starts with.

@@ -33,7 +33,7 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 		Notes:    slices.Clone(p.Notes),
 		Warnings: p.Warnings,
 	}
-	for _, g := range p.Groups {
+	for _, g := range describedGroups(p) {
 		item := describeService(p, g)
 		if blocked := Blocked(g); blocked != nil {
 			item.Effect = blocked.Outcome.NoHostReason
@@ -55,11 +55,11 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 }
 
 func serviceNotes(g *rollout.Group) (notes []string) {
-	if slices.ContainsFunc(g.VMs, (*rollout.Change).Recreates) {
+	if slices.ContainsFunc(g.VMs, (*rollout.Change).Recreates) || findMoved(g) != nil {
 		notes = append(notes, g.Name+" gets a new writable layer: only the files in its volumes stay.")
 	}
 	for _, c := range g.VMs {
-		if c.Create && !strings.HasPrefix(c.Name, g.Name) {
+		if c.Create && !c.IsContainer() && !strings.HasPrefix(c.Name, g.Name) {
 			return append(notes, fmt.Sprintf("A VM of %s is named %s, because the short name is taken.", g.Name, c.Name))
 		}
 	}
@@ -135,6 +135,9 @@ func tallyOf(g *rollout.Group) (t tally) {
 
 func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
 	item := &blixardv1.DeployItem{Kind: string(vocab.KindService), Name: g.Name, State: string(vocab.ItemUnchanged)}
+	if g.IsPod() {
+		item.Kind = string(vocab.KindPod)
+	}
 	vms := tallyOf(g)
 
 	switch {
@@ -146,12 +149,19 @@ func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
 	case g.Removed:
 		item.State = string(vocab.ItemRemoved)
 		item.Effect = "delete" + describeDisks(p, vms.deleted[0])
+	case findMoved(g) != nil:
+		item.State = string(vocab.ItemChanged)
+		item.Differences = slices.Compact(describeMoved(findMoved(g)))
+		_, item.Effect = describeNew(g, vms.created)
 	case len(vms.created) > 0 && len(vms.kept) == 0:
 		item.State = string(vocab.ItemNew)
 		item.Differences, item.Effect = describeNew(g, vms.created)
 	case len(vms.changed)+len(vms.created)+len(vms.deleted)+len(vms.moved) > 0:
 		item.State = string(vocab.ItemChanged)
 		item.Differences, item.Effect = describeChanged(p, g, vms)
+		if len(item.Differences) == 0 { // only its pod changes
+			item.State = string(vocab.ItemUnchanged)
+		}
 	case len(vms.waiting) > 0:
 		item.State = string(vocab.ItemNotChecked)
 		item.Effect = "wait for it"
@@ -179,12 +189,20 @@ func describeUnchanged(g *rollout.Group) (remarks []string) {
 
 func describeDisks(p *rollout.Plan, c *rollout.Change) string {
 	switch {
-	case c.Spec.GetImage() != nil:
+	case rollout.RunsImages(c.Spec):
 		return ""
 	case p.Options.DeleteData:
 		return ", with its disks"
 	}
 	return "; its disks are orphaned"
+}
+
+// describePlace returns where the new replicas of a service start, with its preposition.
+func describePlace(vms []*rollout.Change) string {
+	if vms[0].IsContainer() {
+		return "in " + vms[0].VM().Name
+	}
+	return "on " + hosts(vms)
 }
 
 func hosts(vms []*rollout.Change) string {
@@ -198,9 +216,7 @@ func hosts(vms []*rollout.Change) string {
 
 func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string, effect string) {
 	spec := vms[0].Spec
-	config := spec.GetFlake().GetConfig()
-	vcpus := cmp.Or(config.GetVcpus(), spec.Vcpus, 1)
-	memoryBytes := cmp.Or(config.GetMemoryBytes(), spec.MemoryBytes, defaultMemoryBytes)
+	vcpus, memoryBytes := sizeOf(spec)
 	size := fmt.Sprintf("%d vCPU, %d MiB", vcpus, memoryBytes/mib)
 	if spec.Copies > 1 {
 		size += fmt.Sprintf(", %d copies", spec.Copies)
@@ -208,14 +224,17 @@ func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string,
 
 	effect = hosts(vms)
 	if len(vms) > 1 {
-		effect = fmt.Sprintf("%d replicas on %s", len(vms), effect)
-	} else if spec.GetImage() == nil {
-		effect = "start on " + effect
+		effect = fmt.Sprintf("%d replicas %s", len(vms), describePlace(vms))
+	} else if spec.GetImage() == nil || g.Pod != nil {
+		effect = "start " + describePlace(vms)
 	}
 	if g.TakeOver != nil {
 		effect += " with the files of " + g.TakeOver.Directory
 	}
 
+	if g.Pod != nil {
+		return []string{spec.GetImage().GetReference()}, effect
+	}
 	if image := spec.GetImage(); image != nil {
 		return []string{image.Reference}, effect + ", " + size
 	}
@@ -235,7 +254,7 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 		differences = append(differences, fmt.Sprintf("replicas %d → %d", before, after))
 	}
 	if len(t.created) > 0 {
-		effects = append(effects, fmt.Sprintf("start %d on %s", len(t.created), hosts(t.created)))
+		effects = append(effects, fmt.Sprintf("start %d %s", len(t.created), describePlace(t.created)))
 	}
 	if len(t.deleted) > 0 {
 		effects = append(effects, fmt.Sprint("delete ", len(t.deleted), describeDisks(p, t.deleted[0])))
@@ -269,9 +288,11 @@ func describeRestarts(g *rollout.Group, t tally) string {
 	switch count := len(t.restarted); {
 	case count == 0:
 		return "no restart"
+	case g.Pod != nil && t.restarted[0].VM().Restart:
+		return "restart with its pod"
 	case count == 1 && len(t.kept) > 1:
 		return "restart " + t.restarted[0].Name
-	case count == 1:
+	case count == 1 || g.Pod != nil:
 		return "restart"
 	case g.Update.Parallelism > 1:
 		return fmt.Sprintf("%d replicas, %d at a time", count, min(uint32(count), g.Update.Parallelism))
@@ -290,12 +311,16 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 		old = c.Running.Spec
 	}
 
+	if g.IsPod() && !proto.Equal(old, c.Spec) {
+		return slices.Compact(diffPod(old, c.Spec))
+	}
+
 	oldImage := old.GetImage().GetReference()
 	newImage := c.Spec.GetImage().GetReference()
 	if oldImage != newImage {
 		list = append(list, arrow(oldImage, newImage))
 	} else if c.NewImage {
-		list = append(list, "another image for "+newImage)
+		list = append(list, "another image for "+cmp.Or(newImage, "a container"))
 	}
 	list = append(list, diffFields(old, c.Spec)...)
 	list = append(list, diffPackages(g, c)...)
@@ -312,6 +337,8 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 		return []string{"recreated"}
 	case c.HasEnded() && !c.Update:
 		return []string{"has ended"}
+	case c.IsContainer() && !c.Update:
+		return nil
 	}
 	return []string{"configuration"}
 }

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"math"
@@ -33,7 +34,7 @@ func digestOfService(p *rollout.Plan, g *rollout.Group) string {
 		if c.Move != nil {
 			change.Move = &blixardv1.MigrateVMRequest{Offline: c.Move.Offline}
 		}
-		change.Spec = maskNewPorts(c.Before.GetSpec(), c.Spec)
+		change.Spec = maskNewPorts(cmp.Or(c.Before, c.Former).GetSpec(), c.Spec)
 		neutral.VMs = append(neutral.VMs, &change)
 	}
 

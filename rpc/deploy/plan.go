@@ -20,6 +20,9 @@ func ProjectOf(f *specfile.Project) *rollout.Project {
 	for _, s := range f.Services {
 		out.Services = append(out.Services, convertService(s))
 	}
+	for _, s := range f.Unselected {
+		out.Unselected = append(out.Unselected, convertService(s))
+	}
 	for _, v := range f.Volumes {
 		out.Volumes = append(out.Volumes, rollout.Resource[*blixardv1.CreateVolumeRequest]{
 			External:   v.External,
@@ -59,12 +62,14 @@ func ProjectOf(f *specfile.Project) *rollout.Project {
 
 func convertService(s *specfile.Service) *rollout.Service {
 	service := &rollout.Service{
-		Name:        s.Name,
-		Spec:        s.Spec,
-		Labels:      s.Labels,
-		Annotations: s.Annotations,
-		Replicas:    s.Replicas,
-		Position:    specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
+		Name:           s.Name,
+		Spec:           s.Spec,
+		Labels:         s.Labels,
+		Annotations:    s.Annotations,
+		Replicas:       s.Replicas,
+		Position:       specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
+		Links:          rollout.Links(s.Links),
+		NeedsOwnKernel: s.NeedsOwnKernel,
 		Update: rollout.UpdateConfig{
 			Parallelism: s.Update.Parallelism,
 			DelayMs:     s.Update.Delay.Milliseconds(),
@@ -75,6 +80,11 @@ func convertService(s *specfile.Service) *rollout.Service {
 	}
 	if s.IsFromCompose() {
 		service.Recreate = rollout.RecreateIfChanged
+	}
+	for _, mount := range s.Mounts {
+		if shared := mount.Shared; shared != nil && !shared.IsFile { // a file may become an upload, which nobody writes
+			service.SharedDirectories = append(service.SharedDirectories, shared.Root)
+		}
 	}
 	for _, d := range s.DependsOn {
 		service.DependsOn = append(service.DependsOn, rollout.Dependency{
@@ -178,11 +188,16 @@ func readGenerations(ctx context.Context, api client.API, project *rollout.Proje
 // readImages sets cluster.Images.
 func readImages(ctx context.Context, api client.API, project *rollout.Project, cluster *rollout.Cluster) error {
 	cluster.Images = map[string]*blixardv1.Image{}
+	var wanted []*blixardv1.ContainerImage
 	for _, service := range project.Services {
-		reference := service.Spec.GetImage().GetReference()
-		if reference == "" {
-			continue
-		}
+		wanted = append(wanted, rollout.ImagesOf(service.Spec)...)
+	}
+	if project.OneOff != nil {
+		wanted = append(wanted, project.OneOff.Spec.GetImage())
+	}
+
+	for _, container := range wanted {
+		reference := container.Reference
 		image, err := api.Image.GetImage(ctx, &blixardv1.GetImageRequest{Name: reference})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return err

@@ -137,3 +137,6 @@ func IsFilesDisk(i *blixardv1.BootImage, d *blixardv1.Disk) bool {
 	isReadOnlyImage := d.Source != nil && d.ReadOnly
 	return isReadOnlyImage && strings.HasPrefix(d.Name, filesPrefix)
 }
+
+// Overlap reports whether one of two clean paths is within the other.
+func Overlap(a, b string) bool { return Within(a, []string{b}) || Within(b, []string{a}) }

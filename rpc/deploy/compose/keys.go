@@ -31,27 +31,30 @@ const (
 	extension = "x-blixard"
 	removeKey = "remove the key"
 	ownKernel = "a VM has its own kernel"
+
+	noHostDevices = "a VM can't open the devices of its host"
+	usePCIDevices = "a spec file can pass PCI devices"
 )
 
 // Keys has all keys of the compose specification. Any other key is refused.
 var Keys = []KeyGroup{
 	{Keys: "name version include"},
-	{Parent: extension, Keys: "backup copies hypervisor on_host_loss on_lease_end size"},
+	{Parent: extension, Keys: "backup copies hypervisor on_host_loss on_lease_end pod size"},
 	{Parent: service, Keys: "image pull_policy platform command entrypoint environment env_file user group_add working_dir stdin_open tty init"},
 	{Parent: service, Keys: "hostname domainname container_name expose links network_mode mac_address extra_hosts dns dns_opt dns_search"},
 	{Parent: service, Keys: "healthcheck depends_on restart stop_signal stop_grace_period labels label_file annotations extends profiles scale"},
 	{Parent: service, Keys: "cpus cpu_count cpu_shares mem_limit mem_reservation pids_limit ulimits shm_size sysctls"},
-	{Parent: service, Keys: "configs secrets tmpfs read_only privileged cap_add cap_drop security_opt"},
+	{Parent: service, Keys: "configs secrets tmpfs read_only privileged cap_add cap_drop security_opt devices pid ipc volumes_from"},
 	{Parent: service + ".ports", Keys: "target published host_ip protocol mode"},
 	{Parent: service + ".networks.*", Keys: "aliases ipv4_address mac_address priority gw_priority"},
-	{Parent: service + ".volumes", Keys: "type source target read_only bind.create_host_path volume.nocopy tmpfs.size tmpfs.mode"},
+	{Parent: service + ".volumes", Keys: "type source target read_only bind.create_host_path volume.nocopy volume.subpath tmpfs.size tmpfs.mode"},
 	{Parent: service + ".build", Keys: "context dockerfile dockerfile_inline target args labels additional_contexts secrets.source secrets.target"},
 	{Parent: service + ".build", Keys: "no_cache pull network extra_hosts shm_size ulimits platforms tags"},
 	{Parent: service + ".deploy",
 		Keys: "mode replicas labels placement.constraints placement.preferences restart_policy.condition restart_policy.max_attempts"},
 	{Parent: service + ".deploy.resources", Keys: "limits.cpus limits.memory limits.pids reservations.cpus reservations.memory"},
 	{Parent: service + ".deploy.update_config", Keys: "parallelism delay monitor failure_action order"},
-	{Parent: service + "." + extension, Keys: "backup copies hypervisor live on_host_loss on_lease_end size"},
+	{Parent: service + "." + extension, Keys: "backup copies hypervisor live on_host_loss on_lease_end pod size"},
 	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.backup x-blixard.per_replica"},
 	{Parent: "networks.*", Keys: "name external labels driver internal attachable enable_ipv4 enable_ipv6 ipam.driver ipam.config.subnet ipam.config.gateway"},
 	{Parent: "secrets.*", Keys: "name external labels file environment"},
@@ -69,21 +72,20 @@ var Keys = []KeyGroup{
 	{NoEffect, service + ".deploy", "endpoint_mode", "each service has one address", ""},
 	{NoEffect, "configs.*", "labels", "a config is part of its VMs", ""},
 
-	{Refused, service, "pid ipc uts", "a VM shares no namespace with its host or other VMs", "remove the key, or run both programs in one service"},
-	{Refused, service, "devices gpus deploy.resources.reservations.devices deploy.resources.reservations.generic_resources",
-		"a VM can't open the devices of its host", "remove the key: the VM has its own /dev/fuse and /dev/net/tun, and a spec file can pass PCI devices"},
+	{Refused, service, "uts", "a VM shares no namespace with its host", "use hostname"},
+	{Refused, service, "gpus deploy.resources.reservations.devices deploy.resources.reservations.generic_resources",
+		noHostDevices, "remove the key: " + usePCIDevices},
 	{Refused, service, "runtime", "each image runs as a Linux program in a VM", "use an image that contains the runtime"},
 	{Refused, service, "use_api_socket", "the key needs Docker's engine", useDockerInVM},
 	{Refused, service, "provider models credential_spec", "the key needs Docker's engine", "run that program as a service"},
 	{Refused, service, "cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpuset", "a VM has whole vCPUs", "use cpus"},
 	{Refused, service, "blkio_config storage_opt", "a VM has its own disks", "use x-blixard.size, or limit the disks in a spec file"},
-	{Refused, service, "volumes_from", "only one VM can write a volume", "give each service its own volumes"},
 	{Refused, service, "external_links", "names resolve within a network", "join an external network"},
 	{Refused, service, "pre_start post_start pre_stop umask", "a VM runs only the command of its service", "use a script as the entrypoint"},
 	{Refused, service, "pull_refresh_after", "a tag is followed only on request", "use 'blixard deploy --pull'"},
 	{Refused, service + ".networks.*", "ipv6_address link_local_ips interface_name driver_opts use_service_name_alias",
 		"Blixard configures the interfaces and their names", removeKey},
-	{Refused, service + ".volumes", "volume.subpath volume.labels image bind.recursive", "a VM mounts whole volumes and directories", "use a named volume"},
+	{Refused, service + ".volumes", "volume.labels image bind.recursive", "a VM mounts only volumes and directories", "use a named volume"},
 	{Refused, service + ".build", "ssh privileged entitlements no_cache_filter secrets.uid secrets.gid secrets.mode",
 		"a deploy does not pass this option to the builder", "build the image yourself, and use 'blixard image import'"},
 	{Refused, service + ".deploy", "placement.max_replicas_per_node", "replicas are spread over the hosts without a limit", removeKey},
@@ -147,8 +149,20 @@ func (r *reader) checkKeys(value any, pattern string, path []string) {
 			r.checkKeys(children[key], childPattern, childPath)
 		case group.Support == NoEffect:
 			r.noteNoEffect(r.locate(childPath...), group.Why)
+		case key == "driver_opts" && hasOnlyEmptyValues(children[key]):
+		// Files have such options for variables that are usually not set, and Docker ignores them.
 		case group.Support == Refused:
 			r.refuse(r.locate(childPath...), group.Why, group.Alternative)
 		}
 	}
+}
+
+func hasOnlyEmptyValues(value any) bool {
+	options, _ := value.(mapping)
+	for _, option := range options {
+		if option != "" {
+			return false
+		}
+	}
+	return true
 }

@@ -21,7 +21,7 @@ func (c converter) convertVolumes() {
 	for i, mount := range c.in.Volumes {
 		mount.Target = path.Join("/", mount.Target)
 		at := c.at("volumes", mount.Target)
-		noCopy := mount.Volume != nil && mount.Volume.NoCopy
+		options := cmp.Or(mount.Volume, &types.ServiceVolumeVolume{})
 		switch {
 		case mount.Type == types.VolumeTypeBind:
 			if !c.convertSystemPath(at, mount) {
@@ -37,9 +37,10 @@ func (c converter) convertVolumes() {
 				Disk:       fmt.Sprint("mount-", i),
 				MountPoint: mount.Target,
 				ReadOnly:   mount.ReadOnly,
-				NoCopy:     noCopy,
+				NoCopy:     options.NoCopy,
+				Subpath:    cleanSubpath(options.Subpath),
 			})
-		case mount.ReadOnly || noCopy:
+		case mount.ReadOnly || options.NoCopy || options.Subpath != "":
 			c.refuse(at, "an unnamed volume has no options", "name the volume")
 		default:
 			c.image.Volumes = append(c.image.Volumes, mount.Target)
@@ -47,6 +48,13 @@ func (c converter) convertVolumes() {
 	}
 	c.bindRepeatedVolumes()
 	c.markLiveMounts()
+}
+
+func cleanSubpath(subpath string) string {
+	if clean := path.Clean(subpath); clean != "." {
+		return clean
+	}
+	return ""
 }
 
 // markLiveMounts applies x-blixard.live, which lists the targets of local mounts.
@@ -79,18 +87,18 @@ func (c converter) bindRepeatedVolumes() {
 	// A bind mount can't be more writable than its source, and would hide a source below it.
 	sources := map[string]*blixardv1.VolumeMount{}
 	for _, mount := range c.spec.Volumes {
-		best := cmp.Or(sources[mount.Volume], mount)
+		best := cmp.Or(sources[partOf(mount)], mount)
 		isMoreWritable := best.ReadOnly && !mount.ReadOnly
 		isShorter := best.ReadOnly == mount.ReadOnly && len(mount.MountPoint) < len(best.MountPoint)
 		if isMoreWritable || isShorter {
 			best = mount
 		}
-		sources[mount.Volume] = best
+		sources[partOf(mount)] = best
 	}
 
 	var kept []*blixardv1.VolumeMount
 	for _, mount := range c.spec.Volumes {
-		source := sources[mount.Volume]
+		source := sources[partOf(mount)]
 		switch {
 		case mount == source:
 			kept = append(kept, mount)
@@ -102,6 +110,9 @@ func (c converter) bindRepeatedVolumes() {
 	}
 	c.spec.Volumes = kept
 }
+
+// partOf identifies what a mount shows. A service with several parts of one volume becomes a pod.
+func partOf(mount *blixardv1.VolumeMount) string { return path.Join(mount.Volume, mount.Subpath) }
 
 func (c converter) addBind(bind bootspec.Bind) {
 	c.image.Guest.Binds = append(c.image.Guest.Binds, bind.String())

@@ -21,9 +21,10 @@ func (c converter) convertNetworks() {
 		c.spec.Interfaces = []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: "none"}}}
 	case "bridge", "default":
 		c.spec.Interfaces = []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: "default"}}}
-	default:
-		c.refuse(c.at("network_mode"), ownKernel+", and shares no network interface",
-			"remove the key and publish ports: services find each other by name")
+	default: // see convertLinks
+		if owner := c.out.Links.Network; owner != "" && len(in.Ports) > 0 {
+			c.refuse(c.at("ports"), "the service uses the network of "+owner, "publish the ports there")
+		}
 		return
 	}
 

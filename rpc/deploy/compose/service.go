@@ -63,6 +63,9 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 	c.convertDependencies()
 	c.convertPlacement()
 	c.convertUpdate()
+	c.convertLinks()
+	c.convertDevices()
+	c.findKeysForOwnKernel()
 	c.convertNetworks()
 	c.convertVolumes()
 	c.convertSecrets()
@@ -83,6 +86,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 func (c converter) convertExtension(from scope, extensions types.Extensions) {
 	from.readExtension(extensions, c.spec, "backup", "copies", "hypervisor", "on_host_loss", "on_lease_end")
 	from.readExtension(extensions, c.image, "size")
+	c.convertPod(from, extensions)
 }
 
 func (c converter) allowPlatform(at specfile.Position, platform string) {
@@ -169,6 +173,7 @@ func (c converter) convertGuest() {
 		Init:         in.Init != nil && *in.Init,
 		Groups:       in.GroupAdd,
 		Sysctls:      in.Sysctls.Values(),
+		Privileged:   in.Privileged,
 	}
 	if !in.Privileged {
 		guest.CapAdd = in.CapAdd
@@ -182,7 +187,11 @@ func (c converter) convertGuest() {
 		case name == "no-new-privileges":
 			guest.NoNewPrivileges = value != "false"
 		case value != "unconfined" && value != "disable":
-			c.refuse(c.at("security_opt", option), ownKernel+", which applies no profile of seccomp, AppArmor or SELinux", "remove the option")
+			c.refuse(c.at("security_opt", option), ownKernel+", which loads no custom profile of seccomp, AppArmor or SELinux", "remove the option")
+		case name == "seccomp":
+			guest.SeccompUnconfined = true
+		case name == "systempaths" && !in.Privileged:
+			c.needsOwnKernel(c.at("security_opt", option))
 		}
 	}
 	c.image.Guest = guest

@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	localTime = "/etc/localtime"
-	timeZone  = "/etc/timezone"
+	localTime  = "/etc/localtime"
+	cgroupPath = "/sys/fs/cgroup"
+	timeZone   = "/etc/timezone"
 )
 
 // systemFiles are public files of the user's machine that many compose files mount.
@@ -48,10 +49,11 @@ func (c converter) convertSystemFile(at specfile.Position, mount types.ServiceVo
 	c.out.Mounts = append(c.out.Mounts, local)
 }
 
-// plainDevices behave the same under each kernel, and kernelPaths are those that a guest provides for its own kernel.
+// plainDevices behave the same under each kernel. A guest provides guestDevices and kernelPaths for its own kernel.
 var (
 	plainDevices = []string{"/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"}
-	kernelPaths  = []string{"/dev/fuse", "/dev/net/tun", "/lib/modules", "/usr/lib/modules", "/sys/fs/cgroup"}
+	guestDevices = []string{"/dev/fuse", "/dev/net/tun"}
+	kernelPaths  = []string{"/lib/modules", "/usr/lib/modules", cgroupPath}
 )
 
 // convertSystemPath converts the mount of a path that each machine has, and reports whether it is one.
@@ -65,6 +67,8 @@ func (c converter) convertSystemPath(at specfile.Position, mount types.ServiceVo
 		c.addBind(bootspec.Bind{Source: mount.Source, Target: mount.Target})
 	case keepsPath && mount.Source == "/dev/shm": // the purpose is more than the usual 64 MiB
 		c.image.Guest.ShmSizeBytes = cmp.Or(c.spec.MemoryBytes, defaultMemory)
+	case keepsPath && slices.Contains(guestDevices, mount.Source):
+		c.addDevice(mount.Source)
 	case keepsPath && slices.Contains(kernelPaths, mount.Source):
 		c.noteNoEffect(at, ownKernel+", and does not need "+mount.Source+" of this machine")
 	default:

@@ -102,34 +102,6 @@ func validateService(s *specfile.Service, list *specfile.Errors) {
 	}
 }
 
-// SharedVolumes returns a mistake for each volume that one service of a compose file writes and another one mounts.
-// Such services can be deployed, but not together.
-func SharedVolumes(project *specfile.Project) (list specfile.Errors) {
-	for _, volume := range project.Volumes {
-		var users []string
-		var writer specfile.Position
-		for _, s := range project.Services {
-			i := slices.IndexFunc(s.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == volume.Name })
-			hasVMs := s.Replicas == nil || *s.Replicas > 0
-			if i < 0 || !hasVMs || !s.IsFromCompose() {
-				continue
-			}
-			users = append(users, s.Name)
-			if mount := s.Spec.Volumes[i]; !mount.ReadOnly {
-				writer = s.KeyOf("volumes", mount.MountPoint)
-			}
-		}
-
-		if len(users) > 1 && writer.File != "" && !volume.PerReplica {
-			list.Add(writer, &specfile.Error{
-				Message: fmt.Sprintf("%s can't share the writable volume %s, because it is a disk", strings.Join(users, " and "), volume.Name),
-				Advice:  rollout.SharedVolumeAdvice,
-			})
-		}
-	}
-	return list
-}
-
 // withPlaceholders returns a copy of a spec with valid values for the digests and ports that are chosen later.
 func withPlaceholders(s *specfile.Service) *blixardv1.VMSpec {
 	// The targets are parts of the original spec, so they are emptied again after it is copied.
@@ -143,12 +115,18 @@ func withPlaceholders(s *specfile.Service) *blixardv1.VMSpec {
 	spec := proto.CloneOf(s.Spec)
 
 	free := uint32(math.MaxUint16)
-	for _, nic := range spec.Interfaces {
-		for _, port := range nic.Ports {
-			if port.HostPort == 0 && port.Count <= 1 {
-				port.HostPort = free
-				free--
-			}
+	for _, port := range rollout.PortsOf(spec) {
+		if port.HostPort == 0 && port.Count <= 1 {
+			port.HostPort = free
+			free--
+		}
+	}
+
+	// A service that mounts a volume several times becomes a pod, which allows that.
+	for i, mount := range spec.Volumes {
+		isRepeated := slices.ContainsFunc(spec.Volumes[:i], func(earlier *blixardv1.VolumeMount) bool { return earlier.Volume == mount.Volume })
+		if isRepeated && s.IsFromCompose() {
+			mount.Volume = fmt.Sprint(anyName, i)
 		}
 	}
 	return spec

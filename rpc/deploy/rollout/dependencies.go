@@ -9,7 +9,7 @@ import (
 
 // planDependencies checks depends_on, and numbers the services so that each follows its dependencies.
 func (p *Plan) planDependencies() error {
-	rest := slices.Clone(p.Groups)
+	rest := reject(p.Groups, func(g *Group) bool { return g.Superseded })
 	slices.SortStableFunc(rest, func(a, b *Group) int { return a.rank() - b.rank() })
 
 	for order := 1; len(rest) > 0; order++ {
@@ -19,12 +19,15 @@ func (p *Plan) planDependencies() error {
 		}
 		rest = filter(rest, func(other *Group) bool { return other != g })
 
-		if err := p.applyDependencies(g); err != nil {
-			return err
+		for _, service := range g.Services() {
+			if err := p.applyDependencies(service); err != nil {
+				return err
+			}
 		}
 		if g.Spec != nil {
 			for _, c := range g.VMs {
 				c.record.Order = order
+				order += len(c.Containers()) // see RecordOf
 			}
 		}
 	}
@@ -48,7 +51,10 @@ func (g *Group) rank() int {
 }
 
 func (p *Plan) dependsOnAny(g *Group, others []*Group) bool {
-	return slices.ContainsFunc(g.DependsOn, func(d Dependency) bool { return slices.Contains(others, p.group(d.Service)) })
+	return slices.ContainsFunc(g.DependsOn, func(d Dependency) bool {
+		other := p.group(d.Service)
+		return other != nil && slices.Contains(others, other.unit())
+	})
 }
 
 // applyDependencies checks the dependencies of a service, marks the jobs among them, and restarts the service with
@@ -147,12 +153,17 @@ func (p *Plan) startAfter(g *Group) (list []*blixardv1.Dependency) {
 		}
 
 		if kept := reject(other.VMs, (*Change).deletes); len(kept) > 0 && !other.Removed {
-			list = append(list, &blixardv1.Dependency{
-				Name:      cmp.Or(kept[0].Spec.Service, kept[0].Name),
-				Condition: blixardv1.DependencyCondition(slices.Index(conditions, dependency.Condition)),
-				Optional:  dependency.Optional,
-			})
+			list = append(list, dependency.on(cmp.Or(kept[0].Spec.Service, kept[0].Name)))
 		}
 	}
 	return list
+}
+
+// on returns the dependency for a spec, in which the other service has a name.
+func (d Dependency) on(name string) *blixardv1.Dependency {
+	return &blixardv1.Dependency{
+		Name:      name,
+		Condition: blixardv1.DependencyCondition(slices.Index(conditions, d.Condition)),
+		Optional:  d.Optional,
+	}
 }

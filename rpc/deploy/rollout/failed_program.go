@@ -21,7 +21,7 @@ func (r *Rollout) toleratesFailure(t task, seen *blixardv1.VM) bool {
 	}
 
 	// A service that had worked is rolled back, as in any deploy.
-	return !t.group.has(func(c *Change) bool { return isUp(c.Before) })
+	return !t.group.has(func(c *Change) bool { return isUp(c.earlier()) })
 }
 
 func (t task) awaitsStart() bool {

@@ -9,6 +9,7 @@ package rollout
 
 import (
 	"fmt"
+	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -24,8 +25,12 @@ type Project struct {
 	// Skipped names the services whose VMs stay as they are. With Partial, so do all that Services lacks.
 	Skipped []string
 	Partial bool
-	// OneOff is a skipped service for which the caller runs a VM after the rollout, or nil: see Plan.OneOff.
+	// Unselected has those of Skipped that the source describes. They count only for the forming of pods.
+	Unselected []*Service
+	// OneOff is a skipped service for which the caller runs a command after the rollout, or nil: see Plan.OneOff.
 	OneOff *Service
+	// OneOffNeedsVM keeps that command out of the pod of its service.
+	OneOffNeedsVM bool
 }
 
 // Resource is a volume, a network or a secret, as the request that creates it.
@@ -53,6 +58,41 @@ type Service struct {
 	BuildInputs []string
 	// Recreate defines when the VMs of a container image get a new writable layer, besides with another image.
 	Recreate RecreatePolicy
+
+	Links Links
+	// SharedDirectories are local directories that the service shares with others, whether or not Spec has them yet.
+	SharedDirectories []string
+	// NeedsOwnKernel has the positions of the keys that a container of a pod can't have.
+	NeedsOwnKernel []string
+}
+
+func (s *Service) replicaCount() int {
+	if s.Replicas == nil {
+		return 1
+	}
+	return int(*s.Replicas)
+}
+
+// Links name other services of the project, and put a service into their pod. Each may be empty.
+type Links struct {
+	// Network, PID and IPC are the owners of the namespaces that the service uses.
+	Network, PID, IPC string
+	// Volumes has the services whose mounts it also gets, as NAME or NAME:ro.
+	Volumes []string
+	// Pod is a service with which it shares only the VM.
+	Pod string
+}
+
+func (l Links) volumeOwners() (names []string) {
+	for _, entry := range l.Volumes {
+		names = append(names, strings.TrimSuffix(entry, ":ro"))
+	}
+	return names
+}
+
+// required returns the services without whose containers the service can't run.
+func (l Links) required() []string {
+	return reject(append(l.volumeOwners(), l.Network, l.PID, l.IPC), func(name string) bool { return name == "" })
 }
 
 // Condition is a state of a service. The values are those of compose files.
@@ -145,6 +185,7 @@ const (
 	DependencyIsDown  Obstacle = "DependencyIsDown"  // a service depends on one that is stopped or paused
 	NothingToRollBack Obstacle = "NothingToRollBack" // the project has no VMs
 	GenerationIsGone  Obstacle = "GenerationIsGone"  // the earlier spec has left the history of a VM
+	PodHasChanged     Obstacle = "PodHasChanged"     // the last deploy has moved a service into or out of a pod
 )
 
 func (e *Error) Error() string {

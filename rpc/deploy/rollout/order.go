@@ -55,15 +55,46 @@ type schedule struct {
 	tasks []task
 	// starting has the VMs that were started, and for which no task waits yet.
 	starting []*Change
+	// replaced has the VMs that are deleted before the commit.
+	replaced []*Change
 }
 
 // add appends the tasks of the first verb for all VMs, then those of the second, and so on.
 func (s *schedule) add(vms []*Change, verbs ...verb) {
 	for _, v := range verbs {
 		for _, c := range vms {
-			s.tasks = append(s.tasks, task{verb: v, Change: c})
+			if t := (task{verb: v, Change: c}); t.awaitsStart() && c.group.IsPod() {
+				s.awaitContainers(c.Containers(), v)
+			} else {
+				s.tasks = append(s.tasks, t)
+			}
 		}
 	}
+}
+
+// awaitContainers appends a wait for each container that the deploy answers for. A deleted one returns in a recovery.
+func (s *schedule) awaitContainers(containers []*Change, await verb) {
+	for _, c := range containers {
+		isAffected := c.isInRelease() || c.Down || c.Delete
+		if isAffected && !c.isLeftDown() {
+			s.tasks = append(s.tasks, task{verb: await, Change: c, isPrerequisite: c.holdsBackOthers()})
+		}
+	}
+}
+
+// isLeftDown reports whether a container that the deploy skips is down already, so its restart proves nothing.
+func (c *Change) isLeftDown() bool {
+	return (c.group.Skipped || c.group.Removed) && isDown(c.Before)
+}
+
+// holdsBackOthers reports whether the failure of a container would keep another one of its pod from starting.
+func (c *Change) holdsBackOthers() bool {
+	return slices.ContainsFunc(c.VM().Containers(), func(other *Change) bool {
+		dependency := other.dependencyOn(c)
+		needsSuccess := dependency.GetCondition() > blixardv1.DependencyCondition_DEPENDENCY_CONDITION_STARTED
+		mustStart := other.Starts() || other.Down
+		return needsSuccess && !dependency.Optional && mustStart
+	})
 }
 
 // addOne appends tasks for one VM.
@@ -98,10 +129,16 @@ func (c *Change) isStaged() bool {
 }
 
 // takesAway reports whether the cluster changes the spec of a running VM from old to next only with a restart.
-func takesAway(old, next *blixardv1.VMSpec) bool { return vmspec.TakenAway(old, next) != "" }
+func takesAway(old, next *blixardv1.VMSpec) bool {
+	return vmspec.TakenAway(old, next) != "" || vmspec.TakenAway(flatten(old), flatten(next)) != ""
+}
 
 // tasks returns all tasks of a rollout that has no failure.
 func (p *Plan) tasks() []task {
+	if p.OnlyGathers() {
+		return p.gatheringTasks()
+	}
+
 	groups := filter(p.Groups, func(g *Group) bool { return len(g.VMs) > 0 })
 	slices.SortStableFunc(groups, func(a, b *Group) int { return a.VMs[0].record.Order - b.VMs[0].record.Order })
 	var all []*Change
@@ -118,7 +155,7 @@ func (p *Plan) tasks() []task {
 
 	s.tasks = append(s.tasks, task{verb: commit})
 	for _, g := range slices.Backward(groups) {
-		s.add(filter(g.VMs, (*Change).deletes), remove, awaitGone)
+		s.add(reject(filter(g.VMs, (*Change).deletes), s.isReplaced), remove, awaitGone)
 	}
 	p.scheduleCompletion(s, reject(all, (*Change).deletes))
 	p.scheduleMoves(s)
@@ -181,14 +218,19 @@ func (p *Plan) scheduleMoves(s *schedule) {
 
 // scheduleGroup adds the tasks that create, update and restart the VMs of a service.
 func (p *Plan) scheduleGroup(s *schedule, g *Group) {
-	if g.has((*Change).Starts) {
+	if g.has((*Change).startsProgram) {
 		p.scheduleDependencies(s, g)
 	}
 	for _, c := range g.VMs {
-		if len(c.Replaces) > 0 {
+		if old := reject(c.Replaces, s.isReplaced); len(old) > 0 {
 			s.awaitStarting()
-			s.add(c.Replaces, remove, awaitGone)
+			s.add(old, remove, awaitGone)
+			s.replaced = append(s.replaced, old...)
 		}
+	}
+	if g.IsPod() {
+		s.addPod(g.VMs[0])
+		return
 	}
 
 	// Before a service loses a replica, those that stay must be up, even if they are not changed.
@@ -209,6 +251,26 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 	s.starting = append(s.starting, waking...)
 
 	s.addRestarts(g)
+}
+
+func (s *schedule) isReplaced(c *Change) bool { return slices.Contains(s.replaced, c) }
+
+// addPod adds the tasks that create, update or restart a pod, or only some of its containers. The host orders their starts.
+func (s *schedule) addPod(pod *Change) {
+	if !pod.isInRelease() {
+		return
+	}
+
+	if pod.Restart {
+		if !pod.Down { // as in addRestarts
+			s.awaitStarting()
+		}
+		s.addOne(pod, awaitSettled, submit, restart)
+	} else {
+		s.addOne(pod, submit)
+	}
+	s.add(filter(pod.Containers(), (*Change).needsOwnOrder), restart)
+	s.starting = append(s.starting, pod)
 }
 
 // addRestarts restarts the replicas of a service in batches.
@@ -262,6 +324,10 @@ func (p *Plan) scheduleDependencies(s *schedule, g *Group) {
 			await = awaitStarted
 		}
 		for _, c := range reject(other.VMs, (*Change).deletes) {
+			// A container waits without a time limit for those before it, so their failure must be found first.
+			if siblings := c.VM().Containers(); c.IsContainer() {
+				s.awaitContainers(filter(siblings[:slices.Index(siblings, c)], (*Change).holdsBackOthers), awaitUp)
+			}
 			s.tasks = append(s.tasks, task{verb: await, Change: c, optional: dependency.Optional, isPrerequisite: await == awaitUp})
 		}
 	}
@@ -296,8 +362,12 @@ func prefetches(all []*Change) (list []proto.Message) {
 func (c *Change) newImages() []string {
 	old := files(c.Before.GetSpec())
 	names := reject(files(c.Spec), func(digest string) bool { return slices.Contains(old, digest) })
-	if c.Create || c.NewImage {
-		names = append(names, c.Spec.GetImage().GetReference())
+	for _, part := range append(c.Containers(), c) {
+		if part.Create || part.NewImage {
+			for _, image := range ImagesOf(part.Spec) {
+				names = append(names, image.Reference)
+			}
+		}
 	}
 	return names
 }
@@ -308,8 +378,10 @@ func files(spec *blixardv1.VMSpec) []string {
 	for _, d := range spec.GetBoot().GetDisks() {
 		digests = append(digests, d.Source.GetDigest())
 	}
-	for _, f := range spec.GetImage().GetFiles() {
-		digests = append(digests, f.Source.GetDigest())
+	for _, image := range ImagesOf(spec) {
+		for _, f := range image.Files {
+			digests = append(digests, f.Source.GetDigest())
+		}
 	}
 	return digests
 }

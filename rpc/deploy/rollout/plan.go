@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,37 +20,54 @@ const MaxReplicas = 1000
 type Plan struct {
 	Project *Project
 	Options Options
-	Groups  []*Group
+	// Groups has the pods, and the services outside of them.
+	Groups []*Group
 	// Setup has the requests for networks, volumes and secrets that precede all changes of VMs. Cleanup follows them.
 	Setup, Cleanup []proto.Message
 	// Notes and Warnings are as in DeployPlan.
 	Notes, Warnings []string
 	// OneOff is the spec of Project.OneOff with the names that its secrets and volumes have in the cluster, or nil.
 	OneOff *blixardv1.VMSpec
+	// OneOffContainer is the container for ExecVMStart.one_off, as VM/CONTAINER. Without one, the command needs a VM.
+	OneOffContainer string
 
-	moved   []*Change // in the order of their moves
-	cluster *Cluster
-	last    Release                  // of the project's newest deploy
-	taken   map[string]*blixardv1.VM // by name; nil for the new VMs of this plan
-	volumes []string                 // that the project declares or uses
-	adopted []string                 // those of volumes that come from an import
-	secrets map[string]string        // the version of each secret
+	sets     []*serviceSet
+	moved    []*Change // in the order of their moves
+	gathered []*Change // see OnlyGathers
+	cluster  *Cluster
+	last     Release                  // of the project's newest deploy
+	taken    map[string]*blixardv1.VM // by name; nil for the new VMs of this plan
+	volumes  []string                 // that the project declares or uses
+	adopted  []string                 // those of volumes that come from an import
+	secrets  map[string]string        // the version of each secret
 }
 
-// Group is a service with its VMs. A service that the project lacks has only a name.
+// Group is a service with its VMs or containers, or a pod with its one VM. A service that the project lacks has only a name.
 type Group struct {
 	*Service
 	VMs              []*Change
 	Skipped, Removed bool
 	// Job means that another service waits for the end of this one.
 	Job bool
+
+	// Members are the services of a pod, and Pod is the pod of such a service.
+	Members []*Group
+	Pod     *Group
+	// Superseded means that the VMs are deleted, and that their services continue in other groups.
+	Superseded bool
+
+	set       *serviceSet // of a pod with a selected service
+	formers   []*Change   // the replicas that the service has in superseded groups
+	isPlanned bool
 }
 
-// Change is what a deploy does with one VM.
+// Change is what a deploy does with one VM, or with a container that is seen as the VM named POD/CONTAINER.
 type Change struct {
 	Name   string
 	Before *blixardv1.VM // nil for a new VM
 	Spec   *blixardv1.VMSpec
+	// Former is the VM or the container that a new one succeeds, because its service enters or leaves a pod.
+	Former *blixardv1.VM
 	// Running is the generation of the last start, or nil.
 	Running *blixardv1.VMGeneration
 
@@ -76,7 +94,17 @@ type Change struct {
 	wakes  bool   // the restart is the start of an ended VM
 	record Record // to be stored
 	target uint32 // the generation for Options.Rollback
+
+	container    *blixardv1.Container // in the spec of the pod
+	staysStopped bool                 // the VM or container is created, and not started
 }
+
+// earlier returns the replica as it has run so far, in any VM, or nil.
+func (c *Change) earlier() *blixardv1.VM { return cmp.Or(c.Before, c.Former) }
+
+// keepsSpec reports whether the replica is skipped, surplus or not to be recreated. Otherwise it gets the spec of the source.
+func (c *Change) keepsSpec() bool { return c.Spec == c.Before.GetSpec() }
+func (c *Change) getsSpec() bool  { return !c.keepsSpec() }
 
 // Starts reports whether the deploy starts or restarts the VM.
 func (c *Change) Starts() bool { return c.Create || c.Restart }
@@ -88,7 +116,12 @@ func (c *Change) deletes() bool  { return c.Delete }
 func (c *Change) stops() bool { return c.Restart || c.Delete }
 
 // isInRelease reports whether the deploy starts or updates the VM, or completes an earlier deploy of it.
-func (c *Change) isInRelease() bool { return c.Starts() || c.Update || c.Pending }
+func (c *Change) isInRelease() bool { return c.startsProgram() || c.Update || c.Pending }
+
+// startsProgram reports whether the deploy starts or restarts the VM or one of its containers.
+func (c *Change) startsProgram() bool {
+	return c.Starts() || slices.ContainsFunc(c.Containers(), (*Change).Starts)
+}
 
 // Amends reports whether the VM gets a change that its guest can't see. A rollback keeps such changes.
 func (c *Change) Amends() bool { return c.Retag || c.Adjust }
@@ -115,7 +148,10 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 	case o.Rollback:
 		steps = []func() error{p.planRollback}
 	default:
-		steps = []func() error{p.planResources, p.planServices, p.planOneOff, p.checkWriters, p.planDependencies, p.planRemovals}
+		steps = []func() error{
+			p.planResources, p.regroup, p.namePods, p.planServices, p.planOneOff, p.planPods,
+			p.checkWriters, p.planDependencies, p.planRemovals,
+		}
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -127,7 +163,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 	return p, nil
 }
 
-// Changes returns all VMs of the plan.
+// Changes returns all VMs of the plan. A pod that replaces another one may have its name.
 func (p *Plan) Changes() (all []*Change) {
 	for _, g := range p.Groups {
 		all = append(all, g.VMs...)
@@ -143,8 +179,57 @@ func (p *Plan) HasChanges() bool {
 	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Amends() })
 }
 
+// Services returns the group of each service, whether or not it is in a pod.
+func (p *Plan) Services() []*Group {
+	return reject(p.allServices(), func(g *Group) bool { return g.unit().Superseded })
+}
+
+// allServices is Services with the superseded groups.
+func (p *Plan) allServices() (all []*Group) {
+	for _, g := range p.Groups {
+		all = append(all, g.Services()...)
+	}
+	return all
+}
+
+// group returns the group of a service, or nil.
 func (p *Plan) group(name string) *Group {
-	return find(p.Groups, func(g *Group) bool { return g.Name == name })
+	for _, unit := range p.Groups {
+		if g := findGroup(unit.Services(), name); g != nil && !unit.Superseded {
+			return g
+		}
+	}
+	return nil
+}
+
+func findGroup(list []*Group, name string) *Group {
+	return find(list, func(g *Group) bool { return g.Name == name })
+}
+
+// ensureGroup returns the group of a service in a pod, or outside of all if pod is nil. It adds a missing one.
+func (p *Plan) ensureGroup(pod *Group, name string) *Group {
+	list := &p.Groups
+	if pod != nil {
+		list = &pod.Members
+	}
+	if g := find(*list, func(g *Group) bool { return g.Name == name && !g.IsPod() }); g != nil {
+		return g
+	}
+
+	g := &Group{Service: &Service{Name: name}, Pod: pod}
+	*list = append(*list, g)
+	service := find(p.Project.Services, func(s *Service) bool { return s.Name == name })
+	switch {
+	case !p.hasSource():
+		g.Removed = p.Options.Down
+	case service != nil:
+		g.Service = service
+	case p.Project.Partial || slices.Contains(p.Project.Skipped, name):
+		g.Skipped = true
+	default:
+		g.Removed = true
+	}
+	return g
 }
 
 // hasSource reports whether the plan uses the services of the project.
@@ -154,10 +239,10 @@ func (p *Plan) hasSource() bool { return !p.Options.Down && !p.Options.Rollback 
 func (p *Plan) groupVMs() {
 	if p.hasSource() {
 		for _, service := range p.Project.Services {
-			p.Groups = append(p.Groups, &Group{Service: service})
+			p.ensureGroup(nil, service.Name)
 		}
 		for _, name := range p.Project.Skipped {
-			p.Groups = append(p.Groups, &Group{Service: &Service{Name: name}, Skipped: true})
+			p.ensureGroup(nil, name)
 		}
 	}
 
@@ -170,8 +255,13 @@ func (p *Plan) groupVMs() {
 
 	for _, vm := range p.cluster.VMs {
 		p.taken[vm.Name] = vm
-		if record := RecordOf(vm.Annotations); p.includes(vm, record.Service) {
-			p.addExisting(vm, record)
+		record := RecordOf(vm.Annotations)
+		switch {
+		case !p.includes(vm, record.Service):
+		case record.Pod:
+			p.addPod(vm)
+		default:
+			p.addExisting(p.ensureGroup(nil, record.Service), vm)
 		}
 	}
 }
@@ -187,31 +277,31 @@ func (p *Plan) includes(vm *blixardv1.VM, service string) bool {
 	return isListed && IsMember(vm, "")
 }
 
-// addExisting adds a VM of the project to its group, which it creates if the project lacks the service.
-func (p *Plan) addExisting(vm *blixardv1.VM, record Record) {
-	g := p.group(record.Service)
-	if g == nil {
-		g = &Group{Service: &Service{Name: record.Service}, Skipped: p.hasSource() && p.Project.Partial, Job: record.Job}
-		g.Removed = !g.Skipped && !p.Options.Rollback
-		p.Groups = append(p.Groups, g)
+// addExisting adds a VM or a container of the project to its group.
+func (p *Plan) addExisting(g *Group, vm *blixardv1.VM) *Change {
+	record := RecordOf(vm.Annotations)
+	if g.Spec == nil && record.Job {
+		g.Job = true
 	}
 
 	// A user's later change ends the pending state.
 	if vm.Generation > record.Pending {
 		record = record.accepted()
 	}
-	g.VMs = append(g.VMs, &Change{
+	c := &Change{
 		Name:    vm.Name,
 		Before:  vm,
 		Spec:    vm.Spec,
 		Running: p.generation(vm, vm.Status.GetGeneration()),
 		group:   g,
 		record:  record,
-	})
+	}
+	g.VMs = append(g.VMs, c)
 
 	if record.Number > p.last.Number {
 		p.last = record.Release
 	}
+	return c
 }
 
 func (p *Plan) generation(vm *blixardv1.VM, n uint32) *blixardv1.VMGeneration {
@@ -219,8 +309,7 @@ func (p *Plan) generation(vm *blixardv1.VM, n uint32) *blixardv1.VMGeneration {
 }
 
 func (p *Plan) planServices() error {
-	// The first groups are those of the project's services.
-	groups := p.Groups[:len(p.Project.Services)]
+	groups := p.Services()
 	for _, g := range groups {
 		if err := p.planService(g); err != nil {
 			return err
@@ -230,8 +319,7 @@ func (p *Plan) planServices() error {
 	for _, g := range groups {
 		startAfter := p.startAfter(g)
 		for _, c := range g.VMs {
-			isSurplus := c.Spec == c.Before.GetSpec()
-			if !isSurplus {
+			if c.getsSpec() && !c.IsContainer() {
 				c.Spec.StartAfter = append(c.Spec.StartAfter, startAfter...)
 				c.Adjust = !c.Create && !c.Update && !proto.Equal(c.Before.Spec, c.Spec)
 			}
@@ -240,11 +328,19 @@ func (p *Plan) planServices() error {
 	return nil
 }
 
+// planService plans a selected service once, after those whose volumes it gets.
 func (p *Plan) planService(g *Group) error {
-	count := 1
-	if g.Replicas != nil {
-		count = int(*g.Replicas)
+	if g.Spec == nil || g.isPlanned {
+		return nil
 	}
+	g.isPlanned = true
+	for _, owner := range p.volumeOwners(g) {
+		if err := p.planService(owner); err != nil {
+			return err
+		}
+	}
+
+	count := g.replicaCount()
 	if count > MaxReplicas {
 		return refuse(fmt.Sprint("use at most ", MaxReplicas), "%s has %d replicas", g.title(), count)
 	}
@@ -271,6 +367,10 @@ func (p *Plan) planTemporaryReplica(g *Group, replica int) error {
 	if restarted == nil || !g.Update.StartFirst {
 		return nil
 	}
+	if g.Pod != nil {
+		p.Notes = append(p.Notes, g.Name+" stops first in spite of start-first, because it is in a pod.")
+		return nil
+	}
 	if writesData(restarted.Spec) {
 		p.Notes = append(p.Notes, g.Name+" stops first in spite of start-first, because a second VM would lack its data.")
 		return nil
@@ -285,31 +385,55 @@ func (p *Plan) planTemporaryReplica(g *Group, replica int) error {
 }
 
 // title returns the subject of an error about a service.
-func (g *Group) title() string {
-	if g.Position == "" {
-		return "the service " + g.Name
+func (s *Service) title() string {
+	if s.Position == "" {
+		return "the service " + s.Name
 	}
-	return g.Position + ": the service " + g.Name
+	return s.Position + ": the service " + s.Name
 }
 
-func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
-	c := find(g.VMs, func(c *Change) bool { return c.record.Replica == replica })
+func findReplica(list []*Change, replica int) *Change {
+	return find(list, func(c *Change) bool { return c.record.Replica == replica })
+}
+
+// addReplica adds a new VM or container to a group.
+func (p *Plan) addReplica(g *Group, replica int) (*Change, error) {
+	name, err := p.chooseName(g, replica)
+	if err != nil {
+		return nil, err
+	}
+	c := &Change{
+		Name:   name,
+		Create: true,
+		Build:  g.Spec.GetFlake() != nil,
+		group:  g,
+		record: Record{Service: g.Name, Replica: replica},
+	}
+	if former := findReplica(g.formers, replica); former != nil {
+		c.Former = former.Before
+		c.staysStopped = isStopped(c.Former) && !p.Options.StartEnded
+	}
+
+	g.VMs = append(g.VMs, c)
+	if !c.IsContainer() {
+		p.taken[name] = nil
+	}
+	return c, nil
+}
+
+func refuseDeleted(c *Change) error {
+	return refuseFor(VMIsDeleting, "deploy again when it is gone", "the VM %s is being deleted", c.VM().Name)
+}
+
+func (p *Plan) planReplica(g *Group, replica int) (c *Change, err error) {
+	c = findReplica(g.VMs, replica)
 	if c == nil {
-		name, err := p.chooseName(g, replica)
+		c, err = p.addReplica(g, replica)
 		if err != nil {
 			return nil, err
 		}
-		c = &Change{
-			Name:   name,
-			Create: true,
-			Build:  g.Spec.GetFlake() != nil,
-			group:  g,
-			record: Record{Service: g.Name, Replica: replica},
-		}
-		g.VMs = append(g.VMs, c)
-		p.taken[name] = nil
 	} else if isDeleted(c.Before) {
-		return nil, refuseFor(VMIsDeleting, "deploy again when it is gone", "the VM %s is being deleted", c.Name)
+		return nil, refuseDeleted(c)
 	}
 
 	c.wakes = p.Options.StartEnded && c.HasEnded()
@@ -318,21 +442,33 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 		return c, nil
 	}
 
-	c.Spec = proto.CloneOf(g.Spec)
+	if err := p.planSpec(c); err != nil {
+		return nil, err
+	}
+	if !c.Create {
+		p.planRecreation(c)
+		p.compare(c)
+	}
+	return c, nil
+}
+
+// planSpec gives a replica the spec of its service, with the names that the cluster has for its parts.
+func (p *Plan) planSpec(c *Change) error {
+	c.Spec = proto.CloneOf(c.group.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
 	p.setServiceName(c)
 	p.useSecretVersions(c.Spec)
 	if err := p.planMounts(c); err != nil {
-		return nil, err
+		return err
 	}
 	p.warnOfSharing(c)
-	p.setSurvival(c)
 
-	if !c.Create {
-		c.planRecreation()
-		p.compare(c)
+	if !c.IsContainer() {
+		p.setSurvival(c)
+	} else if c.Before != nil { // a change of the settings is one of the pod
+		c.Spec = WithSettings(c.Spec, c.Before.Spec)
 	}
-	return c, nil
+	return nil
 }
 
 // setServiceName makes a VM a replica of its service, unless the source names another one. A single VM with the name
@@ -341,7 +477,8 @@ func (p *Plan) setServiceName(c *Change) {
 	g := c.group
 	isSingle := c.Name == g.Name && g.Replicas == nil
 	needsService := !isSingle || c.Spec.GetImage() != nil
-	if c.Spec.Service != "" || !needsService {
+	hasInterfaces := g.Links.Network == "" && !bootspec.IsPod(c.Spec)
+	if c.Spec.Service != "" || !needsService || !hasInterfaces {
 		return
 	}
 
@@ -353,7 +490,7 @@ func (p *Plan) setServiceName(c *Change) {
 
 // useSecretVersions replaces the names of the project's secrets with those of their versions.
 func (p *Plan) useSecretVersions(spec *blixardv1.VMSpec) {
-	for _, mount := range spec.Secrets {
+	for _, mount := range flatten(spec).Secrets {
 		version := p.secrets[mount.Secret]
 		if version == "" {
 			continue
@@ -370,6 +507,9 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 	name := g.Name
 	if g.Replicas != nil || replica > 1 {
 		name = fmt.Sprint(name, "-", replica)
+	}
+	if g.Pod != nil {
+		return bootspec.JoinName(g.Pod.VMs[0].Name, name), nil
 	}
 
 	// The VMs of a flake keep their names, because its secrets are encrypted for the host key of the name.
@@ -406,9 +546,7 @@ func (p *Plan) compare(c *Change) {
 			c.Spec.Source = vm.Spec.Source
 		}
 	}
-	if reference := c.Spec.GetImage().GetReference(); reference != "" {
-		c.NewImage = p.isOtherImage(vm, reference)
-	}
+	c.NewImage = !c.group.IsPod() && p.hasOtherImage(vm, c.Spec)
 
 	c.Update = c.Build || c.NewImage || !vmspec.SameGeneration(vm.Spec, c.Spec)
 	c.Pending = c.record.Pending != 0
@@ -425,6 +563,15 @@ func (p *Plan) needsBuild(vm *blixardv1.VM, wanted *blixardv1.Flake) bool {
 	}
 	isBuilt := old.GetClosure() != nil || vm.Status.GetBuild().GetPath() != ""
 	return p.Options.BuildHere && !isBuilt
+}
+
+// hasOtherImage reports whether a spec gives a VM, or one of its containers, another image.
+func (p *Plan) hasOtherImage(vm *blixardv1.VM, spec *blixardv1.VMSpec) bool {
+	return slices.ContainsFunc(bootspec.Members(spec), func(member bootspec.Member) bool {
+		view := named(blixardv1.MembersOf(vm), bootspec.JoinName(vm.Name, member.Name))
+		reference := member.Spec.GetImage().GetReference()
+		return view != nil && reference != "" && p.isOtherImage(view, reference)
+	})
 }
 
 // isOtherImage reports whether a reference names another container image than that of a VM. Digests are compared
@@ -468,7 +615,9 @@ func (c *Change) needsRestart() bool {
 	}
 
 	// The cause of a failure may be another service, which this deploy corrects.
-	isBroken := hasFailed(vm) || vm.Status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+	// An unhealthy container restarts without its pod.
+	isUnhealthy := vm.Status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY && !c.group.IsPod()
+	isBroken := hasFailed(vm) || isUnhealthy
 	return c.Pending && isBroken
 }
 
@@ -531,8 +680,11 @@ func (p *Plan) planRemovals() error {
 		runsCommand := c.record.OneOff && !c.HasEnded() && !p.Options.Down
 		if c.group.Removed && prunes && !runsCommand {
 			c.Delete = true
+			for _, container := range c.Containers() {
+				container.Delete = true
+			}
 		}
-		if c.Delete && p.Options.DeleteData && c.Spec.GetImage() == nil {
+		if c.Delete && p.Options.DeleteData && !RunsImages(c.Spec) {
 			p.Warnings = append(p.Warnings, "The disks of the VM "+c.Name+" are deleted.")
 		}
 	}
@@ -540,7 +692,7 @@ func (p *Plan) planRemovals() error {
 	deleted := filter(all, func(c *Change) bool { return c.Delete && !c.isInRelease() })
 	release := p.nextRelease(deleted)
 	for _, c := range filter(all, (*Change).isInRelease) {
-		c.Replaces = filter(deleted, func(old *Change) bool { return old.group != c.group && competes(old.Spec, c.Spec) })
+		c.Replaces = filter(deleted, c.replaces)
 		c.recordRelease(release)
 	}
 	p.planCleanup()
@@ -553,6 +705,14 @@ func (p *Plan) planRemovals() error {
 		kept[0].record.Release = release
 	}
 	return nil
+}
+
+// replaces reports whether a deleted VM must be gone before this one starts.
+func (c *Change) replaces(old *Change) bool {
+	if slices.Contains(c.group.formerVMs(), old) {
+		return true
+	}
+	return old.group != c.group && competes(old.Spec, c.Spec)
 }
 
 // nextRelease returns the release of this deploy. A deploy that completes an unfinished one keeps its number.
@@ -574,6 +734,7 @@ func (c *Change) recordRelease(release Release) {
 		record.Prior = record.Release
 		record.Added = c.Create && c.group.has((*Change).isEstablished)
 		record.Created = c.Create
+		record.Regrouped = false
 		record.From = 0
 	}
 
@@ -583,10 +744,22 @@ func (c *Change) recordRelease(release Release) {
 		record.From = c.Before.Generation
 	}
 
+	// The earlier spec of a pod lacks the services whose VMs are deleted now.
+	if record.Regrouped || len(c.group.formerVMs()) > 0 {
+		record.Regrouped = true
+		record.From = 0
+	}
+
 	record.Owner = release.Owner
 	record.Number = release.Number
 	record.Deleted = release.Deleted
 	record.Job = c.group.Job
+	record.Jobs = nil
+	for _, member := range c.group.Members {
+		if member.Job {
+			record.Jobs = append(record.Jobs, member.Name)
+		}
+	}
 }
 
 // isEstablished reports whether neither this deploy nor an unfinished one has created the VM.
@@ -597,7 +770,7 @@ func (c *Change) isEstablished() bool {
 
 // competes reports whether two specs have the same volume or published port.
 func competes(a, b *blixardv1.VMSpec) bool {
-	for _, mount := range a.Volumes {
+	for _, mount := range flatten(a).Volumes {
 		if mounts(b, mount.Volume) {
 			return true
 		}
@@ -614,8 +787,12 @@ func competes(a, b *blixardv1.VMSpec) bool {
 }
 
 func publishedPorts(spec *blixardv1.VMSpec) []*blixardv1.PortForward {
-	ports := slices.Clone(spec.GetFlake().GetConfig().GetPorts())
-	for _, nic := range spec.Interfaces {
+	return append(PortsOf(spec), spec.GetFlake().GetConfig().GetPorts()...)
+}
+
+// PortsOf returns the ports of all interfaces in a written spec, which may be nil.
+func PortsOf(spec *blixardv1.VMSpec) (ports []*blixardv1.PortForward) {
+	for _, nic := range flatten(spec).Interfaces {
 		ports = append(ports, nic.Ports...)
 	}
 	return ports
@@ -638,6 +815,8 @@ func (p *Plan) Request(c *Change) proto.Message {
 
 	if c.Create {
 		req := &blixardv1.CreateVMRequest{Name: c.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}
+		req.Stopped = c.staysStopped
+		req.StoppedContainers = c.stoppedContainers()
 		if c.record.Replica == 1 {
 			req.TakeOver = c.group.TakeOver
 		}
@@ -671,6 +850,7 @@ func (p *Plan) Request(c *Change) proto.Message {
 		restartsAtOnce := c.Restart && !isNix(c.Spec)
 		req.Spec = c.Spec
 		req.UpdateMask = append(req.UpdateMask, "spec")
+		req.StoppedContainers = c.stoppedContainers()
 		req.ResolveImage = c.NewImage
 		req.Restart = restartsAtOnce || takesAway(vm.Spec, c.Spec)
 	}
@@ -705,7 +885,7 @@ func (c *Change) addAdjustment(req *blixardv1.UpdateVMRequest) {
 // removal returns the request that deletes a VM. last is the answer to the last change of that VM, or nil.
 func (p *Plan) removal(c *Change, last *blixardv1.VM) *blixardv1.DeleteVMRequest {
 	deletesData := p.Options.DeleteData && c.Delete
-	keepsDisks := c.Spec.GetImage() == nil && !deletesData
+	keepsDisks := !RunsImages(c.Spec) && !deletesData
 	return &blixardv1.DeleteVMRequest{Name: c.Name, Uid: last.GetUid(), Revision: last.GetRevision(), KeepDisks: keepsDisks}
 }
 

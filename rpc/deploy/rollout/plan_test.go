@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // fake is a cluster in which each request succeeds at once. The simulator has the failures.
@@ -28,6 +29,18 @@ func newFake(t *testing.T, hosts int) *fake {
 
 func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 	name := req.(interface{ GetName() string }).GetName()
+	if bootspec.IsContainerName(name) {
+		if _, ok := req.(*blixardv1.RestartVMRequest); ok {
+			c.member(name).DesiredState = blixardv1.DesiredState_DESIRED_STATE_RUNNING
+			line = "restart:" + name
+		}
+		return c.member(name), line
+	}
+
+	var stopped []string
+	if req, ok := req.(interface{ GetStoppedContainers() []string }); ok {
+		stopped = req.GetStoppedContainers()
+	}
 	vm = proto.CloneOf(named(c.VMs, name))
 	c.VMs = filter(c.VMs, func(o *blixardv1.VM) bool { return o.Name != name })
 	switch req := req.(type) {
@@ -67,6 +80,7 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 		line = "fetch:" + name
 	}
 	if vm != nil {
+		showContainers(vm, stopped)
 		c.VMs = append(c.VMs, vm)
 	}
 	return vm, line
@@ -198,9 +212,10 @@ func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
 	db := service("db", "d:1", "data")
 	f := shop(db)
 	c.expect(f, Options{}, "+data +db up:db")
-	c.refuses(shop(db, service("backup", "b:1", "data")), "db and backup can't both use")
+	backup := service("backup", "", "data")
+	backup.Spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{}}
+	c.refuses(shop(db, backup), "db and backup can't both use")
 	db.Replicas = new(uint32(2))
-	c.refuses(f, "db and db-2 can't both use")
 	f.Volumes[0].PerReplica = true
 	c.expect(f, Options{}, "+data-db-2 +db-2 up:db-2")
 	*db.Replicas = 0

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Owner is the user of a deploy, and the place of its files. An empty Source matches any.
@@ -28,6 +29,8 @@ type Release struct {
 	Deleted bool `json:"deleted,omitzero"`
 	// Added means that the deploy has created the VM for an older service. A rollback deletes such a VM.
 	Added bool `json:"added,omitzero"`
+	// Regrouped means that the deploy has moved a service here from another VM. No rollback undoes that.
+	Regrouped bool `json:"regrouped,omitzero"`
 }
 
 // Record is what deploys store on a VM. Other resources have only an Owner.
@@ -38,7 +41,10 @@ type Record struct {
 	// Order and Job are the place of the service among its dependencies, for a rollback without the source.
 	Order int  `json:"order,omitzero"`
 	Job   bool `json:"job,omitzero"`
-	// OneOff marks a VM that runs one command with the spec of a service.
+	// Pod marks a VM whose containers belong to services. Service is then the pod's own name, and Jobs names some of them.
+	Pod  bool     `json:"pod,omitzero"`
+	Jobs []string `json:"jobs,omitzero"`
+	// OneOff marks a VM or a container for single commands with the spec of a service.
 	OneOff bool `json:"oneOff,omitzero"`
 	// Pending is the generation that no deploy has accepted yet, or 0. A user's later change ends that state.
 	Pending uint32 `json:"pending,omitzero"`
@@ -47,12 +53,41 @@ type Record struct {
 	FailedUnits []string `json:"failedUnits,omitzero"`
 }
 
-// RecordOf returns the record in some annotations, or an empty one.
-func RecordOf(annotations map[string]string) (r Record) {
-	if json.Unmarshal([]byte(annotations[vmspec.RecordAnnotation]), &r) != nil {
+// containerAnnotation has the part of a Record in which a container differs from its pod. It belongs to the pod's
+// spec, so it has nothing that changes without the containers.
+const containerAnnotation = "blixard/container"
+
+// RecordOf returns the record in the annotations of a resource or of an entry of VM.containers, or an empty one.
+func RecordOf(annotations map[string]string) Record {
+	r := parseRecord(annotations[vmspec.RecordAnnotation])
+	own := parseRecord(annotations[containerAnnotation])
+	if !r.Pod || own.Service == "" {
+		return r
+	}
+
+	own.Release = r.Release
+	own.Pending = r.Pending
+	own.Order += r.Order
+	own.Job = slices.Contains(r.Jobs, own.Service)
+	return own
+}
+
+func parseRecord(text string) (r Record) {
+	if json.Unmarshal([]byte(text), &r) != nil {
 		return Record{}
 	}
 	return r
+}
+
+// annotateContainer returns a copy of the user's annotations, with the record of a container at a position in its pod.
+func (r Record) annotateContainer(position int, own map[string]string) map[string]string {
+	text, _ := json.Marshal(Record{Service: r.Service, Replica: r.Replica, OneOff: r.OneOff, Order: position}) // as in annotate
+	all := map[string]string{}
+	maps.Copy(all, own)
+	delete(all, vmspec.ProjectAnnotation)
+	delete(all, vmspec.RecordAnnotation)
+	all[containerAnnotation] = string(text)
+	return all
 }
 
 // accepted returns the record without its pending state.
@@ -90,20 +125,26 @@ func AfterRestore(saved, present map[string]string) map[string]string {
 	return record.annotate(saved[vmspec.ProjectAnnotation], saved)
 }
 
-// IsMember reports whether a deploy of a project has created a VM. Another VM may have a copy of the annotations.
+// IsMember reports whether a deploy of a project has created a VM, or the VM of a container. Another VM may have
+// a copy of the annotations.
 func IsMember(vm *blixardv1.VM, project string) bool {
-	record := RecordOf(vm.Annotations)
+	record := parseRecord(vm.Annotations[vmspec.RecordAnnotation])
 	if vm.Annotations[vmspec.ProjectAnnotation] != project || record.Replica <= 0 {
 		return false
 	}
 
 	numbered := fmt.Sprint(record.Service, "-", record.Replica)
 	possibleNames := []string{record.Service, numbered, project + "-" + record.Service, project + "-" + numbered}
-	return slices.Contains(possibleNames, vm.Name)
+	name, _ := bootspec.SplitName(vm.Name)
+	return slices.Contains(possibleNames, name)
 }
 
 func shouldRun(vm *blixardv1.VM) bool {
 	return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING
+}
+
+func isStopped(vm *blixardv1.VM) bool {
+	return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED
 }
 
 func isDeleted(vm *blixardv1.VM) bool {
@@ -147,6 +188,31 @@ func isDown(vm *blixardv1.VM) bool {
 // isNix reports whether the host builds a spec.
 func isNix(spec *blixardv1.VMSpec) bool { return spec.GetFlake() != nil || spec.GetNixos() != nil }
 
+// ImagesOf returns the container image of a written spec, or those of a pod.
+func ImagesOf(spec *blixardv1.VMSpec) (images []*blixardv1.ContainerImage) {
+	for _, member := range bootspec.Members(spec) {
+		if image := member.Spec.GetImage(); image != nil {
+			images = append(images, image)
+		}
+	}
+	return images
+}
+
+// RunsImages reports whether a written spec has a container image or a pod.
+func RunsImages(spec *blixardv1.VMSpec) bool { return len(ImagesOf(spec)) > 0 }
+
+// flatten returns the mounts and interfaces of all members of a spec, which may be nil. The entries are not copies.
+func flatten(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	all := &blixardv1.VMSpec{}
+	for _, member := range bootspec.Members(spec) {
+		all.Volumes = append(all.Volumes, member.Spec.GetVolumes()...)
+		all.Shares = append(all.Shares, member.Spec.GetShares()...)
+		all.Secrets = append(all.Secrets, member.Spec.GetSecrets()...)
+		all.Interfaces = append(all.Interfaces, member.Spec.GetInterfaces()...)
+	}
+	return all
+}
+
 // hasOwnData reports whether the deletion of a VM would delete more than the writable layer of a container image.
 func hasOwnData(spec *blixardv1.VMSpec) bool {
 	if flake := spec.GetFlake(); flake != nil && !flake.GetConfig().GetStateless() {
@@ -156,12 +222,12 @@ func hasOwnData(spec *blixardv1.VMSpec) bool {
 }
 
 func writesDisks(spec *blixardv1.VMSpec) bool {
-	return hasOwnData(spec) || hasWritable(spec.GetVolumes())
+	return hasOwnData(spec) || hasWritable(flatten(spec).Volumes)
 }
 
 // writesData reports whether a guest can change data that a rollback would not restore.
 func writesData(spec *blixardv1.VMSpec) bool {
-	return writesDisks(spec) || len(spec.GetDevices()) > 0 || hasWritable(spec.GetShares())
+	return writesDisks(spec) || len(spec.GetDevices()) > 0 || hasWritable(flatten(spec).Shares)
 }
 
 func hasWritable[T interface{ GetReadOnly() bool }](list []T) bool {
@@ -169,7 +235,7 @@ func hasWritable[T interface{ GetReadOnly() bool }](list []T) bool {
 }
 
 func mounts(spec *blixardv1.VMSpec, volume string) bool {
-	return slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return m.Volume == volume })
+	return slices.ContainsFunc(flatten(spec).Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == volume })
 }
 
 // find returns the first element for which f is true, or the zero value.

@@ -16,7 +16,7 @@ func (r *Rollout) fail(t task, err *Error) {
 	switch {
 	case t.overtakes != nil:
 		r.swapTurns(t.Change, t.overtakes)
-	case t.verb == move || t.verb == awaitMoved:
+	case (t.verb == move || t.verb == awaitMoved) && !r.plan.OnlyGathers():
 		r.skipMove(t, err)
 	case t.optional:
 		r.report(t.Change, "is not required, so its dependents start without it: %v", err)
@@ -67,10 +67,10 @@ func (r *Rollout) beginRecovery(t task, err *Error) {
 
 func (r *Rollout) adviceAfterFailedStart(c *Change) string {
 	advice := "correct the source, and deploy again"
-	if !c.isAddedReplica() {
+	if !c.VM().isAddedReplica() {
 		advice += fmt.Sprintf("; 'blixard logs %s' shows all output", c.Name)
 	}
-	if len(r.plan.Groups) > 1 {
+	if len(r.plan.Groups) > 1 && !c.IsContainer() {
 		advice += fmt.Sprintf("; --skip %s deploys the others", c.group.Name)
 	}
 	return advice
@@ -81,9 +81,9 @@ func (r *Rollout) adviceAfterFailedStart(c *Change) string {
 func (r *Rollout) recoveryRank(c *Change) int {
 	vm := r.vms[c]
 	switch {
-	case c == r.failed:
+	case r.hasFailedAt(c):
 		return 0
-	case !vm.isDone && (vm.restarted || !isUp(vm.seen)):
+	case !r.hasPassed(c) && (vm.restarted || !isUp(vm.seen)):
 		return 1
 	case !c.record.Created:
 		return 2
@@ -91,7 +91,21 @@ func (r *Rollout) recoveryRank(c *Change) int {
 	return 3
 }
 
-// FailedVM returns the name of the VM at which the rollout has failed, or "".
+// hasFailedAt reports whether the first failure was that of a VM or of one of its containers.
+func (r *Rollout) hasFailedAt(c *Change) bool { return r.failed != nil && r.failed.VM() == c }
+
+// hasPassed reports whether a VM, or each started container of a pod, has passed its checks.
+func (r *Rollout) hasPassed(c *Change) bool {
+	if !c.group.IsPod() {
+		return r.vms[c].isDone
+	}
+	return !slices.ContainsFunc(c.Containers(), func(container *Change) bool {
+		state := r.vms[container]
+		return container.isInRelease() && shouldRun(state.changed) && !state.isDone
+	})
+}
+
+// FailedVM returns the name of the VM or container at which the rollout has failed, or "".
 func (r *Rollout) FailedVM() string {
 	if r.failed == nil {
 		return ""
@@ -103,7 +117,7 @@ func (r *Rollout) FailedVM() string {
 func (r *Rollout) abandonService(t task, err *Error) {
 	r.report(t.Change, "is not back in its earlier state: %v", err)
 	r.tasks = slices.DeleteFunc(r.tasks, func(other task) bool {
-		isSibling := other.Change != nil && other.group == t.group
+		isSibling := other.Change != nil && other.group.unit() == t.group.unit()
 		if isSibling && other.verb == inspect {
 			r.report(other.Change, "keeps its new spec; 'blixard deploy --rollback' changes that.")
 		}
@@ -118,7 +132,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	if tasks := r.tryUnstage(c, from); tasks != nil {
 		return tasks
 	}
-	if r.failed != nil && r.failed.group.Update.NoRollback {
+	if r.failed != nil && r.failed.group.unit().Update.NoRollback {
 		r.offerRollback(c, from)
 		return nil
 	}
@@ -138,7 +152,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	}
 
 	// The VM keeps its spec, which is accepted if the VM has passed its checks.
-	if vm.isDone && c != r.failed {
+	if r.hasPassed(c) && !r.hasFailedAt(c) {
 		s.addOne(c, accept)
 	}
 	return s.tasks

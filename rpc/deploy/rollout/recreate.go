@@ -35,22 +35,42 @@ func (c *Change) Recreates() bool {
 }
 
 // planRecreation sets the number of recreations in the new spec of an existing VM.
-func (c *Change) planRecreation() {
-	policy := c.group.Recreate
-	if policy == RecreateForImage {
+func (p *Plan) planRecreation(c *Change) {
+	if c.group.Recreate == RecreateForImage && !c.IsContainer() {
 		return
+	}
+
+	// A recreated container follows its tag. UpdateVMRequest.resolve_image would also change the skipped ones of its pod.
+	followsTag := c.IsContainer() && p.hasOtherImage(c.Before, c.Spec)
+
+	image := c.Spec.GetImage()
+	image.Recreations = c.Before.Spec.GetImage().GetRecreations()
+	if followsTag || c.needsRecreation() {
+		image.Recreations++
+	}
+}
+
+// needsRecreation applies the RecreatePolicy of an existing VM.
+func (c *Change) needsRecreation() bool {
+	if policy := c.group.Recreate; policy != RecreateIfChanged {
+		return policy == RecreateAlways
+	}
+	if c.IsContainer() && c.hasOtherLinks() {
+		return true
 	}
 
 	// A VM gets its labels last, so those of an unfinished deploy still differ.
 	keys := slices.Concat(differing("", c.Before.Labels, c.group.Labels), differing("", c.Before.Annotations, c.group.Annotations))
 	hasNewLabels := slices.ContainsFunc(keys, func(key string) bool { return !strings.HasPrefix(key, "blixard/") })
-	isChanged := !proto.Equal(containerPart(c.Before.Spec), containerPart(c.Spec)) || (hasNewLabels && c.record.Pending == 0)
+	return !proto.Equal(containerPart(c.Before.Spec), containerPart(c.Spec)) || (hasNewLabels && c.record.Pending == 0)
+}
 
-	image := c.Spec.GetImage()
-	image.Recreations = c.Before.Spec.GetImage().GetRecreations()
-	if isChanged || policy == RecreateAlways {
-		image.Recreations++
-	}
+// hasOtherLinks reports whether an existing container gets other namespaces or volumes of its pod.
+func (c *Change) hasOtherLinks() bool {
+	linked := proto.CloneOf(c.container)
+	linked.VolumesFrom = nil
+	err := linkContainer(linked, c.group) // fails for a link to a new container
+	return err != nil || !proto.Equal(linked, c.container)
 }
 
 // BundleDir is where a guest mounts an upload with the files of several paths.
@@ -79,7 +99,7 @@ func containerPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 		volumes[secret.Path] = ""
 	}
 	for _, mount := range spec.Volumes {
-		volumes[mount.MountPoint] = mount.Volume
+		volumes[mount.MountPoint] = mount.Volume + "/" + mount.Subpath
 	}
 
 	delete(volumes, BundleDir)
@@ -108,7 +128,7 @@ func containerPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 
 // HasEnded reports whether the VM was stopped or had ended at the time of the plan.
 func (c *Change) HasEnded() bool {
-	return c.Before.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || c.Before.GetStatus().GetFinished()
+	return isStopped(c.Before) || c.Before.GetStatus().GetFinished()
 }
 
 // unnamedVolume returns the name of the volume of a VM at a path. Each renewal appends a higher number to the first name.
@@ -130,7 +150,7 @@ func (p *Plan) unnamedVolume(c *Change, path string) string {
 	}
 
 	// After a rollback, the VM has an older one.
-	for _, mount := range c.Before.GetSpec().GetVolumes() {
+	for _, mount := range c.earlier().GetSpec().GetVolumes() {
 		isOfSeries := mount.Volume == first || strings.HasPrefix(mount.Volume, stem)
 		if mount.MountPoint == path && isOfSeries {
 			return mount.Volume

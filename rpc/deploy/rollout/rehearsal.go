@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -41,8 +42,15 @@ func (p *Plan) Rehearse(planVMs func(*blixardv1.PlanVMsRequest) (*blixardv1.Plan
 	}
 
 	all := p.Changes()
+	for _, c := range all {
+		p.planGathering(c)
+	}
+	if p.OnlyGathers() { // the forecasts lack that pod
+		return nil
+	}
+
 	for _, planned := range resp.Moves {
-		if c := find(all, func(c *Change) bool { return c.Name == planned.Name }); c != nil {
+		if c := find(all, func(c *Change) bool { return c.Name == planned.Name && !c.Delete }); c != nil {
 			c.Move = planned
 			p.moved = append(p.moved, c)
 		}
@@ -69,7 +77,8 @@ func (p *Plan) groupToSpread() (group, fixed []string) {
 
 		// A NixOS VM may get a generation without a restart, and can't move live before its next start.
 		keepsEarlierSpec := c.Update && !c.Restart
-		if c.group.Spec == nil || !isUp(c.Before) || keepsEarlierSpec {
+		isSkipped := slices.ContainsFunc(c.group.Services(), func(g *Group) bool { return g.Spec == nil })
+		if isSkipped || !isUp(c.Before) || keepsEarlierSpec {
 			fixed = append(fixed, c.Name)
 		}
 	}

@@ -291,21 +291,30 @@ func (p *Plan) planMounts(c *Change) error {
 
 func (c *Change) replicaName() string { return fmt.Sprint(c.group.Name, "-", c.record.Replica) }
 
+// ownVolume returns the name that a volume with PerReplica has for a replica.
+func (c *Change) ownVolume(name string) string {
+	return Shorten(name+"-"+c.replicaName(), vmspec.MaxName)
+}
+
 func (p *Plan) planNamedVolumes(c *Change) error {
-	replica := c.replicaName()
-	for _, mount := range c.Spec.Volumes {
+	chosen := map[string]string{} // a pod may mount a volume several times
+	for _, mount := range flatten(c.Spec).Volumes {
 		if mount.Disk == "" {
 			mount.Disk = Shorten(mount.Volume, maxDiskName)
 		}
 		volume := declared(p.Project.Volumes, mount.Volume)
 		if !volume.PerReplica {
+			if err := p.checkOneVersion(c, mount.Volume); err != nil {
+				return err
+			}
 			continue
 		}
 
-		own := Shorten(mount.Volume+"-"+replica, vmspec.MaxName)
-		if !p.keepsSingleVolume(c, mount.Volume, own) {
-			mount.Volume = own
+		own := c.ownVolume(mount.Volume)
+		if p.keepsSingleVolume(c, mount.Volume, own) {
+			chosen[mount.Volume] = mount.Volume
 		}
+		mount.Volume = cmp.Or(chosen[mount.Volume], own)
 		if err := p.planVolume(mount.Volume, volume); err != nil {
 			return err
 		}
@@ -319,7 +328,7 @@ func (p *Plan) keepsSingleVolume(c *Change, single, own string) bool {
 	if slices.Contains(p.volumes, single) {
 		return false // another replica has it
 	}
-	if mounts(c.Before.GetSpec(), single) {
+	if mounts(c.earlier().GetSpec(), single) {
 		return true
 	}
 
@@ -333,7 +342,7 @@ func (p *Plan) keepsSingleVolume(c *Change, single, own string) bool {
 func (p *Plan) planUnnamedVolumes(c *Change) error {
 	container := c.Spec.GetImage()
 	image := p.cluster.Images[container.Reference]
-	oldMounts := filter(c.Before.GetSpec().GetVolumes(), func(m *blixardv1.VolumeMount) bool { return strings.HasPrefix(m.Disk, unnamedDisk) })
+	oldMounts := filter(c.earlier().GetSpec().GetVolumes(), func(m *blixardv1.VolumeMount) bool { return strings.HasPrefix(m.Disk, unnamedDisk) })
 
 	// Without the image, its paths are assumed to be the old ones. The plan is made again when the cluster has the image.
 	paths := slices.Concat(container.Volumes, image.GetSpec().GetContainer().GetVolumes())
@@ -344,9 +353,11 @@ func (p *Plan) planUnnamedVolumes(c *Change) error {
 	}
 	paths = slices.Sorted(slices.Values(vmspec.VolumePaths(nil, paths...)))
 
+	written := container.Volumes
 	container.Volumes = nil
 	for _, path := range paths {
-		if hasMountAt(c.Spec, path) {
+		isInherited := p.inheritsMountAt(c.group, path) && !slices.Contains(written, path)
+		if hasMountAt(c.Spec, path) || isInherited {
 			continue
 		}
 		hash := shortHash(path)
@@ -365,33 +376,49 @@ func (p *Plan) planUnnamedVolumes(c *Change) error {
 	return nil
 }
 
+// volumeOwners returns the services whose mounts a service gets, directly or through others.
+func (p *Plan) volumeOwners(g *Group) []*Group {
+	found := []*Group{g}
+	for i := 0; i < len(found); i++ {
+		for _, name := range found[i].Links.volumeOwners() {
+			if owner := p.group(name); owner != nil && !slices.Contains(found, owner) {
+				found = append(found, owner)
+			}
+		}
+	}
+	return found[1:]
+}
+
+func (p *Plan) inheritsMountAt(g *Group, path string) bool {
+	return slices.ContainsFunc(p.volumeOwners(g), func(owner *Group) bool {
+		return owner.has(func(c *Change) bool { return hasStorageAt(c.Spec, path) })
+	})
+}
+
 // hasMountAt reports whether the spec of a container image has a volume, a share, a file or a tmpfs at a path.
 func hasMountAt(spec *blixardv1.VMSpec, path string) bool {
-	container := spec.GetImage()
-	return isMounted(spec.Volumes, path) ||
-		isMounted(spec.Shares, path) ||
-		isMounted(container.Files, path) ||
-		bootspec.HasGuestMount(container.Guest, path)
+	return hasStorageAt(spec, path) || bootspec.HasGuestMount(spec.GetImage().Guest, path)
+}
+
+func hasStorageAt(spec *blixardv1.VMSpec, path string) bool {
+	return isMounted(spec.Volumes, path) || isMounted(spec.Shares, path) || isMounted(spec.GetImage().GetFiles(), path)
 }
 
 func isMounted[T interface{ GetMountPoint() string }](list []T, path string) bool {
 	return slices.ContainsFunc(list, func(m T) bool { return m.GetMountPoint() == path })
 }
 
-// SharedVolumeAdvice is the remedy for a volume that one VM writes while another one uses it.
-const SharedVolumeAdvice = "give each VM its own with 'x-blixard: {per_replica: true}' on the volume, or share the data over the network"
-
-// checkWriters refuses a volume that one VM writes while another one uses it.
+// checkWriters refuses a volume that one VM writes while another one uses it. Container images have formed pods instead.
 func (p *Plan) checkWriters() error {
 	all := filter(p.Changes(), func(c *Change) bool { return c.group.Spec != nil && !c.Delete })
 	for _, c := range all {
-		for _, mount := range c.Spec.Volumes {
+		for _, mount := range flatten(c.Spec).Volumes {
 			if mount.ReadOnly {
 				continue
 			}
 			other := find(all, func(other *Change) bool { return other != c && mounts(other.Spec, mount.Volume) })
 			if other != nil {
-				return refuse(SharedVolumeAdvice,
+				return refuse("run the programs that share the data in one VM",
 					"%s writes the volume %s, which %s and %s can't both use, because it is a disk", c.group.title(), mount.Volume, c.Name, other.Name)
 			}
 		}
@@ -473,7 +500,7 @@ func (p *Plan) keepsDirectory(volume string) bool {
 func (p *Plan) cleanSecrets(specs []*blixardv1.VMSpec) {
 	isUsed := map[string]bool{}
 	for _, spec := range specs {
-		for _, mount := range spec.GetSecrets() {
+		for _, mount := range flatten(spec).Secrets {
 			isUsed[mount.Secret] = true
 		}
 	}

@@ -1,7 +1,12 @@
 package rollout
 
 import (
+	"cmp"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // isAddedReplica reports whether the release has added a VM to an older service. A rollback deletes such a VM.
@@ -45,6 +50,9 @@ func (p *Plan) planRollbackOf(c *Change) error {
 		c.Delete = true
 		return nil
 	}
+	if c.record.Regrouped {
+		return refuseFor(PodHasChanged, "deploy the earlier source instead", "the last deploy has formed or split a pod, and has moved services to %s", c.Name)
+	}
 	if c.record.Created {
 		p.Notes = append(p.Notes, c.Name+" has no earlier version, and stays.")
 		return nil
@@ -61,7 +69,36 @@ func (p *Plan) planRollbackOf(c *Change) error {
 	c.Restart = mayRestart && (c.Update || awaitsRestart)
 	c.Down = c.isInRelease() && isDown(vm)
 	c.record.From = 0
+	if c.group.IsPod() {
+		p.planEarlierContainers(c)
+	}
 	return nil
+}
+
+// planEarlierContainers derives the changes of the containers from the spec to which their pod returns.
+func (p *Plan) planEarlierContainers(pod *Change) {
+	for _, c := range pod.Containers() {
+		c.Delete = true
+	}
+
+	for _, member := range bootspec.Members(pod.Spec) {
+		record := parseRecord(member.Container.Annotations[containerAnnotation])
+		c := find(pod.Containers(), func(c *Change) bool { return c.containerName() == member.Name })
+		if c == nil {
+			g := p.ensureGroup(pod.group, record.Service)
+			c = &Change{Name: bootspec.JoinName(pod.Name, member.Name), Create: true, group: g, record: record}
+			g.VMs = append(g.VMs, c)
+		}
+
+		c.Delete = false
+		c.Spec = bootspec.SpecOf(cmp.Or(c.Spec, pod.Spec), member.Container)
+		c.Update = !c.Create && !proto.Equal(c.Spec, c.Before.Spec)
+		c.Pending = pod.Pending
+		c.container = member.Container
+		c.target = pod.target
+	}
+	sortMembers(pod.group)
+	p.restartContainers(pod)
 }
 
 // planEarlierGeneration updates a VM to the generation that it had before its release.
@@ -71,14 +108,17 @@ func (p *Plan) planEarlierGeneration(c *Change) error {
 	if from == nil {
 		return refuseFor(GenerationIsGone, advice, "the VM %s no longer has its generation %d", c.Name, c.record.From)
 	}
-	for _, share := range from.Spec.Shares {
-		if share.User != "" && isMounted(c.Before.Spec.Volumes, share.MountPoint) {
-			return refuse(advice, "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
+	for _, member := range bootspec.Members(c.Before.Spec) {
+		earlier, _ := bootspec.FindMember(from.Spec, member.Name)
+		for _, share := range earlier.Spec.GetShares() {
+			if share.User != "" && isMounted(member.Spec.Volumes, share.MountPoint) {
+				return refuse(advice, "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
+			}
 		}
-	}
-	for _, share := range c.Before.Spec.Shares {
-		if share.User != "" && !share.ReadOnly && isMounted(from.Spec.Volumes, share.MountPoint) {
-			return refuse("change the source instead", "the VM %s would return to a volume, which lacks the newer data of its live share", c.Name)
+		for _, share := range member.Spec.Shares {
+			if share.User != "" && !share.ReadOnly && isMounted(earlier.Spec.GetVolumes(), share.MountPoint) {
+				return refuse("change the source instead", "the VM %s would return to a volume, which lacks the newer data of its live share", c.Name)
+			}
 		}
 	}
 

@@ -85,7 +85,9 @@ type progress struct {
 func New(p *Plan) *Rollout {
 	r := &Rollout{plan: p, tasks: p.tasks(), vms: map[*Change]*progress{}}
 	for _, c := range p.Changes() {
-		r.vms[c] = &progress{changed: c.Before, seen: c.Before}
+		for _, part := range append(c.Containers(), c) {
+			r.vms[part] = &progress{changed: part.Before, seen: part.Before}
+		}
 	}
 	return r
 }
@@ -197,11 +199,17 @@ func (r *Rollout) isNeedless(t task) bool {
 	vm := r.vms[t.Change]
 	switch t.verb {
 	case restart:
+		if t.IsContainer() {
+			return false
+		}
+		if t.group.IsPod() { // the request would also start its stopped containers
+			return vm.changed.Status.GetRestartPending() && !hasFailed(vm.changed)
+		}
 		return vm.changed.Status.GetRestartPending() && isRunning(vm.changed)
 	case remove:
 		return isDeleted(vm.changed)
 	case awaitStarted, awaitUp, awaitStable:
-		isRolledBackJob := t.group.Job && r.plan.Options.Rollback // a rollback does not run a job again
+		isRolledBackJob := t.group.Job && r.plan.Options.Rollback && !t.IsContainer() // only a pod runs its jobs again
 		return isRolledBackJob || !shouldRun(vm.changed)
 	}
 	return false
@@ -212,7 +220,7 @@ func (r *Rollout) request(t task) proto.Message {
 		return t.request
 	}
 
-	changed := r.vms[t.Change].changed
+	changed := r.vms[t.VM()].changed
 	uid := changed.GetUid()
 	revision := changed.GetRevision()
 	switch t.verb {
@@ -275,6 +283,7 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 	switch t.verb {
 	case submit, restart, revert, move:
 		vm.recordOrder(t, res)
+		r.recordOrderInPod(t, res)
 	case awaitMoved:
 		if !res.TimedOut {
 			r.report(t.Change, "moved to %s", vm.seen.Status.Node)
@@ -299,7 +308,7 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 func (vm *progress) recordOrder(t task, res Result) {
 	vm.changed = res.VM
 	vm.submitted = true
-	vm.restarted = vm.restarted || t.verb == restart || res.VM.Status.GetRestartPending()
+	vm.restarted = vm.restarted || t.verb == restart || res.VM.GetStatus().GetRestartPending()
 
 	vm.orderedMs = res.NowMs
 	vm.runsMs = nil
@@ -309,6 +318,22 @@ func (vm *progress) recordOrder(t task, res Result) {
 	changesOnlyRecord := t.verb == submit && !t.Update
 	if !changesOnlyRecord {
 		vm.isDone = false
+	}
+}
+
+// recordOrderInPod passes the answer to a request on from a pod to its containers, or from a container to its pod.
+func (r *Rollout) recordOrderInPod(t task, res Result) {
+	if t.IsContainer() {
+		pod := r.vms[t.VM()]
+		pod.changed = proto.CloneOf(pod.changed)
+		pod.changed.Revision = res.VM.Revision
+		return
+	}
+
+	for _, c := range t.Containers() {
+		view := named(res.VM.Containers, c.Name) // nil if the pod no longer has the container
+		r.vms[c].seen = view
+		r.vms[c].recordOrder(t, Result{VM: view, NowMs: res.NowMs})
 	}
 }
 
@@ -366,8 +391,8 @@ func (r *Rollout) judgeStart(t task, vm *progress, res Result) (bool, *Error) {
 	if t.verb == awaitUp || vm.isDone || !needsMonitoring {
 		return true, nil
 	}
-	if r.hasStartedTooEarly(t.Change, vm) {
-		r.insertRestart(t.Change)
+	if r.hasStartedTooEarly(t.VM(), vm) {
+		r.insertRestart(t.VM())
 		return true, nil
 	}
 	return r.judgeStability(t, vm, res.NowMs), nil
@@ -390,6 +415,9 @@ func (r *Rollout) checkBootTime(t task, vm *progress, res Result) *Error {
 }
 
 func (t task) problem(what, why string) *Error {
+	if t.IsContainer() {
+		return &Error{What: "container " + t.Name + " " + what, Why: why}
+	}
 	return &Error{What: "VM " + t.Name + " " + what, Why: why}
 }
 
@@ -426,7 +454,7 @@ func (c *Change) mustKeepRunning(seen *blixardv1.VM) bool {
 	if c.group.Job || isNix(c.Spec) {
 		return false
 	}
-	ranBefore := c.Restart && isRunning(c.Before)
+	ranBefore := c.Starts() && isRunning(c.earlier())
 	return seen.Spec.Health.GetCommand() != nil || ranBefore
 }
 
@@ -445,8 +473,8 @@ func (r *Rollout) judgeStability(t task, vm *progress, nowMs int64) bool {
 		return false
 	}
 
-	if vm.reverted {
-		r.report(t.Change, "was rolled back to generation %d, and %s", t.record.From, r.describeStart(vm, "is "))
+	if r.vms[t.VM()].reverted {
+		r.report(t.Change, "was rolled back to generation %d, and %s", t.VM().record.From, r.describeStart(vm, "is "))
 	} else {
 		r.report(t.Change, "%s", r.describeStart(vm, ""))
 	}

@@ -38,10 +38,15 @@ func (p *Plan) setSurvival(c *Change) {
 	if p.whyBound(c) != "" || spec.OnHostLoss == replace {
 		return
 	}
+	if spec.Copies == 0 && writesDisks(spec) {
+		for _, former := range c.group.formerVMs() {
+			spec.Copies = max(spec.Copies, former.Spec.Copies)
+		}
+	}
 
 	// A VM with data survives through copies.
 	wantedCopies := p.Options.Copies
-	survivesByDefault := spec.GetImage() != nil && spec.OnHostLoss == 0 && p.countHosts(nil) >= quorumMachines
+	survivesByDefault := RunsImages(spec) && spec.OnHostLoss == 0 && p.countHosts(nil) >= quorumMachines
 	if writesDisks(spec) {
 		if wantedCopies != 0 {
 			spec.Copies = wantedCopies
@@ -63,7 +68,7 @@ func (p *Plan) setSurvival(c *Change) {
 
 // copiesOfVolumes returns the largest number of copies that the project declares for a volume that a spec writes.
 func (p *Plan) copiesOfVolumes(spec *blixardv1.VMSpec) (copies uint32) {
-	for _, mount := range spec.Volumes {
+	for _, mount := range flatten(spec).Volumes {
 		if !mount.ReadOnly {
 			volume := declared(p.Project.Volumes, mount.Volume)
 			copies = max(copies, volume.Create.GetSpec().GetCopies())
@@ -77,17 +82,21 @@ func (p *Plan) copiesOfVolumes(spec *blixardv1.VMSpec) (copies uint32) {
 func (p *Plan) whyBound(c *Change) string {
 	spec := c.Spec
 	config := c.Spec.GetFlake().GetConfig()
-	readOnly := find(spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.ReadOnly })
+	shares := flatten(spec).Shares
+	volumes := flatten(spec).Volumes
+	readOnly := find(volumes, func(m *blixardv1.VolumeMount) bool {
+		return !slices.ContainsFunc(volumes, func(other *blixardv1.VolumeMount) bool { return other.Volume == m.Volume && !other.ReadOnly })
+	})
 
 	switch {
-	case len(spec.Shares) > 0 && spec.Shares[0].User != "":
-		return fmt.Sprintf("it shares %s live; 'blixard vm unshare %s' copies that into a volume", spec.Shares[0].Source, c.Name)
+	case len(shares) > 0 && shares[0].User != "":
+		return fmt.Sprintf("it shares %s live; 'blixard vm unshare %s' copies that into a volume", shares[0].Source, c.Name)
 	case len(spec.Require) > 0 && p.countHosts(spec.Require) < 2:
 		return "no other host has the labels that it requires"
 	case spec.OnHostLoss == replace:
 		return ""
-	case len(spec.Shares) > 0:
-		return "it uses " + spec.Shares[0].Source + " of its host"
+	case len(shares) > 0:
+		return "it uses " + shares[0].Source + " of its host"
 	case len(config.GetOtherStorage()) > 0:
 		return "it uses " + config.OtherStorage[0] + ", which can't have copies"
 	case len(spec.Devices)+len(config.GetPciDevices()) > 0:
@@ -142,7 +151,7 @@ func (p *Plan) lostDependency(g *Group, isLost func(*Change) bool) string {
 		if other == nil || dependency.Optional {
 			continue
 		}
-		if other.has(isLost) && len(reject(other.VMs, isLost)) == 0 {
+		if vms := other.unit().VMs; len(vms) > 0 && len(reject(vms, isLost)) == 0 {
 			return other.Name
 		}
 	}
@@ -171,7 +180,7 @@ func (p *Plan) explainLoss(c *Change, forecast *blixardv1.HostLossForecast) stri
 
 func explainSurvival(c *Change, forecast *blixardv1.HostLossForecast) string {
 	switch {
-	case forecast.NewDisks && c.Spec.GetImage() != nil:
+	case forecast.NewDisks && RunsImages(c.Spec):
 		return "it starts elsewhere with a new writable layer"
 	case forecast.NewDisks:
 		return "it starts elsewhere with new disks"

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func addOnce(list *[]string, format string, args ...any) {
@@ -21,6 +22,15 @@ func networksOf(spec *blixardv1.VMSpec) (names []string) {
 	if spec == nil {
 		return nil
 	}
+	if bootspec.IsPod(spec) {
+		for _, member := range bootspec.Members(spec) {
+			if member.Container.NetworkOf == "" {
+				names = append(names, networksOf(member.Spec)...)
+			}
+		}
+		return names
+	}
+
 	hasInterfaces := len(spec.Interfaces) > 0 || spec.GetFlake().GetConfig().GetHasInterfaces()
 	if !hasInterfaces && spec.GetProcess() == nil {
 		return []string{vmspec.DefaultNetwork}
@@ -50,26 +60,34 @@ func (p *Plan) warnOfOtherOwner() {
 
 // warnOfSharing reports what a VM shares with others outside its project, because a source may come from a stranger.
 func (p *Plan) warnOfSharing(c *Change) {
-	old := c.Before.GetSpec()
-	for _, mount := range c.Spec.Volumes {
+	old := c.earlier().GetSpec()
+	for _, mount := range flatten(c.Spec).Volumes {
 		if volume := named(p.cluster.Volumes, mount.Volume); volume != nil && !slices.Contains(p.adopted, volume.Name) {
 			isNew := !mounts(old, volume.Name)
 			p.reportUse(c, "volume", volume, isNew)
 		}
-		p.warnOfReplacedVolume(c, mount)
+	}
+	for _, member := range bootspec.Members(c.Spec) {
+		earlier, _ := bootspec.FindMember(old, member.Name)
+		for _, mount := range member.Spec.Volumes {
+			p.warnOfReplacedVolume(c, earlier.Spec, mount)
+		}
 	}
 
-	for _, mount := range c.Spec.Secrets {
+	for _, mount := range flatten(c.Spec).Secrets {
 		if secret := named(p.cluster.Secrets, mount.Secret); secret != nil {
-			isNew := !slices.ContainsFunc(old.GetSecrets(), func(m *blixardv1.SecretMount) bool { return m.Secret == secret.Name })
+			isNew := !slices.ContainsFunc(flatten(old).Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == secret.Name })
 			p.reportUse(c, "secret", secret, isNew)
 		}
 	}
 
+	if c.group.Links.Network != "" {
+		return
+	}
 	networks := networksOf(c.Spec)
 	joined := reject(networks, func(name string) bool { return slices.Contains(networksOf(old), name) })
 	for _, name := range networks {
-		isUsual := name == vmspec.DefaultNetwork && c.Spec.GetImage() == nil
+		isUsual := name == vmspec.DefaultNetwork && !RunsImages(c.Spec)
 		if network := named(p.cluster.Networks, name); network != nil && !isUsual {
 			p.reportUse(c, "network", network, slices.Contains(joined, name))
 		}
@@ -96,9 +114,9 @@ func (p *Plan) reportUse(c *Change, kind string, used annotated, isNew bool) {
 }
 
 // warnOfReplacedVolume warns if a mount takes the place of another volume that the VM has written.
-func (p *Plan) warnOfReplacedVolume(c *Change, mount *blixardv1.VolumeMount) {
+func (p *Plan) warnOfReplacedVolume(c *Change, earlier *blixardv1.VMSpec, mount *blixardv1.VolumeMount) {
 	place := func(m *blixardv1.VolumeMount) string { return cmp.Or(m.MountPoint, m.Disk) }
-	old := find(c.Before.GetSpec().GetVolumes(), func(m *blixardv1.VolumeMount) bool { return place(m) == place(mount) })
+	old := find(earlier.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return place(m) == place(mount) })
 	if old == nil || old.ReadOnly {
 		return
 	}
@@ -111,10 +129,10 @@ func (p *Plan) warnOfReplacedVolume(c *Change, mount *blixardv1.VolumeMount) {
 // that are new to the VM.
 func (p *Plan) warnOfNamesakes(c *Change, joined []string) {
 	service := c.Spec.Service
-	joinsService := service != "" && service != c.Before.GetSpec().GetService()
+	joinsService := service != "" && service != c.earlier().GetSpec().GetService()
 	name := path.Base(cmp.Or(service, c.Name))
 
-	for _, vm := range p.cluster.VMs {
+	for _, vm := range blixardv1.MembersOf(p.cluster.VMs...) {
 		hasName := vm.Name == name || path.Base(vm.Spec.Service) == name
 		if !hasName || vm == c.Before || IsMember(vm, p.Project.Name) {
 			continue

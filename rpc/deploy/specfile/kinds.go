@@ -241,7 +241,10 @@ func (f *projectReader) addService(doc *blixardv1.VMDocument, r *reader, dir str
 	for i := range service.References {
 		f.resolveReference(&service.References[i], dir)
 	}
-	f.resolveShares(service, dir)
+	f.resolveShares(service, "shares", doc.Spec.Shares, dir)
+	for i, container := range doc.Spec.GetPod().GetContainers() {
+		f.resolveShares(service, fmt.Sprintf("pod.containers[%d].shares", i), container.Shares, dir)
+	}
 	f.Services = append(f.Services, service)
 }
 
@@ -262,14 +265,14 @@ func (f *projectReader) resolveReference(ref *Reference, dir string) {
 }
 
 // resolveShares makes the sources of the user's shares absolute. Other shares are paths of a host, which that host must allow.
-func (f *projectReader) resolveShares(service *Service, dir string) {
-	for i, share := range service.Spec.Shares {
+func (f *projectReader) resolveShares(service *Service, field string, shares []*blixardv1.Share, dir string) {
+	for i, share := range shares {
 		if share.User == "" {
 			continue
 		}
 		source, err := f.machine.Resolve(JoinPath(dir, share.Source))
 		share.Source = source
-		f.errors.Add(service.positionOf(fmt.Sprintf("shares[%d]", i)), err)
+		f.errors.Add(service.positionOf(fmt.Sprintf("%s[%d]", field, i)), err)
 	}
 }
 

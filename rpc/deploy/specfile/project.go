@@ -18,6 +18,8 @@ type Project struct {
 	Secrets  []*Secret
 	// Inactive names the services whose profiles are not selected. A deploy leaves their VMs unchanged.
 	Inactive []string
+	// Unselected has the services that a deploy has taken out of Services, because it skips them.
+	Unselected []*Service
 	// Paths are the local files and directories that a deploy reads. They are absolute, and have no links.
 	Paths []string
 	// SecretPaths are those of Paths that have the value of a secret of a compose file.
@@ -60,6 +62,16 @@ type Service struct {
 	BuildError error
 	// Mounts are not yet part of Spec, because their form depends on the cluster.
 	Mounts []LocalMount
+	Links  Links
+	// NeedsOwnKernel has the positions of the keys that a container of a pod can't have.
+	NeedsOwnKernel []string
+}
+
+// Links name the services in whose pod a service runs, as in rollout.Links.
+type Links struct {
+	Network, PID, IPC string
+	Volumes           []string
+	Pod               string
 }
 
 // IsFromCompose reports whether a compose file describes the service.
@@ -121,10 +133,27 @@ type LocalMount struct {
 	Live bool
 	// Writer names another service that writes files of this read-only mount, or is empty.
 	Writer string
+	// Shared is the path with Source in it that the service shares with others, or nil.
+	Shared *SharedPath
 	// IsSystemFile means that the user has not allowed the path, so it may only be copied.
 	IsSystemFile bool
 	// File replaces Source, or is nil.
 	File *File
+}
+
+// Root returns the path that becomes one share or volume for the mount.
+func (m LocalMount) Root() string {
+	if m.Shared != nil {
+		return m.Shared.Root
+	}
+	return m.Source
+}
+
+// SharedPath is a local path that one service writes, and of which another one mounts at least a part.
+type SharedPath struct {
+	Root     string
+	IsFile   bool
+	Services []*Service
 }
 
 // File is a read-only file whose content is in memory.

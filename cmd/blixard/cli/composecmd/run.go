@@ -75,6 +75,7 @@ func (c *runCmd) Run(parent *Cmd, s *session.Session, open session.Opener) error
 	if err != nil {
 		return err
 	}
+	options.NeedsVM = c.needsVM()
 	prepared, err := cmd.PrepareOneOff(s, options)
 	if err != nil {
 		return err
@@ -84,6 +85,9 @@ func (c *runCmd) Run(parent *Cmd, s *session.Session, open session.Opener) error
 	d, err := c.draftVM(prepared.Plan, prepared.Service)
 	if err != nil {
 		return err
+	}
+	if container := prepared.Plan.OneOffContainer; container != "" {
+		return c.runInPod(s, d.Spec.GetImage(), container)
 	}
 	holder, volume, err := findHolder(s, d.Spec)
 	if err != nil {
@@ -107,22 +111,14 @@ func (c *runCmd) draftVM(plan *rollout.Plan, service *specfile.Service) (*draft.
 	d := draft.New(cmp.Or(c.Name, fmt.Sprintf("%.50s-run-%08x", plan.Project.Name+"-"+c.Words[0], rand.Uint32())))
 	d.Annotations = plan.OneOffAnnotations(d.Name)
 	d.Spec = plan.OneOff
-	d.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
-	d.Spec.MaxRestarts = 0
 	d.Spec.DeleteAfterEnd = c.Rm
-	d.Spec.Health = &blixardv1.Health{Probe: &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}}
+	rollout.MakeOneOff(d.Spec)
 	for _, nic := range d.Spec.Interfaces {
-		nic.Aliases = nil
-		nic.Address = ""
-		nic.Mac = ""
 		if !c.ServicePorts {
 			nic.Ports = nil
 		}
 	}
-
-	image := d.Spec.GetImage()
-	image.KeepInput = false
-	return d, c.setCommand(image, service.CommandIsEntrypoint)
+	return d, c.setCommand(d.Spec.GetImage(), service.CommandIsEntrypoint)
 }
 
 // setCommand applies the command and --entrypoint. See specfile.Service for commandIsEntrypoint.
@@ -186,30 +182,53 @@ func (c *runCmd) runInHolder(s *session.Session, spec *blixardv1.VMSpec, holder 
 		}
 	}
 
-	entrypoint := wanted.Entrypoint
-	if len(entrypoint) == 0 {
-		entrypoint = image.Spec.Container.Entrypoint
-	}
-	exec := c.execCommand(s)
-	exec.Words = slices.Concat([]string{holder.Name}, entrypoint, wanted.Args)
 	fmt.Fprintf(s.Err, "The command runs in the VM %s, which has the volume %s.\n", holder.Name, volume)
+	return c.runBeside(s, holder.Name, wanted, image)
+}
+
+// runInPod runs the command with the image, the mounts and the network of a container.
+func (c *runCmd) runInPod(s *session.Session, wanted *blixardv1.ContainerImage, container string) error {
+	image, err := s.GetImage(wanted.Reference)
+	if err != nil {
+		return err
+	}
+	return c.runBeside(s, container, wanted, image)
+}
+
+// runBeside runs the command in a temporary container beside a service.
+func (c *runCmd) runBeside(s *session.Session, name string, wanted *blixardv1.ContainerImage, image *blixardv1.Image) error {
+	defaults := image.Spec.Container
+	argv := slices.Concat(wanted.Entrypoint, wanted.Args)
+	if len(argv) == 0 {
+		argv = defaults.Command
+	}
+	if len(wanted.Entrypoint) == 0 {
+		argv = slices.Concat(defaults.Entrypoint, argv)
+	}
+
+	exec := c.execCommand(s)
+	exec.Words = slices.Concat([]string{name}, argv)
+	exec.OneOff = true
 	return exec.Run(s)
+}
+
+// needsVM reports whether a flag adds something that a running VM can't get.
+func (c *runCmd) needsVM() bool {
+	publishes := len(c.Publish) > 0 || c.ServicePorts
+	return publishes || len(c.Volume) > 0 || c.Name != ""
 }
 
 // whyNotIn returns why a running VM can't stand in for a one-off VM, or "".
 func (c *runCmd) whyNotIn(holder *blixardv1.VM, projectName string, spec *blixardv1.VMSpec, image *blixardv1.Image) string {
-	addsToVM := len(c.Volume) > 0 || len(c.Publish) > 0 || c.Name != ""
 	hasImage := strings.TrimPrefix(docker.ImageID(holder), "sha256:") == image.Uid
 	runsItsSpec := holder.Status.GetGeneration() == holder.Generation
 	switch {
+	case c.needsVM():
+		return "--volume, --publish, --service-ports and --name need a new VM"
 	case vm.ProjectOf(holder) != projectName || serviceOf(holder) != c.Words[0]:
 		return "it belongs to another service"
 	case len(c.Words) == 1 && c.Entrypoint == nil:
 		return "the same program runs there already"
-	case c.Entrypoint == nil && slices.Contains(image.Spec.Container.Entrypoint, "/init"):
-		return "the entry point /init must be process 1; 'blixard compose exec' runs a command without it"
-	case addsToVM:
-		return "--volume, --publish and --name need a new VM"
 	case holder.Status.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
 		return "it is not up"
 	case !hasImage || !runsItsSpec || !offers(holder.Spec, spec):

@@ -148,7 +148,7 @@ func (c *configCmd) Run(ctx context.Context, parent *Cmd, t *output.Terminal) er
 		return err
 	}
 	if c.Quiet {
-		return project.CheckSharing(files)
+		return nil
 	}
 	for _, service := range files.Services {
 		fmt.Fprintln(t.Out, service.Name)

@@ -162,6 +162,19 @@ func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock 
 		}
 	}
 
+	if plan.OnlyGathers() && !c.DryRun {
+		if err := execute(ctx, s, lock, plan); err != nil {
+			return err
+		}
+		plan, description, err = c.propose(s, src, description)
+		if err != nil {
+			return err
+		}
+		if plan.OnlyGathers() {
+			return &failure.Failure{Code: failure.ExitConflict, What: "the volumes of a pod are still on several hosts", Next: "repeat the command"}
+		}
+	}
+
 	if !c.DryRun {
 		if err := execute(ctx, s, lock, plan); err != nil {
 			return err

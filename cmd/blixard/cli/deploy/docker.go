@@ -33,7 +33,7 @@ func readDockerProject(ctx context.Context, name string) (d dockerProject, err e
 
 // warnOfDocker adds warnings if new VMs would start without the data that Docker has for them, or while Docker still writes these.
 func warnOfDocker(ctx context.Context, plan *rollout.Plan, description *blixardv1.DeployPlan) {
-	if !slices.ContainsFunc(plan.Changes(), isNewContainer) {
+	if !slices.ContainsFunc(plan.Services(), func(g *rollout.Group) bool { return slices.ContainsFunc(g.VMs, isNewContainer) }) {
 		return
 	}
 
@@ -49,7 +49,7 @@ func warnOfDocker(ctx context.Context, plan *rollout.Plan, description *blixardv
 	}
 
 	var writers, imports []string
-	for _, group := range plan.Groups {
+	for _, group := range plan.Services() {
 		for _, change := range group.VMs {
 			if !isNewContainer(change) {
 				continue
@@ -80,7 +80,7 @@ func warnOfDocker(ctx context.Context, plan *rollout.Plan, description *blixardv
 const emptyStartWarning = "Docker has data of this project, and the services would start without them."
 
 func isNewContainer(change *rollout.Change) bool {
-	return change.Create && change.Spec.GetImage() != nil
+	return change.Create && change.Former == nil && change.Spec.GetImage() != nil
 }
 
 // containerOf returns the container of a replica, or the zero value.
@@ -118,7 +118,7 @@ func (d dockerProject) importsFor(plan *rollout.Plan, change *rollout.Change, co
 
 // importFlags returns the flags that give an imported volume the host and the size that the plan has chosen.
 func importFlags(plan *rollout.Plan, change *rollout.Change, volume string) (flags string) {
-	if host := change.Outcome.GetNode(); host != "" {
+	if host := change.VM().Outcome.GetNode(); host != "" {
 		flags += " --host " + host
 	}
 	for _, declared := range plan.Project.Volumes {

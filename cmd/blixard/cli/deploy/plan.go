@@ -80,7 +80,9 @@ func (src *source) firstObstacle(plan *rollout.Plan) error {
 	for _, group := range plan.Groups {
 		if deploy.Blocked(group) != nil {
 			blocked = append(blocked, group)
-			names = append(names, output.OneLine(group.Name))
+			for _, service := range group.Services() {
+				names = append(names, output.OneLine(service.Name))
+			}
 		}
 	}
 	if len(blocked) == 0 {
@@ -92,7 +94,7 @@ func (src *source) firstObstacle(plan *rollout.Plan) error {
 	for _, group := range blocked[1:] {
 		f.Why += project.NextLine + output.OneLine(group.Name+": "+src.explainBlocked(group).Why)
 	}
-	if len(blocked) < len(plan.Groups) {
+	if len(names) < len(plan.Services()) {
 		f.Next += "; --skip " + strings.Join(names, ",") + " deploys the others"
 	}
 	return f
@@ -110,7 +112,7 @@ func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 	}
 
 	if refusal := change.Outcome.Refusal; refusal != nil {
-		f.Why = withPlace(src.keyOf(group.Name, refusal.Field), refusal.Message)
+		f.Why = withPlace(src.keyOf(change.OriginOf(refusal.Field)), refusal.Message)
 		f.Next = cmp.Or(refusal.Advice, "change the VM")
 		switch vocab.ErrorReasonOf(refusal) {
 		case vocab.ErrorInvalid:

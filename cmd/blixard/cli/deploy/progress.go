@@ -52,7 +52,9 @@ func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout
 	observer := &progress{s: s, plan: plan, line: s.NewProgress()}
 	run := rollout.New(plan)
 	for _, change := range plan.Changes() {
-		observer.width = max(observer.width, len(change.Name))
+		for _, part := range append(change.Containers(), change) {
+			observer.width = max(observer.width, len(part.Name))
+		}
 	}
 
 	err := deploy.Execute(ctx, s.Client, lock, run, observer)
@@ -138,18 +140,17 @@ func (p *progress) stepTimeout(vm string) time.Duration {
 	limit := startTimeout + time.Duration(p.plan.Options.BootTimeoutMs)*time.Millisecond
 	isSlowCondition := p.condition == session.VMBuilt || p.condition == session.VMCopied
 
-	for _, group := range p.plan.Groups {
+	for _, group := range p.plan.Services() {
 		for _, change := range group.VMs {
-			if change.Name != vm {
+			if change.Name != vm && change.VM().Name != vm {
 				continue
 			}
 
-			mayNeedBuild := change.Create && change.Spec.GetImage() == nil
+			mayNeedBuild := change.Create && !rollout.RunsImages(change.Spec)
 			if group.Job || mayNeedBuild || isSlowCondition {
-				limit += session.BuildTimeout
-			} else {
-				limit += time.Duration(group.Update.MonitorMs) * time.Millisecond
+				return limit + session.BuildTimeout
 			}
+			return limit + time.Duration(group.Update.MonitorMs)*time.Millisecond
 		}
 	}
 	return limit

@@ -200,7 +200,6 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 	if err != nil {
 		return err
 	}
-	project.FindWriters(loaded)
 	src.files = loaded
 	src.project = deploy.ProjectOf(loaded)
 	return c.selectServices(loaded)
@@ -263,18 +262,26 @@ func (c *Cmd) skippedServices(src *source, names []string, existing map[string]*
 	return skipped
 }
 
-// deployedServices returns one VM of each service that a project has in the cluster.
+// deployedServices returns one VM or container of each service that a project has in the cluster.
 func deployedServices(s *session.Session, projectName string) (map[string]*blixardv1.VM, error) {
 	all, err := s.ListProject(projectName, freshRead)
 	if err != nil {
 		return nil, err
 	}
 
-	existing := map[string]*blixardv1.VM{}
+	var replicas []*blixardv1.VM
 	for _, vm := range all.Vms {
-		if projectName == "" || !rollout.IsMember(vm, projectName) {
-			continue
+		switch {
+		case projectName == "" || !rollout.IsMember(vm, projectName):
+		case rollout.RecordOf(vm.Annotations).Pod:
+			replicas = append(replicas, vm.Containers...)
+		default:
+			replicas = append(replicas, vm)
 		}
+	}
+
+	existing := map[string]*blixardv1.VM{}
+	for _, vm := range replicas {
 		// A VM with a live share is preferred, because such a share is never replaced.
 		service := rollout.RecordOf(vm.Annotations).Service
 		if existing[service] == nil || len(vm.Spec.Shares) > 0 {
@@ -315,12 +322,8 @@ func (c *Cmd) checkSelection(src *source, services []string) error {
 
 // resolveFiles keeps the selected services of compose files or spec files, and completes their specs.
 func (c *Cmd) resolveFiles(s *session.Session, files *specfile.Project, existing map[string]*blixardv1.VM) error {
+	files.Unselected = slices.DeleteFunc(slices.Clone(files.Services), func(service *specfile.Service) bool { return c.selects(service.Name) })
 	files.Services = slices.DeleteFunc(files.Services, func(service *specfile.Service) bool { return !c.selects(service.Name) })
-	if c.up.oneOff == nil {
-		if err := project.CheckSharing(files); err != nil {
-			return err
-		}
-	}
 	if err := project.Resolve(s, files, existing, c.imageOptions()); err != nil {
 		return err
 	}

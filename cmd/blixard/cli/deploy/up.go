@@ -27,6 +27,8 @@ type UpOptions struct {
 	Images                                      project.ImageOptions
 	// Wait makes any service that fails an error of the command.
 	Wait bool
+	// NeedsVM means that a one-off command can't run in a pod.
+	NeedsVM bool
 
 	isCompose bool
 	// oneOff gets the result, if the only service is prepared instead of deployed.
@@ -104,6 +106,8 @@ func (o UpOptions) applyTo(p *rollout.Project) {
 		switch {
 		case isNamed && o.oneOff != nil:
 			p.OneOff = service
+			p.OneOffNeedsVM = o.NeedsVM
+			p.Unselected = append(p.Unselected, service)
 			p.Skipped = append(p.Skipped, service.Name)
 		case isNamed && (o.ForceRecreate || o.RenewAnonVolumes):
 			service.Recreate = rollout.RecreateAlways

@@ -21,6 +21,9 @@ type ExecCmd struct {
 	Detach bool `short:"d" help:"Run the command in the background."`
 	NoTTY  bool `name:"no-tty" short:"T" help:"As in Compose: send standard input, without a terminal."`
 	IndexFlag
+
+	// OneOff is ExecVMStart.one_off.
+	OneOff bool `kong:"-"`
 }
 
 func (*ExecCmd) RunsProgram() {}
@@ -64,6 +67,7 @@ func (c *ExecCmd) Run(s *session.Session) error {
 		WorkingDir: valueOf(c.Workdir),
 		User:       valueOf(c.User),
 		Detach:     c.Detach,
+		OneOff:     c.OneOff,
 	}
 	return runProgram(s, start, streams{input: c.Interactive, tty: valueOf(c.TTY)})
 }

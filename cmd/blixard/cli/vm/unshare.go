@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 type unshareCmd struct {
@@ -28,7 +29,38 @@ type unshareCmd struct {
 
 func isLiveShare(share *blixardv1.Share) bool { return share.User != "" }
 
+// liveShares returns those of a VM, or of all its containers.
+func liveShares(vm *blixardv1.VM) (shares []*blixardv1.Share) {
+	for _, member := range bootspec.Members(vm.Spec) {
+		shares = append(shares, member.Spec.Shares...)
+	}
+	return slices.DeleteFunc(shares, func(share *blixardv1.Share) bool { return !isLiveShare(share) })
+}
+
+// writtenDirectory returns the directory whose volume replaces a share, or "" if the share becomes a read-only upload.
+// In a pod that is the outermost one, so that its containers still share their files.
+func writtenDirectory(vm *blixardv1.VM, share *blixardv1.Share) string {
+	candidates := []*blixardv1.Share{share}
+	if bootspec.IsPod(vm.Spec) {
+		candidates = liveShares(vm)
+	}
+
+	var parents []string
+	for _, other := range candidates {
+		info, err := os.Stat(other.Source) // the upload reports an error
+		isWrittenDirectory := err == nil && info.IsDir() && !other.ReadOnly
+		if isWrittenDirectory && bootspec.Within(share.Source, []string{other.Source}) {
+			parents = append(parents, other.Source)
+		}
+	}
+	slices.Sort(parents)
+	return cmp.Or(parents...)
+}
+
 func (c *unshareCmd) Run(s *session.Session) error {
+	if bootspec.IsContainerName(c.Name) {
+		return failure.Usagef("%s is a container: 'blixard vm unshare %s' copies the shares of its whole pod", c.Name, vmNameOf(c.Name))
+	}
 	vm, err := s.GetVM(c.Name)
 	if err != nil {
 		return err
@@ -72,15 +104,15 @@ func startAndAwait(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 	return s.AwaitVM("start", started, session.VMStarted)
 }
 
-// volumeFor returns the name of the volume for a share. In a project, a deploy finds it also after the VM's deletion.
-func volumeFor(vm *blixardv1.VM, share *blixardv1.Share) string {
+// volumeFor returns the name of the volume for a directory. In a project, a deploy finds it also after the VM's deletion.
+func volumeFor(vm *blixardv1.VM, dir string) string {
 	composeFile := specfile.Project{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
 	owner := cmp.Or(vm.Annotations[vmspec.ProjectAnnotation], vm.Name)
-	return project.LocalVolumeName(owner, composeFile.Relative(share.Source))
+	return project.LocalVolumeName(owner, composeFile.Relative(dir))
 }
 
 func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
-	if !slices.ContainsFunc(vm.Spec.Shares, isLiveShare) {
+	if len(liveShares(vm)) == 0 {
 		return &failure.Failure{Code: failure.ExitConflict, What: "the VM " + vm.Name + " has no live share of a local directory"}
 	}
 	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
@@ -90,8 +122,11 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 			Next: "run the command on that machine, without --server and --context",
 		}
 	}
-	for _, share := range vm.Spec.Shares {
-		if err := checkVolumeIsUnused(s, volumeFor(vm, share), share); err != nil {
+	if err := checkNoOtherUser(s, vm); err != nil {
+		return err
+	}
+	for _, share := range liveShares(vm) {
+		if err := checkVolumeIsUnused(s, volumeFor(vm, share.Source), share); err != nil {
 			return err
 		}
 	}
@@ -105,6 +140,34 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 		ValidateOnly: true,
 	})
 	return err
+}
+
+// checkNoOtherUser returns an error if a VM exchanges files with another one of its host, because a copy would end that.
+func checkNoOtherUser(s *session.Session, vm *blixardv1.VM) error {
+	neighbors, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{Node: vm.Status.Node, PageToken: token})
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, share := range liveShares(vm) {
+		exchanges := func(other *blixardv1.Share) bool {
+			isWritten := !share.ReadOnly || !other.ReadOnly
+			return isWritten && bootspec.Overlap(share.Source, other.Source)
+		}
+		for _, other := range neighbors.Vms {
+			if other.Uid != vm.Uid && slices.ContainsFunc(liveShares(other), exchanges) {
+				return &failure.Failure{
+					Code: failure.ExitConflict,
+					What: "cannot copy " + share.Source + " for " + vm.Name + " alone",
+					Why:  "the VM " + other.Name + " shares these files, and each VM would continue with its own version",
+					Next: "deploy both in one project, where they become a pod; or delete " + other.Name + " if it is no longer needed",
+				}
+			}
+		}
+	}
+	return nil
 }
 
 // checkVolumeIsUnused returns an error if a VM has used the volume for a share, because the guest would not fill it again.
@@ -130,41 +193,38 @@ func checkVolumeIsUnused(s *session.Session, name string, share *blixardv1.Share
 // replaceShares gives a stopped VM volumes and uploads in place of its live shares. The update fails if a user has started the VM meanwhile.
 func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	d := draft.Of(vm)
-	d.Spec.Shares = slices.DeleteFunc(d.Spec.Shares, isLiveShare)
+	uploads := map[string]*blixardv1.ImageRef{} // by path
+	var directories []string
+	for _, share := range liveShares(vm) {
+		directory := writtenDirectory(vm, share)
+		path := cmp.Or(directory, share.Source)
+		if uploads[path] == nil {
+			uploads[path] = d.Refer("share", path, draft.Files)
+		}
 
-	// Each live share becomes an upload.
-	var shares []*blixardv1.Share
-	var uploads []*blixardv1.MountedFiles
-	for _, share := range vm.Spec.Shares {
-		if isLiveShare(share) {
-			source := d.Refer("share", share.Source, draft.Files)
-			shares = append(shares, share)
-			uploads = append(uploads, &blixardv1.MountedFiles{Source: source, MountPoint: share.MountPoint})
+		if directory == "" {
+			fmt.Fprintf(s.Err, "%s becomes a read-only upload.\n", path)
+		} else if !slices.Contains(directories, directory) {
+			directories = append(directories, directory)
 		}
 	}
-	image := d.Spec.GetImage()
-	image.Files = append(image.Files, uploads...)
+
+	for i, member := range bootspec.Members(d.Spec) {
+		mountCopies(vm, member.Spec, uploads)
+		if member.Container != nil {
+			d.Spec.GetPod().Containers[i] = bootspec.WithSpec(member.Container, member.Spec)
+		}
+	}
 	if err := d.ResolveImages(s); err != nil {
 		return nil, err
 	}
 
-	// A writable directory also gets a volume, which the guest fills from the upload.
-	for _, share := range shares {
-		info, err := os.Stat(share.Source)
-		if err != nil {
-			return nil, fmt.Errorf("replace the share at %s: %w", share.MountPoint, err)
-		}
-		if share.ReadOnly || !info.IsDir() {
-			fmt.Fprintf(s.Err, "%s becomes a read-only upload.\n", share.Source)
-			continue
-		}
-
-		name := volumeFor(vm, share)
-		if err := ensureVolume(s, vm, name, share.Source); err != nil {
+	for _, directory := range directories {
+		name := volumeFor(vm, directory)
+		if err := ensureVolume(s, vm, name, directory); err != nil {
 			return nil, err
 		}
-		d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: share.Tag, MountPoint: share.MountPoint})
-		fmt.Fprintf(s.Err, "%s is copied into the volume %s. The directory stays as it is now.\n", share.Source, name)
+		fmt.Fprintf(s.Err, "%s is copied into the volume %s. The directory stays as it is now.\n", directory, name)
 	}
 
 	return s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
@@ -174,6 +234,30 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 		Spec:       d.Spec,
 		UpdateMask: []string{"spec"},
 	})
+}
+
+// mountCopies replaces each live share in the spec of a VM's member by an upload. A written directory also gets a
+// volume, which the guest fills from that upload.
+func mountCopies(vm *blixardv1.VM, spec *blixardv1.VMSpec, uploads map[string]*blixardv1.ImageRef) {
+	image := spec.GetImage()
+	for _, share := range spec.Shares {
+		if !isLiveShare(share) {
+			continue
+		}
+
+		directory := writtenDirectory(vm, share)
+		image.Files = append(image.Files, &blixardv1.MountedFiles{Source: uploads[cmp.Or(directory, share.Source)], MountPoint: share.MountPoint})
+		if directory != "" {
+			spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{
+				Volume:     volumeFor(vm, directory),
+				Disk:       share.Tag,
+				MountPoint: share.MountPoint,
+				ReadOnly:   share.ReadOnly,
+				Subpath:    project.Subpath(directory, share.Source),
+			})
+		}
+	}
+	spec.Shares = slices.DeleteFunc(spec.Shares, isLiveShare)
 }
 
 // ensureVolume creates a volume in the project of a VM, with space for the files of a directory, unless the volume exists.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -22,35 +21,14 @@ import (
 
 func liveKey(mount specfile.LocalMount) string { return "x-blixard: {live: [" + mount.Target + "]}" }
 
-// FindWriters sets the Writer of the read-only mounts of a project, which must still have all its services.
-func FindWriters(project *specfile.Project) {
-	for _, reader := range project.Services {
-		for i, read := range reader.Mounts {
-			if !read.ReadOnly || read.File != nil {
-				continue
-			}
-
-			writesThere := func(mount specfile.LocalMount) bool { return !mount.ReadOnly && overlap(mount.Source, read.Source) }
-			isWriter := func(other *specfile.Service) bool {
-				return other != reader && slices.ContainsFunc(other.Mounts, writesThere)
-			}
-			if writer := find(project.Services, isWriter); writer != nil {
-				reader.Mounts[i].Writer = writer.Name
-			}
-		}
-	}
-}
-
-// overlap reports whether one of two clean paths is within the other.
-func overlap(a, b string) bool {
-	return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b+"/", a+"/")
-}
-
 // noteSeparation adds the consequences of a copy to the plan, each with its remedies.
 func (m mounter) noteSeparation(mount specfile.LocalMount, volume string) {
-	shown := m.project.Relative(mount.Source)
-	m.notef("your edits of %s don't reach the service; with :ro, each deploy copies them, and %s shares the directory",
-		shown, liveKey(mount))
+	shown := m.project.Relative(mount.Root())
+	remedy := liveKey(mount) + " shares the directory"
+	if mount.Shared == nil {
+		remedy = "with :ro, each deploy copies them, and " + remedy
+	}
+	m.notef("your edits of %s don't reach the service; %s", shown, remedy)
 	m.notef("the service's writes don't reach %s or your own backups of it; see docs/backup.md, or stop it and run 'blixard volume export %s DIR'",
 		shown, volume)
 }
@@ -84,22 +62,22 @@ const largeUploadBytes = 1 << 30
 
 // measure returns the size of the new volume for a directory.
 func (m mounter) measure(mount specfile.LocalMount, volume string) (uint64, error) {
-	usage, err := draft.MeasureDirectory(m.s.Terminal, mount.Source)
+	usage, err := draft.MeasureDirectory(m.s.Terminal, mount.Root())
 	if errors.Is(err, fs.ErrPermission) {
 		return 0, explain(specfile.Errors{{
 			Position: mount.Position,
 			Message:  err.Error(),
-			Advice:   fmt.Sprintf("copy the files first, as root: 'blixard volume import %s %s'", volume, quote(mount.Source)),
+			Advice:   fmt.Sprintf("copy the files first, as root: 'blixard volume import %s %s'", volume, quote(mount.Root())),
 		}})
 	}
 	if err != nil {
-		return 0, fmt.Errorf("measure %s: %w", mount.Source, err)
+		return 0, fmt.Errorf("measure %s: %w", mount.Root(), err)
 	}
 
 	// The plan needs the digest of the upload, so it would show this too late.
 	if usage.Bytes > largeUploadBytes {
 		notice := fmt.Sprintf("Packing %s of %s in a temporary file. 'blixard volume import %s %[2]s' is faster, and %[4]s copies nothing.",
-			output.Bytes(usage.Bytes), quote(mount.Source), volume, liveKey(mount))
+			output.Bytes(usage.Bytes), quote(mount.Root()), volume, liveKey(mount))
 		fmt.Fprintln(m.s.Err, output.OneLine(notice))
 	}
 	return usage.VolumeBytes(), nil

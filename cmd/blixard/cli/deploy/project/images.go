@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -118,10 +119,11 @@ func provideImages(s *session.Session, project *specfile.Project, o ImageOptions
 	for _, service := range project.Services {
 		image := service.Spec.GetImage()
 		switch {
-		case image == nil:
 		case service.Build == nil:
-			if _, err := draft.PullImage(s, image.Reference, o.pullPolicy(service)); err != nil {
-				return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
+			for _, pulled := range rollout.ImagesOf(service.Spec) {
+				if _, err := draft.PullImage(s, pulled.Reference, o.pullPolicy(service)); err != nil {
+					return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
+				}
 			}
 		case results[service.Build] != "":
 			image.Reference = results[service.Build]

@@ -95,6 +95,7 @@ func Load(ctx context.Context, o Options) (*specfile.Project, error) {
 	if err != nil {
 		return nil, err
 	}
+	findSharing(project)
 	project.Paths = m.paths()
 	return project, linkBuilds(project)
 }
@@ -129,9 +130,6 @@ func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Option
 		})
 	})
 	mistakes = append(mistakes, invalid...)
-	if len(mistakes) > 0 {
-		mistakes = append(mistakes, compose.SharedVolumes(project)...)
-	}
 	return project, explain(mistakes.Err())
 }
 

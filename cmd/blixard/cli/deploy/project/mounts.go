@@ -1,14 +1,13 @@
 package project
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
-
-	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -18,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/compose"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // localPrefix begins the tag of a share and the name of a disk for a local mount.
@@ -44,7 +44,8 @@ func (m mounter) notef(format string, args ...any) {
 
 func (m mounter) addAll() error {
 	for i, mount := range m.service.Mounts {
-		if mount.ReadOnly && !mount.Live && mount.Writer == "" {
+		mount.Writer = cmp.Or(mount.Writer, m.deployedWriter(mount))
+		if m.isUpload(mount) {
 			m.addCopy(mount)
 			continue
 		}
@@ -55,17 +56,27 @@ func (m mounter) addAll() error {
 	return nil
 }
 
-// addShareOrVolume adds a live share, a volume or, for a reader or a single file, an upload. A mount that was deployed
+// isUpload reports whether a mount is read-only, and no service writes or has written its files.
+func (m mounter) isUpload(mount specfile.LocalMount) bool {
+	if !isLocalPath(mount) {
+		return true
+	}
+	isWritten := !mount.ReadOnly || mount.Writer != "" || m.deployedRoot(mount) != ""
+	return !isWritten && !mount.Live
+}
+
+// addShareOrVolume adds a live share, a volume or, for the reader of a parent or a single file, an upload. A mount that was deployed
 // before keeps the form that has its data, unless it is marked as live. name becomes the tag of the share or the name of the disk.
 func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error {
 	shown := m.project.Relative(mount.Source)
-	volume := LocalVolumeName(m.project.Name, shown)
-	oldVolume, err := m.s.API.Volume.GetVolume(m.s.Context(), &blixardv1.GetVolumeRequest{Name: volume})
-	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+	volume, err := m.findVolume(mount)
+	if err != nil {
 		return err
 	}
-	oldVM := m.existing[m.service.Name]
-	oldShare := findShare(oldVM, mount)
+	oldShare, shareVM := m.deployedShare(mount)
+	if err := m.checkOneVersion(mount, volume, shareVM); err != nil {
+		return err
+	}
 
 	share := &blixardv1.Share{
 		Tag:        name,
@@ -74,34 +85,29 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 		ReadOnly:   mount.ReadOnly,
 		User:       strconv.Itoa(os.Geteuid()),
 	}
-	whyNot, err := m.whyNotShared(share, mount.Live)
+	whyNot, err := m.whyNotShared(share, mount)
 	if err != nil {
 		return err
 	}
 
 	spec := m.service.Spec
-	hasDataInVolume := oldVolume != nil && oldShare == nil
+	hasDataInVolume := volume.old != nil && oldShare == nil
 	canShare := whyNot == ""
-	missesWrites := hasDataInVolume || (!canShare && oldShare == nil)
 	switch {
-	case mount.ReadOnly && !mount.Live && missesWrites:
-		m.addCopy(mount)
-		m.notef("%s is an upload, which lacks all that %s writes there; x-blixard.live in both services shares the files", shown, mount.Writer)
-
 	case hasDataInVolume && !mount.Live:
-		m.notef("%s is in the volume %s%s", shown, volume, m.describeLocalEdit(mount, oldVolume))
-		return m.addVolume(mount, volume, name, oldVolume)
+		m.notef("%s is in the volume %s%s", shown, volume.name, m.describeLocalEdit(mount, volume.old))
+		return m.addVolume(mount, volume, name)
 
 	case canShare && mount.Live:
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, so the service stays on this machine", shown)
 		if hasDataInVolume {
 			const warning = "%s gets %s in place of the volume %s, which may have newer data. 'blixard volume export %[3]s DIR' copies them."
-			m.project.Warnings = append(m.project.Warnings, fmt.Sprintf(warning, m.service.Name, shown, volume))
+			m.project.Warnings = append(m.project.Warnings, fmt.Sprintf(warning, m.service.Name, shown, volume.name))
 		}
 
 		// A VM with a share can't have copies, and an update would keep those of an earlier deploy.
-		if spec.Copies == 0 && oldVM.GetEffectiveSpec().GetCopies() > 1 {
+		if spec.Copies == 0 && m.existing[m.service.Name].GetEffectiveSpec().GetCopies() > 1 {
 			spec.Copies = 1
 		}
 
@@ -118,7 +124,7 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 		share.User = oldShare.User
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s stays a live share of %s; 'blixard vm unshare %s' copies it into a volume",
-			oldShare.Source, oldVM.GetStatus().GetNode(), oldVM.Name)
+			oldShare.Source, shareVM.GetStatus().GetNode(), vmNameOf(shareVM))
 
 	case mount.Live:
 		return explain(specfile.Errors{{
@@ -127,13 +133,16 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 			Advice:   "deploy on the server that has the files, without --server and --context; or remove x-blixard.live",
 		}})
 
-	case isFile(mount.Source):
+	case mount.ReadOnly && mount.Shared == nil: // see mountBelowReaders
+		m.addCopy(mount)
+
+	case isFile(mount.Root()):
 		m.addCopy(mount)
 		m.notef("the file %s is a read-only upload, because %s", shown, whyNot)
 
 	default:
-		m.notef("%s is copied into the volume %s once, because %s", shown, volume, whyNot)
-		return m.addVolume(mount, volume, name, nil)
+		m.notef("%s is copied into the volume %s once, because %s", shown, volume.name, whyNot)
+		return m.addVolume(mount, volume, name)
 	}
 	return nil
 }
@@ -160,26 +169,26 @@ func isFile(path string) bool {
 	return err == nil && !info.IsDir()
 }
 
-// whyNotShared returns why the service can't have a share, or "" if it can.
-func (m mounter) whyNotShared(share *blixardv1.Share, isRequested bool) (string, error) {
-	spec := m.service.Spec
-	if spec.Copies > 1 && !isRequested {
-		return "the service has copies", nil
-	}
-
+// whyNotShared returns why the services of a mount can't have its share, or "" if they can.
+func (m mounter) whyNotShared(share *blixardv1.Share, mount specfile.LocalMount) (string, error) {
 	trial := draft.New(m.service.Name)
-	trial.Spec.Hypervisor = spec.Hypervisor
+	for service := range m.sharedMounts(mount) {
+		if service.Spec.Copies > 1 && !mount.Live {
+			return "the service has copies", nil
+		}
+		trial.Spec.Hypervisor = cmp.Or(trial.Spec.Hypervisor, service.Spec.Hypervisor)
+	}
 	trial.Spec.Source = &blixardv1.VMSpec_Image{
-		Image: &blixardv1.ContainerImage{Reference: spec.GetImage().Reference, Args: []string{"trial"}},
+		Image: &blixardv1.ContainerImage{Reference: m.service.Spec.GetImage().Reference, Args: []string{"trial"}},
 	}
 
 	// A missing directory is created after the confirmation, so the trial uses its nearest existing parent.
-	source := share.Source
+	source := mount.Root()
 	for source != "/" && !exists(source) {
 		source = filepath.Dir(source)
 	}
 	trialShare := &blixardv1.Share{Tag: share.Tag, Source: source, MountPoint: share.MountPoint, User: share.User}
-	if isRequested {
+	if mount.Live {
 		return draft.WhyNotShareable(m.s, trial, trialShare)
 	}
 	return draft.WhyNotShared(m.s, trial, trialShare)
@@ -208,59 +217,68 @@ func (m mounter) addCopy(mount specfile.LocalMount) {
 	})
 }
 
-// addVolume adds the volume for a mount to the project, and mounts it in the service. old is nil for a new volume.
-func (m mounter) addVolume(mount specfile.LocalMount, name, disk string, old *blixardv1.Volume) error {
-	hasReplicas := m.service.Replicas != nil && *m.service.Replicas > 1
-	isInUse := slices.ContainsFunc(m.project.Volumes, func(volume *specfile.Volume) bool { return volume.Name == name })
-	if hasReplicas || isInUse {
-		return explain(specfile.Errors{{
-			Position: mount.Position,
-			Message:  m.project.Relative(mount.Source) + " becomes a volume on this cluster, and only one VM can write a volume",
-			Advice:   "add :ro, share it with " + liveKey(mount) + ", or use a named volume with x-blixard: {per_replica: true}",
-		}})
-	}
-
-	if err := m.addFirstFiles(mount, name, old); err != nil {
+// addVolume mounts a volume in the service, and adds it to the project unless another mount has.
+func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk string) error {
+	if err := m.addFirstFiles(mount, volume); err != nil {
 		return err
 	}
-	m.noteSeparation(mount, name)
+	spec := m.service.Spec
+	spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{
+		Volume:     volume.name,
+		Disk:       disk,
+		MountPoint: mount.Target,
+		ReadOnly:   mount.ReadOnly,
+		Subpath:    Subpath(volume.root, mount.Source),
+	})
+	if slices.ContainsFunc(m.project.Volumes, func(other *specfile.Volume) bool { return other.Name == volume.name }) {
+		return nil
+	}
+	m.noteSeparation(mount, volume.name)
 
 	volumeSpec := &blixardv1.VolumeSpec{}
-	if old == nil && exists(mount.Source) {
-		size, err := m.measure(mount, name)
+	if volume.old == nil && exists(volume.root) {
+		size, err := m.measure(mount, volume.name)
 		if err != nil {
 			return err
 		}
 		volumeSpec.SizeBytes = size
 	}
-
 	m.project.Volumes = append(m.project.Volumes, &specfile.Volume{
-		Resource: specfile.Resource{Name: name, Position: mount.Position},
+		Resource: specfile.Resource{Name: volume.name, Position: mount.Position},
 		Spec:     volumeSpec,
 	})
-	spec := m.service.Spec
-	spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: mount.Target})
 	return nil
 }
 
-// addFirstFiles adds the files that fill a volume.
-func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string, old *blixardv1.Volume) error {
+// addFirstFiles adds the files that fill a whole volume. Each of its mounts has them, because a deploy may skip the others.
+func (m mounter) addFirstFiles(mount specfile.LocalMount, volume localVolume) error {
 	// An existing volume keeps the files of its first deploy, because its first start may have failed.
-	oldSpec := m.existing[m.service.Name].GetSpec()
-	oldMount := find(oldSpec.GetVolumes(), func(v *blixardv1.VolumeMount) bool { return v.Volume == volume })
-	if oldMount != nil {
-		fillsVolume := func(files *blixardv1.MountedFiles) bool { return files.MountPoint == oldMount.MountPoint }
-		if oldFiles := find(oldSpec.GetImage().GetFiles(), fillsVolume); oldFiles != nil {
+	var specs []*blixardv1.VMSpec
+	for service := range m.sharedMounts(mount) {
+		specs = append(specs, m.existing[service.Name].GetSpec(), service.Spec)
+	}
+	for _, spec := range specs {
+		other := findVolumeMount(spec, volume.name)
+		if other == nil {
+			continue
+		}
+		fillsVolume := func(files *blixardv1.MountedFiles) bool { return files.MountPoint == other.MountPoint }
+		if files := find(spec.GetImage().GetFiles(), fillsVolume); files != nil {
 			image := m.service.Spec.GetImage()
-			image.Files = append(image.Files, &blixardv1.MountedFiles{Source: oldFiles.Source, MountPoint: mount.Target})
+			image.Files = append(image.Files, &blixardv1.MountedFiles{Source: files.Source, MountPoint: mount.Target})
 		}
 		return nil
 	}
 
+	// The source may no longer allow the parent whose volume a mount keeps.
+	if volume.root != mount.Root() {
+		return nil
+	}
+	mount.Source = volume.root
 	if err := m.checkNotShared(mount); err != nil {
 		return err
 	}
-	isImported := old.GetAnnotations()[rollout.ImportAnnotation] != ""
+	isImported := volume.old.GetAnnotations()[rollout.ImportAnnotation] != ""
 	if exists(mount.Source) && !isImported {
 		m.addCopy(mount)
 	}
@@ -270,15 +288,15 @@ func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string, old *bl
 // checkNotShared returns an error if a deployed VM has some files of a mount as a live share.
 func (m mounter) checkNotShared(mount specfile.LocalMount) error {
 	overlaps := func(share *blixardv1.Share) bool {
-		return overlap(share.Source, mount.Source)
+		return bootspec.Overlap(share.Source, mount.Source)
 	}
 	for _, vm := range m.existing {
 		if slices.ContainsFunc(vm.Spec.Shares, overlaps) {
 			return &failure.Failure{
 				Code: failure.ExitConflict,
 				What: output.OneLine(fmt.Sprintf("%s: cannot copy %s into a volume", mount.Position, mount.Source)),
-				Why:  "the VM " + vm.Name + " has these files as a live share",
-				Next: "run 'blixard vm unshare " + vm.Name + "' first",
+				Why:  "the VM " + vmNameOf(vm) + " has these files as a live share",
+				Next: "run 'blixard vm unshare " + vmNameOf(vm) + "' first",
 			}
 		}
 	}

@@ -11,7 +11,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/compose"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Resolve completes the specs of a project with local mounts, digests, free ports and the names of built images.
@@ -63,25 +65,18 @@ func find[T any](list []*T, matches func(*T) bool) *T {
 	return nil
 }
 
-func portsOf(spec *blixardv1.VMSpec) (ports []*blixardv1.PortForward) {
-	for _, nic := range spec.GetInterfaces() {
-		ports = append(ports, nic.Ports...)
-	}
-	return ports
-}
-
 // choosePorts gives each port without a host port the one of an earlier deploy, or else a free one.
 func choosePorts(s *session.Session, project *specfile.Project, existing map[string]*blixardv1.VM) {
 	var taken []uint32
 	for _, service := range project.Services {
-		for _, port := range portsOf(service.Spec) {
+		for _, port := range rollout.PortsOf(service.Spec) {
 			taken = append(taken, port.HostPort)
 		}
 	}
 
 	var missing []*blixardv1.PortForward
 	for _, service := range project.Services {
-		for _, port := range portsOf(service.Spec) {
+		for _, port := range rollout.PortsOf(service.Spec) {
 			if port.HostPort == 0 {
 				port.HostPort = earlierHostPort(existing[service.Name], port, taken)
 			}
@@ -100,7 +95,7 @@ func choosePorts(s *session.Session, project *specfile.Project, existing map[str
 
 // earlierHostPort returns the host port that a deployed VM has for port, unless it is taken, or else 0. vm may be nil.
 func earlierHostPort(vm *blixardv1.VM, port *blixardv1.PortForward, taken []uint32) uint32 {
-	for _, old := range portsOf(vm.GetSpec()) {
+	for _, old := range rollout.PortsOf(vm.GetSpec()) {
 		isSame := old.GuestPort == port.GuestPort && old.Protocol == port.Protocol && old.Address == port.Address
 		if isSame && !slices.Contains(taken, old.HostPort) {
 			return old.HostPort
@@ -128,11 +123,6 @@ func Provide(s *session.Session, project *specfile.Project, o ImageOptions) erro
 		}
 	}
 	return nil
-}
-
-// CheckSharing returns an error that lists all volumes which the services of a project can't use together.
-func CheckSharing(project *specfile.Project) error {
-	return explain(compose.SharedVolumes(project).Err())
 }
 
 // mountsAnnotation has a hash of the local paths that a service mounts. A command with other files or variables
@@ -166,6 +156,7 @@ func RefreshUploads(s *session.Session, project *specfile.Project, service *spec
 		return err
 	}
 
+	refreshed := map[string]*blixardv1.VMSpec{}
 	for _, vm := range vms {
 		spec := proto.CloneOf(vm.Spec)
 		hasSameSources := vm.Annotations[mountsAnnotation] == service.Annotations[mountsAnnotation]
@@ -176,12 +167,54 @@ func RefreshUploads(s *session.Session, project *specfile.Project, service *spec
 		if proto.Equal(spec, vm.Spec) {
 			continue
 		}
+		if bootspec.IsContainerName(vm.Name) {
+			refreshed[vm.Name] = spec
+			continue
+		}
 		update := &blixardv1.UpdateVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision, Spec: spec, UpdateMask: []string{"spec"}}
 		if _, err := s.API.VM.UpdateVM(s.Context(), update); err != nil {
 			return err
 		}
 	}
-	return nil
+
+	if len(refreshed) == 0 {
+		return nil
+	}
+	return refreshPod(s, vms[0], refreshed)
+}
+
+// refreshPod gives some containers of a replica's pod the uploads of their specs, by VM/CONTAINER. An upload is a disk,
+// so the whole pod restarts.
+func refreshPod(s *session.Session, replica *blixardv1.VM, specs map[string]*blixardv1.VMSpec) error {
+	pod, err := s.GetVM(vmNameOf(replica)) // another service may have changed it since the listing
+	if err != nil {
+		return err
+	}
+	for _, container := range bootspec.Containers(pod.Spec) {
+		if spec := specs[bootspec.JoinName(pod.Name, container.Name)]; spec != nil {
+			container.GetImage().Files = spec.GetImage().Files
+		}
+	}
+
+	restarts := pod.DesiredState == blixardv1.DesiredState_DESIRED_STATE_RUNNING
+	if restarts {
+		fmt.Fprintf(s.Err, "The whole pod restarts, because %s gets new files.\n", replica.Name)
+	}
+	_, err = s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+		Name:       pod.Name,
+		Uid:        replica.Uid,
+		Revision:   pod.Revision,
+		Spec:       pod.Spec,
+		UpdateMask: []string{"spec"},
+		Restart:    restarts,
+	})
+	return err
+}
+
+// vmNameOf returns the name of a VM, or of a container's pod.
+func vmNameOf(replica *blixardv1.VM) string {
+	name, _ := bootspec.SplitName(replica.Name)
+	return name
 }
 
 // replaceUploads gives an image the uploads of a service, and reports whether that changes only the contents of local files.

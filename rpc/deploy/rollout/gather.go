@@ -1,0 +1,62 @@
+package rollout
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// A pod needs its volumes on one host, and a volume without copies moves only with its VM. So the VMs of the services
+// move first. The cluster can try the pod only afterwards, and no VM is deleted until a second plan has passed.
+
+// OnlyGathers reports whether a rollout would only make those moves. The caller must then plan again.
+func (p *Plan) OnlyGathers() bool { return len(p.gathered) > 0 }
+
+// planGathering replaces the refusal of a pod whose volumes are on several hosts by the moves that end it.
+func (p *Plan) planGathering(pod *Change) {
+	isApart := pod.Outcome.GetRefusal().GetMessageKey() == text.VolumesApart.Name || pod.Outcome.GetNoHostReason() != ""
+	if !isApart {
+		return
+	}
+
+	holders := filter(pod.group.formerVMs(), func(old *Change) bool { return p.tiesToHost(old, pod) })
+	if pod.Before != nil {
+		holders = slices.Insert(holders, 0, pod)
+	}
+	if len(holders) == 0 {
+		return
+	}
+	target := cmp.Or(find(holders, hasShares), holders[0]).Before.Status.GetNode()
+	movers := reject(holders, func(c *Change) bool { return c.Before.Status.GetNode() == target })
+	if len(movers) == 0 || target == "" || slices.ContainsFunc(movers, hasShares) {
+		return
+	}
+
+	for _, c := range movers {
+		// The VM is about to be replaced, and only an offline move works for all.
+		c.Move = &blixardv1.MigrateVMRequest{Node: target, Offline: true}
+		p.gathered = append(p.gathered, c)
+		addOnce(&p.Notes, "%s first moves to %s with a restart, because %s needs its volumes on one host. The deploy then plans again.",
+			c.Name, target, pod.Name)
+	}
+	pod.Outcome = &blixardv1.VMOutcome{Node: target}
+}
+
+func hasShares(c *Change) bool { return len(flatten(c.Before.Spec).Shares) > 0 }
+
+// tiesToHost reports whether an old VM has data for a pod that only its host has.
+func (p *Plan) tiesToHost(old, pod *Change) bool {
+	return hasShares(old) || slices.ContainsFunc(flatten(old.Spec).Volumes, func(mount *blixardv1.VolumeMount) bool {
+		return mounts(pod.Spec, mount.Volume) && named(p.cluster.Volumes, mount.Volume).GetStatus().GetReplication() == nil
+	})
+}
+
+func (p *Plan) gatheringTasks() []task {
+	s := &schedule{tasks: []task{{verb: commit}}}
+	for _, c := range p.gathered {
+		s.addOne(c, awaitSettled, move, awaitMoved)
+	}
+	return s.tasks
+}

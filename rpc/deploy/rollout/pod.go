@@ -1,0 +1,316 @@
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// The containers of a pod are planned like the VMs of their services. The pod is then assembled from them. A rollout
+// sends its changes to the pod, and waits for each container.
+
+// IsPod reports whether the group is a pod that a deploy has formed.
+func (g *Group) IsPod() bool { return len(g.Members) > 0 }
+
+// unit returns the entry of Plan.Groups that has a service.
+func (g *Group) unit() *Group { return cmp.Or(g.Pod, g) }
+
+// Services returns the members of a pod, or else the group itself.
+func (g *Group) Services() []*Group {
+	if g.IsPod() {
+		return g.Members
+	}
+	return []*Group{g}
+}
+
+// IsContainer reports whether the change is that of a container in a pod.
+func (c *Change) IsContainer() bool { return c.group.Pod != nil }
+
+// VM returns the change of a container's pod, or else c.
+func (c *Change) VM() *Change {
+	if c.IsContainer() {
+		return c.group.Pod.VMs[0]
+	}
+	return c
+}
+
+// Containers returns those of a pod with the deleted ones, each after its dependencies. Any other VM has none.
+func (c *Change) Containers() (list []*Change) {
+	for _, member := range c.group.Members {
+		list = append(list, member.VMs...)
+	}
+	return list
+}
+
+func (c *Change) containerName() string {
+	_, name := bootspec.SplitName(c.Name)
+	return name
+}
+
+// OriginOf returns the service from which a field of the VM's spec has come, and the field in the spec of that service.
+func (c *Change) OriginOf(field string) (service, ownField string) {
+	for i, container := range reject(c.Containers(), (*Change).deletes) {
+		if _, rest, ok := strings.Cut(field, fmt.Sprintf(".containers[%d].", i)); ok {
+			return container.group.Name, "spec." + rest
+		}
+	}
+	return c.group.Name, field
+}
+
+// addPod adds an existing pod with its containers.
+func (p *Plan) addPod(vm *blixardv1.VM) {
+	g := &Group{Service: &Service{Name: RecordOf(vm.Annotations).Service}}
+	p.Groups = append(p.Groups, g)
+	p.addExisting(g, vm)
+
+	for _, view := range vm.Containers {
+		member := p.ensureGroup(g, RecordOf(view.Annotations).Service)
+		c := p.addExisting(member, view)
+		c.container = named(bootspec.Containers(vm.Spec), c.containerName())
+
+		// The service has no VMs of its own.
+		p.Groups = reject(p.Groups, func(other *Group) bool { return other.Name == member.Name && len(other.VMs) == 0 })
+	}
+	g.Removed = !slices.ContainsFunc(g.Members, func(member *Group) bool { return !member.Removed })
+}
+
+func (p *Plan) namePods() error {
+	for _, g := range p.Groups {
+		if g.IsPod() && len(g.VMs) == 0 {
+			if err := p.namePod(g); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// planPods assembles the pods. All services must be planned.
+func (p *Plan) planPods() error {
+	for _, g := range filter(p.Groups, (*Group).IsPod) {
+		dropped := filter(g.Members, p.drops)
+		for _, member := range dropped {
+			for _, c := range member.VMs {
+				c.Delete = true
+			}
+		}
+
+		pod := g.VMs[0]
+		isEmpty := len(reject(pod.Containers(), (*Change).deletes)) == 0
+		isSelected := slices.ContainsFunc(g.Members, func(member *Group) bool { return member.Spec != nil })
+		switch {
+		case g.Superseded:
+		case isEmpty && pod.Create:
+			delete(p.taken, pod.Name)
+			g.VMs = nil
+		case isEmpty:
+			g.Removed = true
+			pod.Delete = true
+		case isSelected || len(dropped) > 0:
+			if err := p.planPod(pod); err != nil {
+				return err
+			}
+		default:
+			g.Skipped = !g.Removed
+		}
+	}
+	return nil
+}
+
+func (p *Plan) planPod(pod *Change) error {
+	if isDeleted(pod.Before) {
+		return refuseDeleted(pod)
+	}
+
+	g := pod.group
+	g.Removed = false
+	containers, err := p.assembleContainers(pod)
+	if err != nil {
+		return err
+	}
+	g.Spec, err = mergeSettings(g)
+	if err != nil {
+		return err
+	}
+	g.Spec.Source = &blixardv1.VMSpec_Pod{Pod: &blixardv1.Pod{Containers: containers}}
+
+	for _, member := range g.Members {
+		outside := reject(member.DependsOn, func(d Dependency) bool { return findGroup(g.Members, d.Service) != nil })
+		g.DependsOn = append(g.DependsOn, outside...)
+		g.Update.NoRollback = g.Update.NoRollback || member.Update.NoRollback
+	}
+
+	pod.Spec = proto.CloneOf(g.Spec)
+	pod.Spec.StartAfter = mergeDependencies(append(pod.Spec.StartAfter, p.startAfter(g)...))
+	p.setSurvival(pod)
+	if !pod.Create {
+		p.compare(pod)
+		pod.Adjust = !pod.Update && !proto.Equal(pod.Before.Spec, pod.Spec)
+		pod.Down = slices.ContainsFunc(pod.Containers(), func(c *Change) bool { return c.Down })
+	}
+
+	p.notePod(g)
+	p.restartContainers(pod)
+	return nil
+}
+
+// assembleContainers returns the containers of a pod's new spec, and sorts its members in the same way.
+func (p *Plan) assembleContainers(pod *Change) (containers []*blixardv1.Container, _ error) {
+	kept := reject(pod.Containers(), (*Change).deletes)
+	for _, c := range kept {
+		container, err := p.containerOf(c)
+		if err != nil {
+			return nil, err
+		}
+		container.StartAfter = filter(container.StartAfter, func(d *blixardv1.Dependency) bool {
+			return slices.ContainsFunc(kept, func(other *Change) bool { return other.containerName() == d.Name })
+		})
+		c.container = container
+	}
+
+	sortMembers(pod.group)
+	for position, c := range reject(pod.Containers(), (*Change).deletes) {
+		c.container.Annotations = c.record.annotateContainer(position, c.container.Annotations)
+		containers = append(containers, c.container)
+	}
+	return containers, nil
+}
+
+// containerOf returns a new message with the container of a replica.
+func (p *Plan) containerOf(c *Change) (*blixardv1.Container, error) {
+	if c.keepsSpec() {
+		return proto.CloneOf(c.container), nil
+	}
+
+	g := c.group
+	if len(g.NeedsOwnKernel) > 0 {
+		return nil, refuse("remove that from the file", "%s: not supported in the pod %s", strings.Join(g.NeedsOwnKernel, ", "), g.Pod.Name)
+	}
+	container := bootspec.WithSpec(&blixardv1.Container{Name: c.containerName(), Labels: g.Labels, Annotations: g.Annotations}, c.Spec)
+	for _, dependency := range g.DependsOn {
+		for _, name := range g.Pod.containerNames(dependency.Service) {
+			container.StartAfter = append(container.StartAfter, dependency.on(name))
+		}
+	}
+	return container, linkContainer(container, g)
+}
+
+// linkContainer gives a container the links of its service. As in Compose, they lead to the first replica.
+func linkContainer(container *blixardv1.Container, g *Group) error {
+	first := map[string]string{}
+	for _, service := range g.Links.required() {
+		names := g.Pod.containerNames(service)
+		if len(names) == 0 {
+			return refuseMissingLink(g.Service, service)
+		}
+		first[service] = names[0]
+	}
+
+	container.NetworkOf = first[g.Links.Network]
+	container.PidOf = first[g.Links.PID]
+	container.IpcOf = first[g.Links.IPC]
+	for _, entry := range g.Links.Volumes {
+		service, _, _ := strings.Cut(entry, ":")
+		container.VolumesFrom = append(container.VolumesFrom, first[service]+strings.TrimPrefix(entry, service))
+	}
+	return nil
+}
+
+func refuseMissingLink(s *Service, other string) error {
+	return refuse("deploy and start that service, too", "%s needs a container of %s in its pod", s.title(), other)
+}
+
+// containerNames returns the containers that a service has in a pod after the deploy.
+func (g *Group) containerNames(service string) (names []string) {
+	if member := findGroup(g.Members, service); member != nil {
+		for _, c := range reject(member.VMs, (*Change).deletes) {
+			names = append(names, c.containerName())
+		}
+	}
+	return names
+}
+
+// sortMembers puts each service of a pod after those that it waits for, and otherwise sorts by name. The order follows
+// from the containers alone, so a deploy of some services gives the same spec as one of all.
+func sortMembers(pod *Group) {
+	rest := slices.SortedFunc(slices.Values(pod.Members), func(a, b *Group) int { return cmp.Compare(a.Name, b.Name) })
+	waitsForRest := func(c *Change) bool {
+		isAwaited := func(other *Change) bool { return c.dependencyOn(other) != nil }
+		return slices.ContainsFunc(rest, func(g *Group) bool { return g.has(isAwaited) })
+	}
+
+	pod.Members = nil
+	for len(rest) > 0 {
+		ready := find(rest, func(g *Group) bool { return !g.has(waitsForRest) })
+		next := cmp.Or(ready, rest[0]) // the cluster refuses a cycle
+		pod.Members = append(pod.Members, next)
+		rest = reject(rest, func(g *Group) bool { return g == next })
+	}
+}
+
+// dependencyOn returns how a container waits for another one of its pod, or nil.
+func (c *Change) dependencyOn(other *Change) *blixardv1.Dependency {
+	return named(c.container.GetStartAfter(), other.containerName())
+}
+
+// restartContainers marks the containers that restart because their pod does.
+func (p *Plan) restartContainers(pod *Change) {
+	if !pod.Restart {
+		return
+	}
+
+	var ended []string
+	for _, c := range reject(pod.Containers(), (*Change).deletes) {
+		if !shouldRun(c.Before) {
+			continue
+		}
+		c.Restart = true
+		if c.HasEnded() {
+			ended = append(ended, c.containerName())
+		}
+	}
+
+	note := "The pod " + pod.Name + " restarts with all its containers"
+	if len(ended) > 0 {
+		note += ", and runs " + listNames(ended) + " again"
+	}
+	p.Notes = append(p.Notes, note+".")
+}
+
+// needsOwnOrder reports whether a container starts or restarts by a request of its own, and not with its pod.
+func (c *Change) needsOwnOrder() bool {
+	pod := c.VM()
+	if c.Create {
+		isRollback := c.target != 0
+		return isStopped(pod.Before) && !c.staysStopped && !isRollback
+	}
+	restartsWithPod := pod.Restart && shouldRun(c.Before)
+	return c.Restart && !restartsWithPod
+}
+
+// stoppedContainers returns the new containers of a pod that don't start.
+func (c *Change) stoppedContainers() (names []string) {
+	for _, container := range c.Containers() {
+		if container.staysStopped {
+			names = append(names, container.containerName())
+		}
+	}
+	return names
+}
+
+func (p *Plan) notePod(g *Group) {
+	if g.set != nil {
+		addOnce(&p.Notes, "The pod %s is one VM, because %s.", g.VMs[0].Name, strings.Join(g.set.reasons, ", and "))
+	}
+	for _, member := range g.Members {
+		if count := member.replicaCount(); count > 1 {
+			addOnce(&p.Notes, "The %d replicas of %s are containers of one pod, so they fail and are updated together.", count, member.Name)
+		}
+	}
+}

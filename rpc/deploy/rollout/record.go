@@ -53,14 +53,10 @@ type Record struct {
 	FailedUnits []string `json:"failedUnits,omitzero"`
 }
 
-// containerAnnotation has the part of a Record in which a container differs from its pod. It belongs to the pod's
-// spec, so it has nothing that changes without the containers.
-const containerAnnotation = "blixard/container"
-
 // RecordOf returns the record in the annotations of a resource or of an entry of VM.containers, or an empty one.
 func RecordOf(annotations map[string]string) Record {
 	r := parseRecord(annotations[vmspec.RecordAnnotation])
-	own := parseRecord(annotations[containerAnnotation])
+	own := parseRecord(annotations[vmspec.ContainerAnnotation])
 	if !r.Pod || own.Service == "" {
 		return r
 	}
@@ -80,13 +76,14 @@ func parseRecord(text string) (r Record) {
 }
 
 // annotateContainer returns a copy of the user's annotations, with the record of a container at a position in its pod.
+// That record belongs to the pod's spec, so it has nothing that changes without the containers.
 func (r Record) annotateContainer(position int, own map[string]string) map[string]string {
 	text, _ := json.Marshal(Record{Service: r.Service, Replica: r.Replica, OneOff: r.OneOff, Order: position}) // as in annotate
 	all := map[string]string{}
 	maps.Copy(all, own)
 	delete(all, vmspec.ProjectAnnotation)
 	delete(all, vmspec.RecordAnnotation)
-	all[containerAnnotation] = string(text)
+	all[vmspec.ContainerAnnotation] = string(text)
 	return all
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -82,7 +83,7 @@ func (p *Plan) planEarlierContainers(pod *Change) {
 	}
 
 	for _, member := range bootspec.Members(pod.Spec) {
-		record := parseRecord(member.Container.Annotations[containerAnnotation])
+		record := parseRecord(member.Container.Annotations[vmspec.ContainerAnnotation])
 		c := find(pod.Containers(), func(c *Change) bool { return c.containerName() == member.Name })
 		if c == nil {
 			g := p.ensureGroup(pod.group, record.Service)

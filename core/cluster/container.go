@@ -46,7 +46,7 @@ func (s *State) resolveImages(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp, unna
 	if old != nil {
 		vmspec.KeepLayerSize(resolved, old.Spec)
 		if unused := s.imageChange(old).AbandonedVolume(resolved, op.DetachPaths); unused != nil {
-			return nil, refuseField("spec.pod.containers", text.UnnamedVolumeUnused, unused.Volume, unused.MountPoint)
+			return nil, refuseField("spec.pod.containers", text.ContainerVolumeUnused, unused.Volume, unused.MountPoint)
 		}
 	}
 
@@ -82,7 +82,10 @@ func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.U
 		change.Update(resolved, wanted) // sets the writable layers in resolved
 
 		// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
-		unused := change.KeepVolumes(resolved, paths, op.DetachPaths, s.Volume)
+		unused := change.KeepVolumes(resolved, paths, record.DetachedPaths(op.DetachPaths, member.Name), s.Volume)
+		if unused != nil && member.Container != nil {
+			return nil, text.FailedPrecondition("spec.image.volumes", text.ContainerVolumeUnused, unused.Volume, unused.MountPoint)
+		}
 		if unused != nil {
 			return nil, text.FailedPrecondition("spec.image.volumes", text.UnnamedVolumeUnused, unused.Volume, unused.MountPoint)
 		}

@@ -182,7 +182,7 @@ func (s *scene) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
 	}
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_Power:
-		if vm := resp.GetVm(); vm.Run != op.Power.Run {
+		if vm := record.Member(resp.GetVm(), op.Power.Container); vm.Run != op.Power.Run {
 			return fmt.Sprintf("run was to be %t: %v", op.Power.Run, vm)
 		}
 	case *logv1.Command_Cordon:

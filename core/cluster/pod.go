@@ -115,8 +115,8 @@ func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (orders []*logv1.Conta
 	if op.Container == "" {
 		// A stop and a start of the whole pod leave each container as it was, unless nothing would run then.
 		startsAll := op.Restart || (op.Run && !slices.ContainsFunc(orders, isToRun))
-		for i, order := range orders {
-			if startsAll {
+		if startsAll {
+			for i, order := range orders {
 				orders[i] = tx.nextRun(order, op.StopGraceMs)
 			}
 		}
@@ -157,12 +157,11 @@ func (tx *tx) orderAfterPower(member *logv1.VM, order *logv1.ContainerOrder, op 
 
 // orderContainers stores the orders of a request that neither starts nor stops the VM.
 func (tx *tx) orderContainers(vm *logv1.VM, orders []*logv1.ContainerOrder, op *logv1.PowerOp) *logv1.Response {
-	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	switch {
-	case slices.Equal(orders, vm.ContainerOrders):
+	if slices.Equal(orders, vm.ContainerOrders) {
 		return vmResponse(vm)
-	case vm.Paused:
-		return refuse(code, text.PodPaused, vm.Name)
+	}
+	if vm.Paused {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.PodPaused, vm.Name)
 	}
 
 	vm = copyVM(vm)

@@ -107,6 +107,9 @@ func containerStatus(pod *logv1.VM, order *logv1.ContainerOrder, reported *logv1
 		// The container ends with its VM.
 	case IsRunFinished(order):
 		showFinished(status, order, reported)
+		if order.Stopped || !pod.Run { // a stop also ends the phase FAILED, as for a VM
+			status.Phase = logv1.Phase_PHASE_STOPPED
+		}
 	case order.GetStopped() && !isPodRunning && !mayRun:
 		setPhase(status, logv1.Phase_PHASE_STOPPED, vocab.Stopped, "the container is stopped")
 	case !isPodRunning:
@@ -158,7 +161,7 @@ func showReported(status *logv1.VMStatus, reported *logv1.ContainerStatus) {
 // showFinished describes the end of a run. Only the instance in which it has ended has the details.
 func showFinished(status *logv1.VMStatus, order *logv1.ContainerOrder, reported *logv1.ContainerStatus) {
 	status.Attempt = max(status.Attempt, 1)
-	if reported.GetFinished() {
+	if reported.GetFinished() && reported.RunGeneration == order.FinishedRun {
 		showReported(status, reported)
 		return
 	}

@@ -188,6 +188,20 @@ func (c ImageChange) Revert(next, saved *blixardv1.VMSpec) {
 	}
 }
 
+// DetachedPaths returns the paths of UpdateVMOp.detach_paths for one member. The paths of a container are written as
+// CONTAINER:PATH, because its replicas have other data at the same paths.
+func DetachedPaths(entries []string, member string) (paths []string) {
+	if member == "" {
+		return entries
+	}
+	for _, entry := range entries {
+		if path, isOfMember := strings.CutPrefix(entry, member+":"); isOfMember {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
 // AbandonedVolume returns an unnamed volume that becomes unused because the next spec lacks its container, or nil. The
 // volumes at the paths in detach don't count.
 func (c ImageChange) AbandonedVolume(next *blixardv1.VMSpec, detach []string) *blixardv1.VolumeMount {
@@ -197,7 +211,7 @@ func (c ImageChange) AbandonedVolume(next *blixardv1.VMSpec, detach []string) *b
 		}
 		for _, mount := range ImageMounts(c.Of(container.Name).Old) {
 			isUsed := slices.ContainsFunc(next.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == mount.Volume })
-			if !isUsed && !slices.Contains(detach, mount.MountPoint) {
+			if !isUsed && !slices.Contains(DetachedPaths(detach, container.Name), mount.MountPoint) {
 				return mount
 			}
 		}

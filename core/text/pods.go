@@ -23,6 +23,9 @@ var (
 	ContainerSharesNetwork = define("ContainerSharesNetwork",
 		"the container uses the interfaces of %[1]s",
 		"move its networks and ports to %[1]s, or remove network_of")
+	ContainerVolumeUnused = define("ContainerVolumeUnused",
+		"the update would leave the unnamed volume %[1]s at %[2]s of a container unused",
+		"add %[1]s to the volumes of a container, or continue without its files with --detach-volume %[1]s")
 	ContainerNotFound = define("ContainerNotFound", "the VM %[1]s has no container named %[2]q", "'blixard vm get %[1]s' shows what it runs")
 	NameIsOfContainer = define("NameIsOfContainer",
 		"%[1]q names a container of a pod, and this request is only for a whole VM",

@@ -23,8 +23,10 @@ func TestVolumesNeedImageThatWaitsForHost(t *testing.T) {
 
 func TestVolumesShareNamesAndLimitWithOwnDisks(t *testing.T) {
 	f := vmForm(t, ".volumes", container+"%s") // has two disks
-	f.wantValid(repeatItem(14, `volumes {volume: "v#"}`))
-	f.wantError(repeatItem(15, `volumes {volume: "v#"}`), text.TooMany, 17, 16)
+	f.wantValid(repeatItem(126, `volumes {volume: "v#"}`))
+	f.wantError(repeatItem(127, `volumes {volume: "v#"}`), text.TooMany, 129, 128)
+	vmForm(t, ".volumes", image+"%s").wantAtMost(16, `volumes {volume: "v#"}`)
+	f.subForm("[0].subpath", `volumes {volume: "v" mount_point: "/v" subpath: %q}`).wantInvalid(text.SubpathInvalid, "/a", "..", "a/../..", ".")
 	f = f.subForm("[1]", `volumes {volume: "first" disk: "taken"} volumes {%s}`)
 	f.atField(".volume").wantError(`volume: "_a"`, text.NameInvalid, "_a")
 	f.atField(".volume").wantError(`volume: "first"`, text.Duplicate, "first")

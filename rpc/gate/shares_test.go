@@ -35,6 +35,7 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 	rpctest.StartCluster(t, rpctest.NoTLS, first, &rpctest.Node{})
 	plain := &blixardv1.VMSpec{}
 	shared := &blixardv1.VMSpec{Shares: []*blixardv1.Share{{Source: "/home/ann", User: "1000"}}}
+	inPod := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Pod{Pod: &blixardv1.Pod{Containers: []*blixardv1.Container{{Shares: shared.Shares}}}}}
 	vmWith := func(older, newer *blixardv1.VMSpec, running uint32) *cluster.One {
 		return &cluster.One{Node: &logv1.Node{Id: alone.ID}, History: []*logv1.Generation{{SpecGeneration: 1, Spec: older}}, VM: &logv1.VM{
 			Spec: newer, SpecGeneration: 2, Status: &logv1.VMStatus{SpecGeneration: running}, Placement: &logv1.Placement{NodeId: alone.ID}}}
@@ -67,6 +68,7 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 	}{
 		"create":                     {cmd: create},
 		"add the share":              {vm: vmWith(plain, plain, 2), cmd: update(shared)},
+		"add it to a container":      {vm: vmWith(plain, plain, 2), cmd: update(inPod)},
 		"change another field":       {vm: vmWith(plain, shared, 2), cmd: update(plain)},
 		"change before a restart":    {vm: vmWith(shared, plain, 1), cmd: update(plain)},
 		"roll back to the share":     {vm: vmWith(shared, plain, 2), cmd: rollback},

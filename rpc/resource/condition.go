@@ -122,7 +122,10 @@ func (w waitedVM) hasFailedPermanently() bool {
 	if !w.inPhase(logv1.Phase_PHASE_FAILED) {
 		return false
 	}
-	return w.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || record.HasFinished(w.VM)
+
+	// A container also has this phase while its VM has failed, and then starts again whatever its policy is.
+	neverRestarts := w.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER && !bootspec.IsContainerName(w.Name)
+	return neverRestarts || record.HasFinished(w.VM)
 }
 
 func (w waitedVM) hasStarted() (bool, *logv1.Error) {

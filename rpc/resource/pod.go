@@ -99,9 +99,6 @@ func MemberFulfils(vm *logv1.VM, container string, condition blixardv1.VMConditi
 	// A container releases nothing by itself. But a stop that also stops the VM is complete only with that.
 	member := record.Member(vm, container)
 	member.Deallocated = vm.Run || vm.Deallocated
-	if !member.Run && record.HasEnded(member) && record.IsRunFinished(record.Named(vm.ContainerOrders, container)) {
-		member.Status.Phase = logv1.Phase_PHASE_STOPPED
-	}
 	return Fulfils(member, condition, revision)
 }
 

@@ -146,6 +146,14 @@ func (w *World) observeRunning(vm *logv1.VM) *logv1.Observation {
 		observed.Attempt++
 		observed.SpecGeneration = vm.SpecGeneration
 	}
+
+	for _, order := range vm.ContainerOrders {
+		status := &logv1.ContainerStatus{Name: order.Name, Phase: logv1.Phase_PHASE_RUNNING, Attempt: order.RunGeneration, RunGeneration: order.RunGeneration}
+		if order.Stopped {
+			status.Phase = logv1.Phase_PHASE_STOPPED
+		}
+		observed.Containers = append(observed.Containers, status)
+	}
 	return observed
 }
 

@@ -17,6 +17,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/runner"
 )
 
@@ -247,6 +248,11 @@ func collectVMs(view *cluster.State, gauge gaugeFunc) {
 		}
 		if st.GetFailures() > 0 {
 			gauge(descFailing, float64(st.GetFailures()), vm.Name, vm.GetPlacement().GetNode())
+		}
+		for _, container := range st.GetContainers() {
+			if container.Failures > 0 && st.Phase == logv1.Phase_PHASE_RUNNING {
+				gauge(descFailing, float64(container.Failures), bootspec.JoinName(vm.Name, container.Name), vm.GetPlacement().GetNode())
+			}
 		}
 		return true
 	})

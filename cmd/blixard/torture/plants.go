@@ -46,8 +46,8 @@ var Plants = []Plant{
 	{
 		Name: "server-reads-stale", Judge: HistoryJudge, Faults: "isolate",
 		file: "rpc/api/vm.go",
-		code: "VM, error) {\n\tone, err := s.store.VM(ctx, req.Name, req.Stale)",
-		bug:  "VM, error) {\n\tone, err := s.store.VM(ctx, req.Name, true)",
+		code: "one, err := s.store.VM(ctx, name, req.Stale)",
+		bug:  "one, err := s.store.VM(ctx, name, true)",
 	},
 }
 

@@ -2423,7 +2423,7 @@ type UpdateVMRequest struct {
 	// Look up the name of the container image again, even if it has not changed. The VM then follows a moved tag.
 	ResolveImage bool `protobuf:"varint,71,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
 	// Paths of unnamed volumes that the update may detach. Otherwise an update that leaves one unused is refused.
-	// In a pod, a path applies to all containers.
+	// In a pod, each is written as CONTAINER:PATH.
 	DetachPaths []string `protobuf:"bytes,72,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
 	// Containers that this update adds to a pod, and that start only after StartVM.
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`

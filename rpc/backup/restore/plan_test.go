@@ -400,3 +400,40 @@ func TestVMKeepsItsPresentSchedule(t *testing.T) {
 		}
 	}
 }
+
+func TestPodIsRestoredInPlaceAndAsDuplicate(t *testing.T) {
+	s := newSite(t)
+	s.do(`set_kernel { kernel { version: "6.1" KERNEL initrd { digest: %q size_bytes: 9 } } }`, kernelDigest)
+	s.do(`add_container { digest: %q container { references: "app:latest" command: "/app" volumes: "/data" } }`, kernelDigest)
+	const image = `image { reference: "app" size_bytes: 0x1000000 }`
+	s.addVM("shop-pod", `pod {
+		containers { name: "web" service: "shop/web" interfaces { ports { host_port: 80 guest_port: 80 } } `+image+`
+			annotations { key: "blixard/container" value: "{}" } }
+		containers { name: "cron" volumes_from: "web" network_of: "web" `+image+`
+			shares { tag: "s" source: "/srv" mount_point: "/srv" } } }`)
+	s.addVM("shop-proxy", withDisk+`start_after { name: "shop/web" }`)
+	s.do(`power { name: "shop-pod" container: "cron" }`)
+	s.backUp("shop-pod")
+	s.backUp("shop-proxy")
+	volume := s.state.VM("shop-pod").Spec.Volumes[0].Volume
+
+	inPlace := s.wantPlan(`name: "shop-pod"`, "shop-pod@1", volume+"@1").vms[0].op
+	if !logv1.Equal(inPlace.Generation.Spec, s.state.VM("shop-pod").Spec) || !inPlace.ContainerOrders[1].Stopped {
+		t.Errorf("in place, the pod becomes %v", inPlace)
+	}
+
+	p, err := s.tryPlan(`name: "shop" new_name: "old"`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantNote(t, p, "old-pod/cron does not get the share of /srv")
+	duplicate := fmt.Sprint(p.vms[0].op.Generation)
+	for _, ofOriginal := range []string{volume, "shop/web", "host_port", "/srv", `"default"`, vmspec.ContainerAnnotation} {
+		if strings.Contains(duplicate, ofOriginal) {
+			t.Errorf("the duplicate has %s: %s", ofOriginal, duplicate)
+		}
+	}
+	if awaited := p.vms[1].op.Generation.Spec.StartAfter[0].Name; awaited != "old-pod/web" {
+		t.Errorf("the duplicate of the proxy waits for %s", awaited)
+	}
+}

@@ -47,6 +47,17 @@ func testTable() *netplan.Table {
 	staging.Service = "staging/db"
 	staging.Interfaces[0].ServiceAddress = "127.1.0.201"
 	staging.Interfaces[0].Aliases = nil
+	pod := func(name, project string, host int) *logv1.Endpoint {
+		e := vm(name)
+		for i, container := range []string{"cron", "cache"} {
+			row := vm(container+"."+name, on("shop", 1, host+i))
+			row.Uid = name
+			row.Container = container
+			row.Service = project + "jobs"
+			e.Containers = append(e.Containers, row)
+		}
+		return e
+	}
 	t := netplan.NewTable(1)
 	t.Apply(&logv1.NetworkTable{
 		Networks: []*logv1.ClusterNetwork{
@@ -56,7 +67,7 @@ func testTable() *netplan.Table {
 		Endpoints: []*logv1.Endpoint{
 			vm("web", on("shop", 1, 2, "www")), vm("db", on("shop", 1, 3, "My_db.1", "safe.vault.blixard.internal")), vm("both", on("shop", 1, 4, "www"), on("vault", 2, 4)),
 			vm("old", on("shop", 1, 5, "www")), vm("safe", on("vault", 2, 2)), replica("api", 21), replica("api-2", 22), vm("thief", on("shop", 1, 23, "api")),
-			staging,
+			staging, pod("pod", "shop/", 30), pod("clone", "", 40),
 		},
 	})
 	return t
@@ -139,6 +150,10 @@ func TestNames(t *testing.T) {
 		{web, "backend", dns.TypeAAAA, "fd00:1::200"},
 		{web, "api-2", dns.TypeA, "127.1.0.22"},
 		{"127.1.0.24", "db", dns.TypeA, "127.1.0.201"},
+		{"127.1.0.40", "cache", dns.TypeA, "127.1.0.41"}, // in its pod
+		{"127.1.0.21", "cache", dns.TypeA, "127.1.0.31"}, // in its project
+		{web, "cache.shop.blixard.internal", dns.TypeA, "NXDOMAIN"},
+		{web, "cache.clone", dns.TypeA, "127.1.0.41"},
 		{web, "my_DB.1", dns.TypeA, "127.1.0.3"},
 		{both, "safe.vault.blixard.internal", dns.TypeA, "127.2.0.2"}, // not the alias of db
 		{web, "db", dns.TypeMX, "NOERROR"},

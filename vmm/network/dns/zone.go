@@ -109,28 +109,44 @@ func recordHeader(owner string, kind uint16) dns.RR_Header {
 // membersNamed returns the members that a label stands for. Each preference applies unless it would leave none:
 //   - An attached interface precedes a detached one.
 //   - In a pod, the name of one of its containers precedes all others.
-//   - The name of a VM or a service precedes an alias, and the name of a container in another pod.
+//   - The name of a VM, a container or a service precedes an alias.
 //   - The client's own project precedes the others on a shared network.
 //   - A running VM precedes a stopped one. Some programs fail to start without the names in their configuration.
 func (z zone) membersNamed(network, label string) []netplan.Member {
-	projectOf := func(vm *logv1.Endpoint) string { return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm)) }
+	isLabel := func(name string) bool { return strings.EqualFold(name, label) }
 	isDetached := func(m netplan.Member) bool { return m.Interface.Detached }
 	isNoSibling := func(m netplan.Member) bool {
-		return m.VM.Uid != z.client.Uid || !strings.EqualFold(m.VM.Container, label)
+		return m.VM.Uid != z.client.Uid || !isLabel(m.VM.Container)
 	}
 	isAlias := func(m netplan.Member) bool {
-		return !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
+		return !slices.ContainsFunc(z.namesOf(m.VM), isLabel)
 	}
 	inOtherProject := func(m netplan.Member) bool { return projectOf(m.VM) != projectOf(z.client) }
 	isStopped := func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 }
 
-	list := z.table.MembersNamed(network, label)
+	isHidden := func(m netplan.Member) bool { return isAlias(m) && !slices.ContainsFunc(m.Interface.Aliases, isLabel) }
+	list := slices.DeleteFunc(slices.Clone(z.table.MembersNamed(network, label)), isHidden)
 	for _, isWorse := range []func(netplan.Member) bool{isDetached, isNoSibling, isAlias, inOtherProject, isStopped} {
 		if better := slices.DeleteFunc(slices.Clone(list), isWorse); len(better) > 0 {
 			list = better
 		}
 	}
 	return list
+}
+
+// namesOf returns the names, besides aliases, under which the client finds a VM or a container. The plain name of a container
+// is not unique in the cluster, so it counts only in its pod and its project.
+func (z zone) namesOf(vm *logv1.Endpoint) []string {
+	names := []string{vm.Name, netplan.ServiceLabel(vm)}
+	inSameProject := projectOf(vm) != "" && projectOf(vm) == projectOf(z.client)
+	if vm.Uid == z.client.Uid || inSameProject {
+		names = append(names, vm.Container)
+	}
+	return names
+}
+
+func projectOf(vm *logv1.Endpoint) string {
+	return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm))
 }
 
 // contains reports whether only the cluster can have a name.

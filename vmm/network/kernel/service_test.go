@@ -161,3 +161,29 @@ func TestConnectionsSurviveHandoverOfFloatingAddress(t *testing.T) {
 	w.needs("nft")
 	w.hosts[1].Run("nft list ruleset")
 }
+
+func TestContainersOfPodAreSeparateGuests(t *testing.T) {
+	w := newWorld(t, 1)
+	h := w.hosts[0]
+	a := h.addReplica("a")
+	b := h.addReplica("b")
+	client := h.addGuest("client", "shop")
+	stranger := h.addGuest("stranger", "default")
+
+	var attachments []router.Attachment
+	for _, g := range []*guest{a, b, client, stranger} {
+		g.row.Uid = "pod"
+		attachments = append(attachments, router.Attachment{UID: "pod", MAC: g.Mac, Tap: g.tap})
+	}
+	w.must(h.client.Attach("pod", attachments))
+	w.table.Endpoints = []*logv1.Endpoint{{Uid: "pod", Containers: w.table.Endpoints}}
+	w.push()
+
+	w.leadsTo(client.Namespace, at(serviceAddress, 7), "a", "b")
+	w.leadsTo(a.Namespace, at(serviceAddress6, 7), "a", "b")
+	w.leadsTo(w.outside, at(h.address(), 80), "a", "b")
+
+	stranger.Run("ip addr add %s dev lo", client.Address)
+	w.reachesNone(stranger.Namespace, stranger.Address, at(a.Address, 7), at(serviceAddress, 7))
+	w.reachesNone(stranger.Namespace, client.Address, at(a.Address, 7))
+}

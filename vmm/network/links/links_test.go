@@ -249,3 +249,27 @@ func TestOneAtATime(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestTapsOfLargePod(t *testing.T) {
+	namespace(t)
+	l := New(t.TempDir(), "me")
+	var plugs []Plug
+	var taps []string
+	for i := range 2*groupSize + 1 {
+		plugs = append(plugs, Plug{Index: i})
+		taps = append(taps, l.Tap("1-1", i))
+	}
+
+	if err := l.Plug("1-1", plugs, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.Sweep([]string{"1-1"}); err != nil {
+		t.Fatal(err)
+	}
+	expect(t, "after a sweep", taps...)
+
+	if err := l.Unplug("1-1"); err != nil {
+		t.Fatal(err)
+	}
+	expect(t, "unplugged")
+}

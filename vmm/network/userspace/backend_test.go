@@ -51,7 +51,8 @@ func TestForbiddenPacketsAreDropped(t *testing.T) {
 	r := newRig(t)
 	near := r.addGuest("near", "shop", 1)
 	far := r.addGuest("far", "shop", 2)
-	friend := r.addGuest("friend", "shop", 1)
+	friend := r.addGuest("pod/friend", "shop", 1)
+	sibling := r.addGuest("pod/sibling", "default", 1)
 	stranger := r.addGuest("stranger", "default", 1)
 	fenced := r.addGuest("fenced", "shop", 1)
 	fenced.row.NodeId = 0
@@ -78,6 +79,8 @@ func TestForbiddenPacketsAreDropped(t *testing.T) {
 		send(stranger, netip.MustParseAddr("10.210.0.201"), to.address, "from the host's address")
 		send(friend, friend.address, to.address, "from another MAC")
 		send(fenced, fenced.address, far.address, "from a fenced instance")
+		send(sibling, friend.address, to.address, "from the address of another container")
+		flush(sibling)
 		flush(stranger)
 		flush(fenced)
 		send(friend, friend.address, to.address, "allowed")

@@ -33,8 +33,9 @@ import (
 // rig is two hosts with WireGuard between them. Their guests are TCP/IP stacks that speak QEMU's protocol.
 type rig struct {
 	*testing.T
-	rows  *logv1.NetworkTable
-	hosts map[uint64]*host
+	rows       *logv1.NetworkTable
+	hosts      map[uint64]*host
+	guestCount int
 }
 
 type host struct {
@@ -58,7 +59,7 @@ type guest struct {
 var networkNumbers = map[string]int{"default": 210, "shop": 211, "vault": 212}
 
 func newRig(t *testing.T) *rig {
-	r := &rig{t, &logv1.NetworkTable{Full: true, Config: &logv1.NetworkConfig{}}, map[uint64]*host{}}
+	r := &rig{T: t, rows: &logv1.NetworkTable{Full: true, Config: &logv1.NetworkConfig{}}, hosts: map[uint64]*host{}}
 	for name, n := range networkNumbers {
 		r.rows.Networks = append(r.rows.Networks, &logv1.ClusterNetwork{Name: name, Spec: &logv1.NetworkSpec{
 			Cidr: fmt.Sprintf("10.%d.0.0/24", n), Gateway: fmt.Sprintf("10.%d.0.1", n), Cidr6: r.address6(n, 0) + "/64", Internal: name == "vault",
@@ -138,17 +139,34 @@ func (r *rig) check(node uint64) *logv1.HostNetwork {
 	return report
 }
 
+// addRow adds the row of a VM to the table, or that of a container to its pod.
+func (r *rig) addRow(row *logv1.Endpoint) {
+	for _, pod := range r.rows.Endpoints {
+		if pod.Uid == row.Uid {
+			pod.Containers = append(pod.Containers, row)
+			return
+		}
+	}
+	if row.Container != "" {
+		row = &logv1.Endpoint{Uid: row.Uid, Containers: []*logv1.Endpoint{row}}
+	}
+	r.rows.Endpoints = append(r.rows.Endpoints, row)
+}
+
+// addGuest adds a VM, or with the name POD/CONTAINER a container.
 func (r *rig) addGuest(name, network string, node uint64, ports ...*blixardv1.PortForward) *guest {
 	n := networkNumbers[network]
-	number := len(r.rows.Endpoints) + 2
+	r.guestCount++
+	number := r.guestCount + 1
 	g := &guest{
 		address: netip.AddrFrom4([4]byte{10, byte(n), 0, byte(number)}), address6: netip.MustParseAddr(r.address6(n, number)),
 		mac: net.HardwareAddr{2, 0, 0, 0, 0, byte(number)}, link: newLink(r.Context(), nil), received: make(chan string, 100),
 	}
-	g.row = &logv1.Endpoint{Uid: name, Name: name, NodeId: node, Interfaces: []*logv1.EndpointInterface{
+	uid, container, _ := strings.Cut(name, "/")
+	g.row = &logv1.Endpoint{Uid: uid, Container: container, Name: name, NodeId: node, Interfaces: []*logv1.EndpointInterface{
 		{Network: network, Mac: g.mac.String(), Address: g.address.String(), Address6: g.address6.String(), Ports: ports},
 	}}
-	r.rows.Endpoints = append(r.rows.Endpoints, g.row)
+	r.addRow(g.row)
 	var err error
 	g.netStack, err = newNetStack(func(r *tcp.ForwarderRequest) { r.Complete(true) }, func(*udp.ForwarderRequest) {})
 	r.must(err)
@@ -167,7 +185,7 @@ func (r *rig) addGuest(name, network string, node uint64, ports ...*blixardv1.Po
 	l, err := net.Listen("unix", socket)
 	r.must(err)
 	defer l.Close()
-	r.hosts[node].state.Attachments[g.mac.String()] = router.Attachment{UID: name, MAC: g.mac.String(), Socket: socket}
+	r.hosts[node].state.Attachments[g.mac.String()] = router.Attachment{UID: uid, MAC: g.mac.String(), Socket: socket}
 	r.update(1, 2)
 	c, err := l.Accept()
 	r.must(err)

@@ -1,6 +1,7 @@
 package userspace
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -30,7 +31,11 @@ func (r *rig) addReplica(name string, node uint64, port uint32) *guest {
 		_, streams, err := g.listen(netip.AddrPortFrom(a, 8))
 		r.must(err)
 		r.Cleanup(func() { streams.Close() })
-		go acceptAll(streams, func(c net.Conn) { _, _ = c.Write([]byte(name)); _, _ = io.Copy(c, c); c.Close() })
+		go acceptAll(streams, func(c net.Conn) {
+			_, _ = c.Write([]byte(cmp.Or(g.row.Container, name)))
+			_, _ = io.Copy(c, c)
+			c.Close()
+		})
 	}
 	return g
 }
@@ -126,4 +131,18 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	fail(clients, true)
 	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
 	fail(clients, false)
+}
+
+func TestContainerReachesReplicasInItsOwnPod(t *testing.T) {
+	r := newRig(t)
+	port := freePort(t)
+	r.addReplica("pod/a", 1, port)
+	r.addReplica("pod/b", 1, port)
+	client := r.addGuest("pod/client", "shop", 1)
+
+	throughService := func(ctx context.Context) (net.Conn, error) {
+		return client.connect(ctx, netplan.TCP, netip.MustParseAddrPort("10.211.0.100:8"))
+	}
+	throughPort := func(context.Context) (net.Conn, error) { return net.Dial("tcp", fmt.Sprint("127.0.0.1:", port)) }
+	r.leadsTo([]connector{throughService, throughPort}, "a", "b")
 }

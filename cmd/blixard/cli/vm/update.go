@@ -13,8 +13,10 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // These commands change the spec of an existing VM. Each version of the spec is a generation. Nix
@@ -361,21 +363,38 @@ func (c *updateCmd) detachVolumes(d *draft.VM) error {
 	return nil
 }
 
+// detachVolume removes a volume from each member of a VM.
 func detachVolume(d *draft.VM, name string) error {
+	isFound := false
 	hasName := func(mount *blixardv1.VolumeMount) bool { return mount.Volume == name }
-	if i := slices.IndexFunc(d.Spec.Volumes, hasName); i >= 0 {
-		d.Spec.Volumes = slices.Delete(d.Spec.Volumes, i, i+1)
+	vmspec.EditMembers(d.Spec, func(member bootspec.Member) {
+		isFound = isFound || slices.ContainsFunc(member.Spec.Volumes, hasName)
+		member.Spec.Volumes = slices.DeleteFunc(member.Spec.Volumes, hasName)
+	})
+	if isFound {
 		return nil
 	}
 
 	// An unnamed volume is only in the effective spec, so it is detached by its path.
-	path := findMount(d.Existing.GetEffectiveSpec().GetVolumes(), name).GetMountPoint()
-	image := d.Spec.GetImage()
-	if path == "" || image == nil {
+	for _, member := range bootspec.Members(d.Existing.GetEffectiveSpec()) {
+		path := findMount(member.Spec.GetVolumes(), name).GetMountPoint()
+		if path == "" || !vmspec.NamesImages(d.Spec) {
+			continue
+		}
+
+		isFound = true
+		if image := vmspec.MemberSpec(d.Spec, member.Name).GetImage(); image != nil {
+			image.Volumes = slices.DeleteFunc(image.Volumes, func(other string) bool { return other == path })
+		}
+		if member.Name != "" {
+			path = member.Name + ":" + path
+		}
+		d.DetachPaths = append(d.DetachPaths, path)
+	}
+
+	if !isFound {
 		return failure.Usagef("--detach-volume %s: the VM has no such volume", name)
 	}
-	d.DetachPaths = append(d.DetachPaths, path)
-	image.Volumes = slices.DeleteFunc(image.Volumes, func(other string) bool { return other == path })
 	return nil
 }
 

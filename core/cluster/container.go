@@ -64,7 +64,7 @@ func (s *State) imageChange(old *logv1.VM) record.ImageChange {
 // resolveMember is resolveImages for one member of the VM old.
 func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Error) {
 	wanted := member.Spec.GetImage()
-	image := s.imageForContainer(wanted, record.Member(old, member.Name), op)
+	image := s.imageForContainer(wanted.Reference, record.Member(old, member.Name), op)
 	if image.GetContainer() == nil {
 		return nil, text.FailedPrecondition("spec.image.reference", text.ContainerMissing, wanted.Reference)
 	}
@@ -101,22 +101,15 @@ func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.U
 }
 
 // imageForContainer returns the image that a member gets for the reference in its spec, or nil. old is nil for a new member.
-func (s *State) imageForContainer(wanted *blixardv1.ContainerImage, old *logv1.VM, op *logv1.UpdateVMOp) *logv1.ArtifactRecord {
+func (s *State) imageForContainer(reference string, old *logv1.VM, op *logv1.UpdateVMOp) *logv1.ArtifactRecord {
 	// The reference may name another image by now. An update of something else, such as the memory, must
-	// not switch the VM to that image, so the reference is looked up again only on request. As in Compose, a
-	// recreation is such a request, and unlike ResolveImage it can apply to one container of a pod.
-	reference := wanted.Reference
+	// not switch the VM to that image, so the reference is looked up again only on request.
 	previous := record.WrittenSpec(old).GetImage()
 	hasSameReference := previous != nil && previous.Reference == reference
-	isRecreated := wanted.Recreations > previous.GetRecreations() && s.findContainerImage(reference) != nil
-	if hasSameReference && !op.ResolveImage && !isRecreated {
+	if hasSameReference && !op.ResolveImage {
 		return s.Artifact(record.ImageOf(old.Spec))
 	}
-	return s.findContainerImage(reference)
-}
 
-// findContainerImage returns the image that a reference names now, or nil.
-func (s *State) findContainerImage(reference string) *logv1.ArtifactRecord {
 	if image := s.Image(reference); image.GetContainer() != nil {
 		return image
 	}

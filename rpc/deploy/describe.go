@@ -55,7 +55,8 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 }
 
 func serviceNotes(g *rollout.Group) (notes []string) {
-	if slices.ContainsFunc(g.VMs, (*rollout.Change).Recreates) || findMoved(g) != nil {
+	recreates := slices.ContainsFunc(g.VMs, (*rollout.Change).Recreates) && !g.IsPod()
+	if recreates || findMoved(g) != nil {
 		notes = append(notes, g.Name+" gets a new writable layer: only the files in its volumes stay.")
 	}
 	for _, c := range g.VMs {

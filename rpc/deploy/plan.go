@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // ProjectOf converts the project of compose or spec files. The result shares its specs with f.
@@ -195,9 +196,17 @@ func readImages(ctx context.Context, api client.API, project *rollout.Project, c
 	if project.OneOff != nil {
 		wanted = append(wanted, project.OneOff.Spec.GetImage())
 	}
+	for _, vm := range cluster.VMs {
+		if bootspec.IsPod(vm.Spec) && rollout.IsMember(vm, project.Name) {
+			wanted = append(wanted, rollout.ImagesOf(vm.Spec)...)
+		}
+	}
 
 	for _, container := range wanted {
 		reference := container.Reference
+		if cluster.Images[reference] != nil {
+			continue
+		}
 		image, err := api.Image.GetImage(ctx, &blixardv1.GetImageRequest{Name: reference})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return err

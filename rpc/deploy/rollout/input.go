@@ -131,7 +131,7 @@ type Cluster struct {
 	Secrets  []*blixardv1.Secret
 	// Generations has those of the project's VMs, by their names.
 	Generations map[string][]*blixardv1.VMGeneration
-	// Images has the container images of the services that the cluster has, by their references.
+	// Images has the container images of the services and deployed pods that the cluster has, by their references.
 	Images map[string]*blixardv1.Image
 	// CurrentSecrets has the version with the wanted value, by the name of the secret. See [IsVersionOf].
 	CurrentSecrets map[string]string

@@ -77,8 +77,8 @@ func (p *Plan) planOneOffInPod(service *Service, pod *Group) error {
 	p.OneOff = first.Spec
 
 	if first.container != nil {
-		p.planRecreation(first)
-		if proto.Equal(first.Spec, first.Before.Spec) {
+		first.planRecreation()
+		if proto.Equal(first.Spec, first.Before.Spec) && !p.hasOtherImage(first.Before, first.Spec) {
 			p.OneOffContainer = first.Name
 			return nil
 		}
@@ -113,7 +113,6 @@ func (p *Plan) planOneOffContainer(g *Group) error {
 	c.staysStopped = c.Create
 	if !c.Create {
 		c.Spec = WithSettings(c.Spec, c.Before.Spec)
-		p.planRecreation(c)
 		p.compare(c)
 	}
 	p.OneOffContainer = c.Name

@@ -129,9 +129,7 @@ func (c *Change) isStaged() bool {
 }
 
 // takesAway reports whether the cluster changes the spec of a running VM from old to next only with a restart.
-func takesAway(old, next *blixardv1.VMSpec) bool {
-	return vmspec.TakenAway(old, next) != "" || vmspec.TakenAway(flatten(old), flatten(next)) != ""
-}
+func takesAway(old, next *blixardv1.VMSpec) bool { return vmspec.TakenAway(old, next) != "" }
 
 // tasks returns all tasks of a rollout that has no failure.
 func (p *Plan) tasks() []task {
@@ -363,7 +361,8 @@ func (c *Change) newImages() []string {
 	old := files(c.Before.GetSpec())
 	names := reject(files(c.Spec), func(digest string) bool { return slices.Contains(old, digest) })
 	for _, part := range append(c.Containers(), c) {
-		if part.Create || part.NewImage {
+		isNew := part.Create || part.NewImage
+		if isNew && !part.group.IsPod() {
 			for _, image := range ImagesOf(part.Spec) {
 				names = append(names, image.Reference)
 			}

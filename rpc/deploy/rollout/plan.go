@@ -446,7 +446,7 @@ func (p *Plan) planReplica(g *Group, replica int) (c *Change, err error) {
 		return nil, err
 	}
 	if !c.Create {
-		p.planRecreation(c)
+		c.planRecreation()
 		p.compare(c)
 	}
 	return c, nil
@@ -546,7 +546,10 @@ func (p *Plan) compare(c *Change) {
 			c.Spec.Source = vm.Spec.Source
 		}
 	}
-	c.NewImage = !c.group.IsPod() && p.hasOtherImage(vm, c.Spec)
+	c.NewImage = p.hasOtherImage(vm, c.Spec)
+	if c.group.IsPod() {
+		c.NewImage = c.followsTags()
+	}
 
 	c.Update = c.Build || c.NewImage || !vmspec.SameGeneration(vm.Spec, c.Spec)
 	c.Pending = c.record.Pending != 0

@@ -185,7 +185,7 @@ func (p *Plan) assembleContainers(pod *Change) (containers []*blixardv1.Containe
 // containerOf returns a new message with the container of a replica.
 func (p *Plan) containerOf(c *Change) (*blixardv1.Container, error) {
 	if c.keepsSpec() {
-		return proto.CloneOf(c.container), nil
+		return p.keepContainer(c), nil
 	}
 
 	g := c.group
@@ -199,6 +199,23 @@ func (p *Plan) containerOf(c *Change) (*blixardv1.Container, error) {
 		}
 	}
 	return container, linkContainer(container, g)
+}
+
+// followsTags reports whether the update of a pod looks up the images of all its containers, because one gets another.
+func (c *Change) followsTags() bool {
+	return slices.ContainsFunc(c.Containers(), func(container *Change) bool { return container.NewImage })
+}
+
+// keepContainer returns a copy of an existing container. If it would follow a moved tag with the others, it gets the
+// digest of its present image in place of that tag.
+func (p *Plan) keepContainer(c *Change) *blixardv1.Container {
+	kept := proto.CloneOf(c.container)
+	image := kept.GetImage()
+	present := bootspec.RootOf(c.Before.EffectiveSpec.GetBoot()).GetSource().GetDigest()
+	if c.VM().followsTags() && p.cluster.Images[image.Reference].GetUid() != present {
+		image.Reference = "sha256:" + present
+	}
+	return kept
 }
 
 // linkContainer gives a container the links of its service. As in Compose, they lead to the first replica.

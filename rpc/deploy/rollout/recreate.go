@@ -35,25 +35,22 @@ func (c *Change) Recreates() bool {
 }
 
 // planRecreation sets the number of recreations in the new spec of an existing VM.
-func (p *Plan) planRecreation(c *Change) {
-	if c.group.Recreate == RecreateForImage && !c.IsContainer() {
+func (c *Change) planRecreation() {
+	if c.group.Recreate == RecreateForImage {
 		return
 	}
 
-	// A recreated container follows its tag. UpdateVMRequest.resolve_image would also change the skipped ones of its pod.
-	followsTag := c.IsContainer() && p.hasOtherImage(c.Before, c.Spec)
-
 	image := c.Spec.GetImage()
 	image.Recreations = c.Before.Spec.GetImage().GetRecreations()
-	if followsTag || c.needsRecreation() {
+	if c.needsRecreation() {
 		image.Recreations++
 	}
 }
 
 // needsRecreation applies the RecreatePolicy of an existing VM.
 func (c *Change) needsRecreation() bool {
-	if policy := c.group.Recreate; policy != RecreateIfChanged {
-		return policy == RecreateAlways
+	if c.group.Recreate == RecreateAlways {
+		return true
 	}
 	if c.IsContainer() && c.hasOtherLinks() {
 		return true

@@ -22,6 +22,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/guest/modprobe"
 	"github.com/blixard/blixard/vmm/guest/pid1"
+	"github.com/blixard/blixard/vmm/guest/reclaim"
 )
 
 // exitWrongPlace is the exit code if the program is run outside of its roles.
@@ -59,6 +60,7 @@ func runFirstProcess() {
 		out.Printf("error: %v", err)
 	}
 	pressed := pid1.Start(out, params.Name)
+	go reclaim.Run()
 
 	config, err := container.Read("/")
 	switch {
@@ -90,6 +92,7 @@ func runFirstProcess() {
 func runService() {
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	params, _ := boot.Parse(string(cmdline)) // the system may use other forms of ip=
+	go reclaim.Run()
 
 	pid1.ServeAgent(&pid1.Console{File: os.Stderr}, params, &agent.Server{
 		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},

@@ -7,6 +7,7 @@ let
   # The modules that each guest gets.
   additions = [
     ./core/agent.nix
+    ./core/balloon.nix
     ./core/boot-report.nix
     ./core/dhcp.nix
     ./core/firecracker.nix

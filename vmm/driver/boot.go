@@ -31,6 +31,7 @@ type Boot struct {
 	Token       string // of container.Config
 	AwaitClient bool   // of container.Config
 	KeepClock   bool   // a restore must not advance the guest's clock: see ErrNoClock
+	Template    bool   // QEMU: the guest's memory is the file of a template
 }
 
 // Share is one shared directory of a boot.

@@ -109,7 +109,7 @@ func (d *Driver) buildArgv(b driver.Boot) ([]string, error) {
 		argv = append(argv, "--initramfs", b.Initrd)
 	}
 	if b.BalloonMiB() > 0 {
-		argv = append(argv, "--balloon", "size=0,deflate_on_oom=on")
+		argv = append(argv, "--balloon", "size=0,deflate_on_oom=on,free_page_reporting=on")
 	}
 
 	argv = appendList(argv, "--disk", b.Disks, diskValue)

@@ -93,6 +93,7 @@ firecracker:
             amount_mib: {type: integer, required: true}
             deflate_on_oom: {type: boolean, required: true}
             stats_polling_interval_s: {type: integer}
+            free_page_reporting: {type: boolean}
 cloud-hypervisor:
   GET /api/v1/vm.info:
     answer: VmInfo

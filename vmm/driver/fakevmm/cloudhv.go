@@ -93,7 +93,7 @@ func (f *fake) checkMachineOptions(given options) {
 	}
 
 	if len(given["balloon"]) > 0 {
-		f.requireValue(given, "balloon", `size=0,deflate_on_oom=on`)
+		f.requireValue(given, "balloon", `size=0,deflate_on_oom=on,free_page_reporting=on`)
 	}
 	f.requireValue(given, "vsock", `cid=3,socket=`+pathPattern)
 	f.requireValue(given, "serial", "tty")

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/guest/boot"
@@ -31,10 +32,14 @@ type vsock struct {
 // balloon configures an initially empty balloon. Statistics are the only way to read its
 // size.
 type balloon struct {
-	MiB          uint64 `json:"amount_mib"`
-	DeflateOnOOM bool   `json:"deflate_on_oom"`
-	Statistics   int    `json:"stats_polling_interval_s"`
+	MiB              uint64 `json:"amount_mib"`
+	DeflateOnOOM     bool   `json:"deflate_on_oom"`
+	Statistics       int    `json:"stats_polling_interval_s"`
+	ReportsFreePages bool   `json:"free_page_reporting,omitempty"`
 }
+
+// reportingVersion is the first version that accepts balloon.ReportsFreePages.
+const reportingVersion = "1.14"
 
 type nic struct {
 	ID  string `json:"iface_id"`
@@ -112,7 +117,7 @@ func (d *Driver) buildConfig(b driver.Boot) (config, error) {
 		Machine: machine{VCPUs: b.VCPUs, MemoryMiB: b.MemoryMiB},
 		Drives:  drives,
 		NICs:    nics,
-		Balloon: balloon{DeflateOnOOM: true, Statistics: 1},
+		Balloon: balloon{DeflateOnOOM: true, Statistics: 1, ReportsFreePages: bootspec.CompareVersions(d.version, reportingVersion) >= 0},
 		Vsock:   vsock{CID: httpvm.GuestCID, Path: d.socketPath(b.Dir, driver.VsockSocket)},
 	}, nil
 }

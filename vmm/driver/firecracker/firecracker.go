@@ -14,6 +14,7 @@ import (
 // Driver boots images with Firecracker.
 type Driver struct {
 	program string
+	version string
 	jailer  *Jailer // nil if the jailer is not used
 }
 
@@ -28,7 +29,7 @@ const (
 )
 
 // New returns the driver for an installed Firecracker. The jailer may be nil.
-func New(program string, j *Jailer) *Driver { return &Driver{program, j} }
+func New(program, version string, j *Jailer) *Driver { return &Driver{program, version, j} }
 
 // OpenSession starts to watch and control a running Firecracker through its HTTP API.
 func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {

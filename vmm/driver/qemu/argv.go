@@ -133,7 +133,7 @@ func (m Machine) baseArgv(b driver.Boot) []string {
 		argv = append(argv, "-sandbox", sandbox)
 	}
 	if m.balloonMiB(b) > 0 {
-		argv = append(argv, "-device", VirtioDevice(b.Q35, "balloon")+",deflate-on-oom=on")
+		argv = append(argv, "-device", balloonDevice(b))
 	}
 	return argv
 }

@@ -39,7 +39,7 @@ func TestCommandLine(t *testing.T) {
 -device isa-debug-exit,iobase=0xf4,iosize=0x04
 -global virtio-mmio.force-legacy=false
 -sandbox on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny
--device virtio-balloon-device,deflate-on-oom=on
+-device virtio-balloon-device,deflate-on-oom=on,free-page-reporting=on
 -drive id=d0,file=/s/vms/1-5/disks/root.raw,if=none,format=raw,cache=writeback,discard=unmap,throttling.bps-total=1000000,throttling.iops-total=100
 -device virtio-blk-device,drive=d0,serial=root
 -drive id=d1,file=/s/vms/1-5/disks/data.raw,if=none,format=qcow2,cache=writeback,discard=unmap,read-only=on,file.locking=off

@@ -83,6 +83,7 @@ func placeholdersOf(b driver.Boot) driver.Boot {
 		Kernel:    b.Kernel,
 		Initrd:    b.Initrd,
 		Program:   true,
+		Template:  true,
 		Image:     &blixardv1.BootImage{Cmdline: boot.TemplateParam},
 	}
 	for i := range b.Disks {
@@ -133,6 +134,7 @@ func pathOfFD(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
 func (d *Driver) PrepareFromTemplate(ctx context.Context, b driver.Boot, t *templates.Template) (driver.Command, error) {
 	b.Kernel = "" // the template's memory already has the kernel
 	b.Program = true
+	b.Template = true
 	command, err := d.PrepareRestore(ctx, b, "")
 	if err != nil {
 		return driver.Command{}, err

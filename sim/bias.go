@@ -58,6 +58,7 @@ var biases = []bias{
 	{2, orderCrashes},
 	{2, clones},
 	{6, Suspending},
+	{3, Overcommitted},
 }
 
 // drawBias gives fourteen of fifteen seeds a bias.
@@ -728,6 +729,25 @@ func Ballooning(c *Config) {
 
 	points := slices.Concat(crashpoint.Action[vmm.Balloon].Names(), crashpoint.Action[vmm.Rebind].Names())
 	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, crashAlways, points...)
+}
+
+// Overcommitted fills small hosts with VMs that grow beyond their reservations, while other hosts are lost.
+func Overcommitted(c *Config) {
+	c.useImageVMs()
+	c.Servers = 3
+	c.Hosts = min(c.Hosts, 1)
+
+	mix := c.Mix
+	mix.Small = true
+	mix.Names = 20
+	mix.Reservations = 0.85
+	mix.Think = time.Second
+	mix.Updates = 0.15
+	mix.Safety = 90 * time.Second
+
+	mix.Every = time.Second
+	mix.Longest = 20 * time.Second
+	mix.Weights = map[string]int{"GuestsGrow": 40, "PowerLoss": 1, "Crash": 1, "Isolate": 1, "Drained": 1}
 }
 
 // useImageVMs sets up a few image VMs that start reliably, as the base of a bias.

@@ -39,6 +39,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"restoring":    restoringProfile,
 	"resuming":     resumingProfile,
 	"suspending":   suspendingProfile,
+	"memory":       memoryProfile,
 	"swarm":        Swarm,
 	"voting":       votingProfile,
 }
@@ -378,6 +379,14 @@ func suspendingProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "suspending"
 	Suspending(&c)
+	return c
+}
+
+// memoryProfile is a swarm in which hosts run short of memory all the time.
+func memoryProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "memory"
+	Overcommitted(&c)
 	return c
 }
 

@@ -234,6 +234,8 @@ type Report struct {
 	// BootMiB is the memory that a live instance with a balloon was started with. MemoryMiB is the
 	// guest's size when the balloon was last set or queried, or 0 if unknown.
 	BootMiB, MemoryMiB uint64
+	// SustainedMiB is the memory that a live instance has used for minutes, if that exceeds its reservation: see SustainedUse.
+	SustainedMiB uint64
 	// FromTemplate is set if the live guest has started from a template instead of booting.
 	FromTemplate bool
 	// Restored is the RestoreFrom.Index of the newest restore after which the guest may have run. Such a

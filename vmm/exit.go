@@ -123,7 +123,7 @@ func (u *Unit) explainExit(end ending) *Exit {
 		}
 	}
 
-	hasOtherCause := exit.isBlameless() || exit.isSignalCrash()
+	hasOtherCause := exit.isBlameless() || exit.isSignalCrash() || exit.Reason == vocab.Displaced
 	if end.unhealthy && !hasOtherCause {
 		return end.health.explain(exit, "VM")
 	}
@@ -168,7 +168,8 @@ func (u *Unit) isRestartUpToPolicy() bool {
 		return false
 	}
 
-	wasEndedByHost := u.exitOrdered || u.Seen.HandedOver != 0
+	// A displaced VM restarts under any policy, but with the backoff of a failure, because it may grow again.
+	wasEndedByHost := u.exitOrdered || u.Seen.HandedOver != 0 || u.lastExit.Reason == vocab.Displaced
 	return !wasEndedByHost && !u.lastExit.isBlameless()
 }
 

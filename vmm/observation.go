@@ -90,6 +90,7 @@ func (u *Unit) addGuest(o *logv1.Observation) {
 	if u.Seen.Liveness == Alive {
 		o.BootedMemoryMib = u.Seen.BootMiB
 		o.MemoryMib = u.Seen.MemoryMiB
+		o.SustainedMemoryMib = u.Seen.SustainedMiB
 		o.MemoryMessage = u.balloon.message
 		o.FromTemplate = u.Seen.FromTemplate
 		o.Boot = u.Seen.Boot

@@ -3,6 +3,7 @@ package vmm
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // FlushTime is how long a guest may write its files after the grace period of a PowerOrder, in nanoseconds.
@@ -42,7 +43,7 @@ func (u *Unit) countStart(assignment *logv1.Assignment) (isFirst bool) {
 	}
 
 	followsFailure := u.lastExit != nil && !u.exitOrdered && !u.lastExit.isBlameless()
-	if followsFailure {
+	if followsFailure && u.lastExit.Reason != vocab.Displaced {
 		u.restarts++
 	}
 	return false

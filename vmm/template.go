@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file decides which VMs start from a template, how a template is named, and when it is deleted.
@@ -29,6 +30,11 @@ func SuitsTemplate(a Action) bool {
 		return false
 	}
 	if spec.GetBoot().GetProgram() == nil || spec.GetBoot().GetCmdline() != "" {
+		return false
+	}
+
+	// A guest from a template returns no memory, so it would never be within its reservation again.
+	if bootspec.GrowthMiB(spec) > 0 {
 		return false
 	}
 

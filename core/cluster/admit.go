@@ -46,8 +46,7 @@ func (s *State) reallocatePlacement(vm *logv1.VM) *logv1.Response {
 	// back to that spec, so the host needs enough for the larger of both.
 	need := s.vmNeed(vm)
 	previousNeed := s.vmNeed(s.VM(vm.Name))
-	need.MilliCPU = max(need.MilliCPU, previousNeed.MilliCPU)
-	need.MemoryMiB = max(need.MemoryMiB, previousNeed.MemoryMiB)
+	need.Resources = need.Max(previousNeed.Resources)
 
 	// The placement has kept its disk space, so only the additional space must be free.
 	diskMiB := max(s.specNeed(vm.Spec).DiskMiB, placed.DiskMib)
@@ -58,8 +57,7 @@ func (s *State) reallocatePlacement(vm *logv1.VM) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StartDoesNotFit, placed.Node, vm.Name, strings.Join(shortages, ", "))
 	}
 
-	placed.Vcpus = uint32(need.MilliCPU / 1000)
-	placed.MemoryMib = need.MemoryMiB
+	record.SetResources(placed, need.Resources)
 	placed.DiskMib = diskMiB
 	placed.Ports = record.HostPorts(vm.Spec)
 	return nil

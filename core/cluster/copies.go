@@ -104,11 +104,9 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 
 		// Then come the hosts that could run the VM if other VMs released their vCPUs and memory.
 		search := need
-		search.MilliCPU = 0
-		search.MemoryMiB = 0
+		search.Resources = need.OnlyDisk()
 		for host := range s.emptiestFirst(search) {
-			host.Used.MilliCPU = 0
-			host.Used.MemoryMiB = 0
+			host.Used = host.Used.OnlyDisk()
 			if !suitsCopy(host, need, vmMayFollow) {
 				continue
 			}

@@ -72,9 +72,8 @@ func (s *State) verdictOn(node *logv1.Node, vm *logv1.VM, need schedule.Need) *l
 
 	// The VM's own reservation is not an obstacle.
 	if own := record.PlacementOn(vm, node.Id); own != nil {
-		host.Used.MilliCPU -= uint64(own.Vcpus) * 1000
-		host.Used.MemoryMiB -= own.MemoryMib
-		host.Used.DiskMiB -= own.DiskMib + s.plainDisksMiB(vm, node.Id)
+		host.Used = host.Used.Sub(record.ResourcesOf(own))
+		host.Used.DiskMiB -= s.plainDisksMiB(vm, node.Id)
 	}
 	s.fillPortsAndDevices(host, need, vm.Uid)
 

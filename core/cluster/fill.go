@@ -120,8 +120,7 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 	// A VM that does not start yet need not fit beside the running ones, and its directories can be provided later.
 	need.Shares = false
 	need.Directories = nil
-	need.MilliCPU = 0
-	need.MemoryMiB = 0
+	need.Resources = need.OnlyDisk()
 	need.Ports = nil
 	return s.chooseHostToFill(need)
 }

@@ -414,6 +414,7 @@ func (tx *tx) newStandbyPlacement(source *logv1.Placement, target *logv1.Node) *
 		Hypervisor:  source.Hypervisor,
 		Vcpus:       source.Vcpus,
 		MemoryMib:   source.MemoryMib,
+		GrowthMib:   source.GrowthMib,
 		DiskMib:     source.DiskMib,
 		Ports:       slices.Clone(source.Ports),
 		Starts:      source.Starts,

@@ -24,8 +24,9 @@ const milliPerVCPU = 1000
 func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 	need := schedule.Need{
 		Resources: schedule.Resources{
-			MilliCPU:  uint64(spec.GetVcpus()) * milliPerVCPU,
-			MemoryMiB: spec.MemoryMiB(),
+			MilliCPU:  uint64(bootspec.ReservedVCPUs(spec)) * milliPerVCPU,
+			MemoryMiB: bootspec.ReservedMiB(spec),
+			GrowthMiB: bootspec.GrowthMiB(spec),
 		},
 		Require:      spec.GetRequire(),
 		Nix:          vmspec.NixBuilt(spec),
@@ -118,10 +119,7 @@ func (s *State) instanceNeed(vm *logv1.VM) schedule.Need {
 	}
 
 	if generation := s.fallbackGeneration(vm); generation != nil {
-		fallback := s.specNeed(generation.Spec)
-		need.MilliCPU = max(need.MilliCPU, fallback.MilliCPU)
-		need.MemoryMiB = max(need.MemoryMiB, fallback.MemoryMiB)
-		need.DiskMiB = max(need.DiskMiB, fallback.DiskMiB)
+		need.Resources = need.Max(s.specNeed(generation.Spec).Resources)
 	}
 	return need
 }
@@ -353,6 +351,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Hypervisor:  blixardv1.Hypervisor(kind),
 		Vcpus:       uint32(need.MilliCPU / milliPerVCPU),
 		MemoryMib:   need.MemoryMiB,
+		GrowthMib:   need.GrowthMiB,
 		DiskMib:     tx.instanceNeed(vm).DiskMiB, // the volumes have their own reservations
 		Ports:       record.HostPorts(vm.Spec),
 		Devices:     tx.allocateDevices(vm.Spec, node, nil),

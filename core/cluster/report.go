@@ -240,6 +240,8 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 		BootedMemoryMib: observed.BootedMemoryMib,
 		MemoryMib:       observed.MemoryMib,
 		MemoryMessage:   observed.MemoryMessage,
+
+		SustainedMemoryMib: observed.SustainedMemoryMib,
 	}
 	return status
 }

@@ -37,6 +37,8 @@ func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
 // differsOnlyInSize reports whether a generation has the same guest and build as the newest spec of a VM, once it is resized.
 func differsOnlyInSize(generation *logv1.Generation, vm *logv1.VM) bool {
 	resized := clone(generation.Spec)
+	resized.MemoryReservationBytes = vm.Spec.GetMemoryReservationBytes()
+	resized.VcpuReservation = vm.Spec.GetVcpuReservation()
 	if !vmspec.NixBuilt(vm.Spec) { // otherwise the size is part of the build
 		resized.MemoryBytes = vm.Spec.GetMemoryBytes()
 		resized.Vcpus = vm.Spec.GetVcpus()

@@ -551,9 +551,7 @@ func (tx *tx) storeUpdated(vm *logv1.VM) {
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	need := s.specNeed(vm.Spec)
 	placed := vm.Placement
-	placed.Vcpus = max(vm.Spec.Vcpus, atLeast.GetVcpus())
-	placed.MemoryMib = max(need.MemoryMiB, atLeast.GetMemoryMib())
-	placed.DiskMib = max(need.DiskMiB, atLeast.GetDiskMib())
+	record.SetResources(placed, need.Max(record.ResourcesOf(atLeast)))
 
 	placed.Devices = record.DevicesForSpec(vm)
 	if atLeast != nil {
@@ -599,21 +597,17 @@ func (s *State) needAfterUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) schedule.N
 
 // hostAsSeenByUpdate returns the host of a VM for the scheduler, without the obstacles that don't concern an update.
 func (s *State) hostAsSeenByUpdate(vm *logv1.VM, node *logv1.Node, need schedule.Need) *schedule.Host {
-	const milliPerVcpu = 1000
 	host := placement.HostOf(node, s.vcpuOvercommit())
 	ignoreAvailability(host)
 	s.fillPortsAndDevices(host, need, vm.Uid)
 
 	// The new spec takes the place of the old one, so the VM's own reservation counts as free.
-	host.Used.MilliCPU -= uint64(vm.Placement.Vcpus) * milliPerVcpu
-	host.Used.MemoryMiB -= vm.Placement.MemoryMib
-	host.Used.DiskMiB -= vm.Placement.DiskMib
+	host.Used = host.Used.Sub(record.ResourcesOf(vm.Placement))
 
 	// A deallocated VM has no vCPUs, memory or ports until admitStart checks them. So other VMs may use them now,
 	// and the spec only has to fit the empty host.
 	if vm.Deallocated {
-		host.Used.MilliCPU = 0
-		host.Used.MemoryMiB = 0
+		host.Used = host.Used.OnlyDisk()
 		host.Taken = nil
 	}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -85,8 +86,10 @@ func LoadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
 			MilliCPU:  uint64(used.GetVcpus()) * 1000,
 			MemoryMiB: used.GetMemoryMib(),
 			DiskMiB:   used.GetDiskMib(),
+			GrowthMiB: used.GetGrowthMib(),
 		},
-		Instances: host.GetInstances(),
+		Instances:   host.GetInstances(),
+		Overcommits: bootspec.Overcommits(host.GetFacts()),
 	}
 }
 
@@ -130,9 +133,7 @@ func PortOf(p *logv1.HostPort) schedule.Port {
 
 // NeedOf returns need with the resources and ports that p reserves. They may still include those of another spec.
 func NeedOf(need schedule.Need, p *logv1.Placement) schedule.Need {
-	need.MilliCPU = uint64(p.Vcpus) * 1000
-	need.MemoryMiB = p.MemoryMib
-	need.DiskMiB = p.DiskMib
+	need.Resources = record.ResourcesOf(p)
 	need.Ports = nil
 	for _, port := range p.Ports {
 		need.Ports = append(need.Ports, PortOf(port))
@@ -251,6 +252,7 @@ func MayOfferMore(old, now *logv1.Node) bool {
 	after := now.Host.Allocated
 	hasMoreRoom := after.GetVcpus() < before.GetVcpus() ||
 		after.GetMemoryMib() < before.GetMemoryMib() ||
+		after.GetGrowthMib() < before.GetGrowthMib() ||
 		after.GetDiskMib() < before.GetDiskMib()
 	hasSameFeatures := logv1.Equal(old.Host.Facts, now.Host.Facts) &&
 		logv1.Equal(old.Host.Network, now.Host.Network) &&

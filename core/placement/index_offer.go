@@ -75,7 +75,7 @@ func freeOf(h *schedule.Host) amounts {
 	used := h.Used
 	return amountsOf(schedule.Resources{
 		MilliCPU:  all.MilliCPU - min(used.MilliCPU, all.MilliCPU),
-		MemoryMiB: all.MemoryMiB - min(used.MemoryMiB, all.MemoryMiB),
+		MemoryMiB: all.MemoryMiB - min(h.MemoryOf(used), all.MemoryMiB),
 		DiskMiB:   all.DiskMiB - min(used.DiskMiB, all.DiskMiB),
 	})
 }

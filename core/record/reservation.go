@@ -22,12 +22,40 @@ import (
 // A deallocated VM keeps its host, disks, devices and addresses. Other VMs may use its volumes, but
 // can't delete or move them.
 
+// ResourcesOf returns what a placement, which may be nil, reserves.
+func ResourcesOf(p *logv1.Placement) schedule.Resources {
+	return schedule.Resources{
+		MilliCPU:  uint64(p.GetVcpus()) * 1000,
+		MemoryMiB: p.GetMemoryMib(),
+		GrowthMiB: p.GetGrowthMib(),
+		DiskMiB:   p.GetDiskMib(),
+	}
+}
+
+// SetResources is the inverse of ResourcesOf.
+func SetResources(p *logv1.Placement, r schedule.Resources) {
+	p.Vcpus = uint32(r.MilliCPU / 1000)
+	p.MemoryMib = r.MemoryMiB
+	p.GrowthMib = r.GrowthMiB
+	p.DiskMib = r.DiskMiB
+}
+
+// ReservedMemoryMiB returns the memory that a host keeps for all its VMs.
+func ReservedMemoryMiB(host *logv1.HostState) uint64 {
+	allocated := host.GetAllocated()
+	if bootspec.Overcommits(host.GetFacts()) {
+		return allocated.GetMemoryMib()
+	}
+	return allocated.GetMemoryMib() + allocated.GetGrowthMib()
+}
+
 // Reserve adds a placement to the sums of a host.
 func Reserve(node *logv1.Node, p *logv1.Placement) {
 	ReserveDisk(node, int64(p.DiskMib))
 	a := node.Host.Allocated
 	a.Vcpus += p.Vcpus
 	a.MemoryMib += p.MemoryMib
+	a.GrowthMib += p.GrowthMib
 	node.Host.Instances++
 }
 
@@ -37,6 +65,7 @@ func Release(node *logv1.Node, p *logv1.Placement) {
 	a := node.Host.Allocated
 	a.Vcpus -= p.Vcpus
 	a.MemoryMib -= p.MemoryMib
+	a.GrowthMib -= p.GrowthMib
 	node.Host.Instances--
 }
 
@@ -61,6 +90,7 @@ func TrimReservation(vm *logv1.VM) {
 	p := vm.Placement
 	p.Vcpus = 0
 	p.MemoryMib = 0
+	p.GrowthMib = 0
 	p.DiskMib = KeptDiskMiB(vm.Spec, p.DiskMib)
 	p.Ports = nil
 }
@@ -131,14 +161,9 @@ func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume f
 	return why
 }
 
-// amounts has how much of each countable resource a placement reserves.
-var amounts = map[schedule.Kind]func(*logv1.Placement) uint64{
-	schedule.CPU:    func(p *logv1.Placement) uint64 { return uint64(p.GetVcpus()) },
-	schedule.Memory: (*logv1.Placement).GetMemoryMib,
-	schedule.Disk:   (*logv1.Placement).GetDiskMib,
+func isCountable(o schedule.Obstacle) bool {
+	return o.Kind == schedule.CPU || o.Kind == schedule.Memory || o.Kind == schedule.Disk
 }
-
-func isCountable(o schedule.Obstacle) bool { return amounts[o.Kind] != nil }
 
 // LargestUsers returns a clause with the VMs of placed that use most of the first resource that a host lacks for a need, or "".
 // volume returns the record with a name. LargestUsers may reorder placed.
@@ -156,11 +181,14 @@ func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volu
 	}
 
 	amount := func(vm *logv1.VM) uint64 {
-		sum := amounts[scarce](PlacementOn(vm, h.ID))
-		if scarce == schedule.Disk {
-			sum += ownDisksMiB(vm, volume)
+		placement := PlacementOn(vm, h.ID)
+		switch scarce {
+		case schedule.CPU:
+			return uint64(placement.GetVcpus())
+		case schedule.Memory:
+			return h.MemoryOf(ResourcesOf(placement))
 		}
-		return sum
+		return placement.GetDiskMib() + ownDisksMiB(vm, volume)
 	}
 	slices.SortStableFunc(placed, func(a, b *logv1.VM) int { return cmp.Compare(amount(b), amount(a)) })
 

@@ -145,6 +145,7 @@ func (s spread) targetsFor(vm *logv1.VM, counts census) []*schedule.Host {
 	own, hosts := s.state.Alternatives(vm, len(s.names)+spareTargets)
 	own.Used.MilliCPU -= uint64(vm.Placement.Vcpus) * 1000
 	own.Used.MemoryMiB -= vm.Placement.MemoryMib
+	own.Used.GrowthMiB -= vm.Placement.GrowthMib
 	isBetter := func(host *schedule.Host) bool {
 		if len(counts.siblings) > 0 {
 			return counts.replicas[host.ID]+minGap <= counts.replicas[own.ID]

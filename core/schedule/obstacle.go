@@ -296,7 +296,7 @@ func appendResourceObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 	}
 
 	to = appendShortage(to, CPU, need.MilliCPU, h.Capacity.MilliCPU, h.Used.MilliCPU, h.Empty)
-	to = appendShortage(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
+	to = appendShortage(to, Memory, h.MemoryOf(need.Resources), h.Capacity.MemoryMiB, h.MemoryOf(h.Used), h.Empty)
 	return appendShortage(to, Disk, need.DiskMiB, h.Capacity.DiskMiB, h.Used.DiskMiB, h.Empty)
 }
 

@@ -14,12 +14,29 @@ type Resources struct {
 	MilliCPU  uint64
 	MemoryMiB uint64
 	DiskMiB   uint64
+	// GrowthMiB is memory that may be used beyond MemoryMiB: see Host.MemoryOf. A capacity has none.
+	GrowthMiB uint64
 }
 
 // Add returns the sum of two amounts.
 func (r Resources) Add(o Resources) Resources {
-	return Resources{r.MilliCPU + o.MilliCPU, r.MemoryMiB + o.MemoryMiB, r.DiskMiB + o.DiskMiB}
+	return Resources{r.MilliCPU + o.MilliCPU, r.MemoryMiB + o.MemoryMiB, r.DiskMiB + o.DiskMiB, r.GrowthMiB + o.GrowthMiB}
 }
+
+// Sub returns r without o, which must be a part of it.
+func (r Resources) Sub(o Resources) Resources {
+	return Resources{r.MilliCPU - o.MilliCPU, r.MemoryMiB - o.MemoryMiB, r.DiskMiB - o.DiskMiB, r.GrowthMiB - o.GrowthMiB}
+}
+
+// Max returns the least amount that suffices for either r or o, on any host.
+func (r Resources) Max(o Resources) Resources {
+	memoryMiB := max(r.MemoryMiB, o.MemoryMiB)
+	grownMiB := max(r.MemoryMiB+r.GrowthMiB, o.MemoryMiB+o.GrowthMiB)
+	return Resources{max(r.MilliCPU, o.MilliCPU), memoryMiB, max(r.DiskMiB, o.DiskMiB), grownMiB - memoryMiB}
+}
+
+// OnlyDisk returns r without its vCPUs and memory.
+func (r Resources) OnlyDisk() Resources { return Resources{DiskMiB: r.DiskMiB} }
 
 // Host is the scheduler's view of one host.
 type Host struct {
@@ -30,6 +47,8 @@ type Host struct {
 	Labels    map[string]string
 	// Hypervisors lists the installed hypervisors.
 	Hypervisors []Hypervisor
+	// Overcommits is set if the host can end a VM that grows at the cost of the others.
+	Overcommits bool
 	// NoKVM is set if hardware virtualisation is unusable.
 	NoKVM bool
 	// Nix is set if the host can build NixOS systems.
@@ -211,7 +230,7 @@ func (n *Need) Excludes(host uint64) bool {
 // n. False negatives are possible. Both VMs must hold no ports yet, because a VM's own port blocks
 // only the other VM.
 func (n *Need) AtLeast(m *Need) bool {
-	needsAsMuch := n.MilliCPU >= m.MilliCPU && n.MemoryMiB >= m.MemoryMiB && n.DiskMiB >= m.DiskMiB
+	needsAsMuch := n.Max(m.Resources) == n.Resources
 	if !needsAsMuch || !n.includesFeaturesOf(m) {
 		return false
 	}
@@ -273,10 +292,18 @@ func (n *Need) deviceCount(kind string) int {
 	return 0
 }
 
+// MemoryOf returns the MiB that an amount reserves on the host.
+func (h *Host) MemoryOf(r Resources) uint64 {
+	if h.Overcommits {
+		return r.MemoryMiB
+	}
+	return r.MemoryMiB + r.GrowthMiB
+}
+
 // Load returns the host's dominant share in parts per million. A host without capacity is full.
 func (h *Host) Load() uint32 {
 	return max(usedShare(h.Used.MilliCPU, h.Capacity.MilliCPU),
-		usedShare(h.Used.MemoryMiB, h.Capacity.MemoryMiB),
+		usedShare(h.MemoryOf(h.Used), h.Capacity.MemoryMiB),
 		usedShare(h.Used.DiskMiB, h.Capacity.DiskMiB))
 }
 

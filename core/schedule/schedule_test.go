@@ -29,8 +29,8 @@ func genHost(t *rapid.T, id uint64) *Host {
 		ID:          id,
 		Full:        full,
 		Hypervisors: has,
-		Capacity:    Resources{amount("cpu", 8000), amount("mem", 4096), amount("disk", 4096)},
-		Used:        Resources{amount("ucpu", 8000), amount("umem", 4096), amount("udisk", 4096)},
+		Capacity:    Resources{amount("cpu", 8000), amount("mem", 4096), amount("disk", 4096), 0},
+		Used:        Resources{amount("ucpu", 8000), amount("umem", 4096), amount("udisk", 4096), 0},
 		Instances:   uint32(amount("n", 3)),
 		Nix:         rapid.Bool().Draw(t, "canNix"),
 		Labels:      rapid.MapOf(rapid.SampledFrom([]string{"zone", "disk"}), rapid.SampledFrom([]string{"a", "b"})).Draw(t, "labels"),
@@ -83,7 +83,7 @@ func TestChooseIsTheNaiveChoice(t *testing.T) {
 			hosts = append(hosts, genHost(t, id+1))
 		}
 		need := Need{
-			Resources: Resources{rapid.Uint64Range(0, 4000).Draw(t, "cpu"), rapid.Uint64Range(0, 2048).Draw(t, "mem"), 0},
+			Resources: Resources{rapid.Uint64Range(0, 4000).Draw(t, "cpu"), rapid.Uint64Range(0, 2048).Draw(t, "mem"), 0, 0},
 			Accept:    rapid.SliceOfN(rapid.SampledFrom([]Choice{{ID: 1, KVM: true}, {ID: 2}, {ID: 3, KVM: true}}), 1, 3).Draw(t, "accept"),
 			Wants:     rapid.SliceOfN(rapid.SampledFrom([]Want{{1, "one"}, {2, "two"}}), 0, 1).Draw(t, "wants"),
 			Nix:       rapid.Bool().Draw(t, "nix"),
@@ -110,7 +110,7 @@ func TestAtLeast(t *testing.T) {
 		need := func(name string) Need {
 			amount := func(what string) uint64 { return rapid.Uint64Range(0, 3).Draw(t, name+" "+what) }
 			return Need{
-				Resources:   Resources{amount("cpu"), amount("memory"), amount("disk")},
+				Resources:   Resources{amount("cpu"), amount("memory"), amount("disk"), 0},
 				Accept:      rapid.SampledFrom([][]Choice{{{ID: 1}}, {{ID: 1}, {ID: 2}}}).Draw(t, name+" accept"),
 				Wants:       rapid.SliceOfN(rapid.Just(Want{1, "one"}), 0, 1).Draw(t, name+" wants"),
 				Nix:         rapid.Bool().Draw(t, name+" nix"),
@@ -125,7 +125,7 @@ func TestAtLeast(t *testing.T) {
 		m := need("m")
 		n := need("n")
 		h := genHost(t, 1)
-		h.Capacity = Resources{2, 2, 2}
+		h.Capacity = Resources{2, 2, 2, 0}
 		h.Used = Resources{}
 		h.Directories = []string{"/a/"}
 		taken := ports("taken")
@@ -165,8 +165,8 @@ func TestFullHostTakesOnlyVMsWithDisksThere(t *testing.T) {
 }
 
 func TestObstaclesExplainThemselves(t *testing.T) {
-	h := &Host{ID: 1, Capacity: Resources{4000, 1024, 100}, Used: Resources{3500, 1000, 100}, Labels: map[string]string{"zone": "a"}, Cordoned: true}
-	need := Need{Resources: Resources{1000, 512, 1}, Accept: []Choice{{ID: 1, Name: "cloud-hypervisor"}, {ID: 2, Name: "qemu"}}, Require: map[string]string{"zone": "b", "gpu": "yes"}}
+	h := &Host{ID: 1, Capacity: Resources{4000, 1024, 100, 0}, Used: Resources{3500, 1000, 100, 0}, Labels: map[string]string{"zone": "a"}, Cordoned: true}
+	need := Need{Resources: Resources{1000, 512, 1, 0}, Accept: []Choice{{ID: 1, Name: "cloud-hypervisor"}, {ID: 2, Name: "qemu"}}, Require: map[string]string{"zone": "b", "gpu": "yes"}}
 	want := []string{
 		"is cordoned",
 		"has no cloud-hypervisor or qemu",
@@ -218,9 +218,9 @@ func TestEachUnsuitableHypervisorHasObstacle(t *testing.T) {
 func TestChooseSpreadsOverEqualHosts(t *testing.T) {
 	hosts := map[uint64]*Host{}
 	for id := uint64(1); id <= 3; id++ {
-		hosts[id] = &Host{ID: id, Capacity: Resources{8000, 8192, 8192}, Hypervisors: []Hypervisor{{ID: 1}}}
+		hosts[id] = &Host{ID: id, Capacity: Resources{8000, 8192, 8192, 0}, Hypervisors: []Hypervisor{{ID: 1}}}
 	}
-	need := Need{Resources: Resources{1000, 512, 0}, Accept: []Choice{{ID: 1}}}
+	need := Need{Resources: Resources{1000, 512, 0, 0}, Accept: []Choice{{ID: 1}}}
 	for range 5 {
 		sorted := slices.SortedFunc(maps.Values(hosts), func(a, b *Host) int {
 			if a.Key() < b.Key() {
@@ -247,9 +247,9 @@ func BenchmarkChoose(b *testing.B) {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
 			hosts := make([]*Host, n)
 			for i := range hosts {
-				hosts[i] = &Host{ID: uint64(i + 1), Capacity: Resources{64000, 262144, 1 << 20}, Hypervisors: []Hypervisor{{ID: 1}}}
+				hosts[i] = &Host{ID: uint64(i + 1), Capacity: Resources{64000, 262144, 1 << 20, 0}, Hypervisors: []Hypervisor{{ID: 1}}}
 			}
-			need := Need{Resources: Resources{1000, 512, 0}, Accept: []Choice{{ID: 1}}}
+			need := Need{Resources: Resources{1000, 512, 0, 0}, Accept: []Choice{{ID: 1}}}
 			seq := slices.Values(hosts)
 			for b.Loop() {
 				if _, _, ok := Choose(seq, need); !ok {
@@ -298,17 +298,17 @@ func TestAtLeastComparesEachRequirement(t *testing.T) {
 }
 
 func TestLoadIsTheDominantShare(t *testing.T) {
-	capacity := Resources{8000, 400, 20}
+	capacity := Resources{8000, 400, 20, 0}
 	for _, c := range []struct {
 		used, capacity Resources
 		want           uint32
 	}{
-		{Resources{}, Resources{1, 1, 1}, 0},
-		{Resources{}, Resources{1, 1, 0}, 1e6},
-		{Resources{0, 0, 1}, capacity, 50_000},
-		{Resources{4000, 100, 5}, capacity, 500_000},
-		{Resources{4000, 300, 5}, capacity, 750_000},
-		{Resources{4000, 300, 21}, capacity, 1e6},
+		{Resources{}, Resources{1, 1, 1, 0}, 0},
+		{Resources{}, Resources{1, 1, 0, 0}, 1e6},
+		{Resources{0, 0, 1, 0}, capacity, 50_000},
+		{Resources{4000, 100, 5, 0}, capacity, 500_000},
+		{Resources{4000, 300, 5, 0}, capacity, 750_000},
+		{Resources{4000, 300, 21, 0}, capacity, 1e6},
 	} {
 		if got := (&Host{Used: c.used, Capacity: c.capacity}).Load(); got != c.want {
 			t.Errorf("%+v: got %d", c, got)
@@ -321,7 +321,7 @@ func TestKeyOrdersByLoadThenInstancesThenID(t *testing.T) {
 	for _, used := range []uint64{0, 1, 9} {
 		for _, instances := range []uint32{0, 1, 256} {
 			for _, id := range []uint64{1, 2, 1 << 60} {
-				key := (&Host{ID: id, Instances: instances, Used: Resources{MilliCPU: used}, Capacity: Resources{10, 10, 10}}).Key()
+				key := (&Host{ID: id, Instances: instances, Used: Resources{MilliCPU: used}, Capacity: Resources{10, 10, 10, 0}}).Key()
 				if key <= last {
 					t.Errorf("used %d, instances %d, id %d: the key %x is not after %x", used, instances, id, key, last)
 				}
@@ -332,7 +332,7 @@ func TestKeyOrdersByLoadThenInstancesThenID(t *testing.T) {
 }
 
 func TestAddSumsEachResource(t *testing.T) {
-	if got := (Resources{1, 2, 3}).Add(Resources{10, 20, 30}); got != (Resources{11, 22, 33}) {
+	if got := (Resources{1, 2, 3, 0}).Add(Resources{10, 20, 30, 0}); got != (Resources{11, 22, 33, 0}) {
 		t.Error(got)
 	}
 }

@@ -143,6 +143,7 @@ func WithImage(spec *blixardv1.VMSpec, root *blixardv1.ImageRef, config *logv1.C
 	out := logv1.Shallow(spec)
 	out.Source = &blixardv1.VMSpec_Boot{Boot: boot}
 	out.MemoryBytes = guestMemoryMiB(spec) * blixardv1.MiB
+	out.MemoryReservationBytes = guestReservationMiB(spec) * blixardv1.MiB
 	out.Health = inheritHealth(spec.Health, config.GetHealth())
 	return out
 }

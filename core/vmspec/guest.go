@@ -17,23 +17,23 @@ const (
 	maxHostname     = 64      // the limit of Linux
 	maxPids         = 1 << 22 // the limit of Linux
 	// minProgramMiB is the least memory of a container image's program, as in Docker.
-	minProgramMiB     = 6
-	defaultProgramMiB = 512
+	minProgramMiB = 6
+	// defaultMemoryMiB is the memory of a spec that sets none.
+	defaultMemoryMiB = 512
+	// guestBaseMiB is the memory for the kernel and the agent.
+	guestBaseMiB = 96
 )
 
 // guestMemoryMiB returns the memory of a VM whose program gets the memory of a spec. The rest is for the kernel,
 // the agent, and the tables that grow with the memory and the vCPUs.
 func guestMemoryMiB(s *blixardv1.VMSpec) uint64 {
-	const (
-		baseMiB         = 96
-		perExtraVCPUMiB = 2
-	)
-	program := cmp.Or(s.MemoryMiB(), defaultProgramMiB)
+	const perExtraVCPUMiB = 2
+	program := cmp.Or(s.MemoryMiB(), defaultMemoryMiB)
 
 	// The tables get a sixteenth of the first 4 GiB, and half as much of the rest.
 	tables := min(program, 4096)/32 + program/32
 	extraVCPUs := uint64(max(s.GetVcpus(), 1) - 1)
-	return program + baseMiB + tables + extraVCPUs*perExtraVCPUMiB
+	return program + guestBaseMiB + tables + extraVCPUs*perExtraVCPUMiB
 }
 
 // checkProgramMemory checks the memory of a spec with a container image.
@@ -42,7 +42,7 @@ func checkProgramMemory(s *blixardv1.VMSpec) *logv1.Error {
 	if n := s.MemoryMiB(); isSetOutside(n, minProgramMiB, most) {
 		return text.Invalid("spec.memory_bytes", text.SizeOutOfRange, n, minProgramMiB, most)
 	}
-	return nil
+	return checkReservations(s)
 }
 
 func checkGuestOptions(field string, options *blixardv1.GuestOptions) *logv1.Error {

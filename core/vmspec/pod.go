@@ -96,6 +96,7 @@ func resolveContainer(
 	}
 	container = logv1.Clone(bootspec.WithSpec(container, alone))
 	container.MemoryBytes = written.MemoryBytes // without the memory for a kernel of its own
+	container.MemoryReservationBytes = written.MemoryReservationBytes
 	return container, alone.GetBoot(), nil
 }
 
@@ -122,23 +123,6 @@ func KeepLayerSize(next, old *blixardv1.VMSpec) {
 		disk := diskNamed(next, bootspec.WritableLayerDisk)
 		disk.SizeBytes = max(disk.SizeBytes, diskNamed(old, disk.Name).GetSizeBytes())
 	}
-}
-
-// sizePod sets the vCPUs and the memory of a pod's VM.
-func sizePod(pod *blixardv1.VMSpec) {
-	const perContainerMiB = 4 // for the buffers of its devices, its namespaces and its mounts
-
-	containers := bootspec.Containers(pod)
-	var mostVCPUs uint32
-	var allBytes uint64
-	for _, container := range containers {
-		mostVCPUs = max(mostVCPUs, container.Vcpus)
-		allBytes += cmp.Or(container.MemoryBytes, defaultProgramMiB*blixardv1.MiB)
-	}
-
-	pod.Vcpus = cmp.Or(pod.Vcpus, mostVCPUs)
-	pod.MemoryBytes = cmp.Or(pod.MemoryBytes, allBytes)
-	pod.MemoryBytes = (guestMemoryMiB(pod) + perContainerMiB*uint64(len(containers))) * blixardv1.MiB
 }
 
 // podStopGraceMs returns the time in which containers stop, each before those that it depends on. They must be in

@@ -17,6 +17,7 @@ func checkUnits(s *blixardv1.VMSpec) *logv1.Error {
 	config := s.GetFlake().GetConfig()
 	return firstError(
 		CheckWholeMiB("spec.memory_bytes", s.MemoryBytes),
+		CheckWholeMiB("spec.memory_reservation_bytes", s.MemoryReservationBytes),
 		CheckWholeMiB("spec.image.size_bytes", s.GetImage().GetSizeBytes()),
 		checkSizeUnits("spec.boot.disks", s.GetBoot().GetDisks()),
 		checkSizeUnits("spec.nixos.disks", s.GetNixos().GetDisks()),

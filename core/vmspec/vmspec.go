@@ -122,7 +122,7 @@ func checkMemory(s *blixardv1.VMSpec) *logv1.Error {
 	if n := s.MemoryMiB(); isSetOutside(n, minMemoryMiB, maxMemoryMiB) {
 		return text.Invalid("spec.memory_bytes", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
 	}
-	return nil
+	return checkReservations(s)
 }
 
 func checkSource(s *blixardv1.VMSpec) *logv1.Error {

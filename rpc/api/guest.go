@@ -14,7 +14,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -319,8 +322,12 @@ func completeStats(view *cluster.State, host *logv1.Node, reported []*blixardv1.
 
 		stats.Node = host.Name
 		stats.Name = vm.Name
-		stats.Vcpus = max(vm.GetPlacement().GetVcpus(), 1)
-		stats.MemoryBytes = vm.GetPlacement().GetMemoryMib() * mib
+		stats.Vcpus = max(vm.GetPlacement().GetVcpus(), vm.Spec.GetVcpus())
+
+		resources := record.ResourcesOf(vm.Placement)
+		stats.MemoryBytes = (resources.MemoryMiB + resources.GrowthMiB) * mib
+		stats.MemoryReservedBytes = placement.HostOf(host, 0).MemoryOf(resources) * mib
+		stats.MemoryExcess = vmspec.MemoryExcess(vm)
 		list = append(list, stats)
 	}
 	return list

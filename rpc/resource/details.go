@@ -2,10 +2,12 @@ package resource
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -87,6 +89,9 @@ func isolationNotes(facts *logv1.HostFacts) (notes []string) {
 		cgroups += "; " + why
 	}
 	notes = append(notes, cgroups)
+	if !slices.Contains(isolation.GetBounds(), bootspec.MemoryController) {
+		notes = append(notes, "no overcommit of memory: each VM reserves all its memory, because the cgroup controller memory is missing")
+	}
 
 	if users := isolation.GetUsers(); users != "" {
 		notes = append(notes, "each VM of an image runs as its own user: "+users)

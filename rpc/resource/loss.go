@@ -42,6 +42,7 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 		DegradedVolumes:    forecast.Degraded,
 		AbsentNodes:        absent,
 		NonFreezingNodes:   forecast.NonFreezing,
+		MemoryExcesses:     forecast.MemoryExcesses(),
 	}
 
 	explained := 0

@@ -3,6 +3,7 @@ package resource
 import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -70,6 +71,7 @@ func addHostStatus(status *blixardv1.NodeStatus, view *cluster.State, node *logv
 		status.Allocated = &blixardv1.NodeResources{}
 		if host.Allocated != nil {
 			status.Allocated = convertResources(host.Allocated)
+			status.Allocated.MemoryBytes = record.ReservedMemoryMiB(host) * mib
 		}
 	}
 

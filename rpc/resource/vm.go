@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -79,6 +80,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		RestartPending:   restartPending(vm),
 		FromTemplate:     status.GetFromTemplate(),
 		MemoryMessage:    record.DescribeMemory(vm),
+		MemoryExcess:     vmspec.MemoryExcess(vm),
 		Resizing:         isResizing(vm),
 		RestoreSnapshot:  vm.GetRestore().GetName(),
 		Finished:         record.HasFinished(vm),

@@ -42,9 +42,9 @@ type incarnation struct {
 
 // reservation is the reservation of one VM on a node, or the sum for a node.
 type reservation struct {
-	node                      uint64
-	vcpus, memoryMiB, diskMiB uint64
-	vms                       uint64
+	node                                 uint64
+	vcpus, memoryMiB, growthMiB, diskMiB uint64
+	vms                                  uint64
 }
 
 func (ck *capacityChecker) subscribe(w *env) {
@@ -64,6 +64,7 @@ func (ck *capacityChecker) subscribe(w *env) {
 func (r reservation) plus(other reservation) reservation {
 	r.vcpus += other.vcpus
 	r.memoryMiB += other.memoryMiB
+	r.growthMiB += other.growthMiB
 	r.diskMiB += other.diskMiB
 	r.vms += other.vms
 	return r
@@ -72,6 +73,7 @@ func (r reservation) plus(other reservation) reservation {
 func (r reservation) minus(other reservation) reservation {
 	r.vcpus -= other.vcpus
 	r.memoryMiB -= other.memoryMiB
+	r.growthMiB -= other.growthMiB
 	r.diskMiB -= other.diskMiB
 	r.vms -= other.vms
 	return r
@@ -107,7 +109,7 @@ func (ck *capacityChecker) checkDeallocated(w *env, latest *newest.State, vm *lo
 	}
 
 	placement := vm.Placement
-	reservesResources := placement.GetVcpus() != 0 || placement.GetMemoryMib() != 0 || len(placement.GetPorts()) > 0
+	reservesResources := fit.Accounted(placement) != fit.Size{} || len(placement.GetPorts()) > 0
 	if reservesResources {
 		w.FailRun(accountedAsAsked, "index %d: %s is deallocated, and has the placement %v", latest.Index, vm.Name, placement)
 	}
@@ -155,7 +157,7 @@ func certainlyFitsHost(latest *newest.State, vm *logv1.VM) bool {
 	if vmspec.NixBuilt(vm.Spec) { // a Nix build also needs ports, and room for its fallback
 		return false
 	}
-	if !fit.HasFree(node, latest.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) {
+	if !fit.HasFree(node, latest.Meta.Settings, fit.SizeOf(vm.Spec)) {
 		return false
 	}
 
@@ -221,6 +223,7 @@ func (ck *capacityChecker) setReservation(name string, placement *logv1.Placemen
 			node:      placement.NodeId,
 			vcpus:     uint64(placement.Vcpus),
 			memoryMiB: placement.MemoryMib,
+			growthMiB: placement.GrowthMib,
 			diskMiB:   placement.DiskMib,
 			vms:       1,
 		}
@@ -276,6 +279,7 @@ func (ck *capacityChecker) checkNode(w *env, latest *newest.State, id uint64) {
 		node:      used.node,
 		vcpus:     uint64(allocated.GetVcpus()),
 		memoryMiB: allocated.GetMemoryMib(),
+		growthMiB: allocated.GetGrowthMib(),
 		diskMiB:   allocated.GetDiskMib(),
 		vms:       uint64(node.Host.GetInstances()),
 	}
@@ -291,6 +295,9 @@ func (ck *capacityChecker) checkNode(w *env, latest *newest.State, id uint64) {
 	capacity := w.MachineOf(id).Capacity
 	overcommitMilli := uint64(latest.Meta.GetSettings().GetVcpuOvercommitMilli())
 	exceedsCPUs := used.vcpus*1000 > uint64(capacity.Vcpus)*overcommitMilli
+	if !w.MachineOf(id).HasMemoryController() {
+		used.memoryMiB += used.growthMiB
+	}
 	exceedsMemory := used.memoryMiB > capacity.MemoryMib
 
 	// The files that a restored cluster finds exist already, so they may exceed the disk.
@@ -330,11 +337,10 @@ func (ck *capacityChecker) checkReservation(w *env, state *cluster.State, vm *lo
 	// Once the newest spec runs, no other one can, so the reservation must be exact.
 	mustBeExact := vm.GetStatus().GetSpecGeneration() == vm.SpecGeneration
 	for _, spec := range ck.runnableSpecs(state, vm) {
-		isTooSmall := placement.Vcpus < spec.Vcpus || placement.MemoryMib < spec.MemoryMiB()
-		isExact := placement.Vcpus == spec.Vcpus && placement.MemoryMib == spec.MemoryMiB()
-		if isTooSmall || (mustBeExact && !isExact) {
-			w.FailRun(accountedAsAsked, "VM %s asks for %d vcpus and %d MiB in a spec that may run, accounted are %d and %d",
-				vm.Name, spec.Vcpus, spec.MemoryMiB(), placement.Vcpus, placement.MemoryMib)
+		asked := fit.SizeOf(spec)
+		has := fit.Accounted(placement)
+		if !has.Covers(asked) || (mustBeExact && has != asked) {
+			w.FailRun(accountedAsAsked, "VM %s asks for %+v in a spec that may run, accounted is %+v", vm.Name, asked, has)
 		}
 	}
 }

@@ -171,7 +171,7 @@ func hasRoomElsewhere(latest *newest.State, vm *logv1.VM) bool {
 		return hasVolumesOn(latest, node, vm) &&
 			fit.HasLabels(node, vm) &&
 			fit.HasFeatures(node, vm) &&
-			fit.HasFree(node, latest.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB())
+			fit.HasFree(node, latest.Meta.Settings, fit.SizeOf(vm.Spec))
 	})
 }
 

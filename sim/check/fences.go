@@ -231,7 +231,7 @@ func couldTakeVM(latest *newest.State, host *logv1.Node, vm *logv1.VM) bool {
 	if !takesVMs || !isEquipped {
 		return false
 	}
-	if !fit.HasFree(host, latest.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) {
+	if !fit.HasFree(host, latest.Meta.Settings, fit.SizeOf(vm.Spec)) {
 		return false
 	}
 

@@ -22,9 +22,8 @@ const (
 
 // vmNeeds is what the next host of a VM must have.
 type vmNeeds struct {
-	vcpus     uint32
-	memoryMiB uint64
-	diskMiB   uint64
+	size    fit.Size
+	diskMiB uint64
 	// volumeHosts has, for each existing volume, the hosts that have it.
 	volumeHosts [][]uint64
 }
@@ -74,7 +73,7 @@ func (needs vmNeeds) areMetBy(node *logv1.Node, settings *logv1.Settings) bool {
 	}
 
 	hasDisk := node.Host.Allocated.GetDiskMib()+needs.diskMiB <= node.Host.Facts.GetCapacity().GetDiskMib()
-	return hasDisk && fit.HasFree(node, settings, needs.vcpus, needs.memoryMiB)
+	return hasDisk && fit.HasFree(node, settings, needs.size)
 }
 
 // suits reports whether a host has the ports, devices, labels, features, peers and shares that a VM needs.
@@ -89,7 +88,7 @@ func (w *env) suits(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
 }
 
 func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {
-	needs := vmNeeds{vcpus: vm.Spec.Vcpus, memoryMiB: vm.Spec.MemoryMiB(), diskMiB: readOnlyMiB(vm.Spec)}
+	needs := vmNeeds{size: fit.SizeOf(vm.Spec), diskMiB: readOnlyMiB(vm.Spec)}
 	for _, hold := range vm.Volumes {
 		if !hold.Leaving {
 			needs.addVolume(state, vm, state.Volume(hold.Volume), when)
@@ -102,8 +101,7 @@ func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {
 	// The last built spec runs until the newest is built.
 	for _, earlier := range slices.Backward(state.History(vm.Name)) {
 		if earlier.Runner != nil {
-			needs.vcpus = max(needs.vcpus, earlier.Spec.Vcpus)
-			needs.memoryMiB = max(needs.memoryMiB, earlier.Spec.MemoryMiB())
+			needs.size = needs.size.Max(fit.SizeOf(earlier.Spec))
 			break
 		}
 	}

@@ -4,19 +4,49 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // memoryChecker checks that a guest's boot memory stays reserved on its host while it runs, regardless
-// of its balloon.
+// of its balloon. A machine never runs out of memory, and restarts only the guest that is furthest above its reservation.
 type memoryChecker struct{}
 
-const accounted = "what runs is accounted"
+const (
+	accounted        = "what runs is accounted"
+	reservationHolds = "a reservation holds"
+)
 
 func (ck *memoryChecker) subscribe(w *env) {
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
+	on(w, func(e world.GuestDisplaced) { ck.checkVictim(w, e.Guest) })
+	on(w, func(e world.MemoryUsed) { ck.checkMachine(w, e.Machine) })
+}
+
+// checkMachine checks that the guests leave memory for the daemon and the shims.
+func (ck *memoryChecker) checkMachine(w *env, m *world.Machine) {
+	const systemMiB = 256
+	if m.UsedMiB()+systemMiB > m.MemoryMiB() {
+		w.FailRun(reservationHolds, "the guests of %s use %d of its %d MiB", m.Name, m.UsedMiB(), m.MemoryMiB())
+	}
+}
+
+func (ck *memoryChecker) checkVictim(w *env, victim *world.Guest) {
+	excessMiB := func(g *world.Guest) int { return int(g.UsedMiB) - int(fit.SizeOf(g.Dir.SizedBy).ReservedMiB) }
+	if excessMiB(victim) <= 0 {
+		w.FailRun(reservationHolds, "%s is ended with %d MiB, which is within its reservation", victim.Instance, victim.UsedMiB)
+	}
+
+	precisionMiB := int(victim.Machine.MemoryMiB()/1000) + 1 // docs/spec/memory.md
+	for _, other := range victim.Machine.Guests {
+		if excessMiB(other) > excessMiB(victim)+precisionMiB {
+			w.FailRun(reservationHolds, "%s is ended %d MiB above its reservation, and %s runs %d MiB above its own",
+				victim.Instance, excessMiB(victim), other.Instance, excessMiB(other))
+		}
+	}
 }
 
 func (ck *memoryChecker) onGuestStart(w *env, g *world.Guest) {
@@ -29,7 +59,10 @@ func (ck *memoryChecker) onGuestStart(w *env, g *world.Guest) {
 // onEntry checks the guests of VMs whose reservation has changed.
 func (ck *memoryChecker) onEntry(w *env, latest *newest.State) {
 	for _, change := range latest.ChangedVMs {
-		if change.New == nil || change.Old.GetPlacement().GetMemoryMib() == change.New.Placement.GetMemoryMib() {
+		if vocab.ReasonOf(change.New.GetStatus()) == vocab.Displaced && change.New.FinishedRun > change.Old.GetFinishedRun() {
+			w.FailRun(reservationHolds, "%s is not restarted after its host has run short", change.New.Name)
+		}
+		if change.New == nil || fit.Accounted(change.Old.GetPlacement()) == fit.Accounted(change.New.Placement) {
 			continue
 		}
 		w.EachGuest(func(guest *world.Guest) {
@@ -47,9 +80,9 @@ func (ck *memoryChecker) checkGuest(w *env, guest *world.Guest, vm *logv1.VM) {
 		}
 
 		w.checks["memory"]++
-		if guest.BootMiB > placement.MemoryMib {
-			w.FailRun(accounted, "%s: %s was started with %d MiB, and %d are accounted to %s",
-				guest.Machine.Name, guest.Instance, guest.BootMiB, placement.MemoryMib, vm.Name)
+		if started := fit.SizeOf(guest.Dir.SizedBy); !fit.Accounted(placement).Covers(started) {
+			w.FailRun(accounted, "%s: %s was started with %+v, and %+v is accounted to %s",
+				guest.Machine.Name, guest.Instance, started, fit.Accounted(placement), vm.Name)
 		}
 	}
 }

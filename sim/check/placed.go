@@ -108,7 +108,7 @@ func (ck *placedChecker) checkPriority(w *env, latest *newest.State, vm *logv1.V
 			continue
 		}
 
-		needsMore := spec.Vcpus > vm.Spec.Vcpus || spec.MemoryMiB() > vm.Spec.MemoryMiB() || len(spec.Require) > 0
+		needsMore := !fit.SizeOf(vm.Spec).Covers(fit.SizeOf(spec)) || len(spec.Require) > 0
 		if needsMore || w.awaitsRestore(waiting) || waitsForDisk(latest, waiting, vm.Placement.NodeId) {
 			continue
 		}

@@ -138,7 +138,7 @@ type finalExit struct {
 func (ck *policyChecker) onExit(w *env, dir *world.Dir) {
 	// The restart policy doesn't apply to these exits.
 	wasAskedToStop := dir.AskedToStop == dir.Exit.Instance
-	if wasAskedToStop || isOneOf(dir.Reason, vocab.Interrupted, vocab.Rebooted) {
+	if wasAskedToStop || isOneOf(dir.Reason, vocab.Interrupted, vocab.Rebooted, vocab.Displaced) {
 		delete(ck.lastExit, dir.UID)
 		return
 	}

@@ -102,6 +102,7 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 		BootedMemoryMib:    observed.BootedMemoryMib,
 		MemoryMib:          observed.MemoryMib,
 		MemoryMessage:      observed.MemoryMessage,
+		SustainedMemoryMib: observed.SustainedMemoryMib,
 		FromTemplate:       observed.FromTemplate,
 		Suspensions:        observed.Suspensions,
 		AssignmentRevision: observed.AssignmentRevision,

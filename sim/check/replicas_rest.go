@@ -140,7 +140,7 @@ func couldTakeOver(state *cluster.State, machine *world.Machine, vm *logv1.VM) b
 		fit.HasFeatures(node, vm) &&
 		!fit.MayBeCutOff(node, vm, state.Node) &&
 		fit.HasFreePortsAndDevices(state, node, vm) &&
-		vm.Spec.MemoryMiB() <= machine.Capacity.MemoryMib
+		fit.SizeOf(vm.Spec).MemoryOn(node) <= machine.Capacity.MemoryMib
 }
 
 // hostsOf returns the hosts on which a VM can start with a volume that has a host.

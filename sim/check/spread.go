@@ -72,7 +72,7 @@ func couldTake(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
 		fit.HasLabels(node, vm) &&
 		fit.HasFeatures(node, vm) &&
 		!fit.MayBeCutOff(node, vm, nodeByID) &&
-		fit.HasFree(node, latest.Meta.Settings, vm.Placement.Vcpus, vm.Placement.MemoryMib)
+		fit.HasFree(node, latest.Meta.Settings, fit.Accounted(vm.Placement))
 }
 
 // hostRanking orders the hosts as they were before the newest entry has placed a VM.
@@ -98,10 +98,10 @@ func (r hostRanking) rank(node *logv1.Node) float64 {
 func (r hostRanking) load(node *logv1.Node) float64 {
 	allocated := node.Host.Allocated
 	vcpus := allocated.GetVcpus()
-	memoryMiB := allocated.GetMemoryMib()
+	memoryMiB := fit.Accounted(allocated).MemoryOn(node)
 	if own := r.vm.Placement; own.NodeId == node.Id {
 		vcpus -= own.Vcpus
-		memoryMiB -= own.MemoryMib
+		memoryMiB -= fit.Accounted(own).MemoryOn(node)
 	}
 
 	capacity := node.Host.Facts.Capacity

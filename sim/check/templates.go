@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -41,6 +42,10 @@ func (ck *templateChecker) onLoad(w *env, e world.TemplateLoaded) {
 
 // requiresBoot reports whether a spec rules out a start from a template.
 func requiresBoot(spec *blixardv1.VMSpec) bool {
+	if size := fit.SizeOf(spec); size.ReservedMiB < size.FullMiB {
+		return true
+	}
+
 	isContainer := spec.GetBoot().GetProgram() != nil
 	usesHost := len(spec.Shares) > 0 || len(spec.Devices) > 0
 	return spec.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || usesHost || !isContainer

@@ -141,6 +141,8 @@ var numbers = map[protoreflect.FullName][]int64{
 	"host_port":                      {8000, 8001},
 	"guest_port":                     {80},
 	"cpu_shares":                     {0, 2, 512, 4096},
+	"memory_reservation_bytes":       {64 << 20, 128 << 20},
+	"vcpu_reservation":               {1, 2},
 	"vsock_cid":                      {3, 4},
 	"bytes_per_second":               {1 << 20, 1 << 24},
 	"burst_bytes":                    {1 << 20, 1 << 24},

@@ -37,6 +37,7 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 	if spec.GetNixos() != nil && d.IntN(2) == 0 {
 		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
 		spec.MemoryBytes = 500 * blixardv1.MiB
+		spec.MemoryReservationBytes = min(spec.MemoryReservationBytes, spec.MemoryBytes)
 	}
 
 	if err := vmspec.ValidateVM(name, spec); err != nil {
@@ -129,6 +130,7 @@ func (d fieldDrawer) makeFlake(name string, spec *blixardv1.VMSpec) {
 	}
 	spec.Vcpus = 0
 	spec.MemoryBytes = 0
+	spec.MemoryReservationBytes = 0
 
 	d.varyField(flake.Config.ProtoReflect())
 	flake.Config.HostPaths = append(flake.Config.HostPaths, flake.Config.HostVolumes...) // as an evaluation does

@@ -155,6 +155,7 @@ func DrawSpec(r *rand.Rand, name string, leaseMs uint32, workload *Workload) *bl
 	drawDisks(spec, mark)
 	drawRouted(spec, name, mark)
 	drawService(spec, name, mark)
+	drawReservations(spec, mark, workload.Reservations)
 	if mark.salted(74).oneIn(6) {
 		spec.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
 	}
@@ -172,6 +173,16 @@ func DrawSpec(r *rand.Rand, name string, leaseMs uint32, workload *Workload) *bl
 		}
 	}
 	return spec
+}
+
+// drawReservations lets a share of the VMs reserve only a part of their size.
+func drawReservations(spec *blixardv1.VMSpec, mark lot, share float64) {
+	if mark.salted(79).fraction() >= share {
+		return
+	}
+	sixteenths := []uint64{1, 1, 2, 4, 12}[mark.salted(80).below(5)]
+	spec.MemoryReservationBytes = spec.MemoryMiB() * sixteenths / 16 * blixardv1.MiB
+	spec.VcpuReservation = uint32(mark.salted(81).below(2))
 }
 
 // A lot is one random number from which several choices derive. A further choice thus needs no draw, and changes no other.

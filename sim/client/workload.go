@@ -58,6 +58,8 @@ type Workload struct {
 
 	// Shares is the probability that an image VM has a share. If it is set, not every host supports shares.
 	Shares float64
+	// Reservations is the probability that a VM reserves only a part of its memory.
+	Reservations float64
 	// NixShares lets the NixOS VMs read a directory of their host.
 	NixShares bool
 	// Templates is the probability that an eligible VM uses templates.

@@ -34,7 +34,7 @@ var kinds = []drawable{
 	NixCollect{}, Traitor{}, Readdress{}, BrokenShutdown{}, BlockTunnel{}, GuestBootChange{}, RouterCrash{},
 	Promoted{}, Demoted{}, Substitute{}, Haste{}, DatabaseLost{}, HostHung{},
 	CopyShrinks{}, CopyGoesBack{}, CopyRots{}, BadBlock{}, CopySlow{}, CopyHostile{},
-	Outage{}, AllCrash{}, Unanswered{}, Restart{}, Lag{},
+	Outage{}, AllCrash{}, Unanswered{}, Restart{}, Lag{}, GuestsGrow{},
 }
 
 // Names has the names of kinds, in the same order.

@@ -2,11 +2,13 @@ package fault
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -113,6 +115,35 @@ func (f GuestDiskFull) inject(w *target) bool {
 		}
 	})
 	return true
+}
+
+// GuestsGrow makes the guests of a machine use all their memory. Those with their bit in Modest use only their reservation.
+type GuestsGrow struct{ Node, Modest world.Number }
+
+func (GuestsGrow) draw(d drawer) Fault {
+	return GuestsGrow{d.drawNode(), world.Number(d.IntN(256) & d.IntN(256))}
+}
+
+func (f GuestsGrow) inject(w *target) (hasGrown bool) {
+	m := w.MachineAt(f.Node)
+	if m == nil {
+		return false
+	}
+
+	for i, guest := range slices.Clone(m.Guests) {
+		wasDisplaced := guest.Dir.Guest != guest
+		if wasDisplaced || !guest.Executes() {
+			continue
+		}
+
+		mib := guest.BootMiB
+		if f.Modest>>i&1 == 1 {
+			mib = bootspec.ReservedMiB(guest.Dir.SizedBy)
+		}
+		guest.UseMemory(mib)
+		hasGrown = true
+	}
+	return hasGrown
 }
 
 // GuestSick makes a guest fail all further health probes.

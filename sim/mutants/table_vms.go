@@ -168,6 +168,11 @@ var vmBugs = []Mutant{
 		Name: "BalloonCredited", What: "what a guest's balloon has taken is given to other VMs",
 		Caught: []string{accounted, asked}, Harder: sim.Ballooning,
 	},
+	// Reservations.
+	{
+		Name: "LargestIsDisplaced", What: "a host that runs short ends its largest VM, whatever that has reserved",
+		Caught: []string{"a reservation holds"}, Harder: sim.Overcommitted,
+	},
 	// Container images.
 	{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",

@@ -12,6 +12,7 @@ import (
 
 // recordBootMemory records the memory that an instance starts with.
 func (d *Dir) recordBootMemory(a vmm.Action) {
+	d.SizedBy = a.Assignment.GetSpec()
 	d.bootMiB = a.Assignment.GetSpec().MemoryMiB()
 	d.Balloon = a.Assignment.GetSpec().GetBoot() != nil
 	d.memoryMiB = d.bootMiB

@@ -198,6 +198,10 @@ type (
 	RootsChanged struct{ Machine *Machine }
 	// GuestStarted has a guest that begins to run: after its fork, its template or a takeover.
 	GuestStarted struct{ Guest *Guest }
+	// GuestDisplaced has a guest that the OOM killer is about to end.
+	GuestDisplaced struct{ Guest *Guest }
+	// MemoryUsed has a machine on which a guest has grown or shrunk, after any kills.
+	MemoryUsed struct{ Machine *Machine }
 	// GuestResumed has a guest that runs again after a failed migration.
 	GuestResumed struct{ Guest *Guest }
 	// GuestSuspended has a guest that has stopped executing, because its shim has frozen it.
@@ -309,6 +313,8 @@ func (ExitRecorded) isEvent()     {}
 func (DirRemoved) isEvent()       {}
 func (RootsChanged) isEvent()     {}
 func (GuestStarted) isEvent()     {}
+func (GuestDisplaced) isEvent()   {}
+func (MemoryUsed) isEvent()       {}
 func (GuestResumed) isEvent()     {}
 func (GuestHandedOver) isEvent()  {}
 func (GuestTakenOver) isEvent()   {}

@@ -209,7 +209,8 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		DiskShortage: m.diskShortage(), Links: []string{"br0", "eth0"}[m.Index%2:], BridgeHelper: m.Index%3 > 0, DiskFiles: m.HoldsForks(),
 		DiskHangs: m.hasNoticedHang(),
 		Freezes:   m.CanFreeze(), FreezesWhy: m.freezesWhy(),
-		HostOnly: !m.Server && m.Index%3 == 0,
+		Isolation: m.isolation(),
+		HostOnly:  !m.Server && m.Index%3 == 0,
 	})
 }
 

@@ -118,6 +118,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		case g != nil:
 			r.Incoming = g.Incoming
 			r.Boot = g.recordedBoot
+			r.SustainedMiB = g.sustainedMiB
 			if s := g.Outgoing; s != nil {
 				r.Outgoing = vmm.Outgoing{
 					Migration: s.id, Failed: s.failed != "", Message: s.failed,

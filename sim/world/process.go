@@ -64,6 +64,7 @@ type Dir struct {
 	// unknown).
 	bootMiB   uint64
 	Balloon   bool
+	SizedBy   *blixardv1.VMSpec // the spec of the newest start
 	memoryMiB uint64
 
 	Shim          *Shim
@@ -154,8 +155,9 @@ type Guest struct {
 	AwaitsResume   bool   // has loaded a snapshot's memory, but not resumed yet
 	snapshotMemory uint64 // that memory
 
-	BootMiB, MemoryMiB uint64 // memory at boot, and after ballooning
-	Greedy             bool   // ignores its balloon
+	BootMiB, MemoryMiB    uint64 // memory at boot, and after ballooning
+	Greedy                bool   // ignores its balloon
+	UsedMiB, sustainedMiB uint64 // on its host: see memory.go
 
 	awaitsTemplate, FromTemplate, NeedsIdentity bool // waits for its template; has resumed from it; has not received its identity since
 

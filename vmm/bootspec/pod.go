@@ -105,6 +105,8 @@ func SpecOf(pod *blixardv1.VMSpec, container *blixardv1.Container) *blixardv1.VM
 	spec := logv1.Shallow(pod)
 	spec.Vcpus = container.GetVcpus()
 	spec.MemoryBytes = container.GetMemoryBytes()
+	spec.MemoryReservationBytes = container.GetMemoryReservationBytes()
+	spec.VcpuReservation = container.GetVcpuReservation()
 	spec.CpuShares = container.GetCpuShares()
 	spec.Interfaces = container.GetInterfaces()
 	spec.Volumes = container.GetVolumes()
@@ -141,6 +143,8 @@ func WithSpec(container *blixardv1.Container, spec *blixardv1.VMSpec) *blixardv1
 	next := logv1.Shallow(container)
 	next.Vcpus = spec.Vcpus
 	next.MemoryBytes = spec.MemoryBytes
+	next.MemoryReservationBytes = spec.MemoryReservationBytes
+	next.VcpuReservation = spec.VcpuReservation
 	next.CpuShares = spec.CpuShares
 	next.Interfaces = spec.Interfaces
 	next.Volumes = spec.Volumes

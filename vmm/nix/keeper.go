@@ -43,8 +43,8 @@ const (
 	codeSignal = 128
 	// codeExec is the exit code if nix could not be executed.
 	codeExec = 126
-	// oomScoreAdj makes the OOM killer choose nix and its builders before any VM.
-	oomScoreAdj = "500"
+	// oomScoreAdj makes the OOM killer choose nix and its builders before any VM that is within its reservation.
+	oomScoreAdj = "1000"
 )
 
 // Any program that imports this package can act as a keeper, without changes to its main.

@@ -95,9 +95,8 @@ func (v *vm) interpretExit(state shimclient.State) *vmm.Exit {
 	}
 
 	exit := translateExit(*state.Exit, session, wasReady)
-	if exit.Reason == vocab.Crashed && v.wasOOMKilled() {
-		exit.Reason = vocab.Starved
-		exit.Message = oomMessage
+	if !isEndedByHost(exit) && exit.Code != 0 && v.wasOOMKilled() { // the end of a helper may have been noticed first
+		exit = v.explainOOMKill()
 	}
 
 	wasEndedOnPurpose := exit.Reason == vocab.Killed || exit.Reason == vocab.Lapsed

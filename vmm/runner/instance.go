@@ -34,6 +34,7 @@ func (v *vm) watchInstance() {
 	v.unwatch = cancel
 	v.bootWatcher = v.watchBoot(ctx)
 	v.watchExit(ctx)
+	v.watchMemory(ctx)
 	v.watchSuspension(ctx)
 	v.followContainers()
 }
@@ -47,6 +48,7 @@ func (v *vm) openSession() {
 	v.session = v.h.driverOf(v.rec).OpenSession(v.paths, func(state driver.State) {
 		v.q.push(func() {
 			if v.isAliveAs(instance) && v.sessionID == sessionID {
+				v.rankForOOMKiller() // watchMemory may have missed the fork of the hypervisor
 				v.onGuestState(state)
 			}
 		})

@@ -92,9 +92,3 @@ func (v *vm) removeCgroup() error {
 	}
 	return v.h.cgroups.Remove(v.uid)
 }
-
-// wasOOMKilled reports whether the kernel killed the newest attempt for exceeding its memory limit.
-func (v *vm) wasOOMKilled() bool { return v.h.cgroups != nil && v.h.cgroups.WasOOMKilled(v.uid) }
-
-const oomMessage = "the VM used more memory than the limit for its spec and its hypervisor (memory.max of its cgroup), and was ended: " +
-	"use more memory (vm update --memory)"

@@ -85,6 +85,8 @@ type record struct {
 	// query, or 0 if unknown.
 	BootMiB   uint64 `json:"bootMiB,omitempty"`
 	MemoryMiB uint64 `json:"memoryMiB,omitempty"`
+	// ReservedMiB is the reservation of an instance that has more memory than that, and otherwise 0.
+	ReservedMiB uint64 `json:"reservedMiB,omitempty"`
 
 	// Restoring is the RestoreFrom.Index of a restore whose guest has not run yet.
 	Restoring uint64 `json:"restoring,omitempty"`

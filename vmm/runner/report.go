@@ -66,6 +66,7 @@ func (v *vm) describeGuest(report *vmm.Report) {
 	report.FromTemplate = v.rec.Template != ""
 	report.BootMiB = v.rec.BootMiB
 	report.MemoryMiB = v.rec.MemoryMiB
+	report.SustainedMiB = v.sustainedMiB
 
 	report.Outgoing = v.outgoing
 	if v.rec.Incoming {

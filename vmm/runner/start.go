@@ -136,6 +136,7 @@ func (v *vm) newRecord(drv driver.Driver, action vmm.Action) *record {
 		Incoming:       action.Verb == vmm.Receive,
 		Boot:           v.h.bootID,
 		NeverRan:       action.Verb == vmm.Start && hasNeverRun,
+		ReservedMiB:    vmm.PartialReservationMiB(assignment.GetSpec()),
 		startValues:    startValues{StopGraceMs: assignment.GetSpec().StopGraceMs(), Restarts: action.Restarts},
 	}
 	if rec.Incoming {

@@ -19,7 +19,7 @@ type Usage struct {
 	UID string
 	// CPUSeconds is user plus system time. An exited child is included once its parent has reaped it.
 	CPUSeconds  float64
-	MemoryBytes uint64 // resident; shared pages are counted in each process
+	MemoryBytes uint64 // as in cgroup.Tree.MemoryBytes; without that controller, the sum of the resident sizes
 	// ReadBytes and WrittenBytes are the storage I/O of the processes that the daemon may inspect.
 	ReadBytes, WrittenBytes uint64
 	Processes               int
@@ -75,6 +75,9 @@ func (h *Host) Usage() []Usage {
 func (v *vm) measureUsage(ctx context.Context, proc procfs.FS, processes driver.ProcessTree) *Usage {
 	usage := &Usage{UID: v.uid}
 	usage.addProcesses(proc, processes)
+	if v.h.memoryLimitMiB != 0 {
+		usage.MemoryBytes = v.h.cgroups.MemoryBytes(v.uid)
+	}
 
 	v.mu.Lock()
 	diskStats := v.diskStats

@@ -208,7 +208,7 @@ func collectHosts(view *cluster.State, gauge gaugeFunc) {
 
 		allocated := node.Host.GetAllocated()
 		gauge(descAllocated, float64(allocated.GetVcpus()), node.Name, "vcpus")
-		gauge(descAllocated, float64(allocated.GetMemoryMib()*mib), node.Name, "memory_bytes")
+		gauge(descAllocated, float64(record.ReservedMemoryMiB(node.Host)*mib), node.Name, "memory_bytes")
 		gauge(descAllocated, float64(allocated.GetDiskMib()*mib), node.Name, "disk_bytes")
 	}
 

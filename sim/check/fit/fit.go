@@ -21,11 +21,11 @@ func ReservedMiB(v *logv1.ClusterVolume, sizeMiB uint64) uint64 {
 }
 
 // HasFree reports whether a host has so many free CPUs, with overcommit, and so much free memory.
-func HasFree(n *logv1.Node, s *logv1.Settings, vcpus uint32, memoryMiB uint64) bool {
+func HasFree(n *logv1.Node, s *logv1.Settings, size Size) bool {
 	capacity := n.GetHost().GetFacts().GetCapacity()
 	allocated := n.GetHost().GetAllocated()
-	hasCPUs := uint64(allocated.GetVcpus()+vcpus)*1000 <= uint64(capacity.GetVcpus())*uint64(s.GetVcpuOvercommitMilli())
-	hasMemory := allocated.GetMemoryMib()+memoryMiB <= capacity.GetMemoryMib()
+	hasCPUs := uint64(allocated.GetVcpus()+size.VCPUs)*1000 <= uint64(capacity.GetVcpus())*uint64(s.GetVcpuOvercommitMilli())
+	hasMemory := Accounted(allocated).MemoryOn(n)+size.MemoryOn(n) <= capacity.GetMemoryMib()
 	return hasCPUs && hasMemory
 }
 

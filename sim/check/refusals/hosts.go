@@ -1,19 +1,12 @@
 package refusals
 
 import (
-	"cmp"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world/newest"
-)
-
-// The size of a VM whose spec names none.
-const (
-	defaultVCPUs     = 1
-	defaultMemoryMiB = 512
 )
 
 // hasFree reports whether a host has the vCPUs and the memory for a spec. own, if not nil, is a placement on that host
@@ -23,12 +16,10 @@ func (p *prediction) hasFree(node *logv1.Node, spec *blixardv1.VMSpec, own *logv
 	usedByOthers := &logv1.Resources{
 		Vcpus:     used.GetVcpus() - own.GetVcpus(),
 		MemoryMib: used.GetMemoryMib() - own.GetMemoryMib(),
+		GrowthMib: used.GetGrowthMib() - own.GetGrowthMib(),
 	}
 	withoutOwn := &logv1.Node{Host: &logv1.HostState{Facts: node.GetHost().GetFacts(), Allocated: usedByOthers}}
-
-	vcpus := cmp.Or(spec.GetVcpus(), defaultVCPUs)
-	memoryMiB := cmp.Or(spec.MemoryMiB(), defaultMemoryMiB)
-	return fit.HasFree(withoutOwn, p.Meta().Settings, vcpus, memoryMiB)
+	return fit.HasFree(withoutOwn, p.Meta().Settings, fit.SizeOf(spec))
 }
 
 // cannotFit reports whether a host lacks the vCPUs, the memory or a label for a spec.

@@ -30,6 +30,7 @@ func CanRevertTo(g *logv1.Generation, snapshot *logv1.VMSnapshot) bool {
 func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 	guest := logv1.Clone(&blixardv1.VMSpec{
 		Hypervisor: s.Hypervisor, Machine: s.Machine, Vcpus: s.Vcpus, MemoryBytes: s.MemoryBytes, Source: s.Source,
+		MemoryReservationBytes: s.MemoryReservationBytes, VcpuReservation: s.VcpuReservation,
 		Interfaces: s.Interfaces, Volumes: s.Volumes, Shares: s.Shares, Devices: s.Devices, Secrets: s.Secrets, Health: s.Health,
 	})
 	for _, nic := range guest.NetworkInterfaces() {

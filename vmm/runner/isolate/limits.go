@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
 )
 
@@ -35,14 +36,16 @@ const (
 func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 	spec := a.GetSpec()
 	vcpus := uint64(max(spec.GetVcpus(), 1))
+	reservedVCPUs := uint64(max(bootspec.ReservedVCPUs(spec), 1))
 	shares := uint64(cmp.Or(spec.GetCpuShares(), defaultShares))
 	helpers := uint64(len(spec.GetVolumes()) + len(spec.GetShares()))
 
 	limits := cgroup.Limits{
-		MemoryBytes: memoryLimitMiB(a, emulates) << 20,
-		CPUs:        vcpus*oneCPU + overheadCPU,
-		Weight:      vcpus * ordinaryWeight * shares / defaultShares,
-		Processes:   vcpus + vmTasks + helpers*deviceTasks,
+		MemoryBytes:   memoryLimitMiB(a, emulates) << 20,
+		ReservedBytes: bootspec.ReservedMiB(spec) << 20,
+		CPUs:          vcpus*oneCPU + overheadCPU,
+		Weight:        reservedVCPUs * ordinaryWeight * shares / defaultShares,
+		Processes:     vcpus + vmTasks + helpers*deviceTasks,
 	}
 	if spec.GetProcess() != nil {
 		limits.Processes = programTasks

@@ -55,8 +55,9 @@ const (
 	maxDoublings = 9
 	// lockInterval is the pause between two attempts to get the lock of a template from another daemon.
 	lockInterval = 200 * time.Millisecond
-	// sweepInterval is how long the memory of a template stays loaded without a VM, at most.
-	sweepInterval = 10 * time.Minute
+	// sweepInterval is how long the memory of a template stays loaded without a VM, at most. A sealed copy is
+	// larger than all else that an idle node has.
+	sweepInterval = time.Minute
 	// queueTimeout is longer than any wait in Store.wanted.
 	queueTimeout = time.Hour
 	// minFreeBytes must be free before a template is created.

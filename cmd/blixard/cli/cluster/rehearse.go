@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/rehearse"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -222,7 +223,20 @@ func printEachLoss(w io.Writer, losses []*blixardv1.Loss) {
 	if len(survived) > 0 {
 		fmt.Fprintln(w, output.OneLine(survivalText(survived))+".")
 	}
+	for _, note := range excessNotes(survived...) {
+		fmt.Fprintln(w, output.OneLine(note))
+	}
 	printAbsent(w, losses[0])
+}
+
+// excessNotes returns one note for each VM that stays above its reservation, and that one of the losses affects.
+func excessNotes(losses ...*blixardv1.Loss) (notes []string) {
+	for _, loss := range losses {
+		for _, excess := range loss.MemoryExcesses {
+			notes = append(notes, vmspec.DescribeExcess(excess))
+		}
+	}
+	return sortedSet(notes)
 }
 
 // survivalText returns a sentence without a period about the losses that the cluster would survive.
@@ -362,7 +376,7 @@ func onRemainingHosts(n int) string {
 	return "on remaining hosts are"
 }
 
-// lossNotes returns the sentences about the volumes, the hosts that can't freeze, the floating addresses and the quorum.
+// lossNotes returns the sentences about the volumes, the hosts that can't freeze, memory, the floating addresses and the quorum.
 func lossNotes(loss *blixardv1.Loss) (notes []string) {
 	if names := loss.UnavailableVolumes; len(names) > 0 {
 		notes = append(notes, "Volumes without another in-sync copy are unavailable: "+abbreviateNames(names)+".")
@@ -375,6 +389,8 @@ func lossNotes(loss *blixardv1.Loss) (notes []string) {
 		notes = append(notes, "Hosts that can't freeze VMs kill them at the end of a lease, and have longer leases: "+abbreviateNames(names)+
 			". 'blixard node get' shows why.")
 	}
+
+	notes = append(notes, excessNotes(loss)...)
 
 	for _, address := range loss.Addresses {
 		if address.Target == "" {

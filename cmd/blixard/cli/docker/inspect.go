@@ -121,7 +121,7 @@ func newState(vm *blixardv1.VM) state {
 		Running:    word == "running" || word == "paused" || word == "restarting",
 		Paused:     word == "paused",
 		Restarting: word == "restarting",
-		OOMKilled:  reason == vocab.OutOfMemory || reason == vocab.Starved,
+		OOMKilled:  reason == vocab.OutOfMemory || reason == vocab.Starved || reason == vocab.Displaced,
 		ExitCode:   status.GetExitCode(),
 	}
 

@@ -142,8 +142,8 @@ type SizeFlags struct {
 	Memory *specfile.Size `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2GiB (default 512m for a new VM)."`
 	Cpus   *float64       `placeholder:"N" help:"Number of vCPUs, rounded up (default 1 for a new VM)."`
 
+	MemoryReservation *specfile.Size `placeholder:"SIZE" help:"Part of the memory that the host keeps for the VM (default all)."`
 	MemorySwap        *specfile.Size `hidden:"" help:"A VM has no swap space."`
-	MemoryReservation specfile.Size  `hidden:"" help:"The host reserves all memory of a VM, so this is the least value of --memory."`
 }
 
 const (
@@ -166,7 +166,7 @@ func (f *SizeFlags) applySizes(d *draft.VM) error {
 
 func (f *SizeFlags) applyMemory(spec *blixardv1.VMSpec) error {
 	// A number of MiB that Docker would accept as bytes was most likely meant as bytes.
-	number := max(valueOf(f.Memory), f.MemoryReservation).MiB()
+	number := max(valueOf(f.Memory), valueOf(f.MemoryReservation)).MiB()
 	if number >= leastDockerMemory {
 		const mib = 1 << 20
 		intendedMiB := (number + mib - 1) / mib
@@ -188,7 +188,8 @@ func (f *SizeFlags) applyMemory(spec *blixardv1.VMSpec) error {
 		}
 	}
 
-	reserved := uint64(f.MemoryReservation)
+	draft.SetIfGiven(&spec.MemoryReservationBytes, (*uint64)(f.MemoryReservation))
+	reserved := uint64(valueOf(f.MemoryReservation))
 	if reserved > cmp.Or(spec.MemoryBytes, defaultMemoryBytes) {
 		if f.Memory != nil {
 			return failure.Usagef("--memory-reservation is larger than --memory")

@@ -22,7 +22,7 @@ func (*resizeCmd) Help() string {
 // Run updates the memory and vCPUs of a VM, and waits for the part of the change that needs no
 // restart.
 func (c *resizeCmd) Run(s *session.Session) error {
-	if c.Memory == nil && c.Cpus == nil {
+	if c.Memory == nil && c.MemoryReservation == nil && c.Cpus == nil {
 		return nothingToChange(c.Name, c.Now, "set --memory or --cpus")
 	}
 	vm, err := s.GetVM(c.Name)

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -46,10 +47,13 @@ func statsTable(before, now *blixardv1.ListVMStatsResponse, sortKey string) outp
 
 	t := output.Table{
 		Head: []string{"NAME", "NODE", "CPU", "MEMORY", "OF", "READ/S", "WRITE/S", "RECV/S", "SENT/S"},
-		Wide: []string{"VCPUS", "CPU TIME", "PROCESSES", "UID"},
+		Wide: []string{"RESERVED", "VCPUS", "CPU TIME", "PROCESSES", "UID"},
 	}
 	for _, u := range list {
 		t.AddRow(u.now.GetName(), u.cells()...)
+		if excess := u.now.GetMemoryExcess(); excess != nil {
+			t.Notes = append(t.Notes, vmspec.DescribeExcess(excess))
+		}
 	}
 	if nodes := now.GetUnreachableNodes(); len(nodes) > 0 {
 		t.Notes = append(t.Notes, fmt.Sprintf("%s did not answer: what runs there is not shown", strings.Join(nodes, ", ")))
@@ -113,6 +117,7 @@ func (u usage) cells() []string {
 		u.byteRate((*blixardv1.VMStats).GetNetworkReceivedBytes),
 		u.byteRate((*blixardv1.VMStats).GetNetworkSentBytes),
 
+		output.Size(u.now.GetMemoryReservedBytes()),
 		fmt.Sprint(u.now.GetVcpus()),
 		u.now.GetCpuTime().AsDuration().Round(10 * time.Millisecond).String(),
 		fmt.Sprint(u.now.GetProcessCount()),

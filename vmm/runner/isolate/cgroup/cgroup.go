@@ -7,8 +7,8 @@
 //	        lock/             empty; the daemon holds its flock while it runs
 //	        shims/            the shims, which survive a kill of the daemon's own cgroup
 //	        background/       the daemon's programs that yield to the VMs, such as restic
-//	        vms/              all VMs, which together compete with the shims
-//	            <VM>/         its bounds: memory.max, cpu.max, cpu.weight, pids.max
+//	        vms/              all VMs, which together compete with the shims, and have a memory.max
+//	            <VM>/         its bounds: memory.max, memory.min, cpu.max, cpu.weight, pids.max
 //	                <attempt>/    made by the shim, fresh for every start, and removed by it
 //
 // A cgroup with processes can't enable controllers for its children. The kernel also kills new
@@ -59,6 +59,8 @@ type Tree struct {
 // Limits are the resources that one VM may use. A limit of 0 means unlimited.
 type Limits struct {
 	MemoryBytes uint64
+	// ReservedBytes is the memory that the growth of other VMs does not take away; 0: none.
+	ReservedBytes uint64
 	// CPUs is the maximum, in hundredths of a CPU.
 	CPUs uint64
 	// Weight is the share under contention, from 1 to 10000. Other cgroups have 100.
@@ -568,7 +570,8 @@ func (l Limits) applyTo(dir, controller string) error {
 	case "memory":
 		limitErr := writeControl(dir, "memory.max", formatLimit(l.MemoryBytes))
 		groupErr := writeControl(dir, "memory.oom.group", "1") // the OOM killer must end all processes of the VM together
-		return errors.Join(limitErr, groupErr)
+		reservedErr := writeControl(dir, "memory.min", strconv.FormatUint(l.ReservedBytes, 10))
+		return errors.Join(limitErr, groupErr, reservedErr)
 	case "cpu":
 		return l.applyCPU(dir)
 	case "pids":
@@ -597,17 +600,6 @@ func formatLimit(limit uint64) string {
 		return "max"
 	}
 	return strconv.FormatUint(limit, 10)
-}
-
-// WasOOMKilled reports whether the OOM killer has ended a process of the VM's newest attempt.
-func (t *Tree) WasOOMKilled(uid string) bool {
-	events, _ := os.ReadFile(filepath.Join(t.vmDir(uid), "memory.events"))
-	for line := range strings.Lines(string(events)) {
-		if count, ok := strings.CutPrefix(line, "oom_kill "); ok && strings.TrimSpace(count) != "0" {
-			return true
-		}
-	}
-	return false
 }
 
 // Remove removes the cgroup of a VM that is not running, if it exists.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -243,6 +244,12 @@ func memoryNotes(vm *blixardv1.VM) (notes []string) {
 	if program < all {
 		notes = append(notes, fmt.Sprintf("Memory: %s for the program, and %s for its kernel and agent",
 			output.Size(program), output.Size(all-program)))
+	}
+	if spec := vm.GetEffectiveSpec(); bootspec.GrowthMiB(spec) > 0 && !bootspec.IsContainerName(vm.GetName()) {
+		notes = append(notes, "Memory: a host that overcommits reserves "+output.Size(spec.MemoryReservationBytes))
+	}
+	if excess := vm.GetStatus().GetMemoryExcess(); excess != nil {
+		notes = append(notes, "Memory: "+vmspec.DescribeExcess(excess))
 	}
 	if message := vm.GetStatus().GetMemoryMessage(); message != "" {
 		notes = append(notes, "Memory: "+message)

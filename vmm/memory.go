@@ -1,0 +1,92 @@
+package vmm
+
+import (
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// This file decides how a host divides its memory. The kernel enforces the result, so it also holds while the daemon
+// is busy or stopped, however fast a guest grows.
+//
+//	|◄─────────────────────────── the machine ───────────────────────────►|
+//	|◄────────────── the limit of all VMs ──────────────►|  the system,   |
+//	|◄──── the capacity, for reservations ────►|  spare  |  daemon, shims |
+//
+// The spare part is for the hypervisors of VMs that reserve all their memory, which placement does not count.
+
+// systemMiB returns the memory of a machine that its VMs never get.
+func systemMiB(machineMiB uint64) uint64 {
+	const leastMiB = 256
+	return min(max(machineMiB/32, leastMiB), machineMiB/4)
+}
+
+// DefaultCapacityMiB returns the memory that the VMs of a machine may reserve, unless its operator sets another value.
+func DefaultCapacityMiB(machineMiB uint64) uint64 {
+	return machineMiB - systemMiB(machineMiB) - machineMiB/32
+}
+
+// MemoryLimitMiB returns the memory that all VMs of a host may use together.
+func MemoryLimitMiB(machineMiB, capacityMiB uint64) uint64 {
+	return min(capacityMiB+capacityMiB/4, machineMiB-systemMiB(machineMiB))
+}
+
+// PartialReservationMiB returns the reservation of a VM that may grow beyond it, and 0 for any other VM.
+func PartialReservationMiB(spec *blixardv1.VMSpec) uint64 {
+	if bootspec.GrowthMiB(spec) == 0 {
+		return 0
+	}
+	return bootspec.ReservedMiB(spec)
+}
+
+// OOMScoreAdj returns the oom_score_adj, 0 to 1000, for the processes of a VM that may grow beyond its reservation.
+// availableMiB is the limit of all VMs plus the swap space, and must not be 0.
+//
+// At that limit, the kernel kills the process with the highest score:
+//
+//	score = used + adj × available / 1000
+//	      = used − reserved + available
+//
+// That is the VM which is furthest above its reservation, to a thousandth of the available memory. A VM that reserves
+// all its memory keeps the daemon's adjustment, so its score is lower.
+func OOMScoreAdj(reservedMiB, availableMiB uint64) int {
+	const scale = 1000
+	reserved := (reservedMiB*scale + availableMiB/2) / availableMiB
+	return scale - int(min(reserved, scale))
+}
+
+// MemorySampleInterval is the time between two calls of SustainedUse.Add, in nanoseconds.
+const MemorySampleInterval = 10 * second
+
+// SustainedUse finds out whether an instance stays above its reservation. The zero value has no samples.
+type SustainedUse struct {
+	samples  int    // in the present period
+	leastMiB uint64 // among them
+	result   uint64
+}
+
+// Add takes a sample, and returns the value for Report.SustainedMiB. Each change of that value is an entry in the
+// cluster's log, so it is coarse, and rises at most once in five minutes.
+func (s *SustainedUse) Add(usedMiB, reservedMiB uint64) uint64 {
+	const (
+		samplesPerPeriod = 30
+		stepMiB          = 32
+	)
+	if usedMiB <= reservedMiB {
+		*s = SustainedUse{}
+		return 0
+	}
+
+	if s.samples == 0 || usedMiB < s.leastMiB {
+		s.leastMiB = usedMiB
+	}
+	s.samples++
+	if s.samples < samplesPerPeriod {
+		return s.result
+	}
+
+	s.samples = 0
+	if s.leastMiB > s.result || s.leastMiB < s.result*3/4 {
+		s.result = (s.leastMiB + stepMiB - 1) / stepMiB * stepMiB
+	}
+	return s.result
+}

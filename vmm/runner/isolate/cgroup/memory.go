@@ -1,0 +1,73 @@
+package cgroup
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// LimitMemory sets the memory that all VMs may use together. It requires the controller memory.
+func (t *Tree) LimitMemory(bytes uint64) error {
+	return writeControl(t.vms(), "memory.max", formatLimit(bytes))
+}
+
+// MemoryBytes returns the memory of a VM that its host can't drop, including any in swap space. The result is 0
+// without the controller memory.
+func (t *Tree) MemoryBytes(uid string) uint64 {
+	stat := readFields(filepath.Join(t.vmDir(uid), "memory.stat"))
+	bytes := counterOf(stat, "anon") + counterOf(stat, "shmem")
+
+	for _, word := range readFields(filepath.Join(t.vmDir(uid), "memory.swap.current")) {
+		swapped, _ := strconv.ParseUint(word, 10, 64)
+		bytes += swapped
+	}
+	return bytes
+}
+
+// SetOOMScoreAdj sets oom_score_adj for the present processes of a VM. Their later children inherit the value.
+func (t *Tree) SetOOMScoreAdj(uid string, adj int) error {
+	return filepath.WalkDir(t.vmDir(uid), func(dir string, entry fs.DirEntry, walkErr error) error {
+		if walkErr != nil || !entry.IsDir() {
+			return ignoreEnded(walkErr)
+		}
+
+		var errs []error
+		for _, pid := range readFields(filepath.Join(dir, "cgroup.procs")) {
+			errs = append(errs, ignoreEnded(writeControl("/proc/"+pid, "oom_score_adj", strconv.Itoa(adj))))
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// ignoreEnded returns err, unless its cause is that a process or a cgroup no longer exists.
+func ignoreEnded(err error) error {
+	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH) {
+		return nil
+	}
+	return err
+}
+
+// WasOOMKilled reports whether the OOM killer has ended a process of the VM's newest attempt.
+func (t *Tree) WasOOMKilled(uid string) bool { return t.hasMemoryEvent(uid, "oom_kill") }
+
+// HasExceededLimit reports whether the VM's newest attempt has needed more than its own Limits.MemoryBytes.
+func (t *Tree) HasExceededLimit(uid string) bool { return t.hasMemoryEvent(uid, "oom") }
+
+func (t *Tree) hasMemoryEvent(uid, name string) bool {
+	return counterOf(readFields(filepath.Join(t.vmDir(uid), "memory.events")), name) > 0
+}
+
+// counterOf returns the number that follows a name, or 0.
+func counterOf(words []string, name string) uint64 {
+	i := slices.Index(words, name)
+	if i < 0 || i+1 == len(words) {
+		return 0
+	}
+	number, _ := strconv.ParseUint(words[i+1], 10, 64)
+	return number
+}

@@ -2,7 +2,8 @@
 
 // Command blixard-guest is the static program that Blixard runs in guests. The program has two roles,
 // and serves the agent's port (package vmm/guest/agent) in both:
-//   - In a VM with a container image, it is process 1, mounts the image and runs its program.
+//   - In a VM with a container image, it is process 1, mounts the image and runs its program. In a pod,
+//     it does so for each container.
 //   - Under the name blixard-agent, it is a service of another system, such as NixOS.
 //
 // As process 1 without an image, it prints "blixard-guest: up" and powers off. A host boots it in this
@@ -14,6 +15,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -28,6 +30,9 @@ import (
 // exitWrongPlace is the exit code if the program is run outside of its roles.
 const exitWrongPlace = 127
 
+// The main thread is reserved, because /proc/self describes it, and package container changes the namespaces of threads.
+func init() { runtime.LockOSThread() }
+
 func main() {
 	name := filepath.Base(os.Args[0])
 	switch {
@@ -39,13 +44,16 @@ func main() {
 		if err := modprobe.Load(container.ModulesDir, module); err != nil {
 			os.Exit(1)
 		}
-	case name == launcherName || name == initName:
-		runLauncher()
-		os.Exit(abi.ExitFailed)
+	case name == container.InitName:
+		runInit()
 	case os.Args[0] == abi.AgentPath && len(os.Args) == 2:
 		os.Exit(runVolumeAction(os.Args[1]))
 	case os.Getpid() == 1:
-		runFirstProcess()
+		go func() {
+			runFirstProcess()
+			pid1.PanicKernel()
+		}()
+		select {} // see init
 	default:
 		fmt.Fprintf(os.Stderr, "%s is the init of a Blixard guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
 		os.Exit(exitWrongPlace)
@@ -66,17 +74,13 @@ func runFirstProcess() {
 	switch {
 	case err == nil: // a VM that boots with its configuration
 		g := prepareGuest(out, params, config.Token)
-		go func() {
-			<-g.server.Ready // /dev is missing while the root directory changes
-			pid1.ServeAgent(out, params, g.server)
-		}()
-		g.runProgram(params, config, pressed)
+		go pid1.ServeAgent(out, params, g.server)
+		g.run(params, config, pressed)
 
 	case params.Template: // each VM that is restored from the template gets its configuration from the host
 		g := prepareGuest(out, params, "")
 		identity := g.awaitIdentity(out)
-		copy(params.Nets[:], identity.Nets)
-		g.runProgram(params, identity.Config, pressed)
+		g.run(params, identity.Config, pressed)
 
 	case errors.Is(err, os.ErrNotExist): // the test of a kernel
 		out.Printf("up")

@@ -3,53 +3,172 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
-// stopper has the state of the requests to stop the main program.
+// stopper has the state of the requests to stop a container or the VM.
 type stopper struct {
-	requested, expired context.Context // expired ends with the grace period
+	requested, expired context.Context // expired ends with the grace period, and then ends requested
 	request, expire    context.CancelFunc
 
-	mu    sync.Mutex
-	timer *time.Timer
+	mu       sync.Mutex
+	timer    *time.Timer
+	deadline time.Time // zero before the first grace period
 }
 
-func newStopper() *stopper {
+// newStopper returns a stopper whose grace period ends at the latest with limit.
+func newStopper(limit context.Context) *stopper {
 	s := &stopper{}
-	s.requested, s.request = context.WithCancel(context.Background())
-	s.expired, s.expire = context.WithCancel(context.Background())
+	s.expired, s.expire = context.WithCancel(limit)
+	s.requested, s.request = context.WithCancel(s.expired)
 	return s
 }
 
-// followButton requests the stop at each press of the power button. The host kills the whole VM at the end of
-// hostGrace, so some of that time is reserved for writing cached data.
-func (s *stopper) followButton(pressed <-chan pid1.Press, hostGrace time.Duration) {
-	reserve := min(hostGrace/4, 5*time.Second)
-	for range pressed {
-		s.begin(hostGrace - reserve)
-	}
-}
+func (s *stopper) isRequested() bool { return s.requested.Err() != nil }
 
-// begin requests the stop. The grace period of an earlier request stays.
-func (s *stopper) begin(grace time.Duration) {
+// setGraceIf requests the stop. The grace period replaces an earlier one if replaces returns true for the rest of that one.
+func (s *stopper) setGraceIf(grace time.Duration, replaces func(rest time.Duration) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.timer == nil {
-		s.timer = time.AfterFunc(grace, s.expire)
+	if s.timer != nil {
+		if !replaces(time.Until(s.deadline)) {
+			return
+		}
+		s.timer.Stop()
 	}
-	s.request()
+
+	s.deadline = time.Now().Add(grace)
+	s.timer = time.AfterFunc(grace, s.expire)
+	if grace > 0 { // otherwise the program gets no stop signal
+		s.request()
+	}
 }
 
-// setGrace requests the stop, and replaces the grace period.
-func (s *stopper) setGrace(grace time.Duration) {
-	if grace == 0 {
-		s.expire() // before the request, so that the program gets no stop signal
+func (s *stopper) shortenGrace(grace time.Duration) {
+	s.setGraceIf(grace, func(rest time.Duration) bool { return grace < rest })
+}
+
+// followButton requests the stop at each press of the power button. The host kills the whole VM at the end of its
+// grace period, so some of that time is reserved for writing cached data.
+func (s *supervisor) followButton(pressed <-chan pid1.Press) {
+	reserve := min(s.config.StopGrace/4, 5*time.Second)
+	for range pressed {
+		s.stop.setGraceIf(s.config.StopGrace-reserve, func(time.Duration) bool { return false })
 	}
-	s.begin(grace)
-	s.timer.Reset(grace)
+}
+
+// stopWithin is agent.Server.Stop.
+func (s *supervisor) stopWithin(grace time.Duration) {
+	s.hasOrderedGrace.Store(true)
+	s.stop.setGraceIf(grace, func(time.Duration) bool { return true })
+}
+
+// awaitStop returns when the stop of the VM was requested, and is complete.
+func (s *supervisor) awaitStop() {
+	<-s.stop.requested.Done()
+	for _, m := range s.members {
+		s.awaitExit(m)
+	}
+	s.shutDown()
+}
+
+func (s *supervisor) awaitExit(m *member) {
+	if e, err := s.findExecution(m.Name); err == nil {
+		<-e.exited
+	}
+}
+
+// shutDown kills the one-offs, and closes the volumes. All containers must have exited.
+func (s *supervisor) shutDown() {
+	const (
+		allOthers = -1
+		patience  = time.Second // a one-off stays while its client does not read
+	)
+	for begin := time.Now(); s.oneOffs.Load() > 0 && time.Since(begin) < patience; {
+		_ = unix.Kill(allOthers, unix.SIGKILL) // fails if none is left
+		time.Sleep(10 * time.Millisecond)
+	}
+
+	if s.guest != nil {
+		s.guest.CloseVolumes()
+	}
+}
+
+// stopAfterDependents takes the container's part in the stop of the VM.
+func (e *execution) stopAfterDependents() {
+	s := e.supervisor
+	for _, other := range s.members {
+		if slices.Contains(other.Needs, e.member.Name) {
+			s.awaitExit(other)
+		}
+	}
+	if s.stop.expired.Err() != nil {
+		return // which kills the container
+	}
+
+	e.stop.request()
+	time.AfterFunc(e.member.StopGrace, func() {
+		if !s.hasOrderedGrace.Load() {
+			e.stop.expire()
+		}
+	})
+}
+
+// handlerPoll is how often stopProgram checks whether the program has a handler for its stop signal.
+const handlerPoll = 200 * time.Millisecond
+
+// stopProgram sends the stop signal, and SIGKILL when the grace period has expired. A signal fails only if the
+// program has exited.
+func (e *execution) stopProgram() {
+	process := e.first.Process
+	expired := e.stop.expired
+	context.AfterFunc(expired, func() { _ = process.Kill() })
+	if expired.Err() != nil {
+		return
+	}
+	go unix.Sync()
+
+	stopSignal := cmp.Or(abi.ParseSignal(e.member.StopSignal), syscall.SIGTERM)
+	if !handles(process, stopSignal) {
+		// Either the program is in sigwait, and gets this signal. Or it is still starting: then the kernel drops
+		// the signal, which is repeated when the program has a handler.
+		_ = process.Signal(stopSignal)
+		time.Sleep(handlerPoll)
+		for expired.Err() == nil && !handles(process, stopSignal) {
+			time.Sleep(handlerPoll)
+		}
+	}
+	_ = process.Signal(stopSignal)
+}
+
+// handles reports whether a process catches or blocks a signal.
+func handles(process *os.Process, sig syscall.Signal) bool {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", process.Pid)) // a process that has exited handles nothing
+	for line := range strings.Lines(string(status)) {
+		name, value, _ := strings.Cut(line, ":")
+		if name != "SigCgt" && name != "SigBlk" {
+			continue
+		}
+
+		// The value is a hexadecimal mask whose lowest bit is signal 1; see proc_pid_status(5).
+		mask, _ := strconv.ParseUint(strings.TrimSpace(value), 16, 64)
+		if mask&(1<<(sig-1)) != 0 {
+			return true
+		}
+	}
+	return false
 }

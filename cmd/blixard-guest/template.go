@@ -25,11 +25,9 @@ func (g *guest) awaitIdentity(out *pid1.Console) container.Identity {
 	// The work up to the wait is done once, and not by each VM that starts from the template.
 	disks := container.FindPlaceholders()
 	g.interfaces.FindPlaceholders()
-	_, _ = json.Marshal(struct { // fills the caches of package json
-		A container.Identity
-		B launch
-	}{})
-	time.Sleep(200 * time.Millisecond) // a kernel whose timer has failed must not become a template
+	_, _ = json.Marshal(container.Identity{}) // fills the caches of package json
+	_, _ = os.FindProcess(os.Getpid())        // the first call tests the kernel with a new process
+	time.Sleep(200 * time.Millisecond)        // a kernel whose timer has failed must not become a template
 	runtime.GC()
 
 	// Only the first identity counts, and each repetition gets the same answer.
@@ -68,10 +66,13 @@ func (g *guest) takeIdentity(text []byte, restored agent.Restored, disks contain
 	if err := json.Unmarshal(text, &identity); err != nil {
 		return identity, err
 	}
-	if err := disks.Replace(identity.Disks); err != nil {
+
+	devices, err := disks.Replace(identity.Disks)
+	if err != nil {
 		return identity, err
 	}
-	return identity, g.interfaces.ReplacePlaceholders(identity.Nets)
+	g.devices = devices
+	return identity, g.interfaces.ReplacePlaceholders(identity.Config.Nets)
 }
 
 // becomeUnique gives the kernel its own random numbers, time and boot id.

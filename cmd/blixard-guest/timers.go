@@ -5,18 +5,15 @@ package main
 import (
 	"fmt"
 	"os"
-	"runtime"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
-// slowMonitor makes the monitor thread of a Go process sleep until the kernel's next tick. The monitor sleeps for 20 µs at
+// slowMonitor makes the monitor thread of this process sleep until the kernel's next tick. The monitor sleeps for 20 µs at
 // a time, and each sleep programs the guest's timer and switches threads twice. After a failure, the guest is only slower.
-func slowMonitor(pid int) {
+func slowMonitor() {
 	const slack = 4 * time.Millisecond
 
-	tasks, err := os.Open(fmt.Sprintf("/proc/%d/task", pid))
+	tasks, err := os.Open("/proc/self/task")
 	if err != nil {
 		return
 	}
@@ -29,12 +26,4 @@ func slowMonitor(pid int) {
 	}
 	monitor := threads[1]
 	_ = os.WriteFile("/proc/"+monitor+"/timerslack_ns", fmt.Append(nil, slack.Nanoseconds()), 0)
-}
-
-// lockThreadForProgram locks the goroutine to its thread, and resets the thread's timer slack, which a program inherits.
-// A thread that the monitor has created has the slack of slowMonitor.
-func lockThreadForProgram() {
-	const kernelDefault = 50 * time.Microsecond
-	runtime.LockOSThread()
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(kernelDefault), 0, 0, 0) // accepts each value
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
@@ -153,6 +154,28 @@ type guestCall struct {
 	remote func(context.Context, blixardv1connect.GuestServiceClient) error
 }
 
+// checkContainer requires that a call for the agent of a pod names one of its containers, and that no other call names one.
+func (call guestCall) checkContainer(vm *logv1.VM) error {
+	_, container := bootspec.SplitName(call.name)
+	if err := apierr.From(record.CheckContainer(vm, container)); err != nil {
+		return err
+	}
+
+	isForConsole := call.withAgent == nil
+	if isForConsole && container != "" {
+		return apierr.Invalid("name", "a container has no console of its own", "use the name of its pod, "+vm.Name)
+	}
+	if isForConsole || container != "" || !bootspec.IsPod(vm.Spec) {
+		return nil
+	}
+
+	var names []string
+	for _, member := range bootspec.Members(vm.Spec) {
+		names = append(names, bootspec.JoinName(vm.Name, member.Name))
+	}
+	return apierr.Invalid("name", "the VM "+vm.Name+" is a pod", "name one of its containers: "+strings.Join(names, ", "))
+}
+
 // callGuest carries out a call on the VM's host, and returns an error for the client.
 func (s guestService) callGuest(ctx context.Context, call guestCall) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -162,8 +185,12 @@ func (s guestService) callGuest(ctx context.Context, call guestCall) error {
 		return s.callLocally(ctx, uid, call)
 	}
 
-	vm, host, err := s.findGuest(ctx, call.name, call.uid)
+	vmName, _ := bootspec.SplitName(call.name)
+	vm, host, err := s.findGuest(ctx, vmName, call.uid)
 	if err != nil {
+		return err
+	}
+	if err := call.checkContainer(vm); err != nil {
 		return err
 	}
 	if call.withAgent != nil {
@@ -194,7 +221,8 @@ func (s guestService) callLocally(ctx context.Context, uid string, call guestCal
 	if call.local != nil {
 		err = call.local(ctx, uid)
 	} else {
-		err = s.guests.WithAgent(ctx, uid, func(c *agent.Client) error { return call.withAgent(ctx, c) })
+		_, container := bootspec.SplitName(call.name)
+		err = s.guests.WithAgent(ctx, uid, func(c *agent.Client) error { return call.withAgent(ctx, c.Container(container)) })
 	}
 	if err == nil || ctx.Err() != nil {
 		return err
@@ -240,7 +268,7 @@ const statsTimeout = 3 * time.Second
 
 func (s guestService) ListVMStats(ctx context.Context, req *blixardv1.ListVMStatsRequest) (*blixardv1.ListVMStatsResponse, error) {
 	if forwardedUID(ctx) != "" {
-		return &blixardv1.ListVMStatsResponse{Vms: s.guests.Stats(ctx)}, nil
+		return &blixardv1.ListVMStatsResponse{Vms: s.localStats(ctx, req.Names)}, nil
 	}
 	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
@@ -251,7 +279,7 @@ func (s guestService) ListVMStats(ctx context.Context, req *blixardv1.ListVMStat
 
 // collectStats queries the hosts of the named VMs, or of all VMs if names is empty.
 func (s guestService) collectStats(ctx context.Context, view *cluster.State, names []string) (*blixardv1.ListVMStatsResponse, error) {
-	hostIDs, err := hostsOfVMs(view, names)
+	containersByHost, err := hostsOfVMs(view, names)
 	if err != nil {
 		return nil, err
 	}
@@ -261,13 +289,13 @@ func (s guestService) collectStats(ctx context.Context, view *cluster.State, nam
 	var wait sync.WaitGroup
 	var mu sync.Mutex
 	out := &blixardv1.ListVMStatsResponse{}
-	for id := range hostIDs {
+	for id, containers := range containersByHost {
 		host := view.Node(id)
 		if host == nil {
 			continue
 		}
 		wait.Go(func() {
-			reported, err := s.statsOf(ctx, host)
+			reported, err := s.statsOf(ctx, host, containers)
 
 			mu.Lock()
 			defer mu.Unlock()
@@ -287,25 +315,36 @@ func (s guestService) collectStats(ctx context.Context, view *cluster.State, nam
 	return out, nil
 }
 
-// hostsOfVMs returns the ids of the hosts of the named VMs, or of all VMs if names is empty.
-func hostsOfVMs(view *cluster.State, names []string) (map[uint64]bool, error) {
-	ids := map[uint64]bool{}
+// hostsOfVMs returns the ids of the hosts of the named VMs, or of all VMs if names is empty. Each has those of its
+// containers that are named, as UID/CONTAINER.
+func hostsOfVMs(view *cluster.State, names []string) (map[uint64][]string, error) {
+	hosts := map[uint64][]string{}
 	if len(names) == 0 {
 		view.VMs("", func(vm *logv1.VM) bool {
-			ids[vm.Placement.GetNodeId()] = true
+			hosts[vm.Placement.GetNodeId()] = nil
 			return true
 		})
-		return ids, nil
+		return hosts, nil
 	}
 
-	for _, name := range names {
-		vm := view.VM(name)
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		vmName, container := bootspec.SplitName(name)
+		vm := view.VM(vmName)
 		if vm == nil {
-			return nil, backend.NotFound(text.VMNotFound, name)
+			return nil, backend.NotFound(text.VMNotFound, vmName)
 		}
-		ids[vm.Placement.GetNodeId()] = true
+		if err := apierr.From(record.CheckContainer(vm, container)); err != nil {
+			return nil, err
+		}
+
+		id := vm.Placement.GetNodeId()
+		containers := hosts[id]
+		if container != "" {
+			containers = append(containers, bootspec.JoinName(vm.Uid, container))
+		}
+		hosts[id] = containers
 	}
-	return ids, nil
+	return hosts, nil
 }
 
 // completeStats returns the reports of a host for the named VMs, or for all if names is empty, with the fields that
@@ -316,27 +355,71 @@ func completeStats(view *cluster.State, host *logv1.Node, reported []*blixardv1.
 		if vm == nil {
 			continue
 		}
-		if len(names) > 0 && !slices.Contains(names, vm.Name) {
+		container := vmspec.ContainerNamed(vm.Spec, stats.Name) // nil for a whole VM
+		stats.Name = bootspec.JoinName(vm.Name, container.GetName())
+		if len(names) > 0 && !slices.Contains(names, stats.Name) {
 			continue
 		}
 
 		stats.Node = host.Name
-		stats.Name = vm.Name
-		stats.Vcpus = max(vm.GetPlacement().GetVcpus(), vm.Spec.GetVcpus())
+		stats.Vcpus = cmp.Or(container.GetVcpus(), max(vm.GetPlacement().GetVcpus(), vm.Spec.GetVcpus()))
 
 		resources := record.ResourcesOf(vm.Placement)
-		stats.MemoryBytes = (resources.MemoryMiB + resources.GrowthMiB) * mib
-		stats.MemoryReservedBytes = placement.HostOf(host, 0).MemoryOf(resources) * mib
-		stats.MemoryExcess = vmspec.MemoryExcess(vm)
+		stats.MemoryBytes = cmp.Or(container.GetMemoryBytes(), (resources.MemoryMiB+resources.GrowthMiB)*mib)
+		if container == nil { // hosts reserve only for whole VMs
+			stats.MemoryReservedBytes = placement.HostOf(host, 0).MemoryOf(resources) * mib
+			stats.MemoryExcess = vmspec.MemoryExcess(vm)
+		}
 		list = append(list, stats)
 	}
 	return list
 }
 
-func (s guestService) statsOf(ctx context.Context, host *logv1.Node) ([]*blixardv1.VMStats, error) {
+func (s guestService) statsOf(ctx context.Context, host *logv1.Node, containers []string) ([]*blixardv1.VMStats, error) {
 	if host.Id == s.store.Identity().ID {
-		return s.guests.Stats(ctx), nil
+		return s.localStats(ctx, containers), nil
 	}
-	r, err := s.hosts.Guest(host, allGuests).ListVMStats(ctx, &blixardv1.ListVMStatsRequest{})
+	r, err := s.hosts.Guest(host, allGuests).ListVMStats(ctx, &blixardv1.ListVMStatsRequest{Names: containers})
 	return r.GetVms(), err
+}
+
+// localStats returns the stats of all VMs of this host, and of the containers UID/CONTAINER, with only CONTAINER as their name.
+func (s guestService) localStats(ctx context.Context, containers []string) []*blixardv1.VMStats {
+	list := s.guests.Stats(ctx)
+
+	// A silent guest must not make its host seem unreachable.
+	ctx, cancel := context.WithTimeout(ctx, statsTimeout*2/3)
+	defer cancel()
+	ofContainers := make([]*blixardv1.VMStats, len(containers))
+	var wait sync.WaitGroup
+	for i, name := range containers {
+		wait.Go(func() { ofContainers[i] = s.containerStats(ctx, name) })
+	}
+	wait.Wait()
+
+	return slices.Concat(list, slices.DeleteFunc(ofContainers, func(stats *blixardv1.VMStats) bool { return stats == nil }))
+}
+
+// containerStats returns nil if the container does not run, or its guest does not respond.
+func (s guestService) containerStats(ctx context.Context, name string) *blixardv1.VMStats {
+	uid, container := bootspec.SplitName(name)
+	var usage agent.Usage
+	err := s.guests.WithAgent(ctx, uid, func(c *agent.Client) (err error) {
+		usage, err = c.Container(container).ReadUsage(ctx)
+		return err
+	})
+	if err != nil {
+		return nil
+	}
+
+	return &blixardv1.VMStats{
+		Uid:                  uid,
+		Name:                 container,
+		Clock:                durationpb.New(usage.Age),
+		CpuTime:              durationpb.New(usage.CPUTime),
+		MemoryUsedBytes:      usage.MemoryBytes,
+		NetworkReceivedBytes: usage.ReceivedBytes,
+		NetworkSentBytes:     usage.SentBytes,
+		ProcessCount:         usage.Tasks,
+	}
 }

@@ -52,7 +52,7 @@ func checkExecStart(start *blixardv1.ExecVMStart) error {
 	}
 
 	if start.Attach {
-		hasCommand := len(start.Argv) > 0 || len(start.Env) > 0
+		hasCommand := len(start.Argv) > 0 || len(start.Env) > 0 || start.OneOff
 		hasContext := start.WorkingDir != "" || start.User != ""
 		if start.Detach || hasCommand || hasContext {
 			return apierr.Invalid("start.attach", "the main program can't be changed", "set only name, uid and terminal")
@@ -60,7 +60,9 @@ func checkExecStart(start *blixardv1.ExecVMStart) error {
 		return nil
 	}
 
-	if len(start.Argv) == 0 || start.Argv[0] == "" {
+	hasProgram := len(start.Argv) > 0 && start.Argv[0] != ""
+	runsOwnProgram := start.OneOff && len(start.Argv) == 0
+	if !hasProgram && !runsOwnProgram {
 		return apierr.Invalid("start.argv", "the program is missing", "use a program and its arguments")
 	}
 	if start.WorkingDir == "" {
@@ -95,6 +97,7 @@ func agentCommand(start *blixardv1.ExecVMStart) agent.Command {
 		Argv:     start.Argv,
 		Dir:      start.WorkingDir,
 		User:     start.User,
+		OneOff:   start.OneOff,
 		Terminal: terminalSize(start.Terminal),
 	}
 	for _, name := range slices.Sorted(maps.Keys(start.Env)) {

@@ -13,6 +13,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -20,6 +21,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
@@ -61,7 +63,8 @@ func (s vmService) StreamVMLogs(
 	if !followsConsole {
 		return nil
 	}
-	return s.endOfLogError(ctx, req.Name, log.uid)
+	vmName, _ := bootspec.SplitName(req.Name)
+	return s.endOfLogError(ctx, vmName, log.uid)
 }
 
 // errLogMoved makes the client repeat the call, to continue at another host.
@@ -89,8 +92,12 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 	if err != nil {
 		return nil, nil, err
 	}
-	one, err := s.findLogOwner(ctx, req.Name, from.uid)
+	vmName, container := bootspec.SplitName(req.Name)
+	one, err := s.findLogOwner(ctx, vmName, from.uid)
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := apierr.From(record.CheckContainer(one.VM, container)); err != nil {
 		return nil, nil, err
 	}
 	host := one.Node
@@ -99,7 +106,7 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 	}
 
 	// A position is valid only on its own host. The log of another host is read from its beginning.
-	query := &hostv1.ReadLogRequest{VmUid: one.VM.Uid, Build: req.Build, Follow: req.Follow, Timestamps: req.Timestamps}
+	query := &hostv1.ReadLogRequest{VmUid: one.VM.Uid, Container: container, Build: req.Build, Follow: req.Follow, Timestamps: req.Timestamps}
 	if from.uid == "" {
 		query.TailBytes = req.TailBytes
 	} else if from.node == host.Id {
@@ -108,7 +115,7 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 
 	log, err := s.hosts.OpenLog(ctx, host, query)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, errNoLog(one.VM.Name, host.Name, req.Build)
+		return nil, nil, errNoLog(req.Name, host.Name, req.Build)
 	}
 	return one, log, err
 }
@@ -142,7 +149,8 @@ func errNoLog(vm, host string, build bool) error {
 		message = fmt.Sprintf("the VM %s has no build log on %s, because it was not built there; builds of other hosts are copied", vm, host)
 		follow = "blixard logs --build -f " + vm
 	}
-	return apierr.FailedPrecondition(message, "wait for it with '"+follow+"', or see 'blixard vm explain "+vm+"'")
+	wholeVM, _ := bootspec.SplitName(vm)
+	return apierr.FailedPrecondition(message, "wait for it with '"+follow+"', or see 'blixard vm explain "+wholeVM+"'")
 }
 
 // logPosition is a position in the log of a VM on one host.
@@ -219,7 +227,7 @@ func (l *vmLog) Read(b []byte) (int, error) {
 	l.uid = one.VM.Uid
 	l.node = one.Node.Id
 	l.log = log
-	l.marked = one.VM.Spec.GetBoot().GetProgram() != nil
+	l.marked = bootspec.HasPrograms(one.VM.Spec.GetBoot())
 	if l.closed {
 		_ = log.Close() // Close was called while the log was being opened
 	}
@@ -244,7 +252,8 @@ func (l *vmLog) hasLeftHost(ctx context.Context) bool {
 		return false
 	}
 
-	one, err := l.service.store.VM(ctx, l.request.Name, backend.Stale)
+	vmName, _ := bootspec.SplitName(l.request.Name)
+	one, err := l.service.store.VM(ctx, vmName, backend.Stale)
 	if err != nil {
 		return isNotFound(err)
 	}

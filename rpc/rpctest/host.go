@@ -173,10 +173,11 @@ func (g *Guests) WithAgent(ctx context.Context, uid string, do func(*agent.Clien
 	host, guest := net.Pipe()
 	server := &agent.Server{Defaults: agent.Command{Env: []string{"GUEST=" + g.node + " " + uid}}}
 	if len(g.Program) > 0 {
-		server.Main = agent.NewMain(io.Discard)
+		program := agent.NewMain(io.Discard)
+		server.Main = func(string) (*agent.Main, error) { return program, nil }
 		go func() {
-			exit := server.Main.Run(agent.Command{Argv: g.Program}, nil)
-			server.Main.Finish(ctx, exit)
+			exit := program.Run(agent.Command{Argv: g.Program}, nil)
+			program.Finish(ctx, exit)
 		}()
 	}
 	go func() { _ = server.Serve(guest) }() // the client's calls fail if the agent does

@@ -95,15 +95,38 @@ func CapabilityMask(names ...string) (mask uint64) {
 // DroppedCapabilities returns the bits of the capabilities that a program lacks. A program has all of them by default.
 // If any is dropped, the program starts from Docker's defaults instead, unless ALL is added.
 func DroppedCapabilities(drop, add []string) uint64 {
+	if CapabilityMask(drop...) == 0 {
+		return 0
+	}
+	return DroppedByDocker(drop, add)
+}
+
+// DroppedByDocker is like DroppedCapabilities, but always starts from Docker's defaults, as a container of a pod does.
+func DroppedByDocker(drop, add []string) uint64 {
 	dropped := CapabilityMask(drop...)
 	added := CapabilityMask(add...)
-	if dropped == 0 || added == allCapabilities {
+	if added == allCapabilities {
 		return dropped
 	}
 
 	kept := (dockerCapabilities &^ dropped) | added
 	return ^kept
 }
+
+// CapabilityNames returns the names for the bits of capabilities, such as CAP_CHOWN.
+func CapabilityNames(mask uint64) (names []string) {
+	for i, name := range capabilityNames {
+		if mask&(1<<i) != 0 {
+			names = append(names, "CAP_"+name)
+		}
+	}
+	return names
+}
+
+var namespacedSysctl = regexp.MustCompile(`^(net\.|fs\.mqueue\.|kernel\.(msgmax|msgmnb|msgmni|sem|shmall|shmmax|shmmni|shm_rmid_forced|domainname)$)`)
+
+// IsNamespacedSysctl reports whether a parameter of the kernel affects only one container. Docker accepts no others.
+func IsNamespacedSysctl(name string) bool { return namespacedSysctl.MatchString(name) }
 
 var sysctl = regexp.MustCompile(`^([\w-]+(?:\.[\w-]+)+)=([ -~]*)$`)
 

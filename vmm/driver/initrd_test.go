@@ -62,11 +62,11 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	if err := json.Unmarshal(text, &got); err != nil {
 		t.Fatal(err)
 	}
-	want := container.Config{Hostname: "web", Argv: []string{"nginx", "-g", "daemon off;"}, Env: []string{"A=1", "B=2"}, User: "www", Mounts: []container.Mount{
+	want := &container.Container{Image: "root", RawDisks: []container.Disk{{Name: "raw"}}, Hostname: "web", Argv: []string{"nginx", "-g", "daemon off;"}, Env: []string{"A=1", "B=2"}, User: "www", Mounts: []container.Mount{
 		{Share: "www", Path: "/www"}, {Disk: "data", Path: "/data"}, {Disk: "logs", Path: "/data/logs", ReadOnly: true},
 	}, WritableLayers: []uint64{0}}
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("the guest gets\n%+v, want\n%+v", got, want)
+	if !reflect.DeepEqual(got.Containers, []*container.Container{want}) {
+		t.Errorf("the guest gets\n%+v, want\n%+v", got.Containers[0], want)
 	}
 
 	// Other VMs share the initrd.

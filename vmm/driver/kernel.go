@@ -27,8 +27,10 @@ func (b Boot) CommandLine(args ...string) (string, error) {
 		args = append(args, param)
 	}
 	args = append(args, fmt.Sprintf("blixard.attempt=%d", b.Instance.Attempt))
-	for _, nic := range b.NICs {
-		args = append(args, nic.GuestConfig.KernelArgs(b.Name)...)
+	if !b.Program { // container.Config has the interfaces, because those of a pod don't fit here
+		for _, nic := range b.NICs {
+			args = append(args, nic.GuestConfig.KernelArgs(b.Name)...)
+		}
 	}
 
 	if userArgs := b.Image.GetCmdline(); userArgs != "" {

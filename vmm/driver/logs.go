@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -34,8 +35,21 @@ func (d Dir) HypervisorLog(name string) shim.Log {
 
 // WithPipe returns l with a FIFO, for a log that the hypervisor opens by path.
 func (d Dir) WithPipe(l shim.Log) shim.Log {
-	l.Pipe = filepath.Join(d.Run, filepath.Base(l.File)+".pipe")
+	name := filepath.Base(l.File)
+	if len(l.Containers) > 0 {
+		name = "containers" // the kernel's messages must not get between their frames
+	}
+	l.Pipe = filepath.Join(d.Run, name+".pipe")
 	return l
+}
+
+// ProgramLog returns the log for container.LogPort. In a pod, the shim also stores each container's output by itself.
+func (b Boot) ProgramLog() shim.Log {
+	log := b.Dir.ConsoleLog()
+	for _, c := range bootspec.Containers(b.Assignment.GetSpec()) {
+		log.Containers = append(log.Containers, c.Name)
+	}
+	return log
 }
 
 // VsockLogs returns the logs that a guest with a program sends through vsock.
@@ -44,7 +58,7 @@ func (b Boot) VsockLogs() []shim.Log {
 		return nil
 	}
 	return []shim.Log{
-		b.withVsock(b.Dir.ConsoleLog(), container.LogPort),
+		b.withVsock(b.ProgramLog(), container.LogPort),
 		b.withVsock(b.Dir.HypervisorLog(ExitLog), container.ExitPort),
 	}
 }

@@ -1,16 +1,18 @@
 package driver
 
 import (
+	"cmp"
 	"syscall"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/container"
+	"github.com/blixard/blixard/vmm/guest/seccomp"
 )
 
 // applyGuestOptions adds the options of a spec to config. Parsing can't fail, because the servers have
 // validated the options.
-func applyGuestOptions(config *container.Config, options *blixardv1.GuestOptions) {
+func applyGuestOptions(config *container.Container, options *blixardv1.GuestOptions) {
 	if options == nil {
 		return
 	}
@@ -61,5 +63,36 @@ func limitsOf(options *blixardv1.GuestOptions) container.Limits {
 		DroppedCapabilities: bootspec.DroppedCapabilities(options.CapDrop, options.CapAdd),
 		NoNewPrivileges:     options.NoNewPrivileges,
 		Pids:                options.PidsLimit,
+	}
+}
+
+// applyPodOptions adds what only a container of a pod has: its relations, its part of the VM, and Docker's confinement.
+func applyPodOptions(c *container.Container, spec *blixardv1.Container) {
+	c.NetworkOf = cmp.Or(spec.NetworkOf, spec.Name)
+	c.PIDOf = cmp.Or(spec.PidOf, spec.Name)
+	c.IPCOf = cmp.Or(spec.IpcOf, spec.Name)
+	for _, owner := range []string{spec.NetworkOf, spec.PidOf, spec.IpcOf} {
+		if owner != "" {
+			c.Needs = append(c.Needs, owner)
+		}
+	}
+	for _, dependency := range spec.StartAfter {
+		c.Needs = append(c.Needs, dependency.Name)
+	}
+
+	c.Limits.MemoryBytes = spec.MemoryBytes
+	c.Limits.CPUs = spec.Vcpus
+	c.Limits.CPUShares = spec.CpuShares
+
+	options := spec.GetProgram().GetGuest()
+	if options.GetPrivileged() {
+		c.Limits.DroppedCapabilities = 0
+		return
+	}
+	c.Confined = true
+	c.Devices = options.GetDevices()
+	c.Limits.DroppedCapabilities = bootspec.DroppedByDocker(options.GetCapDrop(), options.GetCapAdd())
+	if !options.GetSeccompUnconfined() {
+		c.Limits.Filter = seccomp.DefaultFilter(bootspec.CapabilityNames(^c.Limits.DroppedCapabilities))
 	}
 }

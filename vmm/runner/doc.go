@@ -38,6 +38,7 @@
 //	STATE/vms/<uid>/vmlinux         the kernel, if it had to be unpacked
 //	STATE/vms/<uid>/initrd          the initrd with a container's configuration
 //	STATE/vms/<uid>/console.log     console output of all attempts; console.log.times has its times
+//	STATE/vms/<uid>/container-<name>.log  the same for one container of a pod
 //	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
 //	STATE/trash/                    removed files that are not deleted yet
 //	STATE/...                       volumes, snapshots and orphaned disks: see package storage

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/shim/console"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -18,16 +20,28 @@ var ErrNoLog = errors.New("no log")
 // Logs returns the last tail bytes of a VM's console log, or all of it if tail is 0. The log spans
 // all attempts. With follow, reading continues until ctx ends, the VM is removed, or the reader is
 // closed. The error is ErrNoLog if the VM has not been started on this host.
-func (h *Host) Logs(ctx context.Context, uid string, follow bool, tail uint64) (*console.Reader, error) {
+// The name is the VM's uid, or UID/CONTAINER.
+func (h *Host) Logs(ctx context.Context, name string, follow bool, tail uint64) (*console.Reader, error) {
+	uid, container := bootspec.SplitName(name)
 	if err := storage.CheckUID(uid); err != nil {
 		return nil, err
 	}
 
-	reader, err := console.Open(ctx, h.paths.consolePath(uid), follow, tail)
+	reader, err := console.Open(ctx, console.PathOf(h.paths.consolePath(uid), container), follow, tail)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("%w: the VM %s has not been started on this host", ErrNoLog, uid)
 	}
 	return reader, err
+}
+
+// markLogs begins an attempt in the log of the VM, and in those of its containers.
+func (v *vm) markLogs(action vmm.Action) error {
+	for _, c := range bootspec.Containers(action.Assignment.GetSpec()) {
+		if err := console.Mark(console.PathOf(v.paths.Console, c.Name), action.Instance.Attempt); err != nil {
+			return err
+		}
+	}
+	return console.Mark(v.paths.Console, action.Instance.Attempt)
 }
 
 // BuildLogs is Logs for the log of a VM's newest build on this host. With follow, reading continues

@@ -16,7 +16,6 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/console"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/replica"
@@ -342,7 +341,7 @@ func (v *vm) spawnShim(ctx context.Context, action vmm.Action, command driver.Co
 
 // prepareShim creates the files, pipes and cgroup that a command needs, and returns the content of the start file.
 func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start, error) {
-	if err := console.Mark(v.paths.Console, action.Instance.Attempt); err != nil {
+	if err := v.markLogs(action); err != nil {
 		return shim.Start{}, err
 	}
 	if err := v.rec.expectBoot(v.paths); err != nil {

@@ -82,6 +82,12 @@ type Log struct {
 	Token string `json:"token,omitempty"`
 	// Keep is how many bytes are kept; the file uses up to a quarter more.
 	Keep int64 `json:"keep"`
+	// Containers are the names in the output of a pod, which also get their own logs: see console.AppendPod.
+	Containers []string `json:"containers,omitempty"`
+}
+
+func (l Log) isZero() bool {
+	return l.File+l.Pipe+l.Socket+l.Token == "" && l.Keep == 0 && len(l.Containers) == 0
 }
 
 func (l Log) validate() error {
@@ -255,7 +261,7 @@ func (s Start) validatePaths() error {
 }
 
 func (s Start) validateLogs() error {
-	if s.Console != (Log{}) {
+	if !s.Console.isZero() {
 		hasSource := s.Console.Pipe != "" || s.Console.Socket != ""
 		if hasSource || s.Console.validate() != nil {
 			return errors.New("console must be a file with a limit, and without a pipe")

@@ -20,6 +20,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner"
@@ -125,7 +126,7 @@ func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hos
 	if req.Build {
 		open = host.BuildLogs
 	}
-	reader, err := open(ctx, req.VmUid, req.Follow, req.TailBytes)
+	reader, err := open(ctx, bootspec.JoinName(req.VmUid, req.Container), req.Follow, req.TailBytes)
 	if errors.Is(err, runner.ErrNoLog) {
 		return nil, fs.ErrNotExist
 	}

@@ -68,14 +68,19 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 		return nil, err
 	}
 
-	argv := m.baseArgv(b)
+	var devices []string
 	for i, disk := range b.Disks {
-		argv = append(argv, diskArgs(b.Q35, driveID(i), disk)...)
+		devices = append(devices, diskArgs(b.Q35, driveID(i), disk)...)
 	}
 	for i, nic := range b.NICs {
-		argv = append(argv, InterfaceArgs(b.Q35, fmt.Sprintf("n%d", i), nic)...)
+		devices = append(devices, InterfaceArgs(b.Q35, fmt.Sprintf("n%d", i), nic)...)
 	}
-	argv = append(argv, m.shareArgs(b)...)
+	devices = append(devices, m.shareArgs(b)...)
+	if b.Q35 && b.Program {
+		packIntoSlots(devices)
+	}
+
+	argv := append(m.baseArgv(b), devices...)
 	for _, address := range b.Devices {
 		argv = append(argv, "-device", "vfio-pci,host="+address)
 	}
@@ -123,7 +128,7 @@ func (m Machine) baseArgv(b driver.Boot) []string {
 	}
 
 	if b.Program {
-		argv = append(argv, outputPort(b, "log", container.LogPort.Name, b.Dir.ConsoleLog())...)
+		argv = append(argv, outputPort(b, "log", container.LogPort.Name, b.ProgramLog())...)
 		argv = append(argv, outputPort(b, "exit", container.ExitPort.Name, b.Dir.HypervisorLog(driver.ExitLog))...)
 	}
 	if !b.Q35 {

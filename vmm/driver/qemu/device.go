@@ -43,3 +43,20 @@ func InterfaceShapes(nics []network.NIC) []string {
 	}
 	return entries
 }
+
+// packIntoSlots changes the arguments for virtio devices, so that eight share each slot of q35's only bus, which then takes 208.
+// They get no I/O ports, which only old drivers use, and which would not suffice.
+func packIntoSlots(args []string) {
+	const (
+		firstSlot        = 5 // the lower ones are for baseArgv
+		functionsPerSlot = 8
+	)
+
+	count := 0
+	for i := 1; i < len(args); i += 2 {
+		if args[i-1] == "-device" {
+			args[i] += fmt.Sprintf(",disable-legacy=on,multifunction=on,addr=%x.%d", firstSlot+count/functionsPerSlot, count%functionsPerSlot)
+			count++
+		}
+	}
+}

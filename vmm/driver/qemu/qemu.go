@@ -67,6 +67,9 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	if b.Program {
 		command.Logs = append(command.Logs, dir.WithPipe(dir.HypervisorLog(driver.ExitLog)))
 	}
+	if log := b.ProgramLog(); len(log.Containers) > 0 {
+		command.Logs = append(command.Logs, dir.WithPipe(log))
+	}
 
 	if err := moveKernelArgs(&command, filepath.Join(dir.Run, configFile)); err != nil {
 		return driver.Command{}, fmt.Errorf("write the kernel arguments: %w", err)

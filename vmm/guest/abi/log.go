@@ -48,3 +48,13 @@ func ReplaceMarks(p []byte, with string) []byte {
 	p = bytes.ReplaceAll(p, []byte{StderrBegin}, []byte(with))
 	return bytes.ReplaceAll(p, []byte{StderrEnd}, []byte(with))
 }
+
+// The containers of a pod share one stream to their host. Each write begins with ContainerBegin, the name of its
+// container and a newline. No output contains that byte, so a container can't write in the name of another.
+const ContainerBegin = 0xFD
+
+// FrameOutput returns a part of a container's log, as it is sent in the stream of its pod.
+func FrameOutput(container string, p []byte) []byte {
+	frame := append([]byte{ContainerBegin}, container+"\n"...)
+	return append(frame, bytes.ReplaceAll(p, []byte{ContainerBegin}, []byte("\uFFFD"))...)
+}

@@ -284,7 +284,7 @@ func TestMainProgramOutlivesItsClient(t *testing.T) {
 		command.Terminal = &Size{}
 		program.Finish(t.Context(), program.Run(command, nil))
 	}()
-	c := connectTo(t, &Server{Main: program})
+	c := connectTo(t, &Server{Main: func(string) (*Main, error) { return program, nil }})
 	ctx, leave := context.WithCancel(t.Context())
 	first := readLines(must(c.Attach(ctx, &Size{5, 6})))()
 	leave()
@@ -312,7 +312,7 @@ func TestNewClientReplacesStalledOne(t *testing.T) {
 		<-program.Attached()
 		program.Finish(t.Context(), program.Run(shell("head -c 4000000 /dev/zero"), nil))
 	}()
-	c := connectTo(t, &Server{Main: program})
+	c := connectTo(t, &Server{Main: func(string) (*Main, error) { return program, nil }})
 	for stalled := must(c.Attach(t.Context(), nil)); len(stalled.stream.in) < window; {
 		must(0, c.Ping(t.Context()))
 	}

@@ -235,7 +235,11 @@ type Session struct{ stream *stream }
 
 // Exec starts a program. The program and its process group are killed when ctx ends.
 func (c *Client) Exec(ctx context.Context, command Command) (Session, error) {
-	s, err := c.openStream(ctx, request{Op: opExec, Command: command})
+	op := opExec
+	if command.OneOff {
+		op = opOneOff
+	}
+	s, err := c.openStream(ctx, request{Op: op, Command: command})
 	return Session{s}, err
 }
 

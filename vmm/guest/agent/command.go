@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 )
@@ -16,13 +17,24 @@ const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bi
 // userError means that the user or a group of a command does not exist.
 type userError struct{ error }
 
+func (c Command) withDefaults(defaults Command) Command {
+	if len(c.Argv) == 0 {
+		c.Argv = defaults.Argv
+	}
+	c.Env = slices.Concat(defaults.Env, c.Env) // later variables override earlier ones
+	c.Dir = cmp.Or(c.Dir, defaults.Dir)
+	c.User = cmp.Or(c.User, defaults.User)
+	c.Groups = defaults.Groups
+	return c
+}
+
 // resolveCommand looks up the user and the program of a command in the files of the guest.
 func resolveCommand(c Command) (*exec.Cmd, error) {
 	if len(c.Argv) == 0 {
 		return nil, errors.New("the command is empty")
 	}
 
-	credential, home, err := lookupUser(os.DirFS("/"), c.User, c.Groups)
+	credential, home, err := lookupUser(smallFiles{}, c.User, c.Groups)
 	if err != nil {
 		return nil, userError{err}
 	}

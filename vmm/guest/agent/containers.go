@@ -116,3 +116,63 @@ func (s *stateLines) Write(p []byte) (int, error) {
 	}
 	return len(p), nil
 }
+
+// Containers are the containers of a guest. A method that takes a name fails for an unknown one.
+type Containers interface {
+	// Find returns a container that runs, and waits for one that is starting.
+	Find(ctx context.Context, name string) (Place, error)
+	// CreateOneOff returns a temporary copy of a container, for one program. The caller removes it after that program's end.
+	CreateOneOff(ctx context.Context, name string) (place Place, remove func(), err error)
+	// Start, Stop and ReadUsage are described at the methods of Client.
+	Start(name string, start Start) error
+	Stop(name string, attempt uint32, grace time.Duration) error
+	ReadUsage(ctx context.Context, name string) (Usage, error)
+	// States also returns a channel that is closed at the next change.
+	States() ([]ContainerState, <-chan struct{})
+}
+
+func (s *Server) runOnContainers(st *stream, req request) (result, error) {
+	switch req.Op {
+	case opStartContainer:
+		return result{}, s.Containers.Start(req.Container, req.Start)
+	case opStopContainer:
+		return result{}, s.Containers.Stop(req.Container, req.Start.Attempt, time.Duration(req.GraceMS)*time.Millisecond)
+	case opWatch:
+		return result{}, s.sendStates(st)
+	case opUsage:
+		usage, err := s.Containers.ReadUsage(st.ctx, req.Container)
+		return result{Usage: usage}, err
+	default:
+		return s.runOneOff(st, req)
+	}
+}
+
+func (s *Server) runOneOff(st *stream, req request) (result, error) {
+	place, remove, err := s.Containers.CreateOneOff(st.ctx, req.Container)
+	if err != nil {
+		return result{}, err
+	}
+	if req.Op == opSpawnOneOff {
+		return result{Exit: spawnCommand(req.Command, place, remove)}, nil
+	}
+
+	defer remove()
+	return result{Exit: runCommand(st, req.Command, place)}, nil
+}
+
+// sendStates serves a watch until its stream ends.
+func (s *Server) sendStates(st *stream) error {
+	lines := streamWriter{st, kindData}
+	for {
+		states, changed := s.Containers.States()
+		if _, err := lines.Write(append(encodeJSON(states), '\n')); err != nil {
+			return err
+		}
+
+		select {
+		case <-changed:
+		case <-st.ctx.Done():
+			return context.Cause(st.ctx)
+		}
+	}
+}

@@ -7,7 +7,11 @@ import (
 
 // Spawn starts a program without input and output. The program continues when ctx ends.
 func (c *Client) Spawn(ctx context.Context, command Command) (Exit, error) {
-	r, err := c.call(ctx, request{Op: opSpawn, Command: command}, Output{})
+	op := opSpawn
+	if command.OneOff {
+		op = opSpawnOneOff
+	}
+	r, err := c.call(ctx, request{Op: op, Command: command}, Output{})
 	return r.Exit, err
 }
 

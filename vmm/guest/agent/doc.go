@@ -24,6 +24,11 @@
 // Each side may send 16 frames of a stream that the other has not acknowledged. So a slow reader
 // stops only its own stream, and the memory for a stream is limited. Signals bypass this window.
 //
+// # Containers
+//
+// A request names its container: see [Client.Container]. The only container of a VM has the empty name, starts by
+// itself, and ends the guest. The containers of a pod start and stop only at the request of the host.
+//
 // # Trust
 //
 // A guest can send anything. The host ends the connection when a guest opens a stream, exceeds a
@@ -72,6 +77,8 @@ const (
 	opStartContainer = "start_container"
 	opStopContainer  = "stop_container"
 	opWatch          = "watch"
+	opOneOff         = "one_off"
+	opSpawnOneOff    = "spawn_one_off"
 	opUsage          = "usage"
 )
 
@@ -109,6 +116,9 @@ type Command struct {
 	User string   `json:"user,omitempty"` // USER, UID, USER:GROUP or UID:GID
 	// Groups are additional groups of the user. Only the guest sets them.
 	Groups []string `json:"-"`
+	// OneOff runs the program in a temporary copy of the container; without Argv, the container's own. It selects the
+	// operation, because an older agent would ignore a field.
+	OneOff bool `json:"-"`
 	// Terminal gives the program a terminal, so that its stderr arrives as stdout.
 	Terminal *Size `json:"terminal,omitempty"`
 }

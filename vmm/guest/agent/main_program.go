@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os/exec"
 	"sync"
 
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -48,16 +47,20 @@ func NewMain(log io.Writer) *Main {
 // Attached returns a channel that is closed when the first client attaches.
 func (m *Main) Attached() <-chan struct{} { return m.attached }
 
-// Run runs the program to its end; start is as in Server. Without a terminal and a client, the
+// Run runs the program to its end; a nil place is the agent's own system. Without a terminal and a client, the
 // program's input is empty.
-func (m *Main) Run(c Command, start func(*exec.Cmd) error) Exit {
+func (m *Main) Run(c Command, place Place) Exit {
+	if place == nil {
+		place = ownSystem{}
+	}
+
 	client := m.currentClient()
 	clientHasSize := client != nil && client.size != nil
 	if c.Terminal != nil && clientHasSize {
 		c.Terminal = client.size
 	}
 
-	p, err := startProcess(c, start)
+	p, err := startProcess(c, place)
 	if err != nil {
 		exit := startFailure(err)
 		if _, isOfUser := errors.AsType[userError](err); isOfUser { // as in Docker, and only for the main program

@@ -27,19 +27,20 @@ type process struct {
 	exited                chan struct{}
 }
 
-// startProcess starts a command with the function start, which may be nil.
-func startProcess(c Command, start func(*exec.Cmd) error) (*process, error) {
-	cmd, err := resolveCommand(c)
+// startProcess starts a command, whose empty fields get the defaults of the place.
+func startProcess(c Command, place Place) (*process, error) {
+	var cmd *exec.Cmd
+	err := place.WithFiles(func() (err error) {
+		cmd, err = resolveCommand(c.withDefaults(place.Defaults()))
+		return err
+	})
 	if err != nil {
 		return nil, err
-	}
-	if start == nil {
-		start = (*exec.Cmd).Start
 	}
 
 	hasTerminal := c.Terminal != nil
 	p := &process{cmd: cmd, terminal: hasTerminal, keepInput: hasTerminal, exited: make(chan struct{})}
-	if err := p.connectAndStart(c.Terminal, start); err != nil {
+	if err := p.connectAndStart(c.Terminal, place); err != nil {
 		p.closeFiles()
 		return nil, err
 	}
@@ -57,10 +58,10 @@ type programFiles struct{ stdin, stdout, stderr *os.File }
 func (f programFiles) all() []*os.File { return []*os.File{f.stdin, f.stdout, f.stderr} }
 
 // connectAndStart opens the standard files, and starts the program. The agent keeps only its own ends.
-func (p *process) connectAndStart(size *Size, start func(*exec.Cmd) error) error {
+func (p *process) connectAndStart(size *Size, place Place) error {
 	open := p.openPipes
 	if p.terminal {
-		open = p.openTerminal
+		open = func() (programFiles, error) { return p.openTerminal(place) }
 	}
 	files, err := open()
 	defer closeAll(files.all()...) // some may be open despite an error
@@ -82,7 +83,7 @@ func (p *process) connectAndStart(size *Size, start func(*exec.Cmd) error) error
 	p.cmd.Stdin = files.stdin
 	p.cmd.Stdout = files.stdout
 	p.cmd.Stderr = files.stderr
-	return start(p.cmd)
+	return place.Start(p.cmd)
 }
 
 // startFailure returns the exit of a program that could not be started, with the code that a shell would use.
@@ -105,29 +106,41 @@ func (p *process) openPipes() (programFiles, error) {
 }
 
 // openTerminal opens a pseudoterminal, and stores its master in p. See pts(4).
-func (p *process) openTerminal() (programFiles, error) {
+func (p *process) openTerminal(place Place) (programFiles, error) {
 	// The cause is not wrapped, because startFailure would take a missing /dev/ptmx for a missing program.
-	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	master, err := place.OpenTerminal()
 	if err != nil {
 		return programFiles{}, fmt.Errorf("create a terminal: %v", err)
 	}
 	p.stdin = master
 	p.stdout = master
 
-	var number uint32
+	var tty *os.File
 	err = withDescriptor(master, func(fd int) (err error) {
-		number, err = unix.IoctlGetUint32(fd, unix.TIOCGPTN)
-		if err != nil {
-			return err
-		}
-		return unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)
+		tty, err = openPeer(fd)
+		return err
 	})
 	if err != nil {
-		return programFiles{}, fmt.Errorf("unlock a terminal: %v", err)
+		return programFiles{}, fmt.Errorf("open a terminal: %v", err)
+	}
+	return programFiles{stdin: tty, stdout: tty, stderr: tty}, nil
+}
+
+// openPeer opens the program's end of a pseudoterminal. It uses no path, which a container could redirect.
+func openPeer(master int) (*os.File, error) {
+	number, err := unix.IoctlGetUint32(master, unix.TIOCGPTN)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.IoctlSetPointerInt(master, unix.TIOCSPTLCK, 0); err != nil {
+		return nil, err
 	}
 
-	tty, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	return programFiles{stdin: tty, stdout: tty, stderr: tty}, err
+	fd, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(master), unix.TIOCGPTPEER, unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC)
+	if errno != 0 {
+		return nil, errno
+	}
+	return os.NewFile(fd, fmt.Sprint("/dev/pts/", number)), nil
 }
 
 // withDescriptor calls do with the descriptor of a file. File.Fd would disable its deadlines.

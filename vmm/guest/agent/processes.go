@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -72,18 +71,29 @@ func decodeProcesses(lines string) ([]Process, error) {
 	return list, nil
 }
 
-// sendProcesses sends the guest's processes as the data of a stream.
-func sendProcesses(st *stream) error {
-	lines, err := encodeProcesses(os.DirFS("/"))
+// sendProcesses sends the processes of a place as the data of a stream.
+func sendProcesses(st *stream, place Place) error {
+	var users table
+	err := place.WithFiles(func() error {
+		users = readEntries(smallFiles{}, "etc/passwd", passwdFields)
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	_, err = streamWriter{st, kindData}.Write(lines)
-	return err
+
+	return place.WithProc(func() error {
+		lines, err := encodeProcesses(smallFiles{}, users)
+		if err != nil {
+			return err
+		}
+		_, err = streamWriter{st, kindData}.Write(lines)
+		return err
+	})
 }
 
 // encodeProcesses returns a line of JSON for each process in /proc, in the order of their ids.
-func encodeProcesses(root fs.FS) ([]byte, error) {
+func encodeProcesses(root fs.FS, users table) ([]byte, error) {
 	entries, err := fs.ReadDir(root, "proc")
 	if err != nil {
 		return nil, err
@@ -95,7 +105,6 @@ func encodeProcesses(root fs.FS) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	users := readEntries(root, "etc/passwd", passwdFields)
 
 	var lines []byte
 	for _, entry := range entries {
@@ -108,6 +117,9 @@ func encodeProcesses(root fs.FS) ([]byte, error) {
 		}
 		lines = append(lines, encodeJSON(process)...)
 		lines = append(lines, '\n')
+		if len(lines) > maxProcessBytes {
+			return nil, errTooManyProcesses
+		}
 	}
 	return lines, nil
 }

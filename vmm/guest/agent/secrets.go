@@ -93,18 +93,15 @@ func EnsureInMemory(dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	if isInMemory(dir) {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(dir, &stat); err == nil && isInMemory(stat) {
 		return nil
 	}
 	err := unix.Mount("tmpfs", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755")
 	return os.NewSyscallError("mount", err)
 }
 
-func isInMemory(dir string) bool {
-	var stat unix.Statfs_t
-	if err := unix.Statfs(dir, &stat); err != nil {
-		return false
-	}
+func isInMemory(stat unix.Statfs_t) bool {
 	return stat.Type == unix.TMPFS_MAGIC || stat.Type == unix.RAMFS_MAGIC
 }
 
@@ -114,9 +111,6 @@ func writeSecret(path string, secret Secret) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	if !isInMemory(dir) {
-		return errors.New("the directory is on a disk")
-	}
 
 	temp, err := os.CreateTemp(dir, ".new-")
 	if err != nil {
@@ -124,6 +118,7 @@ func writeSecret(path string, secret Secret) error {
 	}
 	if err := fillSecretFile(temp, secret); err != nil {
 		_ = temp.Close()
+		_ = os.Remove(temp.Name())
 		return err
 	}
 	if err := temp.Close(); err != nil {
@@ -133,6 +128,12 @@ func writeSecret(path string, secret Secret) error {
 }
 
 func fillSecretFile(f *os.File, secret Secret) error {
+	// The file itself is tested, because another container may redirect a path that leads through a volume.
+	var stat unix.Statfs_t
+	if err := unix.Fstatfs(int(f.Fd()), &stat); err != nil || !isInMemory(stat) {
+		return errors.New("the directory is on a disk")
+	}
+
 	if _, err := f.Write(secret.Value); err != nil {
 		return err
 	}

@@ -2,15 +2,12 @@ package agent
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
-	"slices"
 	"sync"
 	"time"
 
@@ -19,13 +16,13 @@ import (
 
 // Server is the agent in a guest. Each field may be empty.
 type Server struct {
-	// Defaults has the environment, the directory and the user of programs.
+	// Defaults has the environment, the directory and the user of programs in a guest without containers.
 	Defaults Command
-	// Start starts a program in place of its own method.
-	Start func(*exec.Cmd) error
-	// Main is the program that clients attach to.
-	Main *Main
-	// Stop sends the stop signal to the main program, and kills it after a time.
+	// Containers has the places of programs; nil: they run in the agent's own system.
+	Containers Containers
+	// Main returns the program of a container, to which clients attach.
+	Main func(container string) (*Main, error)
+	// Stop sends the stop signal to all main programs, and kills them after a time.
 	Stop func(grace time.Duration)
 	// Restored updates the guest, and returns by how much it moved the clock.
 	Restored func(Restored) (time.Duration, error)
@@ -33,8 +30,6 @@ type Server struct {
 	Freezer Freezer
 	// Secrets puts the guest's secrets in their places, and is called at most once.
 	Secrets func([]Secret) error
-	// SecretEnv waits for the secrets, and returns the variables that they add to Defaults.
-	SecretEnv func() []string
 	// Identity receives the arguments of Client.SetIdentity.
 	Identity func(identity []byte, r Restored) error
 	// Ready delays all other requests until it is closed. The other fields may change until then.
@@ -151,37 +146,26 @@ func (s *Server) handleRequest(st *stream, payload []byte) (result, error) {
 	return s.runOperation(st, req)
 }
 
-var errNoMain = errors.New("only VMs with a container image have a main program")
+var (
+	errNoMain       = errors.New("only VMs with a container image have a main program")
+	errNoContainers = errors.New("only VMs with a container image have containers")
+)
 
 // runOperation carries out a request. An operation whose field in s is nil counts as unsupported.
 func (s *Server) runOperation(st *stream, req request) (result, error) {
 	switch req.Op {
 	case opPing:
 		return result{}, nil
-	case opExec:
-		return result{Exit: s.runCommand(st, req.Command)}, nil
-	case opSpawn:
-		return result{Exit: s.spawnCommand(req.Command)}, nil
-	case opProcesses:
-		return result{}, sendProcesses(st)
-	case opSockets:
-		return result{Sockets: readSockets(os.DirFS("/"))}, nil
-	case opPack:
-		return result{}, sendArchive(st, req.Copy)
-	case opUnpack:
-		return result{}, receiveArchive(st, req.Copy)
+	case opExec, opSpawn, opProcesses, opSockets, opPack, opUnpack:
+		return s.runInPlace(st, req)
+	case opAttach, opSignal:
+		return s.runOnMain(st, req)
 
-	case opAttach:
-		if s.Main == nil {
-			return result{}, errNoMain
+	case opStartContainer, opStopContainer, opWatch, opUsage, opOneOff, opSpawnOneOff:
+		if s.Containers == nil {
+			return result{}, errNoContainers
 		}
-		exit, err := s.Main.attach(st, req.Command.Terminal)
-		return result{Exit: exit}, err
-	case opSignal:
-		if s.Main == nil {
-			return result{}, errNoMain
-		}
-		return result{}, s.Main.signal(st.ctx, req.Signal)
+		return s.runOnContainers(st, req)
 
 	case opStop:
 		if s.Stop != nil {
@@ -205,6 +189,55 @@ func (s *Server) runOperation(st *stream, req request) (result, error) {
 	return result{}, fmt.Errorf("the agent does not support the operation %q", req.Op)
 }
 
+func (s *Server) runOnMain(st *stream, req request) (result, error) {
+	if s.Main == nil {
+		return result{}, errNoMain
+	}
+	program, err := s.Main(req.Container)
+	if err != nil {
+		return result{}, err
+	}
+
+	if req.Op == opSignal {
+		return result{}, program.signal(st.ctx, req.Signal)
+	}
+	exit, err := program.attach(st, req.Command.Terminal)
+	return result{Exit: exit}, err
+}
+
+func (s *Server) findPlace(ctx context.Context, container string) (Place, error) {
+	if s.Containers == nil {
+		return ownSystem{s.Defaults}, nil
+	}
+	return s.Containers.Find(ctx, container)
+}
+
+func (s *Server) runInPlace(st *stream, req request) (result, error) {
+	place, err := s.findPlace(st.ctx, req.Container)
+	if err != nil {
+		return result{}, err
+	}
+
+	switch req.Op {
+	case opExec:
+		return result{Exit: runCommand(st, req.Command, place)}, nil
+	case opSpawn:
+		return result{Exit: spawnCommand(req.Command, place, func() {})}, nil
+	case opProcesses:
+		return result{}, sendProcesses(st, place)
+	case opPack:
+		return result{}, place.WithFiles(func() error { return sendArchive(st, req.Copy) })
+	case opUnpack:
+		return result{}, place.WithFiles(func() error { return receiveArchive(st, req.Copy) })
+	default: // opSockets
+		dir, err := place.NetDir()
+		if err != nil {
+			return result{}, err
+		}
+		return result{Sockets: readSockets(os.DirFS(dir))}, nil
+	}
+}
+
 // sendArchive sends files of the guest as the data of a stream.
 func sendArchive(st *stream, from Copy) error {
 	w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
@@ -220,29 +253,11 @@ func receiveArchive(st *stream, to Copy) error {
 	return archive.Unpack(&streamReader{stream: st}, to.Path, options)
 }
 
-// startCommand returns a process, or nil and the reason.
-func (s *Server) startCommand(c Command) (*process, Exit) {
-	// Later variables override earlier ones: the defaults, the secrets, and then the command's own.
-	if s.SecretEnv != nil {
-		c.Env = slices.Concat(s.SecretEnv(), c.Env)
-	}
-	c.Env = slices.Concat(s.Defaults.Env, c.Env)
-	c.Dir = cmp.Or(c.Dir, s.Defaults.Dir)
-	c.User = cmp.Or(c.User, s.Defaults.User)
-	c.Groups = s.Defaults.Groups
-
-	p, err := startProcess(c, s.Start)
-	if err != nil {
-		return nil, startFailure(err)
-	}
-	return p, Exit{}
-}
-
 // runCommand runs a program that is connected to a stream. The program is killed if the stream ends first.
-func (s *Server) runCommand(st *stream, c Command) Exit {
-	p, failure := s.startCommand(c)
-	if p == nil {
-		return failure
+func runCommand(st *stream, c Command, place Place) Exit {
+	p, err := startProcess(c, place)
+	if err != nil {
+		return startFailure(err)
 	}
 	stopWatching := context.AfterFunc(st.ctx, p.killGroup)
 	defer stopWatching()
@@ -253,16 +268,20 @@ func (s *Server) runCommand(st *stream, c Command) Exit {
 	return p.wait(streamWriter{st, kindData}, streamWriter{st, kindStderr})
 }
 
-// spawnCommand starts a program in the background, without input and output.
-func (s *Server) spawnCommand(c Command) Exit {
-	p, failure := s.startCommand(c)
-	if p == nil {
-		return failure
+// spawnCommand starts a program in the background, without input and output. ended is called after its end or its failure.
+func spawnCommand(c Command, place Place, ended func()) Exit {
+	p, err := startProcess(c, place)
+	if err != nil {
+		ended()
+		return startFailure(err)
 	}
 
 	if !p.terminal { // closing a terminal would also close the output
 		p.closeInput()
 	}
-	go p.wait(io.Discard, io.Discard)
+	go func() {
+		p.wait(io.Discard, io.Discard)
+		ended()
+	}()
 	return Exit{}
 }

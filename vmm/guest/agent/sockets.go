@@ -47,7 +47,7 @@ type socket struct {
 	state string
 }
 
-// readSockets returns the servers in the guest whose root directory is root.
+// readSockets returns the servers in a directory such as /proc/net.
 func readSockets(root fs.FS) Sockets {
 	listening := map[uint16]bool{}
 	connections := map[uint16]int{}
@@ -83,12 +83,11 @@ func isClientPort(udpPort uint16) bool {
 	return udpPort == dhcpPort || udpPort == dhcp6Port || udpPort >= firstEphemeralPort
 }
 
-// readTables returns the sockets that other machines can reach. The tables are those of process 1, because /proc
-// belongs to the PID namespace of a container, in which the agent has no /proc/self.
+// readTables returns the sockets that other machines can reach.
 func readTables(root fs.FS, names ...string) []socket {
 	var sockets []socket
 	for _, name := range names {
-		table, _ := fs.ReadFile(root, "proc/1/net/"+name) // a kernel may lack IPv6
+		table, _ := fs.ReadFile(root, name) // a kernel may lack IPv6
 		for line := range strings.Lines(string(table)) {
 			if parsed, ok := parseSocket(line); ok {
 				sockets = append(sockets, parsed)

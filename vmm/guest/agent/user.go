@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io/fs"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -55,16 +56,19 @@ func lookupUser(root fs.FS, spec string, extraGroups []string) (credential *sysc
 	return credential, cmp.Or(user[fieldHome], "/"), nil
 }
 
+// maxGroups limits the work that an /etc/group can cause.
+const maxGroups = 1024
+
 // groupsOfUser returns the ids of a user's primary group, and then of the groups that list the user as a member.
-func groupsOfUser(groups [][]string, user []string) []string {
+func groupsOfUser(groups table, user []string) []string {
 	ids := []string{user[fieldPrimaryGroup]}
 	if user[fieldName] == "" { // the user has no entry
 		return ids
 	}
 
-	for _, group := range groups {
-		members := strings.Split(group[fieldMembers], ",")
-		if slices.Contains(members, user[fieldName]) {
+	for group := range groups {
+		isMember := strings.Contains(","+group[fieldMembers]+",", ","+user[fieldName]+",")
+		if isMember && len(ids) < maxGroups {
 			ids = append(ids, group[fieldID])
 		}
 	}
@@ -72,7 +76,7 @@ func groupsOfUser(groups [][]string, user []string) []string {
 }
 
 // resolveGroups converts names and numbers of groups to ids, in the same order and without duplicates.
-func resolveGroups(groups [][]string, names []string) ([]uint32, error) {
+func resolveGroups(groups table, names []string) ([]uint32, error) {
 	var gids []uint32
 	for _, name := range names {
 		number := name
@@ -97,27 +101,34 @@ func parseID(text string) (uint32, error) {
 	return uint32(id), err
 }
 
-// readEntries returns the lines of /etc/passwd or /etc/group that have an id. Short lines are padded to minFields.
-func readEntries(root fs.FS, path string, minFields int) [][]string {
-	text, _ := fs.ReadFile(root, path) // an image needs neither file
+// table has the fields of each entry of /etc/passwd or /etc/group. They are not stored, because a container could fill the
+// memory of the agent with them.
+type table = iter.Seq[[]string]
 
-	var entries [][]string
-	for line := range strings.Lines(string(text)) {
-		entry := strings.Split(strings.TrimSpace(line), ":")
-		if len(entry) <= fieldID {
-			continue
+// readEntries returns the lines of /etc/passwd or /etc/group that have an id. Short lines are padded to minFields.
+func readEntries(root fs.FS, path string, minFields int) table {
+	content, _ := fs.ReadFile(root, path) // an image needs neither file
+	text := string(content)
+
+	return func(yield func([]string) bool) {
+		for line := range strings.Lines(text) {
+			entry := strings.SplitN(strings.TrimSpace(line), ":", minFields+1)
+			if len(entry) <= fieldID {
+				continue
+			}
+			for len(entry) < minFields {
+				entry = append(entry, "")
+			}
+			if !yield(entry) {
+				return
+			}
 		}
-		for len(entry) < minFields {
-			entry = append(entry, "")
-		}
-		entries = append(entries, entry)
 	}
-	return entries
 }
 
 // findEntry returns the first entry with a name or a number, or nil.
-func findEntry(entries [][]string, nameOrID string) []string {
-	for _, entry := range entries {
+func findEntry(entries table, nameOrID string) []string {
+	for entry := range entries {
 		if entry[fieldName] == nameOrID || entry[fieldID] == nameOrID {
 			return entry
 		}

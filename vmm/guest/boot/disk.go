@@ -17,6 +17,16 @@ func (p Params) FindDisk(block fs.FS, name string) (string, error) {
 	return "", fmt.Errorf("this machine has no disk %q, and %d others", name, len(devices))
 }
 
+// ListDisks returns the path of each disk's device, by the name of the disk. The argument is /sys/block.
+func (p Params) ListDisks(block fs.FS) map[string]string {
+	paths := map[string]string{}
+	devices, _ := fs.Glob(block, "vd*") // the pattern is valid
+	for _, device := range devices {
+		paths[p.diskName(block, device)] = "/dev/" + device
+	}
+	return paths
+}
+
 func (p Params) diskName(block fs.FS, device string) string {
 	if p.Disks == "" {
 		serial, _ := fs.ReadFile(block, device+"/serial")

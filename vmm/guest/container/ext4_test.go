@@ -65,7 +65,8 @@ func TestConfigRoundTrip(t *testing.T) {
 	if _, err := Read(dir); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a guest without a program: %v", err)
 	}
-	want := &Config{Hostname: "web", Argv: []string{"sh", "-c", "echo \"<x>\""}, AwaitClient: true, Mounts: []Mount{{Disk: "data", Path: "/data"}}}
+	web := &Container{Hostname: "web", Argv: []string{"sh", "-c", "echo \"<x>\""}, AwaitClient: true, Mounts: []Mount{{Disk: "data", Path: "/data"}}}
+	want := &Config{Containers: []*Container{web}}
 	if err := os.MkdirAll(filepath.Join(dir, filepath.Dir(ConfigFile)), 0o755); err != nil {
 		t.Fatal(err)
 	}

@@ -4,286 +4,152 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
-	"strconv"
-	"strings"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// The names of the disks with the image, the writable layer and the kernel's modules.
-const (
-	imageDisk         = "root"
-	writableLayerDisk = "writable-layer"
-	modulesDisk       = "kernel-modules"
-)
+// A tree is a copy of a mount that is not attached anywhere yet; see open_tree(2). Trees carry the agent's mounts into
+// the namespace of a container.
 
-const (
-	rootDir  = "/blixard/root"
-	imageDir = "/blixard/image"
-	layerDir = "/blixard/layer"
-	ownDir   = "/dev/.blixard" // has abi.AgentPath
-	// ModulesDir has the kernel's modules after Enter.
-	ModulesDir = ownDir + "/modules"
-	// stagingDir is where a volume is mounted while it is filled.
-	stagingDir = ownDir + "/volume"
-)
-
-// Enter makes the image the root directory of this process, and mounts everything that the program
-// sees. Enter reports whether the writable layer was used by an earlier start. Problems that need not
-// stop the program go to warn: a VM must start, so that its user can repair it.
-func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used bool, err error) {
-	layer, err := findDisk(p, writableLayerDisk)
+func cloneTree(path string, flags uint) (*os.File, error) {
+	fd, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|flags)
 	if err != nil {
-		return false, err
+		return nil, &fs.PathError{Op: "bind", Path: path, Err: err}
 	}
-	used, err = c.mountRoot(p, layer, warn)
+	return os.NewFile(uintptr(fd), path), nil
+}
+
+// cloneBeneath is cloneTree for the result of openBeneath.
+func cloneBeneath(dir, subpath string) (*os.File, error) {
+	source, err := openBeneath(dir, subpath)
 	if err != nil {
-		return used, err
+		return nil, err
 	}
-	c.layer, err = os.Open(layerDir)
+	defer source.Close()
+
+	fd, err := unix.OpenTree(int(source.Fd()), "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
 	if err != nil {
-		return used, fmt.Errorf("open the writable layer: %w", err)
+		return nil, os.NewSyscallError("open_tree", err)
 	}
-	defer restoreReserve(layer, c.layer)
-
-	if err := c.switchRoot(system); err != nil {
-		return used, err
-	}
-	if err := offerModules(p); err != nil {
-		warn(err)
-	}
-	if err := c.writeNames(c.Hostname, p.Nets.List()); err != nil {
-		warn(err)
-	}
-	if err := c.drawMachineID(used); err != nil {
-		warn(err)
-	}
-
-	c.scanPartitions()
-	if err := c.configureKernel(); err != nil {
-		return used, err
-	}
-	firstStart := !used
-	if err := c.mountAll(p, firstStart); err != nil {
-		return used, err
-	}
-	if err := os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755); err != nil {
-		return used, fmt.Errorf("create the working directory: %w", err)
-	}
-
-	if !c.ReadOnly {
-		return used, nil
-	}
-	return used, remountRoot(unix.MS_RDONLY)
+	return os.NewFile(uintptr(fd), source.Name()), nil
 }
 
-// mountAll mounts parents first. As in Docker, a new volume below another mount gets the files of the image,
-// and not those of that mount. Projects rely on this for node_modules.
-func (c *Config) mountAll(p boot.Params, firstStart bool) error {
-	// The directories of the image are cloned before another mount hides them.
-	hidden := map[int]int{} // their descriptors, by the index of their volume
-	for i, m := range c.Mounts {
-		if !m.isNestedVolume(c.Mounts[:i]) {
-			continue
-		}
-		_ = os.MkdirAll(m.Path, 0o755) // a VM with a full writable layer must start
-		tree, err := unix.OpenTree(unix.AT_FDCWD, m.Path+"/", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
-		if err == nil {
-			defer unix.Close(tree)
-			hidden[i] = tree
-		}
+// openBeneath returns an O_PATH descriptor of a path in a directory. As in Docker, links are followed while they stay inside.
+func openBeneath(dir, subpath string) (*os.File, error) {
+	base, err := os.OpenFile(dir, unix.O_PATH, 0)
+	if err != nil || subpath == "" {
+		return base, err
 	}
+	defer base.Close()
 
-	for i, m := range c.Mounts {
-		if tree, ok := hidden[i]; ok {
-			if err := attachTree(tree, m.Path); err != nil {
-				return m.mountError(err)
-			}
-		}
-		if err := m.mountInRoot(p, firstStart); err != nil {
-			return m.mountError(err)
-		}
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
+	fd, err := unix.Openat2(int(base.Fd()), subpath, how)
+	if err == unix.EXDEV {
+		return nil, fmt.Errorf("a symbolic link in the subpath %s leads out of the volume", subpath)
 	}
-	return nil
+	if err != nil {
+		return nil, &fs.PathError{Op: "open", Path: subpath, Err: err}
+	}
+	return os.NewFile(uintptr(fd), subpath), nil
 }
 
-// isNestedVolume reports whether m is a volume below one of the earlier mounts, and the first mount at its path.
-func (m Mount) isNestedVolume(earlier []Mount) bool {
-	if m.Disk == "" || m.Content {
-		return false
-	}
-
-	isNested := false
-	for _, other := range earlier {
-		if other.Path == m.Path {
-			return false
-		}
-		if strings.HasPrefix(m.Path, other.Path+"/") {
-			isNested = true
-		}
-	}
-	return isNested
-}
-
-func (m Mount) mountError(err error) error {
-	return fmt.Errorf("mount %s at %s: %w", cmp.Or(m.Disk, m.Share, m.Bind), m.Path, err)
-}
-
-// attachTree mounts the result of open_tree(2) at a directory, which it creates if necessary.
-func attachTree(tree int, dir string) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+// attachTree mounts a tree, and creates a mount point of the same kind if necessary.
+func attachTree(tree *os.File, path string) error {
+	content, err := tree.Stat()
+	if err != nil {
 		return err
 	}
-	return unix.MoveMount(tree, "", unix.AT_FDCWD, dir+"/", unix.MOVE_MOUNT_F_EMPTY_PATH)
-}
-
-// remountRoot makes the root directory read-only (unix.MS_RDONLY) or writable (0).
-func remountRoot(flags uintptr) error {
-	err := unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_BIND|flags, "")
-	return os.NewSyscallError("remount the root directory", err)
-}
-
-// WritableLayer returns the root of the writable layer, to which no path leads after Enter; nil if Enter has failed earlier.
-func (c *Config) WritableLayer() *os.File { return c.layer }
-
-// Leave writes all data to the disks. The volumes are unmounted, because a read-only disk can't
-// replay a journal.
-func (c *Config) Leave() {
-	unix.Sync()
-	for _, m := range slices.Backward(c.Mounts) {
-		_ = unix.Unmount(m.Path, unix.MNT_DETACH) // the program may have unmounted it
+	if err := ensureMountPoint(path, content); err != nil {
+		return err
 	}
-}
 
-// mountRoot mounts the overlay at rootDir, and reports whether its writable layer has existed before.
-func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used bool, err error) {
-	image, err := findDisk(p, imageDisk)
+	target, err := os.OpenFile(path, unix.O_PATH, 0)
 	if err != nil {
-		return false, err
-	}
-	if err := mountAt(image, imageDir, "erofs", unix.MS_RDONLY, ""); err != nil {
-		return false, err
-	}
-	if err := mountExt4(layer, layerDir); err != nil {
-		return false, fmt.Errorf("prepare the writable layer: %w", err)
-	}
-	releaseReserve(layer, layerDir)
-
-	upper, work := chooseWritableLayer(layerDir, c.WritableLayers, warn)
-	_, statErr := os.Stat(upper)
-	used = statErr == nil
-	upperErr := os.MkdirAll(upper, 0o755)
-	workErr := os.MkdirAll(work, 0o755)
-	if err := errors.Join(upperErr, workErr); err != nil {
-		return used, fmt.Errorf("prepare the writable layer: %w", err)
-	}
-
-	options := "lowerdir=" + imageDir + ",upperdir=" + upper + ",workdir=" + work
-	return used, mountAt("overlay", rootDir, "overlay", 0, options)
-}
-
-// chooseWritableLayer returns the directories of the first of some writable layers on a disk, and deletes the older layers that are not
-// among them. A newer one stays: the cluster was restored from a backup that does not know it.
-func chooseWritableLayer(disk string, layers []uint64, warn func(error)) (upper, work string) {
-	if len(layers) == 0 {
-		layers = []uint64{0}
-	}
-
-	entries, _ := os.ReadDir(disk) // the mount reports what matters
-	for _, entry := range entries {
-		kind, number, isLayer := parseLayerDir(entry.Name())
-		if !isLayer || slices.Contains(layers, number) {
-			continue
-		}
-
-		switch {
-		case number < slices.Max(layers):
-			if err := os.RemoveAll(filepath.Join(disk, entry.Name())); err != nil {
-				warn(fmt.Errorf("delete an old writable layer: %w", err))
-			}
-		case kind == "upper": // one warning for the two directories
-			warn(fmt.Errorf("the writable layer %d is newer than the spec of the VM, so its files are not visible", number))
-		}
-	}
-
-	suffix := ""
-	if layers[0] != 0 {
-		suffix = fmt.Sprintf("-%d", layers[0])
-	}
-	return filepath.Join(disk, "upper"+suffix), filepath.Join(disk, "work"+suffix)
-}
-
-// parseLayerDir parses a name such as upper-3 or work-3. The directories of layer 0 have no number.
-func parseLayerDir(name string) (kind string, number uint64, ok bool) {
-	kind, digits, _ := strings.Cut(name, "-")
-	if kind != "upper" && kind != "work" {
-		return "", 0, false
-	}
-	if digits == "" {
-		return kind, 0, true
-	}
-	number, err := strconv.ParseUint(digits, 10, 64)
-	return kind, number, err == nil
-}
-
-// switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,
-// absolute links of the image lead to places in the image.
-func (c *Config) switchRoot(system System) error {
-	if err := moveToRoot(rootDir); err != nil {
-		return fmt.Errorf("change the root directory: %w", err)
-	}
-	return c.attachSystem(system)
-}
-
-// moveToRoot makes the mount at dir the root directory and the working directory.
-func moveToRoot(dir string) error {
-	if err := os.Chdir(dir); err != nil {
 		return err
 	}
-	if err := unix.Mount(".", "/", "", unix.MS_MOVE, ""); err != nil {
-		return err
+	defer target.Close()
+	if isRootDir(target) {
+		// The mount would become the root, and another container could redirect /proc in it.
+		return errors.New("the mount point is a symbolic link to the root directory")
 	}
-	if err := unix.Chroot("."); err != nil {
-		return err
-	}
-	return os.Chdir("/")
+
+	err = unix.MoveMount(int(tree.Fd()), "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+	return os.NewSyscallError("move_mount", err)
 }
 
-// mountInRoot mounts m at its path. firstStart is set at the first start of a VM.
-func (m Mount) mountInRoot(p boot.Params, firstStart bool) error {
+func isRootDir(f *os.File) bool {
+	info, _ := f.Stat() // SameFile accepts the nil of a failure
+	root, _ := os.Stat("/")
+	return os.SameFile(info, root)
+}
+
+// restrictTree adds an attribute such as unix.MOUNT_ATTR_RDONLY to all mounts of a tree. This requires Linux 5.12.
+func restrictTree(tree *os.File, attribute uint64) error {
+	err := unix.MountSetattr(int(tree.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attribute})
+	return os.NewSyscallError("mount_setattr", err)
+}
+
+// remount replaces the flags of one mount, and not those of its file system.
+func remount(path string, flags uintptr) error {
+	return os.NewSyscallError("remount "+path, unix.Mount("", path, "", unix.MS_REMOUNT|unix.MS_BIND|flags, ""))
+}
+
+// moveToRoot makes a tree the root directory, as switch_root(8) does: an initramfs does not support pivot_root. The tree
+// covers the root of the namespace, so ".." can't leave it, also after another chroot.
+func moveToRoot(tree *os.File) error {
+	if err := unix.MoveMount(int(tree.Fd()), "", unix.AT_FDCWD, "/", unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+		return err
+	}
+	return changeRoot(tree)
+}
+
+func (m Mount) isVolume() bool { return m.Disk != "" && !m.Content }
+
+// sourceDir returns where the agent mounts the disk or the share, or "" for other mounts.
+func (m Mount) sourceDir() string {
+	switch {
+	case m.Disk != "":
+		return filepath.Join(disksDir, m.Disk)
+	case m.Share != "":
+		return filepath.Join(sharesDir, m.Share)
+	}
+	return ""
+}
+
+// attach mounts m in the root directory of a container. Only a disk and a share have a tree.
+func (m Mount) attach(tree *os.File) error {
 	if m.Tmpfs != nil {
 		return m.Tmpfs.mount(m.Path)
 	}
 	if m.Bind != "" {
-		return m.mountBind()
-	}
-	if m.Content {
-		return m.mountContent(p)
-	}
-	if m.Share != "" {
-		return mountAt(m.Share, m.Path, "virtiofs", m.flags(), "")
+		bound, err := cloneTree(m.Bind, 0)
+		if err != nil {
+			return err
+		}
+		defer bound.Close()
+		tree = bound
 	}
 
-	device, err := findDisk(p, m.Disk)
-	if err != nil {
+	if err := attachTree(tree, m.Path); err != nil {
 		return err
 	}
-	return m.mountVolume(device, firstStart)
+	if !m.ReadOnly {
+		return nil
+	}
+
+	err := restrictTree(tree, unix.MOUNT_ATTR_RDONLY)
+	if errors.Is(err, unix.ENOSYS) { // such a kernel runs no pod, so nothing can have redirected the path
+		return remount(m.Path, unix.MS_RDONLY)
+	}
+	return err
 }
 
-// flags returns the flags of mount(2) for a share or for content.
-func (m Mount) flags() uintptr {
-	if m.ReadOnly {
-		return unix.MS_RDONLY
-	}
-	return 0
+func (m Mount) mountError(err error) error {
+	return fmt.Errorf("mount %s at %s: %w", cmp.Or(m.Disk, m.Share, m.Bind), m.Path, err)
 }
 
 // mount mounts a tmpfs. As in Docker, it has the mode of an existing directory, unless its options have one.
@@ -305,23 +171,46 @@ func (t Tmpfs) mount(dir string) error {
 	return mountAt("tmpfs", dir, "tmpfs", uintptr(t.Flags), options)
 }
 
-// diskTimeout is how long a disk may take to appear.
-const diskTimeout = 10 * time.Second
-
-// findDisk waits for the disk with a name, and returns its device.
-func findDisk(p boot.Params, name string) (string, error) {
-	if device, ok := knownDisks[name]; ok {
-		return device, nil
-	}
-
-	deadline := time.Now().Add(diskTimeout)
-	for {
-		device, err := p.FindDisk(os.DirFS("/sys/block"), name)
-		if err == nil || time.Now().After(deadline) {
-			return "/dev/" + device, err
+// ensureMountPoint creates a file or a directory like content, unless path exists.
+func ensureMountPoint(path string, content fs.FileInfo) error {
+	existing, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		path = followDanglingLink(path)
+		if content.IsDir() {
+			return os.MkdirAll(path, 0o755)
 		}
-		time.Sleep(5 * time.Millisecond)
+		return createEmptyFile(path)
 	}
+
+	// The mount reports any other error.
+	if err == nil && existing.IsDir() != content.IsDir() {
+		return errors.New("only one of the local path and the path in the image is a directory")
+	}
+	return nil
+}
+
+// followDanglingLink returns the missing target of a link, or else path. In an image without time zones, /etc/localtime is such a link.
+func followDanglingLink(path string) string {
+	target, err := os.Readlink(path)
+	if err != nil {
+		return path
+	}
+	if filepath.IsAbs(target) {
+		return target
+	}
+	return filepath.Join(filepath.Dir(path), target)
+}
+
+func createEmptyFile(path string) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+
+	// Unlike open, mknod never touches a file that another container has put there meanwhile.
+	if err := unix.Mknod(path, unix.S_IFREG|0o644, 0); err != nil && err != unix.EEXIST {
+		return &fs.PathError{Op: "create", Path: path, Err: err}
+	}
+	return nil
 }
 
 // mountAt mounts a file system at a directory, which it creates if necessary.

@@ -12,32 +12,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// UpdateNames rewrites the files with the names of a running guest, which has become a clone with another name or other addresses.
-func (c *Config) UpdateNames(vm string, nets []boot.Net) error {
-	if c.FixedHostname {
-		vm = c.Hostname
-	}
-	return c.WithWritableRoot(func() error { return c.writeNames(vm, nets) })
-}
-
-// WithWritableRoot calls change while the root directory is writable, also if it is read-only for the program.
-func (c *Config) WithWritableRoot(change func() error) error {
-	if !c.ReadOnly {
-		return change()
-	}
-
-	unlockErr := remountRoot(0)
-	changeErr := change()
-	lockErr := remountRoot(unix.MS_RDONLY) // also after a failure
-	return errors.Join(unlockErr, changeErr, lockErr)
-}
-
 // writeNames writes the files by which programs find the name of the guest and a name server. As in
 // Docker, each start writes them again: a clone has another name, and a network may have changed.
-func (c *Config) writeNames(hostname string, nets []boot.Net) error {
+func (c *Container) writeNames(hostname string, nets []boot.Net) error {
 	// A failure does not keep the other files from being written.
 	hostnameErr := updateFile("/etc/hostname", hostname+"\n")
 	hostsErr := updateFile("/etc/hosts", c.hosts(hostname, nets))
@@ -50,31 +31,40 @@ func (c *Config) writeNames(hostname string, nets []boot.Net) error {
 
 // updateFile replaces a file whose content is not text. An empty text leaves an existing file as it is.
 func updateFile(name, text string) error {
-	if old, err := os.ReadFile(name); err == nil {
+	if old, err := agent.ReadSmallFile(name); err == nil {
 		if text == "" || string(old) == text {
 			return nil
 		}
 	}
 
-	removeErr := os.Remove(name) // it may be a link
-	writeErr := os.WriteFile(name, []byte(text), 0o644)
-	if removeErr != nil && !errors.Is(removeErr, fs.ErrNotExist) {
-		return removeErr
+	return replaceFile(name, text, 0o644)
+}
+
+// replaceFile never opens the old file, which may be a link or a device.
+func replaceFile(name, text string, mode os.FileMode) error {
+	if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
-	return writeErr
+
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(text)
+	return errors.Join(err, f.Close())
 }
 
 // RunsSystemd reports whether the program is probably systemd.
-func (c *Config) RunsSystemd() bool {
+func (c *Container) RunsSystemd() bool {
 	name := filepath.Base(c.Argv[0])
 	return name == "init" || name == "systemd"
 }
 
 // drawMachineID gives a new writable layer its own machine-id(5). At its first boot, systemd draws the id itself.
-func (c *Config) drawMachineID(used bool) error {
+func (c *Container) drawMachineID(used bool) error {
 	const name = "/etc/machine-id"
 
-	old, readErr := os.ReadFile(name)
+	old, readErr := agent.ReadSmallFile(name)
 	isUninitialized := readErr != nil || strings.HasPrefix(string(old), "uninitialized")
 	if c.RunsSystemd() && isUninitialized {
 		return nil
@@ -88,8 +78,7 @@ func (c *Config) drawMachineID(used bool) error {
 	if _, err := unix.Getrandom(id[:], unix.GRND_INSECURE); err != nil { // a boot must not wait for entropy
 		return os.NewSyscallError("draw a machine id", err)
 	}
-	_ = os.Remove(name) // it may be a link
-	if err := os.WriteFile(name, fmt.Appendf(nil, "%x\n", id), 0o444); err != nil {
+	if err := replaceFile(name, fmt.Sprintf("%x\n", id), 0o444); err != nil {
 		return fmt.Errorf("store the machine id: %w", err)
 	}
 	return nil
@@ -97,7 +86,7 @@ func (c *Config) drawMachineID(used bool) error {
 
 // hosts returns the content of /etc/hosts. As in Docker, the guest's name has one address, at which others reach the guest.
 // Some servers listen at the address of their host name, and scripts pass them the output of 'hostname -i'.
-func (c *Config) hosts(hostname string, nets []boot.Net) string {
+func (c *Container) hosts(hostname string, nets []boot.Net) string {
 	var text strings.Builder
 	text.WriteString(standardHosts)
 
@@ -138,7 +127,7 @@ func firstGateway(nets []boot.Net) string {
 }
 
 // ownNames returns the full name of the guest, followed by its short name if that differs.
-func (c *Config) ownNames(hostname string, nets []boot.Net) string {
+func (c *Container) ownNames(hostname string, nets []boot.Net) string {
 	isRouted := len(nets) > 0 && nets[0].Network != ""
 	full := hostname
 	if c.DomainName != "" {
@@ -155,7 +144,7 @@ func (c *Config) ownNames(hostname string, nets []boot.Net) string {
 }
 
 // resolvConf returns the content of /etc/resolv.conf, or "" if the guest has no name server.
-func (c *Config) resolvConf(nets []boot.Net) string {
+func (c *Container) resolvConf(nets []boot.Net) string {
 	var text strings.Builder
 	for _, server := range c.DNS {
 		fmt.Fprintf(&text, "nameserver %s\n", server)

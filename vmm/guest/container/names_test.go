@@ -24,7 +24,7 @@ func TestHostNameHasAddressOfGuest(t *testing.T) {
 		{Options{FixedHostname: true, ExtraHosts: [][2]string{{"", "host"}}}, []boot.Net{routed}, "10.0.0.1\thost\n10.0.0.5\tweb\n"},
 		{Options{DomainName: "test"}, []boot.Net{routed}, "10.0.0.5\tweb.test web\n"},
 	} {
-		if _, got, _ := strings.Cut((&Config{Options: c.options}).hosts("web", c.nets), "ip6-allrouters\n"); got != c.want {
+		if _, got, _ := strings.Cut((&Container{Options: c.options}).hosts("web", c.nets), "ip6-allrouters\n"); got != c.want {
 			t.Errorf("%+v: got %q, want %q", c.options, got, c.want)
 		}
 	}

@@ -3,7 +3,6 @@ package container
 import (
 	"fmt"
 	"os"
-	"slices"
 	"strconv"
 	"time"
 
@@ -12,21 +11,17 @@ import (
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// Identity is what a guest from a template gets from its host. Disks and Nets have the order of the placeholders.
+// Identity is what a guest from a template gets from its host. Disks and Config.Nets have the order of the placeholders.
 type Identity struct {
-	Config *Config    `json:"config"`
-	Disks  []Disk     `json:"disks"`
-	Nets   []boot.Net `json:"nets"`
+	Config *Config `json:"config"`
+	Disks  []Disk  `json:"disks"`
 }
 
-// Disk is a disk that has replaced a placeholder.
+// Disk is a disk of the VM.
 type Disk struct {
 	Name     string `json:"name"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 }
-
-// knownDisks has the device of each disk after Placeholders.Replace, by name.
-var knownDisks = map[string]string{}
 
 // Placeholders are the devices of a template's disks. They are empty, so the kernel has no cached blocks of them.
 type Placeholders []string
@@ -44,17 +39,20 @@ func FindPlaceholders() (list Placeholders) {
 }
 
 // Replace waits until the kernel has the sizes of the real disks, and marks the read-only ones. QEMU enforces that mark.
-func (list Placeholders) Replace(disks []Disk) error {
+// The result has the device of each disk, by name.
+func (list Placeholders) Replace(disks []Disk) (map[string]string, error) {
 	if len(disks) != len(list) {
-		return fmt.Errorf("the template has %d disks, and the VM %d", len(list), len(disks))
+		return nil, fmt.Errorf("the template has %d disks, and the VM %d", len(list), len(disks))
 	}
+
+	devices := map[string]string{}
 	for i, d := range disks {
 		if err := d.adopt(list[i]); err != nil {
-			return fmt.Errorf("disk %s: %w", d.Name, err)
+			return nil, fmt.Errorf("disk %s: %w", d.Name, err)
 		}
-		knownDisks[d.Name] = list[i]
+		devices[d.Name] = list[i]
 	}
-	return nil
+	return devices, nil
 }
 
 // adopt waits until a placeholder has the size of the disk, and marks it if that is read-only.
@@ -82,18 +80,10 @@ func (d Disk) adopt(device string) error {
 	return nil
 }
 
-// scanPartitions reads the partition tables of the disks that the program gets as devices, as a boot does.
-func (c *Config) scanPartitions() {
-	for name, device := range knownDisks {
-		isSystemDisk := name == imageDisk || name == writableLayerDisk || name == modulesDisk
-		isMounted := slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name })
-		if isSystemDisk || isMounted {
-			continue
-		}
-
-		if f, err := os.Open(device); err == nil {
-			_ = unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0) // a boot also ignores a bad table
-			_ = f.Close()
-		}
+// scanPartitions reads the partition table of a disk, which a guest from a template has not seen at its boot.
+func scanPartitions(device string) {
+	if f, err := os.Open(device); err == nil {
+		_ = unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0) // a boot also ignores a bad table
+		_ = f.Close()
 	}
 }

@@ -21,23 +21,14 @@ const (
 	unfinished   = ".blixard-unfinished"
 )
 
-// mountVolume mounts the volume on a device. A read-only volume that needs a write gets it in memory: the replay of
-// its journal after a crash, the end of an import, or its first files.
-func (m Mount) mountVolume(device string, firstStart bool) error {
-	_, statErr := os.Stat(m.Path)
-	imageHasPath := statErr == nil
-	if err := os.MkdirAll(m.Path, 0o755); err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(stagingDir) }() // at worst, an empty directory remains
-
-	if m.ReadOnly {
-		isStaged, err := stageWithoutWrite(device)
-		if err != nil {
+// mountVolume mounts the volume on a device, and gives it its first content. A read-only volume that needs a write
+// gets it in memory: the replay of its journal after a crash, the end of an import, or its first files.
+func mountVolume(device, dir string, uses []use) error {
+	isReadOnly := areReadOnly(uses)
+	if isReadOnly {
+		isMounted, err := mountWithoutWrite(device, dir, uses)
+		if isMounted || err != nil {
 			return err
-		}
-		if isStaged {
-			return unix.Mount(stagingDir, m.Path, "", unix.MS_MOVE, "")
 		}
 
 		device, err = overlayInMemory(device)
@@ -45,63 +36,38 @@ func (m Mount) mountVolume(device string, firstStart bool) error {
 			return fmt.Errorf("the volume is new or was not unmounted, and needs a temporary overlay: %w", err)
 		}
 	}
-	if err := mountExt4(device, stagingDir); err != nil {
+
+	if err := mountExt4(device, dir); err != nil {
 		return err
 	}
-	if err := settleImport(stagingDir); err != nil {
+	if err := settleImport(dir); err != nil {
 		return fmt.Errorf("settle an interrupted import: %w", err)
 	}
-
-	// As in Docker, a new VM also fills an old volume that is empty.
-	fillsEmpty := firstStart && imageHasPath
-	if err := m.initStagedVolume(fillsEmpty); err != nil {
-		return err
+	if err := fillVolume(dir, uses); err != nil {
+		return fmt.Errorf("copy the files of the image to the volume: %w", err)
 	}
 
-	if m.ReadOnly {
-		if err := unix.Mount("", stagingDir, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
-			return err
-		}
-	} else {
-		setReservedBlocks(device, reservedBlocks)
+	if isReadOnly {
+		return unix.Mount("", dir, "", unix.MS_REMOUNT|unix.MS_RDONLY, "")
 	}
-	return unix.Mount(stagingDir, m.Path, "", unix.MS_MOVE, "")
+	setReservedBlocks(device, reservedBlocks)
+	return nil
 }
 
-// stageWithoutWrite mounts a volume read-only at stagingDir, unless it needs a write, and reports whether it has.
-func stageWithoutWrite(device string) (bool, error) {
+// mountWithoutWrite mounts a volume read-only, unless it needs a write, and reports whether it has.
+func mountWithoutWrite(device, dir string, uses []use) (bool, error) {
 	if !isClean(device) {
 		return false, nil
 	}
-	if err := mountAt(device, stagingDir, "ext4", unix.MS_RDONLY, ""); err != nil {
+	if err := mountAt(device, dir, "ext4", unix.MS_RDONLY, ""); err != nil {
 		return false, err
 	}
-	if isNew(listNames(stagingDir)) || hasUnsettledImport(stagingDir) {
-		return false, unix.Unmount(stagingDir, 0)
+
+	lacksSubpath := slices.ContainsFunc(uses, func(u use) bool { return isMissing(dir, u.Subpath) })
+	if isNew(listNames(dir)) || hasUnsettledImport(dir) || lacksSubpath {
+		return false, unix.Unmount(dir, 0)
 	}
 	return true, nil
-}
-
-// initStagedVolume gives a new volume at stagingDir its first content. With fillsEmpty, an empty one gets it too.
-func (m Mount) initStagedVolume(fillsEmpty bool) error {
-	names := listNames(stagingDir)
-	if m.NoCopy {
-		if !isNew(names) {
-			return nil
-		}
-		if err := leaveEmpty(stagingDir); err != nil {
-			return fmt.Errorf("prepare the new volume: %w", err)
-		}
-		return nil
-	}
-
-	isEmpty := len(names) == 0
-	if isNew(names) || (isEmpty && fillsEmpty) {
-		if err := fillVolume(stagingDir, m.Path); err != nil {
-			return fmt.Errorf("copy the files of the image to the volume: %w", err)
-		}
-	}
-	return nil
 }
 
 // leaveEmpty removes everything from a new volume, and at last the mark of an unfinished copy.
@@ -163,28 +129,6 @@ func removeAllExcept(volume, kept string) error {
 		}
 	}
 	return firstErr
-}
-
-// fillVolume gives an empty volume the files, the owner, the mode and the time that the image has at its place.
-func fillVolume(volume, from string) error {
-	if err := clearVolume(volume); err != nil {
-		return err
-	}
-	if err := copyContent(from, volume); err != nil {
-		return err
-	}
-
-	var st unix.Stat_t
-	if err := unix.Stat(from, &st); err != nil {
-		return err
-	}
-
-	// The files must be on the disk before the mark goes. Its removal changes the time, so that is set last.
-	unix.Sync()
-	if err := os.Remove(filepath.Join(volume, unfinished)); err != nil {
-		return err
-	}
-	return unix.UtimesNano(volume, []unix.Timespec{st.Atim, st.Mtim})
 }
 
 var exactCopy = archive.Options{KeepOwners: true, Privileged: true, UpdateDirectories: true}

@@ -21,17 +21,17 @@ const (
 )
 
 // FileSystems lets the agent sync and freeze the writable file systems on the guest's disks.
-type FileSystems struct {
-	// Hidden is a directory in a file system that no path leads to, or nil.
-	Hidden *os.File
-}
+type FileSystems struct{}
+
+// ErrNothingToFreeze means that each file system is read-only, in memory or already frozen.
+var ErrNothingToFreeze = errors.New("the guest has no file system that can be frozen")
 
 // Sync writes the cached data of all file systems in the guest to their disks.
 func (FileSystems) Sync() { unix.Sync() }
 
 // Freeze blocks writes to the guest's file systems. The newest mount is first, because it may be stored in an
 // older one.
-func (s FileSystems) Freeze(ctx context.Context) error {
+func (FileSystems) Freeze(ctx context.Context) error {
 	mounts, err := os.ReadFile("/proc/1/mountinfo") // /proc may be that of a container, which has no "self" for the agent
 	if err != nil {
 		return fmt.Errorf("list the file systems to freeze: %w", err)
@@ -43,9 +43,6 @@ func (s FileSystems) Freeze(ctx context.Context) error {
 			defer f.Close()
 			dirs = append(dirs, f)
 		}
-	}
-	if s.Hidden != nil {
-		dirs = append(dirs, s.Hidden)
 	}
 
 	frozen := false
@@ -61,7 +58,7 @@ func (s FileSystems) Freeze(ctx context.Context) error {
 		}
 	}
 	if !frozen {
-		return errors.New("the guest has no file system that can be frozen")
+		return ErrNothingToFreeze
 	}
 	return nil
 }

@@ -73,6 +73,20 @@ func setDownWithMAC(index int, address string) error {
 	return setLink(index, linkDown, attribute(unix.IFLA_ADDRESS, []byte(mac)))
 }
 
+// MoveTo waits for an interface, moves it to a network namespace, and names it like its Device there.
+func (s *Interfaces) MoveTo(namespace *os.File, wanted boot.Net) error {
+	found, err := s.findInterface(wanted)
+	if err != nil {
+		return err
+	}
+
+	name := attribute(unix.IFLA_IFNAME, []byte(wanted.Device+"\x00"))
+	if err := setLink(found.index, linkDown, attribute(unix.IFLA_NET_NS_FD, uint32(namespace.Fd())), name); err != nil {
+		return fmt.Errorf("move the interface %s to its container: %w", wanted.Device, err)
+	}
+	return nil
+}
+
 // Configure waits for interfaces, gives them their addresses and routes, and returns those that it has changed.
 // A later call replaces the configuration of a device, including its MAC address.
 func (s *Interfaces) Configure(nets []boot.Net) (changed []Interface, err error) {

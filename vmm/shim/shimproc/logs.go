@@ -3,6 +3,7 @@ package shimproc
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"time"
 
@@ -23,7 +24,7 @@ import (
 type copier struct {
 	pipe *os.File
 	fd   int
-	log  *console.Writer
+	log  io.WriteCloser
 	done chan struct{}
 }
 
@@ -83,9 +84,16 @@ func (v *vm) startConsoleCopier(fd int, l shim.Log) error {
 	return v.startCopier(fd, l)
 }
 
+func appendTo(l shim.Log) (io.WriteCloser, error) {
+	if len(l.Containers) > 0 {
+		return console.AppendPod(l.File, l.Keep, l.Containers)
+	}
+	return console.Append(l.File, l.Keep)
+}
+
 // startCopier copies a pipe to its log until the program has ended.
 func (v *vm) startCopier(fd int, l shim.Log) error {
-	log, err := console.Append(l.File, l.Keep)
+	log, err := appendTo(l)
 	if err != nil {
 		_ = unix.Close(fd)
 		return err

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/console"
 )
 
 // listenForLog serves the socket of a log until the shim exits. Nothing is left to flush then, because
@@ -35,7 +34,7 @@ func listenForLog(l shim.Log) error {
 		return err
 	}
 
-	log, err := console.Append(l.File, l.Keep)
+	log, err := appendTo(l)
 	if err != nil {
 		return err
 	}

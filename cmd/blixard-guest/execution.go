@@ -1,0 +1,152 @@
+//go:build linux && amd64
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/abi"
+	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/container"
+	"github.com/blixard/blixard/vmm/guest/pid1"
+)
+
+// clientTimeout is how long a program waits for the client that has created its VM.
+const clientTimeout = time.Minute
+
+// execution is one start of a container.
+type execution struct {
+	supervisor *supervisor
+	member     *member
+	program    *agent.Main
+	stop       *stopper
+
+	prepared chan struct{}
+	sandbox  *container.Sandbox // set before prepared is closed; nil after a failure
+	first    *exec.Cmd          // the main program or its init, once it has started
+	exited   chan struct{}
+}
+
+// newExecution returns the next start of a container, which the caller runs. The call needs mu if the server is enabled.
+func (s *supervisor) newExecution(m *member, start agent.Start) *execution {
+	e := &execution{
+		supervisor: s,
+		member:     m,
+		program:    agent.NewMain(containerLog{s.log, m.Name}),
+		stop:       newStopper(s.stop.expired),
+		prepared:   make(chan struct{}),
+		exited:     make(chan struct{}),
+	}
+	e.program.KeepInput = m.KeepInput
+
+	m.newest = e
+	m.state = agent.ContainerState{Name: m.Name, Start: start, Phase: agent.Starting}
+	s.announceChange()
+	return e
+}
+
+// run returns when all processes of the container have ended, and their data is durable.
+func (e *execution) run() agent.Exit {
+	s := e.supervisor
+	defer e.stop.expire() // releases the contexts
+	defer context.AfterFunc(s.stop.requested, e.stopAfterDependents)()
+
+	exit := e.runProgram()
+	isOrdered := e.stop.isRequested() || s.stop.isRequested()
+	if e.sandbox != nil {
+		exit.OutOfMemory = !isOrdered && e.sandbox.KilledForMemory()
+		e.sandbox.Close()
+	}
+	if exit.Message != "" {
+		s.log.printError(e.member.Name, exit.Message)
+	}
+
+	// The cluster never repeats a job whose exit it has seen.
+	unix.Sync()
+	e.setState(func(state *agent.ContainerState) {
+		state.Phase = agent.Exited
+		state.Exit = exit
+		state.StopOrdered = isOrdered
+	})
+	close(e.exited)
+	return exit
+}
+
+func (e *execution) setState(change func(*agent.ContainerState)) {
+	s := e.supervisor
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&e.member.state)
+	s.announceChange()
+}
+
+func (e *execution) runProgram() agent.Exit {
+	err := e.prepare()
+	close(e.prepared)
+
+	// The client also gets the reason of a failure.
+	if e.member.AwaitClient {
+		e.awaitClient()
+	}
+	if e.stop.isRequested() || e.supervisor.stop.isRequested() {
+		return agent.Exit{Code: abi.ExitFailed, Message: "the container was stopped before its program started"}
+	}
+	if err != nil {
+		return agent.Exit{Code: abi.ExitFailed, Message: err.Error()}
+	}
+
+	var command agent.Command
+	if e.member.Terminal {
+		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
+	}
+	defer context.AfterFunc(e.stop.expired, e.sandbox.Kill)()
+	return e.program.Run(command, mainPlace{Sandbox: e.sandbox, onStart: e.noteStart})
+}
+
+func (e *execution) prepare() error {
+	s := e.supervisor
+	m := e.member
+	order, err := s.orderFor(e.stop.requested, m)
+	if err != nil {
+		return err
+	}
+	if m.PIDOf != m.Name {
+		order.PIDOwner, err = s.findSandbox(e.stop.requested, m.PIDOf)
+		if err != nil {
+			return fmt.Errorf("share the processes of %s: %w", m.PIDOf, err)
+		}
+	}
+
+	e.sandbox, err = s.guest.NewSandbox(m.Container, order)
+	return err
+}
+
+// awaitClient returns when a client has attached, the container is stopping, or clientTimeout has passed.
+func (e *execution) awaitClient() {
+	select {
+	case <-e.program.Attached():
+	case <-e.stop.requested.Done():
+	case <-time.After(clientTimeout):
+	}
+}
+
+func (e *execution) noteStart(first *exec.Cmd) {
+	e.first = first
+	context.AfterFunc(e.stop.requested, e.stopProgram)
+	e.setState(func(state *agent.ContainerState) { state.Phase = agent.Running })
+	pid1.MarkTime("program started")
+}
+
+// endSignal returns the signal that has ended the first process, or a negative number.
+func (e *execution) endSignal() syscall.Signal {
+	if e.first == nil {
+		return -1
+	}
+	return e.first.ProcessState.Sys().(syscall.WaitStatus).Signal()
+}

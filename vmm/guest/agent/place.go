@@ -1,0 +1,75 @@
+package agent
+
+import (
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Place is where programs run: a container, or the agent's own system.
+type Place interface {
+	// Defaults has the environment, the directory and the user of programs.
+	Defaults() Command
+	// WithFiles calls do where paths lead to the files of the place. That does not hold for other goroutines.
+	WithFiles(do func() error) error
+	// WithProc calls do where /proc has the processes of the place. do must use no other path.
+	WithProc(do func() error) error
+	// NetDir returns the agent's path of the place's /proc/net.
+	NetDir() (string, error)
+	// OpenTerminal opens the master of a new pseudoterminal.
+	OpenTerminal() (*os.File, error)
+	// Start is like cmd.Start. The standard streams of cmd are files.
+	Start(cmd *exec.Cmd) error
+}
+
+// ownSystem is the place of a guest without containers.
+type ownSystem struct{ defaults Command }
+
+func (s ownSystem) Defaults() Command { return s.defaults }
+
+func (ownSystem) WithFiles(do func() error) error { return do() }
+
+func (ownSystem) WithProc(do func() error) error { return do() }
+
+func (ownSystem) NetDir() (string, error) { return "/proc/net", nil }
+
+func (ownSystem) OpenTerminal() (*os.File, error) {
+	return os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+}
+
+func (ownSystem) Start(cmd *exec.Cmd) error { return cmd.Start() }
+
+// maxSmallFile is in bytes.
+const maxSmallFile = 4 << 20
+
+// ReadSmallFile returns at most the first 4 MiB of a regular file. In place of a file that the agent reads, a container
+// may have put a FIFO, a device or an endless file.
+func ReadSmallFile(path string) ([]byte, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%s is not a regular file", path)
+	}
+
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	_ = f.SetReadDeadline(time.Now().Add(time.Minute)) // has an effect only if the file has just become a FIFO
+	return io.ReadAll(io.LimitReader(f, maxSmallFile))
+}
+
+// smallFiles is the root directory, for which fs.ReadFile uses ReadSmallFile.
+type smallFiles struct{}
+
+func (smallFiles) Open(name string) (fs.File, error) { return os.DirFS("/").Open(name) }
+
+func (smallFiles) ReadFile(name string) ([]byte, error) { return ReadSmallFile("/" + name) }

@@ -280,7 +280,7 @@ func TestRunSystemd(t *testing.T) {
 	c.expectOutput(`Exited \(0\)`, "ps", "-a")
 }
 
-// The launcher has several threads, and systemd divides its cgroup. Neither may prevent a start.
+// The start of a command needs a second process, and systemd divides its cgroup. Neither may prevent a start.
 func TestPidsLimitAllowsOneProcessAndSystemd(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

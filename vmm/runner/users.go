@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
@@ -221,8 +222,11 @@ func (v *vm) listPrivateFiles(command driver.Command) ([]string, error) {
 // sharedArtifacts returns the digests of the artifacts that a hypervisor opens in the store.
 func sharedArtifacts(assignment *logv1.Assignment) (digests []string) {
 	image := assignment.GetSpec().GetBoot()
-	artifacts := bootspec.KernelFiles(bootspec.KernelOf(image))
-	artifacts = append(artifacts, bootspec.RootOf(image).GetSource())
+	artifacts := []*blixardv1.ImageRef{image.GetKernel(), image.GetInitrd()}
+	for _, disk := range bootspec.SharedDisks(image) {
+		artifacts = append(artifacts, disk.Source)
+	}
+
 	for _, artifact := range artifacts {
 		if artifact != nil {
 			digests = append(digests, artifact.Digest)

@@ -26,8 +26,7 @@ type container struct {
 	ownExit     *Exit
 	lastFailure *logv1.Failure
 	backoff
-	// wasLeftStopped is set from the end of a user's stop until the next start.
-	wasLeftStopped bool
+	turn containerTurn
 }
 
 // sentOrder is a StartContainer or a StopContainer whose effect no report has shown yet.
@@ -73,7 +72,7 @@ func (k *container) state() containerState {
 		return containerRunning
 	case k.seen.IsAlive(), k.sent.verb == StartContainer:
 		return containerStarting
-	case k.order().GetStopped():
+	case k.order().Stopped:
 		return containerStopped
 	case k.finalExit() != nil:
 		return containerFinished
@@ -88,6 +87,8 @@ func (k *container) state() containerState {
 // plan returns the next action for the container, or nil.
 func (k *container) plan(now int64, c Context) *Action {
 	switch k.state() {
+	case containerWaiting:
+		k.noteWait(now)
 	case containerDue:
 		return k.planStart(now, c)
 	case containerRunning:
@@ -99,16 +100,19 @@ func (k *container) plan(now int64, c Context) *Action {
 		return k.planStop(now, c)
 	case containerStopped:
 		k.resetBackoff()
-		k.wasLeftStopped = true
+		k.turn = containerTurn{}
+	case containerFinished:
+		k.turn = containerTurn{}
 	}
 	return nil
 }
 
-// expireTimers ends a backoff that has passed, and forgets a start that the agent has not carried out.
+// expireTimers ends a backoff or a patience that has passed, and forgets a start that the agent has not carried out.
 func (k *container) expireTimers(now int64) {
 	if !k.unit.waitsUntil(now, k.retryAt) {
 		k.retryAt = 0
 	}
+	k.turn.isOverdue = k.turn.patientUntil != 0 && !k.unit.waitsUntil(now, k.turn.patientUntil)
 	if k.sent.verb == StartContainer && !k.unit.waitsUntil(now, k.sent.expiresAt) {
 		k.sent = sentOrder{}
 	}
@@ -162,7 +166,7 @@ func (k *container) mustStop() bool {
 }
 
 // isEndedByUser reports whether a user has stopped or restarted the container since its newest start.
-func (k *container) isEndedByUser() bool { return k.order().GetStopped() || !k.isInWantedRun() }
+func (k *container) isEndedByUser() bool { return k.order().Stopped || !k.isInWantedRun() }
 
 func (k *container) stopGraceMs() uint32 {
 	if k.isEndedByUser() && k.order().StopGraceMs != nil {
@@ -182,7 +186,7 @@ func (k *container) observe(now int64, report ContainerReport, isPoweringOff boo
 		k.sent = sentOrder{}
 		k.ownExit = nil
 		k.retryAt = 0
-		k.wasLeftStopped = false
+		k.turn = containerTurn{isPassed: true}
 	}
 
 	k.seen = report
@@ -225,7 +229,7 @@ func (k *container) finalExit() *Exit {
 		return k.ownExit
 	}
 
-	if run := k.order().GetFinishedRun(); run != 0 && run == k.wantedRun() {
+	if run := k.order().FinishedRun; run != 0 && run == k.wantedRun() {
 		return ProgramExit(k.order().ExitCode)
 	}
 	return nil
@@ -234,9 +238,6 @@ func (k *container) finalExit() *Exit {
 // wantedRun returns the run generation that the container should have in this instance.
 func (k *container) wantedRun() uint32 {
 	order := k.order()
-	if order == nil { // an update has removed the container, which stays until the VM restarts
-		return k.seen.RunGeneration
-	}
 	if !k.unit.needsRestart() {
 		return order.RunGeneration
 	}
@@ -244,21 +245,21 @@ func (k *container) wantedRun() uint32 {
 	// The newest run belongs to the next instance. Otherwise a job could finish it with the old image, while the new one
 	// is still being downloaded.
 	if k.seen.Attempt == 0 {
-		return order.RunGeneration - 1
+		return order.FinishedRun
 	}
 	return k.seen.RunGeneration
 }
 
 func (k *container) isInWantedRun() bool { return k.seen.RunGeneration == k.wantedRun() }
 
-// order returns the container's desired state, or nil if the assignment has none.
+// order returns the container's desired state. One that an update has removed must stop.
 func (k *container) order() *logv1.ContainerOrder {
 	for _, order := range k.unit.Want.GetContainerOrders() {
 		if order.Name == k.name {
 			return order
 		}
 	}
-	return nil
+	return &logv1.ContainerOrder{Stopped: true}
 }
 
 func (k *container) isKnown() bool { return k.unit.Seen.Pod.Containers != nil }

@@ -6,10 +6,25 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A container waits for its start_after before its first start in a guest, and after a user's stop. As for a VM, a
-// restart does not wait. The host has all facts, so the wait needs neither the cluster nor a time limit.
+// A container waits for its start_after before its first start in a guest, and after it was stopped or has finished. As
+// for a VM, a restart does not wait. The host has all facts, so the wait needs no quorum.
 
-// crashLoop is the number of consecutive failures after which an optional dependency is given up.
+// containerTurn is the state of the wait for the dependencies.
+type containerTurn struct {
+	isPassed     bool  // the next start is a restart
+	patientUntil int64 // turnLimit after the beginning of the wait, or 0
+	isOverdue    bool  // that time has passed
+}
+
+// noteWait begins the time limit of a container that waits.
+func (k *container) noteWait(now int64) {
+	if k.turn.patientUntil == 0 {
+		k.turn.patientUntil = now + turnLimit
+		k.unit.waitsUntil(now, k.turn.patientUntil)
+	}
+}
+
+// crashLoop is the number of consecutive failures from which on a dependency counts as failing.
 const crashLoop = 3
 
 // awaited returns the first dependency for which the next start must wait, or nil.
@@ -19,8 +34,7 @@ func (k *container) awaited() *blixardv1.Dependency {
 		return &blixardv1.Dependency{Name: owner.name}
 	}
 
-	isRestart := k.seen.Attempt != 0 && !k.wasLeftStopped
-	if isRestart {
+	if k.turn.isPassed {
 		return nil
 	}
 
@@ -29,7 +43,7 @@ func (k *container) awaited() *blixardv1.Dependency {
 	for i := 0; i < len(dependents); i++ {
 		for _, dependency := range dependents[i].started.Container.StartAfter {
 			other := k.unit.containerNamed(dependency.Name)
-			if other.delays(dependency) {
+			if k.waitsFor(other, dependency) {
 				return dependency
 			}
 			if other.hasFinishedBeforeBoot() && !slices.Contains(dependents, other) {
@@ -40,16 +54,24 @@ func (k *container) awaited() *blixardv1.Dependency {
 	return nil
 }
 
-// delays reports whether another container, which has a dependency on this one, must wait.
-func (k *container) delays(dependency *blixardv1.Dependency) bool {
-	// The user wants the pod to run without this container.
-	if k.order().GetStopped() {
+// waitsFor reports whether a dependency on another container delays the start.
+func (k *container) waitsFor(other *container, dependency *blixardv1.Dependency) bool {
+	if other.meets(dependency.Condition) {
 		return false
 	}
-	if dependency.Optional && k.isFailing() {
-		return false
+
+	// A job that has not succeeded may have left its data half changed.
+	needsSuccess := dependency.Condition == blixardv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED && !dependency.Optional
+
+	switch {
+	case other.order().Stopped: // the user wants the pod to run without it
+		return needsSuccess && other.seen.Attempt != 0
+	case needsSuccess, !other.isFailing():
+		return true
 	}
-	return !k.meets(dependency.Condition)
+
+	// A server may have worked for weeks beside a dependency whose check fails, and must return after a power cut.
+	return !dependency.Optional && !k.turn.isOverdue
 }
 
 // meets reports whether the wanted run of the container has reached a condition.

@@ -80,14 +80,7 @@ type wholeVM struct{ *Unit }
 func (u wholeVM) mayBeAlive() bool                     { return true }
 func (u wholeVM) wasAskedToStop() bool                 { return u.stopDeadline != 0 }
 func (u wholeVM) interfaces() []*logv1.InterfaceConfig { return u.Want.GetInterfaces() }
-
-func (u wholeVM) spec() *blixardv1.VMSpec {
-	// A running pod is not a replica, even if an update has given its VM a single image and a service.
-	if u.Seen.Pod != nil {
-		return u.Seen.Pod.Spec
-	}
-	return u.Want.GetSpec()
-}
+func (u wholeVM) spec() *blixardv1.VMSpec              { return u.Want.GetSpec() }
 
 // healthCheck returns nil if the spec of the live instance is no longer in the assignment. Only a replica then keeps
 // its check, until the daemon restarts.

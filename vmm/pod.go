@@ -66,7 +66,6 @@ var agentCheck = &blixardv1.Health{
 // observePod passes the report of a live instance to its containers. u.Seen is still the previous report.
 func (u *Unit) observePod(now int64, r Report) {
 	if r.Pod == nil {
-		u.containers = nil
 		return
 	}
 	if u.Seen.Pod == nil || u.Seen.Instance != r.Instance {

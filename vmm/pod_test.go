@@ -211,8 +211,48 @@ func TestEndOfWaitForUnhealthyDependency(t *testing.T) {
 		p := newPodRig(t, server("web", dependency), checked(server("db")))
 		p.sick["db"] = true
 		p.orderOf("db").Stopped = c.isStopped
-		p.wantWithin(hour, c.want...)
+		p.wantWithin(turnLimit-second, c.want...)
+
+		p.runFor(second)
+		p.wantContainer("web", running, vocab.Running)
 	})
+}
+
+func TestSlowDependencyIsAwaitedWithoutLimit(t *testing.T) {
+	db := checked(server("db"))
+	db.Health.StartPeriod = blixardv1.Milliseconds(hour / milli)
+	p := newPodRig(t, server("web", after("db", whenHealthy)), db)
+	p.sick["db"] = true
+	p.wantWithin(hour, "Start db")
+}
+
+func TestInterruptedJobHoldsItsDependents(t *testing.T) {
+	p := shop(t)
+	p.wantWithin(hour, "Start db", "Start migrate")
+	p.orderOf("migrate").Stopped = true
+	p.wantWithin(hour, "Stop migrate")
+}
+
+func TestFinishedJobsRunAgainInOrder(t *testing.T) {
+	p := newPodRig(t, job("first"), job("second", after("first", whenCompleted)))
+	for range 2 {
+		p.wantWithin(0, "Start first")
+		p.exit("first", 0)
+		p.wantWithin(0, "Start second")
+		p.exit("second", 0)
+		p.wantWithin(0)
+
+		p.orderOf("first").RunGeneration++
+		p.orderOf("second").RunGeneration++
+	}
+}
+
+func TestInstanceThatAwaitsTwoUpdatesRepeatsNoJob(t *testing.T) {
+	p := newPodRig(t, job("migrate"))
+	p.updateSpec()
+	p.Want.RestartWhenBuilt = true
+	p.orderOf("migrate").FinishedRun = 3
+	p.wantWithin(hour)
 }
 
 func TestEachStartNeedsOwnerOfPIDNamespace(t *testing.T) {
@@ -276,18 +316,18 @@ func TestPausedPodGetsNoOrders(t *testing.T) {
 }
 
 func TestOlderSpecIsSupervisedAndLeavesNewRunToNextInstance(t *testing.T) {
-	p := newPodRig(t, server("web"), job("migrate"))
-	p.wantWithin(0, "Start web", "Start migrate")
+	p := newPodRig(t, server("web"), job("migrate"), server("removed"))
+	p.wantWithin(0, "Start web", "Start migrate", "Start removed")
 	p.exit("migrate", 0)
 
-	p.Want.Spec = podSpec(job("migrate"))
+	p.Want.Spec = podSpec(server("web"), job("migrate"))
 	p.updateSpec()
 	p.Want.RestartWhenBuilt = true
-	p.orderOf("migrate").RunGeneration++
+	p.Want.ContainerOrders = []*logv1.ContainerOrder{{Name: "web", RunGeneration: 6}, {Name: "migrate", RunGeneration: 6, FinishedRun: 5}}
 	p.restartDaemon()
 
 	p.exit("web", 1)
-	p.wantWithin(hour, "Start web")
+	p.wantWithin(hour, "Stop removed", "Start web")
 	wantEqual(t, p.statusOf("migrate").RunGeneration, 5)
 }
 

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -12,9 +13,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/isolate"
 	"github.com/blixard/blixard/vmm/shim"
@@ -161,4 +164,14 @@ func accessAs(uid, gid int, path string, mode uint32) error {
 		}
 	}
 	return nil
+}
+
+func TestHypervisorMayOpenImagesOfPod(t *testing.T) {
+	root := &blixardv1.Disk{Name: bootspec.RootDisk, ReadOnly: true, Source: &blixardv1.ImageRef{Digest: "abc"}}
+	web := &blixardv1.Container{Source: &blixardv1.Container_Program{Program: &blixardv1.Program{}}, Disks: []*blixardv1.Disk{root}}
+	pod := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Containers: []*blixardv1.Container{web}}}}
+
+	if got := sharedArtifacts(&logv1.Assignment{Spec: pod}); !slices.Contains(got, "abc") {
+		t.Errorf("the hypervisor may open only %v", got)
+	}
 }

@@ -130,10 +130,9 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 		t.Errorf("the plan still reports the edit:\n%s", plan)
 	}
 
-	// The second host is empty, so only the share keeps the new service on the first.
 	const live = "services: {app: {%s, volumes: ['./conf:/conf'], %s}, reader: {%[1]s, volumes: ['./conf:/conf:ro'], %[2]s}}"
 	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, ""))
-	c.mustPrint([]string{"lacks all that app writes there"}, "deploy", dir, "--dry-run")
+	c.mustPrint([]string{"app and reader share", "reader: conf is in the volume"}, "deploy", dir)
 	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, "x-blixard: {live: [/conf]}"))
 	c.env = remote
 	c.Fails(failure.ExitUsage, []string{"can't be a live share"}, "deploy", dir)

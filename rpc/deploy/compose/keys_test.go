@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -77,6 +78,38 @@ func TestPastedComposeUsesNothingLocal(t *testing.T) {
 		if _, err := load("services: {a: {image: a, " + rest); err == nil || !strings.Contains(err.Error(), "pasted text can't use local files") {
 			t.Errorf("%s: %v", rest, err)
 		}
+	}
+}
+
+func TestKeysThatMatterInAPod(t *testing.T) {
+	const text = `services:
+  a: {image: a, container_name: first, privileged: true, device_cgroup_rules: ["c 1:3 r"]}
+  b:
+    image: b
+    pid: container:first
+    volumes_from: ["a:ro"]
+    security_opt: [seccomp=unconfined]
+    devices: [/dev/fuse]
+    volumes: ["/dev/net/tun:/dev/net/tun"]
+    cgroup: host
+`
+	f, err := Load(t.Context(), specfile.Pasted(text), Options{Files: []string{specfile.PastedFile}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if a := f.Service("a"); !a.Spec.GetImage().Guest.Privileged || len(a.NeedsOwnKernel) > 0 {
+		t.Errorf("the privileged service is %v, and can't have %v", a.Spec, a.NeedsOwnKernel)
+	}
+	b := f.Service("b")
+	if b.Links.PID != "a" || !slices.Equal(b.Links.Volumes, []string{"a:ro"}) {
+		t.Errorf("the links are %v", b.Links)
+	}
+	if guest := b.Spec.GetImage().Guest; !guest.SeccompUnconfined || !slices.Equal(guest.Devices, guestDevices) {
+		t.Errorf("the options are %v", guest)
+	}
+	if got := fmt.Sprint(b.NeedsOwnKernel); !strings.Contains(got, "services.b.cgroup") {
+		t.Errorf("a pod would refuse only %s", got)
 	}
 }
 

@@ -23,8 +23,7 @@ import (
 func findSharing(project *specfile.Project) {
 	for _, service := range project.Services {
 		for i, mount := range service.Mounts {
-			isWriter := func(other *specfile.Service) bool { return other != service && writesAt(other, mount.Source) }
-			if writer := find(project.Services, isWriter); writer != nil && mount.ReadOnly && isLocalPath(mount) {
+			if writer := otherWriter(project, service, mount.Source); writer != nil && mount.ReadOnly && isLocalPath(mount) {
 				service.Mounts[i].Writer = writer.Name
 			}
 		}
@@ -60,9 +59,11 @@ func Subpath(root, path string) string {
 
 func isLocalPath(mount specfile.LocalMount) bool { return mount.File == nil && !mount.IsSystemFile }
 
-func writesAt(service *specfile.Service, path string) bool {
-	return slices.ContainsFunc(service.Mounts, func(mount specfile.LocalMount) bool {
-		return !mount.ReadOnly && bootspec.Overlap(mount.Source, path)
+// otherWriter returns another service that writes files at, above or below a path, or nil.
+func otherWriter(project *specfile.Project, service *specfile.Service, path string) *specfile.Service {
+	writesThere := func(mount specfile.LocalMount) bool { return !mount.ReadOnly && bootspec.Overlap(mount.Source, path) }
+	return find(project.Services, func(other *specfile.Service) bool {
+		return other != service && slices.ContainsFunc(other.Mounts, writesThere)
 	})
 }
 
@@ -71,7 +72,7 @@ func shareRoot(project *specfile.Project, root string) {
 	shared := &specfile.SharedPath{Root: root, IsFile: isFile(root)}
 	var mounts []*specfile.LocalMount
 	for _, service := range project.Services {
-		if !shared.IsFile {
+		if !shared.IsFile && otherWriter(project, service, root) != nil {
 			mountBelowReaders(service, root)
 		}
 		for i, mount := range service.Mounts {

@@ -290,7 +290,7 @@ var (
 		"wait for the end of the deletion, or use another name")
 	VolumeWritten = define("VolumeWritten",
 		"%[1]s uses the volume %[2]s",
-		"stop that VM, or use another volume: one running VM can write to a volume, or several can read it")
+		"stop that VM, or deploy both programs as one pod: one running VM can write to a volume, or several can read it")
 	VolumesApart = define("VolumesApart",
 		"the volume %[1]s is on %[2]s, and %[3]s is on %[4]s",
 		"use another volume: all volumes of a VM must be on one host")

@@ -60,7 +60,7 @@ func serviceNotes(g *rollout.Group) (notes []string) {
 		notes = append(notes, g.Name+" gets a new writable layer: only the files in its volumes stay.")
 	}
 	for _, c := range g.VMs {
-		if c.Create && !c.IsContainer() && !strings.HasPrefix(c.Name, g.Name) {
+		if c.Create && g.Pod == nil && !strings.HasPrefix(c.Name, g.Name) {
 			return append(notes, fmt.Sprintf("A VM of %s is named %s, because the short name is taken.", g.Name, c.Name))
 		}
 	}
@@ -199,8 +199,8 @@ func describeDisks(p *rollout.Plan, c *rollout.Change) string {
 }
 
 // describePlace returns where the new replicas of a service start, with its preposition.
-func describePlace(vms []*rollout.Change) string {
-	if vms[0].IsContainer() {
+func describePlace(g *rollout.Group, vms []*rollout.Change) string {
+	if g.Pod != nil {
 		return "in " + vms[0].VM().Name
 	}
 	return "on " + hosts(vms)
@@ -225,9 +225,9 @@ func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string,
 
 	effect = hosts(vms)
 	if len(vms) > 1 {
-		effect = fmt.Sprintf("%d replicas %s", len(vms), describePlace(vms))
+		effect = fmt.Sprintf("%d replicas %s", len(vms), describePlace(g, vms))
 	} else if spec.GetImage() == nil || g.Pod != nil {
-		effect = "start " + describePlace(vms)
+		effect = "start " + describePlace(g, vms)
 	}
 	if g.TakeOver != nil {
 		effect += " with the files of " + g.TakeOver.Directory
@@ -255,7 +255,7 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 		differences = append(differences, fmt.Sprintf("replicas %d → %d", before, after))
 	}
 	if len(t.created) > 0 {
-		effects = append(effects, fmt.Sprintf("start %d %s", len(t.created), describePlace(t.created)))
+		effects = append(effects, fmt.Sprintf("start %d %s", len(t.created), describePlace(g, t.created)))
 	}
 	if len(t.deleted) > 0 {
 		effects = append(effects, fmt.Sprint("delete ", len(t.deleted), describeDisks(p, t.deleted[0])))
@@ -338,7 +338,7 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 		return []string{"recreated"}
 	case c.HasEnded() && !c.Update:
 		return []string{"has ended"}
-	case c.IsContainer() && !c.Update:
+	case g.Pod != nil && !c.Update:
 		return nil
 	}
 	return []string{"configuration"}

@@ -70,6 +70,7 @@ func convertService(s *specfile.Service) *rollout.Service {
 		Replicas:       s.Replicas,
 		Position:       specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
 		Links:          rollout.Links(s.Links),
+		Directories:    s.Directories,
 		NeedsOwnKernel: s.NeedsOwnKernel,
 		Update: rollout.UpdateConfig{
 			Parallelism: s.Update.Parallelism,
@@ -81,11 +82,6 @@ func convertService(s *specfile.Service) *rollout.Service {
 	}
 	if s.IsFromCompose() {
 		service.Recreate = rollout.RecreateIfChanged
-	}
-	for _, mount := range s.Mounts {
-		if shared := mount.Shared; shared != nil && !shared.IsFile { // a file may become an upload, which nobody writes
-			service.SharedDirectories = append(service.SharedDirectories, shared.Root)
-		}
 	}
 	for _, d := range s.DependsOn {
 		service.DependsOn = append(service.DependsOn, rollout.Dependency{

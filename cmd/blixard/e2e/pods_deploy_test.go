@@ -31,22 +31,31 @@ func writeSmallServices(t *testing.T, dir string, lines ...string) {
 	putFile(t, dir+"/compose.yaml", text)
 }
 
-func TestPodFormsFromVolumesOnTwoHosts(t *testing.T) {
+func TestPodFormsFromVolumesOnSeveralHosts(t *testing.T) {
+	const (
+		alone  = "volumes: [/own]"
+		joined = alone + ", x-blixard: {pod: a}"
+	)
+	services := []string{"a", "b", "c"}
 	for _, copies := range []string{"1", "2"} {
 		t.Run("copies="+copies, func(t *testing.T) {
 			c, dir := upForPodDeploys(t, 3)
-			writeSmallServices(t, dir, "a volumes: [/own]", "b volumes: [/own]")
+			writeSmallServices(t, dir, "a "+alone, "b "+alone, "c "+alone)
 			c.Must("deploy", dir, "--copies", copies)
 			if c.HostOf("a") == c.HostOf("b") {
 				t.Fatal("the services begin on one host")
 			}
-			c.Must("exec", "a", "sh", "-c", "echo a >/own/name")
-			c.Must("exec", "b", "sh", "-c", "echo b >/own/name")
+			for _, name := range services {
+				c.Must("exec", name, "sh", "-c", "echo "+name+" >/own/name")
+			}
 
-			writeSmallServices(t, dir, "a volumes: [/own]", "b volumes: [/own], x-blixard: {pod: a}")
+			writeSmallServices(t, dir, "a "+alone, "b "+joined, "c "+alone)
 			t.Log(c.Must("deploy", dir))
-			c.expectOutput(`^a\n$`, "exec", "a-pod/a", "cat", "/own/name")
-			c.expectOutput(`^b\n$`, "exec", "a-pod/b", "cat", "/own/name")
+			writeSmallServices(t, dir, "a "+alone, "b "+joined, "c "+joined)
+			t.Log(c.Must("deploy", dir))
+			for _, name := range services {
+				c.expectOutput("^"+name+"\n$", "exec", "a-pod/"+name, "cat", "/own/name")
+			}
 			c.Must("deploy", dir, "--dry-run", "--exit-code")
 		})
 	}
@@ -70,6 +79,14 @@ func TestSharedDirectoryStaysOneThroughUnshareAndSplit(t *testing.T) {
 	writeSmallServices(t, dir, part)
 	t.Log(c.Must("deploy", dir, "--prune"))
 	c.expectOutput(`^local\nlive\ncopied\n$`, "vm", "exec", "b", "cat", "/sub/log")
+
+	t.Log("the volume stands for the directory without any VM")
+	c.Must("deploy", dir, "--down")
+	c.mustPrint([]string{"data/sub is in the volume"}, "deploy", dir, "--dry-run")
+	writeSmallServices(t, dir, "a volumes: ['./data/new:/new']")
+	c.Fails(failure.ExitConflict, []string{"data/new begins with the local files"}, "deploy", dir)
+	writeSmallServices(t, dir, "a volumes: ['.:/all']", "b volumes: ['.:/all']")
+	c.Fails(failure.ExitConflict, []string{"has its own version of data"}, "deploy", dir, "--yes")
 
 	t.Log("a second version of the subdirectory")
 	c.Must("volume", "import", project.LocalVolumeName("shop", "data/sub"), dir+"/data/sub", "--size", "64MiB")

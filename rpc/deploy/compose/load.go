@@ -110,6 +110,7 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 		return err
 	}
 	r.Inactive = r.model.DisabledServiceNames()
+	r.convertInactive()
 	r.model = r.model.WithoutUnnecessaryResources()
 
 	// The keys of inactive services are not checked.

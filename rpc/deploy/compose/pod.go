@@ -12,6 +12,31 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
+// convertInactive converts what the services of other profiles share, so that their pods exist before they join.
+// Their mistakes are reported only when they are selected.
+func (r *reader) convertInactive() {
+	model := *r.model
+	model.Services = r.model.AllServices()
+	lenient := newReader(r.machine, r.Dir)
+	lenient.Name = r.Name
+	lenient.model = &model
+	lenient.documents = r.documents
+
+	for _, name := range r.Inactive {
+		in := model.Services[name]
+		part := types.ServiceConfig{Name: name}
+		part.Volumes = in.Volumes
+		part.VolumesFrom = in.VolumesFrom
+		part.NetworkMode = in.NetworkMode
+		part.Pid = in.Pid
+		part.Ipc = in.Ipc
+		part.DependsOn = in.DependsOn
+		part.Deploy = in.Deploy
+		part.Extensions = in.Extensions
+		r.Unselected = append(r.Unselected, lenient.within("services", name).convertService(part))
+	}
+}
+
 // convertLinks converts the keys that put a service into the pod of another one.
 func (c converter) convertLinks() {
 	in := c.in

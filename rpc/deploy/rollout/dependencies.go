@@ -145,8 +145,8 @@ func DependenciesOf(vm *blixardv1.FlakeVM) (list []Dependency) {
 
 // startAfter returns the dependencies of a service by their names in the cluster, so that they also order the starts
 // that no deploy makes. All services must be planned.
-func (p *Plan) startAfter(g *Group) (list []*blixardv1.Dependency) {
-	for _, dependency := range g.DependsOn {
+func (p *Plan) startAfter(dependencies []Dependency) (list []*blixardv1.Dependency) {
+	for _, dependency := range dependencies {
 		other := p.group(dependency.Service)
 		if other == nil {
 			continue

@@ -16,19 +16,26 @@ func (p *Plan) OnlyGathers() bool { return len(p.gathered) > 0 }
 
 // planGathering replaces the refusal of a pod whose volumes are on several hosts by the moves that end it.
 func (p *Plan) planGathering(pod *Change) {
-	isApart := pod.Outcome.GetRefusal().GetMessageKey() == text.VolumesApart.Name || pod.Outcome.GetNoHostReason() != ""
-	if !isApart {
+	// The cluster compares only volumes. A host that a share or the pod's own disk requires leaves it without any.
+	isTied := pod.Before != nil || len(flatten(pod.Spec).Shares) > 0
+	refusal := pod.Outcome.GetRefusal().GetMessageKey()
+	hasNoHost := pod.Outcome.GetNoHostReason() != "" || refusal == text.UpdateDoesNotFit.Name
+	isApart := refusal == text.VolumesApart.Name || (isTied && hasNoHost)
+	if !isApart || !pod.group.IsPod() {
 		return
 	}
 
-	holders := filter(pod.group.formerVMs(), func(old *Change) bool { return p.tiesToHost(old, pod) })
+	holders := filter(pod.Replaces, func(old *Change) bool { return p.tiesToHost(old, pod) })
 	if pod.Before != nil {
 		holders = slices.Insert(holders, 0, pod)
 	}
-	if len(holders) == 0 {
+	suitable := filter(holders, func(c *Change) bool {
+		return !lacksLabels(named(p.cluster.Nodes, c.Before.Status.GetNode()).GetLabels(), pod.Spec.Require)
+	})
+	if len(suitable) == 0 {
 		return
 	}
-	target := cmp.Or(find(holders, hasShares), holders[0]).Before.Status.GetNode()
+	target := cmp.Or(find(suitable, hasShares), suitable[0]).Before.Status.GetNode()
 	movers := reject(holders, func(c *Change) bool { return c.Before.Status.GetNode() == target })
 	if len(movers) == 0 || target == "" || slices.ContainsFunc(movers, hasShares) {
 		return
@@ -38,7 +45,7 @@ func (p *Plan) planGathering(pod *Change) {
 		// The VM is about to be replaced, and only an offline move works for all.
 		c.Move = &blixardv1.MigrateVMRequest{Node: target, Offline: true}
 		p.gathered = append(p.gathered, c)
-		addOnce(&p.Notes, "%s first moves to %s with a restart, because %s needs its volumes on one host. The deploy then plans again.",
+		addOnce(&p.Notes, "%s first moves to %s with a restart, because %s needs its volumes on one host. Only then can the cluster check that pod.",
 			c.Name, target, pod.Name)
 	}
 	pod.Outcome = &blixardv1.VMOutcome{Node: target}

@@ -60,8 +60,8 @@ type Service struct {
 	Recreate RecreatePolicy
 
 	Links Links
-	// SharedDirectories are local directories that the service shares with others, whether or not Spec has them yet.
-	SharedDirectories []string
+	// Directories are the local ones that the service mounts and any service writes, whether or not Spec has them yet.
+	Directories []string
 	// NeedsOwnKernel has the positions of the keys that a container of a pod can't have.
 	NeedsOwnKernel []string
 }

@@ -1,11 +1,17 @@
 package rollout
 
 import (
+	"cmp"
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
+
+// flagsForVM are the causes of Project.OneOffNeedsVM.
+const flagsForVM = "--volume, --publish, --service-ports and --name"
 
 // planOneOff sets Plan.OneOff, and makes the rollout wait for the jobs that the service depends on.
 func (p *Plan) planOneOff() error {
@@ -19,11 +25,17 @@ func (p *Plan) planOneOff() error {
 		}
 	}
 
-	if pod := p.runningPodOf(service); pod != nil && !p.Project.OneOffNeedsVM {
-		return p.planOneOffInPod(service, pod)
+	if pod := p.runningPodOf(service); pod != nil {
+		if !p.Project.OneOffNeedsVM {
+			return p.planOneOffInPod(service, pod)
+		}
+		if len(p.storageOf(service.Spec)) > 0 {
+			return refuse("leave out "+flagsForVM+"; or stop the pod, and add --no-deps",
+				"the command needs a VM of its own, but the pod %s has the data of %s", pod.VMs[0].Name, service.Name)
+		}
 	}
 	if others := service.Links.required(); len(others) > 0 {
-		return refuse("leave out --no-deps, --volume, --publish, --service-ports and --name",
+		return refuse("leave out --no-deps, "+flagsForVM,
 			"%s can run a command only in the running pod of %s", service.title(), others[0])
 	}
 
@@ -64,6 +76,17 @@ func (p *Plan) runningPodOf(service *Service) *Group {
 }
 
 func oneOffName(s *Service) string { return Shorten(s.Name+"-one-off", vmspec.MaxName) }
+
+func (g *Group) isOneOff() bool { return g.has(func(c *Change) bool { return c.record.OneOff }) }
+
+// sourceOf returns the service of the source that describes a group or its one-off container, or nil.
+func (p *Plan) sourceOf(g *Group) *Service {
+	return find(slices.Concat(p.Project.Services, p.Project.Unselected), func(s *Service) bool {
+		return s.Name == g.Name || (g.isOneOff() && oneOffName(s) == g.Name)
+	})
+}
+
+func (p *Plan) sourceName(g *Group) string { return cmp.Or(p.sourceOf(g), g.Service).Name }
 
 // planOneOffInPod chooses the container from which a command gets its image, mounts and network. That is the first
 // replica if it is up to date. Otherwise the pod gets a stopped container, because the service must not start with

@@ -317,7 +317,7 @@ func (p *Plan) planServices() error {
 	}
 
 	for _, g := range groups {
-		startAfter := p.startAfter(g)
+		startAfter := p.startAfter(g.DependsOn)
 		for _, c := range g.VMs {
 			if c.getsSpec() && !c.IsContainer() {
 				c.Spec.StartAfter = append(c.Spec.StartAfter, startAfter...)

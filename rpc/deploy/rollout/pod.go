@@ -134,20 +134,18 @@ func (p *Plan) planPod(pod *Change) error {
 	if err != nil {
 		return err
 	}
-	g.Spec, err = mergeSettings(g)
+	g.Spec, err = p.mergeSettings(g)
 	if err != nil {
 		return err
 	}
 	g.Spec.Source = &blixardv1.VMSpec_Pod{Pod: &blixardv1.Pod{Containers: containers}}
 
 	for _, member := range g.Members {
-		outside := reject(member.DependsOn, func(d Dependency) bool { return findGroup(g.Members, d.Service) != nil })
-		g.DependsOn = append(g.DependsOn, outside...)
+		g.DependsOn = append(g.DependsOn, g.outside(member.DependsOn)...)
 		g.Update.NoRollback = g.Update.NoRollback || member.Update.NoRollback
 	}
 
 	pod.Spec = proto.CloneOf(g.Spec)
-	pod.Spec.StartAfter = mergeDependencies(append(pod.Spec.StartAfter, p.startAfter(g)...))
 	p.setSurvival(pod)
 	if !pod.Create {
 		p.compare(pod)
@@ -325,6 +323,15 @@ func (p *Plan) notePod(g *Group) {
 	if g.set != nil {
 		addOnce(&p.Notes, "The pod %s is one VM, because %s.", g.VMs[0].Name, strings.Join(g.set.reasons, ", and "))
 	}
+
+	var awaited []string
+	for _, dependency := range g.DependsOn {
+		addOnce(&awaited, "%s", dependency.Service)
+	}
+	if len(awaited) > 0 {
+		addOnce(&p.Notes, "All containers of %s start after %s.", g.VMs[0].Name, listNames(awaited))
+	}
+
 	for _, member := range g.Members {
 		if count := member.replicaCount(); count > 1 {
 			addOnce(&p.Notes, "The %d replicas of %s are containers of one pod, so they fail and are updated together.", count, member.Name)

@@ -254,6 +254,10 @@ func TestPodRefusesConflictingSettings(t *testing.T) {
 		proto.Merge(f.Services[0].Spec, specs[0])
 		proto.Merge(f.Services[1].Spec, specs[1])
 		newFake(t, 1).refuses(f, "differ in "+field)
+
+		oneByOne := newFake(t, 1)
+		oneByOne.deploy(only("a", f))
+		oneByOne.refuses(only("b", f), "differ in "+field)
 	}
 }
 
@@ -295,5 +299,38 @@ func TestNoVMIsDeletedWhileVolumesAreApart(t *testing.T) {
 	changes := filter(p.tasks(), func(t task) bool { return slices.Contains([]verb{submit, remove, move}, t.verb) })
 	if len(changes) != 1 || changes[0].Name != "b" || changes[0].Move.GetNode() != "n1" {
 		t.Errorf("got %v, want only the move of b to n1", changes)
+	}
+}
+
+func TestFailedSplitStartsTheServicesThatCanRun(t *testing.T) {
+	c := newFake(t, 1)
+	f := shop(service("a", "i", "data"), service("b", "i", "data"), service("c", "i", "data"))
+	c.deploy(f)
+	f = shop(service("a", "broken"), service("b", "i"), service("c", "i"))
+	f.Services[1].DependsOn = []Dependency{{Service: "a", Condition: Healthy}}
+
+	r := New(c.plan(f, Options{}))
+	var res Result
+	for step := r.Next(res); step.Request != nil; step = r.Next(res) {
+		c.answer(step.Request, &res)
+		if a := c.member("a"); a != nil {
+			a.Status.Health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+		}
+	}
+	if r.FailedVM() != "a" || c.member("b") != nil || c.member("c") == nil {
+		t.Errorf("the deploy has failed at %q, and has left %v", r.FailedVM(), c.VMs)
+	}
+}
+
+func TestWriterKeepsAVolumeThatBecomesPerReplica(t *testing.T) {
+	c := newFake(t, 1)
+	f := shop(service("reader", "i", "data"), service("writer", "i", "data"))
+	f.Services[0].Spec.Volumes[0].ReadOnly = true
+	c.deploy(f)
+
+	f.Volumes[0].PerReplica = true
+	p := c.plan(f, Options{})
+	if !mounts(p.group("writer").VMs[0].Spec, "data") || len(p.Warnings) != 1 {
+		t.Errorf("the writer gets %v, with the warnings %q", p.group("writer").VMs[0].Spec.Volumes, p.Warnings)
 	}
 }

@@ -235,6 +235,10 @@ func mounts(spec *blixardv1.VMSpec, volume string) bool {
 	return slices.ContainsFunc(flatten(spec).Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == volume })
 }
 
+func writes(spec *blixardv1.VMSpec, volume string) bool {
+	return slices.ContainsFunc(flatten(spec).Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == volume && !m.ReadOnly })
+}
+
 // find returns the first element for which f is true, or the zero value.
 func find[T any](list []T, f func(T) bool) (found T) {
 	if i := slices.IndexFunc(list, f); i >= 0 {

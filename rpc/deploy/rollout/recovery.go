@@ -60,9 +60,35 @@ func (r *Rollout) beginRecovery(t task, err *Error) {
 		changed := filter(r.plan.Submissions(), func(c *Change) bool { return r.vms[c].submitted || c.Pending })
 		slices.Reverse(changed)
 		slices.SortStableFunc(changed, func(a, b *Change) int { return r.recoveryRank(a) - r.recoveryRank(b) })
+		r.resumeDisplaced(s)
 		s.add(changed, inspect)
 	}
 	r.tasks = s.tasks
+}
+
+// resumeDisplaced starts the services whose pod the failed deploy has deleted, unless they need what has failed.
+func (r *Rollout) resumeDisplaced(s *schedule) {
+	var missing []*Group
+	if r.failed != nil {
+		missing = append(missing, r.failed.group.unit())
+	}
+
+	isGone := func(old *Change) bool { return r.vms[old].isDone }
+	for _, c := range r.plan.Submissions() {
+		isDisplaced := slices.ContainsFunc(c.group.formerVMs(), isGone)
+		canStart := c.Create && len(reject(c.Replaces, isGone)) == 0 && !r.plan.dependsOnAny(c.group, missing)
+		switch {
+		case r.vms[c].submitted:
+		case isDisplaced && canStart && c != r.failed:
+			s.addOne(c, submit)
+			r.report(c, "is still created, because its earlier VM is deleted.")
+		default:
+			missing = append(missing, c.group)
+			if isDisplaced {
+				r.report(c, "has services whose earlier VM is deleted. They are down until the next deploy, and keep their volumes.")
+			}
+		}
+	}
 }
 
 func (r *Rollout) adviceAfterFailedStart(c *Change) string {

@@ -50,6 +50,9 @@ func (p *Plan) regroupSet(set *serviceSet) error {
 		next := p.ensureGroup(pod, old.Name)
 		next.formers = append(next.formers, old.VMs...)
 		old.unit().supersede()
+		if len(old.VMs) > 0 {
+			addOnce(&p.Notes, "The services that enter or leave a pod are down until their new VM has started, and no rollback undoes that.")
+		}
 	}
 	return nil
 }
@@ -59,7 +62,7 @@ func (p *Plan) regroupSet(set *serviceSet) error {
 func (p *Plan) choosePod(set *serviceSet) *Group {
 	candidates := filter(p.Groups, func(g *Group) bool {
 		staying := reject(g.Members, p.drops)
-		return len(staying) > 0 && !slices.ContainsFunc(staying, func(member *Group) bool { return !set.has(member.Name) })
+		return len(staying) > 0 && !slices.ContainsFunc(staying, func(member *Group) bool { return !set.has(p.sourceName(member)) })
 	})
 	if len(candidates) > 0 {
 		pinned := find(candidates, func(g *Group) bool { return slices.ContainsFunc(g.Members, p.pinsPod) })
@@ -103,7 +106,7 @@ func (g *Group) supersede() {
 // drops reports whether the deploy deletes the containers of a service that the source lacks. The container for
 // one-off commands is needless when its service is deployed.
 func (p *Plan) drops(g *Group) bool {
-	isObsolete := slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return oneOffName(s) == g.Name })
+	isObsolete := slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return s.Name == p.sourceName(g) })
 	return g.Removed && (p.Options.Prune || isObsolete)
 }
 

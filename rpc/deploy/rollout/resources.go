@@ -19,6 +19,8 @@ import (
 const (
 	// secretAnnotation has the name that the source uses for a secret.
 	secretAnnotation = "blixard/version-of"
+	// DirectoryAnnotation has the local directory that was copied into a volume. The keys of its details begin with this one.
+	DirectoryAnnotation = "blixard/directory"
 	// unnamedDisk begins the name of the disk of an unnamed volume.
 	unnamedDisk = "unnamed-"
 
@@ -64,6 +66,7 @@ func (p *Plan) planResources() error {
 	}
 	for _, volume := range p.Project.Volumes {
 		if volume.PerReplica {
+			p.noteSeparateVolumes(volume.Create.Name)
 			continue // planMounts has these
 		}
 		if p.postponesVolume(volume.Create.Name) {
@@ -269,6 +272,13 @@ func (p *Plan) planVolumeChanges(old *blixardv1.Volume, wanted *blixardv1.Create
 	if lacksLabels(old.Labels, wanted.GetLabels()) {
 		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Labels: wanted.Labels})
 	}
+
+	mask := filter(differing("annotations.", old.Annotations, wanted.GetAnnotations()), func(path string) bool {
+		return strings.HasPrefix(path, "annotations."+DirectoryAnnotation)
+	})
+	if len(mask) > 0 {
+		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Annotations: wanted.Annotations, UpdateMask: mask})
+	}
 	return nil
 }
 
@@ -311,7 +321,8 @@ func (p *Plan) planNamedVolumes(c *Change) error {
 		}
 
 		own := c.ownVolume(mount.Volume)
-		if p.keepsSingleVolume(c, mount.Volume, own) {
+		yieldsToWriter := mount.ReadOnly && slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return writes(s.Spec, mount.Volume) })
+		if !yieldsToWriter && p.keepsSingleVolume(c, mount.Volume, own) {
 			chosen[mount.Volume] = mount.Volume
 		}
 		mount.Volume = cmp.Or(chosen[mount.Volume], own)

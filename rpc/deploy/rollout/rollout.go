@@ -160,7 +160,7 @@ func (t task) creates() bool { return t.verb == submit && t.Create }
 // nextBatch returns the requests of the first tasks that create VMs. No wait lies between them, so none depends on another.
 func (r *Rollout) nextBatch() *blixardv1.BatchCreateVMsRequest {
 	batch := &blixardv1.BatchCreateVMsRequest{}
-	for i := 0; r.tasks[i].creates(); i++ { // commit comes later
+	for i := 0; i < len(r.tasks) && r.tasks[i].creates(); i++ {
 		batch.Requests = append(batch.Requests, r.request(r.tasks[i]).(*blixardv1.CreateVMRequest))
 	}
 	return batch

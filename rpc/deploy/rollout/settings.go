@@ -25,33 +25,54 @@ func WithSettings(spec, settings *blixardv1.VMSpec) *blixardv1.VMSpec {
 }
 
 // mergeSettings returns the settings of a pod. The value of one member applies to all, and two values are refused.
-func mergeSettings(pod *Group) (*blixardv1.VMSpec, error) {
-	selected := filter(pod.Members, func(g *Group) bool { return g.has((*Change).getsSpec) })
-	merged := &blixardv1.VMSpec{}
-
-	// The pod may have its settings from a member that stays as it is. setSurvival derives these two again.
-	if slices.ContainsFunc(reject(pod.VMs[0].Containers(), (*Change).deletes), (*Change).keepsSpec) {
-		merged = settingsOf(pod.VMs[0].Before.Spec)
-		merged.Copies = 0
-		if merged.OnHostLoss == replace {
-			merged.OnHostLoss = 0
+// Skipped members count too, so that a deploy of some services gives the same result as one of all.
+func (p *Plan) mergeSettings(pod *Group) (*blixardv1.VMSpec, error) {
+	var sources []*Service
+	for _, member := range pod.Members {
+		if len(pod.containerNames(member.Name)) == 0 || member.isOneOff() {
+			continue
 		}
+		source := p.sourceOf(member)
+		if source == nil {
+			source = &Service{Name: member.Name, Spec: settingsOfOrphan(pod.VMs[0].Before.Spec)}
+		}
+		sources = append(sources, source)
 	}
 
-	for i, member := range selected {
-		settings := settingsOf(member.Spec)
-		for _, other := range selected[:i] {
+	merged := &blixardv1.VMSpec{}
+	for i, source := range sources {
+		settings := settingsOf(source.Spec)
+		for _, other := range sources[:i] {
 			if field := conflictOf(settingsOf(other.Spec), settings); field != "" {
-				return nil, refuse("give both the same value", "%s and %s differ in %s, which their pod has only once", member.title(), other.Name, field)
+				return nil, refuse("give both the same value", "%s and %s differ in %s, which their pod has only once", source.title(), other.Name, field)
 			}
 		}
 
+		settings.StartAfter = append(settings.StartAfter, p.startAfter(pod.outside(source.DependsOn))...)
 		if len(settings.Devices) > 0 { // Merge appends lists
 			merged.Devices = nil
 		}
 		proto.Merge(merged, settings)
 	}
+	merged.StartAfter = mergeDependencies(merged.StartAfter)
 	return merged, nil
+}
+
+// settingsOfOrphan returns the settings that a pod keeps for a service which the source no longer has.
+func settingsOfOrphan(pod *blixardv1.VMSpec) *blixardv1.VMSpec {
+	settings := settingsOf(pod)
+
+	// setSurvival derives these again.
+	settings.Copies = 0
+	if settings.OnHostLoss == replace && !writesDisks(pod) {
+		settings.OnHostLoss = 0
+	}
+	return settings
+}
+
+// outside returns the dependencies on services that are not in a pod.
+func (g *Group) outside(list []Dependency) []Dependency {
+	return reject(list, func(d Dependency) bool { return findGroup(g.Members, d.Service) != nil })
 }
 
 // conflictOf returns a setting for which two members of a pod have different values, or "". It changes a.

@@ -66,7 +66,7 @@ func (p *Plan) partition() ([]*serviceSet, error) {
 func (p *Plan) sharers() (all []*sharer) {
 	for _, service := range slices.Concat(p.Project.Services, p.Project.Unselected) {
 		s := &sharer{Service: service, isImage: service.Spec.GetImage() != nil}
-		for _, directory := range service.SharedDirectories {
+		for _, directory := range service.Directories {
 			s.uses = append(s.uses, storageUse{path: directory, writes: true})
 		}
 		s.uses = append(s.uses, p.storageOf(service.Spec)...)
@@ -187,7 +187,10 @@ func joinByLinks(all []*sharer) {
 }
 
 // pinsPod reports whether a service has containers that the deploy must leave as they are.
-func (p *Plan) pinsPod(g *Group) bool { return g.Pod != nil && g.Spec == nil && !p.drops(g) }
+func (p *Plan) pinsPod(g *Group) bool {
+	stays := g.Spec == nil && !p.drops(g)
+	return g.Pod != nil && stays && !g.isOneOff()
+}
 
 // joinPinnedPods keeps the pods together that have such containers, because a split replaces the VM.
 func (p *Plan) joinPinnedPods(all []*sharer) {

@@ -83,10 +83,7 @@ func (p *Plan) whyBound(c *Change) string {
 	spec := c.Spec
 	config := c.Spec.GetFlake().GetConfig()
 	shares := flatten(spec).Shares
-	volumes := flatten(spec).Volumes
-	readOnly := find(volumes, func(m *blixardv1.VolumeMount) bool {
-		return !slices.ContainsFunc(volumes, func(other *blixardv1.VolumeMount) bool { return other.Volume == m.Volume && !other.ReadOnly })
-	})
+	readOnly := find(flatten(spec).Volumes, func(m *blixardv1.VolumeMount) bool { return !writes(spec, m.Volume) })
 
 	switch {
 	case len(shares) > 0 && shares[0].User != "":

@@ -113,11 +113,12 @@ func (p *Plan) reportUse(c *Change, kind string, used annotated, isNew bool) {
 	}
 }
 
-// warnOfReplacedVolume warns if a mount takes the place of another volume that the VM has written.
+// warnOfReplacedVolume warns if a mount takes the place of another volume that the VM or its pod may have written.
 func (p *Plan) warnOfReplacedVolume(c *Change, earlier *blixardv1.VMSpec, mount *blixardv1.VolumeMount) {
 	place := func(m *blixardv1.VolumeMount) string { return cmp.Or(m.MountPoint, m.Disk) }
 	old := find(earlier.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return place(m) == place(mount) })
-	if old == nil || old.ReadOnly {
+	wasInPod := bootspec.IsContainerName(c.earlier().GetName())
+	if old == nil || (old.ReadOnly && !wasInPod) {
 		return
 	}
 	if old.Volume != mount.Volume {
@@ -146,5 +147,18 @@ func (p *Plan) warnOfNamesakes(c *Change, joined []string) {
 		if shared != "" {
 			addOnce(&p.Warnings, "In the network %s, the name %s would belong to this project and to the VM %s.", shared, name, vm.Name)
 		}
+	}
+}
+
+// noteSeparateVolumes reports the services that seem to share a volume with PerReplica.
+func (p *Plan) noteSeparateVolumes(volume string) {
+	var users []string
+	for _, service := range p.Project.Services {
+		if mounts(service.Spec, volume) {
+			users = append(users, service.Name)
+		}
+	}
+	if len(users) > 1 {
+		addOnce(&p.Notes, "%s don't see each other's files in the volume %s, because it has per_replica.", listNames(users), volume)
 	}
 }

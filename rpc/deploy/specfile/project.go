@@ -18,7 +18,7 @@ type Project struct {
 	Secrets  []*Secret
 	// Inactive names the services whose profiles are not selected. A deploy leaves their VMs unchanged.
 	Inactive []string
-	// Unselected has the services that a deploy has taken out of Services, because it skips them.
+	// Unselected has the services that a deploy skips. An inactive one has only the fields that concern its pod.
 	Unselected []*Service
 	// Paths are the local files and directories that a deploy reads. They are absolute, and have no links.
 	Paths []string
@@ -43,6 +43,19 @@ func (f *Project) Service(name string) *Service {
 	return nil
 }
 
+// Select moves the services to Unselected whose names don't match.
+func (f *Project) Select(matches func(name string) bool) {
+	all := f.Services
+	f.Services = nil
+	for _, service := range all {
+		if matches(service.Name) {
+			f.Services = append(f.Services, service)
+		} else {
+			f.Unselected = append(f.Unselected, service)
+		}
+	}
+}
+
 // Service is a number of VMs with the same spec. The name is unique only in its project.
 type Service struct {
 	VM
@@ -63,6 +76,8 @@ type Service struct {
 	// Mounts are not yet part of Spec, because their form depends on the cluster.
 	Mounts []LocalMount
 	Links  Links
+	// Directories are those of Mounts that any service writes, once the project is resolved.
+	Directories []string
 	// NeedsOwnKernel has the positions of the keys that a container of a pod can't have.
 	NeedsOwnKernel []string
 }
@@ -152,7 +167,6 @@ func (m LocalMount) Root() string {
 // SharedPath is a local path that one service writes, and of which another one mounts at least a part.
 type SharedPath struct {
 	Root     string
-	IsFile   bool
 	Services []*Service
 }
 

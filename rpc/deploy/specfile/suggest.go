@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -107,6 +108,10 @@ func withUnit(value, unit string) string {
 
 // nearestKey returns the key that a word most likely means, or "".
 func nearestKey(word string, keys []string) (nearest string) {
+	if plural := word + "s"; slices.Contains(keys, plural) {
+		return plural
+	}
+
 	least := len(word)/2 + 1
 	for _, key := range keys {
 		if strings.HasPrefix(key, word+"_") {

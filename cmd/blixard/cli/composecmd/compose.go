@@ -110,7 +110,7 @@ func (c *Cmd) load(ctx context.Context, services []string) (*specfile.Project, e
 	}
 
 	if len(services) > 0 {
-		files.Services = slices.DeleteFunc(files.Services, func(s *specfile.Service) bool { return !slices.Contains(services, s.Name) })
+		files.Select(func(name string) bool { return slices.Contains(services, name) })
 	}
 	return files, project.CheckServices(files, services)
 }

@@ -125,7 +125,8 @@ func (c *startCmd) Run(parent *Cmd, s *session.Session) error {
 	}
 
 	vms = slices.DeleteFunc(vms, isAlive)
-	if err := parent.refreshUploads(s, vms); err != nil {
+	vms, err = parent.refreshUploads(s, vms)
+	if err != nil {
 		return err
 	}
 	return inTurn(s, byService(vms), func(names []string) error { return (&vm.StartCmd{Names: names}).Run(s) })
@@ -143,15 +144,17 @@ func (c *restartCmd) Run(parent *Cmd, s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if err := parent.refreshUploads(s, vms); err != nil {
+	vms, err = parent.refreshUploads(s, vms)
+	if err != nil {
 		return err
 	}
 	return inTurn(s, byService(vms), func(names []string) error { return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag}).Run(s) })
 }
 
-// refreshUploads is project.RefreshUploads for the VMs that have uploads. Another checkout may have other files, so
-// only that of the last deploy is used.
-func (c *Cmd) refreshUploads(s *session.Session, vms []*blixardv1.VM) error {
+// refreshUploads applies a project.Refresh to the VMs that have uploads. Another checkout may have other files, so
+// only that of the last deploy is used. The result is vms without the containers that have restarted with their pod.
+func (c *Cmd) refreshUploads(s *session.Session, vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
+	var refresh project.Refresh
 	for _, replicas := range byService(vms) {
 		if len(replicas[0].Spec.GetImage().GetFiles()) == 0 {
 			continue
@@ -168,11 +171,13 @@ func (c *Cmd) refreshUploads(s *session.Session, vms []*blixardv1.VM) error {
 			fmt.Fprintf(s.Err, "Warning: %s keeps its old files: %s.\n", record.Service, failure.AsFailure(err).What)
 			continue
 		}
-		if err := project.RefreshUploads(s, files, files.Services[0], replicas); err != nil {
-			return err
+		if err := refresh.Add(s, files, files.Services[0], replicas); err != nil {
+			return nil, err
 		}
 	}
-	return nil
+
+	restarted, err := refresh.Apply(s)
+	return slices.DeleteFunc(vms, func(member *blixardv1.VM) bool { return slices.Contains(restarted, member.Name) }), err
 }
 
 type stopCmd struct {

@@ -322,8 +322,7 @@ func (c *Cmd) checkSelection(src *source, services []string) error {
 
 // resolveFiles keeps the selected services of compose files or spec files, and completes their specs.
 func (c *Cmd) resolveFiles(s *session.Session, files *specfile.Project, existing map[string]*blixardv1.VM) error {
-	files.Unselected = slices.DeleteFunc(slices.Clone(files.Services), func(service *specfile.Service) bool { return c.selects(service.Name) })
-	files.Services = slices.DeleteFunc(files.Services, func(service *specfile.Service) bool { return !c.selects(service.Name) })
+	files.Select(c.selects)
 	if err := project.Resolve(s, files, existing, c.imageOptions()); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package vm
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -106,9 +107,13 @@ func startAndAwait(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 
 // volumeFor returns the name of the volume for a directory. In a project, a deploy finds it also after the VM's deletion.
 func volumeFor(vm *blixardv1.VM, dir string) string {
-	composeFile := specfile.Project{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
 	owner := cmp.Or(vm.Annotations[vmspec.ProjectAnnotation], vm.Name)
-	return project.LocalVolumeName(owner, composeFile.Relative(dir))
+	return project.LocalVolumeName(owner, relativeToProject(vm, dir))
+}
+
+func relativeToProject(vm *blixardv1.VM, dir string) string {
+	composeFile := specfile.Project{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
+	return composeFile.Relative(dir)
 }
 
 func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
@@ -263,6 +268,11 @@ func mountCopies(vm *blixardv1.VM, spec *blixardv1.VMSpec, uploads map[string]*b
 // ensureVolume creates a volume in the project of a VM, with space for the files of a directory, unless the volume exists.
 func ensureVolume(s *session.Session, vm *blixardv1.VM, name, dir string) error {
 	annotations := map[string]string{}
+	for _, share := range liveShares(vm) {
+		if writtenDirectory(vm, share) == dir {
+			maps.Copy(annotations, project.DirectoryAnnotations(relativeToProject(vm, dir), project.Subpath(dir, share.Source)))
+		}
+	}
 	if projectName, ok := vm.Annotations[vmspec.ProjectAnnotation]; ok {
 		annotations[vmspec.ProjectAnnotation] = projectName
 		annotations[vmspec.RecordAnnotation] = vm.Annotations[vmspec.RecordAnnotation]

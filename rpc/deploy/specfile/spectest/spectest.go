@@ -42,10 +42,7 @@ func fill(t *rapid.T, m protoreflect.Message) {
 	for i := range m.Descriptor().Fields().Len() {
 		field := m.Descriptor().Fields().Get(i)
 		name := string(field.Name())
-		if oneof := field.ContainingOneof(); oneof != nil && m.WhichOneof(oneof) != nil {
-			continue
-		}
-		if !rapid.Bool().Draw(t, "has "+name) {
+		if !drawPresence(t, m, field) {
 			continue
 		}
 
@@ -66,6 +63,22 @@ func fill(t *rapid.T, m protoreflect.Message) {
 			m.Set(field, drawValue(t, field, m.NewField(field)))
 		}
 	}
+}
+
+// drawPresence decides whether a field is set. The last field of a oneof is about as likely as the first.
+func drawPresence(t *rapid.T, m protoreflect.Message, field protoreflect.FieldDescriptor) bool {
+	label := "has " + string(field.Name())
+	oneof := field.ContainingOneof()
+	if oneof == nil {
+		return rapid.Bool().Draw(t, label)
+	}
+	if m.WhichOneof(oneof) != nil {
+		return false
+	}
+
+	last := oneof.Fields().Get(oneof.Fields().Len() - 1)
+	remaining := last.Index() - field.Index() + 1
+	return rapid.IntRange(0, remaining).Draw(t, label) == remaining
 }
 
 func drawValue(t *rapid.T, field protoreflect.FieldDescriptor, empty protoreflect.Value) protoreflect.Value {

@@ -26,7 +26,7 @@ func (m mounter) noteSeparation(mount specfile.LocalMount, volume string) {
 	shown := m.project.Relative(mount.Root())
 	remedy := liveKey(mount) + " shares the directory"
 	if mount.Shared == nil {
-		remedy = "with :ro, each deploy copies them, and " + remedy
+		remedy = "if nothing writes there, :ro copies them with each deploy, and " + remedy
 	}
 	m.notef("your edits of %s don't reach the service; %s", shown, remedy)
 	m.notef("the service's writes don't reach %s or your own backups of it; see docs/backup.md, or stop it and run 'blixard volume export %s DIR'",

@@ -95,7 +95,6 @@ func Load(ctx context.Context, o Options) (*specfile.Project, error) {
 	if err != nil {
 		return nil, err
 	}
-	findSharing(project)
 	project.Paths = m.paths()
 	return project, linkBuilds(project)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,6 +37,24 @@ type mounter struct {
 	project  *specfile.Project
 	service  *specfile.Service
 	existing map[string]*blixardv1.VM
+	storage
+}
+
+// newMounter finds the mounts that the services of a project share. The caller sets the service.
+func newMounter(s *session.Session, project *specfile.Project, existing map[string]*blixardv1.VM) (mounter, error) {
+	stored, err := readStorage(s, project)
+	if err != nil {
+		return mounter{}, err
+	}
+	m := mounter{s: s, project: project, existing: existing, storage: stored}
+	m.findSharing()
+	return m, nil
+}
+
+func (m mounter) warnf(format string, args ...any) {
+	if warning := fmt.Sprintf(format, args...); !slices.Contains(m.project.Warnings, warning) {
+		m.project.Warnings = append(m.project.Warnings, warning)
+	}
 }
 
 func (m mounter) notef(format string, args ...any) {
@@ -44,7 +63,6 @@ func (m mounter) notef(format string, args ...any) {
 
 func (m mounter) addAll() error {
 	for i, mount := range m.service.Mounts {
-		mount.Writer = cmp.Or(mount.Writer, m.deployedWriter(mount))
 		if m.isUpload(mount) {
 			m.addCopy(mount)
 			continue
@@ -61,7 +79,7 @@ func (m mounter) isUpload(mount specfile.LocalMount) bool {
 	if !isLocalPath(mount) {
 		return true
 	}
-	isWritten := !mount.ReadOnly || mount.Writer != "" || m.deployedRoot(mount) != ""
+	isWritten := !mount.ReadOnly || mount.Writer != "" || m.readsVolume(mount)
 	return !isWritten && !mount.Live
 }
 
@@ -69,13 +87,19 @@ func (m mounter) isUpload(mount specfile.LocalMount) bool {
 // before keeps the form that has its data, unless it is marked as live. name becomes the tag of the share or the name of the disk.
 func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error {
 	shown := m.project.Relative(mount.Source)
-	volume, err := m.findVolume(mount)
-	if err != nil {
-		return err
-	}
+	volume := m.findVolume(mount)
 	oldShare, shareVM := m.deployedShare(mount)
 	if err := m.checkOneVersion(mount, volume, shareVM); err != nil {
 		return err
+	}
+
+	// The reader of a parent has further mounts for the written parts: see mountBelowReaders.
+	readsParent := mount.ReadOnly && mount.Shared == nil && !m.readsVolume(mount)
+	isFirstUse := volume.old == nil && oldShare == nil
+	if isFirstUse && !readsParent && !isFile(volume.root) {
+		if err := m.checkLocalFiles(mount, volume); err != nil {
+			return err
+		}
 	}
 
 	share := &blixardv1.Share{
@@ -91,7 +115,7 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 	}
 
 	spec := m.service.Spec
-	hasDataInVolume := volume.old != nil && oldShare == nil
+	hasDataInVolume := volume.old != nil && oldShare == nil && !readsParent
 	canShare := whyNot == ""
 	switch {
 	case hasDataInVolume && !mount.Live:
@@ -103,7 +127,7 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 		m.notef("%s is a live share, so the service stays on this machine", shown)
 		if hasDataInVolume {
 			const warning = "%s gets %s in place of the volume %s, which may have newer data. 'blixard volume export %[3]s DIR' copies them."
-			m.project.Warnings = append(m.project.Warnings, fmt.Sprintf(warning, m.service.Name, shown, volume.name))
+			m.warnf(warning, m.service.Name, shown, volume.name)
 		}
 
 		// A VM with a share can't have copies, and an update would keep those of an earlier deploy.
@@ -133,7 +157,7 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 			Advice:   "deploy on the server that has the files, without --server and --context; or remove x-blixard.live",
 		}})
 
-	case mount.ReadOnly && mount.Shared == nil: // see mountBelowReaders
+	case readsParent:
 		m.addCopy(mount)
 
 	case isFile(mount.Root()):
@@ -142,6 +166,7 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 
 	default:
 		m.notef("%s is copied into the volume %s once, because %s", shown, volume.name, whyNot)
+		m.warnOfStrangers(volume.root)
 		return m.addVolume(mount, volume, name)
 	}
 	return nil
@@ -230,7 +255,10 @@ func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk s
 		ReadOnly:   mount.ReadOnly,
 		Subpath:    Subpath(volume.root, mount.Source),
 	})
-	if slices.ContainsFunc(m.project.Volumes, func(other *specfile.Volume) bool { return other.Name == volume.name }) {
+
+	annotations := DirectoryAnnotations(m.project.Relative(volume.root), Subpath(volume.root, mount.Source))
+	if added := find(m.project.Volumes, func(other *specfile.Volume) bool { return other.Name == volume.name }); added != nil {
+		maps.Copy(added.Annotations, annotations)
 		return nil
 	}
 	m.noteSeparation(mount, volume.name)
@@ -244,7 +272,7 @@ func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk s
 		volumeSpec.SizeBytes = size
 	}
 	m.project.Volumes = append(m.project.Volumes, &specfile.Volume{
-		Resource: specfile.Resource{Name: volume.name, Position: mount.Position},
+		Resource: specfile.Resource{Name: volume.name, Annotations: annotations, Position: mount.Position},
 		Spec:     volumeSpec,
 	})
 	return nil
@@ -253,7 +281,7 @@ func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk s
 // addFirstFiles adds the files that fill a whole volume. Each of its mounts has them, because a deploy may skip the others.
 func (m mounter) addFirstFiles(mount specfile.LocalMount, volume localVolume) error {
 	// An existing volume keeps the files of its first deploy, because its first start may have failed.
-	var specs []*blixardv1.VMSpec
+	specs := []*blixardv1.VMSpec{m.existing[m.service.Name].GetSpec()}
 	for service := range m.sharedMounts(mount) {
 		specs = append(specs, m.existing[service.Name].GetSpec(), service.Spec)
 	}

@@ -22,6 +22,10 @@ func Resolve(s *session.Session, project *specfile.Project, existing map[string]
 	resume := s.SuspendTimeout()
 	defer resume()
 	choosePorts(s, project, existing)
+	mounts, err := newMounter(s, project, existing)
+	if err != nil {
+		return err
+	}
 
 	progress := s.NewProgress()
 	defer progress.Clear()
@@ -31,7 +35,7 @@ func Resolve(s *session.Session, project *specfile.Project, existing map[string]
 		if err := chooseImage(s, project, service, deployed, o); err != nil {
 			return err
 		}
-		mounts := mounter{s: s, project: project, service: service, existing: existing}
+		mounts.service = service
 		if err := mounts.addAll(); err != nil {
 			return err
 		}
@@ -143,11 +147,21 @@ func recordMounts(project *specfile.Project, service *specfile.Service) {
 	}
 }
 
-// RefreshUploads gives the VMs of a service the present content of its uploads, from their next start on. In Compose,
-// a restart finds the edits of mounted files, but no other change. The call completes the spec of the service.
-func RefreshUploads(s *session.Session, project *specfile.Project, service *specfile.Service, vms []*blixardv1.VM) error {
+// Refresh collects the present contents of uploads. In Compose, a restart finds the edits of mounted files, but no other change.
+type Refresh struct {
+	// files has the changed uploads by the name of their VM or container.
+	files map[string][]*blixardv1.MountedFiles
+	vms   []*blixardv1.VM // one of those for each VM, as it was listed
+}
+
+// Add uploads the files of a service for its replicas. The call completes the spec of the service.
+func (r *Refresh) Add(s *session.Session, project *specfile.Project, service *specfile.Service, replicas []*blixardv1.VM) error {
+	mounts, err := newMounter(s, project, map[string]*blixardv1.VM{service.Name: replicas[0]})
+	if err != nil {
+		return err
+	}
+	mounts.service = service
 	recordMounts(project, service)
-	mounts := mounter{s: s, project: project, service: service, existing: map[string]*blixardv1.VM{service.Name: vms[0]}}
 	if err := mounts.addAll(); err != nil {
 		return err
 	}
@@ -156,59 +170,77 @@ func RefreshUploads(s *session.Session, project *specfile.Project, service *spec
 		return err
 	}
 
-	refreshed := map[string]*blixardv1.VMSpec{}
-	for _, vm := range vms {
-		spec := proto.CloneOf(vm.Spec)
-		hasSameSources := vm.Annotations[mountsAnnotation] == service.Annotations[mountsAnnotation]
-		if !hasSameSources || !replaceUploads(spec.GetImage(), service) {
-			fmt.Fprintf(s.Err, "Warning: %s keeps its old files until 'blixard compose up -d'.\n", vm.Name)
+	for _, replica := range replicas {
+		image := proto.CloneOf(replica.Spec.GetImage())
+		hasSameSources := replica.Annotations[mountsAnnotation] == service.Annotations[mountsAnnotation]
+		if !hasSameSources || !replaceUploads(image, service) {
+			fmt.Fprintf(s.Err, "Warning: %s keeps its old files until 'blixard compose up -d'.\n", replica.Name)
 			continue
 		}
-		if proto.Equal(spec, vm.Spec) {
+		if proto.Equal(image, replica.Spec.GetImage()) {
 			continue
 		}
-		if bootspec.IsContainerName(vm.Name) {
-			refreshed[vm.Name] = spec
-			continue
-		}
-		update := &blixardv1.UpdateVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision, Spec: spec, UpdateMask: []string{"spec"}}
-		if _, err := s.API.VM.UpdateVM(s.Context(), update); err != nil {
-			return err
-		}
-	}
 
-	if len(refreshed) == 0 {
-		return nil
+		if r.files == nil {
+			r.files = map[string][]*blixardv1.MountedFiles{}
+		}
+		r.files[replica.Name] = image.Files
+		if !slices.ContainsFunc(r.vms, func(other *blixardv1.VM) bool { return other.Uid == replica.Uid }) {
+			r.vms = append(r.vms, replica)
+		}
 	}
-	return refreshPod(s, vms[0], refreshed)
+	return nil
 }
 
-// refreshPod gives some containers of a replica's pod the uploads of their specs, by VM/CONTAINER. An upload is a disk,
-// so the whole pod restarts.
-func refreshPod(s *session.Session, replica *blixardv1.VM, specs map[string]*blixardv1.VMSpec) error {
-	pod, err := s.GetVM(vmNameOf(replica)) // another service may have changed it since the listing
-	if err != nil {
-		return err
+// Apply gives the VMs their uploads from their next start on. An upload is a disk, so a running pod restarts as a
+// whole. Apply waits for that, and returns the names of the containers that have restarted.
+func (r *Refresh) Apply(s *session.Session) (restarted []string, _ error) {
+	for _, listed := range r.vms {
+		vm, err := r.update(s, listed)
+		if err != nil {
+			return nil, err
+		}
+		if !isRunningPod(vm) {
+			continue
+		}
+
+		fmt.Fprintf(s.Err, "The whole pod %s restarts, because its files have changed.\n", vm.Name)
+		if _, err := s.AwaitVM("restart", vm, session.VMStarted); err != nil {
+			return nil, err
+		}
+		for _, container := range vm.Containers {
+			if container.DesiredState == blixardv1.DesiredState_DESIRED_STATE_RUNNING {
+				restarted = append(restarted, container.Name)
+			}
+		}
 	}
-	for _, container := range bootspec.Containers(pod.Spec) {
-		if spec := specs[bootspec.JoinName(pod.Name, container.Name)]; spec != nil {
-			container.GetImage().Files = spec.GetImage().Files
+	return restarted, nil
+}
+
+func (r *Refresh) update(s *session.Session, listed *blixardv1.VM) (*blixardv1.VM, error) {
+	vm, err := s.GetVM(vmNameOf(listed))
+	if err != nil {
+		return nil, err
+	}
+	for _, member := range bootspec.Members(vm.Spec) {
+		files := r.files[bootspec.JoinName(vm.Name, member.Name)]
+		if image := member.Spec.GetImage(); image != nil && files != nil {
+			image.Files = files
 		}
 	}
 
-	restarts := pod.DesiredState == blixardv1.DesiredState_DESIRED_STATE_RUNNING
-	if restarts {
-		fmt.Fprintf(s.Err, "The whole pod restarts, because %s gets new files.\n", replica.Name)
-	}
-	_, err = s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
-		Name:       pod.Name,
-		Uid:        replica.Uid,
-		Revision:   pod.Revision,
-		Spec:       pod.Spec,
+	return s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+		Name:       vm.Name,
+		Uid:        listed.Uid,
+		Revision:   listed.Revision,
+		Spec:       vm.Spec,
 		UpdateMask: []string{"spec"},
-		Restart:    restarts,
+		Restart:    isRunningPod(vm),
 	})
-	return err
+}
+
+func isRunningPod(vm *blixardv1.VM) bool {
+	return bootspec.IsPod(vm.Spec) && vm.DesiredState == blixardv1.DesiredState_DESIRED_STATE_RUNNING
 }
 
 // vmNameOf returns the name of a VM, or of a container's pod.

@@ -11,21 +11,32 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// checkReservations checks that a spec reserves at most its size.
-func checkReservations(s *blixardv1.VMSpec) *logv1.Error {
-	flake := s.GetFlake().GetConfig()
-	memoryMiB := cmp.Or(s.MemoryMiB(), flake.MemoryMiB(), defaultMemoryMiB)
-	vcpus := cmp.Or(s.Vcpus, flake.GetVcpus(), 1)
-	if s.GetPod() != nil { // its default size follows from its containers
-		memoryMiB = cmp.Or(s.MemoryMiB(), maxMemoryMiB)
-		vcpus = cmp.Or(s.Vcpus, maxVCPUs)
+// WithDefaultSize returns a shallow copy of a written spec with the vCPUs and the memory of its programs filled in.
+func WithDefaultSize(written *blixardv1.VMSpec) *blixardv1.VMSpec {
+	spec := logv1.Shallow(written)
+	if pod := spec.GetPod(); pod != nil {
+		sizePodVCPUs(spec, pod.Containers)
+		sizePodMemory(spec, pod.Containers)
 	}
 
-	if n := s.MemoryReservationBytes / blixardv1.MiB; n > memoryMiB {
-		return text.Invalid("spec.memory_reservation_bytes", text.SizeOutOfRange, n, 1, memoryMiB)
+	flake := spec.GetFlake().GetConfig()
+	spec.Vcpus = cmp.Or(spec.Vcpus, flake.GetVcpus(), 1)
+	spec.MemoryBytes = cmp.Or(spec.MemoryBytes, flake.GetMemoryBytes(), defaultMemoryMiB*blixardv1.MiB)
+	return spec
+}
+
+// checkReservations checks that a spec reserves at most its size.
+func checkReservations(s *blixardv1.VMSpec) *logv1.Error {
+	if s.MemoryReservationBytes == 0 && s.VcpuReservation == 0 {
+		return nil
 	}
-	if s.VcpuReservation > vcpus {
-		return text.Invalid("spec.vcpu_reservation", text.OutOfRange, s.VcpuReservation, 1, vcpus)
+
+	size := WithDefaultSize(s)
+	if n := s.MemoryReservationBytes / blixardv1.MiB; n > size.MemoryMiB() {
+		return text.Invalid("spec.memory_reservation_bytes", text.SizeOutOfRange, n, 1, size.MemoryMiB())
+	}
+	if s.VcpuReservation > size.Vcpus {
+		return text.Invalid("spec.vcpu_reservation", text.OutOfRange, s.VcpuReservation, 1, size.Vcpus)
 	}
 	return nil
 }
@@ -64,8 +75,8 @@ func sizePod(pod *blixardv1.VMSpec) {
 func sizePodVCPUs(pod *blixardv1.VMSpec, containers []*blixardv1.Container) {
 	var most, mostReserved uint32
 	for _, container := range containers {
-		most = max(most, container.Vcpus)
-		mostReserved = max(mostReserved, cmp.Or(container.VcpuReservation, container.Vcpus))
+		most = max(most, container.GetVcpus())
+		mostReserved = max(mostReserved, cmp.Or(container.GetVcpuReservation(), container.GetVcpus()))
 	}
 
 	pod.Vcpus = cmp.Or(pod.Vcpus, most)
@@ -82,8 +93,8 @@ func sizePodMemory(pod *blixardv1.VMSpec, containers []*blixardv1.Container) {
 	var reservedBytes uint64
 	var growths []uint64
 	for _, container := range containers {
-		limit := cmp.Or(container.MemoryBytes, defaultMemoryMiB*blixardv1.MiB)
-		reserved := cmp.Or(container.MemoryReservationBytes, limit)
+		limit := cmp.Or(container.GetMemoryBytes(), defaultMemoryMiB*blixardv1.MiB)
+		reserved := cmp.Or(container.GetMemoryReservationBytes(), limit)
 		reservedBytes += reserved
 		growths = append(growths, limit-reserved)
 	}
@@ -112,15 +123,11 @@ func MemoryExcess(vm *logv1.VM) *blixardv1.MemoryExcess {
 
 	// The proposal has a margin, and leaves out what guestReservationMiB adds.
 	proposedMiB := usedMiB + usedMiB/4
-	limitMiB := vm.Spec.MemoryMiB()
-	written := vm.WrittenSpec
+	written := cmp.Or(vm.WrittenSpec, vm.Spec)
 	if written.GetImage() != nil || written.GetPod() != nil {
 		proposedMiB -= guestBaseMiB
 	}
-	if written.GetImage() != nil {
-		limitMiB = cmp.Or(written.MemoryMiB(), defaultMemoryMiB)
-	}
-	proposedMiB = min((proposedMiB+stepMiB-1)/stepMiB*stepMiB, limitMiB)
+	proposedMiB = min((proposedMiB+stepMiB-1)/stepMiB*stepMiB, WithDefaultSize(written).MemoryMiB())
 
 	return &blixardv1.MemoryExcess{
 		Vm:            vm.Name,

@@ -9,18 +9,18 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
 	mib       = 1 << 20
 	mibPerGiB = 1024
-	// defaultMemoryBytes is the memory of a VM whose spec has none.
-	defaultMemoryBytes = 512 * mib
 	// maxShownValues limits the length of the old and the new value of a field together. Longer ones are left out.
 	maxShownValues = 60
 )
@@ -215,10 +215,17 @@ func hosts(vms []*rollout.Change) string {
 	return strings.Join(slices.Compact(names), ", ")
 }
 
+func describeCPUsAndMemory(written *blixardv1.VMSpec) string {
+	spec := vmspec.WithDefaultSize(written)
+	if bootspec.GrowthMiB(spec) > 0 {
+		return fmt.Sprintf("%d vCPU, %d to %d MiB", spec.Vcpus, bootspec.ReservedMiB(spec), spec.MemoryMiB())
+	}
+	return fmt.Sprintf("%d vCPU, %d MiB", spec.Vcpus, spec.MemoryMiB())
+}
+
 func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string, effect string) {
 	spec := vms[0].Spec
-	vcpus, memoryBytes := sizeOf(spec)
-	size := fmt.Sprintf("%d vCPU, %d MiB", vcpus, memoryBytes/mib)
+	size := describeCPUsAndMemory(spec)
 	if spec.Copies > 1 {
 		size += fmt.Sprintf(", %d copies", spec.Copies)
 	}

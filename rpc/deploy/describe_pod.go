@@ -1,8 +1,6 @@
 package deploy
 
 import (
-	"cmp"
-
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -56,14 +54,4 @@ func diffPod(old, next *blixardv1.VMSpec) []string {
 		list = append(list, "containers")
 	}
 	return list
-}
-
-// sizeOf returns the vCPUs and the memory of the programs in a written spec.
-func sizeOf(spec *blixardv1.VMSpec) (vcpus uint32, memoryBytes uint64) {
-	for _, member := range bootspec.Members(spec) {
-		vcpus = max(vcpus, member.Spec.Vcpus, 1)
-		memoryBytes += cmp.Or(member.Spec.MemoryBytes, defaultMemoryBytes)
-	}
-	config := spec.GetFlake().GetConfig()
-	return cmp.Or(config.GetVcpus(), spec.Vcpus, vcpus), cmp.Or(config.GetMemoryBytes(), spec.MemoryBytes, memoryBytes)
 }

@@ -82,6 +82,11 @@ func convertService(s *specfile.Service) *rollout.Service {
 	}
 	if s.IsFromCompose() {
 		service.Recreate = rollout.RecreateIfChanged
+		service.Growth = &rollout.Growth{
+			HasMemoryLimit: s.HasMemoryLimit,
+			HasCPULimit:    s.HasCPULimit,
+			DefaultMemory:  rollout.MemoryRange(s.DefaultMemory),
+		}
 	}
 	for _, d := range s.DependsOn {
 		service.DependsOn = append(service.DependsOn, rollout.Dependency{

@@ -32,6 +32,7 @@ import (
 var dockerImages = map[string]testImage{
 	"debian":          testImages["debian"],
 	"nginx":           testImages["nginx"],
+	"postgres":        testImages["postgres"],
 	"small":           smallImage("0"),
 	"with-entrypoint": {base: "debian", config: v1.Config{Entrypoint: []string{"echo", "entry"}, Cmd: []string{"default"}}},
 	"with-settings":   {base: "debian", config: v1.Config{Env: []string{"FIRST=image", "SECOND=image"}, WorkingDir: "/var/www", User: "www-data"}},
@@ -110,7 +111,11 @@ func newEngine(t testing.TB, program string, serve func(http.Handler) string) *e
 }
 
 func newBlixardEngine(t testing.TB) *engine {
-	e := newEngine(t, filepath.Join(bin, "blixard"), func(h http.Handler) string {
+	return newBlixardEngineOf(t, filepath.Join(bin, "blixard"))
+}
+
+func newBlixardEngineOf(t testing.TB, program string) *engine {
+	e := newEngine(t, program, func(h http.Handler) string {
 		server := httptest.NewServer(h)
 		t.Cleanup(server.Close)
 		return server.Listener.Addr().String()

@@ -39,7 +39,7 @@ const (
 // Keys has all keys of the compose specification. Any other key is refused.
 var Keys = []KeyGroup{
 	{Keys: "name version include"},
-	{Parent: extension, Keys: "backup copies hypervisor on_host_loss on_lease_end pod size"},
+	{Parent: extension, Keys: "backup copies default_memory hypervisor on_host_loss on_lease_end pod size"},
 	{Parent: service, Keys: "image pull_policy platform command entrypoint environment env_file user group_add working_dir stdin_open tty init"},
 	{Parent: service, Keys: "hostname domainname container_name expose links network_mode mac_address extra_hosts dns dns_opt dns_search"},
 	{Parent: service, Keys: "healthcheck depends_on restart stop_signal stop_grace_period labels label_file annotations extends profiles scale"},
@@ -62,7 +62,7 @@ var Keys = []KeyGroup{
 
 	{NoEffect, service, "logging attach", "the host stores the output of each VM, for 'blixard logs'", ""},
 	{NoEffect, service, "develop", "a deploy does not watch files", ""},
-	{NoEffect, service, "memswap_limit mem_swappiness oom_kill_disable oom_score_adj", "a VM has reserved memory, and no swap space", ""},
+	{NoEffect, service, "memswap_limit mem_swappiness oom_kill_disable oom_score_adj", "a VM has its own memory, and no swap space", ""},
 	{NoEffect, service, "cgroup cgroup_parent userns_mode device_cgroup_rules isolation", ownKernel, ""},
 	{NoEffect, service, "ports.name ports.app_protocol", "the key is only a description", ""},
 	{NoEffect, service + ".volumes", "consistency bind.selinux bind.propagation", ownKernel, ""},

@@ -56,6 +56,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 	c.convertLabels()
 	c.convertGuest()
 	c.convertLimits()
+	c.convertDefaultMemory()
 	c.convertHealth()
 	c.convertRestart()
 	c.convertStop()
@@ -219,22 +220,38 @@ const (
 	defaultMemory = 512 * mib
 )
 
-// convertLimits sizes the VM. A host reserves all of that, so a reservation only raises the defaults.
+// convertLimits converts the limits and the reservations that the file has. The plan adds the others.
 func (c converter) convertLimits() {
 	in := c.in
 	limit := cmp.Or(in.Deploy.Resources.Limits, &types.Resource{})
 	reserved := cmp.Or(in.Deploy.Resources.Reservations, &types.Resource{})
 
-	memory := max(limit.MemoryBytes, in.MemLimit, 0)
-	if least := max(reserved.MemoryBytes, in.MemReservation); least > cmp.Or(memory, defaultMemory) {
-		memory = least
+	c.spec.MemoryBytes = wholeMiB(max(limit.MemoryBytes, in.MemLimit))
+	c.spec.MemoryReservationBytes = wholeMiB(max(reserved.MemoryBytes, in.MemReservation))
+	c.out.HasMemoryLimit = c.spec.MemoryBytes != 0
+	if !c.out.HasMemoryLimit && c.spec.MemoryReservationBytes > defaultMemory {
+		c.spec.MemoryBytes = c.spec.MemoryReservationBytes
 	}
-	c.spec.MemoryBytes = (uint64(memory) + mib - 1) / mib * mib // rounded up
 
-	cpus := max(float64(limit.NanoCPUs), float64(in.CPUS), float64(in.CPUCount), float64(reserved.NanoCPUs))
-	c.spec.Vcpus = saturate(math.Ceil(cpus))
+	cpus := saturate(math.Ceil(max(float64(limit.NanoCPUs), float64(in.CPUS), float64(in.CPUCount))))
+	c.out.HasCPULimit = cpus != 0
+	c.spec.VcpuReservation = saturate(math.Ceil(float64(reserved.NanoCPUs)))
+	c.spec.Vcpus = max(cpus, c.spec.VcpuReservation)
+
 	c.spec.CpuShares = saturate(in.CPUShares)
 	c.image.Guest.PidsLimit = saturate(cmp.Or(limit.Pids, in.PidsLimit))
+}
+
+// wholeMiB rounds a size up. A negative size means that there is no limit, as 0 does.
+func wholeMiB(size types.UnitBytes) uint64 { return (uint64(max(size, 0)) + mib - 1) / mib * mib }
+
+// convertDefaultMemory reads x-blixard.default_memory of the whole file.
+func (c converter) convertDefaultMemory() {
+	const key = "default_memory"
+	values, _ := c.model.Extensions[extension].(mapping)
+	if value, ok := values[key]; ok {
+		c.errors.Add(c.within().at(extension, key), c.out.DefaultMemory.UnmarshalText(fmt.Append(nil, value)))
+	}
 }
 
 func optionalDuration(d *types.Duration) *durationpb.Duration {

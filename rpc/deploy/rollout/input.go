@@ -58,6 +58,8 @@ type Service struct {
 	BuildInputs []string
 	// Recreate defines when the VMs of a container image get a new writable layer, besides with another image.
 	Recreate RecreatePolicy
+	// Growth is nil unless the service is from a compose file.
+	Growth *Growth
 
 	Links Links
 	// Directories are the local ones that the service mounts and any service writes, whether or not Spec has them yet.
@@ -150,6 +152,8 @@ type Options struct {
 	KeepDirectories bool
 	// Copies replaces the number of copies of each service with data, unless it is 0.
 	Copies uint32
+	// DefaultMemory replaces Growth.DefaultMemory of each service, unless it is zero.
+	DefaultMemory MemoryRange
 	// BuildHere means that the caller uploads the builds of flakes.
 	BuildHere bool
 	// StartEnded also starts the VMs that were stopped or have ended.

@@ -41,6 +41,7 @@ func (p *Plan) planOneOff() error {
 
 	// The VM has the named volumes of the first replica. The cluster gives it unnamed ones of its own.
 	c := p.standIn(service)
+	p.setSize(c)
 	p.useSecretVersions(c.Spec)
 	if err := p.planNamedVolumes(c); err != nil {
 		return err

@@ -160,6 +160,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 	}
 
 	p.warnOfOtherOwner()
+	p.noteMemoryExcesses()
 	return p, nil
 }
 
@@ -457,6 +458,7 @@ func (p *Plan) planSpec(c *Change) error {
 	c.Spec = proto.CloneOf(c.group.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
 	p.setServiceName(c)
+	p.setSize(c)
 	p.useSecretVersions(c.Spec)
 	if err := p.planMounts(c); err != nil {
 		return err

@@ -80,6 +80,9 @@ type Service struct {
 	Directories []string
 	// NeedsOwnKernel has the positions of the keys that a container of a pod can't have.
 	NeedsOwnKernel []string
+	// These fields of a compose service are not yet part of Spec, because its default size depends on the cluster.
+	HasMemoryLimit, HasCPULimit bool
+	DefaultMemory               MemoryRange
 }
 
 // Links name the services in whose pod a service runs, as in rollout.Links.

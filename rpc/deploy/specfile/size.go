@@ -1,6 +1,7 @@
 package specfile
 
 import (
+	"cmp"
 	"fmt"
 	"math/big"
 	"regexp"
@@ -91,6 +92,27 @@ func (s *Size) UnmarshalText(text []byte) error {
 
 // MiB returns the size in MiB.
 func (s Size) MiB() uint64 { return uint64(s) / mib }
+
+// MemoryRange is a flag for a reservation and a limit, such as 256m-4g. One size stands for both.
+type MemoryRange struct{ ReservationBytes, LimitBytes uint64 }
+
+// UnmarshalText parses one Size, or two in ascending order with a hyphen between them.
+func (r *MemoryRange) UnmarshalText(text []byte) error {
+	first, second, isRange := strings.Cut(string(text), "-")
+	if !isRange {
+		second = first
+	}
+
+	var reservation, limit Size
+	if err := cmp.Or(reservation.UnmarshalText([]byte(first)), limit.UnmarshalText([]byte(second))); err != nil {
+		return err
+	}
+	if reservation > limit {
+		return invalid(fmt.Sprintf("the reservation %s is larger than the limit %s", first, second), "use "+second+"-"+first)
+	}
+	*r = MemoryRange{ReservationBytes: uint64(reservation), LimitBytes: uint64(limit)}
+	return nil
+}
 
 // Bytes is a flag for an amount of data, with the units of a file. A number without a unit means bytes.
 type Bytes uint64

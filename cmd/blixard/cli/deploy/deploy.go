@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // freshRead is the argument of a listing that must not be stale.
@@ -37,6 +38,8 @@ type Cmd struct {
 	On     map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
 	Only   []string          `placeholder:"NAME" help:"Deploy only this service, and leave the others as they are. Repeatable."`
 	Skip   []string          `placeholder:"NAME" help:"Leave this service as it is. Repeatable."`
+
+	DefaultMemory *specfile.MemoryRange `placeholder:"MIN-MAX" help:"Reservation and limit of compose services that set none (default 128m-2g)."`
 
 	Pull      bool     `help:"Pull the images again, and follow moved tags."`
 	Build     bool     `help:"Build the images, even if no input has changed or a registry has them."`
@@ -66,7 +69,7 @@ func (c *Cmd) checkFlags(flags *session.Flags) error {
 	skipsWanted := slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) })
 	deletes := c.Down || c.Volumes || c.Prune
 	selectsServices := len(c.Only) > 0 || len(c.Skip) > 0
-	adjustsServices := len(c.On) > 0 || c.Copies != nil || c.Pull || c.Build || c.TakeOver != ""
+	adjustsServices := len(c.On) > 0 || c.Copies != nil || c.DefaultMemory != nil || c.Pull || c.Build || c.TakeOver != ""
 
 	switch {
 	case flags.RequestID != "" || !flags.Wait:
@@ -86,7 +89,8 @@ func (c *Cmd) checkFlags(flags *session.Flags) error {
 	case c.Rollback && deletes:
 		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
 	case !c.usesServices() && (selectsServices || adjustsServices):
-		return failure.Usagef("--down and --rollback apply to the whole project as it is: remove --only, --skip, --on, --copies, --pull, --build and --take-over")
+		return failure.Usagef("--down and --rollback apply to the whole project as it is: " +
+			"remove --only, --skip, --on, --copies, --default-memory, --pull, --build and --take-over")
 	}
 
 	var copies uint32 // only the range is checked here

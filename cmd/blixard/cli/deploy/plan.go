@@ -70,6 +70,9 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 	if c.Copies != nil {
 		options.Copies = *c.Copies
 	}
+	if c.DefaultMemory != nil {
+		options.DefaultMemory = rollout.MemoryRange(*c.DefaultMemory)
+	}
 	return options
 }
 

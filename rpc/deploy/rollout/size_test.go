@@ -1,0 +1,91 @@
+package rollout
+
+import (
+	"strings"
+	"testing"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func (c *fake) addHost(name string, cpus uint32, controllers ...string) {
+	status := &blixardv1.NodeStatus{Host: true, Capacity: &blixardv1.NodeResources{Vcpus: cpus}, CgroupControllers: controllers}
+	c.Nodes = append(c.Nodes, &blixardv1.Node{Name: name, Status: status})
+}
+
+func between(reservationMiB, limitMiB uint64) MemoryRange {
+	return MemoryRange{ReservationBytes: reservationMiB << 20, LimitBytes: limitMiB << 20}
+}
+
+func composeService(written, byKey MemoryRange) *Service {
+	s := service("web", "nginx")
+	s.Spec.MemoryBytes = written.LimitBytes
+	s.Spec.MemoryReservationBytes = written.ReservationBytes
+	s.Growth = &Growth{HasMemoryLimit: written.LimitBytes != 0, DefaultMemory: byKey}
+	return s
+}
+
+func wantNote(t *testing.T, p *Plan, part string) {
+	t.Helper()
+	if notes := strings.Join(p.Notes, "\n"); !strings.Contains(notes, part) {
+		t.Errorf("the notes lack %q:\n%s", part, notes)
+	}
+}
+
+func TestComposeServiceGetsTheSizeThatItsFileOmits(t *testing.T) {
+	cases := []struct {
+		name                     string
+		hasPlainHost             bool
+		written, key, flag, want MemoryRange
+		note                     string
+	}{
+		{name: "no limit", want: between(128, 2048)},
+		{name: "a limit reserves no more", written: between(0, 8192), want: between(128, 8192)},
+		{name: "a small limit", written: between(0, 64), want: between(64, 64)},
+		{name: "a large reservation is not a limit", written: between(4096, 0), want: between(4096, 8192)},
+		{name: "the key", key: between(256, 1024), want: between(256, 1024)},
+		{name: "the flag overrides the key", key: between(256, 1024), flag: between(64, 4096), want: between(64, 4096)},
+		{name: "a host can't overcommit", hasPlainHost: true, note: "gets 512 MiB"},
+		{name: "the key applies there too", hasPlainHost: true, key: between(256, 1024), want: between(256, 1024), note: "its whole limit"},
+	}
+	for _, test := range cases {
+		t.Run(test.name, func(t *testing.T) {
+			c := newFake(t, 0)
+			c.addHost("n1", 8, "memory")
+			if test.hasPlainHost {
+				c.addHost("n2", 8)
+			}
+
+			p, err := NewPlan(shop(composeService(test.written, test.key)), &c.Cluster, Options{DefaultMemory: test.flag})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := sizeOf(p.Changes()[0].Spec).memory; got != test.want {
+				t.Errorf("got %+v, want %+v", got, test.want)
+			}
+			wantNote(t, p, test.note)
+		})
+	}
+}
+
+func deployUnlimited(t *testing.T) (*fake, *Project) {
+	c := newFake(t, 0)
+	c.addHost("n1", 3, "memory")
+	project := &Project{Name: "shop", Services: []*Service{composeService(MemoryRange{}, MemoryRange{})}}
+	c.expect(project, Options{}, "+web up:web")
+	return c, project
+}
+
+func TestSmallerHostResizesNoService(t *testing.T) {
+	c, project := deployUnlimited(t)
+	c.addHost("n2", 1)
+	c.expect(project, Options{}, "")
+	if got, want := sizeOf(c.VMs[0].Spec), (size{memory: defaultMemory, vcpus: 3, reservedVCPUs: 1}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestPlanProposesReservation(t *testing.T) {
+	c, project := deployUnlimited(t)
+	c.VMs[0].Status.MemoryExcess = &blixardv1.MemoryExcess{Vm: "web", ProposedBytes: 640 << 20}
+	wantNote(t, c.expect(project, Options{}, ""), "Reserve 640m")
+}

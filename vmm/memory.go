@@ -16,7 +16,7 @@ import (
 
 // systemMiB returns the memory of a machine that its VMs never get.
 func systemMiB(machineMiB uint64) uint64 {
-	const leastMiB = 256
+	const leastMiB = 384
 	return min(max(machineMiB/32, leastMiB), machineMiB/4)
 }
 
@@ -25,9 +25,32 @@ func DefaultCapacityMiB(machineMiB uint64) uint64 {
 	return machineMiB - systemMiB(machineMiB) - machineMiB/32
 }
 
-// MemoryLimitMiB returns the memory that all VMs of a host may use together.
-func MemoryLimitMiB(machineMiB, capacityMiB uint64) uint64 {
-	return min(capacityMiB+capacityMiB/4, machineMiB-systemMiB(machineMiB))
+// HostMemory is a measurement of a host.
+type HostMemory struct {
+	MachineMiB, CapacityMiB uint64
+	// OthersMiB is what the kernel and all programs other than VMs use, without caches.
+	OthersMiB uint64
+	// ReservedMiB is the sum for the running VMs. WholeVMs counts those that reserve all their memory.
+	ReservedMiB, WholeVMs uint64
+}
+
+// LimitMiB returns the memory that all VMs of the host may use together, which is at least 1 MiB.
+//
+// The VMs must reach their limit before the machine is full. A full machine evicts the code of the daemon for a
+// long time before it kills anything, and the lease ends meanwhile. So the limit yields to other programs, down to the
+// reservations. It changes in steps, because each change gives all VMs new scores.
+func (m HostMemory) LimitMiB() uint64 {
+	const (
+		leastCacheMiB = 192
+		hypervisorMiB = 128
+	)
+	cacheMiB := max(m.MachineMiB/64, leastCacheMiB)
+	stepMiB := cacheMiB / 4
+	leftMiB := m.MachineMiB - min(m.OthersMiB/stepMiB*stepMiB+cacheMiB, m.MachineMiB)
+
+	leastMiB := max(m.ReservedMiB+m.WholeVMs*hypervisorMiB, hypervisorMiB)
+	mostMiB := min(m.CapacityMiB+m.CapacityMiB/4, m.MachineMiB-systemMiB(m.MachineMiB))
+	return min(max(leftMiB, leastMiB), mostMiB)
 }
 
 // PartialReservationMiB returns the reservation of a VM that may grow beyond it, and 0 for any other VM.

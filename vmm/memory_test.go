@@ -2,18 +2,20 @@ package vmm
 
 import "testing"
 
-func TestLimitLiesBetweenCapacityAndMachine(t *testing.T) {
+func TestLimitLeavesMemoryForTheRestOfTheMachine(t *testing.T) {
 	cases := []struct {
-		name                             string
-		machineMiB, capacityMiB, wantMiB uint64
+		name    string
+		host    HostMemory
+		wantMiB uint64
 	}{
-		{"a large machine keeps a 32nd", 16384, DefaultCapacityMiB(16384), 15872},
-		{"a small machine keeps 256 MiB", 2048, DefaultCapacityMiB(2048), 1792},
-		{"a configured capacity also limits the growth", 16384, 4096, 5120},
-		{"too large a capacity does not endanger the daemon", 2048, 4096, 1792},
+		{"a large machine keeps a 32nd", HostMemory{MachineMiB: 16384, CapacityMiB: DefaultCapacityMiB(16384)}, 15872},
+		{"a small one keeps 384 MiB, whatever its capacity", HostMemory{MachineMiB: 2048, CapacityMiB: 4096}, 1664},
+		{"a configured capacity also limits the growth", HostMemory{MachineMiB: 16384, CapacityMiB: 4096}, 5120},
+		{"other programs lower the limit", HostMemory{MachineMiB: 16384, CapacityMiB: 15360, OthersMiB: 8192}, 7936},
+		{"but not below the reservations", HostMemory{MachineMiB: 16384, CapacityMiB: 15360, OthersMiB: 8192, ReservedMiB: 9000, WholeVMs: 1}, 9128},
 	}
 	for _, c := range cases {
-		t.Run(c.name, func(t *testing.T) { wantEqual(t, MemoryLimitMiB(c.machineMiB, c.capacityMiB), c.wantMiB) })
+		t.Run(c.name, func(t *testing.T) { wantEqual(t, c.host.LimitMiB(), c.wantMiB) })
 	}
 }
 

@@ -32,6 +32,17 @@ func (ck *memoryChecker) checkMachine(w *env, m *world.Machine) {
 	if m.UsedMiB()+systemMiB > m.MemoryMiB() {
 		w.FailRun(reservationHolds, "the guests of %s use %d of its %d MiB", m.Name, m.UsedMiB(), m.MemoryMiB())
 	}
+
+	// Only reservations, each with a hypervisor, may take what other programs need (docs/spec/memory.md).
+	const hypervisorMiB = 128
+	var promisedMiB uint64
+	for _, guest := range m.Guests {
+		promisedMiB += fit.SizeOf(guest.Dir.SizedBy).ReservedMiB + hypervisorMiB
+	}
+	isFull := m.UsedMiB()+m.OthersMiB >= m.MemoryMiB()
+	if isFull && m.HasMemoryController() && m.UsedMiB() > promisedMiB {
+		w.FailRun(reservationHolds, "%s is full: its guests have grown to %d MiB beside %d of other programs", m.Name, m.UsedMiB(), m.OthersMiB)
+	}
 }
 
 func (ck *memoryChecker) checkVictim(w *env, victim *world.Guest) {

@@ -118,10 +118,14 @@ func (f GuestDiskFull) inject(w *target) bool {
 }
 
 // GuestsGrow makes the guests of a machine use all their memory. Those with their bit in Modest use only their reservation.
-type GuestsGrow struct{ Node, Modest world.Number }
+// Other programs use OthersMiB.
+type GuestsGrow struct {
+	Node, Modest world.Number
+	OthersMiB    int
+}
 
 func (GuestsGrow) draw(d drawer) Fault {
-	return GuestsGrow{d.drawNode(), world.Number(d.IntN(256) & d.IntN(256))}
+	return GuestsGrow{d.drawNode(), world.Number(d.IntN(256) & d.IntN(256)), d.IntN(1024)}
 }
 
 func (f GuestsGrow) inject(w *target) (hasGrown bool) {
@@ -130,6 +134,7 @@ func (f GuestsGrow) inject(w *target) (hasGrown bool) {
 		return false
 	}
 
+	m.OthersMiB = uint64(f.OthersMiB)
 	for i, guest := range slices.Clone(m.Guests) {
 		wasDisplaced := guest.Dir.Guest != guest
 		if wasDisplaced || !guest.Executes() {

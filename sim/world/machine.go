@@ -66,8 +66,9 @@ type Machine struct {
 	Rand    *rand.Rand // processes and their delays
 	entropy *rand.Rand // the randomness of its daemon
 
-	Capacity *logv1.Resources
-	Labels   map[string]string
+	Capacity  *logv1.Resources
+	OthersMiB uint64 // the memory of programs other than VMs
+	Labels    map[string]string
 
 	Sender core.Sender // what its connections prove
 

@@ -25,7 +25,7 @@ func (m *Machine) isolation() *logv1.Isolation {
 }
 
 // MemoryMiB returns the size of the machine, which has more than the capacity for VMs.
-func (m *Machine) MemoryMiB() uint64 { return m.Capacity.MemoryMib*16/15 + 256 }
+func (m *Machine) MemoryMiB() uint64 { return m.Capacity.MemoryMib*16/15 + 384 }
 
 // UsedMiB returns the memory that the guests of the machine use together.
 func (m *Machine) UsedMiB() (sum uint64) {
@@ -61,8 +61,19 @@ func (g *Guest) sampleMemory() {
 	g.Machine.NotifyChange(g.Dir)
 }
 
+func (m *Machine) measureMemory() vmm.HostMemory {
+	memory := vmm.HostMemory{MachineMiB: m.MemoryMiB(), CapacityMiB: m.Capacity.MemoryMib, OthersMiB: m.OthersMiB}
+	for _, guest := range m.Guests {
+		memory.ReservedMiB += bootspec.ReservedMiB(guest.Dir.SizedBy)
+		if bootspec.GrowthMiB(guest.Dir.SizedBy) == 0 {
+			memory.WholeVMs++
+		}
+	}
+	return memory
+}
+
 func (m *Machine) enforceMemoryLimit() {
-	limitMiB := vmm.MemoryLimitMiB(m.MemoryMiB(), m.Capacity.MemoryMib)
+	limitMiB := m.measureMemory().LimitMiB()
 	score := func(g *Guest) uint64 {
 		reservedMiB := vmm.PartialReservationMiB(g.Dir.SizedBy)
 		if reservedMiB == 0 {
@@ -79,5 +90,6 @@ func (m *Machine) enforceMemoryLimit() {
 			victim.Dir.Reason = vocab.Displaced
 		}
 		victim.TerminateWith(shim.Status{Signal: 9})
+		limitMiB = m.measureMemory().LimitMiB()
 	}
 }

@@ -48,7 +48,7 @@ func (v *vm) openSession() {
 	v.session = v.h.driverOf(v.rec).OpenSession(v.paths, func(state driver.State) {
 		v.q.push(func() {
 			if v.isAliveAs(instance) && v.sessionID == sessionID {
-				v.rankForOOMKiller() // watchMemory may have missed the fork of the hypervisor
+				v.trackReservation() // watchMemory may have missed the fork of the hypervisor
 				v.onGuestState(state)
 			}
 		})

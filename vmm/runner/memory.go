@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -15,21 +17,105 @@ import (
 
 // This file passes the decisions of vmm/memory.go to the kernel.
 
-// limitMemory sets the limit of all VMs together, if the host has the controller for that.
-func (h *Host) limitMemory() error {
+// memoryLimitInterval is how often the limit of all VMs follows the other programs of the machine.
+const memoryLimitInterval = time.Second
+
+// memoryLimiter keeps the limit of all VMs up to date, and the scores that depend on it.
+type memoryLimiter struct {
+	h                       *Host
+	machineMiB, capacityMiB uint64
+
+	mu sync.Mutex
+	// availableMiB is the argument of vmm.OOMScoreAdj. It is 0 before the first update.
+	availableMiB uint64
+	reservations []reservation
+}
+
+// reservation is that of one instance.
+type reservation struct {
+	uid     string
+	mib     uint64
+	mayGrow bool
+	watched context.Context // ends with the instance
+}
+
+// setUpMemoryLimiter sets h.memory, if the host has the controller for that.
+func (h *Host) setUpMemoryLimiter() error {
 	if !bootspec.Overcommits(h.facts) {
 		return nil
 	}
-	machineMiB, err := memoryMiB()
+	machineMiB, err := readMeminfoMiB("MemTotal")
 	if err != nil {
 		return err
 	}
-
-	h.memoryLimitMiB = vmm.MemoryLimitMiB(machineMiB, h.facts.Capacity.MemoryMib)
-	if err := h.cgroups.LimitMemory(h.memoryLimitMiB << 20); err != nil {
-		return fmt.Errorf("limit the memory of all VMs: %w", err)
-	}
+	h.memory = &memoryLimiter{h: h, machineMiB: machineMiB, capacityMiB: h.facts.Capacity.MemoryMib}
 	return nil
+}
+
+// run updates the limit until the host is closed. Adopted VMs keep the limit of the previous daemon until the first update.
+func (l *memoryLimiter) run() {
+	var limitMiB uint64
+	l.h.runEvery(memoryLimitInterval, func() {
+		// The scores come first, because a lower limit may kill at once.
+		nextMiB := l.rescore(l.measureOthersMiB())
+		if nextMiB != limitMiB {
+			limitMiB = nextMiB
+			l.h.warnIfError("failed to limit the memory of all VMs", l.h.cgroups.LimitMemory(limitMiB<<20))
+		}
+	})
+}
+
+// measureOthersMiB returns vmm.HostMemory.OthersMiB, or 0 if that is unknown.
+func (l *memoryLimiter) measureOthersMiB() uint64 {
+	// The memory of a VM that grows or ends between two readings must not count for other programs.
+	beforeBytes := l.h.cgroups.ResidentBytes()
+	freeMiB, err := readMeminfoMiB("MemAvailable")
+	if err != nil {
+		return 0
+	}
+	vmsMiB := max(beforeBytes, l.h.cgroups.ResidentBytes()) >> 20
+	return l.machineMiB - min(freeMiB+vmsMiB, l.machineMiB)
+}
+
+// rescore returns the next limit, and gives all VMs their scores for it.
+func (l *memoryLimiter) rescore(othersMiB uint64) (limitMiB uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	memory := vmm.HostMemory{MachineMiB: l.machineMiB, CapacityMiB: l.capacityMiB, OthersMiB: othersMiB}
+	l.reservations = slices.DeleteFunc(l.reservations, func(r reservation) bool { return r.watched.Err() != nil })
+	for _, r := range l.reservations {
+		memory.ReservedMiB += r.mib
+		if !r.mayGrow {
+			memory.WholeVMs++
+		}
+	}
+
+	limitMiB = memory.LimitMiB()
+	if availableMiB := limitMiB + swapMiB(); availableMiB != l.availableMiB {
+		l.availableMiB = availableMiB
+		for _, r := range l.reservations {
+			l.setScore(r)
+		}
+	}
+	return limitMiB
+}
+
+// track adds or replaces the reservation of a VM, and sets the score of its present processes.
+func (l *memoryLimiter) track(r reservation) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.reservations = slices.DeleteFunc(l.reservations, func(old reservation) bool { return old.uid == r.uid })
+	l.reservations = append(l.reservations, r)
+	l.setScore(r)
+}
+
+// setScore requires l.mu.
+func (l *memoryLimiter) setScore(r reservation) {
+	if r.mayGrow && l.availableMiB != 0 {
+		err := l.h.cgroups.SetOOMScoreAdj(r.uid, vmm.OOMScoreAdj(r.mib, l.availableMiB))
+		l.h.warnIfError("failed to set the score of a VM for the OOM killer", err)
+	}
 }
 
 // swapMiB returns the swap space that the OOM killer adds to the limit of a cgroup.
@@ -43,10 +129,15 @@ func swapMiB() uint64 {
 	return info.Totalswap * uint64(info.Unit) >> 20
 }
 
-// watchMemory ranks an instance that may grow for the OOM killer, and reports its sustained use until ctx ends.
+// watchMemory enforces the reservation of an instance, and reports its sustained use until ctx ends.
 func (v *vm) watchMemory(ctx context.Context) {
 	v.sustainedMiB = 0
-	v.rankForOOMKiller()
+	if v.h.memory == nil {
+		return
+	}
+
+	v.reservation = reservation{uid: v.uid, mib: v.h.cgroups.ReservedBytes(v.uid) >> 20, mayGrow: v.mayGrow(), watched: ctx}
+	v.trackReservation()
 	if !v.mayGrow() {
 		return
 	}
@@ -56,7 +147,6 @@ func (v *vm) watchMemory(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		v.rankForOOMKiller() // the swap space may have changed
 
 		sustainedMiB := use.Add(v.h.cgroups.MemoryBytes(v.uid)>>20, v.rec.ReservedMiB)
 		if sustainedMiB != v.sustainedMiB {
@@ -72,13 +162,11 @@ func (v *vm) watchMemory(ctx context.Context) {
 }
 
 // mayGrow reports whether the newest instance can use more memory than this host keeps for it.
-func (v *vm) mayGrow() bool { return v.rec.ReservedMiB != 0 && v.h.memoryLimitMiB != 0 }
+func (v *vm) mayGrow() bool { return v.rec.ReservedMiB != 0 && v.h.memory != nil }
 
-// rankForOOMKiller gives the processes of an instance that may grow the score of its reservation.
-func (v *vm) rankForOOMKiller() {
-	if v.mayGrow() {
-		adj := vmm.OOMScoreAdj(v.rec.ReservedMiB, v.h.memoryLimitMiB+swapMiB())
-		v.h.warnIfError("failed to rank a VM for the OOM killer", v.h.cgroups.SetOOMScoreAdj(v.uid, adj))
+func (v *vm) trackReservation() {
+	if v.reservation.watched != nil {
+		v.h.memory.track(v.reservation)
 	}
 }
 

@@ -75,7 +75,7 @@ func (h *Host) Usage() []Usage {
 func (v *vm) measureUsage(ctx context.Context, proc procfs.FS, processes driver.ProcessTree) *Usage {
 	usage := &Usage{UID: v.uid}
 	usage.addProcesses(proc, processes)
-	if v.h.memoryLimitMiB != 0 {
+	if v.h.memory != nil {
 		usage.MemoryBytes = v.h.cgroups.MemoryBytes(v.uid)
 	}
 

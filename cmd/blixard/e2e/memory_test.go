@@ -71,7 +71,7 @@ func TestFullHostKeepsLeaseAndReservations(t *testing.T) {
 	t.Parallel()
 	m := newLocal(t)
 	m.env = append(m.env, "BLIXARD_TIMEOUT=1h")
-	m.runIdle("machine", startRegistry(t).Image("debian:12"), "-m", "1536m", "--template", "off", "--privileged")
+	m.runIdle("machine", startRegistry(t).Image("debian:12"), "-m", "1536m", "--template", "off", "--privileged", "--shm-size", "1g")
 	for _, file := range []string{filepath.Join(bin, "blixard"), filepath.Join(bin, "blixard-shim"), "testdata/full-host.sh"} {
 		m.Must("cp", file, "machine:/opt/")
 	}
@@ -88,6 +88,7 @@ func TestFullHostKeepsLeaseAndReservations(t *testing.T) {
 		"a VM within its reservation keeps running": `\b1 /tmp/modest.starts`,
 		"a VM that is not furthest above does too":  `\b1 /tmp/above.starts`,
 		"the VM of the lost host starts once more":  `\b2 /tmp/moved.starts`,
+		"the VMs reach their limit first":           `\b0 kills on a full machine`,
 		"an event names the remedy":                 `greedy.*Displaced.*--memory-reservation`,
 		"stats proposes a reservation":              `above uses 160 MiB and reserves 128 MiB.* Reserve 256m`,
 	} {

@@ -30,8 +30,8 @@ await 'grep ready /srv/n1.log && grep ready /srv/n2.log'
 blixard cluster init --lease "$1"
 
 # The two VMs within their reservations are the largest, so a plain OOM killer would choose them.
-create whole 440 -m 450m
-create modest 440 -m 1g --memory-reservation 450m
+create whole 310 -m 320m
+create modest 310 -m 1g --memory-reservation 320m
 create above 150 -m 1g --memory-reservation 128m
 create greedy 1000 -m 1g --memory-reservation 64m
 create hungry 1000 -m 1g --memory-reservation 64m
@@ -40,6 +40,9 @@ invitation=$(blixard node invite --role host | grep -o 'blx1[^ ]*')
 BLIXARD_DATA_DIR=/srv/n2 BLIXARD_RUN_DIR=/run/n2 blixard cluster join "$invitation"
 create moved 100 -m 1g --memory-reservation 128m
 await 'blixard vm list | grep "^moved .* n2 "'
+
+# Another program takes more than the host has set aside.
+head -c 120M /dev/zero >/dev/shm/other
 
 kill -KILL $second_daemon
 touch /tmp/grow
@@ -53,3 +56,4 @@ blixard stats --no-stream
 blixard node list
 blixard events
 wc -l /tmp/*.starts
+echo "$(dmesg | grep -c global_oom || :) kills on a full machine"

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -19,14 +20,25 @@ func (t *Tree) LimitMemory(bytes uint64) error {
 // MemoryBytes returns the memory of a VM that its host can't drop, including any in swap space. The result is 0
 // without the controller memory.
 func (t *Tree) MemoryBytes(uid string) uint64 {
-	stat := readFields(filepath.Join(t.vmDir(uid), "memory.stat"))
-	bytes := counterOf(stat, "anon") + counterOf(stat, "shmem")
+	return residentBytes(t.vmDir(uid)) + readNumber(t.vmDir(uid), "memory.swap.current")
+}
 
-	for _, word := range readFields(filepath.Join(t.vmDir(uid), "memory.swap.current")) {
-		swapped, _ := strconv.ParseUint(word, 10, 64)
-		bytes += swapped
-	}
-	return bytes
+// ResidentBytes is like MemoryBytes for all VMs together, but without swap space.
+func (t *Tree) ResidentBytes() uint64 { return residentBytes(t.vms()) }
+
+// ReservedBytes returns Limits.ReservedBytes of a VM's newest attempt.
+func (t *Tree) ReservedBytes(uid string) uint64 { return readNumber(t.vmDir(uid), "memory.min") }
+
+func residentBytes(dir string) uint64 {
+	stat := readFields(filepath.Join(dir, "memory.stat"))
+	return counterOf(stat, "anon") + counterOf(stat, "shmem")
+}
+
+// readNumber returns the value of a control file, or 0 if it can't be read.
+func readNumber(dir, file string) uint64 {
+	content, _ := os.ReadFile(filepath.Join(dir, file))
+	number, _ := strconv.ParseUint(strings.TrimSpace(string(content)), 10, 64)
+	return number
 }
 
 // SetOOMScoreAdj sets oom_score_adj for the present processes of a VM. Their later children inherit the value.

@@ -54,10 +54,15 @@ func (h *Host) setUpMemoryLimiter() error {
 
 // run updates the limit until the host is closed. Adopted VMs keep the limit of the previous daemon until the first update.
 func (l *memoryLimiter) run() {
-	var limitMiB uint64
+	var limitMiB, previousOthersMiB uint64
 	l.h.runEvery(memoryLimitInterval, func() {
+		// The pages of a VM that is just ending are neither its own nor free, so one high measurement kills nothing.
+		othersMiB := l.measureOthersMiB()
+		confirmedMiB := min(othersMiB, previousOthersMiB)
+		previousOthersMiB = othersMiB
+
 		// The scores come first, because a lower limit may kill at once.
-		nextMiB := l.rescore(l.measureOthersMiB())
+		nextMiB := l.rescore(confirmedMiB)
 		if nextMiB != limitMiB {
 			limitMiB = nextMiB
 			l.h.warnIfError("failed to limit the memory of all VMs", l.h.cgroups.LimitMemory(limitMiB<<20))

@@ -91,6 +91,26 @@ func testMemoryLimit(m machine) {
 	m.await("Starved", "blixard vm get greedy")
 }
 
+// Each hypervisor returns the memory that its guest has freed, and has the score of a VM that may grow.
+func testFreePages(m machine) {
+	m.ensureImage()
+	m.forEachHypervisor(func(m machine, hypervisor string) {
+		others := m.run(listGuests)
+		m.run("blixard run -d --name grows -m 512m --memory-reservation 64m --shm-size 512m --stop-timeout 1s --hypervisor " +
+			hypervisor + " busybox:1 sleep 1000000")
+		defer m.run("blixard rm -f grows")
+		m.run("blixard exec grows dd if=/dev/zero of=/dev/shm/data bs=1M count=200")
+
+		process := "/proc/" + m.newGuest(others)
+		m.expect("^[89][0-9][0-9]$", "cat "+process+"/oom_score_adj")
+		residentMiB := "awk '/^VmRSS/ {print int($2 / 1024)}' " + process + "/status"
+		peakMiB := m.integer(residentMiB)
+
+		m.run("blixard exec grows rm /dev/shm/data")
+		m.await("", fmt.Sprintf("test $(%s) -lt %d", residentMiB, peakMiB-150))
+	})
+}
+
 func testAgent(m machine) {
 	m.forEachHypervisor(func(m machine, vm string) {
 		m.ensureVM(vm)

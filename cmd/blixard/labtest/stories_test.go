@@ -21,6 +21,7 @@ func TestMachines(t *testing.T) {
 		{"template", testTemplate},
 		{"doctor", testDoctor},
 		{"memory-limit", testMemoryLimit},
+		{"free-pages", testFreePages},
 		{"slow-qemu", testSlowQEMU},
 		{"agent", testAgent},
 		{"restart", testDaemonRestart},

@@ -41,6 +41,12 @@ const outcomes: Record<LossOutcome, State> = {
 
 export const outcomeOf = (fate: LossVM) => outcomes[fate.outcome] ?? outcomes[LossOutcome.UNSPECIFIED];
 
+/** Returns the memory that a host keeps for a VM. A host without the controller does not overcommit. */
+function reservedOn(node: Node | undefined, { effectiveSpec }: VM) {
+  const overcommits = node?.status?.cgroupControllers.includes("memory");
+  return Number((overcommits && effectiveSpec?.memoryReservationBytes) || effectiveSpec?.memoryBytes || 0);
+}
+
 /** Returns the picture of the cluster now, or after a loss. */
 export function arrange(nodes: Node[], vms: VM[], filter?: Filter, loss?: Loss): Box[] {
   const newBox = (name: string, node?: Node): Box => ({
@@ -58,7 +64,7 @@ export function arrange(nodes: Node[], vms: VM[], filter?: Filter, loss?: Loss):
     const fate = fates.get(vm.name);
     const box = boxes.get(fate?.target || hostOf(vm)) ?? unplaced;
     const state = fate ? outcomeOf(fate) : vmState(vm);
-    if (state.text !== "Stopped") box.reserved += Number(vm.effectiveSpec?.memoryBytes ?? 0);
+    if (state.text !== "Stopped") box.reserved += reservedOn(box.node, vm);
     if (!filter || filter.matches(vm)) box.tiles.push({ vm, state, units: memoryOf(vm) / unit, predicted: !!fate });
   }
   return [...boxes.values(), unplaced].filter(

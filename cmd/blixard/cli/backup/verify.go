@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
@@ -109,7 +110,7 @@ func verifyVM(s *session.Session, item *blixardv1.RestoreItem) (result string, _
 
 func adviceAfterFailure(s *session.Session, item *blixardv1.RestoreItem) string {
 	original, _ := s.GetVM(item.OriginalName) // it may have been deleted
-	if shares := original.GetSpec().GetShares(); len(shares) > 0 {
+	if shares := original.GetEffectiveSpec().GetShares(); len(shares) > 0 {
 		return fmt.Sprintf("no backup has the share %s; if %s needs those files, keep them in a volume or in a read-only upload",
 			output.OneLine(shares[0].Source), item.OriginalName)
 	}
@@ -122,6 +123,7 @@ type bootWatch struct {
 	// One of these is set at the end.
 	success, problem string
 	runningSince     time.Time
+	containers       []bootWatch // for a pod
 }
 
 // observe takes the present state of the VM, which is nil after a deletion, and reports whether the watch has ended.
@@ -136,6 +138,8 @@ func (w *bootWatch) observe(vm *blixardv1.VM, now time.Time) bool {
 	case status.GetFinished():
 		w.success = "has ended without a failure"
 	case !isUp:
+	case len(vm.Containers) > 0:
+		w.observeContainers(vm.Containers, now)
 	case status.Health == blixardv1.HealthState_HEALTH_STATE_HEALTHY:
 		w.success = "is healthy"
 	case vm.GetEffectiveSpec().GetHealth() != nil: // the check has no result yet
@@ -145,6 +149,39 @@ func (w *bootWatch) observe(vm *blixardv1.VM, now time.Time) bool {
 		w.success = fmt.Sprintf("has run for %s, but has no health check", settleTime)
 	}
 	return w.problem != "" || w.success != ""
+}
+
+// observeContainers judges each started container of a running pod like a VM.
+func (w *bootWatch) observeContainers(containers []*blixardv1.VM, now time.Time) {
+	if len(w.containers) != len(containers) {
+		w.containers = make([]bootWatch, len(containers))
+	}
+
+	var results []string
+	isComplete := true
+	for i, container := range containers {
+		// A job that has finished before the backup does not run again, so it has no result of a health check.
+		hasSucceeded := container.Status.Finished && container.Status.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED
+		if hasSucceeded || container.DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED {
+			continue
+		}
+
+		watch := &w.containers[i]
+		_, name := bootspec.SplitName(container.Name)
+		switch {
+		case !watch.observe(container, now):
+			isComplete = false
+		case watch.problem != "":
+			w.problem = "container " + name + ": " + watch.problem
+			return
+		default:
+			results = append(results, name+" "+watch.success)
+		}
+	}
+
+	if isComplete {
+		w.success = "has started: " + cmp.Or(strings.Join(results, "; "), "its containers have ended without a failure")
+	}
 }
 
 // problemOf returns why a VM, which may be nil, has failed its check, or "".

@@ -47,3 +47,28 @@ func TestBootWatch(t *testing.T) {
 		})
 	}
 }
+
+func TestPodPassesOnlyWhenEachContainerHas(t *testing.T) {
+	running := func(name string) *blixardv1.VM {
+		return &blixardv1.VM{
+			Name:         name,
+			DesiredState: blixardv1.DesiredState_DESIRED_STATE_RUNNING,
+			Status:       &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_RUNNING},
+		}
+	}
+	db := running("pod/db")
+	db.EffectiveSpec = &blixardv1.VMSpec{Health: &blixardv1.Health{}}
+	pod := running("pod")
+	pod.Containers = []*blixardv1.VM{running("pod/cron"), db}
+
+	var watch bootWatch
+	start := time.Unix(1, 0)
+	if watch.observe(pod, start) || watch.observe(pod, start.Add(time.Hour)) {
+		t.Fatalf("before the result of the health check: %+v", watch)
+	}
+
+	db.Status.Health = blixardv1.HealthState_HEALTH_STATE_HEALTHY
+	if !watch.observe(pod, start.Add(time.Hour)) || !strings.Contains(watch.success, "db is healthy") {
+		t.Errorf("with that result: %+v", watch)
+	}
+}

@@ -255,6 +255,10 @@ func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
 
 // oversteps reports whether a spec has something that only an admin may add to the spec old, which may be nil.
 func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
+	if vmspec.CheckPodSize(spec) != nil { // too large to be checked
+		return true
+	}
+
 	for _, member := range bootspec.Members(spec) {
 		for _, key := range deployAnnotations {
 			value, isSet := member.Container.GetAnnotations()[key]

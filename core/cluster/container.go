@@ -54,6 +54,11 @@ func (s *State) resolveImages(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp, unna
 	if err := vmspec.ValidateVM(placeholderName, resolved); err != nil {
 		return nil, &logv1.Response{Error: err}
 	}
+	if bootspec.IsPod(resolved) { // a restore checks the stored spec, which also has the defaults
+		if err := vmspec.CheckPodSize(s.withDefaults(resolved)); err != nil {
+			return nil, &logv1.Response{Error: err}
+		}
+	}
 	return resolved, nil
 }
 

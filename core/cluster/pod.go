@@ -28,21 +28,20 @@ func ordersFor(spec *blixardv1.VMSpec, earlier []*logv1.ContainerOrder, stopped 
 	return orders
 }
 
-// assignedOrders returns Assignment.container_orders. The host may still run an earlier spec, whose other containers must stop.
+// assignedOrders returns Assignment.container_orders. The guest of a snapshot has followed the orders of that time. The VM
+// gets those only when the revert is done, because it may be cancelled.
 func (s *State) assignedOrders(vm *logv1.VM) []*logv1.ContainerOrder {
-	orders := slices.Clip(vm.ContainerOrders)
-	if len(orders) == 0 {
-		return nil
+	if !isReverting(vm) {
+		return vm.ContainerOrders
 	}
+	return ordersFor(vm.Spec, s.Snapshot(vm.Restore.Name).GetContainerOrders(), nil)
+}
 
-	for _, earlier := range s.History(vm.Name) {
-		for _, container := range bootspec.Containers(earlier.Spec) {
-			if record.Named(orders, container.Name) == nil {
-				orders = append(orders, &logv1.ContainerOrder{Name: container.Name, RunGeneration: 1, Stopped: true})
-			}
-		}
-	}
-	return orders
+func isReverting(vm *logv1.VM) bool { return vm.Restore != nil && !vm.Restore.Clone }
+
+// awaitsNewestSpec reports whether an instance with a generation of the spec is to restart with another one.
+func awaitsNewestSpec(vm *logv1.VM, running uint32) bool {
+	return vm.RestartWhenBuilt && running != vm.SpecGeneration
 }
 
 // restoredOrders returns the orders for the containers of a backup. A repository is not trusted, and its numbers may be
@@ -80,14 +79,15 @@ func checkAwaitClient(spec *blixardv1.VMSpec, awaitClient bool) *logv1.Response 
 
 func isToRun(order *logv1.ContainerOrder) bool { return !order.Stopped && !record.IsRunFinished(order) }
 
-// nextRun returns the order with which a container starts or restarts.
+// nextRun returns the order with which a container starts or restarts. It keeps the finished run, which an instance that
+// awaits its restart must not repeat.
 func (tx *tx) nextRun(order *logv1.ContainerOrder, stopGraceMs *uint32) *logv1.ContainerOrder {
-	return &logv1.ContainerOrder{
-		Name:          order.Name,
-		RunGeneration: order.RunGeneration + 1,
-		StartRevision: tx.index,
-		StopGraceMs:   record.LimitGrace(stopGraceMs),
-	}
+	order = clone(order)
+	order.Stopped = false
+	order.RunGeneration++
+	order.StartRevision = tx.index
+	order.StopGraceMs = record.LimitGrace(stopGraceMs)
+	return order
 }
 
 func stopOrder(order *logv1.ContainerOrder, stopGraceMs *uint32) *logv1.ContainerOrder {
@@ -123,10 +123,13 @@ func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (orders []*logv1.Conta
 		return orders, op
 	}
 
+	pidOwner := vmspec.ContainerNamed(vm.Spec, op.Container).PidOf
 	for i, order := range orders {
 		switch {
 		case order.Name == op.Container:
 			orders[i] = tx.orderAfterPower(record.Member(vm, order.Name), order, op)
+		case order.Name == pidOwner && op.Run: // its processes are visible only while it runs
+			orders[i] = tx.orderAfterPower(record.Member(vm, order.Name), order, &logv1.PowerOp{Run: true})
 		case op.Run && !vm.Run && isToRun(order): // the VM starts for the named container alone
 			orders[i] = stopOrder(order, nil)
 		}

@@ -120,6 +120,11 @@ func (tx *tx) recordFinishedContainers(node *logv1.Node, vm *logv1.VM, observed 
 		return
 	}
 
+	// The orders are those for the next instance, in which a name may belong to another container.
+	if awaitsNewestSpec(vm, observed.SpecGeneration) {
+		return
+	}
+
 	for i, order := range vm.ContainerOrders {
 		reported := record.Named(observed.Containers, order.Name)
 		if !reported.GetFinished() || reported.RunGeneration != order.RunGeneration || !isToRun(order) {

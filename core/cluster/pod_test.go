@@ -105,7 +105,7 @@ func TestImpossibleOrdersForContainersAreRefused(t *testing.T) {
 	s.refuseInvalid(&logv1.PowerOp{Name: "pod", Run: true, AwaitClient: true}, "await_client")
 	s.refuseInvalid(&logv1.CreateVMOp{Name: "new", Spec: podSpec(podContainer("a")), StoppedContainers: []string{"b"}}, "stopped_containers")
 	s.refuseField(updateCmd("pod", referenceSpec("web")), codeInvalid, "spec", text.KindChanged)
-	s.refuse(updateCmd("pod", podSpec(podContainer("web"))), codePrecondition, text.ChangeNeedsRestart, "pod", text.ContainerNamed.With("cron"))
+	s.refuse(updateCmd("pod", podSpec(podContainer("web"))), codePrecondition, text.ContainerNeedsRestart, "pod", "web")
 
 	s.accept(&logv1.PauseOp{Name: "pod", Paused: true})
 	s.refuse(&logv1.PowerOp{Name: "pod", Container: "web"}, codePrecondition, text.PodPaused, "pod")
@@ -293,4 +293,73 @@ func TestReportsAboutContainersAreBounded(t *testing.T) {
 	if size := logv1.Size(s.VM("pod").Status); size > 256<<10 {
 		t.Errorf("the status has %d bytes", size)
 	}
+}
+
+// withCron returns the written spec of podScene with a change of the container cron.
+func (s *scene) withCron(change fields) *blixardv1.VMSpec {
+	spec := clone(s.VM("pod").WrittenSpec)
+	spec.GetPod().Containers[1] = podContainer("cron", change)
+	return spec
+}
+
+var withOwnLimit = fields{"MemoryBytes": 64 << 20}
+
+func TestChangedContainersComeWithNewRunOfJobs(t *testing.T) {
+	s := podScene(t)
+	s.accept(updateCmd("pod", s.withCron(replicaOf("", tcpPort(9000)))))
+	s.wantToRun("web", "cron")
+	s.refuse(updateCmd("pod", s.withCron(withOwnLimit)), codePrecondition, text.ContainerNeedsRestart, "pod", "cron")
+
+	s.stopVM("pod")
+	s.accept(updateCmd("pod", s.withCron(withOwnLimit)))
+	s.accept(&logv1.PowerOp{Name: "pod", Run: true})
+	s.wantToRun("web", "cron", "job")
+}
+
+func TestPodThatAwaitsItsRestartRemembersFinishedRun(t *testing.T) {
+	s := podScene(t)
+	s.accept(restartWith("pod", s.withCron(withOwnLimit)))
+	wantFields(t, s.container("job"), fields{"RunGeneration": 2, "FinishedRun": 1})
+	s.refuseWith(&logv1.CreateSnapshotOp{Name: "snap", Vm: "pod"}, "about to restart")
+}
+
+func TestReturningContainerIsNotFinishedByItsPredecessor(t *testing.T) {
+	s := podScene(t)
+	s.accept(restartWith("pod", podSpec(podContainer("cron"))))
+	s.accept(restartWith("pod", podSpec(podContainer("job"))))
+	s.observe("pod", fields{"SpecGeneration": 1, "Containers": s.VM("pod").Status.Containers})
+	s.wantToRun("job")
+}
+
+func TestCancelledRevertKeepsOrdersOfContainers(t *testing.T) {
+	s := podScene(t)
+	s.takeSnapshot("snap", "pod")
+	s.accept(&logv1.PowerOp{Name: "pod", Container: "cron"})
+	s.accept(&logv1.RestoreSnapshotOp{Name: "snap"})
+	s.wantToRun("web", "cron")
+
+	completed := s.fork()
+	completed.observe("pod", fields{"Restored": s.index})
+	completed.wantToRun("web", "cron")
+
+	s.stopVM("pod")
+	s.accept(&logv1.PowerOp{Name: "pod", Run: true})
+	s.wantToRun("web")
+}
+
+func TestRevertKeepsPoliciesOfContainers(t *testing.T) {
+	s := podScene(t)
+	s.takeSnapshot("snap", "pod")
+	never := blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.accept(restartWith("pod", s.withCron(fields{"RestartPolicy": never, "MemoryBytes": 64 << 20})))
+	s.accept(&logv1.RestoreSnapshotOp{Name: "snap"})
+	wantFields(t, s.container("cron"), fields{"Spec.MemoryBytes": 0, "Spec.RestartPolicy": never, "WrittenSpec.RestartPolicy": never})
+}
+
+func TestContainerStartsWithOwnerOfItsProcesses(t *testing.T) {
+	s := containerScene(t)
+	spec := podSpec(podContainer("web"), podContainer("sidecar", fields{"PidOf": "web"}), podContainer("cron"))
+	s.accept(&logv1.CreateVMOp{Name: "pod", Spec: spec, Stopped: true})
+	s.accept(&logv1.PowerOp{Name: "pod", Container: "sidecar", Run: true})
+	s.wantToRun("web", "sidecar")
 }

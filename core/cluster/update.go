@@ -265,7 +265,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	vm.SpecRevision = tx.index
 	vm.Fresh = options.fresh
 	vm.RestartWhenBuilt = options.restart
-	if options.restart {
+	if options.restart || vmspec.ChangedContainer(old.Spec, spec) != "" {
 		tx.rerunFinished(vm)
 	}
 	vm.ContainerOrders = ordersFor(spec, vm.ContainerOrders, options.stopped)
@@ -491,11 +491,16 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 
 	// An earlier update may have ordered a restart that has not happened yet. This update must not cancel it.
 	taken := vmspec.TakenAway(s.runningSpec(old), vm.Spec)
-	awaitsRestart := old.RestartWhenBuilt && old.Status.GetSpecGeneration() != old.SpecGeneration
+	awaitsRestart := awaitsNewestSpec(old, old.Status.GetSpecGeneration())
 	hasNewRuns := bootspec.IsPod(old.Spec) // see rerunFinished
 	if awaitsRestart && (taken != "" || hasNewRuns) {
 		vm.RestartWhenBuilt = true
 		return nil
+	}
+
+	// The orders of a pod are for its newest containers, so the old ones can't run for long.
+	if changed := vmspec.ChangedContainer(old.Spec, vm.Spec); changed != "" {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ContainerNeedsRestart, vm.Name, changed)
 	}
 
 	// The host may start the newest spec at any time, unless that is not built.

@@ -363,6 +363,9 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if resp := checkAwaitClient(vm.Spec, op.AwaitClient); resp != nil {
 		return resp
 	}
+	if op.Container != "" && isReverting(vm) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMRestoring, vm.Name, vm.Restore.Name)
+	}
 
 	orders, ofVM := tx.splitPower(vm, op)
 	if ofVM == nil || !tx.isPowerChange(vm, ofVM) {

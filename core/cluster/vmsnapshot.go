@@ -223,6 +223,8 @@ func (s *State) checkReadyForSnapshot(vm *logv1.VM) *logv1.Response {
 		return refuseSnapshotOf(vm, text.IsMoving.With(), text.WaitForMove.With())
 	case vm.Placement.Leaving:
 		return refuseSnapshotOf(vm, text.IsLeaving.With(), text.WaitUntilElsewhere.With())
+	case bootspec.IsPod(vm.Spec) && awaitsNewestSpec(vm, vm.Status.SpecGeneration): // its orders are those for the next guest
+		return refuseSnapshotOf(vm, text.IsAboutToRestart.With(), text.WaitUntilRunning.With())
 	}
 	return nil
 }
@@ -647,6 +649,7 @@ func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, reportedIndex uint6
 		return
 	}
 
+	vm.ContainerOrders = tx.assignedOrders(vm)
 	vm.Restore = nil
 	tx.addEvent(vocab.EventVMRestored, vm.Name, node.Name, text.FromSnapshot.With(restore.Name))
 }

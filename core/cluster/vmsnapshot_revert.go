@@ -84,7 +84,6 @@ func (tx *tx) orderRestore(vm *logv1.VM, from *logv1.RestoreFrom) {
 	clearPause(vm)
 	vm.RunGeneration++
 	vm.Restore = from
-	vm.ContainerOrders = ordersFor(vm.Spec, tx.Snapshot(from.Name).GetContainerOrders(), nil)
 
 	// A client that waits for this start must not see the old exit.
 	if record.HasEnded(vm) && !vm.Placement.GetHeld() {

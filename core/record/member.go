@@ -195,6 +195,11 @@ func IsRunFinished(order *logv1.ContainerOrder) bool {
 	return order.GetFinishedRun() != 0 && order.FinishedRun == order.RunGeneration
 }
 
+// HasOwnExit reports whether the end of a container was reported. Otherwise its view has the exit code of the VM.
+func HasOwnExit(pod *logv1.VM, container string) bool {
+	return isEnd(Named(pod.Status.GetContainers(), container).GetPhase()) || IsRunFinished(Named(pod.ContainerOrders, container))
+}
+
 // IsAtRest reports whether a member is stopped, or has finished with exit code 0. Its pod is healthy without it.
 func IsAtRest(member *logv1.VM) bool {
 	return !member.Run || (HasFinished(member) && member.Status.GetPhase() == logv1.Phase_PHASE_STOPPED)

@@ -142,6 +142,10 @@ func WhyNoHost(state *cluster.State, vm *logv1.VM) string {
 // AssumeImages adds the files, the container image and the kernel that a spec requires and the cluster lacks.
 // Try reports what is wrong with the spec, so the answers here are dropped.
 func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
+	if vmspec.CheckPodSize(spec) != nil {
+		return
+	}
+
 	for _, file := range record.SpecArtifacts(spec) {
 		r.announce(file)
 	}

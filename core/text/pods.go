@@ -26,6 +26,10 @@ var (
 	ContainerVolumeUnused = define("ContainerVolumeUnused",
 		"the update would leave the unnamed volume %[1]s at %[2]s of a container unused",
 		"add %[1]s to the volumes of a container, or continue without its files with --detach-volume %[1]s")
+	ContainerNeedsRestart = define("ContainerNeedsRestart",
+		"the update adds, removes or changes the container %[2]s of the running pod %[1]s",
+		"add --now (restart in the API) to restart the pod with the change, or stop it first")
+	ContainerChain    = define("ContainerChain", "the container %[1]s uses the namespace of another one", "name that other container")
 	ContainerNotFound = define("ContainerNotFound", "the VM %[1]s has no container named %[2]q", "'blixard vm get %[1]s' shows what it runs")
 	NameIsOfContainer = define("NameIsOfContainer",
 		"%[1]q names a container of a pod, and this request is only for a whole VM",
@@ -39,7 +43,7 @@ var (
 		"the VM has %[1]s disks, volumes, interfaces and shares, more than %[2]s supports",
 		"use at most %[3]s; QEMU with the machine q35 supports the most")
 
-	ContainerNamed          = define("ContainerNamed", "container %[1]s", "")
+	IsAboutToRestart        = define("IsAboutToRestart", "the VM is about to restart", "")
 	AboutContainer          = define("AboutContainer", "container %[1]s: %[2]s", "")
 	ContainerStartOrdered   = define("ContainerStartOrdered", "a user has started the container %[1]s", "")
 	ContainerStopOrdered    = define("ContainerStopOrdered", "a user has stopped the container %[1]s", "")

@@ -1,6 +1,7 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -75,12 +76,13 @@ func inDependencyOrder(pod *blixardv1.VMSpec) (ordered []*blixardv1.Container, _
 	return ordered, nil
 }
 
-// checkContainerList checks the number, the size and the names of a pod's containers, and the fields that a VMSpec lacks.
-func checkContainerList(pod *blixardv1.VMSpec) *logv1.Error {
+// CheckPodSize checks the number and the size of a spec's containers. Each member copies the lists of its VM, so this
+// must precede any other use of a spec that is not validated. The spec may be nil.
+func CheckPodSize(pod *blixardv1.VMSpec) *logv1.Error {
 	field := containersField(pod)
 	containers := bootspec.Containers(pod)
 	if len(containers) == 0 {
-		return text.Invalid(field, text.PodEmpty)
+		return nil
 	}
 	if len(containers) > MaxContainers {
 		return text.Invalid(field, text.TooMany, len(containers), MaxContainers)
@@ -90,6 +92,19 @@ func checkContainerList(pod *blixardv1.VMSpec) *logv1.Error {
 	repeatedBytes := logv1.Size(&blixardv1.VMSpec{Require: pod.Require, StartAfter: pod.StartAfter})
 	if kib := (logv1.Size(pod) + len(containers)*repeatedBytes) >> 10; kib > maxPodKiB {
 		return text.Invalid(field, text.PodTooLarge, kib, maxPodKiB)
+	}
+	return nil
+}
+
+// checkContainerList checks the size of a pod, the names of its containers, and their fields that a VMSpec lacks.
+func checkContainerList(pod *blixardv1.VMSpec) *logv1.Error {
+	field := containersField(pod)
+	containers := bootspec.Containers(pod)
+	if len(containers) == 0 {
+		return text.Invalid(field, text.PodEmpty)
+	}
+	if err := CheckPodSize(pod); err != nil {
+		return err
 	}
 
 	for i, container := range containers {
@@ -137,7 +152,7 @@ func checkWrittenPod(pod *blixardv1.VMSpec) *logv1.Error {
 	if err != nil {
 		return err
 	}
-	return firstError(checkEachAttached(pod), checkPodVM(resolved))
+	return firstError(checkEachAttached(pod), checkJoined(pod, resolved), checkPodVM(resolved))
 }
 
 // checkEffectivePod checks a pod with programs. A user can write such a spec too, as can the author of a backup.
@@ -161,7 +176,31 @@ func checkEffectivePod(pod *blixardv1.VMSpec) *logv1.Error {
 	if !logv1.Equal(gathered, pod) {
 		return text.Invalid("spec.boot.containers", text.PodDevicesDiffer)
 	}
-	return firstError(checkEachAttached(pod), checkPodVM(pod))
+	return firstError(checkEachAttached(pod), checkJoined(pod, pod), checkPodVM(pod))
+}
+
+// checkJoined checks the containers of an effective spec against those whose namespaces they use. Errors name the fields of written.
+func checkJoined(written, pod *blixardv1.VMSpec) *logv1.Error {
+	for _, member := range bootspec.Members(pod) {
+		container := member.Container
+		refuse := func(field string, reason *text.Template, argument any) *logv1.Error {
+			return text.Invalid(MemberField(written, member.Name, field), reason, argument)
+		}
+
+		networkOwner := MemberSpec(pod, cmp.Or(container.NetworkOf, member.Name))
+		switch {
+		case ContainerNamed(pod, container.NetworkOf).GetNetworkOf() != "":
+			return refuse("network_of", text.ContainerChain, container.NetworkOf)
+		case ContainerNamed(pod, container.PidOf).GetPidOf() != "":
+			return refuse("pid_of", text.ContainerChain, container.PidOf)
+		case ContainerNamed(pod, container.IpcOf).GetIpcOf() != "":
+			return refuse("ipc_of", text.ContainerChain, container.IpcOf)
+		case probesOwnAddress(member.Spec) && !namesNetwork(networkOwner):
+			port := cmp.Or(container.Health.GetTcp().GetPort(), container.Health.GetHttp().GetPort())
+			return refuse("health", text.ProbeNeedsNetwork, port)
+		}
+	}
+	return nil
 }
 
 func checkEffectiveMember(member bootspec.Member) *logv1.Error {

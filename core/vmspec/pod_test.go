@@ -52,6 +52,12 @@ func TestContainersReferToEachOtherWithoutCycle(t *testing.T) {
 	podOfTwo(t, `start_after {name: "b"}`).atField(".pid_of").wantError(`pid_of: "a"`, text.ContainerCycle, "b")
 }
 
+func TestProbeOfContainerNeedsInterfaceOfItsNetworksOwner(t *testing.T) {
+	const probe = `network_of: "a" health {tcp {port: 80}}`
+	podOfTwo(t, "").wantValid(probe)
+	podOfTwo(t, `interfaces {network: "none"}`).atField(".health").wantError(probe, text.ProbeNeedsNetwork, 80)
+}
+
 func TestOnlyReplicasInPodSharePublishedPort(t *testing.T) {
 	const port = ` interfaces {ports {host_port: 80 guest_port: 80}}`
 	f := podOfTwo(t, `service: "web"`+port)

@@ -39,6 +39,7 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 		copyPolicies(s, &blixardv1.VMSpec{})
 		s.OnHostLoss = 0
 		EditMembers(s, func(member bootspec.Member) {
+			copyPolicies(member.Spec, &blixardv1.VMSpec{})
 			member.Spec.Service = ""
 			for _, d := range member.Spec.GetBoot().GetDisks() {
 				d.SizeBytes = 0
@@ -81,6 +82,16 @@ func copyPolicies(to, from *blixardv1.VMSpec) {
 	to.Template = from.Template
 }
 
+// copyAllPolicies is copyPolicies for a VM, and for each container that both specs have.
+func copyAllPolicies(to, from *blixardv1.VMSpec) {
+	copyPolicies(to, from)
+	EditMembers(to, func(member bootspec.Member) {
+		if other := MemberSpec(from, member.Name); other != nil {
+			copyPolicies(member.Spec, other)
+		}
+	})
+}
+
 // WithPoliciesAndSizes returns a copy of an earlier generation of a VM, with the policies and the disk sizes that the VM has now.
 func WithPoliciesAndSizes(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	g = logv1.Clone(g)
@@ -89,8 +100,8 @@ func WithPoliciesAndSizes(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	}
 	written := cmp.Or(vm.WrittenSpec, vm.Spec)
 
-	copyPolicies(g.Spec, vm.Spec)
-	copyPolicies(g.WrittenSpec, written)
+	copyAllPolicies(g.Spec, vm.Spec)
+	copyAllPolicies(g.WrittenSpec, written)
 
 	// A VM with a volume is never replaced.
 	if !allowsReplace(written) || len(g.Spec.Volumes) == 0 {

@@ -32,15 +32,37 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
-		EditMembers(s, func(member bootspec.Member) {
-			for _, iface := range member.Spec.NetworkInterfaces() {
-				iface.Ports = nil
-				iface.Aliases = nil
-			}
-		})
+		EditMembers(s, func(member bootspec.Member) { clearPortsAndAliases(member.Spec.NetworkInterfaces()) })
 		return s
 	}
 	return SameGeneration(bare(a), bare(b))
+}
+
+// ChangedContainer returns the name of a container that only one of two specs has, or that differs in more than
+// its published ports, aliases, labels and annotations. Without one, the result is "".
+func ChangedContainer(old, next *blixardv1.VMSpec) string {
+	bare := func(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
+		container := logv1.Clone(ContainerNamed(spec, name))
+		if container != nil {
+			clearPortsAndAliases(container.Interfaces)
+			container.Labels = nil
+			container.Annotations = nil
+		}
+		return container
+	}
+	for _, container := range slices.Concat(bootspec.Containers(old), bootspec.Containers(next)) {
+		if !logv1.Equal(bare(old, container.Name), bare(next, container.Name)) {
+			return container.Name
+		}
+	}
+	return ""
+}
+
+func clearPortsAndAliases(interfaces []*blixardv1.Interface) {
+	for _, iface := range interfaces {
+		iface.Ports = nil
+		iface.Aliases = nil
+	}
 }
 
 // SameGeneration reports whether two specs differ at most in backup, on_host_loss and start_after. No running
@@ -175,7 +197,7 @@ func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// TakenAway names the first container, disk, volume or secret of old that next lacks, or returns "". A volume that becomes
+// TakenAway names the first disk, volume or secret of old that next lacks, or returns "". A volume that becomes
 // read-only counts too.
 func TakenAway(old, next *blixardv1.VMSpec) string {
 	for _, disk := range OwnDisks(old) {
@@ -189,20 +211,6 @@ func TakenAway(old, next *blixardv1.VMSpec) string {
 		}
 	}
 
-	for _, member := range bootspec.Members(old) {
-		kept := MemberSpec(next, member.Name)
-		if kept == nil {
-			return text.ContainerNamed.With(member.Name)
-		}
-		if taken := mountTakenAway(member.Spec, kept); taken != "" {
-			return taken
-		}
-	}
-	return ""
-}
-
-// mountTakenAway is TakenAway for the volumes and secrets of one member.
-func mountTakenAway(old, next *blixardv1.VMSpec) string {
 	for _, had := range old.GetVolumes() {
 		covers := func(m *blixardv1.VolumeMount) bool { return m.Volume == had.Volume && (had.ReadOnly || !m.ReadOnly) }
 		if !slices.ContainsFunc(next.GetVolumes(), covers) {

@@ -86,7 +86,7 @@ func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
 			return true
 		}
 
-		// A pod runs even if its containers keep failing. One that an update has added waits for the next start.
+		// A pod runs even if its containers keep failing.
 		for _, reported := range vm.Status.GetContainers() {
 			if container := record.Member(vm, reported.Name); container != nil && isDown(container) {
 				alerts = append(alerts, downAlert("container", container))

@@ -79,20 +79,17 @@ type waitedVM struct {
 	change uint64
 }
 
-// failWait ends a wait. NAME in the advice stands for the name of the VM.
+// failWait ends a wait. In the advice, NAME stands for the VM or the container, and VMNAME always for the VM.
 func (w waitedVM) failWait(problem, advice string) (bool, *logv1.Error) {
 	subject := "VM "
 	if bootspec.IsContainerName(w.Name) {
 		subject = "container "
-		for _, onlyForVMs := range []string{"explain ", "delete ", "resume "} {
-			advice = strings.ReplaceAll(advice, onlyForVMs+"NAME", onlyForVMs+record.VMName(w.VM))
-		}
 	}
 
 	return false, &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
 		Message: subject + w.Name + " " + text.Sentence(problem),
-		Advice:  strings.ReplaceAll(advice, "NAME", w.Name),
+		Advice:  strings.NewReplacer("VMNAME", record.VMName(w.VM), "NAME", w.Name).Replace(advice),
 	}
 }
 
@@ -171,7 +168,7 @@ func (w waitedVM) failRestore() (bool, *logv1.Error) {
 		disks += ", or with those of the snapshot if they have copies and were replaced already"
 	}
 	return w.failWaitBecause("does not start from the snapshot "+w.Restore.Name, w.Status.Message,
-		"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with "+disks)
+		"Blixard tries again; 'blixard vm restart VMNAME' gives up, and starts the VM with "+disks)
 }
 
 func (w waitedVM) hasBooted() (bool, *logv1.Error) {
@@ -229,7 +226,7 @@ func (w waitedVM) isMigrating() bool {
 
 func (w waitedVM) isRunning() (bool, *logv1.Error) {
 	if w.Paused {
-		return w.failWait("was paused", "blixard vm resume NAME")
+		return w.failWait("was paused", "blixard vm resume VMNAME")
 	}
 
 	started, err := w.hasStarted()
@@ -262,6 +259,9 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 	if record.HasFinished(w.VM) { // the caller may need its ports and volumes next
 		return w.Deallocated, nil
 	}
+	if bootspec.IsContainerName(w.Name) { // a run that the end of its VM has interrupted is repeated
+		return false, nil
+	}
 
 	hasEnded := w.inPhase(logv1.Phase_PHASE_STOPPED) || w.hasFailedPermanently()
 	return w.isObserved() && hasEnded, nil
@@ -271,7 +271,7 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 	status := w.Status
 	if w.Run && vocab.ReasonOf(status) == vocab.NoHostCan {
 		return w.failWaitBecause("was accepted, but no host can run it now", status.Message,
-			"the VM starts when a host can run it; 'blixard vm explain NAME' shows what each host lacks, 'blixard vm delete NAME' deletes the VM")
+			"the VM starts when a host can run it; 'blixard vm explain VMNAME' shows what each host lacks, 'blixard vm delete VMNAME' deletes the VM")
 	}
 
 	readyGeneration := max(status.GetBuiltGeneration(), status.GetSpecGeneration())

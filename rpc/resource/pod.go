@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -31,6 +32,9 @@ func addContainers(out *blixardv1.VM, pod *logv1.VM, nodeName func(uint64) strin
 		container := VM(member, nodeName)
 		container.Labels = overlay(container.Labels, written.GetLabels())
 		container.Annotations = overlay(container.Annotations, written.GetAnnotations())
+		if !record.HasOwnExit(pod, written.GetName()) {
+			container.Status.ExitCode = nil
+		}
 		out.Containers = append(out.Containers, container)
 
 		if record.IsAtRest(member) {
@@ -99,7 +103,32 @@ func MemberFulfils(vm *logv1.VM, container string, condition blixardv1.VMConditi
 	// A container releases nothing by itself. But a stop that also stops the VM is complete only with that.
 	member := record.Member(vm, container)
 	member.Deallocated = vm.Run || vm.Deallocated
+	if job := blockingJob(vm, container); job != nil && member.Run {
+		return waitedVM{VM: member}.failWaitBecause("waits for "+job.Name+", which has failed", job.Status.Message, "blixard logs "+job.Name)
+	}
 	return Fulfils(member, condition, revision)
+}
+
+// blockingJob returns a container that has failed permanently, and for whose success another one waits, or nil.
+func blockingJob(pod *logv1.VM, container string) *logv1.VM {
+	names := []string{container}
+	for i := 0; i < len(names); i++ {
+		if vocab.ReasonOf(record.Member(pod, names[i]).Status) != vocab.Waiting {
+			continue
+		}
+
+		for _, dependency := range vmspec.ContainerNamed(pod.Spec, names[i]).StartAfter {
+			other := record.Member(pod, dependency.Name)
+			needsSuccess := dependency.Condition == blixardv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED && !dependency.Optional
+			if needsSuccess && record.HasFinished(other) && !record.IsAtRest(other) {
+				return other
+			}
+			if !slices.Contains(names, dependency.Name) {
+				names = append(names, dependency.Name)
+			}
+		}
+	}
+	return nil
 }
 
 // needsProgram reports whether a condition requires that the program of a VM has started.
@@ -116,9 +145,7 @@ func needsProgram(condition blixardv1.VMCondition) bool {
 func containersFulfil(pod *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
 	all := true
 	for _, member := range record.Members(pod) {
-		// An update without a restart has added such a container.
-		isForNextStart := pod.Status.SpecGeneration != pod.SpecGeneration && record.Named(pod.Status.Containers, record.ContainerName(member)) == nil
-		if record.IsAtRest(member) || isForNextStart {
+		if record.IsAtRest(member) {
 			continue
 		}
 

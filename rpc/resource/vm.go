@@ -324,6 +324,8 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 			Build:       convertBuild(generation.Runner, generation.SpecGeneration, nodeName),
 			Packages:    packages(generation.Runner),
 		}
+
+		// Clients only compare this number, so that of a pod just has to change with any of its layers.
 		for _, layer := range record.WritableLayers(generation.Spec) {
 			out.WritableLayer += layer
 		}

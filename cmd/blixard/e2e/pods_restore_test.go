@@ -50,7 +50,7 @@ func TestPodReturnsFromSnapshotsAndBackupsWithoutRepeatingItsJob(t *testing.T) {
 	write("broken")
 	c.Must("restart", "diary/job", "diary/web")
 	c.awaitOutput("^run\nrun\n$", "exec", "diary/web", "cat", "/data/runs")
-	c.Must("snapshot", "revert", "saved")
+	c.Must("snapshot", "restore", "-y", "saved")
 	awaitGoodData(c, "diary")
 	c.Must("exec", "diary/web", "test", "-e", "/dev/shm/same-start")
 

@@ -96,7 +96,8 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 	}
 
 	generation := &logv1.Generation{Spec: saved.Spec, WrittenSpec: record.WrittenSpec(saved), Pins: saved.Pins, Runner: saved.Runner}
-	if !vmspec.HaveSameMembers(generation.Spec, generation.WrittenSpec) {
+	isTooLarge := vmspec.CheckPodSize(generation.Spec) != nil || vmspec.CheckPodSize(generation.WrittenSpec) != nil
+	if isTooLarge || !vmspec.HaveSameMembers(generation.Spec, generation.WrittenSpec) {
 		return nil, errIncomplete(backup)
 	}
 

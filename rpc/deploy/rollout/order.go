@@ -129,7 +129,9 @@ func (c *Change) isStaged() bool {
 }
 
 // takesAway reports whether the cluster changes the spec of a running VM from old to next only with a restart.
-func takesAway(old, next *blixardv1.VMSpec) bool { return vmspec.TakenAway(old, next) != "" }
+func takesAway(old, next *blixardv1.VMSpec) bool {
+	return vmspec.TakenAway(old, next) != "" || vmspec.ChangedContainer(old, next) != ""
+}
 
 // tasks returns all tasks of a rollout that has no failure.
 func (p *Plan) tasks() []task {

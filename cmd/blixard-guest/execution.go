@@ -3,13 +3,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os/exec"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -61,14 +60,17 @@ func (e *execution) run() agent.Exit {
 	isOrdered := e.stop.isRequested() || s.stop.isRequested()
 	if e.sandbox != nil {
 		exit.OutOfMemory = !isOrdered && e.sandbox.KilledForMemory()
-		e.sandbox.Close()
+
+		// The cluster never repeats a job that has succeeded.
+		if err := e.sandbox.Close(); err != nil {
+			s.log.printError(e.member.Name, err.Error())
+			exit.Code = cmp.Or(exit.Code, abi.ExitFailed)
+		}
 	}
 	if exit.Message != "" {
 		s.log.printError(e.member.Name, exit.Message)
 	}
 
-	// The cluster never repeats a job whose exit it has seen.
-	unix.Sync()
 	e.setState(func(state *agent.ContainerState) {
 		state.Phase = agent.Exited
 		state.Exit = exit
@@ -138,7 +140,7 @@ func (e *execution) awaitClient() {
 
 func (e *execution) noteStart(first *exec.Cmd) {
 	e.first = first
-	context.AfterFunc(e.stop.requested, e.stopProgram)
+	context.AfterFunc(e.stop.requested, func() { stopProgram(e.stop.expired, first.Process, e.member.StopSignal) })
 	e.setState(func(state *agent.ContainerState) { state.Phase = agent.Running })
 	pid1.MarkTime("program started")
 }

@@ -58,6 +58,13 @@ func (s *stopper) setGraceIf(grace time.Duration, replaces func(rest time.Durati
 	}
 }
 
+// timeLeft returns the rest of the grace period.
+func (s *stopper) timeLeft() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Until(s.deadline)
+}
+
 func (s *stopper) shortenGrace(grace time.Duration) {
 	s.setGraceIf(grace, func(rest time.Duration) bool { return grace < rest })
 }
@@ -83,6 +90,7 @@ func (s *supervisor) awaitStop() {
 	for _, m := range s.members {
 		s.awaitExit(m)
 	}
+	s.awaitOneOffs(s.stop.expired)
 	s.shutDown()
 }
 
@@ -92,17 +100,25 @@ func (s *supervisor) awaitExit(m *member) {
 	}
 }
 
-// shutDown kills the one-offs, and closes the volumes. All containers must have exited.
-func (s *supervisor) shutDown() {
-	const (
-		allOthers = -1
-		patience  = time.Second // a one-off stays while its client does not read
-	)
-	for begin := time.Now(); s.oneOffs.Load() > 0 && time.Since(begin) < patience; {
-		_ = unix.Kill(allOthers, unix.SIGKILL) // fails if none is left
+func (s *supervisor) awaitOneOffs(ctx context.Context) {
+	for s.oneOffs.Load() > 0 && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
+}
 
+// shutDown kills the one-offs, and writes all data to the disks. All containers must have exited.
+func (s *supervisor) shutDown() {
+	if s.oneOffs.Load() > 0 {
+		const allOthers = -1
+		_ = unix.Kill(allOthers, unix.SIGKILL) // fails if none is left
+
+		// A one-off stays while its client does not read.
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		s.awaitOneOffs(ctx)
+	}
+
+	unix.Sync()
 	if s.guest != nil {
 		s.guest.CloseVolumes()
 	}
@@ -120,6 +136,12 @@ func (e *execution) stopAfterDependents() {
 		return // which kills the container
 	}
 
+	// A program that ignores its signal must leave a part of the host's time to each container that waits for it.
+	if s.hasOrderedGrace.Load() && e.member.Depth > 0 {
+		e.stop.shortenGrace(s.stop.timeLeft() / time.Duration(e.member.Depth+1))
+		return
+	}
+
 	e.stop.request()
 	time.AfterFunc(e.member.StopGrace, func() {
 		if !s.hasOrderedGrace.Load() {
@@ -133,16 +155,14 @@ const handlerPoll = 200 * time.Millisecond
 
 // stopProgram sends the stop signal, and SIGKILL when the grace period has expired. A signal fails only if the
 // program has exited.
-func (e *execution) stopProgram() {
-	process := e.first.Process
-	expired := e.stop.expired
+func stopProgram(expired context.Context, process *os.Process, signalName string) {
 	context.AfterFunc(expired, func() { _ = process.Kill() })
 	if expired.Err() != nil {
 		return
 	}
 	go unix.Sync()
 
-	stopSignal := cmp.Or(abi.ParseSignal(e.member.StopSignal), syscall.SIGTERM)
+	stopSignal := cmp.Or(abi.ParseSignal(signalName), syscall.SIGTERM)
 	if !handles(process, stopSignal) {
 		// Either the program is in sigwait, and gets this signal. Or it is still starting: then the kernel drops
 		// the signal, which is repeated when the program has a handler.

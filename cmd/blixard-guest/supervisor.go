@@ -266,7 +266,7 @@ func (p mainPlace) Start(cmd *exec.Cmd) error {
 	return nil
 }
 
-func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place, func(), error) {
+func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place, func() error, error) {
 	m, err := s.findMember(name)
 	if err != nil {
 		return nil, nil, err
@@ -277,17 +277,30 @@ func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place
 	}
 	order.OneOff = true
 
+	// Either awaitStop finds this one-off counted, or the one-off finds the stop.
+	s.oneOffs.Add(1)
+	if s.stop.isRequested() {
+		s.oneOffs.Add(-1)
+		return nil, nil, errors.New("the VM is stopping")
+	}
 	sandbox, err := s.guest.NewSandbox(m.Container, order)
 	if err != nil {
+		s.oneOffs.Add(-1)
 		return nil, nil, err
 	}
-	s.oneOffs.Add(1)
-	remove := func() {
-		sandbox.Close()
-		unix.Sync() // as before the exit of any container
-		s.oneOffs.Add(-1)
+
+	stop := newStopper(s.stop.expired)
+	unwatch := context.AfterFunc(s.stop.requested, func() { stop.shortenGrace(m.StopGrace) })
+	onStart := func(first *exec.Cmd) {
+		context.AfterFunc(stop.requested, func() { stopProgram(stop.expired, first.Process, m.StopSignal) })
 	}
-	return mainPlace{Sandbox: sandbox, onStart: func(*exec.Cmd) {}}, remove, nil
+	remove := func() error {
+		defer s.oneOffs.Add(-1)
+		unwatch()
+		stop.expire()
+		return sandbox.Close()
+	}
+	return mainPlace{Sandbox: sandbox, onStart: onStart}, remove, nil
 }
 
 // Sync writes the cached data of all containers.

@@ -38,6 +38,9 @@ var (
 	SubpathInvalid = define("SubpathInvalid",
 		"%[1]q is not a plain relative path in a mounted volume",
 		"write it without '.', '..' and a leading '/', and add a mount point")
+	SysctlAffectsPod = define("SysctlAffectsPod",
+		"the kernel parameter %[1]s would affect all containers of the pod",
+		"remove it, as Docker requires, or make the container privileged")
 	GuestDeviceInvalid = define("GuestDeviceInvalid", "%[1]q is not the path of a device", "use a path such as /dev/fuse")
 	TooManySlots       = define("TooManySlots",
 		"the VM has %[1]s disks, volumes, interfaces and shares, more than %[2]s supports",

@@ -147,7 +147,7 @@ func checkWrittenPod(pod *blixardv1.VMSpec) *logv1.Error {
 			return nil, err
 		}
 		alone := withPlaceholderImage(member.Spec)
-		return alone, checkMember(alone)
+		return alone, firstError(checkMember(alone), checkMemberSysctls("spec.image", alone))
 	})
 	if err != nil {
 		return err
@@ -212,7 +212,7 @@ func checkEffectiveMember(member bootspec.Member) *logv1.Error {
 	}
 
 	spec := member.Spec
-	return firstError(checkUnits(spec), checkVariables(spec), checkProgramMemory(spec), checkMember(spec))
+	return firstError(checkUnits(spec), checkVariables(spec), checkProgramMemory(spec), checkMember(spec), checkMemberSysctls("spec.boot.program", spec))
 }
 
 // checkMember checks the spec of a container, with its program.
@@ -220,6 +220,17 @@ func checkMember(s *blixardv1.VMSpec) *logv1.Error {
 	return runChecks(s,
 		checkEnums, checkVCPUs, CheckInterfaces, checkMemberMounts, checkGuestMounts, checkFiles, checkSecrets,
 		checkSource, checkProgramDisks, checkTimes, checkWeights, checkPolicies, checkHealth, checkService)
+}
+
+func checkMemberSysctls(field string, s *blixardv1.VMSpec) *logv1.Error {
+	options := s.GetBoot().GetProgram().GetGuest()
+	for i, setting := range options.GetSysctls() {
+		name, _, _ := bootspec.ParseSysctl(setting)
+		if !options.Privileged && !bootspec.IsNamespacedSysctl(name) {
+			return text.Invalid(fmt.Sprintf("%s.guest.sysctls[%d]", field, i), text.SysctlAffectsPod, name)
+		}
+	}
+	return nil
 }
 
 // checkMemberMounts checks each volume and share alone, because a container may mount one of them several times.

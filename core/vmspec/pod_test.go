@@ -125,3 +125,10 @@ func TestManyDevicesNeedLargerMachine(t *testing.T) {
 	pod.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	wantEqual(t, ValidateVM("pod", pod).GetReason(), text.TooManySlots.Name)
 }
+
+func TestOnlyPrivilegedContainerSetsParameterOfWholeKernel(t *testing.T) {
+	f := vmForm(t, ".pod.containers[0].image.guest.sysctls[0]", `pod {containers {name: "a" image {reference: "app" guest {%s}}}}`)
+	f.wantValid(`sysctls: "net.core.somaxconn=9"`)
+	f.wantValid(`sysctls: "kernel.core_pattern=x" privileged: true`)
+	f.wantError(`sysctls: "kernel.core_pattern=x"`, text.SysctlAffectsPod, "kernel.core_pattern")
+}

@@ -32,8 +32,25 @@ func (b Boot) configOf(a *logv1.Assignment) *container.Config {
 
 	for _, c := range config.Containers {
 		useNetworkOf(c, byName[c.NetworkOf])
+		addIndirectNeeds(c, byName)
 	}
 	return config
+}
+
+// addIndirectNeeds completes Needs and Depth, so that the order of a stop also holds if a container in between has exited.
+func addIndirectNeeds(c *container.Container, byName map[string]*container.Container) {
+	if isComplete := c.Depth > 0; isComplete {
+		return
+	}
+
+	for _, name := range slices.Clone(c.Needs) {
+		needed := byName[name]
+		addIndirectNeeds(needed, byName) // a valid spec has no cycle
+		c.Needs = append(c.Needs, needed.Needs...)
+		c.Depth = max(c.Depth, needed.Depth+1)
+	}
+	slices.Sort(c.Needs)
+	c.Needs = slices.Compact(c.Needs)
 }
 
 // useNetworkOf gives a container the interfaces of their owner, and as in Docker also its names and name servers.

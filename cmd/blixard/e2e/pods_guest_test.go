@@ -64,7 +64,7 @@ func podTestImage() testImage {
 			"seed/first":  "",
 			"other/later": "",
 		},
-		links:   map[string]string{"to-root": "/"},
+		links:   map[string]string{"to-root": "/", "to-tools": "/dev/.blixard"},
 		entries: []tar.Header{{Name: "vacant/", Typeflag: tar.TypeDir, Mode: 0o700}},
 	}
 }
@@ -164,16 +164,15 @@ func TestPodConfinesItsContainers(t *testing.T) {
   - name: admin
     image: {IMAGE, guest: {privileged: true}}
   - name: tuned
-    image: {IMAGE, guest: {init: true, cap_add: [SYS_PTRACE], devices: [/dev/fuse], sysctls: [net.core.somaxconn=777], pids_limit: 30}}
+    image: {IMAGE, guest: {init: true, tmpfs: [/to-tools], cap_add: [SYS_PTRACE], devices: [/dev/fuse], sysctls: [net.core.somaxconn=777], pids_limit: 30}}
     memory: 48MiB
   - name: part
     image: {IMAGE}
     restart_policy: never
     volumes: [{volume: shared, mount_point: /part, subpath: a/b}]
   - name: overmount
-    image: {IMAGE}
-    restart_policy: never
-    volumes: [{volume: shared, mount_point: /to-root, no_copy: true}]`)
+    image: {IMAGE, guest: {tmpfs: [/to-root]}}
+    restart_policy: never`)
 	c.awaitContainers("victim", "thief", "admin", "tuned", "part")
 
 	// Each way to start a process has the same limits.
@@ -289,6 +288,7 @@ func TestContainersOfPodShareOnlyWhatTheyName(t *testing.T) {
     volumes: [{volume: seeded, mount_point: /other}, {volume: seeded, mount_point: /etc/one, subpath: first}, {volume: shared, mount_point: /seed, subpath: x/y}]
   - name: debug
     image: {IMAGE, args: [sleep, "9999"]}
+    volumes: [{volume: etc, mount_point: /etc}]
     pid_of: b`)
 	c.awaitContainers("a", "b", "side", "debug")
 	c.awaitOutput(`(?s)(\| serving.*){2}`, "logs", "p")
@@ -319,6 +319,7 @@ func TestContainersOfPodShareOnlyWhatTheyName(t *testing.T) {
 	c.expectOutput(`(?m)^a \| forged$`, "logs", "p")
 	c.expectOutput(`^20\S+Z serving\n$`, "logs", "-t", "--tail", "1", "p/a")
 
+	c.Must("exec", "p/a", "mkdir", "/shared/.blixard-unfinished") // a mere name clears no volume
 	c.Must("vm", "stop", "p")
 	c.Must("vm", "start", "p")
 	c.awaitOutput("^b\na\n$", "exec", "p/a", "cat", "/shared/stops", "/own")

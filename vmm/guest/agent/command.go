@@ -34,7 +34,7 @@ func resolveCommand(c Command) (*exec.Cmd, error) {
 		return nil, errors.New("the command is empty")
 	}
 
-	credential, home, err := lookupUser(smallFiles{}, c.User, c.Groups)
+	credential, home, err := lookupUser(smallFiles("/"), c.User, c.Groups)
 	if err != nil {
 		return nil, userError{err}
 	}

@@ -121,8 +121,9 @@ func (s *stateLines) Write(p []byte) (int, error) {
 type Containers interface {
 	// Find returns a container that runs, and waits for one that is starting.
 	Find(ctx context.Context, name string) (Place, error)
-	// CreateOneOff returns a temporary copy of a container, for one program. The caller removes it after that program's end.
-	CreateOneOff(ctx context.Context, name string) (place Place, remove func(), err error)
+	// CreateOneOff returns a temporary copy of a container, for one program. The caller removes it after that program's end,
+	// which fails if the program's data is not durable.
+	CreateOneOff(ctx context.Context, name string) (place Place, remove func() error, err error)
 	// Start, Stop and ReadUsage are described at the methods of Client.
 	Start(name string, start Start) error
 	Stop(name string, attempt uint32, grace time.Duration) error
@@ -153,11 +154,11 @@ func (s *Server) runOneOff(st *stream, req request) (result, error) {
 		return result{}, err
 	}
 	if req.Op == opSpawnOneOff {
-		return result{Exit: spawnCommand(req.Command, place, remove)}, nil
+		return result{Exit: spawnCommand(req.Command, place, func() { _ = remove() })}, nil // no client waits for the end
 	}
 
-	defer remove()
-	return result{Exit: runCommand(st, req.Command, place)}, nil
+	exit := runCommand(st, req.Command, place)
+	return result{Exit: exit}, remove()
 }
 
 // sendStates serves a watch until its stream ends.

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -17,8 +18,8 @@ type Place interface {
 	Defaults() Command
 	// WithFiles calls do where paths lead to the files of the place. That does not hold for other goroutines.
 	WithFiles(do func() error) error
-	// WithProc calls do where /proc has the processes of the place. do must use no other path.
-	WithProc(do func() error) error
+	// WithProc calls do with the path of the place's /proc. do must use no path outside of it.
+	WithProc(do func(dir string) error) error
 	// NetDir returns the agent's path of the place's /proc/net.
 	NetDir() (string, error)
 	// OpenTerminal opens the master of a new pseudoterminal.
@@ -34,7 +35,7 @@ func (s ownSystem) Defaults() Command { return s.defaults }
 
 func (ownSystem) WithFiles(do func() error) error { return do() }
 
-func (ownSystem) WithProc(do func() error) error { return do() }
+func (ownSystem) WithProc(do func(dir string) error) error { return do("/proc") }
 
 func (ownSystem) NetDir() (string, error) { return "/proc/net", nil }
 
@@ -45,9 +46,9 @@ func (ownSystem) OpenTerminal() (*os.File, error) {
 func (ownSystem) Start(cmd *exec.Cmd) error { return cmd.Start() }
 
 // maxSmallFile is in bytes.
-const maxSmallFile = 4 << 20
+const maxSmallFile = 1 << 20
 
-// ReadSmallFile returns at most the first 4 MiB of a regular file. In place of a file that the agent reads, a container
+// ReadSmallFile returns at most the first MiB of a regular file. In place of a file that the agent reads, a container
 // may have put a FIFO, a device or an endless file.
 func ReadSmallFile(path string) ([]byte, error) {
 	info, err := os.Stat(path)
@@ -67,9 +68,11 @@ func ReadSmallFile(path string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, maxSmallFile))
 }
 
-// smallFiles is the root directory, for which fs.ReadFile uses ReadSmallFile.
-type smallFiles struct{}
+// smallFiles is a directory, for which fs.ReadFile uses ReadSmallFile.
+type smallFiles string
 
-func (smallFiles) Open(name string) (fs.File, error) { return os.DirFS("/").Open(name) }
+func (dir smallFiles) Open(name string) (fs.File, error) { return os.DirFS(string(dir)).Open(name) }
 
-func (smallFiles) ReadFile(name string) ([]byte, error) { return ReadSmallFile("/" + name) }
+func (dir smallFiles) ReadFile(name string) ([]byte, error) {
+	return ReadSmallFile(filepath.Join(string(dir), name))
+}

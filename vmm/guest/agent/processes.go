@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -75,15 +76,15 @@ func decodeProcesses(lines string) ([]Process, error) {
 func sendProcesses(st *stream, place Place) error {
 	var users table
 	err := place.WithFiles(func() error {
-		users = readEntries(smallFiles{}, "etc/passwd", passwdFields)
+		users = readEntries(smallFiles("/"), "etc/passwd", passwdFields)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
 
-	return place.WithProc(func() error {
-		lines, err := encodeProcesses(smallFiles{}, users)
+	return place.WithProc(func(dir string) error {
+		lines, err := encodeProcesses(smallFiles(dir), users)
 		if err != nil {
 			return err
 		}
@@ -93,28 +94,31 @@ func sendProcesses(st *stream, place Place) error {
 }
 
 // encodeProcesses returns a line of JSON for each process in /proc, in the order of their ids.
-func encodeProcesses(root fs.FS, users table) ([]byte, error) {
-	entries, err := fs.ReadDir(root, "proc")
+func encodeProcesses(proc fs.FS, users table) ([]byte, error) {
+	entries, err := fs.ReadDir(proc, ".")
 	if err != nil {
 		return nil, err
 	}
 	// The entries are sorted as text, so a stable sort by length puts numbers in their order.
 	slices.SortStableFunc(entries, func(a, b fs.DirEntry) int { return len(a.Name()) - len(b.Name()) })
 
-	uptime, err := readUptime(root)
+	uptime, err := readUptime(proc)
 	if err != nil {
 		return nil, err
 	}
 
+	names := map[string]string{} // by uid
+	for user := range users {
+		names[user[fieldID]] = cmp.Or(names[user[fieldID]], user[fieldName])
+	}
+
 	var lines []byte
 	for _, entry := range entries {
-		process, ok := readProcess(root, entry.Name(), uptime)
+		process, ok := readProcess(proc, entry.Name(), uptime)
 		if !ok {
 			continue
 		}
-		if user := findEntry(users, process.User); user != nil {
-			process.User = user[fieldName]
-		}
+		process.User = cmp.Or(names[process.User], process.User)
 		lines = append(lines, encodeJSON(process)...)
 		lines = append(lines, '\n')
 		if len(lines) > maxProcessBytes {
@@ -124,8 +128,8 @@ func encodeProcesses(root fs.FS, users table) ([]byte, error) {
 	return lines, nil
 }
 
-func readUptime(root fs.FS) (time.Duration, error) {
-	text, err := fs.ReadFile(root, "proc/uptime")
+func readUptime(proc fs.FS) (time.Duration, error) {
+	text, err := fs.ReadFile(proc, "uptime")
 	if err != nil {
 		return 0, err
 	}
@@ -136,13 +140,13 @@ func readUptime(root fs.FS) (time.Duration, error) {
 }
 
 // readProcess reads an entry of /proc, and reports whether that is a process that still exists. The user is a number.
-func readProcess(root fs.FS, pid string, uptime time.Duration) (Process, bool) {
+func readProcess(proc fs.FS, pid string, uptime time.Duration) (Process, bool) {
 	id, err := strconv.ParseUint(pid, 10, 32)
 	if err != nil {
 		return Process{}, false
 	}
 	read := func(name string) string {
-		text, _ := fs.ReadFile(root, "proc/"+pid+"/"+name) // empty if the process has ended
+		text, _ := fs.ReadFile(proc, pid+"/"+name) // empty if the process has ended
 		return string(text)
 	}
 

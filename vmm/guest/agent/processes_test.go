@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"strings"
@@ -25,7 +26,7 @@ func TestProcessesAreReadFromProc(t *testing.T) {
 	} {
 		root[name] = &fstest.MapFile{Data: []byte(text)}
 	}
-	got := fmt.Sprint(must(decodeProcesses(string(must(encodeProcesses(root, readEntries(root, "etc/passwd", passwdFields)))))))
+	got := fmt.Sprint(must(decodeProcesses(string(must(encodeProcesses(must(fs.Sub(root, "proc")), readEntries(root, "etc/passwd", passwdFields)))))))
 	if want := "[{9 0 www pts/2 1m0s 2s sh -c  [2J} {10 9 7  1s 0s [a) S (b] <defunct>}]"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bufio"
 	"context"
 	"io/fs"
 	"maps"
@@ -87,9 +88,14 @@ func isClientPort(udpPort uint16) bool {
 func readTables(root fs.FS, names ...string) []socket {
 	var sockets []socket
 	for _, name := range names {
-		table, _ := fs.ReadFile(root, name) // a kernel may lack IPv6
-		for line := range strings.Lines(string(table)) {
-			if parsed, ok := parseSocket(line); ok {
+		file, err := root.Open(name)
+		if err != nil {
+			continue // a kernel may lack IPv6
+		}
+		defer file.Close()
+
+		for lines := bufio.NewScanner(file); lines.Scan(); {
+			if parsed, ok := parseSocket(lines.Text()); ok {
 				sockets = append(sockets, parsed)
 			}
 		}
@@ -114,7 +120,7 @@ func parseSocket(line string) (socket, bool) {
 	if port == 0 || isLoopback(address) {
 		return socket{}, false
 	}
-	return socket{port: uint16(port), state: fields[stateField]}, true
+	return socket{port: uint16(port), state: strings.Clone(fields[stateField])}, true
 }
 
 // isLoopback reports whether an address in /proc/net is in 127.0.0.0/8, or is ::1. Addresses consist of

@@ -56,8 +56,11 @@ func lookupUser(root fs.FS, spec string, extraGroups []string) (credential *sysc
 	return credential, cmp.Or(user[fieldHome], "/"), nil
 }
 
-// maxGroups limits the work that an /etc/group can cause.
-const maxGroups = 1024
+// These limit the work that the files of a container can cause.
+const (
+	maxGroups  = 1024
+	maxEntries = 20_000
+)
 
 // groupsOfUser returns the ids of a user's primary group, and then of the groups that list the user as a member.
 func groupsOfUser(groups table, user []string) []string {
@@ -68,7 +71,7 @@ func groupsOfUser(groups table, user []string) []string {
 
 	for group := range groups {
 		isMember := strings.Contains(","+group[fieldMembers]+",", ","+user[fieldName]+",")
-		if isMember && len(ids) < maxGroups {
+		if isMember && isNumber(group[fieldID]) && len(ids) < maxGroups {
 			ids = append(ids, group[fieldID])
 		}
 	}
@@ -80,8 +83,10 @@ func resolveGroups(groups table, names []string) ([]uint32, error) {
 	var gids []uint32
 	for _, name := range names {
 		number := name
-		if group := findEntry(groups, name); group != nil {
-			number = group[fieldID]
+		if !isNumber(name) {
+			if group := findEntry(groups, name); group != nil {
+				number = group[fieldID]
+			}
 		}
 		gid, err := parseID(number)
 		if err != nil {
@@ -111,7 +116,13 @@ func readEntries(root fs.FS, path string, minFields int) table {
 	text := string(content)
 
 	return func(yield func([]string) bool) {
+		lines := 0
 		for line := range strings.Lines(text) {
+			lines++
+			if lines > maxEntries {
+				return
+			}
+
 			entry := strings.SplitN(strings.TrimSpace(line), ":", minFields+1)
 			if len(entry) <= fieldID {
 				continue
@@ -126,10 +137,18 @@ func readEntries(root fs.FS, path string, minFields int) table {
 	}
 }
 
-// findEntry returns the first entry with a name or a number, or nil.
+func isNumber(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }
+
+// findEntry returns the first entry with a name or a number, or nil. A number never matches a name, or an image could
+// turn the user 1000 into root.
 func findEntry(entries table, nameOrID string) []string {
+	field := fieldName
+	if isNumber(nameOrID) {
+		field = fieldID
+	}
+
 	for entry := range entries {
-		if entry[fieldName] == nameOrID || entry[fieldID] == nameOrID {
+		if entry[field] == nameOrID {
 			return entry
 		}
 	}

@@ -32,3 +32,11 @@ func TestUserHasGroupsOfDocker(t *testing.T) {
 		}
 	}
 }
+
+func TestNumberIsNeverNameOfRoot(t *testing.T) {
+	entry := &fstest.MapFile{Data: []byte("1000:x:0:0::/:\n")}
+	user, _, err := lookupUser(fstest.MapFS{"etc/passwd": entry, "etc/group": entry}, "1000:1000", nil)
+	if err != nil || user.Uid != 1000 || user.Gid != 1000 {
+		t.Errorf("%+v, %v", user, err)
+	}
+}

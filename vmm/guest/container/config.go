@@ -90,8 +90,9 @@ type Container struct {
 	NetworkOf string `json:"network_of,omitempty"`
 	PIDOf     string `json:"pid_of,omitempty"`
 	IPCOf     string `json:"ipc_of,omitempty"`
-	// Needs are the containers that stop after this one when the VM stops.
+	// Needs are the containers that stop after this one when the VM stops, and Depth is the length of their longest chain.
 	Needs []string `json:"needs,omitempty"`
+	Depth int      `json:"depth,omitempty"`
 
 	Options
 }

@@ -32,21 +32,26 @@ func (s *Sandbox) buildFiles() error {
 		return t.err
 	}
 
-	if err := s.enterRoot(t.root); err != nil {
+	s.mounts = s.files.add(s.guest.createNamespace(mountNamespace))
+	if s.files.err != nil {
+		return s.files.err
+	}
+	s.namespaces = append(s.namespaces, s.mounts)
+
+	// /sys and /dev are completed in the agent's root, where no container can redirect a path.
+	if err := s.replaceAgentMounts(t); err != nil {
+		return fmt.Errorf("prepare /sys and /dev: %w", err)
+	}
+	if err := s.fillDev(t); err != nil {
+		return fmt.Errorf("prepare /dev: %w", err)
+	}
+	if err := enterRoot(t); err != nil {
 		return fmt.Errorf("change the root directory: %w", err)
 	}
-	if err := s.mountSystem(t); err != nil {
-		return err
-	}
-	s.writeStandardFiles()
 
-	for i, m := range s.Mounts {
-		if s.isOnlySeed(m) {
-			continue
-		}
-		if err := m.attach(t.mounts[i]); err != nil {
-			return m.mountError(err)
-		}
+	s.writeStandardFiles()
+	if err := s.attachMounts(t); err != nil {
+		return err
 	}
 	if err := os.MkdirAll(cmp.Or(s.Dir, "/"), 0o755); err != nil {
 		return fmt.Errorf("create the working directory: %w", err)
@@ -68,12 +73,9 @@ func (s *Sandbox) cloneTrees() *trees {
 	t.root = t.add(cloneTree(s.root.dir, 0))
 	t.tools = t.add(cloneTree(toolsDir, unix.AT_RECURSIVE))
 
-	visibleCgroup := rootCgroup
 	if s.InPod() {
-		visibleCgroup = s.cgroup
+		t.cgroup = t.add(cloneTree(string(s.cgroup), 0))
 	}
-	t.cgroup = t.add(cloneTree(string(visibleCgroup), 0))
-
 	if s.guest.members[s.IPCOf].ipc != nil {
 		t.shm = t.add(cloneTree(filepath.Join(shmDir, s.IPCOf), 0))
 	}
@@ -113,43 +115,76 @@ func (m Mount) cloneSource() (*os.File, error) {
 // agentMounts has all mounts on the agent's root directory.
 var agentMounts = []string{mountsDir, "/proc", "/sys", "/dev", "/run"}
 
-func (s *Sandbox) enterRoot(root *os.File) error {
-	s.mounts = s.files.add(s.guest.createNamespace(mountNamespace))
-	if s.files.err != nil {
-		return s.files.err
+// replaceAgentMounts gives a container of a pod its own /sys and /dev. The only container of a VM keeps the agent's.
+func (s *Sandbox) replaceAgentMounts(t *trees) error {
+	if !s.InPod() {
+		return nil
 	}
-	s.namespaces = append(s.namespaces, s.mounts)
 
-	// The new root hides these mounts. But while the namespace has a whole /proc, a user namespace may mount another one.
-	if s.InPod() {
-		for _, dir := range agentMounts {
-			if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
-				return err
-			}
-		}
-	}
-	return moveToRoot(root)
-}
-
-// mountSystem mounts /sys and /dev.
-func (s *Sandbox) mountSystem(t *trees) error {
-	for _, dir := range []string{"/proc", "/sys", "/dev"} {
-		if err := os.MkdirAll(dir, 0o755); err != nil {
+	// The new root would hide these mounts. But while the namespace has a whole /proc, a user namespace may mount another one.
+	for _, dir := range agentMounts {
+		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
 			return err
-		}
-		// A link could lead into a volume, where another container would redirect the mounts that protect the kernel.
-		if _, err := os.Readlink(dir); err == nil && s.Confined {
-			return fmt.Errorf("%s is a symbolic link in the image, and must be a directory", dir)
 		}
 	}
 
 	if err := s.mountSys(t); err != nil {
-		return fmt.Errorf("prepare /sys: %w", err)
+		return err
 	}
-	if err := s.mountDev(t); err != nil {
-		return fmt.Errorf("prepare /dev: %w", err)
+	if s.Confined {
+		return mountOwnDevices(s.devices)
+	}
+	return mountAt("devtmpfs", "/dev", "devtmpfs", unix.MS_NOSUID, "") // has the same files as the agent's
+}
+
+// enterRoot changes the root directory, and takes /sys and /dev along.
+func enterRoot(t *trees) error {
+	sys := t.add(os.OpenFile("/sys", unix.O_PATH, 0))
+	dev := t.add(os.OpenFile("/dev", unix.O_PATH, 0))
+	if t.err != nil {
+		return t.err
+	}
+	if err := moveToRoot(t.root); err != nil {
+		return err
+	}
+	return errors.Join(attachTree(sys, "/sys"), attachTree(dev, "/dev"), os.MkdirAll("/proc", 0o755))
+}
+
+// attachMounts mounts parents first.
+func (s *Sandbox) attachMounts(t *trees) error {
+	for i, m := range s.Mounts {
+		if s.isOnlySeed(m) {
+			continue
+		}
+
+		// As in Docker, a mount at /etc does not hide the names.
+		var names []*os.File
+		if m.Path == "/etc" {
+			for _, path := range []string{"/etc/hostname", "/etc/hosts", "/etc/resolv.conf"} {
+				names = append(names, t.add(cloneTree(path, 0)))
+			}
+		}
+		if err := m.attach(t.mounts[i]); err != nil {
+			return m.mountError(err)
+		}
+		for _, file := range names {
+			if file != nil {
+				_ = attachTree(file, file.Name()) // fails if a read-only mount lacks the file
+			}
+		}
+
+		if isRootCovered() {
+			return m.mountError(errors.New("the mount point is a symbolic link to the root directory"))
+		}
 	}
 	return nil
+}
+
+// isRootCovered reports whether another mount is on this thread's root directory, and would be that of the programs.
+func isRootCovered() bool {
+	own, _ := os.Stat("/") // SameFile accepts the nil of a failure
+	top, _ := os.Stat("/..")
+	return !os.SameFile(own, top)
 }
 
 func (s *Sandbox) mountSys(t *trees) error {
@@ -171,12 +206,15 @@ func (s *Sandbox) mountSys(t *trees) error {
 	return restrictMounts("/sys", unix.MOUNT_ATTR_RDONLY)
 }
 
-func (s *Sandbox) mountDev(t *trees) error {
-	if err := s.mountDevices(); err != nil {
-		return err
-	}
+func (s *Sandbox) fillDev(t *trees) error {
 	if err := attachTree(t.tools, ownDir); err != nil {
 		return err
+	}
+
+	if s.Terminal {
+		if err := createEmptyFile("/dev/console"); err != nil {
+			return err
+		}
 	}
 
 	if err := mountAt("devpts", "/dev/pts", "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, "ptmxmode=0666,mode=620,gid=5"); err != nil {
@@ -197,13 +235,6 @@ func (s *Sandbox) mountDev(t *trees) error {
 	return s.mountShm("/dev/shm")
 }
 
-func (s *Sandbox) mountDevices() error {
-	if s.Confined {
-		return mountOwnDevices(s.devices)
-	}
-	return mountAt("devtmpfs", "/dev", "devtmpfs", unix.MS_NOSUID, "") // has the same files as the agent's
-}
-
 func (c *Container) mountShm(dir string) error {
 	const defaultBytes = 64 << 20
 	return mountAt("tmpfs", dir, "tmpfs", restricted, "mode=1777,size="+strconv.FormatUint(cmp.Or(c.ShmBytes, defaultBytes), 10))
@@ -222,10 +253,10 @@ func (s *Sandbox) writeStandardFiles() {
 	if err := s.writeNames(s.order.Hostname, s.AddressedNets(s.order.Nets)); err != nil {
 		s.guest.warn(s.Name, err)
 	}
-	if err := s.drawMachineID(s.root.isUsed); err != nil {
+	if err := s.drawMachineID(s.root.hasRun); err != nil {
 		s.guest.warn(s.Name, err)
 	}
-	s.root.isUsed = true
+	s.root.hasRun = true
 }
 
 func (s *Sandbox) writeSecrets() error {
@@ -275,7 +306,7 @@ var (
 )
 
 // cloneMasks returns an empty, read-only tree for each of the paths that the kernel has. The trees are the agent's, because
-// a volume may have replaced the container's /dev/null.
+// a container may have replaced its /dev/null.
 func cloneMasks(opened *openFiles, paths []string) map[string]*os.File {
 	masks := map[string]*os.File{}
 	for _, path := range paths {

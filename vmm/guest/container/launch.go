@@ -8,12 +8,12 @@ import (
 	"math"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/spawn"
 )
 
@@ -98,8 +98,7 @@ func (l *launch) startFirst() error {
 	if s.InPod() {
 		l.createCgroupNamespace()
 	}
-	l.Call("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", restricted, "")
-	l.finishMounts()
+	l.finishMounts(l.createProc())
 	l.createSession()
 
 	if s.Init {
@@ -115,9 +114,9 @@ func (l *launch) startFirst() error {
 func (l *launch) startBesideOwner() error {
 	owner := l.sandbox.order.PIDOwner
 	var proc, namespace *os.File
-	err := owner.WithProc(func() error {
-		proc = l.add(cloneTree("/proc", 0)) // only a process of the namespace could mount a new one
-		namespace = l.add(os.Open("/proc/1/ns/pid"))
+	err := owner.WithProc(func(dir string) error {
+		proc = l.add(cloneTree(dir, 0)) // only a process of the namespace could mount a new one
+		namespace = l.add(os.Open(dir + "/1/ns/pid"))
 		return l.err
 	})
 	if err != nil {
@@ -125,8 +124,7 @@ func (l *launch) startBesideOwner() error {
 	}
 
 	l.createCgroupNamespace()
-	l.attach(proc, "/proc")
-	l.finishMounts()
+	l.finishMounts(int(proc.Fd()))
 	l.confineAndEnter(namespace)
 	return l.execute(0)
 }
@@ -181,28 +179,54 @@ func (l *launch) createCgroupNamespace() {
 	l.Call("create the cgroup namespace", unix.SYS_UNSHARE, unix.CLONE_NEWCGROUP)
 }
 
-func (l *launch) attach(tree *os.File, path string) {
-	l.Call("mount "+path, unix.SYS_MOVE_MOUNT, tree, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH)
+// A script gets these descriptors for the next two files that it creates after freeSpareFiles. The agent has opened them
+// at its boot, so no other call of the script needs them.
+const (
+	firstSpareFile  = InitReadyFile
+	secondSpareFile = InitReadyFile + 1
+)
+
+func (l *launch) freeSpareFiles() {
+	l.Try(unix.SYS_CLOSE, firstSpareFile)
+	l.Try(unix.SYS_CLOSE, secondSpareFile)
 }
 
-// finishMounts protects /proc, and makes the terminal of the main program the console.
-func (l *launch) finishMounts() {
-	if l.sandbox.Confined {
-		for path, mask := range cloneMasks(&l.openFiles, maskedInProc) {
-			l.attach(mask, path)
-		}
-		for _, path := range readOnlyInProc {
-			if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-				continue
-			}
-			l.Call("protect "+path, unix.SYS_MOUNT, path, path, "", unix.MS_BIND, "")
-			l.Call("protect "+path, unix.SYS_MOUNT, "", path, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY|restricted, "")
-		}
-	}
+// createProc returns the descriptor of a tree with the processes of the script's PID namespace.
+func (l *launch) createProc() int {
+	const attributes = unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOEXEC
+	l.freeSpareFiles()
+	l.Call("create /proc", unix.SYS_FSOPEN, "proc", unix.FSOPEN_CLOEXEC)
+	l.Call("create /proc", unix.SYS_FSCONFIG, firstSpareFile, unix.FSCONFIG_SET_STRING, "source", "proc")
+	l.Call("create /proc", unix.SYS_FSCONFIG, firstSpareFile, unix.FSCONFIG_CMD_CREATE)
+	l.Call("create /proc", unix.SYS_FSMOUNT, firstSpareFile, unix.FSMOUNT_CLOEXEC, attributes)
+	return secondSpareFile
+}
 
+// finishMounts attaches a tree as /proc, and makes the terminal of the main program the console.
+func (l *launch) finishMounts(proc int) {
+	l.Call("mount /proc", unix.SYS_MOVE_MOUNT, proc, "", unix.AT_FDCWD, "/proc", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
+
+	// The next paths are relative, because a container may redirect /proc at any time.
+	l.Call("mount /proc", unix.SYS_FCHDIR, proc)
+	if l.sandbox.Confined {
+		l.protectProc()
+	}
 	if l.cmd.SysProcAttr.Setctty { // a program also runs without a console
-		l.Try(unix.SYS_MKNODAT, unix.AT_FDCWD, "/dev/console", unix.S_IFREG, 0)
-		l.Try(unix.SYS_MOUNT, "/proc/self/fd/0", "/dev/console", "", unix.MS_BIND, "")
+		l.Try(unix.SYS_MOUNT, "self/fd/0", "/dev/console", "", unix.MS_BIND, "")
+	}
+}
+
+func (l *launch) protectProc() {
+	for path, mask := range cloneMasks(&l.openFiles, maskedInProc) {
+		l.Call("mask "+path, unix.SYS_MOVE_MOUNT, mask, "", unix.AT_FDCWD, filepath.Base(path), unix.MOVE_MOUNT_F_EMPTY_PATH)
+	}
+	for _, path := range readOnlyInProc {
+		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		name := filepath.Base(path)
+		l.Call("protect "+path, unix.SYS_MOUNT, name, name, "", unix.MS_BIND, "")
+		l.Call("protect "+path, unix.SYS_MOUNT, "", name, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY|restricted, "")
 	}
 }
 
@@ -215,20 +239,21 @@ func (l *launch) createSession() {
 
 // forkFromInit turns this process into the init, and continues in its child.
 func (l *launch) forkFromInit() {
-	// A new pipe gets the lowest free descriptors. The agent has opened these two at its boot, so the script does not use them.
 	const (
-		readEnd  = InitReadyFile
-		writeEnd = InitReadyFile + 1
+		readEnd  = firstSpareFile
+		writeEnd = secondSpareFile
 	)
-	l.Try(unix.SYS_CLOSE, readEnd)
-	l.Try(unix.SYS_CLOSE, writeEnd)
+	l.freeSpareFiles()
 	l.Call("start the init", unix.SYS_PIPE2, make([]byte, 8), unix.O_CLOEXEC)
 	l.join(l.sandbox.initCgroup)
 
 	l.Fork(func() {
 		l.Call("start the init", unix.SYS_DUP3, writeEnd, InitReadyFile, 0)
-		l.confine(InitReadyFile + 1)
-		l.Exec(abi.AgentPath, append([]string{InitName}, l.cmd.Args...), l.cmd.Environ())
+
+		// The child still has all privileges, so the init must not come from a path that a mount can cover.
+		l.Call("start the init", unix.SYS_DUP3, l.add(os.Open("/init")), secondSpareFile, unix.O_CLOEXEC)
+		l.confine(secondSpareFile + 1)
+		l.ExecFile(secondSpareFile, append([]string{InitName}, l.cmd.Args...), l.cmd.Environ())
 	})
 
 	l.Call("wait for the init", unix.SYS_CLOSE, writeEnd)

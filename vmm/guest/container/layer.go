@@ -22,8 +22,8 @@ const (
 // overlay is the root directory of a container.
 type overlay struct {
 	dir string
-	// isUsed is set if an earlier start had the same writable layer.
-	isUsed bool
+	// isUsed is set if an earlier boot had the same writable layer, and hasRun if the container was started with it.
+	isUsed, hasRun bool
 }
 
 // mountLayerDisk mounts the disk of all writable layers, and releases its reserve until the first sandbox exists.
@@ -64,7 +64,8 @@ func (g *Guest) mountRoot(c *Container) (*overlay, error) {
 
 func (g *Guest) mountOverlay(c *Container, upper, work string) (*overlay, error) {
 	_, statErr := os.Stat(upper)
-	root := &overlay{dir: filepath.Join(rootsDir, g.nextID()), isUsed: statErr == nil}
+	_, namesErr := os.Lstat(upper + "/etc") // see writeStandardFiles
+	root := &overlay{dir: filepath.Join(rootsDir, g.nextID()), isUsed: statErr == nil, hasRun: namesErr == nil}
 
 	upperErr := os.MkdirAll(upper, 0o755)
 	workErr := os.MkdirAll(work, 0o755)

@@ -48,6 +48,9 @@ func openBeneath(dir, subpath string) (*os.File, error) {
 
 	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
 	fd, err := unix.Openat2(int(base.Fd()), subpath, how)
+	for retries := 1000; err == unix.EAGAIN && retries > 0; retries-- { // ".." fails during any rename or mount in the guest
+		fd, err = unix.Openat2(int(base.Fd()), subpath, how)
+	}
 	if err == unix.EXDEV {
 		return nil, fmt.Errorf("a symbolic link in the subpath %s leads out of the volume", subpath)
 	}
@@ -67,24 +70,8 @@ func attachTree(tree *os.File, path string) error {
 		return err
 	}
 
-	target, err := os.OpenFile(path, unix.O_PATH, 0)
-	if err != nil {
-		return err
-	}
-	defer target.Close()
-	if isRootDir(target) {
-		// The mount would become the root, and another container could redirect /proc in it.
-		return errors.New("the mount point is a symbolic link to the root directory")
-	}
-
-	err = unix.MoveMount(int(tree.Fd()), "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+	err = unix.MoveMount(int(tree.Fd()), "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
 	return os.NewSyscallError("move_mount", err)
-}
-
-func isRootDir(f *os.File) bool {
-	info, _ := f.Stat() // SameFile accepts the nil of a failure
-	root, _ := os.Stat("/")
-	return os.SameFile(info, root)
 }
 
 // restrictTree adds an attribute such as unix.MOUNT_ATTR_RDONLY to all mounts of a tree. This requires Linux 5.12.

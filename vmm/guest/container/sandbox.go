@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -58,6 +59,7 @@ type Sandbox struct {
 	isClosed bool
 	files    openFiles
 	cleanups []func()
+	syncErr  error
 }
 
 // NewSandbox prepares a start of a container. The caller closes the result, and before the next start unless that is a one-off.
@@ -86,6 +88,9 @@ func (s *Sandbox) prepare() (err error) {
 		if err != nil {
 			return err
 		}
+	}
+	if err := s.syncAtClose(); err != nil {
+		return err
 	}
 	if s.order.OneOff {
 		if err := s.mountTemporaryRoot(); err != nil {
@@ -140,14 +145,41 @@ func (s *Sandbox) configureKernel() error {
 	return setSysctls(s.Sysctls)
 }
 
+// syncAtClose makes Close sync what the container can write. syncfs reports only the errors since the opening of its descriptor.
+func (s *Sandbox) syncAtClose() error {
+	dirs := []string{layerDir}
+	for _, m := range s.Mounts {
+		if m.sourceDir() != "" && !m.ReadOnly {
+			dirs = append(dirs, m.sourceDir())
+		}
+	}
+
+	for _, path := range dirs {
+		dir, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		s.atClose(func() {
+			defer dir.Close()
+			if err := unix.Syncfs(int(dir.Fd())); err != nil {
+				s.syncErr = fmt.Errorf("write the data of the container to %s: %w", filepath.Base(path), err)
+			}
+		})
+	}
+	return nil
+}
+
 // atClose adds a step to Close, which takes them in reverse order.
 func (s *Sandbox) atClose(cleanup func()) { s.cleanups = append(s.cleanups, cleanup) }
 
 // Kill kills all processes of a container of a pod, also one that has not executed its program yet.
-func (s *Sandbox) Kill() { s.cgroup.kill() }
+func (s *Sandbox) Kill() {
+	s.cgroup.kill()
+	s.initCgroup.kill()
+}
 
-// Close returns when all processes have ended. The main program must have exited.
-func (s *Sandbox) Close() {
+// Close returns when all processes have ended, and nil if all that they have written is durable. The main program must have exited.
+func (s *Sandbox) Close() error {
 	s.markStarted()
 	s.Kill() // a start holds the lock for as long as the container keeps its process stopped
 
@@ -155,6 +187,7 @@ func (s *Sandbox) Close() {
 	s.isClosed = true
 	s.inUse.Unlock()
 	s.release()
+	return s.syncErr
 }
 
 func (s *Sandbox) release() {
@@ -196,12 +229,22 @@ func (s *Sandbox) Defaults() agent.Command {
 // WithFiles calls do in a thread whose root directory is that of the container.
 func (s *Sandbox) WithFiles(do func() error) error { return s.inMounts(s.view, do) }
 
-// WithProc waits for the main program, and calls do in a thread that has exactly its mounts.
-func (s *Sandbox) WithProc(do func() error) error {
+// WithProc waits for the main program, and calls do with a path of the container's /proc, which holds only in that goroutine.
+func (s *Sandbox) WithProc(do func(dir string) error) error {
 	if err := s.awaitMain(); err != nil {
 		return err
 	}
-	return s.inMounts(s.mounts, do)
+
+	return s.inMounts(s.mounts, func() error {
+		const rootInode = 1
+		var system unix.Statfs_t
+		var dir unix.Stat_t
+		err := errors.Join(unix.Chdir("/proc"), unix.Statfs(".", &system), unix.Stat(".", &dir))
+		if err != nil || system.Type != unix.PROC_SUPER_MAGIC || dir.Ino != rootInode {
+			return errors.New("the container has replaced its /proc")
+		}
+		return do(".")
+	})
 }
 
 func (s *Sandbox) inMounts(namespace *os.File, do func() error) error {

@@ -56,7 +56,7 @@ func fillVolume(dir string, uses []use) error {
 
 	for _, subpath := range slices.Sorted(maps.Keys(seeds)) { // parents first
 		if isMissing(dir, subpath) {
-			_ = createBeneath(dir, filepath.Join(subpath, unfinished)) // the start of the container reports what is wrong
+			_ = createBeneath(dir, filepath.Join(subpath, lostAndFound)) // the start of the container reports what is wrong
 		}
 		if info, err := statBeneath(dir, subpath); err != nil || !info.IsDir() {
 			continue
@@ -154,6 +154,11 @@ func (s *seed) copyTo(volume string) error {
 	})
 	defer packed.Close()
 	if err := archive.Unpack(packed, volume, exactCopy); err != nil {
+		return err
+	}
+
+	// The next boot would settle the import that an image pretends.
+	if err := os.RemoveAll(filepath.Join(volume, importDir)); err != nil {
 		return err
 	}
 

@@ -16,9 +16,11 @@ import (
 )
 
 // A new volume has only lost+found, which databases reject. Under the other name, that directory marks an unfinished copy.
+// The mark also has stepAttribute, because a mere name could come from any user of the volume.
 const (
 	lostAndFound = "lost+found"
 	unfinished   = ".blixard-unfinished"
+	stepFilling  = "filling"
 )
 
 // mountVolume mounts the volume on a device, and gives it its first content. A read-only volume that needs a write
@@ -80,7 +82,7 @@ func leaveEmpty(volume string) error {
 
 // listNames returns the first names in the root of a volume, and always the mark of an unfinished copy.
 func listNames(volume string) []string {
-	if _, err := os.Lstat(filepath.Join(volume, unfinished)); err == nil {
+	if isUnfinished(volume) {
 		return []string{unfinished}
 	}
 
@@ -95,7 +97,15 @@ func listNames(volume string) []string {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return unreadable
 	}
+	if slices.Contains(names, unfinished) { // a user's file
+		return unreadable
+	}
 	return names
+}
+
+func isUnfinished(volume string) bool {
+	step, _ := importStep(filepath.Join(volume, unfinished)) // empty without the directory
+	return step == stepFilling
 }
 
 // isNew reports whether the result of listNames is that of a volume that has never got its first content completely.
@@ -105,12 +115,16 @@ func isNew(names []string) bool {
 
 // clearVolume leaves only the mark of an unfinished copy in a new or empty volume.
 func clearVolume(volume string) error {
-	mark := filepath.Join(volume, unfinished)
-	err := os.Rename(filepath.Join(volume, lostAndFound), mark)
-	if errors.Is(err, os.ErrNotExist) {
-		_ = os.Mkdir(mark, 0o700) // exists after an interrupted copy
-	} else if err != nil {
-		return err
+	if !isUnfinished(volume) {
+		// The volume counts as new after each of these steps.
+		mark := filepath.Join(volume, lostAndFound)
+		_ = os.Mkdir(mark, 0o700) // may exist
+		if err := setImportStep(mark, stepFilling); err != nil {
+			return err
+		}
+		if err := os.Rename(mark, filepath.Join(volume, unfinished)); err != nil {
+			return err
+		}
 	}
 
 	// An interrupted copy can't be continued, because its directories lack their modes.

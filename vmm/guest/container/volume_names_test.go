@@ -33,3 +33,15 @@ func TestVolumeThatCannotBeClearedStaysUnfinished(t *testing.T) {
 		t.Errorf("the mark of the unfinished copy is gone: %v", err)
 	}
 }
+
+func TestNameOfMarkDoesNotMakeVolumeNew(t *testing.T) {
+	volume := t.TempDir()
+	for _, name := range []string{unfinished, "data"} {
+		if err := os.Mkdir(filepath.Join(volume, name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if isNew(listNames(volume)) {
+			t.Errorf("the volume would be cleared after a user has created %s", name)
+		}
+	}
+}

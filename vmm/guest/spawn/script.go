@@ -124,6 +124,16 @@ func (s *Script) cloneFlags() int {
 
 // Exec executes a program.
 func (s *Script) Exec(path string, argv, env []string) {
-	s.Call("unblock the signals", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, make([]byte, signalSetBytes), 0, signalSetBytes)
+	s.unblockSignals()
 	s.Call(path, unix.SYS_EXECVE, path, argv, env)
+}
+
+// ExecFile is like Exec, for a program that the process has open.
+func (s *Script) ExecFile(descriptor int, argv, env []string) {
+	s.unblockSignals()
+	s.Call(argv[0], unix.SYS_EXECVEAT, descriptor, "", argv, env, unix.AT_EMPTY_PATH)
+}
+
+func (s *Script) unblockSignals() {
+	s.Call("unblock the signals", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, make([]byte, signalSetBytes), 0, signalSetBytes)
 }

@@ -67,7 +67,7 @@ func TestPodSharesSQLiteAndSocketThroughCommandsMovesAndBackup(t *testing.T) {
 			t.Errorf("the commit %d is not among%s", id, stored)
 		}
 	}
-	l.mustPrint([]string{"Nothing to change."}, "deploy", "--yes", ledgerProject)
+	l.mustPrint([]string{"Nothing to change."}, "deploy", "--yes")
 }
 
 func (l *ledger) checkDockerCommands() {
@@ -78,7 +78,7 @@ func (l *ledger) checkDockerCommands() {
 	l.Prints([]string{ledgerPod}, "stats", "--no-stream", "store")
 	l.Prints([]string{"| front has started", "| store has started"}, "compose", "logs")
 	l.Prints([]string{"store.sock"}, "compose", "run", "--rm", "migrate", "ls", "/data")
-	l.Fails(failure.ExitConflict, []string{"other containers"}, "rm", "-f", "store")
+	l.Fails(failure.ExitError, []string{"other containers"}, "rm", "-f", "store")
 
 	note := l.t.TempDir() + "/note"
 	orPanic(0, os.WriteFile(note, []byte("copied"), 0o644))

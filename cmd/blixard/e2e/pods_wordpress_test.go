@@ -46,13 +46,13 @@ func TestWordPressSurvivesPowerCutOfItsPod(t *testing.T) {
 		b.awaitCopy(name)
 	}
 	lost := b.HostOf(pod)
-	t.Logf("%s loses its power:\n%s", lost.Name, b.Must("ps", "-a", "-o", "wide"))
+	t.Logf("%s loses its power:\n%s", lost.Name, b.Must("vm", "list"))
 	cut := time.Now()
 	b.cutPower(lost)
 	b.awaitPage(upload, "The bytes of the upload")
 	t.Logf("the upload is back after %v", time.Since(cut).Round(time.Second))
 	b.awaitPage(post, "Written before the cut")
-	t.Logf("the post is back after %v, at a load of %s:\n%s", time.Since(cut).Round(time.Second), loadAverage(), b.Must("ps", "-a", "-o", "wide"))
+	t.Logf("the post is back after %v, at a load of %s:\n%s", time.Since(cut).Round(time.Second), loadAverage(), b.Must("logs", "-t", pod))
 
 	scheduled := b.post("Published by cron", time.Now().Add(90*time.Second))
 	b.awaitPage(scheduled, "Published by cron")

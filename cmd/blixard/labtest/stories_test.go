@@ -24,6 +24,7 @@ func TestMachines(t *testing.T) {
 		{"free-pages", testFreePages},
 		{"slow-qemu", testSlowQEMU},
 		{"agent", testAgent},
+		{"pod", testPod},
 		{"restart", testDaemonRestart},
 		{"upgrade", testUpgrade},
 		{"power-cut", testPowerCut},

@@ -53,7 +53,11 @@ func i386Program(number, argument uint32) string {
 }
 
 func podTestImage() testImage {
-	const unshare, newUserNamespace, schedYield = 310, 0x10000000, 158
+	const (
+		unshare          = 310
+		schedYield       = 158
+		newUserNamespace = 0x10000000
+	)
 	return testImage{
 		base:   "debian",
 		config: v1.Config{Cmd: []string{"/serve"}},
@@ -118,7 +122,7 @@ func (c *Cluster) runOneOff(name, script string) (output string) {
 
 // escapes succeed in a privileged container, which shows that each can. They must fail in any other.
 var escapes = map[string]string{
-	"mount":          `mount -t tmpfs none /mnt`,
+	"mount":          `perl -e 'exit(syscall(165, $s = "none", $d = "/tmp", $t = "tmpfs", 0, 0) < 0)'`,
 	"user-namespace": `unshare -U true`,
 	"i386-call":      `/unshare32`,
 	"keyring":        `perl -e 'exit(syscall(250, 0, -4, 1) < 0)'`,
@@ -164,7 +168,7 @@ func TestPodConfinesItsContainers(t *testing.T) {
   - name: admin
     image: {IMAGE, guest: {privileged: true}}
   - name: tuned
-    image: {IMAGE, guest: {init: true, tmpfs: [/to-tools], cap_add: [SYS_PTRACE], devices: [/dev/fuse], sysctls: [net.core.somaxconn=777], pids_limit: 30}}
+    image: {IMAGE, guest: {init: true, tmpfs: [/to-tools], cap_add: [SYS_PTRACE], devices: [/dev/fuse], sysctls: [net.core.somaxconn=777]}}
     memory: 48MiB
   - name: part
     image: {IMAGE}
@@ -187,7 +191,6 @@ func TestPodConfinesItsContainers(t *testing.T) {
 
 	checkContainerSeesOnlyItself(c)
 	checkAgentFollowsNoTrap(c)
-	checkPodSurvivesExhaustion(c)
 }
 
 func checkContainerSeesOnlyItself(c *Cluster) {
@@ -237,11 +240,21 @@ func checkAgentFollowsNoTrap(c *Cluster) {
 	c.Must("stop", "p/part")
 	c.Must("exec", "p/thief", "sh", "-c", "rm -r /shared/a/b; ln -s ../.. /shared/a/b")
 	c.Run("start", "p/part")
-	c.awaitOutput("leads out of the volume", "logs", "p")
-	c.awaitOutput("link to the root directory", "logs", "p")
+	c.awaitOutput("leads out of the volume", "vm", "get", "p")
+	c.awaitOutput("link to the root directory", "vm", "get", "p")
 }
 
-func checkPodSurvivesExhaustion(c *Cluster) {
+// This test has its own guest, because QEMU's emulation needs minutes to reuse a page that hundreds of processes have executed.
+func TestPodSurvivesExhaustion(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := upForImages(t, 1)
+	c.createPod(startRegistry(t), `
+  - {name: victim, image: {IMAGE}}
+  - {name: thief, image: {IMAGE}}
+  - {name: tuned, image: {IMAGE, guest: {init: true, pids_limit: 30}}, memory: 48MiB}`)
+	c.awaitContainers("victim", "thief", "tuned")
+
 	c.Must("exec", "p/victim", "touch", "/dev/shm/same-start")
 	c.expectScripts("p/tuned",
 		[2]string{`tail /dev/zero; echo $?`, ".*137"},
@@ -355,7 +368,6 @@ func TestPodRunsTwentyFourContainers(t *testing.T) {
 	c.createPod(startRegistry(t), containers)
 
 	begin := time.Now()
-	c.awaitOutput(`\| serving`, "logs", "p")
 	c.awaitOutput(fmt.Sprintf(`(?s)(\| serving.*){%d}`, count), "logs", "p")
 	t.Logf("%d containers serve after %s", count, time.Since(begin).Round(time.Second))
 	t.Log(c.Must("stats", "--no-stream", "-o", "json", "p"))

@@ -300,5 +300,5 @@ func TestPidsLimitAllowsOneProcessAndSystemd(t *testing.T) {
 		}
 		return nil
 	})
-	c.expectOutput(`^0::/program/main/`, "exec", "many", "cat", "/proc/1/cgroup")
+	c.expectOutput(`^0::/program/init.scope`, "exec", "many", "cat", "/proc/1/cgroup")
 }

@@ -16,6 +16,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -122,6 +123,9 @@ func checkFlagsAndVolumeAfterCrash(c *Cluster, image string) {
 	digest := func() string {
 		sum := sha256.New()
 		for _, path := range orPanic(filepath.Glob(filepath.Join(c.Node(1).DataDir, "host", "volumes", "*", "disk*"))) {
+			if strings.Contains(path, bootspec.WritableLayerDisk) {
+				continue
+			}
 			f := orPanic(os.Open(path))
 			orPanic(io.CopyN(sum, f, 16<<20)) // has the journal
 			f.Close()

@@ -32,13 +32,16 @@ func (u *Unit) failWithBackoff(now int64, reason vocab.VMReason, message string)
 	u.setStatus(logv1.Phase_PHASE_FAILED, reason, message)
 }
 
-// hasBecomeStable reports whether the member has been ready for stableRun. A member with a health check must also have
-// passed it once.
+// hasBecomeStable reports whether the member has been ready for stableRun. A member with a health check in its spec must
+// also have passed it once.
 func (m *member) hasBecomeStable(now int64) bool {
 	if m.readyAt == 0 {
 		return false
 	}
-	if !m.health.everPassed && m.healthCheck() != nil {
+
+	check := m.healthCheck()
+	hasOwnCheck := check != nil && check != agentCheck
+	if hasOwnCheck && !m.health.everPassed {
 		return false
 	}
 	return !m.unit.waitsUntil(now, m.readyAt+stableRun)

@@ -117,6 +117,7 @@ func (f *file) follow() {
 		s.Close()
 		f.RunLater(int64(closeLimit), s.Kill)
 	case s != nil || f.isEnding:
+	case g != nil && g.Suspended: // its block server is frozen before it has opened the file
 	case g != nil && f.served != g:
 		c.Update(f.startOrder)
 		f.startSession(g)

@@ -531,6 +531,39 @@ func Containers(c *Config) {
 	c.Mix.BuildFails = 0.1 // a host fails to fetch the image
 }
 
+// Pods has clients run pods, while their containers, agents, daemons and hosts fail. In a third of the seeds, disks have copies.
+// In another third, a user deploys a project whose pods form and split.
+func Pods(c *Config) {
+	c.useImageVMs()
+	c.Servers = 3
+	c.Hosts = min(c.Hosts, 1)
+
+	mix := c.Mix
+	r := chance.Stream(c.Seed, "pods")
+	mix.Pods = 2
+	mix.Clients = 1
+	mix.Names = 2
+	mix.Copies = chance.Pick(r, 0, 0, 1)
+	mix.BackupRestores = r.IntN(4) == 0
+	mix.Think = time.Duration(1+r.IntN(4)) * time.Second
+	mix.Safety = 3 * time.Minute
+
+	mix.ContainerFails = chance.Pick(r, 0.03, 0.1, 0.3)
+	mix.BuildSlow = 0.2 // the old instance of an update runs meanwhile
+	mix.Every = time.Duration(5+r.IntN(15)) * time.Second
+	mix.Longest = 30 * time.Second
+	mix.Weights = map[string]int{"Crash": 4, "PowerLoss": 3}
+	for _, name := range []string{"Isolate", "Outage", "Pause", "Reboot", "Drained", "GuestCrash", "GuestIll", "GuestSick", "GuestDiskFull"} {
+		mix.Weights[name] = r.IntN(3)
+	}
+
+	if mix.Copies == 0 && r.IntN(2) == 0 {
+		mix.Pods = 1
+		mix.Deployers = 1
+		mix.Drill = chance.Pick(r, drill.Deploy, drill.Blackout)
+	}
+}
+
 // ScheduledBackups takes backups of VMs with volumes. A quarter of the seeds restore the cluster meanwhile.
 func ScheduledBackups(c *Config) {
 	mix := c.Mix

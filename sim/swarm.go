@@ -35,6 +35,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"lean":         leanProfile,
 	"limited":      limitedProfile,
 	"migrating":    migratingProfile,
+	"pods":         podsProfile,
 	"relocating":   relocatingProfile,
 	"restoring":    restoringProfile,
 	"resuming":     resumingProfile,
@@ -303,6 +304,14 @@ func containersProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "containers"
 	Containers(&c)
+	return c
+}
+
+// podsProfile is a swarm in which most clients run pods.
+func podsProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "pods"
+	Pods(&c)
 	return c
 }
 

@@ -6,11 +6,11 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
-// focusedProfiles get an eighth of the seeds each. Each reaches states that are rare in the general profiles:
+// focusedProfiles get a ninth of the seeds each. Each reaches states that are rare in the general profiles:
 // a bug that lost synced writes survived 400 general seeds, and only four of "copies".
-var focusedProfiles = []string{"copies", "deploys", "disks", "resuming", "voting"}
+var focusedProfiles = []string{"copies", "deploys", "disks", "pods", "resuming", "voting"}
 
-// generalProfiles share the rest, with an eighth for each entry.
+// generalProfiles share the rest, with a ninth for each entry.
 var generalProfiles = []string{"base", "swarm", "swarm"}
 
 // defaultProfile returns the profile of a seed for which no flag selects one.

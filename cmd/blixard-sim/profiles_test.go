@@ -20,8 +20,8 @@ func soakConfig(t *testing.T, seed uint64) sim.Config {
 }
 
 func TestProfilesGetTheirSharesOfASoak(t *testing.T) {
-	const seeds = 400
-	want := map[string]int{"copies": 50, "deploys": 50, "resuming": 50, "voting": 50, "disks": 50, "base": 50, "swarm": 100}
+	const seeds = 450
+	want := map[string]int{"copies": 50, "deploys": 50, "resuming": 50, "voting": 50, "disks": 50, "pods": 50, "base": 50, "swarm": 100}
 
 	got := map[string]int{}
 	for seed := range uint64(seeds) {

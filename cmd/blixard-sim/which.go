@@ -27,7 +27,7 @@ func worldFlags(f *flag.FlagSet) *worldSelector {
 	f.Uint64Var(&w.seed, "seed", 1, "seed")
 	f.StringVar(&w.profile, "profile", "",
 		"kind of world: "+sim.ProfileNames()+"; base:Isolate,Drop has only these faults "+
-			"(default: for an eighth of the seeds each of "+strings.Join(focusedProfiles, ", ")+"; for the others swarm or base)")
+			"(default: for a ninth of the seeds each of "+strings.Join(focusedProfiles, ", ")+"; for the others swarm or base)")
 	f.StringVar(&w.mutant, "mutant", "", "name of a planted bug to activate")
 	f.StringVar(&w.until, "until", "", "stop after this number of events (1234) or at this simulated time (12.5s), without the final checks")
 	return w

@@ -7,6 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // neededRoles returns the lowest role that may be allowed to send a command, and the lowest that must be (docs/security.md).
@@ -83,7 +84,8 @@ type hostReach struct {
 
 func reachesHost(s *blixardv1.VMSpec) bool {
 	runsCodeOnHost := s.GetProcess() != nil || s.GetNixos() != nil || s.GetFlake() != nil
-	return runsCodeOnHost || len(s.GetShares()) > 0 || len(s.GetDevices()) > 0
+	hasShare := slices.ContainsFunc(bootspec.Members(s), func(member bootspec.Member) bool { return len(member.Spec.GetShares()) > 0 })
+	return runsCodeOnHost || hasShare || len(s.GetDevices()) > 0
 }
 
 // hasReached reports whether any spec of a VM reaches its host.
@@ -124,8 +126,10 @@ func (r *hostReach) addSpec(s *blixardv1.VMSpec) {
 	if reachesHost(s) {
 		r.certain = true
 	}
-	if len(s.GetVolumes()) > 0 || s.GetHealth() != nil {
-		r.possible = true
+	for _, member := range bootspec.Members(s) {
+		if len(member.Spec.GetVolumes()) > 0 || member.Spec.GetHealth() != nil {
+			r.possible = true
+		}
 	}
 }
 

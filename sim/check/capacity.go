@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // capacityChecker checks at every index that the VMs on a host fit the real machine. The checker keeps
@@ -326,7 +327,7 @@ func (ck *capacityChecker) checkReservation(w *env, state *cluster.State, vm *lo
 	checkOwnVolumes(w, state, vm)
 
 	// A stopped container reserves its disks again at its next start (see containerMiB).
-	isStoppedContainer := vm.Deallocated && vm.Spec.GetBoot().GetProgram() != nil
+	isStoppedContainer := vm.Deallocated && bootspec.HasPrograms(vm.Spec.GetBoot())
 	if need := readOnlyMiB(vm.Spec); placement.DiskMib < need && !isStoppedContainer {
 		w.FailRun(accountedAsAsked, "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, placement.DiskMib)
 	}

@@ -47,7 +47,7 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
 	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "fences", "floating", "grace",
 	"histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
-	"migrations", "orders", "placed", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
+	"migrations", "orders", "placed", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
 	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
 	"shims", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "suspensions", "templates", "texts",
 	"trials", "turns", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
@@ -95,7 +95,7 @@ func (w *env) checkersInOrder() []checker {
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
-		&promptChecker{}, &servicesChecker{}, &turnsChecker{}, &fencesChecker{}, &w.backups,
+		&promptChecker{}, &servicesChecker{}, &turnsChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
 	}
 }
 

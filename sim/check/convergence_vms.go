@@ -214,6 +214,9 @@ func (w *env) guestMismatch(vm *logv1.VM, host *world.Machine, guest *world.Gues
 	if why := healthMismatch(vm, guest); why != "" {
 		return why
 	}
+	if why := podMismatch(vm, guest); why != "" {
+		return why
+	}
 	if why := templateMismatch(vm, guest); why != "" {
 		return why
 	}
@@ -231,25 +234,28 @@ func (w *env) guestMismatch(vm *logv1.VM, host *world.Machine, guest *world.Gues
 
 // healthMismatch describes a wrong health status or a missing restart, or returns "".
 func healthMismatch(vm *logv1.VM, guest *world.Guest) string {
-	status := vm.GetStatus()
-	health := vm.Spec.GetHealth()
-	if health == nil || health.GetProcess() != nil {
+	if vm.Status.SpecGeneration != vm.SpecGeneration || vm.Paused { // the check of the newest spec does not run
 		return ""
 	}
-	if status.SpecGeneration != vm.SpecGeneration || vm.Paused { // the check of the newest spec does not run
+	return probedMismatch(vm.Spec.Health, vm.Spec.RestartPolicy, guest.Unhealthy, vm.Status.Health)
+}
+
+// probedMismatch is healthMismatch for a VM or a container whose check, which may be nil, runs.
+func probedMismatch(check *blixardv1.Health, policy blixardv1.RestartPolicy, isSick bool, shown logv1.HealthState) string {
+	if !hasProbes(check) {
 		return ""
 	}
 
 	want := logv1.HealthState_HEALTH_STATE_HEALTHY
-	if guest.Unhealthy {
+	if isSick {
 		want = logv1.HealthState_HEALTH_STATE_UNHEALTHY
-		mustRestart := vm.Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && health.GetCommand() == nil
+		mustRestart := policy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && check.GetCommand() == nil
 		if mustRestart {
 			return "is sick, and runs on"
 		}
 	}
-	if status.Health != want {
-		return fmt.Sprintf("is said to be %s, and sick is %t", status.Health, guest.Unhealthy)
+	if shown != want {
+		return fmt.Sprintf("is said to be %s, and sick is %t", shown, isSick)
 	}
 	return ""
 }

@@ -186,6 +186,9 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		isDeleted := vm.Deleting && !vm.Run
 		return isDeleted && isAsRequested(vm.Uid, op.Uid) && isAsRequested(vm.DeleteVolumes, op.Volumes)
 	case *logv1.PowerOp:
+		if op.Container != "" {
+			return hasContainerPower(vm, op)
+		}
 		keepsPause := op.Run && !op.Restart // only a plain start does
 		return vm.Run == op.Run && (keepsPause || !vm.Paused)
 	case *logv1.PauseOp:

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
@@ -72,8 +73,15 @@ func (ck *imagesChecker) onEntry(w *env, latest *newest.State, changes []cluster
 	for _, change := range latest.ChangedVMs {
 		// A VM that is created from a backup has the image of that backup, as updatesChecker checks.
 		isFromBackup := change.Old == nil && restoreOf(w.access.acceptedCommand(changes), change.Name) != nil
-		if change.New.GetWrittenSpec().GetImage() != nil && !isFromBackup {
-			ck.checkVM(w, latest, change)
+		if !vmspec.NamesImages(change.New.GetWrittenSpec()) || isFromBackup {
+			continue
+		}
+		for _, member := range record.Members(change.New) {
+			old := record.Member(change.Old, record.ContainerName(member))
+			isAdded := old == nil && change.Old != nil // updatesChecker checks its image
+			if !isAdded {
+				ck.checkVM(w, latest, newest.VMChange{Name: member.Name, Old: old, New: member})
+			}
 		}
 	}
 }

@@ -253,15 +253,20 @@ func (e ordersEntry) wrongInVM(old, now *logv1.VM) string {
 	if now.DeleteVolumes != deletesVolumes {
 		return "delete_volumes"
 	}
-	return e.wrongInRunOrSpec(op, old, now)
+	return cmp.Or(e.wrongInContainers(op, old, now), e.wrongInRunOrSpec(op, old, now))
 }
 
 // wrongInRunOrSpec compares the run, the pause and the spec of a VM with the operation about it, which may be nil.
 func (e ordersEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) string {
 	switch op := op.(type) {
 	case *logv1.PowerOp:
-		ignoresRestart := op.Restart && now.RunGeneration == old.RunGeneration
-		isPlainStart := op.Run && !op.Restart
+		// A request for a container leaves a VM alone that keeps running.
+		isUp := old.Run && !record.HasEnded(old) && len(e.after.MissingDisks(old)) == 0
+		if op.Container != "" && isUp && now.Run {
+			break
+		}
+		ignoresRestart := restartsWholeVM(op) && now.RunGeneration == old.RunGeneration
+		isPlainStart := op.Run && !restartsWholeVM(op)
 		if ignoresRestart || (isPlainStart && now.Paused != old.Paused) {
 			return "the run"
 		}

@@ -107,11 +107,17 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 		Suspensions:        observed.Suspensions,
 		AssignmentRevision: observed.AssignmentRevision,
 
-		// These two are not plain copies.
+		// These are not plain copies.
+		Containers:  status.Containers,
 		LastFailure: status.LastFailure,
 		Replica:     status.Replica,
 	}
 	e.require("a field of a status", logv1.Equal(reportedPart(status), want))
+	for _, container := range observed.Containers {
+		stored := newest.StatusOf(vm, container.Name)
+		isAsObserved := stored.GetPhase() == container.Phase && stored.GetAttempt() == container.Attempt && stored.GetHealth() == container.Health
+		e.require("the status of a container", isAsObserved || container.Phase == logv1.Phase_PHASE_UNSPECIFIED)
+	}
 
 	failure := cmp.Or(observed.LastFailure, old.Status.LastFailure)
 	e.require("last_failure", status.LastFailure.GetAttempt() == failure.GetAttempt() && status.LastFailure.GetReason() == failure.GetReason())

@@ -52,7 +52,7 @@ func (e *recordsEntry) checkVM(old, vm *logv1.VM) {
 
 // checkRestartMark checks that a restart marks the attempt that it ends. The mark stays until the VM has finished.
 func (e *recordsEntry) checkRestartMark(old, vm *logv1.VM) {
-	if power := e.accepted.GetPower(); power.GetName() == vm.Name && power.Restart {
+	if power := e.accepted.GetPower(); power.GetName() == vm.Name && restartsWholeVM(power) {
 		mark := &logv1.RestartMark{Incarnation: placedAt(old), Attempt: old.Status.GetAttempt(), Revision: e.meta.Applied}
 		e.require("restart_mark", logv1.Equal(vm.RestartMark, mark))
 		return
@@ -77,7 +77,7 @@ func (e *recordsEntry) checkPowerOrder(old, vm *logv1.VM) {
 	}
 
 	power := e.accepted.GetPower()
-	changesRun := power.GetRestart() || old.Run != vm.Run
+	changesRun := restartsWholeVM(power) || old.Run != vm.Run
 	if power.GetName() != vm.Name || vm.Deleting || !changesRun {
 		return
 	}
@@ -161,6 +161,7 @@ func changesAssignment(old, vm *logv1.VM) bool {
 		vm.SpecGeneration != old.SpecGeneration ||
 		len(vm.Spec.StartAfter) != len(old.Spec.StartAfter) ||
 		vm.Paused != old.Paused ||
+		(old.Restore == nil && !slices.EqualFunc(vm.ContainerOrders, old.ContainerOrders, logv1.Equal)) ||
 		vm.Deleting != old.Deleting ||
 		vm.Placement.Leaving != old.Placement.Leaving ||
 		vm.Placement.Held != old.Placement.Held ||

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
@@ -132,9 +133,11 @@ func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
 	if vm.Deleting || vm.Deallocated {
 		return nil
 	}
-	for i, nic := range vm.Spec.NetworkInterfaces() {
-		for _, port := range nic.Ports {
-			list = append(list, forwardsOfPort(vm, vm.Attachments[i], port)...)
+	for _, member := range record.Members(vm) {
+		for i, nic := range member.Spec.NetworkInterfaces() {
+			for _, port := range nic.Ports {
+				list = append(list, forwardsOfPort(member, member.Attachments[i], port)...)
+			}
 		}
 	}
 	return list

@@ -5,11 +5,15 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -27,8 +31,14 @@ const serving = logv1.ReplicaState_REPLICA_STATE_SERVING
 // plans of the hosts with the guests themselves, and uses no decision of core/network.
 type servicesChecker struct {
 	*env
-	stops      map[*world.Guest]*replicaStop
-	shutDownAt map[uint64]uint64 // by node id: the last entry after which the host was shut down
+	stops      map[attemptInGuest]*replicaStop
+	shutDownAt map[uint64]uint64     // by node id: the last entry after which the host was shut down
+	inspected  map[inspection]string // the container of each pending inspection
+}
+
+type inspection struct {
+	daemon *world.Daemon
+	action uint64
 }
 
 // replicaStop is the time from the entry that requires the end of a guest to its stop signal.
@@ -40,23 +50,43 @@ type replicaStop struct {
 }
 
 func (ck *servicesChecker) subscribe(w *env) {
-	*ck = servicesChecker{env: w, stops: map[*world.Guest]*replicaStop{}, shutDownAt: map[uint64]uint64{}}
+	*ck = servicesChecker{env: w, stops: map[attemptInGuest]*replicaStop{}, shutDownAt: map[uint64]uint64{}, inspected: map[inspection]string{}}
 	on(w, ck.onEntry)
 	on(w, func(e world.GuestStarted) {
 		if !e.Guest.MigratedIn { // the order to stop may be older than the guest
 			ck.noteStops(e.Guest.Instance.UID)
 		}
 	})
+	on(w, func(e world.ContainerStarted) { ck.noteStops(e.Guest.Instance.UID) })
 	on(w, ck.onAction)
 	on(w, ck.onObserved)
 }
 
-// otherReplicas returns the other replicas of a VM's service.
+// allMembers returns the members of all VMs, each as a VM of its own.
+func allMembers(latest *newest.State) (list []*logv1.VM) {
+	for _, vm := range world.SortedValues(latest.VMs) {
+		list = append(list, record.Members(vm)...)
+	}
+	return list
+}
+
+// attemptsIn returns the newest attempt of each member of a guest.
+func attemptsIn(guest *world.Guest) (list []attemptInGuest) {
+	if len(guest.Containers) == 0 {
+		return []attemptInGuest{{guest: guest}}
+	}
+	for _, c := range guest.Containers {
+		list = append(list, attemptInGuest{guest, c.Name, c.Attempt})
+	}
+	return list
+}
+
+// otherReplicas returns the other replicas of a member's service.
 func otherReplicas(latest *newest.State, vm *logv1.VM) (list []*logv1.VM) {
 	if vm.Spec.Service == "" {
 		return nil
 	}
-	for _, other := range world.SortedValues(latest.VMs) {
+	for _, other := range allMembers(latest) {
 		if other.Name != vm.Name && other.Spec.Service == vm.Spec.Service {
 			list = append(list, other)
 		}
@@ -72,29 +102,34 @@ func (ck *servicesChecker) onEntry(world.EntryApplied) {
 	}
 
 	for _, change := range ck.Newest.ChangedVMs {
-		vm := change.New
-		if vm == nil {
+		if change.New == nil {
 			continue
 		}
-		if !slices.Equal(change.Old.GetAttachments(), vm.Attachments) {
-			ck.checkAddresses(change.Old, vm)
-		}
-		if vm.Spec.Service == "" {
-			continue
-		}
-
-		ck.checks["services"]++
-		ck.checkListens(vm)
-		ck.noteStops(vm.Uid)
-		if isStoppedByDrain(change.Old, vm) {
-			ck.checkDrained(vm)
+		for _, member := range record.Members(change.New) {
+			ck.checkMember(change, member)
 		}
 	}
 }
 
+func (ck *servicesChecker) checkMember(change newest.VMChange, member *logv1.VM) {
+	if !slices.Equal(change.Old.GetAttachments(), change.New.Attachments) {
+		ck.checkAddresses(change.Old, member)
+	}
+	if member.Spec.Service == "" {
+		return
+	}
+
+	ck.checks["services"]++
+	ck.checkListens(change.New, member)
+	ck.noteStops(member.Uid)
+	if isStoppedByDrain(change.Old, member) {
+		ck.checkDrained(member)
+	}
+}
+
 // checkListens checks that a replica without a health check is in service only if its guest listens.
-func (ck *servicesChecker) checkListens(vm *logv1.VM) {
-	if vm.Status.GetReplica() != serving || vm.Spec.Health != nil {
+func (ck *servicesChecker) checkListens(vm, member *logv1.VM) {
+	if member.Status.GetReplica() != serving || member.Spec.Health != nil {
 		return
 	}
 
@@ -104,8 +139,13 @@ func (ck *servicesChecker) checkListens(vm *logv1.VM) {
 		if !isOfStatus || !runsNewestSpec {
 			continue
 		}
-		if guest.Ready && !guest.Listens() {
-			ck.FailRun(OnlyHealthyReplicas, "index %d: %s is in service, and its guest does not listen yet", ck.Newest.Index, vm.Name)
+
+		name := record.ContainerName(member)
+		if c := guest.Container(name); c != nil && (c.Attempt != member.Status.Attempt || c.Exit != nil) {
+			continue // the report is on its way
+		}
+		if guest.Ready && !guest.MemberListens(name) {
+			ck.FailRun(OnlyHealthyReplicas, "index %d: %s is in service, and its guest does not listen yet", ck.Newest.Index, member.Name)
 		}
 	}
 }
@@ -123,13 +163,27 @@ func (ck *servicesChecker) noteStops(uid string) {
 	}
 
 	for _, guest := range guests {
-		if ck.stops[guest] != nil || guest.Dir.Guest != guest {
+		if guest.Dir.Guest != guest {
 			continue
 		}
-		if !ck.shouldKeepRunning(guest.Machine, guest.Dir) {
-			ck.stops[guest] = &replicaStop{index: ck.Newest.Index, at: guest.Machine.BootTime(), wasUp: guest.Listens()}
+		for _, attempt := range attemptsIn(guest) {
+			if ck.stops[attempt] == nil && ck.mustEnd(attempt) {
+				ck.stops[attempt] = &replicaStop{index: ck.Newest.Index, at: guest.Machine.BootTime(), wasUp: guest.MemberListens(attempt.container)}
+			}
 		}
 	}
+}
+
+// mustEnd reports whether the newest state requires the end of a guest, or of one of its containers.
+func (ck *servicesChecker) mustEnd(attempt attemptInGuest) bool {
+	guest := attempt.guest
+	if !ck.shouldKeepRunning(guest.Machine, guest.Dir) {
+		return true
+	}
+
+	c := guest.Container(attempt.container)
+	order := newest.OrderOf(ck.Newest.VMByUID(guest.Instance.UID), attempt.container)
+	return c != nil && (order.GetStopped() || order.GetRunGeneration() != c.RunGeneration)
 }
 
 // checkAddresses compares a VM's addresses with those of all VMs, and with its own before the entry.
@@ -141,7 +195,7 @@ func (ck *servicesChecker) checkAddresses(old, vm *logv1.VM) {
 			ck.FailRun(ServiceKeepsAddress, "index %d: %s of the service %q has {%v}", ck.Newest.Index, vm.Name, vm.Spec.Service, own)
 		}
 
-		for _, other := range append(world.SortedValues(ck.Newest.VMs), old) {
+		for _, other := range append(allMembers(&ck.Newest), record.Members(old)...) {
 			for _, theirs := range other.GetAttachments() {
 				isSameService := other.Spec.Service == vm.Spec.Service && theirs.Network == own.Network
 				if !serviceAddressesAgree(own, theirs, isSameService) {
@@ -209,7 +263,8 @@ func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
 	for _, other := range otherReplicas(latest, vm) {
 		// Nobody waits for a held replica, so the same entry may go on to restart the next one.
 		leavesNext := vm.Placement.Held && ck.isJustStopped(other) && isHealthy(latest, other)
-		if isMissing(latest, other) && !leavesNext {
+		stopsTogether := other.Uid == vm.Uid
+		if isMissing(latest, other) && !leavesNext && !stopsTogether {
 			ck.FailRun(OneReplicaAtATime, "index %d: %s is stopped on %s, and %s is not in service",
 				latest.Index, vm.Name, vm.Placement.Node, other.Name)
 		}
@@ -219,7 +274,7 @@ func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
 // isJustStopped reports whether a drain has stopped a VM in the newest entry.
 func (ck *servicesChecker) isJustStopped(vm *logv1.VM) bool {
 	for _, c := range ck.Newest.ChangedVMs {
-		if c.Name == vm.Name {
+		if c.Name == record.VMName(vm) {
 			return isStoppedByDrain(c.Old, vm)
 		}
 	}
@@ -231,29 +286,48 @@ func (ck *servicesChecker) onObserved(e world.HostObserved) {
 	for _, done := range e.Observed.Done {
 		ck.noteStops(done.UID) // the end of a build makes a restart due
 
+		key := inspection{e.Machine.Daemon, done.Action}
+		container := ck.inspected[key]
+		delete(ck.inspected, key)
+
 		dir, hasDir := e.Machine.Dirs.Get(done.UID)
 		isIdle := done.Sockets.Listening != nil && done.Sockets.Connections == 0
-		if hasDir && isIdle && ck.stops[dir.Guest] != nil {
-			ck.stops[dir.Guest].wasIdle = true
+		if !hasDir || !isIdle || dir.Guest == nil {
+			continue
+		}
+		for _, attempt := range attemptsIn(dir.Guest) {
+			if stop := ck.stops[attempt]; stop != nil && attempt.container == container {
+				stop.wasIdle = true
+			}
 		}
 	}
 }
 
-// onAction checks a stop signal that comes before the end of the grace period.
 func (ck *servicesChecker) onAction(e world.ActionOrdered) {
-	machine := e.Daemon.Machine
 	action := e.Action
-	dir, ok := machine.Dirs.Get(action.Instance.UID)
-	if !ok || action.Verb != vmm.Stop {
+	if action.Inspect {
+		ck.inspected[inspection{e.Daemon, action.ID}] = action.Container
+	}
+	dir, ok := e.Daemon.Machine.Dirs.Get(action.Instance.UID)
+	if !ok || dir.Guest == nil || !isOneOf(action.Verb, vmm.Stop, vmm.StopContainer) {
 		return
 	}
 
-	guest := dir.Guest
-	stop := ck.stops[guest]
+	for _, attempt := range attemptsIn(dir.Guest) {
+		if action.Verb == vmm.Stop || action.Container == attempt.container {
+			ck.checkSignal(attempt, action)
+		}
+	}
+}
+
+// checkSignal checks a stop signal that comes before the end of the grace period.
+func (ck *servicesChecker) checkSignal(attempt attemptInGuest, action vmm.Action) {
+	spec := vmspec.MemberSpec(action.Assignment.GetSpec(), attempt.container)
+	stop := ck.stops[attempt]
 	if stop == nil {
 		// The VM may join a service after its first signal. The empty record exempts the later signals.
-		if guest != nil && action.Assignment.GetSpec().GetService() == "" {
-			ck.stops[guest] = &replicaStop{}
+		if spec.GetService() == "" {
+			ck.stops[attempt] = &replicaStop{}
 		}
 		return
 	}
@@ -261,38 +335,45 @@ func (ck *servicesChecker) onAction(e world.ActionOrdered) {
 	// Only the first signal counts.
 	orderedAt := stop.index
 	stop.index = 0
-	if orderedAt == 0 || !ck.mustBeWithdrawn(machine, dir, action, stop) {
+	if orderedAt == 0 || !ck.mustBeWithdrawn(attempt, spec, action) {
 		return
 	}
 
 	ck.checks["services"]++
+	host := attempt.guest.Machine.Name
+	name := bootspec.JoinName(action.Assignment.Name, attempt.container)
 	if !stop.wasIdle {
-		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", machine.Name, action.Assignment.Name)
+		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", host, name)
 	}
 	for _, other := range ck.Machines {
-		if ck.mustHaveApplied(other, orderedAt) && leadsTo(other, guest) {
-			ck.FailRun(WithdrawnBeforeStop, "%s stops %s, and %s still leads connections to it",
-				machine.Name, action.Assignment.Name, other.Name)
+		if ck.mustHaveApplied(other, orderedAt) && leadsTo(other, attempt) {
+			ck.FailRun(WithdrawnBeforeStop, "%s stops %s, and %s still leads connections to it", host, name, other.Name)
 		}
 	}
 }
 
-// mustBeWithdrawn reports whether a guest that gets its stop signal may have had clients, and its host still had time to wait for them.
-func (ck *servicesChecker) mustBeWithdrawn(machine *world.Machine, dir *world.Dir, action vmm.Action, stop *replicaStop) bool {
-	spec := action.Assignment.GetSpec()
+// mustBeWithdrawn reports whether a member that gets its stop signal may have had clients, and its host still had time to wait for them.
+func (ck *servicesChecker) mustBeWithdrawn(attempt attemptInGuest, spec *blixardv1.VMSpec, action vmm.Action) bool {
 	if spec.GetService() == "" || len(spec.NetworkInterfaces()) == 0 {
 		return false
 	}
 
-	guest := dir.Guest
+	guest := attempt.guest
+	machine := guest.Machine
+	stop := ck.stops[attempt]
 	wasServing := stop.wasUp && !guest.Paused && guest.FailedProbes == 0
+	if c := guest.Container(attempt.container); c != nil {
+		wasServing = wasServing && c.Ready && !c.AskedToStop && c.FailedProbes == 0
+	}
 	wasHostDisturbed := ck.PausedSince(machine, guest.ForkedAt) || machine.ShutdownSince(guest.ForkedAt)
 	if !wasServing || wasHostDisturbed {
 		return false
 	}
 
 	graceMs := spec.StopGraceMs()
-	if _, isOrdered := newest.OrderedGrace(action.Assignment, action.Instance.Index, dir.RunGeneration); isOrdered {
+	if order := newest.OrderOf(action.Assignment, action.Container); order != nil && order.StopGraceMs != nil {
+		graceMs = order.GetStopGraceMs()
+	} else if _, isOrdered := newest.OrderedGrace(action.Assignment, action.Instance.Index, guest.Dir.RunGeneration); isOrdered {
 		graceMs = action.Assignment.PowerOrder.GetStopGraceMs()
 	}
 	return machine.BootTime()-stop.at < int64(graceMs)*nanosPerMs
@@ -314,9 +395,15 @@ func (ck *servicesChecker) mustHaveApplied(machine *world.Machine, index uint64)
 	return node.Host.HeardRevision < index && ck.shutDownAt[node.Id] < index
 }
 
-// leadsTo reports whether the table of a machine gives new connections to a guest.
-func leadsTo(machine *world.Machine, guest *world.Guest) bool {
-	for _, nic := range guest.Nets {
+// leadsTo reports whether the table of a machine gives new connections to a member of a guest.
+func leadsTo(machine *world.Machine, attempt attemptInGuest) bool {
+	nets := attempt.guest.Nets
+	if pod := attempt.guest.Dir.Pod; pod != nil {
+		member, _ := bootspec.FindMember(pod.Spec, attempt.container)
+		nets = nets[member.FirstInterface:][:len(member.Spec.Interfaces)]
+	}
+
+	for _, nic := range nets {
 		prefix, _ := netip.ParsePrefix(nic.Address) // an interface may have no address
 		if machine.Table.ReplicaAt(prefix.Addr()).Chosen {
 			return true
@@ -327,7 +414,7 @@ func leadsTo(machine *world.Machine, guest *world.Guest) bool {
 
 // serviceMismatches returns how the choices of a host in a healed world differ from the guests.
 func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
-	for _, vm := range world.SortedValues(w.Newest.VMs) {
+	for _, vm := range allMembers(&w.Newest) {
 		boot := vm.Status.GetBoot().GetState()
 		works := takesConnections(w, vm)
 
@@ -358,7 +445,9 @@ func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
 
 // takesConnections reports whether the guest of a replica listens, whatever its health is.
 func takesConnections(w *world.World, vm *logv1.VM) bool {
-	listens := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(guest *world.Guest) bool { return guest.Listens() && !guest.Paused })
+	listens := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(guest *world.Guest) bool {
+		return guest.MemberListens(record.ContainerName(vm)) && !guest.Paused
+	})
 	return listens && vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
 }
 

@@ -72,12 +72,14 @@ func (ck *specsChecker) forgetVM(uid string) {
 }
 
 func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
-	boot := vm.Spec.GetBoot()
-	for _, disk := range boot.GetDisks() {
-		hasImage := disk.Source != nil && disk != bootspec.RootOf(boot) // the root of a container is not a disk image
-		if hasImage && disk.SizeMiB() < client.ImageMiB {
-			w.FailRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d",
-				latest.Index, disk.Name, vm.Name, disk.SizeMiB(), client.ImageMiB)
+	for _, member := range bootspec.Members(vm.Spec) {
+		boot := member.Spec.GetBoot()
+		for _, disk := range boot.GetDisks() {
+			hasImage := disk.Source != nil && disk != bootspec.RootOf(boot) // the root of a container is not a disk image
+			if hasImage && disk.SizeMiB() < client.ImageMiB {
+				w.FailRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d",
+					latest.Index, disk.Name, vm.Name, disk.SizeMiB(), client.ImageMiB)
+			}
 		}
 	}
 

@@ -201,7 +201,7 @@ func (ck *updatesChecker) checkGeneration(request *specRequest) {
 	// The restart of an earlier request may stay pending, if the new spec also lacks a disk or a secret of the running one.
 	isAsked := request.restarts || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART
 	takesAway := newest.TakesAway(ck.reportedSpec(old), vm.Spec)
-	mayStayPending := takesAway && old.RestartWhenBuilt
+	mayStayPending := old.RestartWhenBuilt && (takesAway || bootspec.IsPod(vm.Spec)) // the jobs of a pod await that restart
 	if isAsked || !mayStayPending {
 		request.require(vm.RestartWhenBuilt == isAsked, asWritten, "the pending restart is wrong")
 	}

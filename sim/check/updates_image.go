@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/record"
@@ -34,17 +35,36 @@ type imageChange struct {
 	Require func(ok bool, promise, what string)
 }
 
+// eachMember calls check with the change of each member of the new spec. Old has no spec for an added container.
+func (c imageChange) eachMember(check func(name string, change imageChange)) {
+	for _, member := range record.Members(c.New) {
+		name := record.ContainerName(member)
+		check(name, imageChange{Old: cmp.Or(record.Member(c.Old, name), &logv1.VM{}), New: member, Require: c.Require})
+	}
+}
+
 // CheckUpdate checks the image, the writable layer and the unnamed volumes. resolveTag returns the digests of the images with a tag.
 func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) []string) {
+	c.eachMember(func(_ string, member imageChange) { member.checkUpdatedImage(op, resolveTag) })
+
+	for _, member := range record.Members(c.Old) {
+		for _, mount := range member.Spec.Volumes {
+			mustStay := record.IsImageVolume(c.Old, mount.Volume) && !slices.Contains(record.DetachedPaths(op.DetachPaths, record.ContainerName(member)), mount.MountPoint)
+			c.Require(!mustStay || keepsMount(c.New, mount), keepsVolume, member.Name+" loses its volume at "+mount.MountPoint)
+		}
+	}
+}
+
+func (c imageChange) checkUpdatedImage(op *logv1.UpdateVMOp, resolveTag func(string) []string) {
 	oldSource := c.Old.WrittenSpec.GetImage()
 	source := c.New.WrittenSpec.GetImage()
-	if oldSource == nil || source == nil {
+	if source == nil || (oldSource == nil && c.Old.Spec != nil) {
 		return
 	}
 
 	image := imageOf(c.New.Spec)
 	isSameImage := image == imageOf(c.Old.Spec)
-	if op.ResolveImage || source.Reference != oldSource.Reference {
+	if op.ResolveImage || source.Reference != oldSource.GetReference() {
 		tag, _ := vmspec.ImageReference("", source.Reference)
 		isNamed := slices.Contains(resolveTag(tag), image) || source.Reference == "sha256:"+image
 		c.Require(isNamed, KeepsImage, "the VM lacks the image of its tag")
@@ -58,28 +78,30 @@ func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) [
 	} else {
 		c.Require(!hasLayer(c.Old.Spec, layer), keepsLayer, "a new image or a recreated container has an old writable layer")
 	}
-
-	for _, mount := range record.ImageMounts(c.Old) {
-		isDetached := slices.Contains(op.DetachPaths, mount.MountPoint)
-		c.Require(isDetached || keepsMount(c.New, mount), keepsVolume, "the VM loses its volume at "+mount.MountPoint)
-	}
 }
 
 // keepsMount reports whether a VM still has the volume of a VOLUME path: at that path, or as a volume that its user has named.
 func keepsMount(vm *logv1.VM, old *blixardv1.VolumeMount) bool {
-	return slices.ContainsFunc(vm.Spec.Volumes, func(mount *blixardv1.VolumeMount) bool {
+	isKept := func(mount *blixardv1.VolumeMount) bool {
 		return mount.Volume == old.Volume && (mount.MountPoint == old.MountPoint || !record.IsImageVolume(vm, mount.Volume))
-	})
+	}
+	return slices.ContainsFunc(record.Members(vm), func(member *logv1.VM) bool { return slices.ContainsFunc(member.Spec.Volumes, isKept) })
 }
 
 // CheckRollback checks the image and the writable layer. The result is the earlier spec with the layers of the new one.
 func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec {
+	earlier = logv1.Clone(earlier)
+	c.eachMember(func(name string, member imageChange) { member.checkRolledBackImage(vmspec.MemberSpec(earlier, name)) })
+	return earlier
+}
+
+// checkRolledBackImage gives the earlier spec of a member the layers of its new one.
+func (c imageChange) checkRolledBackImage(earlier *blixardv1.VMSpec) {
 	wereContainers := c.Old.Spec.GetBoot().GetProgram() != nil && earlier.GetBoot().GetProgram() != nil
 	if !wereContainers || c.New.WrittenSpec.GetImage() == nil {
-		return earlier
+		return
 	}
 
-	earlier = logv1.Clone(earlier)
 	had := earlier.GetBoot().Program
 	has := c.New.Spec.GetBoot().Program
 	c.Require(imageOf(earlier) == imageOf(c.New.Spec), KeepsImage, "the rollback has another image")
@@ -91,11 +113,14 @@ func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec 
 
 	had.WritableLayer = has.WritableLayer
 	had.KeptWritableLayers = has.KeptWritableLayers
-	return earlier
 }
 
 // CheckKeptWritableLayers checks the writable layers of the generations that a later rollback can reach.
 func (c imageChange) CheckKeptWritableLayers(history []*logv1.Generation) {
+	c.eachMember(func(name string, member imageChange) { member.checkKeptLayers(name, history) })
+}
+
+func (c imageChange) checkKeptLayers(member string, history []*logv1.Generation) {
 	if c.Old.WrittenSpec.GetImage() == nil || c.New.WrittenSpec.GetImage() == nil {
 		return
 	}
@@ -106,13 +131,14 @@ func (c imageChange) CheckKeptWritableLayers(history []*logv1.Generation) {
 	hasFailed := status.GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY || status.GetPhase() == logv1.Phase_PHASE_FAILED
 	mayHaveWorked := status.GetSpecGeneration() == c.Old.SpecGeneration && !hasFailed
 
-	for _, earlier := range history {
-		image := imageOf(earlier.Spec)
+	for _, generation := range history {
+		earlier := vmspec.MemberSpec(generation.Spec, member)
+		image := imageOf(earlier)
 		if image == "" {
 			continue
 		}
 
-		layer := layerOf(earlier.Spec)
+		layer := layerOf(earlier)
 		if layer == layerOf(next) {
 			c.Require(image == imageOf(next), keepsLayer, "a writable layer is mounted over another image")
 		}

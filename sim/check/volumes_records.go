@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -176,9 +177,13 @@ func checkSpecKeepsDisks(w *env, change newest.VMChange, accepted *logv1.Command
 
 	boot := change.Old.Spec.GetBoot()
 	for _, disk := range boot.GetDisks() {
-		isImage := boot.Program != nil && disk.ReadOnly && disk.Source != nil // has no bytes of the VM
+		isImage := bootspec.HasPrograms(boot) && disk.ReadOnly && disk.Source != nil // has no bytes of the VM
 		if isImage && strings.HasPrefix(disk.Name, "files-") {
 			continue // the copy for a mount goes with that mount
+		}
+
+		if isImage && strings.HasPrefix(disk.Name, "root-") {
+			continue // a pod names the disk after its image
 		}
 
 		mayShrink := isImage && disk.Name == "root" // another image may be smaller

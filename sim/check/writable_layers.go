@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
@@ -48,7 +50,7 @@ func (ck *writableLayersChecker) onEntry(w *env, latest *newest.State) {
 		for _, hold := range vm.GetVolumes() {
 			checkLayer(w, latest.Volumes[hold.Volume])
 		}
-		if vm.GetWrittenSpec().GetImage() != nil {
+		if vmspec.NamesImages(vm.GetWrittenSpec()) {
 			ck.checkContainer(w, latest, vm)
 		}
 	}
@@ -69,18 +71,24 @@ func (ck *writableLayersChecker) checkContainer(w *env, latest *newest.State, vm
 	if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
 		return
 	}
+	for _, member := range record.Members(vm) {
+		ck.checkVolumePaths(w, member)
+	}
+}
+
+func (ck *writableLayersChecker) checkVolumePaths(w *env, vm *logv1.VM) {
 	digest := bootspec.RootOf(vm.Spec.GetBoot()).Source.Digest
 	for _, path := range w.images.images[digest].GetContainer().GetVolumes() {
 		isAtPath := func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }
 		if !slices.ContainsFunc(vm.Spec.Volumes, isAtPath) {
-			w.FailRun(pathHasVolume, "index %d: %s has no volume at %s", latest.Index, vm.Name, path)
+			w.FailRun(pathHasVolume, "index %d: %s has no volume at %s", w.Newest.Index, vm.Name, path)
 		}
 	}
 }
 
 // isWritableLayer reports whether a volume is the present writable layer of a VM.
 func isWritableLayer(latest *newest.State, v *logv1.ClusterVolume) bool {
-	return v.Disk == bootspec.WritableLayerDisk && !v.Replaced && latest.VMByUID(v.Owner).GetSpec().GetBoot().GetProgram() != nil
+	return v.Disk == bootspec.WritableLayerDisk && !v.Replaced && bootspec.HasPrograms(latest.VMByUID(v.Owner).GetSpec().GetBoot())
 }
 
 // checkLayer checks that only the writable layer of a VM that can't run reserves nothing. The volume may be nil.
@@ -99,7 +107,7 @@ func checkLayer(w *env, volume *logv1.ClusterVolume) {
 
 // containerMiB returns the space that a stopped VM with a container image reserves again at its start; 0 for other VMs.
 func containerMiB(latest *newest.State, vm *logv1.VM) uint64 {
-	if vm.Spec.GetBoot().GetProgram() == nil {
+	if !bootspec.HasPrograms(vm.Spec.GetBoot()) {
 		return 0
 	}
 

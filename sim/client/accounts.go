@@ -20,7 +20,7 @@ func keyOf(user string) string { return "key-of-" + user }
 func (p *Pool) CreateAccounts() {
 	workload := p.Workload
 	volumeClients := min(workload.Files, 1)
-	clients := workload.Clients + volumeClients + workload.Explorers + workload.Containers + workload.Copies
+	clients := workload.Clients + volumeClients + workload.Explorers + workload.Containers + workload.Copies + workload.Pods
 	users := []string{}
 	for i := range (clients + 1) / 2 {
 		users = append(users, fmt.Sprint("user", i+1))

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // One client brings VMs and volumes of other clients back from backups, with the commands of package rpc/backup/restore.
@@ -115,7 +116,7 @@ func (r *backupRestore) plan(saved savedVM) {
 // restoredVM returns a saved VM without its disks.
 func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	generation := logv1.Clone(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
-	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Tags: saved.Tags}
+	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Tags: saved.Tags, ContainerOrders: saved.ContainerOrders}
 	if r.op.Temporary {
 		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)
 	}
@@ -125,12 +126,17 @@ func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 		generation.Runner = saved.Runner
 	}
 	if r.op.Temporary {
-		for _, mount := range slices.Concat(generation.Spec.Volumes, generation.WrittenSpec.Volumes) {
-			mount.Disk = vmspec.DiskOf(mount)
-			mount.Volume = r.volumeName(mount.Volume)
-		}
+		vmspec.EditMembers(generation.Spec, r.renameVolumes)
+		vmspec.EditMembers(generation.WrittenSpec, r.renameVolumes)
 	}
 	return vm
+}
+
+func (r *backupRestore) renameVolumes(member bootspec.Member) {
+	for _, mount := range member.Spec.Volumes {
+		mount.Disk = vmspec.DiskOf(mount)
+		mount.Volume = r.volumeName(mount.Volume)
+	}
 }
 
 func (r *backupRestore) volumeName(saved string) string {

@@ -20,11 +20,13 @@ import (
 // find another version under the same tag.
 
 // useContainers begins the next operation of such a client.
-func (c *client) useContainers() { c.beginCommand(commandOf(c.drawContainerOp())) }
+func (c *client) useContainers() {
+	name := fmt.Sprint("app-", c.choice.IntN(4))
+	c.beginCommand(commandOf(c.drawContainerOp(name)))
+}
 
-func (c *client) drawContainerOp() proto.Message {
+func (c *client) drawContainerOp(name string) proto.Message {
 	r := c.choice
-	name := fmt.Sprint("app-", r.IntN(4))
 	tag := chance.Pick(r, "app:1", "app:2")
 	vm := c.w.Newest.VMs[name]
 	draw := r.IntN(52)

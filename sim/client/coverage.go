@@ -72,6 +72,7 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.BackupActivity.read_bytes":      "Apply only stores it",
 	"blixard.log.v1.BackupActivity.session":         "the state fills it in",
 	"blixard.log.v1.Failure.time":                   "the state fills it in, not a host",
+	"blixard.log.v1.ContainerStatus.change_time":    "as Failure.time",
 	"google.protobuf.Timestamp":                     "as Failure.time",
 	"blixard.log.v1.HostFacts.isolation":            "Apply only stores it",
 	"blixard.log.v1.Isolation":                      "as HostFacts.isolation",

@@ -117,6 +117,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"agent":                                          {File("agent").Digest},
 	"extra_hosts":                                    {"db:10.0.0.5"},
 	"blixard.v1.GuestOptions.dns":                    {"9.9.9.9"},
+	"blixard.v1.GuestOptions.devices":                {"/dev/fuse"},
 	"cap_drop":                                       {"ALL", "NET_RAW"},
 	"cap_add":                                        {"SYS_ADMIN"},
 	"tmpfs":                                          {"/run", "/data:size=1m"},
@@ -298,6 +299,11 @@ func (d fieldDrawer) skipsField(m protoreflect.Message, field protoreflect.Field
 		return true
 	}
 
+	namesContainer := field.FullName() == "blixard.log.v1.PowerOp.container" || field.Name() == "stopped_containers"
+	if namesContainer && (nameOf(m) != exploredContainer || d.IntN(2) == 0) { // as take_over
+		return true
+	}
+
 	// Most combinations of a network's fields are refused.
 	if field.Name() == "cidr6" && d.IntN(8) > 0 {
 		return true
@@ -391,18 +397,21 @@ func nameOf(m protoreflect.Message) string {
 
 // keptFields are the fields of DrawSpec that varyField must not replace, each with the reason.
 var keptFields = map[protoreflect.FullName]string{
-	"blixard.v1.VMSpec.process":      "an update changes nothing about what boots",
-	"blixard.v1.VMSpec.boot":         "as process",
-	"blixard.v1.VMSpec.nixos":        "as process",
-	"blixard.v1.VMSpec.flake":        "as process",
-	"blixard.v1.VMSpec.image":        "as process",
-	"blixard.v1.BootImage.program":   "as process",
-	"blixard.v1.VMSpec.hypervisor":   "the hosts have one for each kind",
-	"blixard.v1.VMSpec.on_host_loss": "it goes with the disks",
-	"blixard.v1.VMSpec.volumes":      "as on_host_loss",
-	"blixard.v1.VMSpec.shares":       "not every host has them",
-	"blixard.v1.VMSpec.interfaces":   "drawImage draws their kinds",
-	"blixard.v1.VMSpec.devices":      "as interfaces",
+	"blixard.v1.VMSpec.process":       "an update changes nothing about what boots",
+	"blixard.v1.VMSpec.boot":          "as process",
+	"blixard.v1.VMSpec.nixos":         "as process",
+	"blixard.v1.VMSpec.flake":         "as process",
+	"blixard.v1.VMSpec.image":         "as process",
+	"blixard.v1.VMSpec.pod":           "as process",
+	"blixard.v1.Pod.containers":       "as process",
+	"blixard.v1.BootImage.containers": "as process",
+	"blixard.v1.BootImage.program":    "as process",
+	"blixard.v1.VMSpec.hypervisor":    "the hosts have one for each kind",
+	"blixard.v1.VMSpec.on_host_loss":  "it goes with the disks",
+	"blixard.v1.VMSpec.volumes":       "as on_host_loss",
+	"blixard.v1.VMSpec.shares":        "not every host has them",
+	"blixard.v1.VMSpec.interfaces":    "drawImage draws their kinds",
+	"blixard.v1.VMSpec.devices":       "as interfaces",
 }
 
 // varyField redraws one field of a message, or of a nested message.

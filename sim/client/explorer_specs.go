@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // drawVMSpec draws a valid spec for an explorer's VM of that name. It begins with a spec of the ordinary clients.
@@ -43,7 +44,50 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 	if err := vmspec.ValidateVM(name, spec); err != nil {
 		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
 	}
-	return d.varySpec(name, spec)
+	spec = d.varySpec(name, spec)
+
+	// An update can't change the kind of a VM.
+	isPod := d.IntN(2) == 0
+	if present := d.w.Newest.VMs[name]; present != nil && d.IntN(8) > 0 {
+		isPod = bootspec.IsPod(present.Spec)
+	}
+	if isPod && spec.GetImage() != nil {
+		return d.drawPodOf(name, spec)
+	}
+	return spec
+}
+
+// drawPodOf returns a pod with the container of a spec and a second one, or the spec itself if that pod is invalid.
+func (d fieldDrawer) drawPodOf(name string, single *blixardv1.VMSpec) *blixardv1.VMSpec {
+	first := bootspec.WithSpec(&blixardv1.Container{Name: "a"}, single)
+	second := d.c.drawMember("side")
+	d.c.drawTies(second, []*blixardv1.Container{first})
+	second.Name = "b"
+	second.Labels = map[string]string{"a": chance.Pick(d.Rand, "b", "c")}
+	second.Annotations = map[string]string{"a": chance.Pick(d.Rand, "b", "c")}
+	second.Source = &blixardv1.Container_Image{Image: logv1.Clone(single.GetImage())}
+
+	pod := bootspec.SpecOf(single, &blixardv1.Container{})
+	pod.Source = &blixardv1.VMSpec_Pod{Pod: &blixardv1.Pod{Containers: []*blixardv1.Container{first, second}}}
+	if vmspec.ValidateVM(name, pod) != nil {
+		return single
+	}
+
+	pod = d.varySpec(name, pod)
+	if d.IntN(4) == 0 {
+		return resolved(pod)
+	}
+	return pod
+}
+
+// resolved returns a valid spec with files in place of the names of its images.
+func resolved(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	file := File(FileName(0))
+	config := &logv1.ContainerConfig{Entrypoint: []string{"/init"}}
+	spec, _ = vmspec.Resolve(spec, func(member bootspec.Member) (*blixardv1.VMSpec, *logv1.Error) {
+		return vmspec.WithImage(member.Spec, File(containerFile), config, &logv1.GuestKernel{Kernel: file, Initrd: file}), nil
+	})
+	return spec
 }
 
 // varySpec returns a valid spec with a few more secrets, devices and redrawn fields.
@@ -201,13 +245,10 @@ func (d fieldDrawer) drawContainerSpec(spec *blixardv1.VMSpec) *blixardv1.VMSpec
 	}
 	d.drawMounts(spec, image)
 
-	isResolved := d.IntN(4) == 0
-	if !isResolved {
-		return spec
+	if d.IntN(4) == 0 {
+		return resolved(spec)
 	}
-	file := File(FileName(0))
-	config := &logv1.ContainerConfig{Entrypoint: []string{"/init"}}
-	return vmspec.WithImage(spec, File(containerFile), config, &logv1.GuestKernel{Kernel: file, Initrd: file})
+	return spec
 }
 
 // drawMounts draws where a container mounts its files, shares and volumes.
@@ -223,5 +264,8 @@ func (d fieldDrawer) drawMounts(spec *blixardv1.VMSpec, image *blixardv1.Contain
 	for i, volume := range spec.Volumes {
 		volume.MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
 		volume.NoCopy = volume.MountPoint != "" && d.IntN(2) == 0
+		if volume.MountPoint != "" {
+			volume.Subpath = chance.Pick(d.Rand, "", "sub")
+		}
 	}
 }

@@ -186,6 +186,9 @@ func (p *Pool) Start() {
 	for range p.Workload.Copies {
 		p.startClient((*client).useCopies)
 	}
+	for range p.Workload.Pods {
+		p.startClient((*client).usePods)
+	}
 }
 
 // Resume continues the workload after a healing. The clients keep their revisions and credentials.

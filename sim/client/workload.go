@@ -24,6 +24,8 @@ type Workload struct {
 	Explorers int
 	// Containers is the number of clients that pull and run container images. They need Files.
 	Containers int
+	// Pods is the number of clients that run pods. They need Files.
+	Pods int
 	// Copies is the number of clients whose VMs and volumes have copies on other hosts. They need Files.
 	Copies int
 	// Maintenance is the share of their operations that verify, repair or recover a volume.

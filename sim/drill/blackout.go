@@ -26,7 +26,7 @@ const (
 // may start before its database, or wait much longer. A deploy then spreads the VMs, and leaves nothing for the next one.
 func drillBlackout(w *env, r *rand.Rand) {
 	user := deployer.NewUser(w.World, w.clients, w.clients.Workload.Deployers)
-	source := deployer.Source{Replicas: 3}
+	source := deployer.Source{Replicas: 3, Sharing: deployer.DrawSharing(r, w.clients.Workload)}
 	for _, options := range []rollout.Options{{Down: true, DeleteData: true}, {}} {
 		if !w.runDeploy(user, &deployer.Deploy{Source: source, Options: options}) {
 			return

@@ -15,13 +15,23 @@ import (
 const Deploy = "deploy"
 
 // drillDeploy deletes the project, deploys it, updates it, and rolls the update back. Each command must succeed if the VMs fit.
+// In a world with pods, two more deploys then regroup the services.
 func drillDeploy(w *env, r *rand.Rand) {
 	const mayBreak = false
 	user := deployer.NewUser(w.World, w.clients, w.clients.Workload.Deployers)
 	commands := []rollout.Options{{Down: true, DeleteData: true}, {}, {Prune: true}, {Rollback: true}}
+	if w.clients.Workload.Pods > 0 {
+		commands = append(commands, rollout.Options{}, rollout.Options{})
+	}
 
+	var sharing deployer.Sharing
 	for _, options := range commands {
-		if !w.runDeploy(user, &deployer.Deploy{Source: deployer.DrawSource(r, mayBreak), Options: options}) {
+		if !options.Prune { // the update that is rolled back must keep the pods
+			sharing = deployer.DrawSharing(r, w.clients.Workload)
+		}
+		source := deployer.DrawSource(r, mayBreak)
+		source.Sharing = sharing
+		if !w.runDeploy(user, &deployer.Deploy{Source: source, Options: options}) {
 			return
 		}
 	}
@@ -39,7 +49,7 @@ func (w *env) runDeploy(user *deployer.User, deploy *deployer.Deploy) bool {
 		lackedRoom = lackedRoom || w.projectLacksRoom()
 		return deploy.Ended
 	})
-	if w.IsOver() || lackedRoom {
+	if w.IsOver() || lackedRoom || deploy.LacksRoom {
 		return false
 	}
 

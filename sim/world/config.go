@@ -73,6 +73,7 @@ type Rates struct {
 	ShimSlow, ForkFails, BootHangs, BootSlow, EarlyExit, LateExit float64
 	Deaf, Greedy, SlowKill, Zombie, Orphan                        float64
 	ShimStalls, FreezerFails                                      float64 // in a suspension: see suspension.go
+	ContainerFails                                                float64 // in a pod: see pod.go
 
 	// Hypervisors and migrations.
 	PauseFails, APIHangs, ReplyLost, PortTaken float64

@@ -212,6 +212,13 @@ type (
 	GuestHandedOver struct{ Guest *Guest }
 	// GuestTakenOver follows GuestStarted on the target of a migration.
 	GuestTakenOver struct{ Guest *Guest }
+	// ContainerStarted has a container of a pod whose attempt has just begun.
+	ContainerStarted struct {
+		Guest     *Guest
+		Container *Container
+	}
+	// ContainerEnded has one whose attempt has just ended.
+	ContainerEnded ContainerStarted
 	// TemplateSaved has a machine that has created a template.
 	TemplateSaved struct{ Machine *Machine }
 	// BootReported follows each change of Guest.Boot.
@@ -318,6 +325,8 @@ func (MemoryUsed) isEvent()       {}
 func (GuestResumed) isEvent()     {}
 func (GuestHandedOver) isEvent()  {}
 func (GuestTakenOver) isEvent()   {}
+func (ContainerStarted) isEvent() {}
+func (ContainerEnded) isEvent()   {}
 func (BootReported) isEvent()     {}
 func (TemplateSaved) isEvent()    {}
 func (TemplateLoaded) isEvent()   {}

@@ -29,11 +29,29 @@ func (d *Daemon) startProbe(a vmm.Action) {
 	timeout := time.Duration(float64(a.Health.TimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, timeout/2)
 	dir, ok := m.Dirs.Get(a.Instance.UID)
-	fails := !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.IllUntil > w.Now || (dir.Guest.Flaky && dir.Guest.FailedProbes == 0)
+	fails := !ok || dir.Guest == nil || dir.Guest.failsProbe(a.Container)
 	if fails {
 		after = int64(timeout)
 	}
 	w.push(queued{at: w.Now + after, kind: evProbed, m: m, owner: d.PID, ref: probe{a, w.Now, w.Now + int64(timeout), fails}})
+}
+
+// failsProbe reports whether a probe that begins now fails. member is a container, or "" for the whole guest.
+func (g *Guest) failsProbe(member string) bool {
+	now := g.Machine.w.Now
+	if c := g.Container(member); c != nil {
+		return g.isSickAt(now) || c.isSickAt(now) || !c.Ready
+	}
+	return g.isSickAt(now) || (g.Flaky && g.FailedProbes == 0)
+}
+
+// MemberListens is Listens for a container, or with the empty name for the whole guest.
+func (g *Guest) MemberListens(member string) bool {
+	if member == "" {
+		return g.Listens()
+	}
+	c := g.Container(member)
+	return c != nil && c.Ready && g.Machine.w.Now >= c.listensAt
 }
 
 // Listens reports whether the program of a guest has opened its port, which takes up to 3 s.
@@ -59,7 +77,7 @@ func (d *Daemon) inspectGuest(a vmm.Action, deadline int64) {
 		return
 	case isFrozen:
 		done.Err = "no answer in time"
-	case guest != nil && guest.Listens():
+	case guest != nil && guest.MemberListens(a.Container):
 		done.Sockets = vmm.Sockets{Listening: []uint16{80}, Connections: d.Machine.Rand.IntN(3)}
 	}
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})
@@ -90,14 +108,26 @@ func (d *Daemon) finishProbe(p probe) {
 
 	// A probe counts against a suspended guest only if it would have failed anyway.
 	if ok && dir.Guest != nil && (p.fails || !dir.Guest.WasSuspendedSince(p.at)) {
-		dir.Guest.countProbe(p.action.Health, done)
+		dir.Guest.countProbe(p.action, done)
 	}
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})
 }
 
-// countProbe records the result of a probe. Failures during the start period count only after a
+// countProbe records the result of a probe for its member.
+func (g *Guest) countProbe(a vmm.Action, d vmm.Done) {
+	c := g.Container(a.Container)
+	if c == nil {
+		g.countResult(a.Health, d, g.Machine.BootTime()-g.ReadyAt)
+		return
+	}
+
+	c.countResult(a.Health, d, int64(float64(g.Machine.w.Now-c.readyAt)*g.Machine.Clock.Rate))
+	c.WasHealthy = c.WasHealthy || c.answered
+}
+
+// countResult records the result of a probe of a member that has been ready for age. Failures during the start period count only after a
 // first success. Failures that the host may have caused never count.
-func (g *Guest) countProbe(h *blixardv1.Health, d vmm.Done) {
+func (g *guestHealth) countResult(h *blixardv1.Health, d vmm.Done, age int64) {
 	const late = int64(time.Second) // the daemon may get the result this much later
 	g.FailureThreshold = h.GetUnhealthyThreshold()
 	if h.GetCommand() != nil {
@@ -107,13 +137,13 @@ func (g *Guest) countProbe(h *blixardv1.Health, d vmm.Done) {
 	case d.Err == "":
 		g.FailedProbes = 0
 		g.answered = true
-	case d.Unknown, !g.answered && g.Machine.BootTime()-g.ReadyAt+late < int64(h.StartPeriodMs())*int64(time.Millisecond):
+	case d.Unknown, !g.answered && age+late < int64(h.StartPeriodMs())*int64(time.Millisecond):
 	default:
 		g.FailedProbes++
 	}
 }
 
-// guestHealth decides the results of the health probes of a guest, and records them.
+// guestHealth decides the results of the health probes of a guest or a container, and records them.
 type guestHealth struct {
 	Unhealthy bool // fails all probes
 	// Probes fail until IllUntil. FailedProbes is an upper bound of the consecutive failures, and
@@ -123,3 +153,5 @@ type guestHealth struct {
 	Flaky                          bool // fails each probe after a passed one
 	answered                       bool // a probe has succeeded
 }
+
+func (g *guestHealth) isSickAt(now int64) bool { return g.Unhealthy || g.IllUntil > now }

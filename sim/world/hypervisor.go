@@ -254,11 +254,14 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 		}
 		if dir != nil && dir.Guest != nil && dir.Shim != nil && !dir.Guest.ignoresShutdown {
 			dir.AskedToStop = dir.Guest.Instance
+			dir.Guest.stopContainers()
 			dir.Guest.exitIn(chance.Uniform(m.Rand, 50*time.Millisecond, 4*time.Second))
 		}
 		d.finishAction(o.uid, a.ID, "")
 	case vmm.Pause, vmm.Resume:
 		d.pauseVM(a, dir)
+	case vmm.StartContainer, vmm.StopContainer:
+		d.orderContainer(a, dir)
 	case vmm.Balloon:
 		d.balloonVM(a, dir)
 	case vmm.Snapshot:
@@ -355,6 +358,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.lastBoot = nil
 	dir.TemplateStart = TemplateStart{}
 	dir.recordBootMemory(a)
+	dir.recordPod(a.Assignment)
 	dir.SpecGeneration = a.Assignment.GetSpecGeneration()
 	dir.forks = a.Assignment.GetSpec().GetProcess() != nil
 	dir.start = &shim.Start{

@@ -284,6 +284,7 @@ func (g *Guest) completeTransfer(s *Transfer, to *Guest) {
 	to.MemoryMiB = g.MemoryMiB
 	to.Greedy = g.Greedy
 	to.Boot = g.Boot
+	to.loadContainers(g.Containers)
 	Emit(w, BootReported{to})
 	if s.disks == 0 && !mutant.On("MirrorUnsettled") { // flush the mirrors
 		to.mirrorDisks(g.CurrentData())

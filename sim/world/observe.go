@@ -110,6 +110,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		r.Liveness = vmm.Alive
 		g := dir.Guest
 		r.Ready = g != nil && g.Ready && !g.Dying && g.Incoming == 0 && dir.HandedOver == 0
+		r.Pod = m.reportPod(dir)
 		r.Suspension = dir.suspension
 		r.HandedOver = dir.HandedOver
 		switch {

@@ -51,6 +51,8 @@ type Dir struct {
 	Nix            vmm.Runners
 	dirRestore
 	nets []*logv1.InterfaceConfig
+	// Pod has the containers of the newest start, without their states; nil for another VM.
+	Pod *vmm.Pod
 	// devices are those of the newest start.
 	devices []*logv1.Device
 	// From instance.json: whether Receive started the instance, and the migration that it was handed
@@ -150,6 +152,7 @@ type Guest struct {
 	guestHealth
 	guestFreezer
 	guestBoot
+	guestAgent
 	ReadyAt        int64 // when it was up, by the clock of its machine
 	pausedAt       int64
 	AwaitsResume   bool   // has loaded a snapshot's memory, but not resumed yet
@@ -406,6 +409,7 @@ func (s *Shim) forkGuest() {
 	s.Dir.Ran = true
 	m.Guests = append(m.Guests, g)
 	g.expectBootReport()
+	g.startAgent()
 	if s.Dir.TemplateStart.loading != nil {
 		g.startBootLoad()
 		s.queueInput(shim.Input{Kind: shim.Forked, PID: int(g.pid)})

@@ -2,6 +2,7 @@ package world
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -29,6 +30,7 @@ type Snapshot struct {
 	WhyNoMemory  string            // Memory is then only the moment of the pause
 	readOnly     map[string]uint64 // by disk: the content of the read-only volumes, in place of Disk
 	memoryMiB    uint64            // after ballooning
+	containers   []Container
 }
 
 // snapshotSave is a Snapshot under way.
@@ -87,6 +89,7 @@ func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 	}
 	s.memory = g.CurrentData()
 	s.saved.memoryMiB = g.MemoryMiB
+	s.saved.containers = slices.Clone(g.Containers)
 	s.saved.Runner = g.Runner
 	if nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		s.saved.WhyNoMemory = "the runner can't save memory"
@@ -236,6 +239,7 @@ func (m *Machine) removeIncompleteSnapshots() {
 func (g *Guest) startLoad() {
 	m := g.Machine
 	g.MemoryMiB = g.Dir.FromSnapshot.memoryMiB
+	g.loadContainers(g.Dir.FromSnapshot.containers)
 	g.AwaitsResume = true
 	g.Paused = true
 	g.snapshotMemory = g.Dir.FromSnapshot.Memory

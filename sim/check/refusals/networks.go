@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // networkOp has the refusals for the operations on networks and floating addresses.
@@ -139,8 +140,10 @@ func (p *prediction) interfaces(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule)
 			p.attachment(vm, spec, nic, rule)
 		}
 	}
-	for _, wanted := range portsIn(spec) {
-		p.port(vm, spec, wanted)
+	for _, member := range bootspec.Members(spec) {
+		for _, wanted := range portsIn(member.Spec) {
+			p.port(vm, member.Spec, wanted)
+		}
 	}
 }
 

@@ -6,10 +6,13 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // maxPorts is the number of ports that a VM of an editor may publish (docs/networks.md).
@@ -62,13 +65,15 @@ func (r ports) sharesAddress(o ports) bool {
 	return a == b || (hasWildcard && a.Is4() == b.Is4())
 }
 
-// hasPublisher reports whether a VM publishes matching ports. A VM that is stopped or being deleted publishes none.
+// hasPublisher reports whether a member of a VM publishes matching ports. A VM that is stopped or being deleted publishes none.
 func (p *prediction) hasPublisher(matches func(*logv1.VM, ports) bool) bool {
 	return p.anyVM(func(vm *logv1.VM) bool {
 		if vm.Deallocated || vm.Deleting {
 			return false
 		}
-		return slices.ContainsFunc(portsIn(vm.Spec), func(r ports) bool { return matches(vm, r) })
+		return slices.ContainsFunc(record.Members(vm), func(member *logv1.VM) bool {
+			return slices.ContainsFunc(portsIn(member.Spec), func(r ports) bool { return matches(member, r) })
+		})
 	})
 }
 
@@ -93,15 +98,17 @@ func (p *prediction) portRights(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	rule(text.PortIsPrivileged, slices.ContainsFunc(portsIn(spec), isNewAndPrivileged))
 	rule(text.TooManyPorts, countPorts(spec) > max(maxPorts, countPorts(vm.Spec)))
 
-	joinsService := differs(spec.GetService(), vm.Spec.GetService())
-	isPrivilegedReplica := func(other *logv1.VM) bool {
-		if other.Spec.Service != spec.Service || other.Deleting {
-			return false
+	for _, service := range vmspec.Services(spec) {
+		hasPrivilegedReplica := func(other *logv1.VM) bool {
+			return !other.Deleting && slices.ContainsFunc(bootspec.Members(other.Spec), func(member bootspec.Member) bool {
+				hasRights := len(other.Spec.AttachedShares()) > 0 || slices.ContainsFunc(portsIn(member.Spec), isPrivileged)
+				return member.Spec.Service == service && hasRights
+			})
 		}
-		return len(other.Spec.AttachedShares()) > 0 || slices.ContainsFunc(portsIn(other.Spec), isPrivileged)
+		joinsService := !slices.Contains(vmspec.Services(vm.Spec), service)
+		p.may(text.ServiceIsPrivileged, joinsService)
+		rule(text.ServiceIsPrivileged, joinsService && p.anyVM(hasPrivilegedReplica))
 	}
-	p.may(text.ServiceIsPrivileged, joinsService)
-	rule(text.ServiceIsPrivileged, joinsService && p.anyVM(isPrivilegedReplica))
 }
 
 // port has the refusals for one range of a spec. A range that the VM has already must be checked again only for a start.

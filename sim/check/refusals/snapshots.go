@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // snapshotOp has the refusals for the operations on snapshots.
@@ -47,6 +48,7 @@ func (p *prediction) createSnapshot(op *logv1.CreateSnapshotOp) {
 		return g.SpecGeneration == vm.Status.SpecGeneration && vmspec.WhyNoSnapshot(g.Spec) == ""
 	}
 	p.must(text.CannotSnapshot, runsOlder && !p.anyEarlier(vm, isRunningAndSupported))
+	p.must(text.CannotSnapshot, runsOlder && vm.RestartWhenBuilt && bootspec.IsPod(vm.Spec))
 
 	host := p.Node(vm.Placement.GetNodeId())
 	p.may(text.CannotSnapshot, runsOlder || len(vm.Placement.GetDevices()) > 0 || mayLackCapability(vm, host))

@@ -40,7 +40,7 @@ func (p *prediction) update(op *logv1.UpdateVMOp) {
 	p.must(text.VMSpecChanged, differs(op.SpecGeneration, vm.SpecGeneration))
 	p.lease(spec)
 	p.resolvedSpec(spec, vm)
-	p.replacedSpec(vm, spec)
+	p.replacedSpec(vm, withDevices(spec))
 }
 
 func (p *prediction) rollback(op *logv1.RollbackVMOp) {
@@ -98,7 +98,7 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
 		p.may(text.StartDoesNotFit, vm.Placement != nil)
 		p.resources(allocated(vm), spec, p.may)
 	}
-	if vm.WrittenSpec.GetImage() != nil { // the VM keeps the volumes of its images
+	if vmspec.NamesImages(vm.WrittenSpec) { // the VM keeps the volumes of its images
 		mounts := slices.Concat(spec.GetVolumes(), vm.Spec.Volumes)
 		for _, earlier := range p.History(vm.Name) {
 			mounts = append(mounts, earlier.Spec.Volumes...)
@@ -110,7 +110,7 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
 // specDuringMove has the refusals for a spec that would tie a VM to a host while it moves or leaves.
 func (p *prediction) specDuringMove(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	hasSecondHost := vm.Migration.GetOther() != nil
-	mayHaveVolumes := len(vm.Volumes) > 0 || spec.GetCopies() > 1 || spec.GetImage() != nil
+	mayHaveVolumes := len(vm.Volumes) > 0 || spec.GetCopies() > 1 || vmspec.NamesImages(spec)
 	rule(text.VolumesWhileMoving, hasSecondHost && vm.Placement != nil && len(spec.GetVolumes()) > 0)
 	p.may(text.VolumesWhileMoving, hasSecondHost && mayHaveVolumes)
 
@@ -126,7 +126,11 @@ func (p *prediction) mayWaitForHost(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
 	}
 
 	// The unnamed volumes of an image keep a VM on its host in spite of replace (docs/images.md).
-	image := spec.GetImage()
+	return slices.ContainsFunc(bootspec.Members(spec), func(member bootspec.Member) bool { return p.mayGetVolumes(vm, member.Spec.GetImage()) })
+}
+
+// mayGetVolumes reports whether a VM may have unnamed volumes with an image, which may be nil.
+func (p *prediction) mayGetVolumes(vm *logv1.VM, image *blixardv1.ContainerImage) bool {
 	if image == nil {
 		return false
 	}
@@ -159,6 +163,7 @@ func (p *prediction) takenAway(vm *logv1.VM, spec *blixardv1.VMSpec) {
 		return
 	}
 
+	p.may(text.ContainerNeedsRestart, bootspec.IsPod(vm.Spec))
 	takesFromGuest := p.anyEarlier(vm, func(g *logv1.Generation) bool {
 		return g.SpecGeneration == vm.Status.GetSpecGeneration() && newest.TakesAway(g.Spec, spec)
 	})

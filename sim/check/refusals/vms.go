@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // vmOp has the refusals for the operations on VMs.
@@ -29,6 +30,7 @@ func (p *prediction) vmOp(op proto.Message) {
 	case *logv1.PowerOp:
 		vm := p.VM(op.Name)
 		p.must(text.VMDeleting, vm.GetDeleting())
+		p.containerPower(vm, op)
 		if vm != nil && op.Run {
 			p.start(vm)
 			p.newDisks(vm, op.NewDisks)
@@ -42,13 +44,38 @@ func (p *prediction) vmOp(op proto.Message) {
 	}
 }
 
+// containerPower has the refusals for a start or a stop that may concern single containers. The VM may be nil.
+func (p *prediction) containerPower(vm *logv1.VM, op *logv1.PowerOp) {
+	order := newest.OrderOf(vm, op.Container)
+	p.must(text.ContainerNotFound, op.Container != "" && order == nil)
+	p.must(text.VMRestoring, op.Container != "" && vm.GetRestore() != nil && !vm.Restore.Clone)
+	p.must(text.PodPaused, vm.GetPaused() && order != nil && op.Restart && !record.HasEnded(vm))
+	p.may(text.PodPaused, vm.GetPaused() && bootspec.IsPod(vm.Spec))
+}
+
 func (p *prediction) createVM(op *logv1.CreateVMOp) {
-	p.newVM(op.Name, &logv1.VM{Deallocated: op.Stopped}, op.Spec)
+	p.newVM(op.Name, &logv1.VM{Deallocated: op.Stopped}, withDevices(op.Spec))
 	p.resolvedSpec(op.Spec, nil)
 	if op.TakeOver != nil {
 		host := p.targetHost(op.TakeOver.Node)
 		p.may(text.NotEnoughDisk, op.Spec.GetFlake().GetConfig().DiskMiB() > freeMiB(host))
 	}
+}
+
+// withDevices returns the written spec of a pod with the devices of its containers as those of the VM, and any other as it is.
+func withDevices(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	if spec.GetPod() == nil {
+		return spec
+	}
+
+	spec = logv1.Shallow(spec)
+	for _, container := range spec.GetPod().Containers {
+		spec.Volumes = append(spec.Volumes, container.Volumes...)
+		spec.Shares = append(spec.Shares, container.Shares...)
+		spec.Secrets = append(spec.Secrets, container.Secrets...)
+		spec.Interfaces = append(spec.Interfaces, container.Interfaces...)
+	}
+	return spec
 }
 
 // newVM has the refusals that a creation and a clone share. blank stands for the new VM before it has its spec.
@@ -96,22 +123,28 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM) {
 		p.must(text.DiskBelowImage, isTooSmall && !isBeforeUpload)
 	}
 
-	image := spec.GetImage()
-	if image == nil {
-		return
+	for _, member := range bootspec.Members(spec) {
+		if image := member.Spec.GetImage(); image != nil {
+			for _, file := range image.Files {
+				p.must(text.ArtifactMissing, isMissing(file.Source))
+			}
+			p.resolvedImage(image, old, member.Name)
+		}
 	}
-	for _, file := range image.Files {
-		p.must(text.ArtifactMissing, isMissing(file.Source))
-	}
+}
 
-	keepsImage := old.GetWrittenSpec().GetImage().GetReference() == image.Reference && !p.cmd.GetUpdateVm().GetResolveImage()
+// resolvedImage has the refusals for the image of one member.
+func (p *prediction) resolvedImage(image *blixardv1.ContainerImage, old *logv1.VM, member string) {
+	keepsImage := record.Member(old, member).GetWrittenSpec().GetImage().GetReference() == image.Reference && !p.cmd.GetUpdateVm().GetResolveImage()
 	isImage := func(a *logv1.ArtifactRecord) bool { return a.Container != nil && hasName(a, image.Reference) }
 	p.must(text.ContainerMissing, !keepsImage && !newest.Any(p.Records, isImage))
 
-	keepsKernel := old.GetSpec().GetBoot().GetProgram() != nil
+	keepsKernel := bootspec.HasPrograms(old.GetSpec().GetBoot())
 	p.must(text.GuestKernelMissing, !keepsKernel && len(p.kernels()) == 0)
 	p.may(text.ContainerHasNoCommand, len(image.Args) == 0)
-	p.may(text.UnnamedVolumeUnused, len(old.GetSpec().GetVolumes()) > 0)
+	hasVolumes := len(old.GetSpec().GetVolumes()) > 0
+	p.may(text.UnnamedVolumeUnused, hasVolumes && member == "")
+	p.may(text.ContainerVolumeUnused, hasVolumes && member != "")
 }
 
 // resources has the refusals for the secrets, volumes and interfaces that a spec gives a VM.

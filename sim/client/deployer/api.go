@@ -9,12 +9,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 var errGone = errors.New("the VM does not exist")
@@ -35,7 +37,7 @@ func (d *Deploy) Plan(view *cluster.State) (*rollout.Plan, error) {
 }
 
 // Rehearse adds the moves and the forecasts to a plan. Unlike the command, a simulated user also executes a plan with
-// changes that the cluster would refuse, so the outcomes are left empty.
+// changes that the cluster would refuse, except for a refused pod: see refusedPod.
 func Rehearse(plan *rollout.Plan, view *cluster.State) {
 	_ = plan.Rehearse(func(req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) {
 		rehearsal := rehearse.New(view.Freeze())
@@ -43,8 +45,13 @@ func Rehearse(plan *rollout.Plan, view *cluster.State) {
 		for _, change := range req.Changes {
 			fields := change.ProtoReflect()
 			request := fields.Get(fields.WhichOneof(fields.Descriptor().Oneofs().ByName("request"))).Message().Interface()
-			rehearsal.Try(operationOf(request).Command)
-			resp.Outcomes = append(resp.Outcomes, &blixardv1.VMOutcome{})
+			result := rehearsal.Try(operationOf(request).Command)
+
+			outcome := &blixardv1.VMOutcome{Node: result.Node, NoHostReason: result.NoHost}
+			if result.Refusal != nil {
+				outcome.Refusal = &blixardv1.Error{MessageKey: result.Refusal.Reason}
+			}
+			resp.Outcomes = append(resp.Outcomes, outcome)
 		}
 
 		resp.Moves, resp.HostLosses = resource.ForecastGroup(rehearsal, req)
@@ -97,9 +104,10 @@ func readCluster(view *cluster.State, project *rollout.Project) *rollout.Cluster
 
 // observe answers a WaitVM without a timeout.
 func observe(view *cluster.State, req *blixardv1.WaitVMRequest) rollout.Result {
-	vm := view.VM(req.Name)
+	name, container := bootspec.SplitName(req.Name)
+	vm := view.VM(name)
 	isReplaced := req.Uid != "" && vm.GetUid() != req.Uid
-	if vm == nil || isReplaced {
+	if record.Member(vm, container) == nil || isReplaced {
 		if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED {
 			return rollout.Result{}
 		}
@@ -107,11 +115,11 @@ func observe(view *cluster.State, req *blixardv1.WaitVMRequest) rollout.Result {
 	}
 
 	shown := view.Shown(vm)
-	done, refusal := resource.Fulfils(shown, req.Condition, req.Revision)
+	done, refusal := resource.MemberFulfils(shown, container, req.Condition, req.Revision)
 	if refusal != nil {
 		refusal.Reason = "" // the trace has only the message, which describes a failed wait completely
 	}
-	return rollout.Result{VM: resource.VMIn(view, shown), TimedOut: !done, Err: asError(refusal)}
+	return rollout.Result{VM: resource.Member(resource.VMIn(view, shown), container), TimedOut: !done, Err: asError(refusal)}
 }
 
 // getVM answers a GetVM.
@@ -147,7 +155,7 @@ func operationOf(req proto.Message) *client.Operation {
 func logMessageOf(req proto.Message) proto.Message {
 	switch req := req.(type) {
 	case *blixardv1.CreateVMRequest:
-		return &logv1.CreateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec)}
+		return &logv1.CreateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec), StoppedContainers: req.StoppedContainers}
 	case *blixardv1.UpdateVMRequest:
 		if req.Spec == nil {
 			return &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: req.Name}
@@ -156,7 +164,8 @@ func logMessageOf(req proto.Message) proto.Message {
 	case *blixardv1.MigrateVMRequest:
 		return &logv1.MigrateVMOp{Name: req.Name, To: req.Node, Offline: req.Offline}
 	case *blixardv1.RestartVMRequest:
-		return &logv1.PowerOp{Name: req.Name, Run: true, Restart: true}
+		name, container := bootspec.SplitName(req.Name)
+		return &logv1.PowerOp{Name: name, Container: container, Run: true, Restart: true}
 	case *blixardv1.RollbackVMRequest:
 		return &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}
 	case *blixardv1.DeleteVMRequest:
@@ -181,6 +190,7 @@ func logMessageOf(req proto.Message) proto.Message {
 // updateOf returns the operation for an update of the whole spec, or of the fields in its mask.
 func updateOf(req *blixardv1.UpdateVMRequest) *logv1.UpdateVMOp {
 	op := &logv1.UpdateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec), Restart: req.Restart, ResolveImage: req.ResolveImage}
+	op.StoppedContainers = req.StoppedContainers
 	for _, path := range req.UpdateMask {
 		if field, isOfSpec := strings.CutPrefix(path, "spec."); isOfSpec {
 			op.Merge = true

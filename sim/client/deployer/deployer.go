@@ -44,6 +44,8 @@ type Deploy struct {
 	// Ended is set at any end, and Finished if the rollout has reached its last step.
 	Ended, Finished bool
 	Failure         *rollout.Error
+	// LacksRoom is set if the deploy has not begun, because a pod does not fit.
+	LacksRoom bool
 
 	user           *User
 	then           func()
@@ -75,7 +77,7 @@ func NewUser(w *world.World, pool *client.Pool, number int) *User {
 func Start(w *world.World, pool *client.Pool) (resume func()) {
 	var idleUsers []*randomUser
 	for i := range pool.Workload.Deployers {
-		u := &randomUser{User: NewUser(w, pool, i), rand: w.Stream(fmt.Sprint("deploys", i)), idle: &idleUsers}
+		u := &randomUser{User: NewUser(w, pool, i), rand: w.Stream(fmt.Sprint("deploys", i)), workload: pool.Workload, idle: &idleUsers}
 		u.scheduleDeploy()
 	}
 
@@ -90,9 +92,10 @@ func Start(w *world.World, pool *client.Pool) (resume func()) {
 // A randomUser runs one random deploy after the other.
 type randomUser struct {
 	*User
-	rand   *rand.Rand
-	source Source         // of the last deploy
-	idle   *[]*randomUser // the list that the user joins when the faults have ended
+	rand     *rand.Rand
+	workload *client.Workload
+	source   Source         // of the last deploy
+	idle     *[]*randomUser // the list that the user joins when the faults have ended
 }
 
 func (u *randomUser) scheduleDeploy() {
@@ -114,6 +117,7 @@ func (u *randomUser) drawDeploy() *Deploy {
 	isFirst := u.source.Replicas == 0
 	if isFirst || r.IntN(3) > 0 { // otherwise the user repeats the command
 		u.source = DrawSource(r, mayBreak)
+		u.source.Sharing = DrawSharing(r, u.workload)
 	}
 
 	kind := r.IntN(12)
@@ -216,6 +220,13 @@ func (d *Deploy) startRollout(view *cluster.State) {
 	w := d.user.w
 	w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
 	Rehearse(plan, view)
+	if pod := refusedPod(plan); pod != nil {
+		w.TraceText(nil, "deploy: "+pod.Name+" is refused: "+pod.Outcome.Refusal.GetMessageKey()+pod.Outcome.NoHostReason)
+		d.LacksRoom = pod.Outcome.NoHostReason != "" || pod.Outcome.Refusal.MessageKey == text.UpdateDoesNotFit.Name
+		d.release("DeployRefused")
+		return
+	}
+
 	d.hosts = view.HostCount()
 	world.Emit(w, Planned{Deploy: d})
 	d.rollout = rollout.New(plan)
@@ -281,6 +292,12 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 
 // finish checks the result of a rollout that has reached its end, and releases the lock.
 func (d *Deploy) finish(view *cluster.State) {
+	if d.plan.OnlyGathers() && d.rollout.Failure == nil {
+		d.user.w.CountEvent("DeployGathers")
+		d.startRollout(view)
+		return
+	}
+
 	d.Finished = true
 	d.Failure = d.rollout.Failure
 	d.checkResult(view)
@@ -329,7 +346,7 @@ func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollou
 func resultOf(op *client.Operation) rollout.Result {
 	res := rollout.Result{Err: asError(op.Error)}
 	if op.VM != nil {
-		res.VM = resource.VM(op.VM, noName)
+		res.VM = resource.Member(resource.VM(op.VM, noName), op.Command.GetPower().GetContainer())
 	}
 	return res
 }

@@ -62,6 +62,7 @@ func (d *Deploy) refusalRules(view *cluster.State) []refusalRule {
 		return []refusalRule{
 			{obstacle: rollout.NothingToRollBack, may: len(vms) == 0, must: len(vms) == 0},
 			{obstacle: rollout.GenerationIsGone, may: lacksSpec},
+			{obstacle: rollout.PodHasChanged, may: slices.ContainsFunc(vms, hasSharingService)},
 		}
 	}
 	if d.Options.Down {
@@ -72,7 +73,8 @@ func (d *Deploy) refusalRules(view *cluster.State) []refusalRule {
 	firstWeb := view.VM(Web + "-1")
 	isDBDown := db != nil && (!db.Run || db.Paused)
 	isAnyVMDeleting := slices.ContainsFunc(vms, (*logv1.VM).GetDeleting)
-	isDataDeleting := view.Volume(projectName).GetDeleting()
+	isDeleting := func(volume string) bool { return view.Volume(volume).GetDeleting() }
+	isDataDeleting := isDeleting(projectName) || slices.ContainsFunc(sharingServices, isDeleting)
 	return []refusalRule{
 		{obstacle: rollout.VMIsDeleting, may: isAnyVMDeleting, must: db.GetDeleting() || firstWeb.GetDeleting()},
 		{obstacle: rollout.VolumeIsDeleting, may: isDataDeleting || isAnyVMDeleting, must: isDataDeleting},
@@ -138,6 +140,7 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	d.checkRepetition(view)
 	if !d.Options.Rollback {
 		d.checkVersions(view)
+		d.checkPods(view)
 	}
 }
 
@@ -207,7 +210,7 @@ func (d *Deploy) checkVersions(view *cluster.State) {
 	found := 0
 	for _, vm := range projectVMs(view) {
 		service := ServiceOf(vm)
-		if service == Nix && mayLeaveNix {
+		if hasSharingService(vm) || (service == Nix && mayLeaveNix) {
 			continue
 		}
 		found++

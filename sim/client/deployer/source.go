@@ -38,6 +38,7 @@ type Source struct {
 	// Entangled gives the web server ports, a second secret that the database shares, and a dependency on the flake.
 	// An update of the database then restarts the web server.
 	Entangled bool
+	Sharing   Sharing
 }
 
 // DrawSource returns a random source, whose services work unless mayBreak is set.
@@ -131,6 +132,9 @@ func (s Source) project() *rollout.Project {
 	if s.Nix != 0 {
 		project.Services = append(project.Services, &rollout.Service{Name: Nix, Spec: newFlakeSpec(s.Nix)})
 	}
+	if s.Sharing != (Sharing{}) {
+		s.addSharingServices(project)
+	}
 	return project
 }
 
@@ -183,7 +187,7 @@ func missingImages(view *cluster.State) (ops []*client.Operation) {
 	return ops
 }
 
-// ServiceOf returns the service of a VM of the project, or "".
+// ServiceOf returns the service of a VM of the project, or "". Those of pods.go don't count.
 func ServiceOf(vm *logv1.VM) string {
 	const replicaSuffix = "-1234" // the characters of -1 to -4
 	switch name := strings.TrimRight(vm.GetName(), replicaSuffix); name {
@@ -194,7 +198,7 @@ func ServiceOf(vm *logv1.VM) string {
 }
 
 // IsOfProject reports whether a VM has a name of the project.
-func IsOfProject(vm *logv1.VM) bool { return ServiceOf(vm) != "" }
+func IsOfProject(vm *logv1.VM) bool { return ServiceOf(vm) != "" || hasSharingService(vm) }
 
 // breakGuest makes a guest with the broken version unhealthy.
 func breakGuest(w *world.World, g *world.Guest) {

@@ -2,36 +2,63 @@ package newest
 
 import (
 	"cmp"
+	"slices"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // HasDefaults reports whether spec has the written values, and otherwise the defaults of docs/vms.md.
 func HasDefaults(written, spec *blixardv1.VMSpec) bool {
+	vcpus, memoryMiB := defaultSize(written)
+	hasSize := spec.Vcpus == vcpus && spec.MemoryMiB() == memoryMiB
+	hasPolicies := spec.OnUpdate == cmp.Or(written.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START) &&
+		spec.Prebuild == written.Prebuild && spec.Backup == written.Backup
+	return hasSize && hasPolicies && slices.EqualFunc(bootspec.Members(written), bootspec.Members(spec), hasMemberDefaults)
+}
+
+// defaultSize returns the vCPUs and the memory of the VM for a written spec.
+func defaultSize(written *blixardv1.VMSpec) (vcpus uint32, memoryMiB uint64) {
 	flake := written.GetFlake().GetConfig()
-	h := written.Health
-	full := spec.Health
-	grace := uint32(20_000)
-	if written.GetNixos() != nil || written.GetFlake() != nil {
-		grace = 150_000
+	containers := written.GetPod().GetContainers()
+	for _, container := range containers {
+		vcpus = max(vcpus, container.Vcpus)
+		memoryMiB += cmp.Or(container.MemoryBytes/blixardv1.MiB, 512)
 	}
-	memory := cmp.Or(written.MemoryMiB(), flake.MemoryMiB(), 512)
-	interval := uint32(10_000)
-	startPeriod := uint32(30_000)
-	if written.GetImage() != nil { // docs/run.md
-		memory += 96 + memory/32 + min(memory/32, 128) + 2*uint64(spec.Vcpus-1)
+
+	vcpus = cmp.Or(written.Vcpus, flake.GetVcpus(), vcpus, 1)
+	memoryMiB = cmp.Or(written.MemoryMiB(), flake.MemoryMiB(), memoryMiB, 512)
+	if vmspec.NamesImages(written) { // docs/run.md
+		memoryMiB += 96 + memoryMiB/32 + min(memoryMiB/32, 128) + 2*uint64(vcpus-1) + 4*uint64(len(containers))
 	}
+	return vcpus, memoryMiB
+}
+
+func hasMemberDefaults(written, member bootspec.Member) bool {
+	graceMs := uint32(20_000)
+	if written.Spec.GetNixos() != nil || written.Spec.GetFlake() != nil {
+		graceMs = 150_000
+	}
+	return member.Spec.RestartPolicy == cmp.Or(written.Spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
+		member.Spec.StopGraceMs() == cmp.Or(written.Spec.StopGraceMs(), graceMs) &&
+		hasHealthDefaults(written.Spec.Health, member.Spec.Health)
+}
+
+func hasHealthDefaults(written, full *blixardv1.Health) bool {
+	if written == nil {
+		return true
+	}
+
+	intervalMs := uint32(10_000)
+	startPeriodMs := uint32(30_000)
 	if full.GetCommand() != nil { // the simulated images set no times
-		interval = 30_000
-		startPeriod = 0
+		intervalMs = 30_000
+		startPeriodMs = 0
 	}
-	return spec.Vcpus == cmp.Or(written.Vcpus, flake.GetVcpus(), 1) && spec.MemoryMiB() == memory &&
-		spec.RestartPolicy == cmp.Or(written.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
-		spec.OnUpdate == cmp.Or(written.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START) &&
-		spec.StopGraceMs() == cmp.Or(written.StopGraceMs(), grace) && spec.Prebuild == written.Prebuild && spec.Backup == written.Backup &&
-		(h == nil || (full.IntervalMs() == cmp.Or(h.IntervalMs(), interval) && full.StartPeriodMs() == cmp.Or(h.StartPeriodMs(), startPeriod) &&
-			full.HealthyThreshold == cmp.Or(h.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(h.UnhealthyThreshold, 3)))
+	hasTimes := full.IntervalMs() == cmp.Or(written.IntervalMs(), intervalMs) && full.StartPeriodMs() == cmp.Or(written.StartPeriodMs(), startPeriodMs)
+	return hasTimes && full.HealthyThreshold == cmp.Or(written.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(written.UnhealthyThreshold, 3)
 }
 
 // TimesForLease returns the renewal interval and the kill time after a request that sets only the lease, or with 0 none.

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // OrderedGrace returns the grace period in nanoseconds that a request has given to the guest of an incarnation and a run.
@@ -13,7 +14,7 @@ func OrderedGrace(a *logv1.Assignment, incarnation uint64, run uint32) (grace in
 		return 0, false
 	}
 	period := time.Duration(*o.StopGraceMs) * time.Millisecond
-	if a.Spec.GetBoot().GetProgram() != nil {
+	if bootspec.HasPrograms(a.Spec.GetBoot()) {
 		period += 10 * time.Second // to write its files
 	}
 	return int64(period), true

@@ -3,14 +3,16 @@ package newest
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // HasGuestOf reports whether a VM would start the guest of a snapshot, with its writable layer.
 func HasGuestOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
-	layer := vm.Spec.GetBoot().GetProgram().GetWritableLayer()
-	return HasSystemOf(vm, snapshot) && layer == snapshot.Spec.GetBoot().GetProgram().GetWritableLayer()
+	return HasSystemOf(vm, snapshot) && slices.Equal(record.WritableLayers(vm.Spec), record.WritableLayers(snapshot.Spec))
 }
 
 // HasSystemOf is like HasGuestOf, but ignores the writable layer.
@@ -21,7 +23,7 @@ func HasSystemOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
 // CanRevertTo reports whether an earlier generation of a VM has the system, the ports and the service of a snapshot.
 func CanRevertTo(g *logv1.Generation, snapshot *logv1.VMSnapshot) bool {
 	isEqual := func(a, b *blixardv1.Interface) bool { return logv1.Equal(a, b) }
-	hasEndpoints := g.Spec.Service == snapshot.Spec.Service && slices.EqualFunc(g.Spec.Interfaces, snapshot.Spec.Interfaces, isEqual)
+	hasEndpoints := slices.Equal(vmspec.Services(g.Spec), vmspec.Services(snapshot.Spec)) && slices.EqualFunc(g.Spec.Interfaces, snapshot.Spec.Interfaces, isEqual)
 	hasSystem := HasSystemOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, snapshot)
 	return g.SpecGeneration == snapshot.SpecGeneration || (hasSystem && hasEndpoints)
 }
@@ -33,6 +35,18 @@ func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		MemoryReservationBytes: s.MemoryReservationBytes, VcpuReservation: s.VcpuReservation,
 		Interfaces: s.Interfaces, Volumes: s.Volumes, Shares: s.Shares, Devices: s.Devices, Secrets: s.Secrets, Health: s.Health,
 	})
+	vmspec.EditMembers(guest, func(member bootspec.Member) { clearLiveFields(member.Spec) })
+	return guest
+}
+
+// clearLiveFields clears the fields of a member that may differ from those of a snapshot.
+func clearLiveFields(guest *blixardv1.VMSpec) {
+	guest.Service = ""
+	guest.CpuShares = 0
+	guest.RestartPolicy = 0
+	guest.MaxRestarts = 0
+	guest.StopGrace = nil
+
 	for _, nic := range guest.NetworkInterfaces() {
 		nic.Ports = nil
 		nic.Aliases = nil
@@ -44,5 +58,4 @@ func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		program.WritableLayer = 0
 		program.KeptWritableLayers = nil
 	}
-	return guest
 }

@@ -13,7 +13,7 @@ func IsStarted(vm *logv1.VM) bool {
 	return vm.Run && vm.FinishedRun != vm.RunGeneration && vm.Placement != nil && !vm.Placement.Held
 }
 
-// TakesAway reports whether next lacks a disk, a secret or an access to a volume that old has.
+// TakesAway reports whether next lacks a container, a disk, a secret or an access to a volume that old has.
 func TakesAway(old, next *blixardv1.VMSpec) bool {
 	kept := belongings(next)
 	return slices.ContainsFunc(belongings(old), func(name string) bool { return !slices.Contains(kept, name) })
@@ -24,13 +24,18 @@ func belongings(spec *blixardv1.VMSpec) []string {
 	for _, disk := range bootspec.OwnDisks(spec) {
 		names = append(names, "disk "+disk.Name)
 	}
-	for _, mount := range spec.GetSecrets() {
-		names = append(names, "secret "+mount.Secret)
-	}
-	for _, mount := range spec.GetVolumes() {
-		names = append(names, "read "+mount.Volume)
-		if !mount.ReadOnly {
-			names = append(names, "write "+mount.Volume)
+	for _, member := range bootspec.Members(spec) {
+		if member.Container != nil {
+			names = append(names, "container "+member.Name)
+		}
+		for _, mount := range member.Spec.GetSecrets() {
+			names = append(names, member.Name+" has the secret "+mount.Secret)
+		}
+		for _, mount := range member.Spec.GetVolumes() {
+			names = append(names, member.Name+" reads "+mount.Volume)
+			if !mount.ReadOnly {
+				names = append(names, member.Name+" writes "+mount.Volume)
+			}
 		}
 	}
 	return names

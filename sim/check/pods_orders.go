@@ -1,0 +1,72 @@
+package check
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world/newest"
+)
+
+// This file has the rules of the checkers "orders" and "effects" for the containers of a pod.
+
+func shouldRun(order *logv1.ContainerOrder) bool { return !order.Stopped && !newest.IsFinished(order) }
+
+func restartsWholeVM(op *logv1.PowerOp) bool { return op.GetRestart() && op.Container == "" }
+
+// hasContainerPower reports whether a pod is as an accepted request for one of its containers leaves it.
+func hasContainerPower(vm *logv1.VM, op *logv1.PowerOp) bool {
+	order := newest.OrderOf(vm, op.Container)
+	if op.Run {
+		return vm.Run && shouldRun(order)
+	}
+
+	// The stop of the last container stops the VM.
+	return order.Stopped && (!vm.Run || slices.ContainsFunc(vm.ContainerOrders, shouldRun))
+}
+
+// wrongInContainers names a container whose order does not follow from the operation about its VM, or returns "". op may be nil.
+func (e ordersEntry) wrongInContainers(op proto.Message, old, now *logv1.VM) string {
+	// The orders of a snapshot return with its disks.
+	if op == nil && old.Restore != nil && now.Restore == nil {
+		saved := &logv1.VM{ContainerOrders: e.before.Snapshot(old.Restore.Name).GetContainerOrders()}
+		if len(saved.ContainerOrders) > 0 && e.wrongInContainers(nil, saved, now) == "" {
+			return ""
+		}
+	}
+
+	for _, order := range now.ContainerOrders {
+		if before := newest.OrderOf(old, order.Name); before != nil && !isOrderJustified(op, old, before, order) {
+			return "the order of the container " + order.Name
+		}
+	}
+	return ""
+}
+
+func isOrderJustified(op proto.Message, pod *logv1.VM, old, now *logv1.ContainerOrder) bool {
+	staysFinished := !newest.IsFinished(old) || newest.IsFinished(now)
+	isKept := now.Stopped == old.Stopped && now.RunGeneration == old.RunGeneration && staysFinished
+	isNewRun := shouldRun(now) && now.RunGeneration > old.RunGeneration
+
+	switch op := op.(type) {
+	case *logv1.RestoreBackupOp: // the orders return with the disks
+		return true
+	case *logv1.UpdateVMOp, *logv1.RollbackVMOp, *logv1.RestoreSnapshotOp:
+		return isKept || (isNewRun && !old.Stopped)
+	case *logv1.PowerOp:
+		isForPod := op.Container == ""
+		startsAll := isForPod && op.Run && !slices.ContainsFunc(pod.ContainerOrders, shouldRun)
+		switch {
+		case startsAll, op.Restart && isForPod:
+			return isNewRun
+		case op.Container == now.Name:
+			return isNewRun || !op.Restart
+		case op.Run && containerIn(pod.Spec, op.Container).GetPidOf() == now.Name:
+			return shouldRun(now)
+		case !isForPod && op.Run && !pod.Run: // the VM starts for the named container alone
+			return !shouldRun(now)
+		}
+	}
+	return isKept
+}

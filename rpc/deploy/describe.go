@@ -144,6 +144,9 @@ func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
 	switch {
 	case g.Skipped:
 		item.State = string(vocab.ItemSkipped)
+		if len(vms.restarted) > 0 {
+			item.Effect = describeRestarts(g, vms)
+		}
 	case g.Removed && len(vms.deleted) == 0:
 		item.State = string(vocab.ItemRemoved)
 		item.Effect = "kept; --prune deletes it"
@@ -240,6 +243,9 @@ func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string,
 		effect += " with the files of " + g.TakeOver.Directory
 	}
 
+	if g.IsOneOff() {
+		effect = "for the command, " + describePlace(g, vms)
+	}
 	if g.Pod != nil {
 		return []string{spec.GetImage().GetReference()}, effect
 	}

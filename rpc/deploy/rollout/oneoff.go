@@ -78,12 +78,13 @@ func (p *Plan) runningPodOf(service *Service) *Group {
 
 func oneOffName(s *Service) string { return Shorten(s.Name+"-one-off", vmspec.MaxName) }
 
-func (g *Group) isOneOff() bool { return g.has(func(c *Change) bool { return c.record.OneOff }) }
+// IsOneOff reports whether the group is a VM or a container for single commands.
+func (g *Group) IsOneOff() bool { return g.has(func(c *Change) bool { return c.record.OneOff }) }
 
 // sourceOf returns the service of the source that describes a group or its one-off container, or nil.
 func (p *Plan) sourceOf(g *Group) *Service {
 	return find(slices.Concat(p.Project.Services, p.Project.Unselected), func(s *Service) bool {
-		return s.Name == g.Name || (g.isOneOff() && oneOffName(s) == g.Name)
+		return s.Name == g.Name || (g.IsOneOff() && oneOffName(s) == g.Name)
 	})
 }
 

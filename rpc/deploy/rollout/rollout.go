@@ -203,7 +203,7 @@ func (r *Rollout) isNeedless(t task) bool {
 			return false
 		}
 		if t.group.IsPod() { // the request would also start its stopped containers
-			return vm.changed.Status.GetRestartPending() && !hasFailed(vm.changed)
+			return vm.changed.Status.GetRestartPending()
 		}
 		return vm.changed.Status.GetRestartPending() && isRunning(vm.changed)
 	case remove:

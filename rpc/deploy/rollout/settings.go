@@ -29,7 +29,7 @@ func WithSettings(spec, settings *blixardv1.VMSpec) *blixardv1.VMSpec {
 func (p *Plan) mergeSettings(pod *Group) (*blixardv1.VMSpec, error) {
 	var sources []*Service
 	for _, member := range pod.Members {
-		if len(pod.containerNames(member.Name)) == 0 || member.isOneOff() {
+		if len(pod.containerNames(member.Name)) == 0 || member.IsOneOff() {
 			continue
 		}
 		source := p.sourceOf(member)

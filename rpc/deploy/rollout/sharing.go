@@ -189,7 +189,7 @@ func joinByLinks(all []*sharer) {
 // pinsPod reports whether a service has containers that the deploy must leave as they are.
 func (p *Plan) pinsPod(g *Group) bool {
 	stays := g.Spec == nil && !p.drops(g)
-	return g.Pod != nil && stays && !g.isOneOff()
+	return g.Pod != nil && stays && !g.IsOneOff()
 }
 
 // joinPinnedPods keeps the pods together that have such containers, because a split replaces the VM.

@@ -128,8 +128,13 @@ func (c *Cluster) importImage(name string) {
 func writeImage(t testing.TB, name string) string {
 	t.Helper()
 	repository, _, _ := strings.Cut(name, ":")
+	return testImages[repository].writeLayout(t)
+}
+
+func (i testImage) writeLayout(t testing.TB) string {
+	t.Helper()
 	dir := orPanic(layout.Write(t.TempDir(), empty.Index))
-	orPanic(0, dir.AppendImage(testImages[repository].buildImage(t)))
+	orPanic(0, dir.AppendImage(i.buildImage(t)))
 	return string(dir)
 }
 

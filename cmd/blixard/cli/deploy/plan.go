@@ -115,7 +115,7 @@ func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 	}
 
 	if refusal := change.Outcome.Refusal; refusal != nil {
-		f.Why = withPlace(src.keyOf(change.OriginOf(refusal.Field)), refusal.Message)
+		f.Why = withPlace(src.keyOf(change, refusal.Field), refusal.Message)
 		f.Next = cmp.Or(refusal.Advice, "change the VM")
 		switch vocab.ErrorReasonOf(refusal) {
 		case vocab.ErrorInvalid:
@@ -132,10 +132,11 @@ func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 	return f
 }
 
-// keyOf returns the place in a compose file from which a field of a service's spec has come, or else the field.
-func (src *source) keyOf(name, field string) string {
+// keyOf returns the place in a compose file from which a field of a VM's spec has come, or else the field.
+func (src *source) keyOf(change *rollout.Change, field string) string {
+	name, ownField := change.OriginOf(field)
 	if service := src.files.Service(name); service != nil && service.IsFromCompose() && field != "" {
-		return output.OneLine(service.KeyOf(field, "").String())
+		return output.OneLine(service.KeyOf(ownField, "").String())
 	}
 	return field
 }

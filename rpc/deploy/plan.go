@@ -71,6 +71,7 @@ func convertService(s *specfile.Service) *rollout.Service {
 		Position:       specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
 		Links:          rollout.Links(s.Links),
 		Directories:    s.Directories,
+		InheritsShare:  s.InheritsShare,
 		NeedsOwnKernel: s.NeedsOwnKernel,
 		Update: rollout.UpdateConfig{
 			Parallelism: s.Update.Parallelism,

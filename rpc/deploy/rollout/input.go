@@ -64,6 +64,8 @@ type Service struct {
 	Links Links
 	// Directories are the local ones that the service mounts and any service writes, whether or not Spec has them yet.
 	Directories []string
+	// InheritsShare means that Spec has a live share only because a deployed VM has it.
+	InheritsShare bool
 	// NeedsOwnKernel has the positions of the keys that a container of a pod can't have.
 	NeedsOwnKernel []string
 }

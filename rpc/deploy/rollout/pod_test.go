@@ -171,7 +171,8 @@ func TestInterruptedRegroupingKeepsUnnamedVolumes(t *testing.T) {
 
 	for _, from := range arrangements {
 		for _, to := range arrangements {
-			for requests, hasEnded := 1, false; !hasEnded; requests++ {
+			hasEnded := false
+			for requests := 1; !hasEnded; requests++ {
 				c := newFake(t, 1)
 				c.deploy(project(from))
 				want := volumes(c)
@@ -333,4 +334,12 @@ func TestWriterKeepsAVolumeThatBecomesPerReplica(t *testing.T) {
 	if !mounts(p.group("writer").VMs[0].Spec, "data") || len(p.Warnings) != 1 {
 		t.Errorf("the writer gets %v, with the warnings %q", p.group("writer").VMs[0].Spec.Volumes, p.Warnings)
 	}
+}
+
+func TestNoVMIsReplacedThatAloneRecordsALiveShare(t *testing.T) {
+	c := newFake(t, 3)
+	a := service("a", "i", "data")
+	c.deploy(shop(a))
+	a.InheritsShare = true
+	c.refuses(shop(a, service("b", "i", "data")), "a can't stay as it is")
 }

@@ -74,7 +74,7 @@ func (p *Plan) choosePod(set *serviceSet) *Group {
 	return pod
 }
 
-// checkMovable refuses to replace the VMs or containers of a service that the user wants unchanged.
+// checkMovable refuses to replace the VMs or containers of a service that must keep them.
 func checkMovable(g *Group, set *serviceSet) error {
 	var next string
 	switch {
@@ -86,6 +86,9 @@ func checkMovable(g *Group, set *serviceSet) error {
 		next = "also deploy " + g.Name + " in this command"
 	case g.Recreate == RecreateNever:
 		next = "leave out --no-recreate"
+	case g.InheritsShare:
+		// After an interruption without that VM, the next deploy would turn the share into a volume.
+		next = "list its local directories in x-blixard.live, or run 'blixard vm unshare " + g.VMs[0].VM().Name + "' first"
 	default:
 		return nil
 	}

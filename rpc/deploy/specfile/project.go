@@ -78,6 +78,8 @@ type Service struct {
 	Links  Links
 	// Directories are those of Mounts that any service writes, once the project is resolved.
 	Directories []string
+	// InheritsShare means that Spec has a live share only because a deployed VM has it.
+	InheritsShare bool
 	// NeedsOwnKernel has the positions of the keys that a container of a pod can't have.
 	NeedsOwnKernel []string
 	// These fields of a compose service are not yet part of Spec, because its default size depends on the cluster.

@@ -117,6 +117,11 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 	spec := m.service.Spec
 	hasDataInVolume := volume.old != nil && oldShare == nil && !readsParent
 	canShare := whyNot == ""
+	wouldGetVolume := !mount.Live && (!canShare || volume.old != nil)
+	if wouldGetVolume && findShare(m.existing[m.service.Name], mount) != nil {
+		m.service.InheritsShare = true
+	}
+
 	switch {
 	case hasDataInVolume && !mount.Live:
 		m.notef("%s is in the volume %s%s", shown, volume.name, m.describeLocalEdit(mount, volume.old))

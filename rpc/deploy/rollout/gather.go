@@ -8,7 +8,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A pod needs its volumes on one host, and a volume without copies moves only with its VM. So the VMs of the services
+// A pod needs its volumes on one host, and a volume moves only with its VM. So unless copies suffice, the old VMs
 // move first. The cluster can try the pod only afterwards, and no VM is deleted until a second plan has passed.
 
 // OnlyGathers reports whether a rollout would only make those moves. The caller must then plan again.
@@ -25,7 +25,7 @@ func (p *Plan) planGathering(pod *Change) {
 		return
 	}
 
-	holders := filter(pod.Replaces, func(old *Change) bool { return p.tiesToHost(old, pod) })
+	holders := filter(pod.Replaces, func(old *Change) bool { return hasDataFor(old, pod) })
 	if pod.Before != nil {
 		holders = slices.Insert(holders, 0, pod)
 	}
@@ -53,10 +53,10 @@ func (p *Plan) planGathering(pod *Change) {
 
 func hasShares(c *Change) bool { return len(flatten(c.Before.Spec).Shares) > 0 }
 
-// tiesToHost reports whether an old VM has data for a pod that only its host has.
-func (p *Plan) tiesToHost(old, pod *Change) bool {
+// hasDataFor reports whether an old VM has shares, or a volume of a pod.
+func hasDataFor(old, pod *Change) bool {
 	return hasShares(old) || slices.ContainsFunc(flatten(old.Spec).Volumes, func(mount *blixardv1.VolumeMount) bool {
-		return mounts(pod.Spec, mount.Volume) && named(p.cluster.Volumes, mount.Volume).GetStatus().GetReplication() == nil
+		return mounts(pod.Spec, mount.Volume)
 	})
 }
 

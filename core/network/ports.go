@@ -85,6 +85,9 @@ func boundKeys(p *blixardv1.PortForward, vm string) (keys []string) {
 
 // publicationsOf returns the published ports of all members of a VM, which may be nil.
 func publicationsOf(vm *logv1.VM) (list []publication) {
+	if len(allPublished(vm)) == 0 {
+		return nil
+	}
 	for _, member := range record.Members(vm) {
 		for _, ports := range allPublished(member) {
 			list = append(list, publication{vm: member.Name, service: member.Spec.Service, ports: ports})

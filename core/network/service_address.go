@@ -39,6 +39,9 @@ func (x *Index) Replicas(service string) (names []string) {
 
 // countReplicas adds the members of a VM, which may be nil, to their services, or removes them.
 func (x *Index) countReplicas(vm *logv1.VM, delta int) {
+	if len(vmspec.Services(vm.GetSpec())) == 0 {
+		return
+	}
 	for _, member := range record.Members(vm) {
 		x.countReplica(member, delta)
 	}

@@ -46,5 +46,6 @@ in
   inherit script;
   problems = map (fs: "the initrd waits for ${fs.device}, which is not on the command line") (lib.filter (fs: ! isAttached fs) fileSystems.right)
     ++ map (fs: "${fs.mountPoint} can stop the boot") (lib.filter canStopBoot fileSystems.right)
+    ++ lib.optional (microvm.devices == [ ] && builtins.match ".*free.page.reporting.*" command == null) "no balloon reports free pages"
     ++ map (dir: "nothing creates ${dir} after its volume is mounted") (lib.unique (lib.filter isHidden directories));
 }

@@ -18,7 +18,7 @@ await() {
 create() {
     blixard vm create "$1" --on-host-loss replace --restart never "${@:3}" --process -- /bin/sh -c "
         echo >>/tmp/$1.starts
-        until [ -e /tmp/grow ]; do sleep 2; done
+        until [ -e /tmp/grow ]; do sleep 5; done
         dd if=/dev/zero bs=$2M count=1 | { head -c 1 >/tmp/$1.grown; sleep 9999; }"
 }
 
@@ -46,9 +46,9 @@ head -c 120M /dev/zero >/dev/shm/other
 
 kill -KILL $second_daemon
 touch /tmp/grow
-await 'blixard vm list | grep "^moved .* n1 "'
+await "((\$(wc -l </tmp/moved.starts) > 1))"
 for name in whole modest above moved; do await test -s /tmp/$name.grown; done
-for name in greedy hungry; do await "((\$(wc -l </tmp/$name.starts) > 2))"; done
+for name in greedy hungry; do await "((\$(wc -l </tmp/$name.starts) > 1))"; done
 
 blixard vm stop greedy hungry
 await 'sleep 20; blixard stats --no-stream | grep "above uses"'

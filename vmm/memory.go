@@ -62,7 +62,7 @@ func PartialReservationMiB(spec *blixardv1.VMSpec) uint64 {
 }
 
 // OOMScoreAdj returns the oom_score_adj, 0 to 1000, for the processes of a VM that may grow beyond its reservation.
-// availableMiB is the limit of all VMs plus the swap space, and must not be 0.
+// availableMiB is the limit of all VMs, and must not be 0.
 //
 // At that limit, the kernel kills the process with the highest score:
 //

@@ -82,6 +82,9 @@ func (s *State) describeResize(vm *logv1.VM) string {
 		differences = append(differences, fmt.Sprintf("the VM runs with %d MiB of memory and without a balloon, "+
 			"so the new size of %d MiB takes effect at the next start", running.MemoryMiB(), vm.Spec.MemoryMiB()))
 	}
+	if running.GetMemoryReservationBytes() != vm.Spec.MemoryReservationBytes {
+		differences = append(differences, "the new memory reservation protects the VM only from its next start")
+	}
 	if running.GetVcpus() != vm.Spec.Vcpus {
 		differences = append(differences, fmt.Sprintf("the number of vCPUs changes from %d to %d at the next start", running.Vcpus, vm.Spec.Vcpus))
 	}

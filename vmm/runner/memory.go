@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -26,8 +27,8 @@ type memoryLimiter struct {
 	machineMiB, capacityMiB uint64
 
 	mu sync.Mutex
-	// availableMiB is the argument of vmm.OOMScoreAdj. It is 0 before the first update.
-	availableMiB uint64
+	// scoredMiB is the limit for which the VMs have their scores. It is 0 before the first update.
+	scoredMiB    uint64
 	reservations []reservation
 }
 
@@ -48,6 +49,8 @@ func (h *Host) setUpMemoryLimiter() error {
 	if err != nil {
 		return err
 	}
+
+	lockOwnCode()
 	h.memory = &memoryLimiter{h: h, machineMiB: machineMiB, capacityMiB: h.facts.Capacity.MemoryMib}
 	return nil
 }
@@ -97,8 +100,8 @@ func (l *memoryLimiter) rescore(othersMiB uint64) (limitMiB uint64) {
 	}
 
 	limitMiB = memory.LimitMiB()
-	if availableMiB := limitMiB + swapMiB(); availableMiB != l.availableMiB {
-		l.availableMiB = availableMiB
+	if limitMiB != l.scoredMiB {
+		l.scoredMiB = limitMiB
 		for _, r := range l.reservations {
 			l.setScore(r)
 		}
@@ -117,21 +120,29 @@ func (l *memoryLimiter) track(r reservation) {
 
 // setScore requires l.mu.
 func (l *memoryLimiter) setScore(r reservation) {
-	if r.mayGrow && l.availableMiB != 0 {
-		err := l.h.cgroups.SetOOMScoreAdj(r.uid, vmm.OOMScoreAdj(r.mib, l.availableMiB))
+	if r.mayGrow && l.scoredMiB != 0 {
+		err := l.h.cgroups.SetOOMScoreAdj(r.uid, vmm.OOMScoreAdj(r.mib, l.scoredMiB))
 		l.h.warnIfError("failed to set the score of a VM for the OOM killer", err)
 	}
 }
 
-// swapMiB returns the swap space that the OOM killer adds to the limit of a cgroup.
-func swapMiB() uint64 {
-	if swappiness, _ := os.ReadFile("/proc/sys/vm/swappiness"); string(swappiness) == "0\n" {
-		return 0
+// lockOwnCode keeps each page of this program in memory from its first use, so that the daemon also renews its lease on
+// a machine that other programs have filled. Without the right to do so, the kernel may evict them.
+func lockOwnCode() {
+	const onFault = 1 // MLOCK_ONFAULT
+	program, err := os.Executable()
+	if err != nil {
+		return
 	}
 
-	var info unix.Sysinfo_t
-	_ = unix.Sysinfo(&info) // fails only for a bad address
-	return info.Totalswap * uint64(info.Unit) >> 20
+	mappings, _ := os.ReadFile("/proc/self/maps")
+	for line := range strings.Lines(string(mappings)) {
+		var begin, end uintptr
+		_, err := fmt.Sscanf(line, "%x-%x", &begin, &end)
+		if err == nil && strings.HasSuffix(line, " "+program+"\n") {
+			_, _, _ = unix.Syscall(unix.SYS_MLOCK2, begin, end-begin, onFault)
+		}
+	}
 }
 
 // watchMemory enforces the reservation of an instance, and reports its sustained use until ctx ends.
@@ -188,7 +199,7 @@ func (v *vm) explainOOMKill() *vmm.Exit {
 			"and was ended: use more memory (vm update --memory)"
 	case v.mayGrow():
 		exit.Message = fmt.Sprintf("the host ran short of memory, and the VM was furthest above its reservation of %d MiB: "+
-			"reserve more (mem_reservation, or vm update --memory-reservation)", v.rec.ReservedMiB)
+			"reserve more (mem_reservation, or vm resize --now --memory-reservation)", v.rec.ReservedMiB)
 	default:
 		exit.Message = "the host ran short of memory: leave more for hypervisors and other programs (serve --memory)"
 	}

@@ -59,7 +59,9 @@ func (c *Change) needsRecreation() bool {
 	// A VM gets its labels last, so those of an unfinished deploy still differ.
 	keys := slices.Concat(differing("", c.Before.Labels, c.group.Labels), differing("", c.Before.Annotations, c.group.Annotations))
 	hasNewLabels := slices.ContainsFunc(keys, func(key string) bool { return !strings.HasPrefix(key, "blixard/") })
-	return !proto.Equal(containerPart(c.Before.Spec), containerPart(c.Spec)) || (hasNewLabels && c.record.Pending == 0)
+	old := c.withoutDefaultSize(containerPart(c.Before.Spec))
+	next := c.withoutDefaultSize(containerPart(c.Spec))
+	return !proto.Equal(old, next) || (hasNewLabels && c.record.Pending == 0)
 }
 
 // hasOtherLinks reports whether an existing container gets other namespaces or volumes of its pod.

@@ -53,14 +53,18 @@ func (p *Plan) setSize(c *Change) {
 	hosts := filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetCapacity() != nil })
 	plainHosts := reject(hosts, overcommits)
 	chosen := cmp.Or(p.Options.DefaultMemory, growth.DefaultMemory)
-	grown := c.grownSize(cmp.Or(chosen, defaultMemory), hosts)
+	service := cmp.Or(p.group(c.group.Name), c.group) // the group of a one-off command has no VMs
+	grown := c.grownSize(service, cmp.Or(chosen, defaultMemory), hosts)
 
-	// Another size recreates a service, so a host that joins must not change it.
-	hasGrown := grown == sizeOf(c.Before.GetSpec()) && len(plainHosts) < len(hosts)
-	mayGrow := len(plainHosts) == 0 || hasGrown || chosen != MemoryRange{}
-	if mayGrow {
+	// A plain host that joins must not shrink a service, so each size that one of its VMs has got stays.
+	mayGrow := len(plainHosts) == 0 || chosen != MemoryRange{}
+	isMixed := len(plainHosts) < len(hosts)
+	hadMemory := service.has(func(o *Change) bool { return bootspec.GrowthMiB(o.Before.GetSpec()) > 0 })
+	if mayGrow || (isMixed && hadMemory) {
 		c.Spec.MemoryBytes = grown.memory.LimitBytes
 		c.Spec.MemoryReservationBytes = grown.memory.ReservationBytes
+	}
+	if mayGrow || (isMixed && service.has((*Change).hadSpareVCPUs)) {
 		c.Spec.Vcpus = grown.vcpus
 		c.Spec.VcpuReservation = grown.reservedVCPUs
 	}
@@ -71,12 +75,31 @@ func (p *Plan) setSize(c *Change) {
 	}
 }
 
+// hadSpareVCPUs reports whether an existing VM has more vCPUs than it reserves.
+func (c *Change) hadSpareVCPUs() bool {
+	old := c.Before.GetSpec()
+	return bootspec.ReservedVCPUs(old) < old.GetVcpus()
+}
+
+// withoutDefaultSize clears the limits of a containerPart that are not from the file. They can change with the hosts,
+// which must not cost a service its writable layer.
+func (c *Change) withoutDefaultSize(part *blixardv1.VMSpec) *blixardv1.VMSpec {
+	growth := c.group.Growth
+	if growth != nil && !growth.HasMemoryLimit {
+		part.MemoryBytes = 0
+	}
+	if growth != nil && !growth.HasCPULimit {
+		part.Vcpus = 0
+	}
+	return part
+}
+
 func overcommits(host *blixardv1.Node) bool {
 	return slices.Contains(host.Status.CgroupControllers, bootspec.MemoryController)
 }
 
 // grownSize returns the size of a compose service on hosts that overcommit.
-func (c *Change) grownSize(memory MemoryRange, hosts []*blixardv1.Node) size {
+func (c *Change) grownSize(service *Group, memory MemoryRange, hosts []*blixardv1.Node) size {
 	grown := sizeOf(c.Spec)
 	if !c.group.Growth.HasMemoryLimit {
 		grown.memory.LimitBytes = max(memory.LimitBytes, 2*grown.memory.ReservationBytes)
@@ -92,8 +115,8 @@ func (c *Change) grownSize(memory MemoryRange, hosts []*blixardv1.Node) size {
 	for _, host := range hosts {
 		vcpus = min(vcpus, host.Status.Capacity.Vcpus)
 	}
-	if old := sizeOf(c.Before.GetSpec()); old.reservedVCPUs != 0 { // the hosts of an earlier deploy have decided
-		vcpus = min(old.vcpus, defaultVCPUs)
+	if earlier := find(service.VMs, (*Change).hadSpareVCPUs); earlier != nil { // the hosts of an earlier deploy have decided
+		vcpus = min(earlier.Before.Spec.Vcpus, defaultVCPUs)
 	}
 	grown.reservedVCPUs = max(grown.reservedVCPUs, 1)
 	grown.vcpus = max(vcpus, grown.reservedVCPUs)

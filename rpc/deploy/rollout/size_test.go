@@ -18,6 +18,7 @@ func between(reservationMiB, limitMiB uint64) MemoryRange {
 
 func composeService(written, byKey MemoryRange) *Service {
 	s := service("web", "nginx")
+	s.Recreate = RecreateIfChanged
 	s.Spec.MemoryBytes = written.LimitBytes
 	s.Spec.MemoryReservationBytes = written.ReservationBytes
 	s.Growth = &Growth{HasMemoryLimit: written.LimitBytes != 0, DefaultMemory: byKey}
@@ -88,4 +89,28 @@ func TestPlanProposesReservation(t *testing.T) {
 	c, project := deployUnlimited(t)
 	c.VMs[0].Status.MemoryExcess = &blixardv1.MemoryExcess{Vm: "web", ProposedBytes: 640 << 20}
 	wantNote(t, c.expect(project, Options{}, ""), "Reserve 640m")
+}
+
+func (c *fake) firstChange(project *Project, o Options) *Change {
+	p, err := NewPlan(project, &c.Cluster, o)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return p.Changes()[0]
+}
+
+func TestOtherDefaultSizeKeepsWritableLayer(t *testing.T) {
+	c, project := deployUnlimited(t)
+	if change := c.firstChange(project, Options{DefaultMemory: between(256, 4096)}); !change.Update || change.Recreates() {
+		t.Errorf("update: %t, new layer: %t", change.Update, change.Recreates())
+	}
+}
+
+func TestNewReservationKeepsLimitBesidePlainHost(t *testing.T) {
+	c, project := deployUnlimited(t)
+	c.addHost("n2", 1)
+	project.Services[0] = composeService(between(448, 0), MemoryRange{})
+	if got, want := sizeOf(c.firstChange(project, Options{}).Spec), (size{memory: between(448, 2048), vcpus: 3, reservedVCPUs: 1}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
 }

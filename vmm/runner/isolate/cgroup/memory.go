@@ -14,16 +14,18 @@ import (
 
 // LimitMemory sets the memory that all VMs may use together. It requires the controller memory.
 func (t *Tree) LimitMemory(bytes uint64) error {
+	// With swap space, a host that runs short would be slow for all VMs, and end none. Not each kernel has the file.
+	_ = writeControl(t.vms(), "memory.swap.max", "0")
 	return writeControl(t.vms(), "memory.max", formatLimit(bytes))
 }
 
-// MemoryBytes returns the memory of a VM that its host can't drop, including any in swap space. The result is 0
+// MemoryBytes returns the memory of a VM that its host can't drop. The result is 0
 // without the controller memory.
 func (t *Tree) MemoryBytes(uid string) uint64 {
-	return residentBytes(t.vmDir(uid)) + readNumber(t.vmDir(uid), "memory.swap.current")
+	return residentBytes(t.vmDir(uid))
 }
 
-// ResidentBytes is like MemoryBytes for all VMs together, but without swap space.
+// ResidentBytes is like MemoryBytes for all VMs together.
 func (t *Tree) ResidentBytes() uint64 { return residentBytes(t.vms()) }
 
 // ReservedBytes returns Limits.ReservedBytes of a VM's newest attempt.

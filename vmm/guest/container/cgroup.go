@@ -29,11 +29,12 @@ func (c cgroup) set(name string, value any) error {
 	return writeExisting(c.file(name), fmt.Sprint(value))
 }
 
-// createPodCgroup limits all containers together, so that the kernel kills one of their processes before the agent lacks memory.
+// createPodCgroup limits all containers together, so that some memory stays for the agent. The kernel never kills process 1,
+// but panics if files in memory have taken the rest.
 func createPodCgroup(containers int) error {
 	const (
 		controllers = "+cpu +memory +pids"
-		agentBytes  = 8 << 20
+		agentBytes  = 16 << 20
 		// bytesPerContainer is for the agent's threads and buffers, and for the queues of an interface.
 		bytesPerContainer = 1 << 20
 	)

@@ -80,7 +80,8 @@ func TestSmallerHostResizesNoService(t *testing.T) {
 	c, project := deployUnlimited(t)
 	c.addHost("n2", 1)
 	c.expect(project, Options{}, "")
-	if got, want := sizeOf(c.VMs[0].Spec), (size{memory: defaultMemory, vcpus: 3, reservedVCPUs: 1}); got != want {
+	want := size{memory: defaultMemory, vcpus: 3, reservedVCPUs: 1}
+	if got := sizeOf(c.VMs[0].Spec); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
@@ -110,7 +111,8 @@ func TestNewReservationKeepsLimitBesidePlainHost(t *testing.T) {
 	c, project := deployUnlimited(t)
 	c.addHost("n2", 1)
 	project.Services[0] = composeService(between(448, 0), MemoryRange{})
-	if got, want := sizeOf(c.firstChange(project, Options{}).Spec), (size{memory: between(448, 2048), vcpus: 3, reservedVCPUs: 1}); got != want {
+	want := size{memory: between(448, 2048), vcpus: 3, reservedVCPUs: 1}
+	if got := sizeOf(c.firstChange(project, Options{}).Spec); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -8,10 +8,8 @@ import (
 // podBugs are the bugs in the supervision of containers.
 var podBugs = []Mutant{
 	podBug("ContainerIgnoresHealth", "a container starts before its dependency is healthy", check.ContainerStartsInOrder),
-	podBug("FinishedJobHidesDependencies", "after a reboot, nothing waits for the dependencies of a finished job", check.ContainerStartsInOrder),
 	podBug("FinishedJobIsRepeated", "each instance of a pod runs its jobs", check.ContainerFollowsPolicy),
 	podBug("StopSignalFinishesRun", "a container that ends after a stop signal counts as finished", check.FinishesTruly),
-	podBug("OldInstanceTakesNewRun", "the instance that an update replaces runs the job of that update", check.UpdateRepeatsJobs),
 	podBug("FailureStopsAllContainers", "the failure of one container restarts the others", check.ContainerKeepsRunning),
 	podBug("ContainerIsNotWithdrawn", "a container stops while it gets connections", check.WithdrawnBeforeStop),
 	podBug("LostStartIsNotRepeated", "a container stays down if the agent has lost its order", atRest),

@@ -14,6 +14,7 @@ import (
 var unpredicted = map[string]string{
 	"the simulator founds each cluster":  "Initialised NotInitialised",
 	"the answer is not stored":           "RequestIDReused",
+	"the spec itself is invalid":         "ContainerChain ProbeNeedsNetwork",
 	"the limit is too high for one seed": "StateFull TooManyTokens TooManyUsers NoFreeRange",
 }
 

@@ -49,7 +49,7 @@ func Rehearse(plan *rollout.Plan, view *cluster.State) {
 
 			outcome := &blixardv1.VMOutcome{Node: result.Node, NoHostReason: result.NoHost}
 			if result.Refusal != nil {
-				outcome.Refusal = &blixardv1.Error{MessageKey: result.Refusal.Reason}
+				outcome.Refusal = &blixardv1.Error{MessageKey: result.Refusal.Reason, Message: strings.Join(result.Refusal.Args, " ")}
 			}
 			resp.Outcomes = append(resp.Outcomes, outcome)
 		}

@@ -221,8 +221,8 @@ func (d *Deploy) startRollout(view *cluster.State) {
 	w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
 	Rehearse(plan, view)
 	if pod := refusedPod(plan); pod != nil {
-		w.TraceText(nil, "deploy: "+pod.Name+" is refused: "+pod.Outcome.Refusal.GetMessageKey()+pod.Outcome.NoHostReason)
-		d.LacksRoom = pod.Outcome.NoHostReason != "" || pod.Outcome.Refusal.MessageKey == text.UpdateDoesNotFit.Name
+		w.TraceText(nil, fmt.Sprintf("deploy: %s is refused: %q", pod.Name, pod.Outcome.Refusal.GetMessage()+pod.Outcome.NoHostReason))
+		d.LacksRoom = lacksRoom(pod.Outcome)
 		d.release("DeployRefused")
 		return
 	}

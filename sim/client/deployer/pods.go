@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -92,6 +93,13 @@ func refusedPod(plan *rollout.Plan) *rollout.Change {
 		}
 	}
 	return nil
+}
+
+// lacksRoom reports whether a new pod has no host, or the host of an existing one is too small for its update.
+func lacksRoom(outcome *blixardv1.VMOutcome) bool {
+	shortages := []*text.Template{text.HostCPUs, text.HostCPUsOnly, text.HostMemory, text.HostMemoryOnly, text.HostDisk, text.HostDiskOnly}
+	isCause := func(shortage *text.Template) bool { return shortage.IsIn(outcome.Refusal.GetMessage()) }
+	return outcome.NoHostReason != "" || slices.ContainsFunc(shortages, isCause)
 }
 
 // checkPods checks that a successful deploy has left each of these services once, with its image and its volume, and

@@ -283,8 +283,12 @@ func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk s
 	return nil
 }
 
-// addFirstFiles adds the files that fill a whole volume. Each of its mounts has them, because a deploy may skip the others.
+// addFirstFiles adds the files that fill a whole volume. Each writable mount has them, because a deploy may skip the others.
 func (m mounter) addFirstFiles(mount specfile.LocalMount, volume localVolume) error {
+	if mount.ReadOnly {
+		return nil
+	}
+
 	// An existing volume keeps the files of its first deploy, because its first start may have failed.
 	specs := []*blixardv1.VMSpec{m.existing[m.service.Name].GetSpec()}
 	for service := range m.sharedMounts(mount) {
@@ -292,7 +296,7 @@ func (m mounter) addFirstFiles(mount specfile.LocalMount, volume localVolume) er
 	}
 	for _, spec := range specs {
 		other := findVolumeMount(spec, volume.name)
-		if other == nil {
+		if other == nil || other.ReadOnly {
 			continue
 		}
 		fillsVolume := func(files *blixardv1.MountedFiles) bool { return files.MountPoint == other.MountPoint }

@@ -133,7 +133,7 @@ func TestRefused(t *testing.T) {
 		{"a text", []byte(strings.Repeat("hello, world\n", 5000)), ErrCorrupt, "not a database of blixard"},
 		{"nothing but zeros", make([]byte, 1<<16), ErrCorrupt, "not a database of blixard"},
 		{"a database of someone else", foreign(), ErrCorrupt, "not a database of blixard"},
-		{"a newer version", withFormat(7), ErrNewer, "format 7"},
+		{"a newer version", withFormat(99), ErrNewer, "format 99"},
 		{"an older version", withFormat(1), ErrOlder, "format 1"},
 		{"the newest meta page is lost", spoilNewest(t, whole), ErrCorrupt, "meta page"},
 		{"a record is missing", reseal(t, whole, func(b *bbolt.Bucket) {

@@ -232,7 +232,11 @@ func (s guestService) callLocally(ctx context.Context, uid string, call guestCal
 	if hasCode {
 		return err
 	}
-	if errors.As(err, new(agent.Error)) {
+	isFromAgent := errors.As(err, new(agent.Error))
+	if isFromAgent && bootspec.IsContainerName(call.name) {
+		return apierr.FailedPrecondition(fmt.Sprintf("in %s: %v", call.name, err), "'blixard vm get "+call.name+"' shows its state")
+	}
+	if isFromAgent {
 		return apierr.FailedPrecondition(fmt.Sprintf("in the VM %s: %v", call.name, err), "")
 	}
 	return guestUnavailable(call.name, err.Error())

@@ -289,6 +289,9 @@ func (p *Plan) restartContainers(pod *Change) {
 		if c.HasEnded() {
 			ended = append(ended, c.containerName())
 		}
+		if c.HasEnded() && c.group.Removed {
+			addOnce(&p.Warnings, "%s is no longer in the project, and runs again with its pod. --prune deletes it instead.", c.group.Name)
+		}
 	}
 
 	note := "The pod " + pod.Name + " restarts with all its containers"

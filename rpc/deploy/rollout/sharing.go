@@ -200,7 +200,7 @@ func (p *Plan) joinPinnedPods(all []*sharer) {
 			continue
 		}
 		members := filter(all, func(s *sharer) bool { return findGroup(pod.Members, s.Name) != nil })
-		join(members, "this deploy leaves %s as it is", pinned.Name)
+		join(members, "this deploy keeps the container of %s", pinned.Name)
 	}
 }
 

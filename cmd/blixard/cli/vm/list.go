@@ -37,6 +37,7 @@ func (c *listCmd) Run(s *session.Session) error {
 	}
 
 	table := vmview.Table(all.GetVms()...)
+	table.Notes = append(table.Notes, podNotes(all.GetVms())...)
 	if c.Stale {
 		table.Notes = append(table.Notes, staleNote)
 	}

@@ -3,6 +3,7 @@ package vm
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -93,4 +94,14 @@ func (f *SpecFlags) provideImagesOfPod(s *session.Session, d *draft.VM, validate
 		}
 	}
 	return nil
+}
+
+// podNotes returns a line for each pod, so that a list of VMs shows where a service runs.
+func podNotes(vms []*blixardv1.VM) (notes []string) {
+	for _, vm := range vms {
+		if containers := bootspec.Containers(vm.EffectiveSpec); len(containers) > 0 {
+			notes = append(notes, vm.Name+" has the containers "+strings.Join(session.Names(containers), ", "))
+		}
+	}
+	return notes
 }

@@ -16,14 +16,15 @@ func Table(vms ...*blixardv1.VM) output.Table {
 	}
 	for _, vm := range vms {
 		status := vm.GetStatus()
+		vcpus, memory := sizeCells(vm)
 		t.AddRow(vm.GetName(),
 			vm.GetName(),
 			status.GetNode(),
 			Phase(vm),
 			healthText(vm),
 			hypervisorText(vm),
-			fmt.Sprint(vm.GetEffectiveSpec().GetVcpus()),
-			output.Size(SpecMemory(vm)),
+			vcpus,
+			memory,
 			output.Age(vm.GetCreateTime()),
 
 			vm.GetUid(),
@@ -34,6 +35,17 @@ func Table(vms ...*blixardv1.VM) output.Table {
 		)
 	}
 	return t
+}
+
+// sizeCells returns the columns VCPUS and MEMORY. They are empty for a container without a limit of its own.
+func sizeCells(vm *blixardv1.VM) (vcpus, memory string) {
+	if count := vm.GetEffectiveSpec().GetVcpus(); count != 0 {
+		vcpus = fmt.Sprint(count)
+	}
+	if bytes := SpecMemory(vm); bytes != 0 {
+		memory = output.Size(bytes)
+	}
+	return vcpus, memory
 }
 
 // Details returns a table of one VM with notes.

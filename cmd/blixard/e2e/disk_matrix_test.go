@@ -168,6 +168,7 @@ var specFields = map[string][]string{
 	"boot": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
 	"image":  {"own-disk", "raw-volume"}, // its writable layer, and its VOLUME paths
+	"pod":    {"own-disk", "raw-volume"},
 	"copies": {"disk-with-copies", "volume-with-copies"},
 	"shares": {}, // host directories, which Blixard neither creates nor deletes
 }
@@ -176,6 +177,7 @@ var specFields = map[string][]string{
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "on_lease_end", "require", "lease", "stop_grace", "priority",
 	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service", "backup", "start_after",
+	"memory_reservation_bytes", "vcpu_reservation",
 }
 
 func TestDiskMatrix(t *testing.T) {

@@ -49,9 +49,7 @@ func writeInitrd(path, base string, config *container.Config) error {
 		return err
 	}
 
-	// An archive begins at a multiple of 4 bytes.
-	padding := (4 - size%4) % 4
-	if _, err := to.Write(make([]byte, padding)); err != nil {
+	if _, err := to.Write(guest.Padding(size)); err != nil {
 		return err
 	}
 	files := []guest.File{{Path: container.ConfigFile, Data: config.Encode()}}

@@ -43,7 +43,11 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	at := (initrd.Len() + 1 + 3) &^ 3
+	const page = 4096
+	if len(data)%page != 0 {
+		t.Errorf("the initrd has %d bytes, so QEMU would load its end over the ACPI tables", len(data))
+	}
+	at := initrd.Len() + page
 	r := cpio.NewReader(bytes.NewReader(data[at:]))
 	for {
 		h, err := r.Next()

@@ -18,6 +18,7 @@
 package guest
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -58,7 +59,16 @@ func Files(init []byte, modules []Module) []File {
 	return files
 }
 
-// Write writes files as an initramfs (cpio, "newc"). The bytes depend on
+// Padding returns the zeros that extend an initrd of a size to whole pages. The kernel skips them.
+//
+// On QEMU's microvm, the firmware of Debian 13 has the ACPI tables in the last page of the memory. QEMU loads a last,
+// partial page of an initrd over them, and the guest then hangs without a message. Whole pages end below the tables.
+func Padding(size int64) []byte {
+	const page = 4096
+	return make([]byte, (page-size%page)%page)
+}
+
+// Write writes files as an initramfs (cpio, "newc"), with its Padding. The bytes depend on
 // nothing but the files: not on their order, the clock, or the machine.
 func Write(w io.Writer, files []File) error {
 	all, err := withParents(files)
@@ -66,7 +76,8 @@ func Write(w io.Writer, files []File) error {
 		return fmt.Errorf("pack initramfs: %w", err)
 	}
 
-	cw := cpio.NewWriter(w)
+	var archive bytes.Buffer
+	cw := cpio.NewWriter(&archive)
 	for i, f := range all {
 		if err := cw.WriteHeader(cpioHeader(f, i+1)); err != nil {
 			return fmt.Errorf("pack initramfs: %s: %w", f.Path, err)
@@ -76,6 +87,11 @@ func Write(w io.Writer, files []File) error {
 		}
 	}
 	if err := cw.Close(); err != nil {
+		return fmt.Errorf("pack initramfs: %w", err)
+	}
+
+	archive.Write(Padding(int64(archive.Len())))
+	if _, err := archive.WriteTo(w); err != nil {
 		return fmt.Errorf("pack initramfs: %w", err)
 	}
 	return nil

@@ -3,6 +3,7 @@ package vm
 import (
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +22,12 @@ func member(name, project, service string, replica int) *blixardv1.VM {
 	}}
 }
 
+func addContainer(pod *blixardv1.VM, name, service string, replica int) {
+	container := &blixardv1.VM{Name: pod.Name + "/" + name, Annotations: maps.Clone(pod.Annotations)}
+	container.Annotations[vmspec.ContainerAnnotation] = fmt.Sprintf(`{"service": %q, "replica": %d}`, service, replica)
+	pod.Containers = append(pod.Containers, container)
+}
+
 // resolverIn returns a resolver for the directory of a project whose file has db and web, or for no such directory.
 func resolverIn(project string) *Resolver {
 	vms := []*blixardv1.VM{
@@ -30,9 +37,10 @@ func resolverIn(project string) *Resolver {
 	}
 	vms[0].Labels = map[string]string{compose.ContainerNameLabel: "shop_postgres"}
 	pod := member("app-pod", "shop", "app-pod", 1)
-	pod.Containers = []*blixardv1.VM{
-		member("app-pod/app", "shop", "app", 1), member("app-pod/worker-1", "shop", "worker", 1), member("app-pod/worker-2", "shop", "worker", 2),
-	}
+	pod.Annotations[vmspec.RecordAnnotation] = `{"service": "app-pod", "replica": 1, "pod": true}`
+	addContainer(pod, "app", "app", 1)
+	addContainer(pod, "worker-1", "worker", 1)
+	addContainer(pod, "worker-2", "worker", 2)
 	vms = append(vms, pod)
 
 	r := &Resolver{notes: io.Discard}

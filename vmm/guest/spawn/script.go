@@ -25,7 +25,7 @@ type Memory int
 const (
 	// PrivateMemory leaves the process nothing but its script, so a program that traces it finds no secrets of others.
 	PrivateMemory Memory = iota
-	// SharedMemory is faster, but whoever can trace the process controls the parent.
+	// SharedMemory is faster, but a program that traces the process can then control its parent.
 	SharedMemory
 )
 

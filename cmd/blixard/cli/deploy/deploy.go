@@ -170,6 +170,8 @@ func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock 
 		if err := execute(ctx, s, lock, plan); err != nil {
 			return err
 		}
+
+		// The first plan has only moved VMs, so that their volumes share a host. The next one can form the pod.
 		plan, description, err = c.propose(s, src, description)
 		if err != nil {
 			return err

@@ -140,6 +140,12 @@ const (
 	EventVoteLost       EventType = "VoteLost"
 )
 
+// The events of the addresses that nodes report.
+const (
+	EventNodeAddressFound    EventType = "NodeAddressFound" // the address is outside the node's known subnets
+	EventNodeAddressAccepted EventType = "NodeAddressAccepted"
+)
+
 // The events of networks and floating addresses.
 const (
 	EventNetworkCreated    EventType = "NetworkCreated"
@@ -147,6 +153,7 @@ const (
 	EventHostPortsAllowed  EventType = "HostPortsAllowed"
 	EventHostPortsClosed   EventType = "HostPortsClosed"
 	EventAddressAdded      EventType = "AddressAdded"
+	EventAddressUpdated    EventType = "AddressUpdated"
 	EventAddressDeleted    EventType = "AddressDeleted"
 	EventAddressAssigned   EventType = "AddressAssigned"
 	EventAddressUnassigned EventType = "AddressUnassigned"
@@ -163,6 +170,7 @@ const (
 	EventTokenRevoked      EventType = "TokenRevoked"
 	EventAuthorityReplaced EventType = "AuthorityReplaced" // the cluster has a new CA
 	EventAccessReviewed    EventType = "AccessReviewed"    // the users and tokens of a backup work again
+	EventVMEntered         EventType = "VMEntered"         // a user has begun an exec, a copy or a console
 	EventSecretCreated     EventType = "SecretCreated"
 	EventSecretReplaced    EventType = "SecretReplaced"
 	EventSecretDeleted     EventType = "SecretDeleted"

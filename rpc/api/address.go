@@ -28,8 +28,19 @@ func (s addressService) AddAddress(ctx context.Context, req *blixardv1.AddAddres
 		return nil, apierr.From(invalid)
 	}
 
-	op := &logv1.Command_AddFloatingAddress{AddFloatingAddress: &logv1.AddFloatingAddressOp{Address: address}}
+	op := &logv1.Command_AddFloatingAddress{AddFloatingAddress: &logv1.AddFloatingAddressOp{Address: address, Service: req.Service}}
 	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.addressOf(ctx))
+}
+
+func (s addressService) UpdateAddress(ctx context.Context, req *blixardv1.UpdateAddressRequest) (*blixardv1.Address, error) {
+	address, invalid := network.CanonicalAddress(req.Address)
+	if invalid != nil {
+		return nil, apierr.From(invalid)
+	}
+
+	update := &logv1.UpdateFloatingAddressOp{Address: address, Service: req.Service}
+	op := &logv1.Command_UpdateFloatingAddress{UpdateFloatingAddress: update}
+	return submitChange(ctx, s.changes, req, &logv1.Command{IfUid: req.Uid, Op: op}, s.addressOf(ctx))
 }
 
 func (s addressService) addressOf(ctx context.Context) func(*logv1.Response) *blixardv1.Address {

@@ -122,3 +122,7 @@ func (s networkService) DeleteNetwork(ctx context.Context, req *blixardv1.Delete
 	op := &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: req.Name}}
 	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.networkOf(ctx))
 }
+
+func (s networkService) CheckFirewalls(ctx context.Context, req *blixardv1.CheckFirewallsRequest) (*blixardv1.CheckFirewallsResponse, error) {
+	return blixardv1connect.UnimplementedNetworkServiceHandler{}.CheckFirewalls(ctx, req)
+}

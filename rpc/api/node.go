@@ -82,6 +82,11 @@ func (s nodeService) UncordonNode(ctx context.Context, req *blixardv1.UncordonNo
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: req.Name}}})
 }
 
+func (s nodeService) AcceptNodeAddresses(ctx context.Context, req *blixardv1.AcceptNodeAddressesRequest) (*blixardv1.Node, error) {
+	op := &logv1.AcceptAddressesOp{Name: req.Name, Addresses: req.Addresses}
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_AcceptAddresses{AcceptAddresses: op}})
+}
+
 func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequest) (*blixardv1.Node, error) {
 	op := &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel, StopLocal: req.StopLocal}
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: op}})

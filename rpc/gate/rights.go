@@ -39,7 +39,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
-		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts",
+		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "CheckFirewalls",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {
@@ -60,8 +60,8 @@ var methodRights = invertRights(map[access.Right][]string{
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster",
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks", "PlanRecovery", "RecoverCluster",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
-		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
-		"EnableBackups", "DisableBackups", "GetRecoverySheet", "RestoreBackup", "SetWebhook",
+		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "UpdateAddress", "DeleteAddress",
+		"EnableBackups", "DisableBackups", "GetRecoverySheet", "RestoreBackup", "SetWebhook", "AcceptNodeAddresses",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
 	},
 })

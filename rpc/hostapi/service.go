@@ -33,6 +33,7 @@ type Host struct {
 	Disks      Disks
 	Nix        Nix
 	Migrations Migrations
+	Ingress    Ingress
 }
 
 // service answers the calls for the logs, disks and artifacts on this host (HostService).

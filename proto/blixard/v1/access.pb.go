@@ -1123,8 +1123,10 @@ func (x *DeleteUserRequest) GetName() string {
 
 type CheckAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// view, operate, edit, exec, reach-host or administer.
-	Verb          string `protobuf:"bytes,1,opt,name=verb,proto3" json:"verb,omitempty"`
+	// view, operate, edit, exec, deploy, reach-host or administer.
+	Verb string `protobuf:"bytes,1,opt,name=verb,proto3" json:"verb,omitempty"`
+	// Fail with PERMISSION_DENIED if the caller lacks the right, as a request that needs it would.
+	Require       bool `protobuf:"varint,2,opt,name=require,proto3" json:"require,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1164,6 +1166,13 @@ func (x *CheckAccessRequest) GetVerb() string {
 		return x.Verb
 	}
 	return ""
+}
+
+func (x *CheckAccessRequest) GetRequire() bool {
+	if x != nil {
+		return x.Require
+	}
+	return false
 }
 
 type CheckAccessResponse struct {
@@ -1399,9 +1408,10 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\x11DeleteUserRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"(\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"B\n" +
 	"\x12CheckAccessRequest\x12\x12\n" +
-	"\x04verb\x18\x01 \x01(\tR\x04verb\"\xaa\x01\n" +
+	"\x04verb\x18\x01 \x01(\tR\x04verb\x12\x18\n" +
+	"\arequire\x18\x02 \x01(\bR\arequire\"\xaa\x01\n" +
 	"\x13CheckAccessResponse\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12$\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x10.blixard.v1.RoleR\x04role\x12\x18\n" +

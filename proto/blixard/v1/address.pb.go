@@ -86,9 +86,12 @@ type Address struct {
 	// Never used twice.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The revision of the cluster at which the address last changed.
-	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	Status        *AddressStatus         `protobuf:"bytes,5,opt,name=status,proto3" json:"status,omitempty"`
+	Revision   uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	Status     *AddressStatus         `protobuf:"bytes,5,opt,name=status,proto3" json:"status,omitempty"`
+	// The service that the address follows, as NAME or PROJECT/NAME; empty: none. A host with a healthy replica holds
+	// the address if it can, so that the replica sees the addresses of its clients. The service need not exist.
+	Service       string `protobuf:"bytes,6,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -156,6 +159,13 @@ func (x *Address) GetStatus() *AddressStatus {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *Address) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
 }
 
 // AddressStatus is the state of a floating address.
@@ -234,7 +244,9 @@ type AddAddressRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// IPv4 or IPv6, without a prefix length.
-	Address       string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// See Address.
+	Service       string `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -283,6 +295,83 @@ func (x *AddAddressRequest) GetAddress() string {
 	return ""
 }
 
+func (x *AddAddressRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+type UpdateAddressRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Address   string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// Replaces Address.service.
+	Service string `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
+	// If set, the address must have this uid.
+	Uid           string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateAddressRequest) Reset() {
+	*x = UpdateAddressRequest{}
+	mi := &file_blixard_v1_address_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateAddressRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateAddressRequest) ProtoMessage() {}
+
+func (x *UpdateAddressRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_address_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateAddressRequest.ProtoReflect.Descriptor instead.
+func (*UpdateAddressRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_address_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *UpdateAddressRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *UpdateAddressRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *UpdateAddressRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *UpdateAddressRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
 type GetAddressRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -294,7 +383,7 @@ type GetAddressRequest struct {
 
 func (x *GetAddressRequest) Reset() {
 	*x = GetAddressRequest{}
-	mi := &file_blixard_v1_address_proto_msgTypes[3]
+	mi := &file_blixard_v1_address_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -306,7 +395,7 @@ func (x *GetAddressRequest) String() string {
 func (*GetAddressRequest) ProtoMessage() {}
 
 func (x *GetAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_address_proto_msgTypes[3]
+	mi := &file_blixard_v1_address_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -319,7 +408,7 @@ func (x *GetAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAddressRequest.ProtoReflect.Descriptor instead.
 func (*GetAddressRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_address_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_address_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetAddressRequest) GetAddress() string {
@@ -346,7 +435,7 @@ type ListAddressesRequest struct {
 
 func (x *ListAddressesRequest) Reset() {
 	*x = ListAddressesRequest{}
-	mi := &file_blixard_v1_address_proto_msgTypes[4]
+	mi := &file_blixard_v1_address_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +447,7 @@ func (x *ListAddressesRequest) String() string {
 func (*ListAddressesRequest) ProtoMessage() {}
 
 func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_address_proto_msgTypes[4]
+	mi := &file_blixard_v1_address_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +460,7 @@ func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesRequest.ProtoReflect.Descriptor instead.
 func (*ListAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_address_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_address_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListAddressesRequest) GetStale() bool {
@@ -392,7 +481,7 @@ type ListAddressesResponse struct {
 
 func (x *ListAddressesResponse) Reset() {
 	*x = ListAddressesResponse{}
-	mi := &file_blixard_v1_address_proto_msgTypes[5]
+	mi := &file_blixard_v1_address_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -404,7 +493,7 @@ func (x *ListAddressesResponse) String() string {
 func (*ListAddressesResponse) ProtoMessage() {}
 
 func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_address_proto_msgTypes[5]
+	mi := &file_blixard_v1_address_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -417,7 +506,7 @@ func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesResponse.ProtoReflect.Descriptor instead.
 func (*ListAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_address_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_address_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListAddressesResponse) GetAddresses() []*Address {
@@ -445,7 +534,7 @@ type DeleteAddressRequest struct {
 
 func (x *DeleteAddressRequest) Reset() {
 	*x = DeleteAddressRequest{}
-	mi := &file_blixard_v1_address_proto_msgTypes[6]
+	mi := &file_blixard_v1_address_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -457,7 +546,7 @@ func (x *DeleteAddressRequest) String() string {
 func (*DeleteAddressRequest) ProtoMessage() {}
 
 func (x *DeleteAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_address_proto_msgTypes[6]
+	mi := &file_blixard_v1_address_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -470,7 +559,7 @@ func (x *DeleteAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAddressRequest.ProtoReflect.Descriptor instead.
 func (*DeleteAddressRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_address_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_address_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeleteAddressRequest) GetRequestId() string {
@@ -499,23 +588,31 @@ var File_blixard_v1_address_proto protoreflect.FileDescriptor
 const file_blixard_v1_address_proto_rawDesc = "" +
 	"\n" +
 	"\x18blixard/v1/address.proto\x12\n" +
-	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc1\x01\n" +
+	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdb\x01\n" +
 	"\aAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12;\n" +
 	"\vcreate_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x121\n" +
-	"\x06status\x18\x05 \x01(\v2\x19.blixard.v1.AddressStatusR\x06status\"\xa6\x01\n" +
+	"\x06status\x18\x05 \x01(\v2\x19.blixard.v1.AddressStatusR\x06status\x12\x18\n" +
+	"\aservice\x18\x06 \x01(\tR\aservice\"\xa6\x01\n" +
 	"\rAddressStatus\x12.\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x18.blixard.v1.AddressPhaseR\x05phase\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x127\n" +
 	"\tmove_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bmoveTime\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\tR\amessage\"L\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\"f\n" +
 	"\x11AddAddressRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\"C\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
+	"\aservice\x18\x03 \x01(\tR\aservice\"{\n" +
+	"\x14UpdateAddressRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
+	"\aservice\x18\x03 \x01(\tR\aservice\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\tR\x03uid\"C\n" +
 	"\x11GetAddressRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\",\n" +
@@ -533,13 +630,14 @@ const file_blixard_v1_address_proto_rawDesc = "" +
 	"\x19ADDRESS_PHASE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ADDRESS_PHASE_PENDING\x10\x01\x12\x16\n" +
 	"\x12ADDRESS_PHASE_HELD\x10\x02\x12\x18\n" +
-	"\x14ADDRESS_PHASE_IN_USE\x10\x032\xbc\x02\n" +
+	"\x14ADDRESS_PHASE_IN_USE\x10\x032\x84\x03\n" +
 	"\x0eAddressService\x12@\n" +
 	"\n" +
 	"AddAddress\x12\x1d.blixard.v1.AddAddressRequest\x1a\x13.blixard.v1.Address\x12E\n" +
 	"\n" +
 	"GetAddress\x12\x1d.blixard.v1.GetAddressRequest\x1a\x13.blixard.v1.Address\"\x03\x90\x02\x01\x12Y\n" +
 	"\rListAddresses\x12 .blixard.v1.ListAddressesRequest\x1a!.blixard.v1.ListAddressesResponse\"\x03\x90\x02\x01\x12F\n" +
+	"\rUpdateAddress\x12 .blixard.v1.UpdateAddressRequest\x1a\x13.blixard.v1.Address\x12F\n" +
 	"\rDeleteAddress\x12 .blixard.v1.DeleteAddressRequest\x1a\x13.blixard.v1.AddressB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -555,37 +653,40 @@ func file_blixard_v1_address_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_address_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_address_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_blixard_v1_address_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_blixard_v1_address_proto_goTypes = []any{
 	(AddressPhase)(0),             // 0: blixard.v1.AddressPhase
 	(*Address)(nil),               // 1: blixard.v1.Address
 	(*AddressStatus)(nil),         // 2: blixard.v1.AddressStatus
 	(*AddAddressRequest)(nil),     // 3: blixard.v1.AddAddressRequest
-	(*GetAddressRequest)(nil),     // 4: blixard.v1.GetAddressRequest
-	(*ListAddressesRequest)(nil),  // 5: blixard.v1.ListAddressesRequest
-	(*ListAddressesResponse)(nil), // 6: blixard.v1.ListAddressesResponse
-	(*DeleteAddressRequest)(nil),  // 7: blixard.v1.DeleteAddressRequest
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*UpdateAddressRequest)(nil),  // 4: blixard.v1.UpdateAddressRequest
+	(*GetAddressRequest)(nil),     // 5: blixard.v1.GetAddressRequest
+	(*ListAddressesRequest)(nil),  // 6: blixard.v1.ListAddressesRequest
+	(*ListAddressesResponse)(nil), // 7: blixard.v1.ListAddressesResponse
+	(*DeleteAddressRequest)(nil),  // 8: blixard.v1.DeleteAddressRequest
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
 }
 var file_blixard_v1_address_proto_depIdxs = []int32{
-	8, // 0: blixard.v1.Address.create_time:type_name -> google.protobuf.Timestamp
-	2, // 1: blixard.v1.Address.status:type_name -> blixard.v1.AddressStatus
-	0, // 2: blixard.v1.AddressStatus.phase:type_name -> blixard.v1.AddressPhase
-	8, // 3: blixard.v1.AddressStatus.move_time:type_name -> google.protobuf.Timestamp
-	1, // 4: blixard.v1.ListAddressesResponse.addresses:type_name -> blixard.v1.Address
-	3, // 5: blixard.v1.AddressService.AddAddress:input_type -> blixard.v1.AddAddressRequest
-	4, // 6: blixard.v1.AddressService.GetAddress:input_type -> blixard.v1.GetAddressRequest
-	5, // 7: blixard.v1.AddressService.ListAddresses:input_type -> blixard.v1.ListAddressesRequest
-	7, // 8: blixard.v1.AddressService.DeleteAddress:input_type -> blixard.v1.DeleteAddressRequest
-	1, // 9: blixard.v1.AddressService.AddAddress:output_type -> blixard.v1.Address
-	1, // 10: blixard.v1.AddressService.GetAddress:output_type -> blixard.v1.Address
-	6, // 11: blixard.v1.AddressService.ListAddresses:output_type -> blixard.v1.ListAddressesResponse
-	1, // 12: blixard.v1.AddressService.DeleteAddress:output_type -> blixard.v1.Address
-	9, // [9:13] is the sub-list for method output_type
-	5, // [5:9] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	9,  // 0: blixard.v1.Address.create_time:type_name -> google.protobuf.Timestamp
+	2,  // 1: blixard.v1.Address.status:type_name -> blixard.v1.AddressStatus
+	0,  // 2: blixard.v1.AddressStatus.phase:type_name -> blixard.v1.AddressPhase
+	9,  // 3: blixard.v1.AddressStatus.move_time:type_name -> google.protobuf.Timestamp
+	1,  // 4: blixard.v1.ListAddressesResponse.addresses:type_name -> blixard.v1.Address
+	3,  // 5: blixard.v1.AddressService.AddAddress:input_type -> blixard.v1.AddAddressRequest
+	5,  // 6: blixard.v1.AddressService.GetAddress:input_type -> blixard.v1.GetAddressRequest
+	6,  // 7: blixard.v1.AddressService.ListAddresses:input_type -> blixard.v1.ListAddressesRequest
+	4,  // 8: blixard.v1.AddressService.UpdateAddress:input_type -> blixard.v1.UpdateAddressRequest
+	8,  // 9: blixard.v1.AddressService.DeleteAddress:input_type -> blixard.v1.DeleteAddressRequest
+	1,  // 10: blixard.v1.AddressService.AddAddress:output_type -> blixard.v1.Address
+	1,  // 11: blixard.v1.AddressService.GetAddress:output_type -> blixard.v1.Address
+	7,  // 12: blixard.v1.AddressService.ListAddresses:output_type -> blixard.v1.ListAddressesResponse
+	1,  // 13: blixard.v1.AddressService.UpdateAddress:output_type -> blixard.v1.Address
+	1,  // 14: blixard.v1.AddressService.DeleteAddress:output_type -> blixard.v1.Address
+	10, // [10:15] is the sub-list for method output_type
+	5,  // [5:10] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_address_proto_init() }
@@ -599,7 +700,7 @@ func file_blixard_v1_address_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_address_proto_rawDesc), len(file_blixard_v1_address_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

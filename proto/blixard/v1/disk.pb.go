@@ -764,7 +764,9 @@ type AttachOrphanedDiskRequest struct {
 	// The name of the new volume.
 	Volume string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
 	// OrphanedDisk.node. Required, because the copies of one volume have the same id.
-	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	// The project of the new volume (default: that of the disk's VM or volume, if that still exists).
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -823,6 +825,13 @@ func (x *AttachOrphanedDiskRequest) GetVolume() string {
 func (x *AttachOrphanedDiskRequest) GetNode() string {
 	if x != nil {
 		return x.Node
+	}
+	return ""
+}
+
+func (x *AttachOrphanedDiskRequest) GetProject() string {
+	if x != nil {
+		return x.Project
 	}
 	return ""
 }
@@ -940,13 +949,14 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x18ListOrphanedDisksRequest\"x\n" +
 	"\x19ListOrphanedDisksResponse\x12.\n" +
 	"\x05disks\x18\x01 \x03(\v2\x18.blixard.v1.OrphanedDiskR\x05disks\x12+\n" +
-	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"v\n" +
+	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"\x91\x01\n" +
 	"\x19AttachOrphanedDiskRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"?\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"?\n" +
 	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node2\xaa\x03\n" +

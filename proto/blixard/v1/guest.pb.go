@@ -1127,7 +1127,8 @@ type WriteVMConsoleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the VM.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// At most 64 KiB.
+	// At most 64 KiB. A client begins with an empty write, which causes the event VMEntered. So does the first
+	// input after ten minutes without such an event.
 	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

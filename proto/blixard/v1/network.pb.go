@@ -32,10 +32,12 @@ type Network struct {
 	Labels      map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The revision of the cluster at which the network last changed.
-	Revision      uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	Spec          *NetworkSpec           `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
-	Status        *NetworkStatus         `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	Revision   uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	Spec       *NetworkSpec           `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status     *NetworkStatus         `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -126,6 +128,13 @@ func (x *Network) GetStatus() *NetworkStatus {
 	return nil
 }
 
+func (x *Network) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 // NetworkSpec describes a network. Only host_ports can change.
 type NetworkSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -142,7 +151,9 @@ type NetworkSpec struct {
 	// The VMs reach only each other, and resolve no outside names. Not with bridge.
 	Internal bool `protobuf:"varint,5,opt,name=internal,proto3" json:"internal,omitempty"`
 	// The ports of the hosts that the VMs may connect to, at most 64 ranges. Not with bridge.
-	HostPorts     []*PortRange `protobuf:"bytes,6,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"`
+	HostPorts []*PortRange `protobuf:"bytes,6,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"`
+	// The names of VMs and services also resolve to their IPv6 addresses. Not with bridge.
+	Ipv6          bool `protobuf:"varint,7,opt,name=ipv6,proto3" json:"ipv6,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -217,6 +228,13 @@ func (x *NetworkSpec) GetHostPorts() []*PortRange {
 		return x.HostPorts
 	}
 	return nil
+}
+
+func (x *NetworkSpec) GetIpv6() bool {
+	if x != nil {
+		return x.Ipv6
+	}
+	return false
 }
 
 // PortRange is one port, or several consecutive ones.
@@ -425,12 +443,14 @@ func (x *NetworkAddress) GetService() string {
 }
 
 type CreateNetworkRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Labels        map[string]string      `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Annotations   map[string]string      `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Spec          *NetworkSpec           `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	RequestId   string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name        string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Labels      map[string]string      `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string      `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Spec        *NetworkSpec           `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -498,6 +518,13 @@ func (x *CreateNetworkRequest) GetSpec() *NetworkSpec {
 		return x.Spec
 	}
 	return nil
+}
+
+func (x *CreateNetworkRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 type GetNetworkRequest struct {
@@ -933,12 +960,202 @@ func (x *DeleteNetworkRequest) GetRevision() uint64 {
 	return 0
 }
 
+type CheckFirewallsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of at most 1000 VMs, of which missing ones are skipped. Empty: all ports that the hosts have checked.
+	Vms []string `protobuf:"bytes,1,rep,name=vms,proto3" json:"vms,omitempty"`
+	// Only the host with this name.
+	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckFirewallsRequest) Reset() {
+	*x = CheckFirewallsRequest{}
+	mi := &file_blixard_v1_network_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckFirewallsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckFirewallsRequest) ProtoMessage() {}
+
+func (x *CheckFirewallsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_network_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckFirewallsRequest.ProtoReflect.Descriptor instead.
+func (*CheckFirewallsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *CheckFirewallsRequest) GetVms() []string {
+	if x != nil {
+		return x.Vms
+	}
+	return nil
+}
+
+func (x *CheckFirewallsRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+type CheckFirewallsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By host port. An open port has no entry.
+	Findings []*FirewallFinding `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`
+	// More hosts have such a firewall than the call covers.
+	Incomplete    bool `protobuf:"varint,2,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckFirewallsResponse) Reset() {
+	*x = CheckFirewallsResponse{}
+	mi := &file_blixard_v1_network_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckFirewallsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckFirewallsResponse) ProtoMessage() {}
+
+func (x *CheckFirewallsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_network_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckFirewallsResponse.ProtoReflect.Descriptor instead.
+func (*CheckFirewallsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *CheckFirewallsResponse) GetFindings() []*FirewallFinding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+func (x *CheckFirewallsResponse) GetIncomplete() bool {
+	if x != nil {
+		return x.Incomplete
+	}
+	return false
+}
+
+// FirewallFinding is a published range, and the hosts whose firewalls treat it alike.
+type FirewallFinding struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Ports *PortForward           `protobuf:"bytes,1,opt,name=ports,proto3" json:"ports,omitempty"`
+	// The names of the hosts.
+	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// One word for programs: Blocked (no client passes), Limited (only clients that a rule names may pass),
+	// Unknown, or Pending (the hosts check a new port within seconds).
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// A sentence for people.
+	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	// The shell command that opens the ports on each of the hosts; empty: Blixard has none.
+	Command       string `protobuf:"bytes,5,opt,name=command,proto3" json:"command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FirewallFinding) Reset() {
+	*x = FirewallFinding{}
+	mi := &file_blixard_v1_network_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FirewallFinding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FirewallFinding) ProtoMessage() {}
+
+func (x *FirewallFinding) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_network_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FirewallFinding.ProtoReflect.Descriptor instead.
+func (*FirewallFinding) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *FirewallFinding) GetPorts() *PortForward {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *FirewallFinding) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *FirewallFinding) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *FirewallFinding) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *FirewallFinding) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
 var File_blixard_v1_network_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_network_proto_rawDesc = "" +
 	"\n" +
 	"\x18blixard/v1/network.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe4\x03\n" +
+	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xff\x03\n" +
 	"\aNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x127\n" +
@@ -948,13 +1165,14 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"\vcreate_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12+\n" +
 	"\x04spec\x18\a \x01(\v2\x17.blixard.v1.NetworkSpecR\x04spec\x121\n" +
-	"\x06status\x18\b \x01(\v2\x19.blixard.v1.NetworkStatusR\x06status\x1a9\n" +
+	"\x06status\x18\b \x01(\v2\x19.blixard.v1.NetworkStatusR\x06status\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcb\x01\n" +
 	"\vNetworkSpec\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x16\n" +
@@ -962,7 +1180,8 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"\x03dns\x18\x04 \x03(\tR\x03dns\x12\x1a\n" +
 	"\binternal\x18\x05 \x01(\bR\binternal\x124\n" +
 	"\n" +
-	"host_ports\x18\x06 \x03(\v2\x15.blixard.v1.PortRangeR\thostPorts\"g\n" +
+	"host_ports\x18\x06 \x03(\v2\x15.blixard.v1.PortRangeR\thostPorts\x12\x12\n" +
+	"\x04ipv6\x18\a \x01(\bR\x04ipv6\"g\n" +
 	"\tPortRange\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x120\n" +
@@ -976,14 +1195,15 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x0e\n" +
 	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
-	"\aservice\x18\x04 \x01(\tR\aservice\"\x8c\x03\n" +
+	"\aservice\x18\x04 \x01(\tR\aservice\"\xa7\x03\n" +
 	"\x14CreateNetworkRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12D\n" +
 	"\x06labels\x18\x03 \x03(\v2,.blixard.v1.CreateNetworkRequest.LabelsEntryR\x06labels\x12S\n" +
 	"\vannotations\x18\x04 \x03(\v21.blixard.v1.CreateNetworkRequest.AnnotationsEntryR\vannotations\x12+\n" +
-	"\x04spec\x18\x05 \x01(\v2\x17.blixard.v1.NetworkSpecR\x04spec\x1a9\n" +
+	"\x04spec\x18\x05 \x01(\v2\x17.blixard.v1.NetworkSpecR\x04spec\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1035,7 +1255,21 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision2\xd1\x03\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"=\n" +
+	"\x15CheckFirewallsRequest\x12\x10\n" +
+	"\x03vms\x18\x01 \x03(\tR\x03vms\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\"q\n" +
+	"\x16CheckFirewallsResponse\x127\n" +
+	"\bfindings\x18\x01 \x03(\v2\x1b.blixard.v1.FirewallFindingR\bfindings\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x02 \x01(\bR\n" +
+	"incomplete\"\xa2\x01\n" +
+	"\x0fFirewallFinding\x12-\n" +
+	"\x05ports\x18\x01 \x01(\v2\x17.blixard.v1.PortForwardR\x05ports\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\x12\x18\n" +
+	"\acommand\x18\x05 \x01(\tR\acommand2\xaf\x04\n" +
 	"\x0eNetworkService\x12F\n" +
 	"\rCreateNetwork\x12 .blixard.v1.CreateNetworkRequest\x1a\x13.blixard.v1.Network\x12E\n" +
 	"\n" +
@@ -1043,7 +1277,8 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"\fListNetworks\x12\x1f.blixard.v1.ListNetworksRequest\x1a .blixard.v1.ListNetworksResponse\"\x03\x90\x02\x01\x12F\n" +
 	"\rUpdateNetwork\x12 .blixard.v1.UpdateNetworkRequest\x1a\x13.blixard.v1.Network\x12H\n" +
 	"\x0eAllowHostPorts\x12!.blixard.v1.AllowHostPortsRequest\x1a\x13.blixard.v1.Network\x12F\n" +
-	"\rDeleteNetwork\x12 .blixard.v1.DeleteNetworkRequest\x1a\x13.blixard.v1.NetworkB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\rDeleteNetwork\x12 .blixard.v1.DeleteNetworkRequest\x1a\x13.blixard.v1.Network\x12\\\n" +
+	"\x0eCheckFirewalls\x12!.blixard.v1.CheckFirewallsRequest\x1a\".blixard.v1.CheckFirewallsResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_network_proto_rawDescOnce sync.Once
@@ -1057,64 +1292,72 @@ func file_blixard_v1_network_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_network_proto_rawDescData
 }
 
-var file_blixard_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_blixard_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_blixard_v1_network_proto_goTypes = []any{
-	(*Network)(nil),               // 0: blixard.v1.Network
-	(*NetworkSpec)(nil),           // 1: blixard.v1.NetworkSpec
-	(*PortRange)(nil),             // 2: blixard.v1.PortRange
-	(*NetworkStatus)(nil),         // 3: blixard.v1.NetworkStatus
-	(*NetworkAddress)(nil),        // 4: blixard.v1.NetworkAddress
-	(*CreateNetworkRequest)(nil),  // 5: blixard.v1.CreateNetworkRequest
-	(*GetNetworkRequest)(nil),     // 6: blixard.v1.GetNetworkRequest
-	(*ListNetworksRequest)(nil),   // 7: blixard.v1.ListNetworksRequest
-	(*ListNetworksResponse)(nil),  // 8: blixard.v1.ListNetworksResponse
-	(*UpdateNetworkRequest)(nil),  // 9: blixard.v1.UpdateNetworkRequest
-	(*AllowHostPortsRequest)(nil), // 10: blixard.v1.AllowHostPortsRequest
-	(*DeleteNetworkRequest)(nil),  // 11: blixard.v1.DeleteNetworkRequest
-	nil,                           // 12: blixard.v1.Network.LabelsEntry
-	nil,                           // 13: blixard.v1.Network.AnnotationsEntry
-	nil,                           // 14: blixard.v1.CreateNetworkRequest.LabelsEntry
-	nil,                           // 15: blixard.v1.CreateNetworkRequest.AnnotationsEntry
-	nil,                           // 16: blixard.v1.ListNetworksRequest.LabelsEntry
-	nil,                           // 17: blixard.v1.UpdateNetworkRequest.LabelsEntry
-	nil,                           // 18: blixard.v1.UpdateNetworkRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(Protocol)(0),                 // 20: blixard.v1.Protocol
+	(*Network)(nil),                // 0: blixard.v1.Network
+	(*NetworkSpec)(nil),            // 1: blixard.v1.NetworkSpec
+	(*PortRange)(nil),              // 2: blixard.v1.PortRange
+	(*NetworkStatus)(nil),          // 3: blixard.v1.NetworkStatus
+	(*NetworkAddress)(nil),         // 4: blixard.v1.NetworkAddress
+	(*CreateNetworkRequest)(nil),   // 5: blixard.v1.CreateNetworkRequest
+	(*GetNetworkRequest)(nil),      // 6: blixard.v1.GetNetworkRequest
+	(*ListNetworksRequest)(nil),    // 7: blixard.v1.ListNetworksRequest
+	(*ListNetworksResponse)(nil),   // 8: blixard.v1.ListNetworksResponse
+	(*UpdateNetworkRequest)(nil),   // 9: blixard.v1.UpdateNetworkRequest
+	(*AllowHostPortsRequest)(nil),  // 10: blixard.v1.AllowHostPortsRequest
+	(*DeleteNetworkRequest)(nil),   // 11: blixard.v1.DeleteNetworkRequest
+	(*CheckFirewallsRequest)(nil),  // 12: blixard.v1.CheckFirewallsRequest
+	(*CheckFirewallsResponse)(nil), // 13: blixard.v1.CheckFirewallsResponse
+	(*FirewallFinding)(nil),        // 14: blixard.v1.FirewallFinding
+	nil,                            // 15: blixard.v1.Network.LabelsEntry
+	nil,                            // 16: blixard.v1.Network.AnnotationsEntry
+	nil,                            // 17: blixard.v1.CreateNetworkRequest.LabelsEntry
+	nil,                            // 18: blixard.v1.CreateNetworkRequest.AnnotationsEntry
+	nil,                            // 19: blixard.v1.ListNetworksRequest.LabelsEntry
+	nil,                            // 20: blixard.v1.UpdateNetworkRequest.LabelsEntry
+	nil,                            // 21: blixard.v1.UpdateNetworkRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),  // 22: google.protobuf.Timestamp
+	(Protocol)(0),                  // 23: blixard.v1.Protocol
+	(*PortForward)(nil),            // 24: blixard.v1.PortForward
 }
 var file_blixard_v1_network_proto_depIdxs = []int32{
-	12, // 0: blixard.v1.Network.labels:type_name -> blixard.v1.Network.LabelsEntry
-	13, // 1: blixard.v1.Network.annotations:type_name -> blixard.v1.Network.AnnotationsEntry
-	19, // 2: blixard.v1.Network.create_time:type_name -> google.protobuf.Timestamp
+	15, // 0: blixard.v1.Network.labels:type_name -> blixard.v1.Network.LabelsEntry
+	16, // 1: blixard.v1.Network.annotations:type_name -> blixard.v1.Network.AnnotationsEntry
+	22, // 2: blixard.v1.Network.create_time:type_name -> google.protobuf.Timestamp
 	1,  // 3: blixard.v1.Network.spec:type_name -> blixard.v1.NetworkSpec
 	3,  // 4: blixard.v1.Network.status:type_name -> blixard.v1.NetworkStatus
 	2,  // 5: blixard.v1.NetworkSpec.host_ports:type_name -> blixard.v1.PortRange
-	20, // 6: blixard.v1.PortRange.protocol:type_name -> blixard.v1.Protocol
+	23, // 6: blixard.v1.PortRange.protocol:type_name -> blixard.v1.Protocol
 	4,  // 7: blixard.v1.NetworkStatus.addresses:type_name -> blixard.v1.NetworkAddress
-	14, // 8: blixard.v1.CreateNetworkRequest.labels:type_name -> blixard.v1.CreateNetworkRequest.LabelsEntry
-	15, // 9: blixard.v1.CreateNetworkRequest.annotations:type_name -> blixard.v1.CreateNetworkRequest.AnnotationsEntry
+	17, // 8: blixard.v1.CreateNetworkRequest.labels:type_name -> blixard.v1.CreateNetworkRequest.LabelsEntry
+	18, // 9: blixard.v1.CreateNetworkRequest.annotations:type_name -> blixard.v1.CreateNetworkRequest.AnnotationsEntry
 	1,  // 10: blixard.v1.CreateNetworkRequest.spec:type_name -> blixard.v1.NetworkSpec
-	16, // 11: blixard.v1.ListNetworksRequest.labels:type_name -> blixard.v1.ListNetworksRequest.LabelsEntry
+	19, // 11: blixard.v1.ListNetworksRequest.labels:type_name -> blixard.v1.ListNetworksRequest.LabelsEntry
 	0,  // 12: blixard.v1.ListNetworksResponse.networks:type_name -> blixard.v1.Network
-	17, // 13: blixard.v1.UpdateNetworkRequest.labels:type_name -> blixard.v1.UpdateNetworkRequest.LabelsEntry
-	18, // 14: blixard.v1.UpdateNetworkRequest.annotations:type_name -> blixard.v1.UpdateNetworkRequest.AnnotationsEntry
+	20, // 13: blixard.v1.UpdateNetworkRequest.labels:type_name -> blixard.v1.UpdateNetworkRequest.LabelsEntry
+	21, // 14: blixard.v1.UpdateNetworkRequest.annotations:type_name -> blixard.v1.UpdateNetworkRequest.AnnotationsEntry
 	2,  // 15: blixard.v1.AllowHostPortsRequest.ports:type_name -> blixard.v1.PortRange
-	5,  // 16: blixard.v1.NetworkService.CreateNetwork:input_type -> blixard.v1.CreateNetworkRequest
-	6,  // 17: blixard.v1.NetworkService.GetNetwork:input_type -> blixard.v1.GetNetworkRequest
-	7,  // 18: blixard.v1.NetworkService.ListNetworks:input_type -> blixard.v1.ListNetworksRequest
-	9,  // 19: blixard.v1.NetworkService.UpdateNetwork:input_type -> blixard.v1.UpdateNetworkRequest
-	10, // 20: blixard.v1.NetworkService.AllowHostPorts:input_type -> blixard.v1.AllowHostPortsRequest
-	11, // 21: blixard.v1.NetworkService.DeleteNetwork:input_type -> blixard.v1.DeleteNetworkRequest
-	0,  // 22: blixard.v1.NetworkService.CreateNetwork:output_type -> blixard.v1.Network
-	0,  // 23: blixard.v1.NetworkService.GetNetwork:output_type -> blixard.v1.Network
-	8,  // 24: blixard.v1.NetworkService.ListNetworks:output_type -> blixard.v1.ListNetworksResponse
-	0,  // 25: blixard.v1.NetworkService.UpdateNetwork:output_type -> blixard.v1.Network
-	0,  // 26: blixard.v1.NetworkService.AllowHostPorts:output_type -> blixard.v1.Network
-	0,  // 27: blixard.v1.NetworkService.DeleteNetwork:output_type -> blixard.v1.Network
-	22, // [22:28] is the sub-list for method output_type
-	16, // [16:22] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	14, // 16: blixard.v1.CheckFirewallsResponse.findings:type_name -> blixard.v1.FirewallFinding
+	24, // 17: blixard.v1.FirewallFinding.ports:type_name -> blixard.v1.PortForward
+	5,  // 18: blixard.v1.NetworkService.CreateNetwork:input_type -> blixard.v1.CreateNetworkRequest
+	6,  // 19: blixard.v1.NetworkService.GetNetwork:input_type -> blixard.v1.GetNetworkRequest
+	7,  // 20: blixard.v1.NetworkService.ListNetworks:input_type -> blixard.v1.ListNetworksRequest
+	9,  // 21: blixard.v1.NetworkService.UpdateNetwork:input_type -> blixard.v1.UpdateNetworkRequest
+	10, // 22: blixard.v1.NetworkService.AllowHostPorts:input_type -> blixard.v1.AllowHostPortsRequest
+	11, // 23: blixard.v1.NetworkService.DeleteNetwork:input_type -> blixard.v1.DeleteNetworkRequest
+	12, // 24: blixard.v1.NetworkService.CheckFirewalls:input_type -> blixard.v1.CheckFirewallsRequest
+	0,  // 25: blixard.v1.NetworkService.CreateNetwork:output_type -> blixard.v1.Network
+	0,  // 26: blixard.v1.NetworkService.GetNetwork:output_type -> blixard.v1.Network
+	8,  // 27: blixard.v1.NetworkService.ListNetworks:output_type -> blixard.v1.ListNetworksResponse
+	0,  // 28: blixard.v1.NetworkService.UpdateNetwork:output_type -> blixard.v1.Network
+	0,  // 29: blixard.v1.NetworkService.AllowHostPorts:output_type -> blixard.v1.Network
+	0,  // 30: blixard.v1.NetworkService.DeleteNetwork:output_type -> blixard.v1.Network
+	13, // 31: blixard.v1.NetworkService.CheckFirewalls:output_type -> blixard.v1.CheckFirewallsResponse
+	25, // [25:32] is the sub-list for method output_type
+	18, // [18:25] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_network_proto_init() }
@@ -1129,7 +1372,7 @@ func file_blixard_v1_network_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_network_proto_rawDesc), len(file_blixard_v1_network_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -549,6 +549,8 @@ type NodeStatus struct {
 	// The names of the hosts that respond to the cluster, but that this host can't reach through
 	// WireGuard.
 	UnreachablePeers []string `protobuf:"bytes,18,rep,name=unreachable_peers,json=unreachablePeers,proto3" json:"unreachable_peers,omitempty"`
+	// The hosts to which the network silently drops large packets.
+	NarrowPaths []*NarrowPath `protobuf:"bytes,60,rep,name=narrow_paths,json=narrowPaths,proto3" json:"narrow_paths,omitempty"`
 	// WireGuard's UDP port; 0: none.
 	TunnelPort uint32 `protobuf:"varint,19,opt,name=tunnel_port,json=tunnelPort,proto3" json:"tunnel_port,omitempty"`
 	// The resources of VMs that the host limits with cgroups, of cpu, memory and pids.
@@ -559,8 +561,11 @@ type NodeStatus struct {
 	Freezes bool `protobuf:"varint,20,opt,name=freezes,proto3" json:"freezes,omitempty"`
 	// Why the host can't freeze its VMs, for people.
 	FreezeMessage string `protobuf:"bytes,21,opt,name=freeze_message,json=freezeMessage,proto3" json:"freeze_message,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The node's new addresses outside its known subnets, as 198.51.100.10/24. Other hosts close them to
+	// their guests only after AcceptNodeAddresses.
+	UnacceptedAddresses []string `protobuf:"bytes,806,rep,name=unaccepted_addresses,json=unacceptedAddresses,proto3" json:"unaccepted_addresses,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -719,6 +724,13 @@ func (x *NodeStatus) GetUnreachablePeers() []string {
 	return nil
 }
 
+func (x *NodeStatus) GetNarrowPaths() []*NarrowPath {
+	if x != nil {
+		return x.NarrowPaths
+	}
+	return nil
+}
+
 func (x *NodeStatus) GetTunnelPort() uint32 {
 	if x != nil {
 		return x.TunnelPort
@@ -754,6 +766,69 @@ func (x *NodeStatus) GetFreezeMessage() string {
 	return ""
 }
 
+func (x *NodeStatus) GetUnacceptedAddresses() []string {
+	if x != nil {
+		return x.UnacceptedAddresses
+	}
+	return nil
+}
+
+// NarrowPath is a path to another host that carries smaller packets than the host's routes state.
+type NarrowPath struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the other host.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The largest packet that has arrived, in bytes. The packets of VMs are limited to fit. 0: the path is too
+	// narrow for that, so large packets of VMs are lost.
+	Mtu           uint32 `protobuf:"varint,2,opt,name=mtu,proto3" json:"mtu,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NarrowPath) Reset() {
+	*x = NarrowPath{}
+	mi := &file_blixard_v1_node_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NarrowPath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NarrowPath) ProtoMessage() {}
+
+func (x *NarrowPath) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NarrowPath.ProtoReflect.Descriptor instead.
+func (*NarrowPath) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *NarrowPath) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NarrowPath) GetMtu() uint32 {
+	if x != nil {
+		return x.Mtu
+	}
+	return 0
+}
+
 // NodeDrainStatus is the progress of a drain.
 type NodeDrainStatus struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -771,7 +846,7 @@ type NodeDrainStatus struct {
 
 func (x *NodeDrainStatus) Reset() {
 	*x = NodeDrainStatus{}
-	mi := &file_blixard_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -783,7 +858,7 @@ func (x *NodeDrainStatus) String() string {
 func (*NodeDrainStatus) ProtoMessage() {}
 
 func (x *NodeDrainStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -796,7 +871,7 @@ func (x *NodeDrainStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrainStatus.ProtoReflect.Descriptor instead.
 func (*NodeDrainStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NodeDrainStatus) GetStartTime() *timestamppb.Timestamp {
@@ -852,7 +927,7 @@ type DrainCopy struct {
 
 func (x *DrainCopy) Reset() {
 	*x = DrainCopy{}
-	mi := &file_blixard_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -864,7 +939,7 @@ func (x *DrainCopy) String() string {
 func (*DrainCopy) ProtoMessage() {}
 
 func (x *DrainCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -877,7 +952,7 @@ func (x *DrainCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainCopy.ProtoReflect.Descriptor instead.
 func (*DrainCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DrainCopy) GetVolume() string {
@@ -934,7 +1009,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1021,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1034,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1016,7 +1091,7 @@ type NodeResources struct {
 
 func (x *NodeResources) Reset() {
 	*x = NodeResources{}
-	mi := &file_blixard_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +1103,7 @@ func (x *NodeResources) String() string {
 func (*NodeResources) ProtoMessage() {}
 
 func (x *NodeResources) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +1116,7 @@ func (x *NodeResources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeResources.ProtoReflect.Descriptor instead.
 func (*NodeResources) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NodeResources) GetVcpus() uint32 {
@@ -1078,7 +1153,7 @@ type NodeHypervisor struct {
 
 func (x *NodeHypervisor) Reset() {
 	*x = NodeHypervisor{}
-	mi := &file_blixard_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1090,7 +1165,7 @@ func (x *NodeHypervisor) String() string {
 func (*NodeHypervisor) ProtoMessage() {}
 
 func (x *NodeHypervisor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1103,7 +1178,7 @@ func (x *NodeHypervisor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHypervisor.ProtoReflect.Descriptor instead.
 func (*NodeHypervisor) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *NodeHypervisor) GetHypervisor() Hypervisor {
@@ -1138,7 +1213,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1225,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1238,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -1195,7 +1270,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1207,7 +1282,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1220,7 +1295,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListNodesRequest) GetPageSize() uint32 {
@@ -1264,7 +1339,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1351,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1364,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -1329,7 +1404,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1416,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1429,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *UpdateNodeRequest) GetRequestId() string {
@@ -1418,7 +1493,7 @@ type CordonNodeRequest struct {
 
 func (x *CordonNodeRequest) Reset() {
 	*x = CordonNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1505,7 @@ func (x *CordonNodeRequest) String() string {
 func (*CordonNodeRequest) ProtoMessage() {}
 
 func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1518,7 @@ func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*CordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CordonNodeRequest) GetRequestId() string {
@@ -1486,7 +1561,7 @@ type UncordonNodeRequest struct {
 
 func (x *UncordonNodeRequest) Reset() {
 	*x = UncordonNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1573,7 @@ func (x *UncordonNodeRequest) String() string {
 func (*UncordonNodeRequest) ProtoMessage() {}
 
 func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1586,7 @@ func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*UncordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UncordonNodeRequest) GetRequestId() string {
@@ -1542,6 +1617,83 @@ func (x *UncordonNodeRequest) GetRevision() uint64 {
 	return 0
 }
 
+type AcceptNodeAddressesRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// As in NodeStatus.unaccepted_addresses; at least one.
+	Addresses     []string `protobuf:"bytes,5,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptNodeAddressesRequest) Reset() {
+	*x = AcceptNodeAddressesRequest{}
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptNodeAddressesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptNodeAddressesRequest) ProtoMessage() {}
+
+func (x *AcceptNodeAddressesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptNodeAddressesRequest.ProtoReflect.Descriptor instead.
+func (*AcceptNodeAddressesRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *AcceptNodeAddressesRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *AcceptNodeAddressesRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AcceptNodeAddressesRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *AcceptNodeAddressesRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *AcceptNodeAddressesRequest) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 type DrainNodeRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1558,7 +1710,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[15]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1570,7 +1722,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[15]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1583,7 +1735,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DrainNodeRequest) GetRequestId() string {
@@ -1640,7 +1792,7 @@ type PromoteNodeRequest struct {
 
 func (x *PromoteNodeRequest) Reset() {
 	*x = PromoteNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1804,7 @@ func (x *PromoteNodeRequest) String() string {
 func (*PromoteNodeRequest) ProtoMessage() {}
 
 func (x *PromoteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1817,7 @@ func (x *PromoteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteNodeRequest.ProtoReflect.Descriptor instead.
 func (*PromoteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PromoteNodeRequest) GetRequestId() string {
@@ -1708,7 +1860,7 @@ type DemoteNodeRequest struct {
 
 func (x *DemoteNodeRequest) Reset() {
 	*x = DemoteNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +1872,7 @@ func (x *DemoteNodeRequest) String() string {
 func (*DemoteNodeRequest) ProtoMessage() {}
 
 func (x *DemoteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +1885,7 @@ func (x *DemoteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DemoteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DemoteNodeRequest) GetRequestId() string {
@@ -1776,7 +1928,7 @@ type PlanNodeDrainRequest struct {
 
 func (x *PlanNodeDrainRequest) Reset() {
 	*x = PlanNodeDrainRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1940,7 @@ func (x *PlanNodeDrainRequest) String() string {
 func (*PlanNodeDrainRequest) ProtoMessage() {}
 
 func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1953,7 @@ func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainRequest.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlanNodeDrainRequest) GetNames() []string {
@@ -1829,7 +1981,7 @@ type PlanNodeDrainResponse struct {
 
 func (x *PlanNodeDrainResponse) Reset() {
 	*x = PlanNodeDrainResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +1993,7 @@ func (x *PlanNodeDrainResponse) String() string {
 func (*PlanNodeDrainResponse) ProtoMessage() {}
 
 func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +2006,7 @@ func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainResponse.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanNodeDrainResponse) GetMoves() []*DrainMove {
@@ -1889,7 +2041,7 @@ type RehearseLossRequest struct {
 
 func (x *RehearseLossRequest) Reset() {
 	*x = RehearseLossRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[20]
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +2053,7 @@ func (x *RehearseLossRequest) String() string {
 func (*RehearseLossRequest) ProtoMessage() {}
 
 func (x *RehearseLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[20]
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +2066,7 @@ func (x *RehearseLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RehearseLossRequest.ProtoReflect.Descriptor instead.
 func (*RehearseLossRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RehearseLossRequest) GetNames() []string {
@@ -1966,7 +2118,7 @@ type RehearseLossResponse struct {
 
 func (x *RehearseLossResponse) Reset() {
 	*x = RehearseLossResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +2130,7 @@ func (x *RehearseLossResponse) String() string {
 func (*RehearseLossResponse) ProtoMessage() {}
 
 func (x *RehearseLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +2143,7 @@ func (x *RehearseLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RehearseLossResponse.ProtoReflect.Descriptor instead.
 func (*RehearseLossResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RehearseLossResponse) GetLosses() []*Loss {
@@ -2022,7 +2174,7 @@ type Loss struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The names of the nodes.
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// The quorum and all floating addresses remain. Each started VM runs again, unless its spec has
+	// The quorum and all floating addresses remain, with their ports. Each started VM runs again, unless its spec has
 	// ON_HOST_LOSS_WAIT.
 	Survives bool `protobuf:"varint,3,opt,name=survives,proto3" json:"survives,omitempty"`
 	// The VMs of the nodes. Without a quorum, also the VMs that end or are suspended on other hosts.
@@ -2051,7 +2203,7 @@ type Loss struct {
 
 func (x *Loss) Reset() {
 	*x = Loss{}
-	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2063,7 +2215,7 @@ func (x *Loss) String() string {
 func (*Loss) ProtoMessage() {}
 
 func (x *Loss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2076,7 +2228,7 @@ func (x *Loss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Loss.ProtoReflect.Descriptor instead.
 func (*Loss) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Loss) GetName() string {
@@ -2185,7 +2337,7 @@ type LossVM struct {
 
 func (x *LossVM) Reset() {
 	*x = LossVM{}
-	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2349,7 @@ func (x *LossVM) String() string {
 func (*LossVM) ProtoMessage() {}
 
 func (x *LossVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2362,7 @@ func (x *LossVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossVM.ProtoReflect.Descriptor instead.
 func (*LossVM) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LossVM) GetVm() string {
@@ -2267,14 +2419,16 @@ type LossAddress struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	// The name of its next host; empty: no host would answer at the address.
-	Target        string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// The published ports that the firewall of the target blocks, and that of the present host does not, as 443/tcp.
+	BlockedPorts  []string `protobuf:"bytes,3,rep,name=blocked_ports,json=blockedPorts,proto3" json:"blocked_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LossAddress) Reset() {
 	*x = LossAddress{}
-	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2286,7 +2440,7 @@ func (x *LossAddress) String() string {
 func (*LossAddress) ProtoMessage() {}
 
 func (x *LossAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2299,7 +2453,7 @@ func (x *LossAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossAddress.ProtoReflect.Descriptor instead.
 func (*LossAddress) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LossAddress) GetAddress() string {
@@ -2314,6 +2468,13 @@ func (x *LossAddress) GetTarget() string {
 		return x.Target
 	}
 	return ""
+}
+
+func (x *LossAddress) GetBlockedPorts() []string {
+	if x != nil {
+		return x.BlockedPorts
+	}
+	return nil
 }
 
 type ConfirmNodeOffRequest struct {
@@ -2331,7 +2492,7 @@ type ConfirmNodeOffRequest struct {
 
 func (x *ConfirmNodeOffRequest) Reset() {
 	*x = ConfirmNodeOffRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2343,7 +2504,7 @@ func (x *ConfirmNodeOffRequest) String() string {
 func (*ConfirmNodeOffRequest) ProtoMessage() {}
 
 func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2356,7 +2517,7 @@ func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmNodeOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmNodeOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ConfirmNodeOffRequest) GetRequestId() string {
@@ -2407,7 +2568,7 @@ type ProfileNodeRequest struct {
 
 func (x *ProfileNodeRequest) Reset() {
 	*x = ProfileNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[26]
+	mi := &file_blixard_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2580,7 @@ func (x *ProfileNodeRequest) String() string {
 func (*ProfileNodeRequest) ProtoMessage() {}
 
 func (x *ProfileNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[26]
+	mi := &file_blixard_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2593,7 @@ func (x *ProfileNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProfileNodeRequest.ProtoReflect.Descriptor instead.
 func (*ProfileNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ProfileNodeRequest) GetName() string {
@@ -2466,7 +2627,7 @@ type ProfileNodeResponse struct {
 
 func (x *ProfileNodeResponse) Reset() {
 	*x = ProfileNodeResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	mi := &file_blixard_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2478,7 +2639,7 @@ func (x *ProfileNodeResponse) String() string {
 func (*ProfileNodeResponse) ProtoMessage() {}
 
 func (x *ProfileNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	mi := &file_blixard_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2491,7 +2652,7 @@ func (x *ProfileNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProfileNodeResponse.ProtoReflect.Descriptor instead.
 func (*ProfileNodeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ProfileNodeResponse) GetData() []byte {
@@ -2530,7 +2691,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\tNodeDrain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\x8d\a\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xfc\a\n" +
 	"\n" +
 	"NodeStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.v1.NodePhaseR\x05phase\x12\x18\n" +
@@ -2551,13 +2712,19 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x05voter\x18\x0f \x01(\bR\x05voter\x12\x18\n" +
 	"\adetails\x18\x10 \x03(\tR\adetails\x12:\n" +
 	"\fnetwork_mode\x18\x11 \x01(\x0e2\x17.blixard.v1.NetworkModeR\vnetworkMode\x12+\n" +
-	"\x11unreachable_peers\x18\x12 \x03(\tR\x10unreachablePeers\x12\x1f\n" +
+	"\x11unreachable_peers\x18\x12 \x03(\tR\x10unreachablePeers\x129\n" +
+	"\fnarrow_paths\x18< \x03(\v2\x16.blixard.v1.NarrowPathR\vnarrowPaths\x12\x1f\n" +
 	"\vtunnel_port\x18\x13 \x01(\rR\n" +
 	"tunnelPort\x12-\n" +
 	"\x12cgroup_controllers\x18* \x03(\tR\x11cgroupControllers\x12!\n" +
 	"\fvote_message\x18\x1e \x01(\tR\vvoteMessage\x12\x18\n" +
 	"\afreezes\x18\x14 \x01(\bR\afreezes\x12%\n" +
-	"\x0efreeze_message\x18\x15 \x01(\tR\rfreezeMessage\"\xd9\x01\n" +
+	"\x0efreeze_message\x18\x15 \x01(\tR\rfreezeMessage\x122\n" +
+	"\x14unaccepted_addresses\x18\xa6\x06 \x03(\tR\x13unacceptedAddresses\"2\n" +
+	"\n" +
+	"NarrowPath\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
+	"\x03mtu\x18\x02 \x01(\rR\x03mtu\"\xd9\x01\n" +
 	"\x0fNodeDrainStatus\x129\n" +
 	"\n" +
 	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1b\n" +
@@ -2632,7 +2799,14 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xae\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\x9b\x01\n" +
+	"\x1aAcceptNodeAddressesRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1c\n" +
+	"\taddresses\x18\x05 \x03(\tR\taddresses\"\xae\x01\n" +
 	"\x10DrainNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -2694,10 +2868,11 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x06target\x18\x04 \x01(\tR\x06target\x12/\n" +
 	"\x05delay\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\a \x01(\tR\amessage\"?\n" +
+	"\amessage\x18\a \x01(\tR\amessage\"d\n" +
 	"\vLossAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
-	"\x06target\x18\x02 \x01(\tR\x06target\"\xc1\x01\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12#\n" +
+	"\rblocked_ports\x18\x03 \x03(\tR\fblockedPorts\"\xc1\x01\n" +
 	"\x15ConfirmNodeOffRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -2741,7 +2916,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
 	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
 	"\x14LOSS_OUTCOME_STOPPED\x10\x06\x12\x1a\n" +
-	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\xe4\x06\n" +
+	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\xb5\a\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -2749,7 +2924,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"UpdateNode\x12\x1d.blixard.v1.UpdateNodeRequest\x1a\x10.blixard.v1.Node\x12=\n" +
 	"\n" +
 	"CordonNode\x12\x1d.blixard.v1.CordonNodeRequest\x1a\x10.blixard.v1.Node\x12A\n" +
-	"\fUncordonNode\x12\x1f.blixard.v1.UncordonNodeRequest\x1a\x10.blixard.v1.Node\x12;\n" +
+	"\fUncordonNode\x12\x1f.blixard.v1.UncordonNodeRequest\x1a\x10.blixard.v1.Node\x12O\n" +
+	"\x13AcceptNodeAddresses\x12&.blixard.v1.AcceptNodeAddressesRequest\x1a\x10.blixard.v1.Node\x12;\n" +
 	"\tDrainNode\x12\x1c.blixard.v1.DrainNodeRequest\x1a\x10.blixard.v1.Node\x12Y\n" +
 	"\rPlanNodeDrain\x12 .blixard.v1.PlanNodeDrainRequest\x1a!.blixard.v1.PlanNodeDrainResponse\"\x03\x90\x02\x01\x12V\n" +
 	"\fRehearseLoss\x12\x1f.blixard.v1.RehearseLossRequest\x1a .blixard.v1.RehearseLossResponse\"\x03\x90\x02\x01\x12E\n" +
@@ -2772,114 +2948,119 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_blixard_v1_node_proto_goTypes = []any{
-	(NodePhase)(0),                // 0: blixard.v1.NodePhase
-	(NetworkMode)(0),              // 1: blixard.v1.NetworkMode
-	(DrainStep)(0),                // 2: blixard.v1.DrainStep
-	(LossOutcome)(0),              // 3: blixard.v1.LossOutcome
-	(*Node)(nil),                  // 4: blixard.v1.Node
-	(*NodeSpec)(nil),              // 5: blixard.v1.NodeSpec
-	(*NodeDrain)(nil),             // 6: blixard.v1.NodeDrain
-	(*NodeStatus)(nil),            // 7: blixard.v1.NodeStatus
-	(*NodeDrainStatus)(nil),       // 8: blixard.v1.NodeDrainStatus
-	(*DrainCopy)(nil),             // 9: blixard.v1.DrainCopy
-	(*DrainMove)(nil),             // 10: blixard.v1.DrainMove
-	(*NodeResources)(nil),         // 11: blixard.v1.NodeResources
-	(*NodeHypervisor)(nil),        // 12: blixard.v1.NodeHypervisor
-	(*GetNodeRequest)(nil),        // 13: blixard.v1.GetNodeRequest
-	(*ListNodesRequest)(nil),      // 14: blixard.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 15: blixard.v1.ListNodesResponse
-	(*UpdateNodeRequest)(nil),     // 16: blixard.v1.UpdateNodeRequest
-	(*CordonNodeRequest)(nil),     // 17: blixard.v1.CordonNodeRequest
-	(*UncordonNodeRequest)(nil),   // 18: blixard.v1.UncordonNodeRequest
-	(*DrainNodeRequest)(nil),      // 19: blixard.v1.DrainNodeRequest
-	(*PromoteNodeRequest)(nil),    // 20: blixard.v1.PromoteNodeRequest
-	(*DemoteNodeRequest)(nil),     // 21: blixard.v1.DemoteNodeRequest
-	(*PlanNodeDrainRequest)(nil),  // 22: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil), // 23: blixard.v1.PlanNodeDrainResponse
-	(*RehearseLossRequest)(nil),   // 24: blixard.v1.RehearseLossRequest
-	(*RehearseLossResponse)(nil),  // 25: blixard.v1.RehearseLossResponse
-	(*Loss)(nil),                  // 26: blixard.v1.Loss
-	(*LossVM)(nil),                // 27: blixard.v1.LossVM
-	(*LossAddress)(nil),           // 28: blixard.v1.LossAddress
-	(*ConfirmNodeOffRequest)(nil), // 29: blixard.v1.ConfirmNodeOffRequest
-	(*ProfileNodeRequest)(nil),    // 30: blixard.v1.ProfileNodeRequest
-	(*ProfileNodeResponse)(nil),   // 31: blixard.v1.ProfileNodeResponse
-	nil,                           // 32: blixard.v1.Node.LabelsEntry
-	nil,                           // 33: blixard.v1.Node.AnnotationsEntry
-	nil,                           // 34: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                           // 35: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                           // 36: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
-	(*VMDevice)(nil),              // 38: blixard.v1.VMDevice
-	(Hypervisor)(0),               // 39: blixard.v1.Hypervisor
-	(*MemoryExcess)(nil),          // 40: blixard.v1.MemoryExcess
-	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
+	(NodePhase)(0),                     // 0: blixard.v1.NodePhase
+	(NetworkMode)(0),                   // 1: blixard.v1.NetworkMode
+	(DrainStep)(0),                     // 2: blixard.v1.DrainStep
+	(LossOutcome)(0),                   // 3: blixard.v1.LossOutcome
+	(*Node)(nil),                       // 4: blixard.v1.Node
+	(*NodeSpec)(nil),                   // 5: blixard.v1.NodeSpec
+	(*NodeDrain)(nil),                  // 6: blixard.v1.NodeDrain
+	(*NodeStatus)(nil),                 // 7: blixard.v1.NodeStatus
+	(*NarrowPath)(nil),                 // 8: blixard.v1.NarrowPath
+	(*NodeDrainStatus)(nil),            // 9: blixard.v1.NodeDrainStatus
+	(*DrainCopy)(nil),                  // 10: blixard.v1.DrainCopy
+	(*DrainMove)(nil),                  // 11: blixard.v1.DrainMove
+	(*NodeResources)(nil),              // 12: blixard.v1.NodeResources
+	(*NodeHypervisor)(nil),             // 13: blixard.v1.NodeHypervisor
+	(*GetNodeRequest)(nil),             // 14: blixard.v1.GetNodeRequest
+	(*ListNodesRequest)(nil),           // 15: blixard.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 16: blixard.v1.ListNodesResponse
+	(*UpdateNodeRequest)(nil),          // 17: blixard.v1.UpdateNodeRequest
+	(*CordonNodeRequest)(nil),          // 18: blixard.v1.CordonNodeRequest
+	(*UncordonNodeRequest)(nil),        // 19: blixard.v1.UncordonNodeRequest
+	(*AcceptNodeAddressesRequest)(nil), // 20: blixard.v1.AcceptNodeAddressesRequest
+	(*DrainNodeRequest)(nil),           // 21: blixard.v1.DrainNodeRequest
+	(*PromoteNodeRequest)(nil),         // 22: blixard.v1.PromoteNodeRequest
+	(*DemoteNodeRequest)(nil),          // 23: blixard.v1.DemoteNodeRequest
+	(*PlanNodeDrainRequest)(nil),       // 24: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil),      // 25: blixard.v1.PlanNodeDrainResponse
+	(*RehearseLossRequest)(nil),        // 26: blixard.v1.RehearseLossRequest
+	(*RehearseLossResponse)(nil),       // 27: blixard.v1.RehearseLossResponse
+	(*Loss)(nil),                       // 28: blixard.v1.Loss
+	(*LossVM)(nil),                     // 29: blixard.v1.LossVM
+	(*LossAddress)(nil),                // 30: blixard.v1.LossAddress
+	(*ConfirmNodeOffRequest)(nil),      // 31: blixard.v1.ConfirmNodeOffRequest
+	(*ProfileNodeRequest)(nil),         // 32: blixard.v1.ProfileNodeRequest
+	(*ProfileNodeResponse)(nil),        // 33: blixard.v1.ProfileNodeResponse
+	nil,                                // 34: blixard.v1.Node.LabelsEntry
+	nil,                                // 35: blixard.v1.Node.AnnotationsEntry
+	nil,                                // 36: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                                // 37: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                                // 38: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),      // 39: google.protobuf.Timestamp
+	(*VMDevice)(nil),                   // 40: blixard.v1.VMDevice
+	(Hypervisor)(0),                    // 41: blixard.v1.Hypervisor
+	(*MemoryExcess)(nil),               // 42: blixard.v1.MemoryExcess
+	(*durationpb.Duration)(nil),        // 43: google.protobuf.Duration
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	32, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	33, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	37, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	34, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	35, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	39, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
 	5,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
 	7,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
 	6,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
 	0,  // 6: blixard.v1.NodeStatus.phase:type_name -> blixard.v1.NodePhase
-	11, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
-	11, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
-	12, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	38, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	37, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
-	8,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
+	12, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
+	12, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
+	13, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
+	40, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	39, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	9,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
-	37, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
-	10, // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
-	9,  // 16: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
-	2,  // 17: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	39, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	34, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
-	4,  // 20: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	35, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	36, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	10, // 23: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
-	9,  // 24: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
-	26, // 25: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
-	27, // 26: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
-	28, // 27: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
-	40, // 28: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
-	3,  // 29: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
-	41, // 30: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
-	37, // 31: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	41, // 32: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
-	13, // 33: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	14, // 34: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	16, // 35: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	17, // 36: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	18, // 37: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	19, // 38: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	22, // 39: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	24, // 40: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
-	29, // 41: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	20, // 42: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	21, // 43: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	30, // 44: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
-	4,  // 45: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	15, // 46: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 47: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 48: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 49: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 50: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	23, // 51: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	25, // 52: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 53: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 54: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 55: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	31, // 56: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	45, // [45:57] is the sub-list for method output_type
-	33, // [33:45] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	8,  // 14: blixard.v1.NodeStatus.narrow_paths:type_name -> blixard.v1.NarrowPath
+	39, // 15: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	11, // 16: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
+	10, // 17: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
+	2,  // 18: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
+	41, // 19: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	36, // 20: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	4,  // 21: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
+	37, // 22: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	38, // 23: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	11, // 24: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
+	10, // 25: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
+	28, // 26: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
+	29, // 27: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
+	30, // 28: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
+	42, // 29: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
+	3,  // 30: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
+	43, // 31: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
+	39, // 32: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	43, // 33: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
+	14, // 34: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	15, // 35: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	17, // 36: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	18, // 37: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	19, // 38: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	20, // 39: blixard.v1.NodeService.AcceptNodeAddresses:input_type -> blixard.v1.AcceptNodeAddressesRequest
+	21, // 40: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	24, // 41: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	26, // 42: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	31, // 43: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	22, // 44: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	23, // 45: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	32, // 46: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
+	4,  // 47: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	16, // 48: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 49: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 50: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 51: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 52: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
+	4,  // 53: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	25, // 54: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	27, // 55: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 56: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 57: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 58: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	33, // 59: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	47, // [47:60] is the sub-list for method output_type
+	34, // [34:47] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }
@@ -2895,7 +3076,7 @@ func file_blixard_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   33,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

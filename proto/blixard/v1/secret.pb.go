@@ -34,8 +34,10 @@ type Secret struct {
 	Revision   uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Never set in an answer.
-	Spec          *SecretSpec   `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
-	Status        *SecretStatus `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	Spec   *SecretSpec   `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status *SecretStatus `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -124,6 +126,13 @@ func (x *Secret) GetStatus() *SecretStatus {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *Secret) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // SecretSpec is the content of a secret.
@@ -236,7 +245,9 @@ type CreateSecretRequest struct {
 	Spec        *SecretSpec            `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	// If the secret exists, replace its value, and add the labels and annotations. VMs get the value
 	// at their next start. A request that changes nothing keeps the revision.
-	Replace       bool `protobuf:"varint,6,opt,name=replace,proto3" json:"replace,omitempty"`
+	Replace bool `protobuf:"varint,6,opt,name=replace,proto3" json:"replace,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -311,6 +322,13 @@ func (x *CreateSecretRequest) GetReplace() bool {
 		return x.Replace
 	}
 	return false
+}
+
+func (x *CreateSecretRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 type GetSecretRequest struct {
@@ -546,7 +564,7 @@ var File_blixard_v1_secret_proto protoreflect.FileDescriptor
 const file_blixard_v1_secret_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/secret.proto\x12\n" +
-	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf\x03\n" +
+	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfa\x03\n" +
 	"\x06Secret\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x126\n" +
@@ -556,7 +574,8 @@ const file_blixard_v1_secret_proto_rawDesc = "" +
 	"\vcreate_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12*\n" +
 	"\x04spec\x18\a \x01(\v2\x16.blixard.v1.SecretSpecR\x04spec\x120\n" +
-	"\x06status\x18\b \x01(\v2\x18.blixard.v1.SecretStatusR\x06status\x1a9\n" +
+	"\x06status\x18\b \x01(\v2\x18.blixard.v1.SecretStatusR\x06status\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -569,7 +588,7 @@ const file_blixard_v1_secret_proto_rawDesc = "" +
 	"\fSecretStatus\x12;\n" +
 	"\vupdate_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"updateTime\x12\x10\n" +
-	"\x03vms\x18\x02 \x03(\tR\x03vms\"\xa2\x03\n" +
+	"\x03vms\x18\x02 \x03(\tR\x03vms\"\xbd\x03\n" +
 	"\x13CreateSecretRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -577,7 +596,8 @@ const file_blixard_v1_secret_proto_rawDesc = "" +
 	"\x06labels\x18\x03 \x03(\v2+.blixard.v1.CreateSecretRequest.LabelsEntryR\x06labels\x12R\n" +
 	"\vannotations\x18\x04 \x03(\v20.blixard.v1.CreateSecretRequest.AnnotationsEntryR\vannotations\x12*\n" +
 	"\x04spec\x18\x05 \x01(\v2\x16.blixard.v1.SecretSpecR\x04spec\x12\x18\n" +
-	"\areplace\x18\x06 \x01(\bR\areplace\x1a9\n" +
+	"\areplace\x18\x06 \x01(\bR\areplace\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

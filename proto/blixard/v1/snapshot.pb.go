@@ -89,10 +89,12 @@ type Snapshot struct {
 	Labels      map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The revision of the cluster at which the snapshot last changed.
-	Revision      uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	Spec          *SnapshotSpec          `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
-	Status        *SnapshotStatus        `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	Revision   uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	Spec       *SnapshotSpec          `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status     *SnapshotStatus        `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	// The project of the VM, or one whose resources the VM has used. Clones belong to it too.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,6 +183,13 @@ func (x *Snapshot) GetStatus() *SnapshotStatus {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *Snapshot) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // SnapshotSpec identifies the VM that was saved.
@@ -987,7 +996,7 @@ var File_blixard_v1_snapshot_proto protoreflect.FileDescriptor
 const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
 	"\x19blixard/v1/snapshot.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe9\x03\n" +
+	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84\x04\n" +
 	"\bSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x128\n" +
@@ -997,7 +1006,8 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\vcreate_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12,\n" +
 	"\x04spec\x18\a \x01(\v2\x18.blixard.v1.SnapshotSpecR\x04spec\x122\n" +
-	"\x06status\x18\b \x01(\v2\x1a.blixard.v1.SnapshotStatusR\x06status\x1a9\n" +
+	"\x06status\x18\b \x01(\v2\x1a.blixard.v1.SnapshotStatusR\x06status\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

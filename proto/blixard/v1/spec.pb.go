@@ -588,6 +588,10 @@ type VMSpec struct {
 	// Makes the VM a replica of a service: NAME, or PROJECT/NAME. NAME and the VM's aliases have one address
 	// in each of its networks. That address and the published ports lead to the healthy replicas.
 	Service string `protobuf:"bytes,70,opt,name=service,proto3" json:"service,omitempty"`
+	// Public names whose HTTPS requests the ingress passes to the VM as HTTP, at most 64. Each is NAME or NAME:PORT, and NAME may
+	// begin with "*.". The default port is the only published or exposed one, or 80 if there is none. A name belongs to
+	// one service or VM. Only admins may set them. A change needs no restart.
+	Domains []string `protobuf:"bytes,810,rep,name=domains,proto3" json:"domains,omitempty"`
 	// When the VM and the volumes that it writes are backed up: off, hourly, daily, weekly, a time such as 03:00 or
 	// sun 03:00, or an interval such as every 6h (default: the cluster's schedule). A change needs no restart.
 	Backup string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
@@ -878,6 +882,13 @@ func (x *VMSpec) GetService() string {
 	return ""
 }
 
+func (x *VMSpec) GetDomains() []string {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
+}
+
 func (x *VMSpec) GetBackup() string {
 	if x != nil {
 		return x.Backup
@@ -1018,6 +1029,7 @@ type Container struct {
 	StopGrace     *durationpb.Duration `protobuf:"bytes,14,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
 	Health        *Health              `protobuf:"bytes,15,opt,name=health,proto3" json:"health,omitempty"`
 	Service       string               `protobuf:"bytes,16,opt,name=service,proto3" json:"service,omitempty"`
+	Domains       []string             `protobuf:"bytes,810,rep,name=domains,proto3" json:"domains,omitempty"`
 	// Other containers of the pod, without a cycle. The wait has no time limit, and DEPENDENCY_CONDITION_COMPLETED
 	// requires the exit code 0. VMSpec.start_after has what the whole pod waits for.
 	StartAfter []*Dependency `protobuf:"bytes,17,rep,name=start_after,json=startAfter,proto3" json:"start_after,omitempty"`
@@ -1201,6 +1213,13 @@ func (x *Container) GetService() string {
 		return x.Service
 	}
 	return ""
+}
+
+func (x *Container) GetDomains() []string {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
 }
 
 func (x *Container) GetStartAfter() []*Dependency {
@@ -3340,7 +3359,10 @@ type PortForward struct {
 	GuestPort uint32   `protobuf:"varint,3,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
 	Protocol  Protocol `protobuf:"varint,4,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
 	// The number of consecutive ports, from host_port and guest_port on (default 1).
-	Count         uint32 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	Count uint32 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	// A host with root refuses the outside clients that it would pass on to another host, where the guest would not
+	// see their addresses. This is 'mode: host' in a compose file.
+	HostMode      bool `protobuf:"varint,6,opt,name=host_mode,json=hostMode,proto3" json:"host_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3410,6 +3432,13 @@ func (x *PortForward) GetCount() uint32 {
 	return 0
 }
 
+func (x *PortForward) GetHostMode() bool {
+	if x != nil {
+		return x.HostMode
+	}
+	return false
+}
+
 // VolumeMount is a volume as a disk of a VM.
 type VolumeMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3426,7 +3455,10 @@ type VolumeMount struct {
 	// An empty volume does not get the files that the image has at the mount point.
 	NoCopy bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
 	// A relative path in the volume that is mounted in place of the whole volume. A missing one becomes a directory.
-	Subpath       string `protobuf:"bytes,7,opt,name=subpath,proto3" json:"subpath,omitempty"`
+	Subpath string `protobuf:"bytes,7,opt,name=subpath,proto3" json:"subpath,omitempty"`
+	// With mount_point: each write is durable when it returns, as with the option sync of mount(8). That is slow, and meant
+	// for a program that does not sync its files.
+	Sync          bool `protobuf:"varint,810,opt,name=sync,proto3" json:"sync,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3508,6 +3540,13 @@ func (x *VolumeMount) GetSubpath() string {
 		return x.Subpath
 	}
 	return ""
+}
+
+func (x *VolumeMount) GetSync() bool {
+	if x != nil {
+		return x.Sync
+	}
+	return false
 }
 
 // Share is a directory of the host that the guest can mount.
@@ -4088,7 +4127,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xf9\f\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x94\r\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4131,7 +4170,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"cpu_shares\x18* \x01(\rR\tcpuShares\x121\n" +
 	"\asecrets\x18E \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x12\x18\n" +
-	"\aservice\x18F \x01(\tR\aservice\x12\x17\n" +
+	"\aservice\x18F \x01(\tR\aservice\x12\x19\n" +
+	"\adomains\x18\xaa\x06 \x03(\tR\adomains\x12\x17\n" +
 	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x128\n" +
 	"\vstart_after\x18\x82\x06 \x03(\v2\x16.blixard.v1.DependencyR\n" +
 	"startAfter\x1a:\n" +
@@ -4142,7 +4182,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x03Pod\x125\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x15.blixard.v1.ContainerR\n" +
-	"containers\"\xcb\t\n" +
+	"containers\"\xe6\t\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x122\n" +
 	"\x05image\x18\x02 \x01(\v2\x1a.blixard.v1.ContainerImageH\x00R\x05image\x12/\n" +
@@ -4166,7 +4206,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"stop_grace\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12*\n" +
 	"\x06health\x18\x0f \x01(\v2\x12.blixard.v1.HealthR\x06health\x12\x18\n" +
-	"\aservice\x18\x10 \x01(\tR\aservice\x127\n" +
+	"\aservice\x18\x10 \x01(\tR\aservice\x12\x19\n" +
+	"\adomains\x18\xaa\x06 \x03(\tR\adomains\x127\n" +
 	"\vstart_after\x18\x11 \x03(\v2\x16.blixard.v1.DependencyR\n" +
 	"startAfter\x12\x1d\n" +
 	"\n" +
@@ -4380,14 +4421,15 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\tBandwidth\x12(\n" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12\x1f\n" +
 	"\vburst_bytes\x18\x02 \x01(\x04R\n" +
-	"burstBytes\"\xab\x01\n" +
+	"burstBytes\"\xc8\x01\n" +
 	"\vPortForward\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1b\n" +
 	"\thost_port\x18\x02 \x01(\rR\bhostPort\x12\x1d\n" +
 	"\n" +
 	"guest_port\x18\x03 \x01(\rR\tguestPort\x120\n" +
 	"\bprotocol\x18\x04 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\rR\x05count\"\xd7\x01\n" +
+	"\x05count\x18\x05 \x01(\rR\x05count\x12\x1b\n" +
+	"\thost_mode\x18\x06 \x01(\bR\bhostMode\"\xec\x01\n" +
 	"\vVolumeMount\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x12\n" +
@@ -4396,7 +4438,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\vmount_point\x18\x05 \x01(\tR\n" +
 	"mountPoint\x12\x17\n" +
 	"\ano_copy\x18\x06 \x01(\bR\x06noCopy\x12\x18\n" +
-	"\asubpath\x18\a \x01(\tR\asubpath\"\x83\x01\n" +
+	"\asubpath\x18\a \x01(\tR\asubpath\x12\x13\n" +
+	"\x04sync\x18\xaa\x06 \x01(\bR\x04sync\"\x83\x01\n" +
 	"\x05Share\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +

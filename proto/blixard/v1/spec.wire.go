@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-10185) + uint(10185-len(file_blixard_v1_spec_proto_rawDesc))
+const _ = uint(len(file_blixard_v1_spec_proto_rawDesc)-10289) + uint(10289-len(file_blixard_v1_spec_proto_rawDesc))
 
 func (x *VMSpec) SizeWire() (n int) {
 	if x == nil {
@@ -102,6 +102,9 @@ func (x *VMSpec) SizeWire() (n int) {
 	if x.VcpuReservation != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VcpuReservation))
 	}
+	for _, v := range x.Domains {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 2 + protowire.SizeBytes(o.Image.SizeWire())
@@ -168,6 +171,10 @@ func (x *VMSpec) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 58)
+	}
+	for k := len(x.Domains) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.Domains[k])
+		i = wire.PutVarint(b, i, 6482)
 	}
 	if x.VcpuReservation != 0 {
 		i = wire.PutVarint(b, i, uint64(x.VcpuReservation))
@@ -410,6 +417,8 @@ func (x *VMSpec) ReadWire(r wire.Reader) {
 			x.Secrets = append(x.Secrets, wire.ReadInto(new(SecretMount), r.Nested()))
 		case 562:
 			x.Service = r.Text()
+		case 6482:
+			x.Domains = append(x.Domains, r.Text())
 		case 6082:
 			x.Backup = r.Text()
 		case 6162:
@@ -454,6 +463,7 @@ func (x *VMSpec) ShallowCopy() *VMSpec {
 		StartAfter:             wire.CloneList(x.StartAfter),
 		MemoryReservationBytes: x.MemoryReservationBytes,
 		VcpuReservation:        x.VcpuReservation,
+		Domains:                wire.CloneList(x.Domains),
 		Source:                 x.Source,
 		unknownFields:          wire.CloneList(x.unknownFields),
 	}
@@ -551,6 +561,14 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 	}
 	for i, v := range x.StartAfter {
 		if !(v.EqualTo(y.StartAfter[i])) {
+			return false
+		}
+	}
+	if len(x.Domains) != len(y.Domains) {
+		return false
+	}
+	for i, v := range x.Domains {
+		if !(v == y.Domains[i]) {
 			return false
 		}
 	}
@@ -758,6 +776,9 @@ func (x *Container) SizeWire() (n int) {
 	if x.VcpuReservation != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VcpuReservation))
 	}
+	for _, v := range x.Domains {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	switch o := x.Source.(type) {
 	case *Container_Image:
 		n += 1 + protowire.SizeBytes(o.Image.SizeWire())
@@ -788,6 +809,10 @@ func (x *Container) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 26)
+	}
+	for k := len(x.Domains) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.Domains[k])
+		i = wire.PutVarint(b, i, 6482)
 	}
 	if x.VcpuReservation != 0 {
 		i = wire.PutVarint(b, i, uint64(x.VcpuReservation))
@@ -975,6 +1000,8 @@ func (x *Container) ReadWire(r wire.Reader) {
 			x.Health = wire.ReadInto(new(Health), r.Nested())
 		case 130:
 			x.Service = r.Text()
+		case 6482:
+			x.Domains = append(x.Domains, r.Text())
 		case 138:
 			x.StartAfter = append(x.StartAfter, wire.ReadInto(new(Dependency), r.Nested()))
 		case 146:
@@ -1023,6 +1050,7 @@ func (x *Container) ShallowCopy() *Container {
 		Annotations:            x.Annotations,
 		MemoryReservationBytes: x.MemoryReservationBytes,
 		VcpuReservation:        x.VcpuReservation,
+		Domains:                wire.CloneList(x.Domains),
 		Source:                 x.Source,
 		unknownFields:          wire.CloneList(x.unknownFields),
 	}
@@ -1120,6 +1148,14 @@ func (x *Container) EqualTo(y *Container) bool {
 	}
 	for i, v := range x.VolumesFrom {
 		if !(v == y.VolumesFrom[i]) {
+			return false
+		}
+	}
+	if len(x.Domains) != len(y.Domains) {
+		return false
+	}
+	for i, v := range x.Domains {
+		if !(v == y.Domains[i]) {
 			return false
 		}
 	}
@@ -4123,6 +4159,9 @@ func (x *PortForward) SizeWire() (n int) {
 	if x.Count != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Count))
 	}
+	if x.HostMode {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -4132,6 +4171,10 @@ func (x *PortForward) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.HostMode {
+		i = wire.PutBool(b, i, x.HostMode)
+		i = wire.PutVarint(b, i, 48)
+	}
 	if x.Count != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Count))
 		i = wire.PutVarint(b, i, 40)
@@ -4168,6 +4211,8 @@ func (x *PortForward) ReadWire(r wire.Reader) {
 			x.Protocol = Protocol(r.Varint())
 		case 40:
 			x.Count = uint32(r.Varint())
+		case 48:
+			x.HostMode = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -4184,6 +4229,7 @@ func (x *PortForward) ShallowCopy() *PortForward {
 		GuestPort:     x.GuestPort,
 		Protocol:      x.Protocol,
 		Count:         x.Count,
+		HostMode:      x.HostMode,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -4204,6 +4250,7 @@ func (x *PortForward) EqualTo(y *PortForward) bool {
 		x.GuestPort == y.GuestPort &&
 		x.Protocol == y.Protocol &&
 		x.Count == y.Count &&
+		x.HostMode == y.HostMode &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -4232,6 +4279,9 @@ func (x *VolumeMount) SizeWire() (n int) {
 	if len(x.Subpath) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Subpath))
 	}
+	if x.Sync {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -4241,6 +4291,10 @@ func (x *VolumeMount) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Sync {
+		i = wire.PutBool(b, i, x.Sync)
+		i = wire.PutVarint(b, i, 6480)
+	}
 	if len(x.Subpath) > 0 {
 		i = wire.PutString(b, i, x.Subpath)
 		i = wire.PutVarint(b, i, 58)
@@ -4294,6 +4348,8 @@ func (x *VolumeMount) ReadWire(r wire.Reader) {
 			x.NoCopy = r.Varint() != 0
 		case 58:
 			x.Subpath = r.Text()
+		case 6480:
+			x.Sync = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -4312,6 +4368,7 @@ func (x *VolumeMount) ShallowCopy() *VolumeMount {
 		MountPoint:    x.MountPoint,
 		NoCopy:        x.NoCopy,
 		Subpath:       x.Subpath,
+		Sync:          x.Sync,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -4335,6 +4392,7 @@ func (x *VolumeMount) EqualTo(y *VolumeMount) bool {
 		x.MountPoint == y.MountPoint &&
 		x.NoCopy == y.NoCopy &&
 		x.Subpath == y.Subpath &&
+		x.Sync == y.Sync &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

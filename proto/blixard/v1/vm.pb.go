@@ -460,7 +460,10 @@ type VM struct {
 	PauseRevision uint64 `protobuf:"varint,12,opt,name=pause_revision,json=pauseRevision,proto3" json:"pause_revision,omitempty"`
 	// The containers of a pod, each as if it were a VM with the name VM/CONTAINER. They have the uid, the revision and the
 	// generation of the pod.
-	Containers    []*VM `protobuf:"bytes,13,rep,name=containers,proto3" json:"containers,omitempty"`
+	Containers []*VM `protobuf:"bytes,13,rep,name=containers,proto3" json:"containers,omitempty"`
+	// The project that the VM belongs to; empty: none. Once set, it never changes. Only callers with the right
+	// deploy may change, enter or use what belongs to a project, or take its names and ports.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -584,6 +587,13 @@ func (x *VM) GetContainers() []*VM {
 		return x.Containers
 	}
 	return nil
+}
+
+func (x *VM) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // BootReport is what a running guest has reported about its current boot. A guest can report anything.
@@ -1836,8 +1846,10 @@ type CreateVMRequest struct {
 	BeforeUpload bool `protobuf:"varint,70,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
 	// Containers of a pod that start only after StartVM.
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// See VM.project. The rules are those of name. The unnamed volumes of the VM get it too.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateVMRequest) Reset() {
@@ -1952,6 +1964,13 @@ func (x *CreateVMRequest) GetStoppedContainers() []string {
 		return x.StoppedContainers
 	}
 	return nil
+}
+
+func (x *CreateVMRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 type BatchCreateVMsRequest struct {
@@ -2249,7 +2268,7 @@ type ListVMsRequest struct {
 	HostPort uint32 `protobuf:"varint,6,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	// The number of ports from host_port of which one is enough (default 1).
 	HostPortCount uint32 `protobuf:"varint,7,opt,name=host_port_count,json=hostPortCount,proto3" json:"host_port_count,omitempty"`
-	// Only VMs with this value of the annotation blixard/project.
+	// Only VMs of this project.
 	Project       string `protobuf:"bytes,8,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2427,8 +2446,10 @@ type UpdateVMRequest struct {
 	DetachPaths []string `protobuf:"bytes,72,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
 	// Containers that this update adds to a pod, and that start only after StartVM.
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// A VM without a project joins this one, whatever the mask is. FAILED_PRECONDITION: the VM has another one.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateVMRequest) Reset() {
@@ -2550,6 +2571,13 @@ func (x *UpdateVMRequest) GetStoppedContainers() []string {
 		return x.StoppedContainers
 	}
 	return nil
+}
+
+func (x *UpdateVMRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 type DeleteVMRequest struct {
@@ -4501,7 +4529,7 @@ var File_blixard_v1_vm_proto protoreflect.FileDescriptor
 const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"\x13blixard/v1/vm.proto\x12\n" +
-	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x18blixard/v1/network.proto\x1a\x17blixard/v1/secret.proto\x1a\x15blixard/v1/spec.proto\x1a\x17blixard/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbc\x05\n" +
+	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x18blixard/v1/network.proto\x1a\x17blixard/v1/secret.proto\x1a\x15blixard/v1/spec.proto\x1a\x17blixard/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd7\x05\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x122\n" +
@@ -4521,7 +4549,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0epause_revision\x18\f \x01(\x04R\rpauseRevision\x12.\n" +
 	"\n" +
 	"containers\x18\r \x03(\v2\x0e.blixard.v1.VMR\n" +
-	"containers\x1a9\n" +
+	"containers\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4654,7 +4683,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"sent_bytes\x18\t \x01(\x04R\tsentBytes\x12'\n" +
 	"\x0fremaining_bytes\x18\n" +
 	" \x01(\x04R\x0eremainingBytes\x125\n" +
-	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\x83\x05\n" +
+	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\x9e\x05\n" +
 	"\x0fCreateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4669,7 +4698,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\astopped\x18) \x01(\bR\astopped\x12!\n" +
 	"\fawait_client\x18* \x01(\bR\vawaitClient\x12#\n" +
 	"\rbefore_upload\x18F \x01(\bR\fbeforeUpload\x12.\n" +
-	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x1a9\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4710,7 +4740,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0fListVMsResponse\x12 \n" +
 	"\x03vms\x18\x01 \x03(\v2\x0e.blixard.v1.VMR\x03vms\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xfe\x04\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x99\x05\n" +
 	"\x0fUpdateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4727,7 +4757,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	" \x01(\bR\arestart\x12#\n" +
 	"\rresolve_image\x18G \x01(\bR\fresolveImage\x12!\n" +
 	"\fdetach_paths\x18H \x03(\tR\vdetachPaths\x12.\n" +
-	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x1a9\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

@@ -293,7 +293,9 @@ type Volume struct {
 	Spec       *VolumeSpec            `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
 	Status     *VolumeStatus          `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
 	// The cluster has created and named the volume, for a path of a container image.
-	Unnamed       bool `protobuf:"varint,41,opt,name=unnamed,proto3" json:"unnamed,omitempty"`
+	Unnamed bool `protobuf:"varint,41,opt,name=unnamed,proto3" json:"unnamed,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -389,6 +391,13 @@ func (x *Volume) GetUnnamed() bool {
 		return x.Unnamed
 	}
 	return false
+}
+
+func (x *Volume) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // VolumeSpec describes a volume.
@@ -895,7 +904,9 @@ type CreateVolumeRequest struct {
 	Annotations map[string]string      `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Spec        *VolumeSpec            `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The name of the host (default: that of the first VM that uses the volume).
-	Node          string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -968,6 +979,13 @@ func (x *CreateVolumeRequest) GetSpec() *VolumeSpec {
 func (x *CreateVolumeRequest) GetNode() string {
 	if x != nil {
 		return x.Node
+	}
+	return ""
+}
+
+func (x *CreateVolumeRequest) GetProject() string {
+	if x != nil {
+		return x.Project
 	}
 	return ""
 }
@@ -1249,7 +1267,9 @@ type UpdateVolumeRequest struct {
 	Labels      map[string]string `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// As in UpdateVMRequest.
-	UpdateMask    []string `protobuf:"bytes,8,rep,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
+	UpdateMask []string `protobuf:"bytes,8,rep,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
+	// As in UpdateVMRequest.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1338,6 +1358,13 @@ func (x *UpdateVolumeRequest) GetUpdateMask() []string {
 		return x.UpdateMask
 	}
 	return nil
+}
+
+func (x *UpdateVolumeRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 type RecoverVolumeRequest struct {
@@ -1653,7 +1680,7 @@ var File_blixard_v1_volume_proto protoreflect.FileDescriptor
 const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/volume.proto\x12\n" +
-	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\x03\n" +
+	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x04\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x126\n" +
@@ -1664,7 +1691,8 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"createTime\x12*\n" +
 	"\x04spec\x18\a \x01(\v2\x16.blixard.v1.VolumeSpecR\x04spec\x120\n" +
 	"\x06status\x18\b \x01(\v2\x18.blixard.v1.VolumeStatusR\x06status\x12\x18\n" +
-	"\aunnamed\x18) \x01(\bR\aunnamed\x1a9\n" +
+	"\aunnamed\x18) \x01(\bR\aunnamed\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1717,7 +1745,7 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"VolumeUser\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\x9c\x03\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\xb7\x03\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1725,7 +1753,8 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x06labels\x18\x03 \x03(\v2+.blixard.v1.CreateVolumeRequest.LabelsEntryR\x06labels\x12R\n" +
 	"\vannotations\x18\x04 \x03(\v20.blixard.v1.CreateVolumeRequest.AnnotationsEntryR\vannotations\x12*\n" +
 	"\x04spec\x18\x05 \x01(\v2\x16.blixard.v1.VolumeSpecR\x04spec\x12\x12\n" +
-	"\x04node\x18\x06 \x01(\tR\x04node\x1a9\n" +
+	"\x04node\x18\x06 \x01(\tR\x04node\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1754,7 +1783,7 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\"\xd7\x03\n" +
+	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\"\xf2\x03\n" +
 	"\x13UpdateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1765,7 +1794,8 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x06labels\x18\x06 \x03(\v2+.blixard.v1.UpdateVolumeRequest.LabelsEntryR\x06labels\x12R\n" +
 	"\vannotations\x18\a \x03(\v20.blixard.v1.UpdateVolumeRequest.AnnotationsEntryR\vannotations\x12\x1f\n" +
 	"\vupdate_mask\x18\b \x03(\tR\n" +
-	"updateMask\x1a9\n" +
+	"updateMask\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

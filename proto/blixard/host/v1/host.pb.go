@@ -7,8 +7,8 @@
 package hostv1
 
 import (
-	v1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	v11 "github.com/blixard/blixard/proto/blixard/v1"
+	v11 "github.com/blixard/blixard/proto/blixard/log/v1"
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -176,6 +176,111 @@ func (x *ReadLogRequest) GetContainer() string {
 	return ""
 }
 
+type InspectDomainsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	VmUid string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	Names []string               `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	// Asks only for the certificates, and allows earlier results. A CA limits failed orders, and each visit may cause one.
+	Cached        bool `protobuf:"varint,3,opt,name=cached,proto3" json:"cached,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectDomainsRequest) Reset() {
+	*x = InspectDomainsRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectDomainsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectDomainsRequest) ProtoMessage() {}
+
+func (x *InspectDomainsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectDomainsRequest.ProtoReflect.Descriptor instead.
+func (*InspectDomainsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *InspectDomainsRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *InspectDomainsRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *InspectDomainsRequest) GetCached() bool {
+	if x != nil {
+		return x.Cached
+	}
+	return false
+}
+
+type InspectDomainsResponse struct {
+	state         protoimpl.MessageState      `protogen:"open.v1"`
+	Statuses      map[string]*v1.DomainStatus `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectDomainsResponse) Reset() {
+	*x = InspectDomainsResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectDomainsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectDomainsResponse) ProtoMessage() {}
+
+func (x *InspectDomainsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectDomainsResponse.ProtoReflect.Descriptor instead.
+func (*InspectDomainsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *InspectDomainsResponse) GetStatuses() map[string]*v1.DomainStatus {
+	if x != nil {
+		return x.Statuses
+	}
+	return nil
+}
+
 type ReadDiskRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeUid     string                 `protobuf:"bytes,1,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
@@ -185,7 +290,7 @@ type ReadDiskRequest struct {
 
 func (x *ReadDiskRequest) Reset() {
 	*x = ReadDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -197,7 +302,7 @@ func (x *ReadDiskRequest) String() string {
 func (*ReadDiskRequest) ProtoMessage() {}
 
 func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -210,7 +315,7 @@ func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskRequest.ProtoReflect.Descriptor instead.
 func (*ReadDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{2}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ReadDiskRequest) GetVolumeUid() string {
@@ -222,14 +327,14 @@ func (x *ReadDiskRequest) GetVolumeUid() string {
 
 type ReadDiskResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          *v1.VolumeData         `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Data          *v11.VolumeData        `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadDiskResponse) Reset() {
 	*x = ReadDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -241,7 +346,7 @@ func (x *ReadDiskResponse) String() string {
 func (*ReadDiskResponse) ProtoMessage() {}
 
 func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -254,10 +359,10 @@ func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskResponse.ProtoReflect.Descriptor instead.
 func (*ReadDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{3}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *ReadDiskResponse) GetData() *v1.VolumeData {
+func (x *ReadDiskResponse) GetData() *v11.VolumeData {
 	if x != nil {
 		return x.Data
 	}
@@ -279,7 +384,7 @@ type WriteDiskRequest struct {
 
 func (x *WriteDiskRequest) Reset() {
 	*x = WriteDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +396,7 @@ func (x *WriteDiskRequest) String() string {
 func (*WriteDiskRequest) ProtoMessage() {}
 
 func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +409,7 @@ func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskRequest.ProtoReflect.Descriptor instead.
 func (*WriteDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{4}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WriteDiskRequest) GetPart() isWriteDiskRequest_Part {
@@ -323,7 +428,7 @@ func (x *WriteDiskRequest) GetVolumeUid() string {
 	return ""
 }
 
-func (x *WriteDiskRequest) GetData() *v1.VolumeData {
+func (x *WriteDiskRequest) GetData() *v11.VolumeData {
 	if x != nil {
 		if x, ok := x.Part.(*WriteDiskRequest_Data); ok {
 			return x.Data
@@ -350,7 +455,7 @@ type WriteDiskRequest_VolumeUid struct {
 }
 
 type WriteDiskRequest_Data struct {
-	Data *v1.VolumeData `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
+	Data *v11.VolumeData `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
 }
 
 type WriteDiskRequest_Commit struct {
@@ -372,7 +477,7 @@ type WriteDiskResponse struct {
 
 func (x *WriteDiskResponse) Reset() {
 	*x = WriteDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -384,7 +489,7 @@ func (x *WriteDiskResponse) String() string {
 func (*WriteDiskResponse) ProtoMessage() {}
 
 func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -397,7 +502,7 @@ func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskResponse.ProtoReflect.Descriptor instead.
 func (*WriteDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
 type ListOrphanedDisksRequest struct {
@@ -408,7 +513,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -420,7 +525,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -433,19 +538,19 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 type ListOrphanedDisksResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Disks         []*v1.OrphanedDisk     `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
+	Disks         []*v11.OrphanedDisk    `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -457,7 +562,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -470,10 +575,10 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *ListOrphanedDisksResponse) GetDisks() []*v1.OrphanedDisk {
+func (x *ListOrphanedDisksResponse) GetDisks() []*v11.OrphanedDisk {
 	if x != nil {
 		return x.Disks
 	}
@@ -490,7 +595,7 @@ type AttachOrphanedDiskRequest struct {
 
 func (x *AttachOrphanedDiskRequest) Reset() {
 	*x = AttachOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -502,7 +607,7 @@ func (x *AttachOrphanedDiskRequest) String() string {
 func (*AttachOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -515,7 +620,7 @@ func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AttachOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AttachOrphanedDiskRequest) GetId() string {
@@ -540,7 +645,7 @@ type AttachOrphanedDiskResponse struct {
 
 func (x *AttachOrphanedDiskResponse) Reset() {
 	*x = AttachOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -552,7 +657,7 @@ func (x *AttachOrphanedDiskResponse) String() string {
 func (*AttachOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *AttachOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -565,7 +670,7 @@ func (x *AttachOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*AttachOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
 type DeleteOrphanedDiskRequest struct {
@@ -577,7 +682,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -589,7 +694,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -602,7 +707,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -620,7 +725,7 @@ type DeleteOrphanedDiskResponse struct {
 
 func (x *DeleteOrphanedDiskResponse) Reset() {
 	*x = DeleteOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -632,7 +737,7 @@ func (x *DeleteOrphanedDiskResponse) String() string {
 func (*DeleteOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -645,7 +750,7 @@ func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 type ReadMovingVolumeRequest struct {
@@ -659,7 +764,7 @@ type ReadMovingVolumeRequest struct {
 
 func (x *ReadMovingVolumeRequest) Reset() {
 	*x = ReadMovingVolumeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +776,7 @@ func (x *ReadMovingVolumeRequest) String() string {
 func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
 func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +789,7 @@ func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReadMovingVolumeRequest) GetVmUid() string {
@@ -717,7 +822,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -729,7 +834,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -742,7 +847,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -766,7 +871,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +883,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +896,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -801,7 +906,7 @@ func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
 	return nil
 }
 
-func (x *WriteArtifactRequest) GetArtifact() *v11.ImageRef {
+func (x *WriteArtifactRequest) GetArtifact() *v1.ImageRef {
 	if x != nil {
 		if x, ok := x.Part.(*WriteArtifactRequest_Artifact); ok {
 			return x.Artifact
@@ -824,7 +929,7 @@ type isWriteArtifactRequest_Part interface {
 }
 
 type WriteArtifactRequest_Artifact struct {
-	Artifact *v11.ImageRef `protobuf:"bytes,1,opt,name=artifact,proto3,oneof"`
+	Artifact *v1.ImageRef `protobuf:"bytes,1,opt,name=artifact,proto3,oneof"`
 }
 
 type WriteArtifactRequest_Data struct {
@@ -843,7 +948,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -855,7 +960,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -868,7 +973,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 type ReadClosureRequest struct {
@@ -880,7 +985,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +997,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +1010,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -917,17 +1022,17 @@ func (x *ReadClosureRequest) GetStorePath() string {
 
 type EvaluateFlakeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Flake *v11.Flake             `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
+	Flake *v1.Flake              `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
 	// The nodes that have the flake, if it is packed.
-	Addresses     []string         `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	Selection     *v11.VMSelection `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
+	Addresses     []string        `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Selection     *v1.VMSelection `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -939,7 +1044,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -952,10 +1057,10 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *EvaluateFlakeRequest) GetFlake() *v11.Flake {
+func (x *EvaluateFlakeRequest) GetFlake() *v1.Flake {
 	if x != nil {
 		return x.Flake
 	}
@@ -969,7 +1074,7 @@ func (x *EvaluateFlakeRequest) GetAddresses() []string {
 	return nil
 }
 
-func (x *EvaluateFlakeRequest) GetSelection() *v11.VMSelection {
+func (x *EvaluateFlakeRequest) GetSelection() *v1.VMSelection {
 	if x != nil {
 		return x.Selection
 	}
@@ -979,14 +1084,14 @@ func (x *EvaluateFlakeRequest) GetSelection() *v11.VMSelection {
 type EvaluateFlakeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unset in a heartbeat.
-	Result        *v11.EvaluateFlakeResponse `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
+	Result        *v1.EvaluateFlakeResponse `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -998,7 +1103,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1011,10 +1116,10 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
+func (x *EvaluateFlakeResponse) GetResult() *v1.EvaluateFlakeResponse {
 	if x != nil {
 		return x.Result
 	}
@@ -1030,7 +1135,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1042,7 +1147,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1055,7 +1160,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -1075,7 +1180,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1192,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1205,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -1120,7 +1225,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1132,7 +1237,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1145,7 +1250,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -1171,7 +1276,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +1288,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +1301,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -1216,7 +1321,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1333,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1346,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -1268,7 +1373,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1385,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1398,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -1304,15 +1409,15 @@ func (x *MergeKeyringsResponse) GetSecrets() []string {
 }
 
 type ReadProfileRequest struct {
-	state         protoimpl.MessageState  `protogen:"open.v1"`
-	Request       *v11.ProfileNodeRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Request       *v1.ProfileNodeRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1324,7 +1429,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1337,10 +1442,10 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
-func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
+func (x *ReadProfileRequest) GetRequest() *v1.ProfileNodeRequest {
 	if x != nil {
 		return x.Request
 	}
@@ -1351,7 +1456,7 @@ var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xce\x01\n" +
@@ -1365,7 +1470,16 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"timestamps\x18\x06 \x01(\bR\n" +
 	"timestamps\x12\x1c\n" +
-	"\tcontainer\x18\a \x01(\tR\tcontainer\"0\n" +
+	"\tcontainer\x18\a \x01(\tR\tcontainer\"\\\n" +
+	"\x15InspectDomainsRequest\x12\x15\n" +
+	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x14\n" +
+	"\x05names\x18\x02 \x03(\tR\x05names\x12\x16\n" +
+	"\x06cached\x18\x03 \x01(\bR\x06cached\"\xc2\x01\n" +
+	"\x16InspectDomainsResponse\x12Q\n" +
+	"\bstatuses\x18\x01 \x03(\v25.blixard.host.v1.InspectDomainsResponse.StatusesEntryR\bstatuses\x1aU\n" +
+	"\rStatusesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.blixard.v1.DomainStatusR\x05value:\x028\x01\"0\n" +
 	"\x0fReadDiskRequest\x12\x1d\n" +
 	"\n" +
 	"volume_uid\x18\x01 \x01(\tR\tvolumeUid\"B\n" +
@@ -1427,9 +1541,10 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x15MergeKeyringsResponse\x12\x18\n" +
 	"\asecrets\x18\x01 \x03(\tR\asecrets\"N\n" +
 	"\x12ReadProfileRequest\x128\n" +
-	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\xc3\v\n" +
+	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\xa6\f\n" +
 	"\vHostService\x12D\n" +
-	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12Q\n" +
+	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12a\n" +
+	"\x0eInspectDomains\x12&.blixard.host.v1.InspectDomainsRequest\x1a'.blixard.host.v1.InspectDomainsResponse\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
 	"\fCaptureDisks\x12$.blixard.host.v1.CaptureDisksRequest\x1a%.blixard.host.v1.CaptureDisksResponse0\x01\x12T\n" +
 	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12o\n" +
@@ -1459,90 +1574,98 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
-	(*ReadDiskRequest)(nil),            // 2: blixard.host.v1.ReadDiskRequest
-	(*ReadDiskResponse)(nil),           // 3: blixard.host.v1.ReadDiskResponse
-	(*WriteDiskRequest)(nil),           // 4: blixard.host.v1.WriteDiskRequest
-	(*WriteDiskResponse)(nil),          // 5: blixard.host.v1.WriteDiskResponse
-	(*ListOrphanedDisksRequest)(nil),   // 6: blixard.host.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil),  // 7: blixard.host.v1.ListOrphanedDisksResponse
-	(*AttachOrphanedDiskRequest)(nil),  // 8: blixard.host.v1.AttachOrphanedDiskRequest
-	(*AttachOrphanedDiskResponse)(nil), // 9: blixard.host.v1.AttachOrphanedDiskResponse
-	(*DeleteOrphanedDiskRequest)(nil),  // 10: blixard.host.v1.DeleteOrphanedDiskRequest
-	(*DeleteOrphanedDiskResponse)(nil), // 11: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ReadMovingVolumeRequest)(nil),    // 12: blixard.host.v1.ReadMovingVolumeRequest
-	(*ReadArtifactRequest)(nil),        // 13: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),       // 14: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),      // 15: blixard.host.v1.WriteArtifactResponse
-	(*ReadClosureRequest)(nil),         // 16: blixard.host.v1.ReadClosureRequest
-	(*EvaluateFlakeRequest)(nil),       // 17: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 18: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 19: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 20: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 21: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 22: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 23: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 24: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 25: blixard.host.v1.ReadProfileRequest
-	(*v1.VolumeData)(nil),              // 26: blixard.log.v1.VolumeData
-	(*v1.OrphanedDisk)(nil),            // 27: blixard.log.v1.OrphanedDisk
-	(*v11.ImageRef)(nil),               // 28: blixard.v1.ImageRef
-	(*v11.Flake)(nil),                  // 29: blixard.v1.Flake
-	(*v11.VMSelection)(nil),            // 30: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil),  // 31: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 32: blixard.v1.ProfileNodeRequest
-	(*CaptureDisksRequest)(nil),        // 33: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 34: blixard.host.v1.CaptureDisksResponse
+	(*InspectDomainsRequest)(nil),      // 2: blixard.host.v1.InspectDomainsRequest
+	(*InspectDomainsResponse)(nil),     // 3: blixard.host.v1.InspectDomainsResponse
+	(*ReadDiskRequest)(nil),            // 4: blixard.host.v1.ReadDiskRequest
+	(*ReadDiskResponse)(nil),           // 5: blixard.host.v1.ReadDiskResponse
+	(*WriteDiskRequest)(nil),           // 6: blixard.host.v1.WriteDiskRequest
+	(*WriteDiskResponse)(nil),          // 7: blixard.host.v1.WriteDiskResponse
+	(*ListOrphanedDisksRequest)(nil),   // 8: blixard.host.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil),  // 9: blixard.host.v1.ListOrphanedDisksResponse
+	(*AttachOrphanedDiskRequest)(nil),  // 10: blixard.host.v1.AttachOrphanedDiskRequest
+	(*AttachOrphanedDiskResponse)(nil), // 11: blixard.host.v1.AttachOrphanedDiskResponse
+	(*DeleteOrphanedDiskRequest)(nil),  // 12: blixard.host.v1.DeleteOrphanedDiskRequest
+	(*DeleteOrphanedDiskResponse)(nil), // 13: blixard.host.v1.DeleteOrphanedDiskResponse
+	(*ReadMovingVolumeRequest)(nil),    // 14: blixard.host.v1.ReadMovingVolumeRequest
+	(*ReadArtifactRequest)(nil),        // 15: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 16: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 17: blixard.host.v1.WriteArtifactResponse
+	(*ReadClosureRequest)(nil),         // 18: blixard.host.v1.ReadClosureRequest
+	(*EvaluateFlakeRequest)(nil),       // 19: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 20: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 21: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 22: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 23: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 24: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 25: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 26: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 27: blixard.host.v1.ReadProfileRequest
+	nil,                                // 28: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	(*v11.VolumeData)(nil),             // 29: blixard.log.v1.VolumeData
+	(*v11.OrphanedDisk)(nil),           // 30: blixard.log.v1.OrphanedDisk
+	(*v1.ImageRef)(nil),                // 31: blixard.v1.ImageRef
+	(*v1.Flake)(nil),                   // 32: blixard.v1.Flake
+	(*v1.VMSelection)(nil),             // 33: blixard.v1.VMSelection
+	(*v1.EvaluateFlakeResponse)(nil),   // 34: blixard.v1.EvaluateFlakeResponse
+	(*v1.ProfileNodeRequest)(nil),      // 35: blixard.v1.ProfileNodeRequest
+	(*v1.DomainStatus)(nil),            // 36: blixard.v1.DomainStatus
+	(*CaptureDisksRequest)(nil),        // 37: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 38: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
-	26, // 0: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	26, // 1: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	27, // 2: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	28, // 3: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	29, // 4: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
-	30, // 5: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	31, // 6: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	32, // 7: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	1,  // 8: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	2,  // 9: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	33, // 10: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	4,  // 11: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	6,  // 12: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	8,  // 13: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
-	10, // 14: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	12, // 15: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	13, // 16: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	14, // 17: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	16, // 18: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	17, // 19: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	19, // 20: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	21, // 21: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	23, // 22: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	25, // 23: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	0,  // 24: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	3,  // 25: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	34, // 26: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	5,  // 27: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	7,  // 28: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	9,  // 29: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
-	11, // 30: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	0,  // 31: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 32: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	15, // 33: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 34: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	18, // 35: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	20, // 36: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	22, // 37: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	24, // 38: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	0,  // 39: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	24, // [24:40] is the sub-list for method output_type
-	8,  // [8:24] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	28, // 0: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	29, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	29, // 2: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	30, // 3: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	31, // 4: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	32, // 5: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
+	33, // 6: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	34, // 7: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	35, // 8: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	36, // 9: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	1,  // 10: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	2,  // 11: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
+	4,  // 12: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	37, // 13: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	6,  // 14: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	8,  // 15: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	10, // 16: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
+	12, // 17: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	14, // 18: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	15, // 19: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	16, // 20: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	18, // 21: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	19, // 22: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	21, // 23: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	23, // 24: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	25, // 25: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	27, // 26: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	0,  // 27: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	3,  // 28: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	5,  // 29: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	38, // 30: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	7,  // 31: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	9,  // 32: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	11, // 33: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
+	13, // 34: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	0,  // 35: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 36: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	17, // 37: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 38: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	20, // 39: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	22, // 40: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	24, // 41: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	26, // 42: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	0,  // 43: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	27, // [27:44] is the sub-list for method output_type
+	10, // [10:27] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -1551,12 +1674,12 @@ func file_blixard_host_v1_host_proto_init() {
 		return
 	}
 	file_blixard_host_v1_capture_proto_init()
-	file_blixard_host_v1_host_proto_msgTypes[4].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[6].OneofWrappers = []any{
 		(*WriteDiskRequest_VolumeUid)(nil),
 		(*WriteDiskRequest_Data)(nil),
 		(*WriteDiskRequest_Commit)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[14].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[16].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
@@ -1566,7 +1689,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

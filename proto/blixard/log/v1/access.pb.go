@@ -190,6 +190,68 @@ func (NodeRole) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{2}
 }
 
+// VisitKind is a way into a VM.
+type VisitKind int32
+
+const (
+	VisitKind_VISIT_KIND_UNSPECIFIED VisitKind = 0
+	VisitKind_VISIT_KIND_EXEC        VisitKind = 1
+	VisitKind_VISIT_KIND_ATTACH      VisitKind = 2
+	VisitKind_VISIT_KIND_COPY_TO     VisitKind = 3
+	VisitKind_VISIT_KIND_COPY_FROM   VisitKind = 4
+	VisitKind_VISIT_KIND_CONSOLE     VisitKind = 5
+	VisitKind_VISIT_KIND_SIGNAL      VisitKind = 6
+)
+
+// Enum value maps for VisitKind.
+var (
+	VisitKind_name = map[int32]string{
+		0: "VISIT_KIND_UNSPECIFIED",
+		1: "VISIT_KIND_EXEC",
+		2: "VISIT_KIND_ATTACH",
+		3: "VISIT_KIND_COPY_TO",
+		4: "VISIT_KIND_COPY_FROM",
+		5: "VISIT_KIND_CONSOLE",
+		6: "VISIT_KIND_SIGNAL",
+	}
+	VisitKind_value = map[string]int32{
+		"VISIT_KIND_UNSPECIFIED": 0,
+		"VISIT_KIND_EXEC":        1,
+		"VISIT_KIND_ATTACH":      2,
+		"VISIT_KIND_COPY_TO":     3,
+		"VISIT_KIND_COPY_FROM":   4,
+		"VISIT_KIND_CONSOLE":     5,
+		"VISIT_KIND_SIGNAL":      6,
+	}
+)
+
+func (x VisitKind) Enum() *VisitKind {
+	p := new(VisitKind)
+	*p = x
+	return p
+}
+
+func (x VisitKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (VisitKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_access_proto_enumTypes[3].Descriptor()
+}
+
+func (VisitKind) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_access_proto_enumTypes[3]
+}
+
+func (x VisitKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use VisitKind.Descriptor instead.
+func (VisitKind) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{3}
+}
+
 // Credential is what the caller has proven to the server that received its request.
 type Credential struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -198,7 +260,9 @@ type Credential struct {
 	// The SHA-256 of a token's secret, in hexadecimal.
 	Token string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	// With the key of a node: the user id of a caller at that node's Unix socket.
-	LocalUser     string `protobuf:"bytes,3,opt,name=local_user,json=localUser,proto3" json:"local_user,omitempty"`
+	LocalUser string `protobuf:"bytes,3,opt,name=local_user,json=localUser,proto3" json:"local_user,omitempty"`
+	// With local_user: the caller is root or the daemon's user, and the node itself has received the request.
+	Owner         bool `protobuf:"varint,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -252,6 +316,13 @@ func (x *Credential) GetLocalUser() string {
 		return x.LocalUser
 	}
 	return ""
+}
+
+func (x *Credential) GetOwner() bool {
+	if x != nil {
+		return x.Owner
+	}
+	return false
 }
 
 // Authority is the cluster's CA.
@@ -998,17 +1069,106 @@ func (x *SetAddressOp) GetMachineAddresses() []string {
 	return nil
 }
 
+// RecordVisitOp adds the event that a server has let a user into a VM. Neither has to exist any more.
+type RecordVisitOp struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	// VM, or VM/CONTAINER.
+	Name  string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	VmUid string `protobuf:"bytes,3,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	// The name of the VM's host.
+	Node string    `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	Kind VisitKind `protobuf:"varint,5,opt,name=kind,proto3,enum=blixard.log.v1.VisitKind" json:"kind,omitempty"`
+	// Unix nanoseconds, for display only. Without a quorum, the entry is later than the visit.
+	WallTime      int64 `protobuf:"varint,6,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordVisitOp) Reset() {
+	*x = RecordVisitOp{}
+	mi := &file_blixard_log_v1_access_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordVisitOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordVisitOp) ProtoMessage() {}
+
+func (x *RecordVisitOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_access_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordVisitOp.ProtoReflect.Descriptor instead.
+func (*RecordVisitOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RecordVisitOp) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *RecordVisitOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RecordVisitOp) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *RecordVisitOp) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RecordVisitOp) GetKind() VisitKind {
+	if x != nil {
+		return x.Kind
+	}
+	return VisitKind_VISIT_KIND_UNSPECIFIED
+}
+
+func (x *RecordVisitOp) GetWallTime() int64 {
+	if x != nil {
+		return x.WallTime
+	}
+	return 0
+}
+
 var File_blixard_log_v1_access_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/access.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"S\n" +
+	"\x1bblixard/log/v1/access.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"i\n" +
 	"\n" +
 	"Credential\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
-	"local_user\x18\x03 \x01(\tR\tlocalUser\"\x8e\x02\n" +
+	"local_user\x18\x03 \x01(\tR\tlocalUser\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\bR\x05owner\"\x8e\x02\n" +
 	"\tAuthority\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x1f\n" +
 	"\vprivate_key\x18\x02 \x01(\fR\n" +
@@ -1064,7 +1224,14 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x04R\x05start\x12%\n" +
 	"\x0eprevious_start\x18\x04 \x01(\x04R\rpreviousStart\x12+\n" +
-	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses*p\n" +
+	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xb8\x01\n" +
+	"\rRecordVisitOp\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x15\n" +
+	"\x06vm_uid\x18\x03 \x01(\tR\x05vmUid\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\x12-\n" +
+	"\x04kind\x18\x05 \x01(\x0e2\x19.blixard.log.v1.VisitKindR\x04kind\x12\x1b\n" +
+	"\twall_time\x18\x06 \x01(\x03R\bwallTime*p\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NONE\x10\x01\x12\x0f\n" +
@@ -1082,7 +1249,15 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10NODE_ROLE_SERVER\x10\x01\x12\x12\n" +
 	"\x0eNODE_ROLE_HOST\x10\x02\x12\x15\n" +
-	"\x11NODE_ROLE_STANDBY\x10\x03B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x11NODE_ROLE_STANDBY\x10\x03*\xb4\x01\n" +
+	"\tVisitKind\x12\x1a\n" +
+	"\x16VISIT_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fVISIT_KIND_EXEC\x10\x01\x12\x15\n" +
+	"\x11VISIT_KIND_ATTACH\x10\x02\x12\x16\n" +
+	"\x12VISIT_KIND_COPY_TO\x10\x03\x12\x18\n" +
+	"\x14VISIT_KIND_COPY_FROM\x10\x04\x12\x16\n" +
+	"\x12VISIT_KIND_CONSOLE\x10\x05\x12\x15\n" +
+	"\x11VISIT_KIND_SIGNAL\x10\x06B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_access_proto_rawDescOnce sync.Once
@@ -1096,44 +1271,47 @@ func file_blixard_log_v1_access_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_access_proto_rawDescData
 }
 
-var file_blixard_log_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_blixard_log_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_blixard_log_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_blixard_log_v1_access_proto_goTypes = []any{
 	(Role)(0),                     // 0: blixard.log.v1.Role
 	(TokenKind)(0),                // 1: blixard.log.v1.TokenKind
 	(NodeRole)(0),                 // 2: blixard.log.v1.NodeRole
-	(*Credential)(nil),            // 3: blixard.log.v1.Credential
-	(*Authority)(nil),             // 4: blixard.log.v1.Authority
-	(*Eviction)(nil),              // 5: blixard.log.v1.Eviction
-	(*User)(nil),                  // 6: blixard.log.v1.User
-	(*Token)(nil),                 // 7: blixard.log.v1.Token
-	(*CreateTokenOp)(nil),         // 8: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),         // 9: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),               // 10: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),             // 11: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),          // 12: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),        // 13: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),          // 14: blixard.log.v1.SetAddressOp
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(VisitKind)(0),                // 3: blixard.log.v1.VisitKind
+	(*Credential)(nil),            // 4: blixard.log.v1.Credential
+	(*Authority)(nil),             // 5: blixard.log.v1.Authority
+	(*Eviction)(nil),              // 6: blixard.log.v1.Eviction
+	(*User)(nil),                  // 7: blixard.log.v1.User
+	(*Token)(nil),                 // 8: blixard.log.v1.Token
+	(*CreateTokenOp)(nil),         // 9: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),         // 10: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),               // 11: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),             // 12: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),          // 13: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),        // 14: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),          // 15: blixard.log.v1.SetAddressOp
+	(*RecordVisitOp)(nil),         // 16: blixard.log.v1.RecordVisitOp
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_access_proto_depIdxs = []int32{
-	5,  // 0: blixard.log.v1.Authority.evictions:type_name -> blixard.log.v1.Eviction
+	6,  // 0: blixard.log.v1.Authority.evictions:type_name -> blixard.log.v1.Eviction
 	0,  // 1: blixard.log.v1.User.role:type_name -> blixard.log.v1.Role
-	15, // 2: blixard.log.v1.User.create_time:type_name -> google.protobuf.Timestamp
+	17, // 2: blixard.log.v1.User.create_time:type_name -> google.protobuf.Timestamp
 	1,  // 3: blixard.log.v1.Token.kind:type_name -> blixard.log.v1.TokenKind
 	0,  // 4: blixard.log.v1.Token.role:type_name -> blixard.log.v1.Role
 	2,  // 5: blixard.log.v1.Token.node_role:type_name -> blixard.log.v1.NodeRole
-	15, // 6: blixard.log.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	17, // 6: blixard.log.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
 	1,  // 7: blixard.log.v1.CreateTokenOp.kind:type_name -> blixard.log.v1.TokenKind
 	0,  // 8: blixard.log.v1.CreateTokenOp.role:type_name -> blixard.log.v1.Role
 	2,  // 9: blixard.log.v1.CreateTokenOp.node_role:type_name -> blixard.log.v1.NodeRole
 	0,  // 10: blixard.log.v1.SetRoleOp.role:type_name -> blixard.log.v1.Role
-	4,  // 11: blixard.log.v1.SetAuthorityOp.authority:type_name -> blixard.log.v1.Authority
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	5,  // 11: blixard.log.v1.SetAuthorityOp.authority:type_name -> blixard.log.v1.Authority
+	3,  // 12: blixard.log.v1.RecordVisitOp.kind:type_name -> blixard.log.v1.VisitKind
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_access_proto_init() }
@@ -1146,8 +1324,8 @@ func file_blixard_log_v1_access_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_access_proto_rawDesc), len(file_blixard_log_v1_access_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   12,
+			NumEnums:      4,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-2055) + uint(2055-len(file_blixard_log_v1_access_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-2447) + uint(2447-len(file_blixard_log_v1_access_proto_rawDesc))
 
 func (x *Credential) SizeWire() (n int) {
 	if x == nil {
@@ -23,6 +23,9 @@ func (x *Credential) SizeWire() (n int) {
 	if len(x.LocalUser) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.LocalUser))
 	}
+	if x.Owner {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -32,6 +35,10 @@ func (x *Credential) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Owner {
+		i = wire.PutBool(b, i, x.Owner)
+		i = wire.PutVarint(b, i, 32)
+	}
 	if len(x.LocalUser) > 0 {
 		i = wire.PutString(b, i, x.LocalUser)
 		i = wire.PutVarint(b, i, 26)
@@ -56,6 +63,8 @@ func (x *Credential) ReadWire(r wire.Reader) {
 			x.Token = r.Text()
 		case 26:
 			x.LocalUser = r.Text()
+		case 32:
+			x.Owner = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -70,6 +79,7 @@ func (x *Credential) ShallowCopy() *Credential {
 		Key:           x.Key,
 		Token:         x.Token,
 		LocalUser:     x.LocalUser,
+		Owner:         x.Owner,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -88,6 +98,7 @@ func (x *Credential) EqualTo(y *Credential) bool {
 	return x.Key == y.Key &&
 		x.Token == y.Token &&
 		x.LocalUser == y.LocalUser &&
+		x.Owner == y.Owner &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1123,5 +1134,119 @@ func (x *SetAddressOp) EqualTo(y *SetAddressOp) bool {
 		x.Address == y.Address &&
 		x.Start == y.Start &&
 		x.PreviousStart == y.PreviousStart &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *RecordVisitOp) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Principal) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Principal))
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if len(x.VmUid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.VmUid))
+	}
+	if len(x.Node) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Node))
+	}
+	if x.Kind != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Kind))
+	}
+	if x.WallTime != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.WallTime))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RecordVisitOp) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.WallTime != 0 {
+		i = wire.PutVarint(b, i, uint64(x.WallTime))
+		i = wire.PutVarint(b, i, 48)
+	}
+	if x.Kind != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Kind))
+		i = wire.PutVarint(b, i, 40)
+	}
+	if len(x.Node) > 0 {
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 34)
+	}
+	if len(x.VmUid) > 0 {
+		i = wire.PutString(b, i, x.VmUid)
+		i = wire.PutVarint(b, i, 26)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
+	}
+	if len(x.Principal) > 0 {
+		i = wire.PutString(b, i, x.Principal)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *RecordVisitOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Principal = r.Text()
+		case 18:
+			x.Name = r.Text()
+		case 26:
+			x.VmUid = r.Text()
+		case 34:
+			x.Node = r.Text()
+		case 40:
+			x.Kind = VisitKind(r.Varint())
+		case 48:
+			x.WallTime = int64(r.Varint())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *RecordVisitOp) ShallowCopy() *RecordVisitOp {
+	if x == nil {
+		return nil
+	}
+	return &RecordVisitOp{
+		Principal:     x.Principal,
+		Name:          x.Name,
+		VmUid:         x.VmUid,
+		Node:          x.Node,
+		Kind:          x.Kind,
+		WallTime:      x.WallTime,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *RecordVisitOp) DeepCopy() *RecordVisitOp {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RecordVisitOp) EqualTo(y *RecordVisitOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Principal == y.Principal &&
+		x.Name == y.Name &&
+		x.VmUid == y.VmUid &&
+		x.Node == y.Node &&
+		x.Kind == y.Kind &&
+		x.WallTime == y.WallTime &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -224,7 +224,9 @@ type RestoredVolume struct {
 	// For a named volume: its spec, of which the size and the format are ignored.
 	Spec *VolumeSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	// For a named volume.
-	Tags          *Tags `protobuf:"bytes,5,opt,name=tags,proto3" json:"tags,omitempty"`
+	Tags *Tags `protobuf:"bytes,5,opt,name=tags,proto3" json:"tags,omitempty"`
+	// For a named volume.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +296,13 @@ func (x *RestoredVolume) GetTags() *Tags {
 	return nil
 }
 
+func (x *RestoredVolume) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 // RestoredVM is a VM as a backup has it.
 type RestoredVM struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -307,8 +316,10 @@ type RestoredVM struct {
 	Disks []*RestoredVolume `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
 	// For a pod: the stopped and the finished containers stay so.
 	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoredVM) Reset() {
@@ -383,6 +394,13 @@ func (x *RestoredVM) GetContainerOrders() []*ContainerOrder {
 	return nil
 }
 
+func (x *RestoredVM) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 var File_blixard_log_v1_backup_restore_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
@@ -399,14 +417,15 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"\x0fRestoreBackupOp\x128\n" +
 	"\avolumes\x18\x01 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\avolumes\x12,\n" +
 	"\x03vms\x18\x02 \x03(\v2\x1a.blixard.log.v1.RestoredVMR\x03vms\x12\x1c\n" +
-	"\ttemporary\x18\x03 \x01(\bR\ttemporary\"\xc0\x01\n" +
+	"\ttemporary\x18\x03 \x01(\bR\ttemporary\"\xdb\x01\n" +
 	"\x0eRestoredVolume\x12\x1d\n" +
 	"\n" +
 	"staged_uid\x18\x01 \x01(\tR\tstagedUid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
 	"\freplaces_uid\x18\x03 \x01(\tR\vreplacesUid\x12.\n" +
 	"\x04spec\x18\x04 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12(\n" +
-	"\x04tags\x18\x05 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\"\x9a\x02\n" +
+	"\x04tags\x18\x05 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xb5\x02\n" +
 	"\n" +
 	"RestoredVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -416,7 +435,8 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"generation\x12(\n" +
 	"\x04tags\x18\x04 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x124\n" +
 	"\x05disks\x18\x05 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\x05disks\x12J\n" +
-	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrdersB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aprojectB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_backup_restore_proto_rawDescOnce sync.Once

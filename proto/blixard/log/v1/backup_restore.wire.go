@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_backup_restore_proto_rawDesc)-1089) + uint(1089-len(file_blixard_log_v1_backup_restore_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_backup_restore_proto_rawDesc)-1143) + uint(1143-len(file_blixard_log_v1_backup_restore_proto_rawDesc))
 
 func (x *StageVolumesOp) SizeWire() (n int) {
 	if x == nil {
@@ -321,6 +321,9 @@ func (x *RestoredVolume) SizeWire() (n int) {
 	if x.Tags != nil {
 		n += 1 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -330,6 +333,10 @@ func (x *RestoredVolume) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	if x.Tags != nil {
 		{
 			end := i
@@ -376,6 +383,8 @@ func (x *RestoredVolume) ReadWire(r wire.Reader) {
 		case 42:
 			r.Require(x.Tags == nil)
 			x.Tags = wire.ReadInto(new(Tags), r.Nested())
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -392,6 +401,7 @@ func (x *RestoredVolume) ShallowCopy() *RestoredVolume {
 		ReplacesUid:   x.ReplacesUid,
 		Spec:          x.Spec,
 		Tags:          x.Tags,
+		Project:       x.Project,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -414,6 +424,7 @@ func (x *RestoredVolume) EqualTo(y *RestoredVolume) bool {
 		x.ReplacesUid == y.ReplacesUid &&
 		x.Spec.EqualTo(y.Spec) &&
 		x.Tags.EqualTo(y.Tags) &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -439,6 +450,9 @@ func (x *RestoredVM) SizeWire() (n int) {
 	for _, v := range x.ContainerOrders {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -448,6 +462,10 @@ func (x *RestoredVM) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	for k := len(x.ContainerOrders) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -508,6 +526,8 @@ func (x *RestoredVM) ReadWire(r wire.Reader) {
 			x.Disks = append(x.Disks, wire.ReadInto(new(RestoredVolume), r.Nested()))
 		case 6242:
 			x.ContainerOrders = append(x.ContainerOrders, wire.ReadInto(new(ContainerOrder), r.Nested()))
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -525,6 +545,7 @@ func (x *RestoredVM) ShallowCopy() *RestoredVM {
 		Tags:            x.Tags,
 		Disks:           wire.CloneList(x.Disks),
 		ContainerOrders: wire.CloneList(x.ContainerOrders),
+		Project:         x.Project,
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -568,5 +589,6 @@ func (x *RestoredVM) EqualTo(y *RestoredVM) bool {
 		x.Uid == y.Uid &&
 		x.Generation.EqualTo(y.Generation) &&
 		x.Tags.EqualTo(y.Tags) &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

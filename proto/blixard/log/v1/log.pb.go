@@ -269,6 +269,9 @@ type Command struct {
 	IfSession uint64 `protobuf:"varint,234,opt,name=if_session,json=ifSession,proto3" json:"if_session,omitempty"`
 	// Set on the resource that the operation creates or changes.
 	Tags *TagChange `protobuf:"bytes,233,opt,name=tags,proto3" json:"tags,omitempty"`
+	// The project of the VM, volume, network or secret that the operation creates. An existing VM or volume
+	// without a project joins it. The operation is refused if its resource has another one.
+	Project string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	// Unset for the commands of servers themselves.
 	Credential *Credential `protobuf:"bytes,400,opt,name=credential,proto3" json:"credential,omitempty"`
 	// Types that are valid to be assigned to Op:
@@ -278,6 +281,7 @@ type Command struct {
 	//	*Command_DeleteVm
 	//	*Command_Power
 	//	*Command_Cordon
+	//	*Command_AcceptAddresses
 	//	*Command_AddNode
 	//	*Command_RemoveNode
 	//	*Command_HostBoot
@@ -303,6 +307,7 @@ type Command struct {
 	//	*Command_AllowHostPorts
 	//	*Command_AddFloatingAddress
 	//	*Command_DeleteFloatingAddress
+	//	*Command_UpdateFloatingAddress
 	//	*Command_CreateSnapshot
 	//	*Command_DeleteSnapshot
 	//	*Command_RestoreSnapshot
@@ -332,6 +337,7 @@ type Command struct {
 	//	*Command_DeleteUser
 	//	*Command_SetAuthority
 	//	*Command_SetAddress
+	//	*Command_RecordVisit
 	//	*Command_SetVote
 	//	*Command_Absence
 	//	*Command_AcceptVolumes
@@ -457,6 +463,13 @@ func (x *Command) GetTags() *TagChange {
 	return nil
 }
 
+func (x *Command) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 func (x *Command) GetCredential() *Credential {
 	if x != nil {
 		return x.Credential
@@ -511,6 +524,15 @@ func (x *Command) GetCordon() *CordonOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_Cordon); ok {
 			return x.Cordon
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAcceptAddresses() *AcceptAddressesOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AcceptAddresses); ok {
+			return x.AcceptAddresses
 		}
 	}
 	return nil
@@ -736,6 +758,15 @@ func (x *Command) GetDeleteFloatingAddress() *DeleteFloatingAddressOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_DeleteFloatingAddress); ok {
 			return x.DeleteFloatingAddress
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetUpdateFloatingAddress() *UpdateFloatingAddressOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_UpdateFloatingAddress); ok {
+			return x.UpdateFloatingAddress
 		}
 	}
 	return nil
@@ -1002,6 +1033,15 @@ func (x *Command) GetSetAddress() *SetAddressOp {
 	return nil
 }
 
+func (x *Command) GetRecordVisit() *RecordVisitOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordVisit); ok {
+			return x.RecordVisit
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetSetVote() *SetVoteOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SetVote); ok {
@@ -1206,6 +1246,10 @@ type Command_Cordon struct {
 	Cordon *CordonOp `protobuf:"bytes,14,opt,name=cordon,proto3,oneof"`
 }
 
+type Command_AcceptAddresses struct {
+	AcceptAddresses *AcceptAddressesOp `protobuf:"bytes,806,opt,name=accept_addresses,json=acceptAddresses,proto3,oneof"`
+}
+
 type Command_AddNode struct {
 	AddNode *AddNodeOp `protobuf:"bytes,15,opt,name=add_node,json=addNode,proto3,oneof"`
 }
@@ -1304,6 +1348,10 @@ type Command_AddFloatingAddress struct {
 
 type Command_DeleteFloatingAddress struct {
 	DeleteFloatingAddress *DeleteFloatingAddressOp `protobuf:"bytes,84,opt,name=delete_floating_address,json=deleteFloatingAddress,proto3,oneof"`
+}
+
+type Command_UpdateFloatingAddress struct {
+	UpdateFloatingAddress *UpdateFloatingAddressOp `protobuf:"bytes,89,opt,name=update_floating_address,json=updateFloatingAddress,proto3,oneof"`
 }
 
 type Command_CreateSnapshot struct {
@@ -1422,6 +1470,10 @@ type Command_SetAddress struct {
 	SetAddress *SetAddressOp `protobuf:"bytes,407,opt,name=set_address,json=setAddress,proto3,oneof"`
 }
 
+type Command_RecordVisit struct {
+	RecordVisit *RecordVisitOp `protobuf:"bytes,408,opt,name=record_visit,json=recordVisit,proto3,oneof"`
+}
+
 type Command_SetVote struct {
 	SetVote *SetVoteOp `protobuf:"bytes,440,opt,name=set_vote,json=setVote,proto3,oneof"`
 }
@@ -1512,6 +1564,8 @@ func (*Command_Power) isCommand_Op() {}
 
 func (*Command_Cordon) isCommand_Op() {}
 
+func (*Command_AcceptAddresses) isCommand_Op() {}
+
 func (*Command_AddNode) isCommand_Op() {}
 
 func (*Command_RemoveNode) isCommand_Op() {}
@@ -1561,6 +1615,8 @@ func (*Command_AllowHostPorts) isCommand_Op() {}
 func (*Command_AddFloatingAddress) isCommand_Op() {}
 
 func (*Command_DeleteFloatingAddress) isCommand_Op() {}
+
+func (*Command_UpdateFloatingAddress) isCommand_Op() {}
 
 func (*Command_CreateSnapshot) isCommand_Op() {}
 
@@ -1619,6 +1675,8 @@ func (*Command_DeleteUser) isCommand_Op() {}
 func (*Command_SetAuthority) isCommand_Op() {}
 
 func (*Command_SetAddress) isCommand_Op() {}
+
+func (*Command_RecordVisit) isCommand_Op() {}
 
 func (*Command_SetVote) isCommand_Op() {}
 
@@ -3426,8 +3484,10 @@ func (x *AllowHostPortsOp) GetRemove() bool {
 }
 
 type AddFloatingAddressOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// See FloatingAddress.
+	Service       string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3469,6 +3529,66 @@ func (x *AddFloatingAddressOp) GetAddress() string {
 	return ""
 }
 
+func (x *AddFloatingAddressOp) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+type UpdateFloatingAddressOp struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// Replaces FloatingAddress.service.
+	Service       string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateFloatingAddressOp) Reset() {
+	*x = UpdateFloatingAddressOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateFloatingAddressOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateFloatingAddressOp) ProtoMessage() {}
+
+func (x *UpdateFloatingAddressOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateFloatingAddressOp.ProtoReflect.Descriptor instead.
+func (*UpdateFloatingAddressOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *UpdateFloatingAddressOp) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *UpdateFloatingAddressOp) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
 type DeleteFloatingAddressOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -3478,7 +3598,7 @@ type DeleteFloatingAddressOp struct {
 
 func (x *DeleteFloatingAddressOp) Reset() {
 	*x = DeleteFloatingAddressOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3490,7 +3610,7 @@ func (x *DeleteFloatingAddressOp) String() string {
 func (*DeleteFloatingAddressOp) ProtoMessage() {}
 
 func (x *DeleteFloatingAddressOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3503,7 +3623,7 @@ func (x *DeleteFloatingAddressOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFloatingAddressOp.ProtoReflect.Descriptor instead.
 func (*DeleteFloatingAddressOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DeleteFloatingAddressOp) GetAddress() string {
@@ -3528,7 +3648,7 @@ type CreateVolumeOp struct {
 
 func (x *CreateVolumeOp) Reset() {
 	*x = CreateVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3540,7 +3660,7 @@ func (x *CreateVolumeOp) String() string {
 func (*CreateVolumeOp) ProtoMessage() {}
 
 func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3553,7 +3673,7 @@ func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeOp.ProtoReflect.Descriptor instead.
 func (*CreateVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CreateVolumeOp) GetName() string {
@@ -3601,7 +3721,7 @@ type GrowVolumeOp struct {
 
 func (x *GrowVolumeOp) Reset() {
 	*x = GrowVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3613,7 +3733,7 @@ func (x *GrowVolumeOp) String() string {
 func (*GrowVolumeOp) ProtoMessage() {}
 
 func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3626,7 +3746,7 @@ func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrowVolumeOp.ProtoReflect.Descriptor instead.
 func (*GrowVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GrowVolumeOp) GetName() string {
@@ -3654,7 +3774,7 @@ type SetCopiesOp struct {
 
 func (x *SetCopiesOp) Reset() {
 	*x = SetCopiesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3666,7 +3786,7 @@ func (x *SetCopiesOp) String() string {
 func (*SetCopiesOp) ProtoMessage() {}
 
 func (x *SetCopiesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3679,7 +3799,7 @@ func (x *SetCopiesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCopiesOp.ProtoReflect.Descriptor instead.
 func (*SetCopiesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SetCopiesOp) GetName() string {
@@ -3709,7 +3829,7 @@ type RecoverVolumeOp struct {
 
 func (x *RecoverVolumeOp) Reset() {
 	*x = RecoverVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3721,7 +3841,7 @@ func (x *RecoverVolumeOp) String() string {
 func (*RecoverVolumeOp) ProtoMessage() {}
 
 func (x *RecoverVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3734,7 +3854,7 @@ func (x *RecoverVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeOp.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RecoverVolumeOp) GetName() string {
@@ -3761,7 +3881,7 @@ type VerifyVolumeOp struct {
 
 func (x *VerifyVolumeOp) Reset() {
 	*x = VerifyVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3773,7 +3893,7 @@ func (x *VerifyVolumeOp) String() string {
 func (*VerifyVolumeOp) ProtoMessage() {}
 
 func (x *VerifyVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3786,7 +3906,7 @@ func (x *VerifyVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyVolumeOp.ProtoReflect.Descriptor instead.
 func (*VerifyVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *VerifyVolumeOp) GetName() string {
@@ -3808,7 +3928,7 @@ type RepairVolumeOp struct {
 
 func (x *RepairVolumeOp) Reset() {
 	*x = RepairVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3820,7 +3940,7 @@ func (x *RepairVolumeOp) String() string {
 func (*RepairVolumeOp) ProtoMessage() {}
 
 func (x *RepairVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3833,7 +3953,7 @@ func (x *RepairVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairVolumeOp.ProtoReflect.Descriptor instead.
 func (*RepairVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RepairVolumeOp) GetName() string {
@@ -3861,7 +3981,7 @@ type RepairCopiesOp struct {
 
 func (x *RepairCopiesOp) Reset() {
 	*x = RepairCopiesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +3993,7 @@ func (x *RepairCopiesOp) String() string {
 func (*RepairCopiesOp) ProtoMessage() {}
 
 func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +4006,7 @@ func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairCopiesOp.ProtoReflect.Descriptor instead.
 func (*RepairCopiesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RepairCopiesOp) GetVolumes() []string {
@@ -3906,7 +4026,7 @@ type DeleteVolumeOp struct {
 
 func (x *DeleteVolumeOp) Reset() {
 	*x = DeleteVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +4038,7 @@ func (x *DeleteVolumeOp) String() string {
 func (*DeleteVolumeOp) ProtoMessage() {}
 
 func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +4051,7 @@ func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeOp.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeleteVolumeOp) GetName() string {
@@ -3958,7 +4078,7 @@ type CreateSnapshotOp struct {
 
 func (x *CreateSnapshotOp) Reset() {
 	*x = CreateSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3970,7 +4090,7 @@ func (x *CreateSnapshotOp) String() string {
 func (*CreateSnapshotOp) ProtoMessage() {}
 
 func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3983,7 +4103,7 @@ func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CreateSnapshotOp) GetName() string {
@@ -4009,7 +4129,7 @@ type DeleteSnapshotOp struct {
 
 func (x *DeleteSnapshotOp) Reset() {
 	*x = DeleteSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4141,7 @@ func (x *DeleteSnapshotOp) String() string {
 func (*DeleteSnapshotOp) ProtoMessage() {}
 
 func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4154,7 @@ func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotOp.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeleteSnapshotOp) GetName() string {
@@ -4053,7 +4173,7 @@ type RestoreSnapshotOp struct {
 
 func (x *RestoreSnapshotOp) Reset() {
 	*x = RestoreSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4065,7 +4185,7 @@ func (x *RestoreSnapshotOp) String() string {
 func (*RestoreSnapshotOp) ProtoMessage() {}
 
 func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4078,7 +4198,7 @@ func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotOp.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RestoreSnapshotOp) GetName() string {
@@ -4099,7 +4219,7 @@ type CloneSnapshotOp struct {
 
 func (x *CloneSnapshotOp) Reset() {
 	*x = CloneSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4111,7 +4231,7 @@ func (x *CloneSnapshotOp) String() string {
 func (*CloneSnapshotOp) ProtoMessage() {}
 
 func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4124,7 +4244,7 @@ func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CloneSnapshotOp) GetName() string {
@@ -4159,7 +4279,7 @@ type CordonOp struct {
 
 func (x *CordonOp) Reset() {
 	*x = CordonOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4171,7 +4291,7 @@ func (x *CordonOp) String() string {
 func (*CordonOp) ProtoMessage() {}
 
 func (x *CordonOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4184,7 +4304,7 @@ func (x *CordonOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonOp.ProtoReflect.Descriptor instead.
 func (*CordonOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CordonOp) GetName() string {
@@ -4201,6 +4321,60 @@ func (x *CordonOp) GetCordoned() bool {
 	return false
 }
 
+// AcceptAddressesOp adds the subnets of some addresses of a node to Node.known_subnets.
+type AcceptAddressesOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// With prefix lengths, as the node reports them.
+	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptAddressesOp) Reset() {
+	*x = AcceptAddressesOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptAddressesOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptAddressesOp) ProtoMessage() {}
+
+func (x *AcceptAddressesOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptAddressesOp.ProtoReflect.Descriptor instead.
+func (*AcceptAddressesOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *AcceptAddressesOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AcceptAddressesOp) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 type DrainOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4212,7 +4386,7 @@ type DrainOp struct {
 
 func (x *DrainOp) Reset() {
 	*x = DrainOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4398,7 @@ func (x *DrainOp) String() string {
 func (*DrainOp) ProtoMessage() {}
 
 func (x *DrainOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4411,7 @@ func (x *DrainOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainOp.ProtoReflect.Descriptor instead.
 func (*DrainOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DrainOp) GetName() string {
@@ -4281,7 +4455,7 @@ type AddNodeOp struct {
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4293,7 +4467,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4306,7 +4480,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -4382,7 +4556,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4394,7 +4568,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4407,7 +4581,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -4457,7 +4631,7 @@ type SetVoteOp struct {
 
 func (x *SetVoteOp) Reset() {
 	*x = SetVoteOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +4643,7 @@ func (x *SetVoteOp) String() string {
 func (*SetVoteOp) ProtoMessage() {}
 
 func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +4656,7 @@ func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVoteOp.ProtoReflect.Descriptor instead.
 func (*SetVoteOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetVoteOp) GetName() string {
@@ -4510,7 +4684,7 @@ type AbsenceOp struct {
 
 func (x *AbsenceOp) Reset() {
 	*x = AbsenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4522,7 +4696,7 @@ func (x *AbsenceOp) String() string {
 func (*AbsenceOp) ProtoMessage() {}
 
 func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4535,7 +4709,7 @@ func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsenceOp.ProtoReflect.Descriptor instead.
 func (*AbsenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AbsenceOp) GetNodeId() uint64 {
@@ -4565,7 +4739,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4577,7 +4751,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4590,7 +4764,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -4619,7 +4793,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4805,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4818,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4675,7 +4849,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4687,7 +4861,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4700,7 +4874,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -4757,7 +4931,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4769,7 +4943,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4782,7 +4956,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -4872,7 +5046,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4884,7 +5058,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4897,7 +5071,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Prepared) GetUid() string {
@@ -4975,7 +5149,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4987,7 +5161,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5000,7 +5174,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Observation) GetUid() string {
@@ -5255,7 +5429,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5267,7 +5441,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5280,7 +5454,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5331,7 +5505,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5343,7 +5517,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5356,7 +5530,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5421,7 +5595,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5433,7 +5607,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5446,7 +5620,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -5489,7 +5663,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5501,7 +5675,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5514,7 +5688,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5573,7 +5747,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5585,7 +5759,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5598,7 +5772,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -5646,7 +5820,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5658,7 +5832,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5671,7 +5845,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -5700,7 +5874,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5712,7 +5886,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5725,7 +5899,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5753,7 +5927,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +5939,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +5952,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5799,7 +5973,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5811,7 +5985,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5824,7 +5998,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -5843,7 +6017,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5855,7 +6029,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5868,7 +6042,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -5882,7 +6056,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5894,7 +6068,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5907,7 +6081,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PlaceOp) GetReplan() bool {
@@ -5936,7 +6110,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5948,7 +6122,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5961,7 +6135,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -6033,7 +6207,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6045,7 +6219,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6058,7 +6232,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Response) GetError() *Error {
@@ -6294,7 +6468,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6306,7 +6480,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6319,7 +6493,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *History) GetVm() string {
@@ -6353,7 +6527,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6365,7 +6539,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6378,7 +6552,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6435,7 +6609,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6447,7 +6621,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6460,7 +6634,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6497,7 +6671,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6683,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6522,7 +6696,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6628,7 +6802,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6640,7 +6814,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6653,7 +6827,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -6810,7 +6984,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6822,7 +6996,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6835,7 +7009,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Recovery) GetReviewed() bool {
@@ -6891,7 +7065,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6903,7 +7077,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6916,7 +7090,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -6952,7 +7126,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6964,7 +7138,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6977,7 +7151,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -7053,7 +7227,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7065,7 +7239,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7078,7 +7252,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -7098,7 +7272,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7110,7 +7284,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7123,7 +7297,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7154,7 +7328,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7166,7 +7340,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7179,7 +7353,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7208,7 +7382,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7220,7 +7394,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7233,7 +7407,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7265,7 +7439,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7277,7 +7451,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7290,7 +7464,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7325,7 +7499,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcf+\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe3-\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7340,7 +7514,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"ifRevision\x12\x1e\n" +
 	"\n" +
 	"if_session\x18\xea\x01 \x01(\x04R\tifSession\x12.\n" +
-	"\x04tags\x18\xe9\x01 \x01(\v2\x19.blixard.log.v1.TagChangeR\x04tags\x12;\n" +
+	"\x04tags\x18\xe9\x01 \x01(\v2\x19.blixard.log.v1.TagChangeR\x04tags\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x12;\n" +
 	"\n" +
 	"credential\x18\x90\x03 \x01(\v2\x1a.blixard.log.v1.CredentialR\n" +
 	"credential\x12,\n" +
@@ -7349,7 +7524,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tcreate_vm\x18\v \x01(\v2\x1a.blixard.log.v1.CreateVMOpH\x00R\bcreateVm\x129\n" +
 	"\tdelete_vm\x18\f \x01(\v2\x1a.blixard.log.v1.DeleteVMOpH\x00R\bdeleteVm\x12/\n" +
 	"\x05power\x18\r \x01(\v2\x17.blixard.log.v1.PowerOpH\x00R\x05power\x122\n" +
-	"\x06cordon\x18\x0e \x01(\v2\x18.blixard.log.v1.CordonOpH\x00R\x06cordon\x126\n" +
+	"\x06cordon\x18\x0e \x01(\v2\x18.blixard.log.v1.CordonOpH\x00R\x06cordon\x12O\n" +
+	"\x10accept_addresses\x18\xa6\x06 \x01(\v2!.blixard.log.v1.AcceptAddressesOpH\x00R\x0facceptAddresses\x126\n" +
 	"\badd_node\x18\x0f \x01(\v2\x19.blixard.log.v1.AddNodeOpH\x00R\aaddNode\x12?\n" +
 	"\vremove_node\x18\x10 \x01(\v2\x1c.blixard.log.v1.RemoveNodeOpH\x00R\n" +
 	"removeNode\x129\n" +
@@ -7378,7 +7554,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0edelete_network\x18Q \x01(\v2\x1f.blixard.log.v1.DeleteNetworkOpH\x00R\rdeleteNetwork\x12L\n" +
 	"\x10allow_host_ports\x18R \x01(\v2 .blixard.log.v1.AllowHostPortsOpH\x00R\x0eallowHostPorts\x12X\n" +
 	"\x14add_floating_address\x18S \x01(\v2$.blixard.log.v1.AddFloatingAddressOpH\x00R\x12addFloatingAddress\x12a\n" +
-	"\x17delete_floating_address\x18T \x01(\v2'.blixard.log.v1.DeleteFloatingAddressOpH\x00R\x15deleteFloatingAddress\x12L\n" +
+	"\x17delete_floating_address\x18T \x01(\v2'.blixard.log.v1.DeleteFloatingAddressOpH\x00R\x15deleteFloatingAddress\x12a\n" +
+	"\x17update_floating_address\x18Y \x01(\v2'.blixard.log.v1.UpdateFloatingAddressOpH\x00R\x15updateFloatingAddress\x12L\n" +
 	"\x0fcreate_snapshot\x18\x8c\x01 \x01(\v2 .blixard.log.v1.CreateSnapshotOpH\x00R\x0ecreateSnapshot\x12L\n" +
 	"\x0fdelete_snapshot\x18\x8d\x01 \x01(\v2 .blixard.log.v1.DeleteSnapshotOpH\x00R\x0edeleteSnapshot\x12O\n" +
 	"\x10restore_snapshot\x18\x8e\x01 \x01(\v2!.blixard.log.v1.RestoreSnapshotOpH\x00R\x0frestoreSnapshot\x12I\n" +
@@ -7413,7 +7590,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"deleteUser\x12F\n" +
 	"\rset_authority\x18\x96\x03 \x01(\v2\x1e.blixard.log.v1.SetAuthorityOpH\x00R\fsetAuthority\x12@\n" +
 	"\vset_address\x18\x97\x03 \x01(\v2\x1c.blixard.log.v1.SetAddressOpH\x00R\n" +
-	"setAddress\x127\n" +
+	"setAddress\x12C\n" +
+	"\frecord_visit\x18\x98\x03 \x01(\v2\x1d.blixard.log.v1.RecordVisitOpH\x00R\vrecordVisit\x127\n" +
 	"\bset_vote\x18\xb8\x03 \x01(\v2\x19.blixard.log.v1.SetVoteOpH\x00R\asetVote\x126\n" +
 	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x12I\n" +
 	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12@\n" +
@@ -7583,9 +7761,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x10AllowHostPortsOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x05ports\x18\x02 \x03(\v2\x19.blixard.log.v1.PortRangeR\x05ports\x12\x16\n" +
-	"\x06remove\x18\x03 \x01(\bR\x06remove\"0\n" +
+	"\x06remove\x18\x03 \x01(\bR\x06remove\"J\n" +
 	"\x14AddFloatingAddressOp\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"3\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\"M\n" +
+	"\x17UpdateFloatingAddressOp\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\"3\n" +
 	"\x17DeleteFloatingAddressOp\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xae\x01\n" +
 	"\x0eCreateVolumeOp\x12\x12\n" +
@@ -7626,7 +7808,10 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06memory\x18\x03 \x01(\bR\x06memory\":\n" +
 	"\bCordonOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bcordoned\x18\x02 \x01(\bR\bcordoned\"X\n" +
+	"\bcordoned\x18\x02 \x01(\bR\bcordoned\"E\n" +
+	"\x11AcceptAddressesOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"X\n" +
 	"\aDrainOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\rR\bparallel\x12\x1d\n" +
@@ -7937,7 +8122,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -7970,276 +8155,282 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DeleteNetworkOp)(nil),         // 28: blixard.log.v1.DeleteNetworkOp
 	(*AllowHostPortsOp)(nil),        // 29: blixard.log.v1.AllowHostPortsOp
 	(*AddFloatingAddressOp)(nil),    // 30: blixard.log.v1.AddFloatingAddressOp
-	(*DeleteFloatingAddressOp)(nil), // 31: blixard.log.v1.DeleteFloatingAddressOp
-	(*CreateVolumeOp)(nil),          // 32: blixard.log.v1.CreateVolumeOp
-	(*GrowVolumeOp)(nil),            // 33: blixard.log.v1.GrowVolumeOp
-	(*SetCopiesOp)(nil),             // 34: blixard.log.v1.SetCopiesOp
-	(*RecoverVolumeOp)(nil),         // 35: blixard.log.v1.RecoverVolumeOp
-	(*VerifyVolumeOp)(nil),          // 36: blixard.log.v1.VerifyVolumeOp
-	(*RepairVolumeOp)(nil),          // 37: blixard.log.v1.RepairVolumeOp
-	(*RepairCopiesOp)(nil),          // 38: blixard.log.v1.RepairCopiesOp
-	(*DeleteVolumeOp)(nil),          // 39: blixard.log.v1.DeleteVolumeOp
-	(*CreateSnapshotOp)(nil),        // 40: blixard.log.v1.CreateSnapshotOp
-	(*DeleteSnapshotOp)(nil),        // 41: blixard.log.v1.DeleteSnapshotOp
-	(*RestoreSnapshotOp)(nil),       // 42: blixard.log.v1.RestoreSnapshotOp
-	(*CloneSnapshotOp)(nil),         // 43: blixard.log.v1.CloneSnapshotOp
-	(*CordonOp)(nil),                // 44: blixard.log.v1.CordonOp
-	(*DrainOp)(nil),                 // 45: blixard.log.v1.DrainOp
-	(*AddNodeOp)(nil),               // 46: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),            // 47: blixard.log.v1.RemoveNodeOp
-	(*SetVoteOp)(nil),               // 48: blixard.log.v1.SetVoteOp
-	(*AbsenceOp)(nil),               // 49: blixard.log.v1.AbsenceOp
-	(*ConfirmOldOffOp)(nil),         // 50: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 51: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 52: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 53: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 54: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 55: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 56: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 57: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 58: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),                 // 59: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 60: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 61: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),          // 62: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 63: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 64: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 65: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),                 // 66: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 67: blixard.log.v1.Error
-	(*Response)(nil),                // 68: blixard.log.v1.Response
-	(*History)(nil),                 // 69: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 70: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 71: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 72: blixard.log.v1.Event
-	(*Meta)(nil),                    // 73: blixard.log.v1.Meta
-	(*Recovery)(nil),                // 74: blixard.log.v1.Recovery
-	(*KnownHistory)(nil),            // 75: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 76: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 77: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 78: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 79: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 80: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 81: blixard.log.v1.HostKey
-	nil,                             // 82: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 83: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 84: blixard.log.v1.Credential
-	(*StageVolumesOp)(nil),          // 85: blixard.log.v1.StageVolumesOp
-	(*RestoreBackupOp)(nil),         // 86: blixard.log.v1.RestoreBackupOp
-	(*CreateTokenOp)(nil),           // 87: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 88: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 89: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 90: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 91: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 92: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 93: blixard.log.v1.SetAddressOp
-	(*PutSecretOp)(nil),             // 94: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 95: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 96: blixard.log.v1.DeleteSecretOp
-	(*EnableBackupsOp)(nil),         // 97: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),        // 98: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),        // 99: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),          // 100: blixard.log.v1.RecordBackupOp
-	(*SetVolumeBackupOp)(nil),       // 101: blixard.log.v1.SetVolumeBackupOp
-	(*SetWebhookOp)(nil),            // 102: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),    // 103: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),         // 104: blixard.log.v1.ResealSettingOp
-	(*Settings)(nil),                // 105: blixard.log.v1.Settings
-	(*Authority)(nil),               // 106: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 107: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 108: blixard.log.v1.Pins
-	(*VolumeFill)(nil),              // 109: blixard.log.v1.VolumeFill
-	(*NetworkSpec)(nil),             // 110: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 111: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 112: blixard.log.v1.VolumeSpec
-	(*HostFacts)(nil),               // 113: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 114: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 115: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 116: blixard.log.v1.HostNetwork
-	(*Incarnation)(nil),             // 117: blixard.log.v1.Incarnation
-	(Phase)(0),                      // 118: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 119: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 120: blixard.log.v1.Runner
-	(HealthState)(0),                // 121: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 122: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 123: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 124: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 125: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 126: blixard.log.v1.Suspensions
-	(*ContainerStatus)(nil),         // 127: blixard.log.v1.ContainerStatus
-	(*MigrationProgress)(nil),       // 128: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 129: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 130: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 131: blixard.log.v1.VM
-	(*Node)(nil),                    // 132: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 133: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 134: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 135: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 136: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 137: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 138: blixard.log.v1.Token
-	(*User)(nil),                    // 139: blixard.log.v1.User
-	(*Session)(nil),                 // 140: blixard.log.v1.Session
-	(*Secret)(nil),                  // 141: blixard.log.v1.Secret
-	(*Generation)(nil),              // 142: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 143: google.protobuf.Timestamp
+	(*UpdateFloatingAddressOp)(nil), // 31: blixard.log.v1.UpdateFloatingAddressOp
+	(*DeleteFloatingAddressOp)(nil), // 32: blixard.log.v1.DeleteFloatingAddressOp
+	(*CreateVolumeOp)(nil),          // 33: blixard.log.v1.CreateVolumeOp
+	(*GrowVolumeOp)(nil),            // 34: blixard.log.v1.GrowVolumeOp
+	(*SetCopiesOp)(nil),             // 35: blixard.log.v1.SetCopiesOp
+	(*RecoverVolumeOp)(nil),         // 36: blixard.log.v1.RecoverVolumeOp
+	(*VerifyVolumeOp)(nil),          // 37: blixard.log.v1.VerifyVolumeOp
+	(*RepairVolumeOp)(nil),          // 38: blixard.log.v1.RepairVolumeOp
+	(*RepairCopiesOp)(nil),          // 39: blixard.log.v1.RepairCopiesOp
+	(*DeleteVolumeOp)(nil),          // 40: blixard.log.v1.DeleteVolumeOp
+	(*CreateSnapshotOp)(nil),        // 41: blixard.log.v1.CreateSnapshotOp
+	(*DeleteSnapshotOp)(nil),        // 42: blixard.log.v1.DeleteSnapshotOp
+	(*RestoreSnapshotOp)(nil),       // 43: blixard.log.v1.RestoreSnapshotOp
+	(*CloneSnapshotOp)(nil),         // 44: blixard.log.v1.CloneSnapshotOp
+	(*CordonOp)(nil),                // 45: blixard.log.v1.CordonOp
+	(*AcceptAddressesOp)(nil),       // 46: blixard.log.v1.AcceptAddressesOp
+	(*DrainOp)(nil),                 // 47: blixard.log.v1.DrainOp
+	(*AddNodeOp)(nil),               // 48: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 49: blixard.log.v1.RemoveNodeOp
+	(*SetVoteOp)(nil),               // 50: blixard.log.v1.SetVoteOp
+	(*AbsenceOp)(nil),               // 51: blixard.log.v1.AbsenceOp
+	(*ConfirmOldOffOp)(nil),         // 52: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 56: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 57: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 58: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 59: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 60: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 61: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 62: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 63: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 64: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 65: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 66: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 67: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 68: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 69: blixard.log.v1.Error
+	(*Response)(nil),                // 70: blixard.log.v1.Response
+	(*History)(nil),                 // 71: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 72: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 73: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 74: blixard.log.v1.Event
+	(*Meta)(nil),                    // 75: blixard.log.v1.Meta
+	(*Recovery)(nil),                // 76: blixard.log.v1.Recovery
+	(*KnownHistory)(nil),            // 77: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 78: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 79: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 80: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 81: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 82: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 83: blixard.log.v1.HostKey
+	nil,                             // 84: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 85: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 86: blixard.log.v1.Credential
+	(*StageVolumesOp)(nil),          // 87: blixard.log.v1.StageVolumesOp
+	(*RestoreBackupOp)(nil),         // 88: blixard.log.v1.RestoreBackupOp
+	(*CreateTokenOp)(nil),           // 89: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 90: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 91: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 92: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 93: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 94: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 95: blixard.log.v1.SetAddressOp
+	(*RecordVisitOp)(nil),           // 96: blixard.log.v1.RecordVisitOp
+	(*PutSecretOp)(nil),             // 97: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 98: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 99: blixard.log.v1.DeleteSecretOp
+	(*EnableBackupsOp)(nil),         // 100: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),        // 101: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),        // 102: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),          // 103: blixard.log.v1.RecordBackupOp
+	(*SetVolumeBackupOp)(nil),       // 104: blixard.log.v1.SetVolumeBackupOp
+	(*SetWebhookOp)(nil),            // 105: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),    // 106: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),         // 107: blixard.log.v1.ResealSettingOp
+	(*Settings)(nil),                // 108: blixard.log.v1.Settings
+	(*Authority)(nil),               // 109: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 110: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 111: blixard.log.v1.Pins
+	(*VolumeFill)(nil),              // 112: blixard.log.v1.VolumeFill
+	(*NetworkSpec)(nil),             // 113: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 114: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 115: blixard.log.v1.VolumeSpec
+	(*HostFacts)(nil),               // 116: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 117: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 118: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 119: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 120: blixard.log.v1.Incarnation
+	(Phase)(0),                      // 121: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 122: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 123: blixard.log.v1.Runner
+	(HealthState)(0),                // 124: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 125: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 126: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 127: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 128: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 129: blixard.log.v1.Suspensions
+	(*ContainerStatus)(nil),         // 130: blixard.log.v1.ContainerStatus
+	(*MigrationProgress)(nil),       // 131: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 132: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 133: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 134: blixard.log.v1.VM
+	(*Node)(nil),                    // 135: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 136: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 137: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 138: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 139: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 140: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 141: blixard.log.v1.Token
+	(*User)(nil),                    // 142: blixard.log.v1.User
+	(*Session)(nil),                 // 143: blixard.log.v1.Session
+	(*Secret)(nil),                  // 144: blixard.log.v1.Secret
+	(*Generation)(nil),              // 145: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 146: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	84,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	86,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	21,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
 	22,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	44,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	46,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	47,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	52,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	53,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	57,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	59,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	60,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	61,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	65,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	66,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
-	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
-	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
-	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
-	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	58,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
-	23,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
-	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
-	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
-	20,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	45,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	27,  // 27: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
-	28,  // 28: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
-	29,  // 29: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
-	30,  // 30: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
-	31,  // 31: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
-	40,  // 32: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	41,  // 33: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	42,  // 34: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	43,  // 35: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	14,  // 36: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
-	15,  // 37: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
-	19,  // 38: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	51,  // 39: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	50,  // 40: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
-	24,  // 41: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
-	25,  // 42: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	26,  // 43: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
-	32,  // 44: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
-	33,  // 45: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	39,  // 46: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	34,  // 47: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
-	35,  // 48: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
-	38,  // 49: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
-	36,  // 50: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
-	37,  // 51: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	85,  // 52: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
-	86,  // 53: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
-	87,  // 54: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	88,  // 55: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	89,  // 56: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	90,  // 57: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	91,  // 58: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	92,  // 59: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	93,  // 60: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	48,  // 61: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
-	49,  // 62: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
-	16,  // 63: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
-	18,  // 64: blixard.log.v1.Command.fill_volume:type_name -> blixard.log.v1.FillVolumeOp
-	80,  // 65: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	94,  // 66: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	95,  // 67: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	96,  // 68: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	97,  // 69: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
-	98,  // 70: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
-	99,  // 71: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
-	100, // 72: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
-	101, // 73: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
-	102, // 74: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
-	103, // 75: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
-	104, // 76: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
-	6,   // 77: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	62,  // 78: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	63,  // 79: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	64,  // 80: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	82,  // 81: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	83,  // 82: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 83: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	105, // 84: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	46,  // 85: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	106, // 86: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	107, // 87: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	79,  // 88: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	107, // 89: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	108, // 90: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	46,  // 91: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 92: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	109, // 93: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
-	46,  // 94: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	105, // 95: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	110, // 96: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	111, // 97: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	112, // 98: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	107, // 99: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	113, // 100: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	55,  // 101: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	113, // 102: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	54,  // 103: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	114, // 104: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	115, // 105: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	116, // 106: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	117, // 107: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	118, // 108: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	119, // 109: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	120, // 110: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	121, // 111: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	122, // 112: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	123, // 113: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	124, // 114: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	56,  // 115: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	125, // 116: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	126, // 117: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	127, // 118: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
-	1,   // 119: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	128, // 120: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	129, // 121: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	130, // 122: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 123: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	67,  // 124: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	131, // 125: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	132, // 126: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	133, // 127: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	105, // 128: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	134, // 129: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	135, // 130: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	136, // 131: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	137, // 132: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	138, // 133: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	139, // 134: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	140, // 135: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	130, // 136: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	141, // 137: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	142, // 138: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	68,  // 139: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	105, // 140: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	108, // 141: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	75,  // 142: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	74,  // 143: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	132, // 144: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	84,  // 145: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	143, // 146: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	132, // 147: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	78,  // 148: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	81,  // 149: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	150, // [150:150] is the sub-list for method output_type
-	150, // [150:150] is the sub-list for method input_type
-	150, // [150:150] is the sub-list for extension type_name
-	150, // [150:150] is the sub-list for extension extendee
-	0,   // [0:150] is the sub-list for field type_name
+	45,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	46,  // 7: blixard.log.v1.Command.accept_addresses:type_name -> blixard.log.v1.AcceptAddressesOp
+	48,  // 8: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	49,  // 9: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	54,  // 10: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	55,  // 11: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	59,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	61,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	62,  // 14: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	63,  // 15: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	67,  // 16: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	68,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	10,  // 18: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
+	11,  // 19: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
+	12,  // 20: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
+	13,  // 21: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
+	60,  // 22: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	23,  // 23: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
+	7,   // 24: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
+	4,   // 25: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
+	20,  // 26: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
+	47,  // 27: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	27,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
+	28,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
+	29,  // 30: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
+	30,  // 31: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
+	32,  // 32: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
+	31,  // 33: blixard.log.v1.Command.update_floating_address:type_name -> blixard.log.v1.UpdateFloatingAddressOp
+	41,  // 34: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	42,  // 35: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	43,  // 36: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	44,  // 37: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	14,  // 38: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
+	15,  // 39: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
+	19,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
+	53,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	52,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	24,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
+	25,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
+	26,  // 45: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
+	33,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
+	34,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
+	40,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	35,  // 49: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
+	36,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
+	39,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
+	37,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
+	38,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
+	87,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
+	88,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
+	89,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	90,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	91,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	92,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	93,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	94,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	95,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	96,  // 63: blixard.log.v1.Command.record_visit:type_name -> blixard.log.v1.RecordVisitOp
+	50,  // 64: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
+	51,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
+	16,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
+	18,  // 67: blixard.log.v1.Command.fill_volume:type_name -> blixard.log.v1.FillVolumeOp
+	82,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	97,  // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	98,  // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	99,  // 71: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	100, // 72: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
+	101, // 73: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
+	102, // 74: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
+	103, // 75: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
+	104, // 76: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
+	105, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
+	106, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
+	107, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
+	6,   // 80: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	64,  // 81: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	65,  // 82: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	66,  // 83: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	84,  // 84: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	85,  // 85: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 86: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	108, // 87: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	48,  // 88: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	109, // 89: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	110, // 90: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	81,  // 91: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	110, // 92: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	111, // 93: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	48,  // 94: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 95: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
+	112, // 96: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
+	48,  // 97: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	108, // 98: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	113, // 99: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	114, // 100: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	115, // 101: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	110, // 102: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	116, // 103: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	57,  // 104: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	116, // 105: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	56,  // 106: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	117, // 107: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	118, // 108: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	119, // 109: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	120, // 110: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	121, // 111: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	122, // 112: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	123, // 113: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	124, // 114: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	125, // 115: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	126, // 116: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	127, // 117: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	58,  // 118: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	128, // 119: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	129, // 120: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	130, // 121: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
+	1,   // 122: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	131, // 123: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	132, // 124: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	133, // 125: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 126: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	69,  // 127: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	134, // 128: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	135, // 129: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	136, // 130: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	108, // 131: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	137, // 132: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	138, // 133: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	139, // 134: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	140, // 135: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	141, // 136: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	142, // 137: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	143, // 138: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	133, // 139: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	144, // 140: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	145, // 141: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	70,  // 142: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	108, // 143: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	111, // 144: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	77,  // 145: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	76,  // 146: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	135, // 147: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	86,  // 148: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	146, // 149: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	135, // 150: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	80,  // 151: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	83,  // 152: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	153, // [153:153] is the sub-list for method output_type
+	153, // [153:153] is the sub-list for method input_type
+	153, // [153:153] is the sub-list for extension type_name
+	153, // [153:153] is the sub-list for extension extendee
+	0,   // [0:153] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8265,6 +8456,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_DeleteVm)(nil),
 		(*Command_Power)(nil),
 		(*Command_Cordon)(nil),
+		(*Command_AcceptAddresses)(nil),
 		(*Command_AddNode)(nil),
 		(*Command_RemoveNode)(nil),
 		(*Command_HostBoot)(nil),
@@ -8290,6 +8482,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_AllowHostPorts)(nil),
 		(*Command_AddFloatingAddress)(nil),
 		(*Command_DeleteFloatingAddress)(nil),
+		(*Command_UpdateFloatingAddress)(nil),
 		(*Command_CreateSnapshot)(nil),
 		(*Command_DeleteSnapshot)(nil),
 		(*Command_RestoreSnapshot)(nil),
@@ -8319,6 +8512,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_DeleteUser)(nil),
 		(*Command_SetAuthority)(nil),
 		(*Command_SetAddress)(nil),
+		(*Command_RecordVisit)(nil),
 		(*Command_SetVote)(nil),
 		(*Command_Absence)(nil),
 		(*Command_AcceptVolumes)(nil),
@@ -8343,7 +8537,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[19].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[65].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[67].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8364,7 +8558,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   81,
+			NumMessages:   83,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-18602) + uint(18602-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-19054) + uint(19054-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -48,6 +48,9 @@ func (x *Command) SizeWire() (n int) {
 	if x.Credential != nil {
 		n += 2 + protowire.SizeBytes(x.Credential.SizeWire())
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	switch o := x.Op.(type) {
 	case *Command_Init:
 		n += 1 + protowire.SizeBytes(o.Init.SizeWire())
@@ -59,6 +62,8 @@ func (x *Command) SizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(o.Power.SizeWire())
 	case *Command_Cordon:
 		n += 1 + protowire.SizeBytes(o.Cordon.SizeWire())
+	case *Command_AcceptAddresses:
+		n += 2 + protowire.SizeBytes(o.AcceptAddresses.SizeWire())
 	case *Command_AddNode:
 		n += 1 + protowire.SizeBytes(o.AddNode.SizeWire())
 	case *Command_RemoveNode:
@@ -109,6 +114,8 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.AddFloatingAddress.SizeWire())
 	case *Command_DeleteFloatingAddress:
 		n += 2 + protowire.SizeBytes(o.DeleteFloatingAddress.SizeWire())
+	case *Command_UpdateFloatingAddress:
+		n += 2 + protowire.SizeBytes(o.UpdateFloatingAddress.SizeWire())
 	case *Command_CreateSnapshot:
 		n += 2 + protowire.SizeBytes(o.CreateSnapshot.SizeWire())
 	case *Command_DeleteSnapshot:
@@ -167,6 +174,8 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.SetAuthority.SizeWire())
 	case *Command_SetAddress:
 		n += 2 + protowire.SizeBytes(o.SetAddress.SizeWire())
+	case *Command_RecordVisit:
+		n += 2 + protowire.SizeBytes(o.RecordVisit.SizeWire())
 	case *Command_SetVote:
 		n += 2 + protowire.SizeBytes(o.SetVote.SizeWire())
 	case *Command_Absence:
@@ -253,6 +262,13 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 114)
+	case *Command_AcceptAddresses:
+		{
+			end := i
+			i = o.AcceptAddresses.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6450)
 	case *Command_AddNode:
 		{
 			end := i
@@ -428,6 +444,13 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 674)
+	case *Command_UpdateFloatingAddress:
+		{
+			end := i
+			i = o.UpdateFloatingAddress.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 714)
 	case *Command_CreateSnapshot:
 		{
 			end := i
@@ -631,6 +654,13 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 3258)
+	case *Command_RecordVisit:
+		{
+			end := i
+			i = o.RecordVisit.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 3266)
 	case *Command_SetVote:
 		{
 			end := i
@@ -772,6 +802,10 @@ func (x *Command) WriteWire(b []byte, i int) int {
 		}
 		i = wire.PutVarint(b, i, 2018)
 	}
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	if x.Credential != nil {
 		{
 			end := i
@@ -852,6 +886,8 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 1866:
 			r.Require(x.Tags == nil)
 			x.Tags = wire.ReadInto(new(TagChange), r.Nested())
+		case 6458:
+			x.Project = r.Text()
 		case 3202:
 			r.Require(x.Credential == nil)
 			x.Credential = wire.ReadInto(new(Credential), r.Nested())
@@ -870,6 +906,9 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 114:
 			r.Require(x.Op == nil)
 			x.Op = &Command_Cordon{wire.ReadInto(new(CordonOp), r.Nested())}
+		case 6450:
+			r.Require(x.Op == nil)
+			x.Op = &Command_AcceptAddresses{wire.ReadInto(new(AcceptAddressesOp), r.Nested())}
 		case 122:
 			r.Require(x.Op == nil)
 			x.Op = &Command_AddNode{wire.ReadInto(new(AddNodeOp), r.Nested())}
@@ -945,6 +984,9 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 674:
 			r.Require(x.Op == nil)
 			x.Op = &Command_DeleteFloatingAddress{wire.ReadInto(new(DeleteFloatingAddressOp), r.Nested())}
+		case 714:
+			r.Require(x.Op == nil)
+			x.Op = &Command_UpdateFloatingAddress{wire.ReadInto(new(UpdateFloatingAddressOp), r.Nested())}
 		case 1122:
 			r.Require(x.Op == nil)
 			x.Op = &Command_CreateSnapshot{wire.ReadInto(new(CreateSnapshotOp), r.Nested())}
@@ -1032,6 +1074,9 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 3258:
 			r.Require(x.Op == nil)
 			x.Op = &Command_SetAddress{wire.ReadInto(new(SetAddressOp), r.Nested())}
+		case 3266:
+			r.Require(x.Op == nil)
+			x.Op = &Command_RecordVisit{wire.ReadInto(new(RecordVisitOp), r.Nested())}
 		case 3522:
 			r.Require(x.Op == nil)
 			x.Op = &Command_SetVote{wire.ReadInto(new(SetVoteOp), r.Nested())}
@@ -1114,6 +1159,7 @@ func (x *Command) ShallowCopy() *Command {
 		Tags:          x.Tags,
 		IfSession:     x.IfSession,
 		Credential:    x.Credential,
+		Project:       x.Project,
 		Op:            x.Op,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
@@ -1137,6 +1183,8 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_Power{o.Power.DeepCopy()}
 	case *Command_Cordon:
 		x.Op = &Command_Cordon{o.Cordon.DeepCopy()}
+	case *Command_AcceptAddresses:
+		x.Op = &Command_AcceptAddresses{o.AcceptAddresses.DeepCopy()}
 	case *Command_AddNode:
 		x.Op = &Command_AddNode{o.AddNode.DeepCopy()}
 	case *Command_RemoveNode:
@@ -1187,6 +1235,8 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_AddFloatingAddress{o.AddFloatingAddress.DeepCopy()}
 	case *Command_DeleteFloatingAddress:
 		x.Op = &Command_DeleteFloatingAddress{o.DeleteFloatingAddress.DeepCopy()}
+	case *Command_UpdateFloatingAddress:
+		x.Op = &Command_UpdateFloatingAddress{o.UpdateFloatingAddress.DeepCopy()}
 	case *Command_CreateSnapshot:
 		x.Op = &Command_CreateSnapshot{o.CreateSnapshot.DeepCopy()}
 	case *Command_DeleteSnapshot:
@@ -1245,6 +1295,8 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_SetAuthority{o.SetAuthority.DeepCopy()}
 	case *Command_SetAddress:
 		x.Op = &Command_SetAddress{o.SetAddress.DeepCopy()}
+	case *Command_RecordVisit:
+		x.Op = &Command_RecordVisit{o.RecordVisit.DeepCopy()}
 	case *Command_SetVote:
 		x.Op = &Command_SetVote{o.SetVote.DeepCopy()}
 	case *Command_Absence:
@@ -1312,6 +1364,10 @@ func (x *Command) EqualTo(y *Command) bool {
 		}
 	case *Command_Cordon:
 		if p, ok := y.Op.(*Command_Cordon); !ok || !(o.Cordon.EqualTo(p.Cordon)) {
+			return false
+		}
+	case *Command_AcceptAddresses:
+		if p, ok := y.Op.(*Command_AcceptAddresses); !ok || !(o.AcceptAddresses.EqualTo(p.AcceptAddresses)) {
 			return false
 		}
 	case *Command_AddNode:
@@ -1412,6 +1468,10 @@ func (x *Command) EqualTo(y *Command) bool {
 		}
 	case *Command_DeleteFloatingAddress:
 		if p, ok := y.Op.(*Command_DeleteFloatingAddress); !ok || !(o.DeleteFloatingAddress.EqualTo(p.DeleteFloatingAddress)) {
+			return false
+		}
+	case *Command_UpdateFloatingAddress:
+		if p, ok := y.Op.(*Command_UpdateFloatingAddress); !ok || !(o.UpdateFloatingAddress.EqualTo(p.UpdateFloatingAddress)) {
 			return false
 		}
 	case *Command_CreateSnapshot:
@@ -1530,6 +1590,10 @@ func (x *Command) EqualTo(y *Command) bool {
 		if p, ok := y.Op.(*Command_SetAddress); !ok || !(o.SetAddress.EqualTo(p.SetAddress)) {
 			return false
 		}
+	case *Command_RecordVisit:
+		if p, ok := y.Op.(*Command_RecordVisit); !ok || !(o.RecordVisit.EqualTo(p.RecordVisit)) {
+			return false
+		}
 	case *Command_SetVote:
 		if p, ok := y.Op.(*Command_SetVote); !ok || !(o.SetVote.EqualTo(p.SetVote)) {
 			return false
@@ -1626,6 +1690,7 @@ func (x *Command) EqualTo(y *Command) bool {
 		x.Tags.EqualTo(y.Tags) &&
 		x.IfSession == y.IfSession &&
 		x.Credential.EqualTo(y.Credential) &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -4125,6 +4190,9 @@ func (x *AddFloatingAddressOp) SizeWire() (n int) {
 	if len(x.Address) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Address))
 	}
+	if len(x.Service) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Service))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -4134,6 +4202,10 @@ func (x *AddFloatingAddressOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Service) > 0 {
+		i = wire.PutString(b, i, x.Service)
+		i = wire.PutVarint(b, i, 18)
+	}
 	if len(x.Address) > 0 {
 		i = wire.PutString(b, i, x.Address)
 		i = wire.PutVarint(b, i, 10)
@@ -4146,6 +4218,8 @@ func (x *AddFloatingAddressOp) ReadWire(r wire.Reader) {
 		switch r.Varint() {
 		case 10:
 			x.Address = r.Text()
+		case 18:
+			x.Service = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -4158,6 +4232,7 @@ func (x *AddFloatingAddressOp) ShallowCopy() *AddFloatingAddressOp {
 	}
 	return &AddFloatingAddressOp{
 		Address:       x.Address,
+		Service:       x.Service,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -4174,6 +4249,77 @@ func (x *AddFloatingAddressOp) EqualTo(y *AddFloatingAddressOp) bool {
 		return x == y
 	}
 	return x.Address == y.Address &&
+		x.Service == y.Service &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *UpdateFloatingAddressOp) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	if len(x.Service) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Service))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *UpdateFloatingAddressOp) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Service) > 0 {
+		i = wire.PutString(b, i, x.Service)
+		i = wire.PutVarint(b, i, 18)
+	}
+	if len(x.Address) > 0 {
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *UpdateFloatingAddressOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Address = r.Text()
+		case 18:
+			x.Service = r.Text()
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *UpdateFloatingAddressOp) ShallowCopy() *UpdateFloatingAddressOp {
+	if x == nil {
+		return nil
+	}
+	return &UpdateFloatingAddressOp{
+		Address:       x.Address,
+		Service:       x.Service,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *UpdateFloatingAddressOp) DeepCopy() *UpdateFloatingAddressOp {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *UpdateFloatingAddressOp) EqualTo(y *UpdateFloatingAddressOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Address == y.Address &&
+		x.Service == y.Service &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -5162,6 +5308,83 @@ func (x *CordonOp) EqualTo(y *CordonOp) bool {
 	}
 	return x.Name == y.Name &&
 		x.Cordoned == y.Cordoned &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *AcceptAddressesOp) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	for _, v := range x.Addresses {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AcceptAddressesOp) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Addresses) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.Addresses[k])
+		i = wire.PutVarint(b, i, 18)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *AcceptAddressesOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Name = r.Text()
+		case 18:
+			x.Addresses = append(x.Addresses, r.Text())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *AcceptAddressesOp) ShallowCopy() *AcceptAddressesOp {
+	if x == nil {
+		return nil
+	}
+	return &AcceptAddressesOp{
+		Name:          x.Name,
+		Addresses:     wire.CloneList(x.Addresses),
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *AcceptAddressesOp) DeepCopy() *AcceptAddressesOp {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *AcceptAddressesOp) EqualTo(y *AcceptAddressesOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Addresses) != len(y.Addresses) {
+		return false
+	}
+	for i, v := range x.Addresses {
+		if !(v == y.Addresses[i]) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

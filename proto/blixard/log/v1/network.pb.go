@@ -80,6 +80,65 @@ func (NetworkMode) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{0}
 }
 
+// PortAccess says which clients a firewall admits, from best to worst.
+type PortAccess int32
+
+const (
+	PortAccess_PORT_ACCESS_UNSPECIFIED PortAccess = 0
+	PortAccess_PORT_ACCESS_OPEN        PortAccess = 1
+	// The result depends on a rule that Blixard can't evaluate.
+	PortAccess_PORT_ACCESS_UNKNOWN PortAccess = 2
+	// A client that no rule names is dropped. Others may pass.
+	PortAccess_PORT_ACCESS_LIMITED PortAccess = 3
+	// Each client is dropped.
+	PortAccess_PORT_ACCESS_BLOCKED PortAccess = 4
+)
+
+// Enum value maps for PortAccess.
+var (
+	PortAccess_name = map[int32]string{
+		0: "PORT_ACCESS_UNSPECIFIED",
+		1: "PORT_ACCESS_OPEN",
+		2: "PORT_ACCESS_UNKNOWN",
+		3: "PORT_ACCESS_LIMITED",
+		4: "PORT_ACCESS_BLOCKED",
+	}
+	PortAccess_value = map[string]int32{
+		"PORT_ACCESS_UNSPECIFIED": 0,
+		"PORT_ACCESS_OPEN":        1,
+		"PORT_ACCESS_UNKNOWN":     2,
+		"PORT_ACCESS_LIMITED":     3,
+		"PORT_ACCESS_BLOCKED":     4,
+	}
+)
+
+func (x PortAccess) Enum() *PortAccess {
+	p := new(PortAccess)
+	*p = x
+	return p
+}
+
+func (x PortAccess) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PortAccess) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_network_proto_enumTypes[1].Descriptor()
+}
+
+func (PortAccess) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_network_proto_enumTypes[1]
+}
+
+func (x PortAccess) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PortAccess.Descriptor instead.
+func (PortAccess) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{1}
+}
+
 // NetworkSpec defines a network. Only host_ports can change.
 type NetworkSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -98,7 +157,9 @@ type NetworkSpec struct {
 	// Only without bridge: guests have no way out, and resolve no outside names.
 	Internal bool `protobuf:"varint,6,opt,name=internal,proto3" json:"internal,omitempty"`
 	// Only without bridge: the ports of the hosts that guests may connect to; at most 64 ranges.
-	HostPorts     []*PortRange `protobuf:"bytes,7,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"`
+	HostPorts []*PortRange `protobuf:"bytes,7,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"`
+	// Only without bridge: the names of VMs and services also resolve to their IPv6 addresses.
+	Ipv6          bool `protobuf:"varint,8,opt,name=ipv6,proto3" json:"ipv6,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -182,6 +243,13 @@ func (x *NetworkSpec) GetHostPorts() []*PortRange {
 	return nil
 }
 
+func (x *NetworkSpec) GetIpv6() bool {
+	if x != nil {
+		return x.Ipv6
+	}
+	return false
+}
+
 // PortRange is one port, or several consecutive ones.
 type PortRange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -258,7 +326,9 @@ type ClusterNetwork struct {
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// Never used twice.
-	Uid           string `protobuf:"bytes,232,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,232,opt,name=uid,proto3" json:"uid,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -342,6 +412,13 @@ func (x *ClusterNetwork) GetUid() string {
 	return ""
 }
 
+func (x *ClusterNetwork) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 // FloatingAddress is an address in a subnet of the hosts. One host holds it, and offers all
 // published ports at it.
 type FloatingAddress struct {
@@ -363,8 +440,10 @@ type FloatingAddress struct {
 	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The previous holder, if it responded at the move. Its open connections continue through it.
 	PreviousNodeId uint64 `protobuf:"varint,9,opt,name=previous_node_id,json=previousNodeId,proto3" json:"previous_node_id,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The VMSpec.service whose healthy replicas the address follows; empty: none.
+	Service       string `protobuf:"bytes,15,opt,name=service,proto3" json:"service,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FloatingAddress) Reset() {
@@ -460,6 +539,13 @@ func (x *FloatingAddress) GetPreviousNodeId() uint64 {
 	return 0
 }
 
+func (x *FloatingAddress) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
 // HostNetwork is a host's report about its networking. Each change becomes a log entry, so lists
 // are sorted, and nothing in it counts or measures.
 type HostNetwork struct {
@@ -482,7 +568,11 @@ type HostNetwork struct {
 	// The published ports that this host does not offer; at most 64.
 	PortConflicts []*PortConflict `protobuf:"bytes,9,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
 	// One for each floating address that the host holds or has probed.
-	Floating      []*FloatingReport `protobuf:"bytes,10,rep,name=floating,proto3" json:"floating,omitempty"`
+	Floating []*FloatingReport `protobuf:"bytes,10,rep,name=floating,proto3" json:"floating,omitempty"`
+	// The peers to which the network silently drops large packets, by node_id; at most 64.
+	NarrowPaths []*NarrowPath `protobuf:"bytes,20,rep,name=narrow_paths,json=narrowPaths,proto3" json:"narrow_paths,omitempty"`
+	// Unset: the host has no root, or its router has not read the firewall yet.
+	Firewall      *HostFirewall `protobuf:"bytes,801,opt,name=firewall,proto3" json:"firewall,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -580,6 +670,291 @@ func (x *HostNetwork) GetFloating() []*FloatingReport {
 	return nil
 }
 
+func (x *HostNetwork) GetNarrowPaths() []*NarrowPath {
+	if x != nil {
+		return x.NarrowPaths
+	}
+	return nil
+}
+
+func (x *HostNetwork) GetFirewall() *HostFirewall {
+	if x != nil {
+		return x.Firewall
+	}
+	return nil
+}
+
+// HostFirewall is what the forward rules of a host's owner do with clients from outside.
+type HostFirewall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rules may keep a client from a published port. Otherwise ports is empty.
+	Filters bool `protobuf:"varint,1,opt,name=filters,proto3" json:"filters,omitempty"`
+	// The first 64 published ranges by host port, except those at a loopback address.
+	Ports         []*PortVerdict `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostFirewall) Reset() {
+	*x = HostFirewall{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostFirewall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostFirewall) ProtoMessage() {}
+
+func (x *HostFirewall) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostFirewall.ProtoReflect.Descriptor instead.
+func (*HostFirewall) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *HostFirewall) GetFilters() bool {
+	if x != nil {
+		return x.Filters
+	}
+	return false
+}
+
+func (x *HostFirewall) GetPorts() []*PortVerdict {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+// PortVerdict is the worst result for the ports of a published range, in any address family.
+type PortVerdict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in EndpointInterface.ports.
+	Ports  *v1.PortForward `protobuf:"bytes,1,opt,name=ports,proto3" json:"ports,omitempty"`
+	Access PortAccess      `protobuf:"varint,2,opt,name=access,proto3,enum=blixard.log.v1.PortAccess" json:"access,omitempty"`
+	// The chains that drop the packets, or may; at most 4.
+	Chains []*FirewallChain `protobuf:"bytes,3,rep,name=chains,proto3" json:"chains,omitempty"`
+	// The subnets of the host at whose interface no client passes; at most 8.
+	ClosedSubnets []string `protobuf:"bytes,4,rep,name=closed_subnets,json=closedSubnets,proto3" json:"closed_subnets,omitempty"`
+	// 4 or 6 if the ports are open in the other family; otherwise 0.
+	IpVersion     uint32 `protobuf:"varint,5,opt,name=ip_version,json=ipVersion,proto3" json:"ip_version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortVerdict) Reset() {
+	*x = PortVerdict{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortVerdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortVerdict) ProtoMessage() {}
+
+func (x *PortVerdict) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortVerdict.ProtoReflect.Descriptor instead.
+func (*PortVerdict) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *PortVerdict) GetPorts() *v1.PortForward {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *PortVerdict) GetAccess() PortAccess {
+	if x != nil {
+		return x.Access
+	}
+	return PortAccess_PORT_ACCESS_UNSPECIFIED
+}
+
+func (x *PortVerdict) GetChains() []*FirewallChain {
+	if x != nil {
+		return x.Chains
+	}
+	return nil
+}
+
+func (x *PortVerdict) GetClosedSubnets() []string {
+	if x != nil {
+		return x.ClosedSubnets
+	}
+	return nil
+}
+
+func (x *PortVerdict) GetIpVersion() uint32 {
+	if x != nil {
+		return x.IpVersion
+	}
+	return 0
+}
+
+// FirewallChain is a base chain of another program. Names have at most 64 characters [A-Za-z0-9_.-].
+type FirewallChain struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The program that manages the chain: ufw, firewalld, iptables, iptables-legacy or nftables.
+	Program string `protobuf:"bytes,1,opt,name=program,proto3" json:"program,omitempty"`
+	// ip, ip6 or inet.
+	Family string `protobuf:"bytes,2,opt,name=family,proto3" json:"family,omitempty"`
+	Table  string `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
+	Name   string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// A rule drops the packets, and not only the chain's policy.
+	ByRule        bool `protobuf:"varint,5,opt,name=by_rule,json=byRule,proto3" json:"by_rule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FirewallChain) Reset() {
+	*x = FirewallChain{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FirewallChain) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FirewallChain) ProtoMessage() {}
+
+func (x *FirewallChain) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FirewallChain.ProtoReflect.Descriptor instead.
+func (*FirewallChain) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *FirewallChain) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
+}
+
+func (x *FirewallChain) GetFamily() string {
+	if x != nil {
+		return x.Family
+	}
+	return ""
+}
+
+func (x *FirewallChain) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *FirewallChain) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FirewallChain) GetByRule() bool {
+	if x != nil {
+		return x.ByRule
+	}
+	return false
+}
+
+// NarrowPath is a path to a peer that carries smaller packets than the host's routes state.
+type NarrowPath struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The largest packet of the tunnel that has arrived, in bytes with all headers. 0: the path is too narrow for
+	// the tunnel.
+	Mtu           uint32 `protobuf:"varint,2,opt,name=mtu,proto3" json:"mtu,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NarrowPath) Reset() {
+	*x = NarrowPath{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NarrowPath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NarrowPath) ProtoMessage() {}
+
+func (x *NarrowPath) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NarrowPath.ProtoReflect.Descriptor instead.
+func (*NarrowPath) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *NarrowPath) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *NarrowPath) GetMtu() uint32 {
+	if x != nil {
+		return x.Mtu
+	}
+	return 0
+}
+
 // FloatingReport is a host's report about a floating address.
 type FloatingReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -595,7 +970,7 @@ type FloatingReport struct {
 
 func (x *FloatingReport) Reset() {
 	*x = FloatingReport{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +982,7 @@ func (x *FloatingReport) String() string {
 func (*FloatingReport) ProtoMessage() {}
 
 func (x *FloatingReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +995,7 @@ func (x *FloatingReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FloatingReport.ProtoReflect.Descriptor instead.
 func (*FloatingReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FloatingReport) GetUid() string {
@@ -657,7 +1032,7 @@ type NetworkTable struct {
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Always set.
 	Config *NetworkConfig `protobuf:"bytes,3,opt,name=config,proto3" json:"config,omitempty"`
-	// By name. Only name, uid and spec are set.
+	// By name. Only name, uid, project and spec are set.
 	Networks []*ClusterNetwork `protobuf:"bytes,4,rep,name=networks,proto3" json:"networks,omitempty"`
 	// By node_id.
 	Peers []*Peer `protobuf:"bytes,5,rep,name=peers,proto3" json:"peers,omitempty"`
@@ -675,7 +1050,7 @@ type NetworkTable struct {
 
 func (x *NetworkTable) Reset() {
 	*x = NetworkTable{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -687,7 +1062,7 @@ func (x *NetworkTable) String() string {
 func (*NetworkTable) ProtoMessage() {}
 
 func (x *NetworkTable) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -700,7 +1075,7 @@ func (x *NetworkTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkTable.ProtoReflect.Descriptor instead.
 func (*NetworkTable) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *NetworkTable) GetFull() bool {
@@ -795,7 +1170,7 @@ type NetworkConfig struct {
 
 func (x *NetworkConfig) Reset() {
 	*x = NetworkConfig{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -807,7 +1182,7 @@ func (x *NetworkConfig) String() string {
 func (*NetworkConfig) ProtoMessage() {}
 
 func (x *NetworkConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -820,7 +1195,7 @@ func (x *NetworkConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkConfig.ProtoReflect.Descriptor instead.
 func (*NetworkConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NetworkConfig) GetCidr() string {
@@ -870,7 +1245,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +1257,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +1270,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Peer) GetNodeId() uint64 {
@@ -989,14 +1364,18 @@ type Endpoint struct {
 	// the uid of the pod, and the name CONTAINER.POD.
 	Containers []*Endpoint `protobuf:"bytes,9,rep,name=containers,proto3" json:"containers,omitempty"`
 	// In the row of a container: its name in the pod.
-	Container     string `protobuf:"bytes,10,opt,name=container,proto3" json:"container,omitempty"`
+	Container string `protobuf:"bytes,10,opt,name=container,proto3" json:"container,omitempty"`
+	// See VMSpec. Each has its port.
+	Domains []string `protobuf:"bytes,810,rep,name=domains,proto3" json:"domains,omitempty"`
+	// VM.project, or else the project in service.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1387,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1400,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Endpoint) GetUid() string {
@@ -1094,6 +1473,20 @@ func (x *Endpoint) GetContainer() string {
 	return ""
 }
 
+func (x *Endpoint) GetDomains() []string {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
+}
+
+func (x *Endpoint) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 // EndpointInterface is an interface of a VM on a network, which may be routed or a bridge.
 type EndpointInterface struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1118,7 +1511,7 @@ type EndpointInterface struct {
 
 func (x *EndpointInterface) Reset() {
 	*x = EndpointInterface{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1523,7 @@ func (x *EndpointInterface) String() string {
 func (*EndpointInterface) ProtoMessage() {}
 
 func (x *EndpointInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1536,7 @@ func (x *EndpointInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointInterface.ProtoReflect.Descriptor instead.
 func (*EndpointInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EndpointInterface) GetNetwork() string {
@@ -1223,7 +1616,7 @@ type NetworkCursor struct {
 
 func (x *NetworkCursor) Reset() {
 	*x = NetworkCursor{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1235,7 +1628,7 @@ func (x *NetworkCursor) String() string {
 func (*NetworkCursor) ProtoMessage() {}
 
 func (x *NetworkCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1248,7 +1641,7 @@ func (x *NetworkCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkCursor.ProtoReflect.Descriptor instead.
 func (*NetworkCursor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NetworkCursor) GetRows() uint64 {
@@ -1278,7 +1671,7 @@ type NetworkPage struct {
 
 func (x *NetworkPage) Reset() {
 	*x = NetworkPage{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1290,7 +1683,7 @@ func (x *NetworkPage) String() string {
 func (*NetworkPage) ProtoMessage() {}
 
 func (x *NetworkPage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1303,7 +1696,7 @@ func (x *NetworkPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkPage.ProtoReflect.Descriptor instead.
 func (*NetworkPage) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NetworkPage) GetFrom() *NetworkCursor {
@@ -1331,7 +1724,7 @@ var File_blixard_log_v1_network_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/network.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd1\x01\n" +
+	"\x1cblixard/log/v1/network.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x01\n" +
 	"\vNetworkSpec\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x16\n" +
@@ -1340,11 +1733,12 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x05cidr6\x18\x05 \x01(\tR\x05cidr6\x12\x1a\n" +
 	"\binternal\x18\x06 \x01(\bR\binternal\x128\n" +
 	"\n" +
-	"host_ports\x18\a \x03(\v2\x19.blixard.log.v1.PortRangeR\thostPorts\"g\n" +
+	"host_ports\x18\a \x03(\v2\x19.blixard.log.v1.PortRangeR\thostPorts\x12\x12\n" +
+	"\x04ipv6\x18\b \x01(\bR\x04ipv6\"g\n" +
 	"\tPortRange\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x120\n" +
-	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\x96\x02\n" +
+	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\xb1\x02\n" +
 	"\x0eClusterNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1b.blixard.log.v1.NetworkSpecR\x04spec\x12;\n" +
@@ -1353,7 +1747,8 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x11\n" +
-	"\x03uid\x18\xe8\x01 \x01(\tR\x03uid\"\xc7\x02\n" +
+	"\x03uid\x18\xe8\x01 \x01(\tR\x03uid\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xe1\x02\n" +
 	"\x0fFloatingAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
@@ -1364,7 +1759,8 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"createTime\x127\n" +
 	"\tmove_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bmoveTime\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x04R\brevision\x12(\n" +
-	"\x10previous_node_id\x18\t \x01(\x04R\x0epreviousNodeId\"\xed\x02\n" +
+	"\x10previous_node_id\x18\t \x01(\x04R\x0epreviousNodeId\x12\x18\n" +
+	"\aservice\x18\x0f \x01(\tR\aservice\"\xe7\x03\n" +
 	"\vHostNetwork\x12/\n" +
 	"\x04mode\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.NetworkModeR\x04mode\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1d\n" +
@@ -1376,7 +1772,29 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x11unreachable_peers\x18\b \x03(\x04R\x10unreachablePeers\x12C\n" +
 	"\x0eport_conflicts\x18\t \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflicts\x12:\n" +
 	"\bfloating\x18\n" +
-	" \x03(\v2\x1e.blixard.log.v1.FloatingReportR\bfloating\"O\n" +
+	" \x03(\v2\x1e.blixard.log.v1.FloatingReportR\bfloating\x12=\n" +
+	"\fnarrow_paths\x18\x14 \x03(\v2\x1a.blixard.log.v1.NarrowPathR\vnarrowPaths\x129\n" +
+	"\bfirewall\x18\xa1\x06 \x01(\v2\x1c.blixard.log.v1.HostFirewallR\bfirewall\"[\n" +
+	"\fHostFirewall\x12\x18\n" +
+	"\afilters\x18\x01 \x01(\bR\afilters\x121\n" +
+	"\x05ports\x18\x02 \x03(\v2\x1b.blixard.log.v1.PortVerdictR\x05ports\"\xed\x01\n" +
+	"\vPortVerdict\x12-\n" +
+	"\x05ports\x18\x01 \x01(\v2\x17.blixard.v1.PortForwardR\x05ports\x122\n" +
+	"\x06access\x18\x02 \x01(\x0e2\x1a.blixard.log.v1.PortAccessR\x06access\x125\n" +
+	"\x06chains\x18\x03 \x03(\v2\x1d.blixard.log.v1.FirewallChainR\x06chains\x12%\n" +
+	"\x0eclosed_subnets\x18\x04 \x03(\tR\rclosedSubnets\x12\x1d\n" +
+	"\n" +
+	"ip_version\x18\x05 \x01(\rR\tipVersion\"\x84\x01\n" +
+	"\rFirewallChain\x12\x18\n" +
+	"\aprogram\x18\x01 \x01(\tR\aprogram\x12\x16\n" +
+	"\x06family\x18\x02 \x01(\tR\x06family\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\tR\x05table\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x17\n" +
+	"\aby_rule\x18\x05 \x01(\bR\x06byRule\"7\n" +
+	"\n" +
+	"NarrowPath\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x10\n" +
+	"\x03mtu\x18\x02 \x01(\rR\x03mtu\"O\n" +
 	"\x0eFloatingReport\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04held\x18\x02 \x01(\bR\x04held\x12\x17\n" +
@@ -1410,7 +1828,7 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x0etunnel_address\x18\t \x01(\tR\rtunnelAddress\x12'\n" +
 	"\x0ftunnel_address6\x18\n" +
 	" \x01(\tR\x0etunnelAddress6\x12\x18\n" +
-	"\asuspect\x18\v \x01(\bR\asuspect\"\xf7\x02\n" +
+	"\asuspect\x18\v \x01(\bR\asuspect\"\xad\x03\n" +
 	"\bEndpoint\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
@@ -1426,7 +1844,9 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"containers\x18\t \x03(\v2\x18.blixard.log.v1.EndpointR\n" +
 	"containers\x12\x1c\n" +
 	"\tcontainer\x18\n" +
-	" \x01(\tR\tcontainer\"\xae\x02\n" +
+	" \x01(\tR\tcontainer\x12\x19\n" +
+	"\adomains\x18\xaa\x06 \x03(\tR\adomains\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xae\x02\n" +
 	"\x11EndpointInterface\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x10\n" +
 	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x18\n" +
@@ -1448,7 +1868,14 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x18NETWORK_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NETWORK_MODE_NONE\x10\x01\x12\x19\n" +
 	"\x15NETWORK_MODE_ROOTLESS\x10\x02\x12\x15\n" +
-	"\x11NETWORK_MODE_ROOT\x10\x03B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x11NETWORK_MODE_ROOT\x10\x03*\x8a\x01\n" +
+	"\n" +
+	"PortAccess\x12\x1b\n" +
+	"\x17PORT_ACCESS_UNSPECIFIED\x10\x00\x12\x14\n" +
+	"\x10PORT_ACCESS_OPEN\x10\x01\x12\x17\n" +
+	"\x13PORT_ACCESS_UNKNOWN\x10\x02\x12\x17\n" +
+	"\x13PORT_ACCESS_LIMITED\x10\x03\x12\x17\n" +
+	"\x13PORT_ACCESS_BLOCKED\x10\x04B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_network_proto_rawDescOnce sync.Once
@@ -1462,59 +1889,70 @@ func file_blixard_log_v1_network_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_network_proto_rawDescData
 }
 
-var file_blixard_log_v1_network_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_blixard_log_v1_network_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_blixard_log_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_blixard_log_v1_network_proto_goTypes = []any{
 	(NetworkMode)(0),              // 0: blixard.log.v1.NetworkMode
-	(*NetworkSpec)(nil),           // 1: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),             // 2: blixard.log.v1.PortRange
-	(*ClusterNetwork)(nil),        // 3: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),       // 4: blixard.log.v1.FloatingAddress
-	(*HostNetwork)(nil),           // 5: blixard.log.v1.HostNetwork
-	(*FloatingReport)(nil),        // 6: blixard.log.v1.FloatingReport
-	(*NetworkTable)(nil),          // 7: blixard.log.v1.NetworkTable
-	(*NetworkConfig)(nil),         // 8: blixard.log.v1.NetworkConfig
-	(*Peer)(nil),                  // 9: blixard.log.v1.Peer
-	(*Endpoint)(nil),              // 10: blixard.log.v1.Endpoint
-	(*EndpointInterface)(nil),     // 11: blixard.log.v1.EndpointInterface
-	(*NetworkCursor)(nil),         // 12: blixard.log.v1.NetworkCursor
-	(*NetworkPage)(nil),           // 13: blixard.log.v1.NetworkPage
-	(v1.Protocol)(0),              // 14: blixard.v1.Protocol
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
-	(*Tags)(nil),                  // 16: blixard.log.v1.Tags
-	(*PortConflict)(nil),          // 17: blixard.log.v1.PortConflict
-	(ReplicaState)(0),             // 18: blixard.log.v1.ReplicaState
-	(*v1.PortForward)(nil),        // 19: blixard.v1.PortForward
+	(PortAccess)(0),               // 1: blixard.log.v1.PortAccess
+	(*NetworkSpec)(nil),           // 2: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),             // 3: blixard.log.v1.PortRange
+	(*ClusterNetwork)(nil),        // 4: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),       // 5: blixard.log.v1.FloatingAddress
+	(*HostNetwork)(nil),           // 6: blixard.log.v1.HostNetwork
+	(*HostFirewall)(nil),          // 7: blixard.log.v1.HostFirewall
+	(*PortVerdict)(nil),           // 8: blixard.log.v1.PortVerdict
+	(*FirewallChain)(nil),         // 9: blixard.log.v1.FirewallChain
+	(*NarrowPath)(nil),            // 10: blixard.log.v1.NarrowPath
+	(*FloatingReport)(nil),        // 11: blixard.log.v1.FloatingReport
+	(*NetworkTable)(nil),          // 12: blixard.log.v1.NetworkTable
+	(*NetworkConfig)(nil),         // 13: blixard.log.v1.NetworkConfig
+	(*Peer)(nil),                  // 14: blixard.log.v1.Peer
+	(*Endpoint)(nil),              // 15: blixard.log.v1.Endpoint
+	(*EndpointInterface)(nil),     // 16: blixard.log.v1.EndpointInterface
+	(*NetworkCursor)(nil),         // 17: blixard.log.v1.NetworkCursor
+	(*NetworkPage)(nil),           // 18: blixard.log.v1.NetworkPage
+	(v1.Protocol)(0),              // 19: blixard.v1.Protocol
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*Tags)(nil),                  // 21: blixard.log.v1.Tags
+	(*PortConflict)(nil),          // 22: blixard.log.v1.PortConflict
+	(*v1.PortForward)(nil),        // 23: blixard.v1.PortForward
+	(ReplicaState)(0),             // 24: blixard.log.v1.ReplicaState
 }
 var file_blixard_log_v1_network_proto_depIdxs = []int32{
-	2,  // 0: blixard.log.v1.NetworkSpec.host_ports:type_name -> blixard.log.v1.PortRange
-	14, // 1: blixard.log.v1.PortRange.protocol:type_name -> blixard.v1.Protocol
-	1,  // 2: blixard.log.v1.ClusterNetwork.spec:type_name -> blixard.log.v1.NetworkSpec
-	15, // 3: blixard.log.v1.ClusterNetwork.create_time:type_name -> google.protobuf.Timestamp
-	16, // 4: blixard.log.v1.ClusterNetwork.tags:type_name -> blixard.log.v1.Tags
-	15, // 5: blixard.log.v1.FloatingAddress.create_time:type_name -> google.protobuf.Timestamp
-	15, // 6: blixard.log.v1.FloatingAddress.move_time:type_name -> google.protobuf.Timestamp
+	3,  // 0: blixard.log.v1.NetworkSpec.host_ports:type_name -> blixard.log.v1.PortRange
+	19, // 1: blixard.log.v1.PortRange.protocol:type_name -> blixard.v1.Protocol
+	2,  // 2: blixard.log.v1.ClusterNetwork.spec:type_name -> blixard.log.v1.NetworkSpec
+	20, // 3: blixard.log.v1.ClusterNetwork.create_time:type_name -> google.protobuf.Timestamp
+	21, // 4: blixard.log.v1.ClusterNetwork.tags:type_name -> blixard.log.v1.Tags
+	20, // 5: blixard.log.v1.FloatingAddress.create_time:type_name -> google.protobuf.Timestamp
+	20, // 6: blixard.log.v1.FloatingAddress.move_time:type_name -> google.protobuf.Timestamp
 	0,  // 7: blixard.log.v1.HostNetwork.mode:type_name -> blixard.log.v1.NetworkMode
-	17, // 8: blixard.log.v1.HostNetwork.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	6,  // 9: blixard.log.v1.HostNetwork.floating:type_name -> blixard.log.v1.FloatingReport
-	8,  // 10: blixard.log.v1.NetworkTable.config:type_name -> blixard.log.v1.NetworkConfig
-	3,  // 11: blixard.log.v1.NetworkTable.networks:type_name -> blixard.log.v1.ClusterNetwork
-	9,  // 12: blixard.log.v1.NetworkTable.peers:type_name -> blixard.log.v1.Peer
-	10, // 13: blixard.log.v1.NetworkTable.endpoints:type_name -> blixard.log.v1.Endpoint
-	4,  // 14: blixard.log.v1.NetworkTable.floating_addresses:type_name -> blixard.log.v1.FloatingAddress
-	0,  // 15: blixard.log.v1.Peer.mode:type_name -> blixard.log.v1.NetworkMode
-	11, // 16: blixard.log.v1.Endpoint.interfaces:type_name -> blixard.log.v1.EndpointInterface
-	18, // 17: blixard.log.v1.Endpoint.replica:type_name -> blixard.log.v1.ReplicaState
-	10, // 18: blixard.log.v1.Endpoint.containers:type_name -> blixard.log.v1.Endpoint
-	19, // 19: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.v1.PortForward
-	12, // 20: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
-	12, // 21: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
-	7,  // 22: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	22, // 8: blixard.log.v1.HostNetwork.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	11, // 9: blixard.log.v1.HostNetwork.floating:type_name -> blixard.log.v1.FloatingReport
+	10, // 10: blixard.log.v1.HostNetwork.narrow_paths:type_name -> blixard.log.v1.NarrowPath
+	7,  // 11: blixard.log.v1.HostNetwork.firewall:type_name -> blixard.log.v1.HostFirewall
+	8,  // 12: blixard.log.v1.HostFirewall.ports:type_name -> blixard.log.v1.PortVerdict
+	23, // 13: blixard.log.v1.PortVerdict.ports:type_name -> blixard.v1.PortForward
+	1,  // 14: blixard.log.v1.PortVerdict.access:type_name -> blixard.log.v1.PortAccess
+	9,  // 15: blixard.log.v1.PortVerdict.chains:type_name -> blixard.log.v1.FirewallChain
+	13, // 16: blixard.log.v1.NetworkTable.config:type_name -> blixard.log.v1.NetworkConfig
+	4,  // 17: blixard.log.v1.NetworkTable.networks:type_name -> blixard.log.v1.ClusterNetwork
+	14, // 18: blixard.log.v1.NetworkTable.peers:type_name -> blixard.log.v1.Peer
+	15, // 19: blixard.log.v1.NetworkTable.endpoints:type_name -> blixard.log.v1.Endpoint
+	5,  // 20: blixard.log.v1.NetworkTable.floating_addresses:type_name -> blixard.log.v1.FloatingAddress
+	0,  // 21: blixard.log.v1.Peer.mode:type_name -> blixard.log.v1.NetworkMode
+	16, // 22: blixard.log.v1.Endpoint.interfaces:type_name -> blixard.log.v1.EndpointInterface
+	24, // 23: blixard.log.v1.Endpoint.replica:type_name -> blixard.log.v1.ReplicaState
+	15, // 24: blixard.log.v1.Endpoint.containers:type_name -> blixard.log.v1.Endpoint
+	23, // 25: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.v1.PortForward
+	17, // 26: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
+	17, // 27: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
+	12, // 28: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_network_proto_init() }
@@ -1528,8 +1966,8 @@ func file_blixard_log_v1_network_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_network_proto_rawDesc), len(file_blixard_log_v1_network_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   13,
+			NumEnums:      2,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

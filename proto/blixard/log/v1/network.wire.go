@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3552) + uint(3552-len(file_blixard_log_v1_network_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-4467) + uint(4467-len(file_blixard_log_v1_network_proto_rawDesc))
 
 func (x *NetworkSpec) SizeWire() (n int) {
 	if x == nil {
@@ -36,6 +36,9 @@ func (x *NetworkSpec) SizeWire() (n int) {
 	for _, v := range x.HostPorts {
 		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
+	if x.Ipv6 {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -45,6 +48,10 @@ func (x *NetworkSpec) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Ipv6 {
+		i = wire.PutBool(b, i, x.Ipv6)
+		i = wire.PutVarint(b, i, 64)
+	}
 	for k := len(x.HostPorts) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -97,6 +104,8 @@ func (x *NetworkSpec) ReadWire(r wire.Reader) {
 			x.Internal = r.Varint() != 0
 		case 58:
 			x.HostPorts = append(x.HostPorts, wire.ReadInto(new(PortRange), r.Nested()))
+		case 64:
+			x.Ipv6 = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -115,6 +124,7 @@ func (x *NetworkSpec) ShallowCopy() *NetworkSpec {
 		Cidr6:         x.Cidr6,
 		Internal:      x.Internal,
 		HostPorts:     wire.CloneList(x.HostPorts),
+		Ipv6:          x.Ipv6,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -154,6 +164,7 @@ func (x *NetworkSpec) EqualTo(y *NetworkSpec) bool {
 		x.Bridge == y.Bridge &&
 		x.Cidr6 == y.Cidr6 &&
 		x.Internal == y.Internal &&
+		x.Ipv6 == y.Ipv6 &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -263,6 +274,9 @@ func (x *ClusterNetwork) SizeWire() (n int) {
 	if len(x.Uid) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Uid))
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -272,6 +286,10 @@ func (x *ClusterNetwork) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	if len(x.Uid) > 0 {
 		i = wire.PutString(b, i, x.Uid)
 		i = wire.PutVarint(b, i, 1858)
@@ -335,6 +353,8 @@ func (x *ClusterNetwork) ReadWire(r wire.Reader) {
 			x.ChangeRevision = uint64(r.Varint())
 		case 1858:
 			x.Uid = r.Text()
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -353,6 +373,7 @@ func (x *ClusterNetwork) ShallowCopy() *ClusterNetwork {
 		Tags:           x.Tags,
 		ChangeRevision: x.ChangeRevision,
 		Uid:            x.Uid,
+		Project:        x.Project,
 		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
@@ -378,6 +399,7 @@ func (x *ClusterNetwork) EqualTo(y *ClusterNetwork) bool {
 		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
 		x.Uid == y.Uid &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -412,6 +434,9 @@ func (x *FloatingAddress) SizeWire() (n int) {
 	if x.PreviousNodeId != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.PreviousNodeId))
 	}
+	if len(x.Service) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Service))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -421,6 +446,10 @@ func (x *FloatingAddress) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Service) > 0 {
+		i = wire.PutString(b, i, x.Service)
+		i = wire.PutVarint(b, i, 122)
+	}
 	if x.PreviousNodeId != 0 {
 		i = wire.PutVarint(b, i, uint64(x.PreviousNodeId))
 		i = wire.PutVarint(b, i, 72)
@@ -491,6 +520,8 @@ func (x *FloatingAddress) ReadWire(r wire.Reader) {
 			x.Revision = uint64(r.Varint())
 		case 72:
 			x.PreviousNodeId = uint64(r.Varint())
+		case 122:
+			x.Service = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -511,6 +542,7 @@ func (x *FloatingAddress) ShallowCopy() *FloatingAddress {
 		MoveTime:       x.MoveTime,
 		Revision:       x.Revision,
 		PreviousNodeId: x.PreviousNodeId,
+		Service:        x.Service,
 		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
@@ -537,6 +569,7 @@ func (x *FloatingAddress) EqualTo(y *FloatingAddress) bool {
 		wire.EqualTime(x.MoveTime, y.MoveTime) &&
 		x.Revision == y.Revision &&
 		x.PreviousNodeId == y.PreviousNodeId &&
+		x.Service == y.Service &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -575,6 +608,12 @@ func (x *HostNetwork) SizeWire() (n int) {
 	for _, v := range x.Floating {
 		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
+	for _, v := range x.NarrowPaths {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.Firewall != nil {
+		n += 2 + protowire.SizeBytes(x.Firewall.SizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -584,6 +623,22 @@ func (x *HostNetwork) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Firewall != nil {
+		{
+			end := i
+			i = x.Firewall.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 6410)
+	}
+	for k := len(x.NarrowPaths) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.NarrowPaths[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 162)
+	}
 	for k := len(x.Floating) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -659,6 +714,11 @@ func (x *HostNetwork) ReadWire(r wire.Reader) {
 			x.PortConflicts = append(x.PortConflicts, wire.ReadInto(new(PortConflict), r.Nested()))
 		case 82:
 			x.Floating = append(x.Floating, wire.ReadInto(new(FloatingReport), r.Nested()))
+		case 162:
+			x.NarrowPaths = append(x.NarrowPaths, wire.ReadInto(new(NarrowPath), r.Nested()))
+		case 6410:
+			r.Require(x.Firewall == nil)
+			x.Firewall = wire.ReadInto(new(HostFirewall), r.Nested())
 		default:
 			r.Require(false)
 		}
@@ -679,6 +739,8 @@ func (x *HostNetwork) ShallowCopy() *HostNetwork {
 		UnreachablePeers: wire.CloneList(x.UnreachablePeers),
 		PortConflicts:    wire.CloneList(x.PortConflicts),
 		Floating:         wire.CloneList(x.Floating),
+		NarrowPaths:      wire.CloneList(x.NarrowPaths),
+		Firewall:         x.Firewall,
 		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
@@ -694,6 +756,10 @@ func (x *HostNetwork) DeepCopy() *HostNetwork {
 	for i, v := range x.Floating {
 		x.Floating[i] = v.DeepCopy()
 	}
+	for i, v := range x.NarrowPaths {
+		x.NarrowPaths[i] = v.DeepCopy()
+	}
+	x.Firewall = x.Firewall.DeepCopy()
 	return x
 }
 
@@ -741,10 +807,406 @@ func (x *HostNetwork) EqualTo(y *HostNetwork) bool {
 			return false
 		}
 	}
+	if len(x.NarrowPaths) != len(y.NarrowPaths) {
+		return false
+	}
+	for i, v := range x.NarrowPaths {
+		if !(v.EqualTo(y.NarrowPaths[i])) {
+			return false
+		}
+	}
 	return x.Mode == y.Mode &&
 		x.Detail == y.Detail &&
 		wire.EqualList(x.PublicKey, y.PublicKey) &&
 		x.Port == y.Port &&
+		x.Firewall.EqualTo(y.Firewall) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *HostFirewall) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Filters {
+		n += 1 + 1
+	}
+	for _, v := range x.Ports {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostFirewall) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Ports) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Ports[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 18)
+	}
+	if x.Filters {
+		i = wire.PutBool(b, i, x.Filters)
+		i = wire.PutVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *HostFirewall) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 8:
+			x.Filters = r.Varint() != 0
+		case 18:
+			x.Ports = append(x.Ports, wire.ReadInto(new(PortVerdict), r.Nested()))
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *HostFirewall) ShallowCopy() *HostFirewall {
+	if x == nil {
+		return nil
+	}
+	return &HostFirewall{
+		Filters:       x.Filters,
+		Ports:         wire.CloneList(x.Ports),
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *HostFirewall) DeepCopy() *HostFirewall {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	for i, v := range x.Ports {
+		x.Ports[i] = v.DeepCopy()
+	}
+	return x
+}
+
+func (x *HostFirewall) EqualTo(y *HostFirewall) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Ports) != len(y.Ports) {
+		return false
+	}
+	for i, v := range x.Ports {
+		if !(v.EqualTo(y.Ports[i])) {
+			return false
+		}
+	}
+	return x.Filters == y.Filters &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *PortVerdict) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Ports != nil {
+		n += 1 + protowire.SizeBytes(x.Ports.SizeWire())
+	}
+	if x.Access != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Access))
+	}
+	for _, v := range x.Chains {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	for _, v := range x.ClosedSubnets {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if x.IpVersion != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.IpVersion))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PortVerdict) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.IpVersion != 0 {
+		i = wire.PutVarint(b, i, uint64(x.IpVersion))
+		i = wire.PutVarint(b, i, 40)
+	}
+	for k := len(x.ClosedSubnets) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.ClosedSubnets[k])
+		i = wire.PutVarint(b, i, 34)
+	}
+	for k := len(x.Chains) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Chains[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 26)
+	}
+	if x.Access != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Access))
+		i = wire.PutVarint(b, i, 16)
+	}
+	if x.Ports != nil {
+		{
+			end := i
+			i = x.Ports.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *PortVerdict) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			r.Require(x.Ports == nil)
+			x.Ports = wire.ReadInto(new(v1.PortForward), r.Nested())
+		case 16:
+			x.Access = PortAccess(r.Varint())
+		case 26:
+			x.Chains = append(x.Chains, wire.ReadInto(new(FirewallChain), r.Nested()))
+		case 34:
+			x.ClosedSubnets = append(x.ClosedSubnets, r.Text())
+		case 40:
+			x.IpVersion = uint32(r.Varint())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *PortVerdict) ShallowCopy() *PortVerdict {
+	if x == nil {
+		return nil
+	}
+	return &PortVerdict{
+		Ports:         x.Ports,
+		Access:        x.Access,
+		Chains:        wire.CloneList(x.Chains),
+		ClosedSubnets: wire.CloneList(x.ClosedSubnets),
+		IpVersion:     x.IpVersion,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *PortVerdict) DeepCopy() *PortVerdict {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	x.Ports = x.Ports.DeepCopy()
+	for i, v := range x.Chains {
+		x.Chains[i] = v.DeepCopy()
+	}
+	return x
+}
+
+func (x *PortVerdict) EqualTo(y *PortVerdict) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Chains) != len(y.Chains) {
+		return false
+	}
+	for i, v := range x.Chains {
+		if !(v.EqualTo(y.Chains[i])) {
+			return false
+		}
+	}
+	if len(x.ClosedSubnets) != len(y.ClosedSubnets) {
+		return false
+	}
+	for i, v := range x.ClosedSubnets {
+		if !(v == y.ClosedSubnets[i]) {
+			return false
+		}
+	}
+	return x.Ports.EqualTo(y.Ports) &&
+		x.Access == y.Access &&
+		x.IpVersion == y.IpVersion &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *FirewallChain) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Program) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Program))
+	}
+	if len(x.Family) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Family))
+	}
+	if len(x.Table) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Table))
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.ByRule {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FirewallChain) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.ByRule {
+		i = wire.PutBool(b, i, x.ByRule)
+		i = wire.PutVarint(b, i, 40)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 34)
+	}
+	if len(x.Table) > 0 {
+		i = wire.PutString(b, i, x.Table)
+		i = wire.PutVarint(b, i, 26)
+	}
+	if len(x.Family) > 0 {
+		i = wire.PutString(b, i, x.Family)
+		i = wire.PutVarint(b, i, 18)
+	}
+	if len(x.Program) > 0 {
+		i = wire.PutString(b, i, x.Program)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *FirewallChain) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Program = r.Text()
+		case 18:
+			x.Family = r.Text()
+		case 26:
+			x.Table = r.Text()
+		case 34:
+			x.Name = r.Text()
+		case 40:
+			x.ByRule = r.Varint() != 0
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *FirewallChain) ShallowCopy() *FirewallChain {
+	if x == nil {
+		return nil
+	}
+	return &FirewallChain{
+		Program:       x.Program,
+		Family:        x.Family,
+		Table:         x.Table,
+		Name:          x.Name,
+		ByRule:        x.ByRule,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *FirewallChain) DeepCopy() *FirewallChain {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *FirewallChain) EqualTo(y *FirewallChain) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Program == y.Program &&
+		x.Family == y.Family &&
+		x.Table == y.Table &&
+		x.Name == y.Name &&
+		x.ByRule == y.ByRule &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *NarrowPath) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if x.Mtu != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Mtu))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NarrowPath) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Mtu != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Mtu))
+		i = wire.PutVarint(b, i, 16)
+	}
+	if x.NodeId != 0 {
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *NarrowPath) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 8:
+			x.NodeId = uint64(r.Varint())
+		case 16:
+			x.Mtu = uint32(r.Varint())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *NarrowPath) ShallowCopy() *NarrowPath {
+	if x == nil {
+		return nil
+	}
+	return &NarrowPath{
+		NodeId:        x.NodeId,
+		Mtu:           x.Mtu,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *NarrowPath) DeepCopy() *NarrowPath {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *NarrowPath) EqualTo(y *NarrowPath) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Mtu == y.Mtu &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1380,6 +1842,12 @@ func (x *Endpoint) SizeWire() (n int) {
 	if len(x.Container) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Container))
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
+	for _, v := range x.Domains {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1389,6 +1857,14 @@ func (x *Endpoint) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Domains) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.Domains[k])
+		i = wire.PutVarint(b, i, 6482)
+	}
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	if len(x.Container) > 0 {
 		i = wire.PutString(b, i, x.Container)
 		i = wire.PutVarint(b, i, 82)
@@ -1463,6 +1939,10 @@ func (x *Endpoint) ReadWire(r wire.Reader) {
 			x.Containers = append(x.Containers, wire.ReadInto(new(Endpoint), r.Nested()))
 		case 82:
 			x.Container = r.Text()
+		case 6482:
+			x.Domains = append(x.Domains, r.Text())
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -1484,6 +1964,8 @@ func (x *Endpoint) ShallowCopy() *Endpoint {
 		PortsReleased: x.PortsReleased,
 		Containers:    wire.CloneList(x.Containers),
 		Container:     x.Container,
+		Project:       x.Project,
+		Domains:       wire.CloneList(x.Domains),
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -1521,6 +2003,14 @@ func (x *Endpoint) EqualTo(y *Endpoint) bool {
 			return false
 		}
 	}
+	if len(x.Domains) != len(y.Domains) {
+		return false
+	}
+	for i, v := range x.Domains {
+		if !(v == y.Domains[i]) {
+			return false
+		}
+	}
 	return x.Uid == y.Uid &&
 		x.Name == y.Name &&
 		x.NodeId == y.NodeId &&
@@ -1529,6 +2019,7 @@ func (x *Endpoint) EqualTo(y *Endpoint) bool {
 		x.Replica == y.Replica &&
 		x.PortsReleased == y.PortsReleased &&
 		x.Container == y.Container &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -1266,6 +1266,10 @@ type Node struct {
 	PeerRevision uint64 `protobuf:"varint,80,opt,name=peer_revision,json=peerRevision,proto3" json:"peer_revision,omitempty"`
 	// For a server that is not a host: as HostNetwork.addresses, at its last recorded start.
 	MachineAddresses []string `protobuf:"bytes,81,rep,name=machine_addresses,json=machineAddresses,proto3" json:"machine_addresses,omitempty"`
+	// The subnets in which the node may report addresses, oldest first; at most 128.
+	KnownSubnets []string `protobuf:"bytes,82,rep,name=known_subnets,json=knownSubnets,proto3" json:"known_subnets,omitempty"`
+	// The reported addresses outside known_subnets, with their prefix lengths.
+	UnacceptedAddresses []string `protobuf:"bytes,83,rep,name=unaccepted_addresses,json=unacceptedAddresses,proto3" json:"unaccepted_addresses,omitempty"`
 	// A user has taken the server's vote. Only a user returns it.
 	Demoted bool `protobuf:"varint,440,opt,name=demoted,proto3" json:"demoted,omitempty"`
 	// Set while a voter or learner does not respond to the leader.
@@ -1433,6 +1437,20 @@ func (x *Node) GetPeerRevision() uint64 {
 func (x *Node) GetMachineAddresses() []string {
 	if x != nil {
 		return x.MachineAddresses
+	}
+	return nil
+}
+
+func (x *Node) GetKnownSubnets() []string {
+	if x != nil {
+		return x.KnownSubnets
+	}
+	return nil
+}
+
+func (x *Node) GetUnacceptedAddresses() []string {
+	if x != nil {
+		return x.UnacceptedAddresses
 	}
 	return nil
 }
@@ -1805,7 +1823,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x10\v\"<\n" +
 	"\bShutdown\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xd3\x05\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xab\x06\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1827,7 +1845,9 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\astandby\x18\x92\x03 \x01(\bR\astandby\x12\x15\n" +
 	"\x05start\x18\x9a\x03 \x01(\x04R\x05start\x12#\n" +
 	"\rpeer_revision\x18P \x01(\x04R\fpeerRevision\x12+\n" +
-	"\x11machine_addresses\x18Q \x03(\tR\x10machineAddresses\x12\x19\n" +
+	"\x11machine_addresses\x18Q \x03(\tR\x10machineAddresses\x12#\n" +
+	"\rknown_subnets\x18R \x03(\tR\fknownSubnets\x121\n" +
+	"\x14unaccepted_addresses\x18S \x03(\tR\x13unacceptedAddresses\x12\x19\n" +
 	"\ademoted\x18\xb8\x03 \x01(\bR\ademoted\x122\n" +
 	"\aabsence\x18\xb9\x03 \x01(\v2\x17.blixard.log.v1.AbsenceR\aabsence\"Z\n" +
 	"\aAbsence\x12\x1f\n" +

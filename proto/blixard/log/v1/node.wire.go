@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-5019) + uint(5019-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-5107) + uint(5107-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) SizeWire() (n int) {
 	if x == nil {
@@ -1525,6 +1525,12 @@ func (x *Node) SizeWire() (n int) {
 	for _, v := range x.MachineAddresses {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
+	for _, v := range x.KnownSubnets {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.UnacceptedAddresses {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
@@ -1597,6 +1603,14 @@ func (x *Node) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1842)
+	}
+	for k := len(x.UnacceptedAddresses) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.UnacceptedAddresses[k])
+		i = wire.PutVarint(b, i, 666)
+	}
+	for k := len(x.KnownSubnets) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.KnownSubnets[k])
+		i = wire.PutVarint(b, i, 658)
 	}
 	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
 		i = wire.PutString(b, i, x.MachineAddresses[k])
@@ -1710,6 +1724,10 @@ func (x *Node) ReadWire(r wire.Reader) {
 			x.PeerRevision = uint64(r.Varint())
 		case 650:
 			x.MachineAddresses = append(x.MachineAddresses, r.Text())
+		case 658:
+			x.KnownSubnets = append(x.KnownSubnets, r.Text())
+		case 666:
+			x.UnacceptedAddresses = append(x.UnacceptedAddresses, r.Text())
 		case 3520:
 			x.Demoted = r.Varint() != 0
 		case 3530:
@@ -1726,28 +1744,30 @@ func (x *Node) ShallowCopy() *Node {
 		return nil
 	}
 	return &Node{
-		Id:               x.Id,
-		Name:             x.Name,
-		Address:          x.Address,
-		Server:           x.Server,
-		Host:             x.Host,
-		Cordoned:         x.Cordoned,
-		CreateTime:       x.CreateTime,
-		Revision:         x.Revision,
-		Level:            x.Level,
-		Lost:             x.Lost,
-		Drain:            x.Drain,
-		PeerRevision:     x.PeerRevision,
-		MachineAddresses: wire.CloneList(x.MachineAddresses),
-		Tags:             x.Tags,
-		ChangeRevision:   x.ChangeRevision,
-		Key:              x.Key,
-		ServerSince:      x.ServerSince,
-		Standby:          x.Standby,
-		Start:            x.Start,
-		Demoted:          x.Demoted,
-		Absence:          x.Absence,
-		unknownFields:    wire.CloneList(x.unknownFields),
+		Id:                  x.Id,
+		Name:                x.Name,
+		Address:             x.Address,
+		Server:              x.Server,
+		Host:                x.Host,
+		Cordoned:            x.Cordoned,
+		CreateTime:          x.CreateTime,
+		Revision:            x.Revision,
+		Level:               x.Level,
+		Lost:                x.Lost,
+		Drain:               x.Drain,
+		PeerRevision:        x.PeerRevision,
+		MachineAddresses:    wire.CloneList(x.MachineAddresses),
+		KnownSubnets:        wire.CloneList(x.KnownSubnets),
+		UnacceptedAddresses: wire.CloneList(x.UnacceptedAddresses),
+		Tags:                x.Tags,
+		ChangeRevision:      x.ChangeRevision,
+		Key:                 x.Key,
+		ServerSince:         x.ServerSince,
+		Standby:             x.Standby,
+		Start:               x.Start,
+		Demoted:             x.Demoted,
+		Absence:             x.Absence,
+		unknownFields:       wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -1772,6 +1792,22 @@ func (x *Node) EqualTo(y *Node) bool {
 	}
 	for i, v := range x.MachineAddresses {
 		if !(v == y.MachineAddresses[i]) {
+			return false
+		}
+	}
+	if len(x.KnownSubnets) != len(y.KnownSubnets) {
+		return false
+	}
+	for i, v := range x.KnownSubnets {
+		if !(v == y.KnownSubnets[i]) {
+			return false
+		}
+	}
+	if len(x.UnacceptedAddresses) != len(y.UnacceptedAddresses) {
+		return false
+	}
+	for i, v := range x.UnacceptedAddresses {
+		if !(v == y.UnacceptedAddresses[i]) {
 			return false
 		}
 	}

@@ -35,7 +35,9 @@ type Secret struct {
 	// When a user has last set the value.
 	UpdateTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=update_time,json=updateTime,proto3" json:"update_time,omitempty"`
 	// The value, encrypted with a key from the servers' file secrets.key. Empty in a Response.
-	Encrypted     []byte `protobuf:"bytes,8,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	Encrypted []byte `protobuf:"bytes,8,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -124,6 +126,13 @@ func (x *Secret) GetEncrypted() []byte {
 		return x.Encrypted
 	}
 	return nil
+}
+
+func (x *Secret) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // PutSecretOp creates a secret, with the labels and annotations in Command.tags.
@@ -300,7 +309,7 @@ var File_blixard_log_v1_secret_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_secret_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/secret.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe4\x03\n" +
+	"\x1bblixard/log/v1/secret.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xff\x03\n" +
 	"\x06Secret\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12:\n" +
@@ -311,7 +320,8 @@ const file_blixard_log_v1_secret_proto_rawDesc = "" +
 	"createTime\x12;\n" +
 	"\vupdate_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"updateTime\x12\x1c\n" +
-	"\tencrypted\x18\b \x01(\fR\tencrypted\x1a9\n" +
+	"\tencrypted\x18\b \x01(\fR\tencrypted\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

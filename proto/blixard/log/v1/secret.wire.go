@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_secret_proto_rawDesc)-855) + uint(855-len(file_blixard_log_v1_secret_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_secret_proto_rawDesc)-882) + uint(882-len(file_blixard_log_v1_secret_proto_rawDesc))
 
 func (x *Secret) SizeWire() (n int) {
 	if x == nil {
@@ -40,6 +40,9 @@ func (x *Secret) SizeWire() (n int) {
 	if len(x.Encrypted) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Encrypted))
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -49,6 +52,10 @@ func (x *Secret) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	if len(x.Encrypted) > 0 {
 		i = wire.PutBytes(b, i, x.Encrypted)
 		i = wire.PutVarint(b, i, uint64(len(x.Encrypted)))
@@ -130,6 +137,8 @@ func (x *Secret) ReadWire(r wire.Reader) {
 			x.UpdateTime = r.Timestamp()
 		case 66:
 			x.Encrypted = r.Bytes()
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -149,6 +158,7 @@ func (x *Secret) ShallowCopy() *Secret {
 		CreateTime:    x.CreateTime,
 		UpdateTime:    x.UpdateTime,
 		Encrypted:     x.Encrypted,
+		Project:       x.Project,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -177,6 +187,7 @@ func (x *Secret) EqualTo(y *Secret) bool {
 		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		wire.EqualTime(x.UpdateTime, y.UpdateTime) &&
 		wire.EqualList(x.Encrypted, y.Encrypted) &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

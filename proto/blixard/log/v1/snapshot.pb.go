@@ -122,8 +122,10 @@ type VMSnapshot struct {
 	Runner *Runner `protobuf:"bytes,19,opt,name=runner,proto3" json:"runner,omitempty"`
 	// For a pod: VM.container_orders, which the saved guest has followed.
 	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMSnapshot) Reset() {
@@ -315,6 +317,13 @@ func (x *VMSnapshot) GetContainerOrders() []*ContainerOrder {
 		return x.ContainerOrders
 	}
 	return nil
+}
+
+func (x *VMSnapshot) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // SnapshotVolume is a volume as it was at the time of a snapshot.
@@ -588,7 +597,7 @@ var File_blixard_log_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x98\a\n" +
+	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb3\a\n" +
 	"\n" +
 	"VMSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -617,7 +626,8 @@ const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12(\n" +
 	"\x04pins\x18\x12 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
 	"\x06runner\x18\x13 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12J\n" +
-	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\"z\n" +
+	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"z\n" +
 	"\x0eSnapshotVolume\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +

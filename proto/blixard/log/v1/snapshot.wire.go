@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1770) + uint(1770-len(file_blixard_log_v1_snapshot_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1797) + uint(1797-len(file_blixard_log_v1_snapshot_proto_rawDesc))
 
 func (x *VMSnapshot) SizeWire() (n int) {
 	if x == nil {
@@ -84,6 +84,9 @@ func (x *VMSnapshot) SizeWire() (n int) {
 	for _, v := range x.ContainerOrders {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -93,6 +96,10 @@ func (x *VMSnapshot) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	for k := len(x.ContainerOrders) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -281,6 +288,8 @@ func (x *VMSnapshot) ReadWire(r wire.Reader) {
 			x.Runner = wire.ReadInto(new(Runner), r.Nested())
 		case 6242:
 			x.ContainerOrders = append(x.ContainerOrders, wire.ReadInto(new(ContainerOrder), r.Nested()))
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -315,6 +324,7 @@ func (x *VMSnapshot) ShallowCopy() *VMSnapshot {
 		Tags:            x.Tags,
 		ChangeRevision:  x.ChangeRevision,
 		ContainerOrders: wire.CloneList(x.ContainerOrders),
+		Project:         x.Project,
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -381,6 +391,7 @@ func (x *VMSnapshot) EqualTo(y *VMSnapshot) bool {
 		x.Runner.EqualTo(y.Runner) &&
 		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -2401,8 +2401,10 @@ type VM struct {
 	UsesSharedPaths bool `protobuf:"varint,123,opt,name=uses_shared_paths,json=usesSharedPaths,proto3" json:"uses_shared_paths,omitempty"`
 	// One for each container of a pod.
 	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Empty: none. Once set, it never changes. See package access.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VM) Reset() {
@@ -2727,6 +2729,13 @@ func (x *VM) GetContainerOrders() []*ContainerOrder {
 		return x.ContainerOrders
 	}
 	return nil
+}
+
+func (x *VM) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // PowerOrder has the options of one request to start, stop, restart or delete a VM. They affect only
@@ -3655,7 +3664,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc0\x0e\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xdb\x0e\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3704,7 +3713,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12\"\n" +
 	"\rshare_node_id\x18z \x01(\x04R\vshareNodeId\x12*\n" +
 	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12J\n" +
-	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrdersJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
+	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aprojectJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
 	"\n" +
 	"PowerOrder\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +

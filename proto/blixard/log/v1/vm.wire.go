@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-10392) + uint(10392-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-10419) + uint(10419-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Device) SizeWire() (n int) {
 	if x == nil {
@@ -2559,6 +2559,9 @@ func (x *VM) SizeWire() (n int) {
 	for _, v := range x.ContainerOrders {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2568,6 +2571,10 @@ func (x *VM) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	for k := len(x.ContainerOrders) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -2923,6 +2930,8 @@ func (x *VM) ReadWire(r wire.Reader) {
 			x.UsesSharedPaths = r.Varint() != 0
 		case 6242:
 			x.ContainerOrders = append(x.ContainerOrders, wire.ReadInto(new(ContainerOrder), r.Nested()))
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -2976,6 +2985,7 @@ func (x *VM) ShallowCopy() *VM {
 		PowerOrder:         x.PowerOrder,
 		KeepDisks:          x.KeepDisks,
 		ContainerOrders:    wire.CloneList(x.ContainerOrders),
+		Project:            x.Project,
 		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
@@ -3110,6 +3120,7 @@ func (x *VM) EqualTo(y *VM) bool {
 		x.DeletedBy == y.DeletedBy &&
 		x.PowerOrder.EqualTo(y.PowerOrder) &&
 		x.KeepDisks == y.KeepDisks &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

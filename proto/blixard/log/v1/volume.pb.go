@@ -268,7 +268,9 @@ type ClusterVolume struct {
 	// Set after the search, until the host has reported the data of this backup. No VM is placed with the volume meanwhile.
 	Fill *VolumeFill `protobuf:"bytes,780,opt,name=fill,proto3" json:"fill,omitempty"`
 	// The volume is the writable layer of a container that is deallocated or has no host. Without replication, it then reserves no space.
-	Idle          bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
+	Idle bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
+	// As VM.project. Empty with owner, because an own disk is a part of its VM.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -483,6 +485,13 @@ func (x *ClusterVolume) GetIdle() bool {
 		return x.Idle
 	}
 	return false
+}
+
+func (x *ClusterVolume) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // VolumeSearch has the files that hosts have reported for a volume of a restored cluster.
@@ -1723,7 +1732,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x16\n" +
 	"\x06copies\x18\x03 \x01(\rR\x06copies\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xaf\a\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xca\a\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1752,7 +1761,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x124\n" +
 	"\x06search\x18\x15 \x01(\v2\x1c.blixard.log.v1.VolumeSearchR\x06search\x12/\n" +
 	"\x04fill\x18\x8c\x06 \x01(\v2\x1a.blixard.log.v1.VolumeFillR\x04fill\x12\x12\n" +
-	"\x04idle\x18\x1e \x01(\bR\x04idle\"?\n" +
+	"\x04idle\x18\x1e \x01(\bR\x04idle\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"?\n" +
 	"\fVolumeSearch\x12/\n" +
 	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"a\n" +
 	"\n" +

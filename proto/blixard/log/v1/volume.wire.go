@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-4382) + uint(4382-len(file_blixard_log_v1_volume_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-4409) + uint(4409-len(file_blixard_log_v1_volume_proto_rawDesc))
 
 func (x *VolumeSpec) SizeWire() (n int) {
 	if x == nil {
@@ -184,6 +184,9 @@ func (x *ClusterVolume) SizeWire() (n int) {
 	if x.Fill != nil {
 		n += 2 + protowire.SizeBytes(x.Fill.SizeWire())
 	}
+	if len(x.Project) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Project))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -193,6 +196,10 @@ func (x *ClusterVolume) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Project) > 0 {
+		i = wire.PutString(b, i, x.Project)
+		i = wire.PutVarint(b, i, 6458)
+	}
 	if x.Fill != nil {
 		{
 			end := i
@@ -399,6 +406,8 @@ func (x *ClusterVolume) ReadWire(r wire.Reader) {
 			x.Fill = wire.ReadInto(new(VolumeFill), r.Nested())
 		case 240:
 			x.Idle = r.Varint() != 0
+		case 6458:
+			x.Project = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -436,6 +445,7 @@ func (x *ClusterVolume) ShallowCopy() *ClusterVolume {
 		ChangeRevision:  x.ChangeRevision,
 		Staged:          x.Staged,
 		Fill:            x.Fill,
+		Project:         x.Project,
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -495,6 +505,7 @@ func (x *ClusterVolume) EqualTo(y *ClusterVolume) bool {
 		x.ChangeRevision == y.ChangeRevision &&
 		x.Staged == y.Staged &&
 		x.Fill.EqualTo(y.Fill) &&
+		x.Project == y.Project &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

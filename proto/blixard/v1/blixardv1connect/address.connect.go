@@ -42,6 +42,9 @@ const (
 	// AddressServiceListAddressesProcedure is the fully-qualified name of the AddressService's
 	// ListAddresses RPC.
 	AddressServiceListAddressesProcedure = "/blixard.v1.AddressService/ListAddresses"
+	// AddressServiceUpdateAddressProcedure is the fully-qualified name of the AddressService's
+	// UpdateAddress RPC.
+	AddressServiceUpdateAddressProcedure = "/blixard.v1.AddressService/UpdateAddress"
 	// AddressServiceDeleteAddressProcedure is the fully-qualified name of the AddressService's
 	// DeleteAddress RPC.
 	AddressServiceDeleteAddressProcedure = "/blixard.v1.AddressService/DeleteAddress"
@@ -55,6 +58,8 @@ type AddressServiceClient interface {
 	GetAddress(context.Context, *v1.GetAddressRequest) (*v1.Address, error)
 	// ListAddresses returns all floating addresses. A cluster has at most 64.
 	ListAddresses(context.Context, *v1.ListAddressesRequest) (*v1.ListAddressesResponse, error)
+	// UpdateAddress sets or clears the service that a floating address follows.
+	UpdateAddress(context.Context, *v1.UpdateAddressRequest) (*v1.Address, error)
 	// DeleteAddress deletes a floating address. Its host releases it.
 	DeleteAddress(context.Context, *v1.DeleteAddressRequest) (*v1.Address, error)
 }
@@ -90,6 +95,12 @@ func NewAddressServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		updateAddress: connect.NewClient[v1.UpdateAddressRequest, v1.Address](
+			httpClient,
+			baseURL+AddressServiceUpdateAddressProcedure,
+			connect.WithSchema(addressServiceMethods.ByName("UpdateAddress")),
+			connect.WithClientOptions(opts...),
+		),
 		deleteAddress: connect.NewClient[v1.DeleteAddressRequest, v1.Address](
 			httpClient,
 			baseURL+AddressServiceDeleteAddressProcedure,
@@ -104,6 +115,7 @@ type addressServiceClient struct {
 	addAddress    *connect.Client[v1.AddAddressRequest, v1.Address]
 	getAddress    *connect.Client[v1.GetAddressRequest, v1.Address]
 	listAddresses *connect.Client[v1.ListAddressesRequest, v1.ListAddressesResponse]
+	updateAddress *connect.Client[v1.UpdateAddressRequest, v1.Address]
 	deleteAddress *connect.Client[v1.DeleteAddressRequest, v1.Address]
 }
 
@@ -134,6 +146,15 @@ func (c *addressServiceClient) ListAddresses(ctx context.Context, req *v1.ListAd
 	return nil, err
 }
 
+// UpdateAddress calls blixard.v1.AddressService.UpdateAddress.
+func (c *addressServiceClient) UpdateAddress(ctx context.Context, req *v1.UpdateAddressRequest) (*v1.Address, error) {
+	response, err := c.updateAddress.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // DeleteAddress calls blixard.v1.AddressService.DeleteAddress.
 func (c *addressServiceClient) DeleteAddress(ctx context.Context, req *v1.DeleteAddressRequest) (*v1.Address, error) {
 	response, err := c.deleteAddress.CallUnary(ctx, connect.NewRequest(req))
@@ -151,6 +172,8 @@ type AddressServiceHandler interface {
 	GetAddress(context.Context, *v1.GetAddressRequest) (*v1.Address, error)
 	// ListAddresses returns all floating addresses. A cluster has at most 64.
 	ListAddresses(context.Context, *v1.ListAddressesRequest) (*v1.ListAddressesResponse, error)
+	// UpdateAddress sets or clears the service that a floating address follows.
+	UpdateAddress(context.Context, *v1.UpdateAddressRequest) (*v1.Address, error)
 	// DeleteAddress deletes a floating address. Its host releases it.
 	DeleteAddress(context.Context, *v1.DeleteAddressRequest) (*v1.Address, error)
 }
@@ -182,6 +205,12 @@ func NewAddressServiceHandler(svc AddressServiceHandler, opts ...connect.Handler
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	addressServiceUpdateAddressHandler := connect.NewUnaryHandlerSimple(
+		AddressServiceUpdateAddressProcedure,
+		svc.UpdateAddress,
+		connect.WithSchema(addressServiceMethods.ByName("UpdateAddress")),
+		connect.WithHandlerOptions(opts...),
+	)
 	addressServiceDeleteAddressHandler := connect.NewUnaryHandlerSimple(
 		AddressServiceDeleteAddressProcedure,
 		svc.DeleteAddress,
@@ -196,6 +225,8 @@ func NewAddressServiceHandler(svc AddressServiceHandler, opts ...connect.Handler
 			addressServiceGetAddressHandler.ServeHTTP(w, r)
 		case AddressServiceListAddressesProcedure:
 			addressServiceListAddressesHandler.ServeHTTP(w, r)
+		case AddressServiceUpdateAddressProcedure:
+			addressServiceUpdateAddressHandler.ServeHTTP(w, r)
 		case AddressServiceDeleteAddressProcedure:
 			addressServiceDeleteAddressHandler.ServeHTTP(w, r)
 		default:
@@ -217,6 +248,10 @@ func (UnimplementedAddressServiceHandler) GetAddress(context.Context, *v1.GetAdd
 
 func (UnimplementedAddressServiceHandler) ListAddresses(context.Context, *v1.ListAddressesRequest) (*v1.ListAddressesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AddressService.ListAddresses is not implemented"))
+}
+
+func (UnimplementedAddressServiceHandler) UpdateAddress(context.Context, *v1.UpdateAddressRequest) (*v1.Address, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AddressService.UpdateAddress is not implemented"))
 }
 
 func (UnimplementedAddressServiceHandler) DeleteAddress(context.Context, *v1.DeleteAddressRequest) (*v1.Address, error) {

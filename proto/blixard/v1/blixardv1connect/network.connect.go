@@ -51,6 +51,9 @@ const (
 	// NetworkServiceDeleteNetworkProcedure is the fully-qualified name of the NetworkService's
 	// DeleteNetwork RPC.
 	NetworkServiceDeleteNetworkProcedure = "/blixard.v1.NetworkService/DeleteNetwork"
+	// NetworkServiceCheckFirewallsProcedure is the fully-qualified name of the NetworkService's
+	// CheckFirewalls RPC.
+	NetworkServiceCheckFirewallsProcedure = "/blixard.v1.NetworkService/CheckFirewalls"
 )
 
 // NetworkServiceClient is a client for the blixard.v1.NetworkService service.
@@ -67,6 +70,9 @@ type NetworkServiceClient interface {
 	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses, or it is
 	// the network named default.
 	DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error)
+	// CheckFirewalls returns the published ports that the firewalls of hosts with root keep clients from.
+	// It covers the first 64 responding hosts whose firewalls filter forwarded packets.
+	CheckFirewalls(context.Context, *v1.CheckFirewallsRequest) (*v1.CheckFirewallsResponse, error)
 }
 
 // NewNetworkServiceClient constructs a client for the blixard.v1.NetworkService service. By
@@ -118,6 +124,13 @@ func NewNetworkServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(networkServiceMethods.ByName("DeleteNetwork")),
 			connect.WithClientOptions(opts...),
 		),
+		checkFirewalls: connect.NewClient[v1.CheckFirewallsRequest, v1.CheckFirewallsResponse](
+			httpClient,
+			baseURL+NetworkServiceCheckFirewallsProcedure,
+			connect.WithSchema(networkServiceMethods.ByName("CheckFirewalls")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -129,6 +142,7 @@ type networkServiceClient struct {
 	updateNetwork  *connect.Client[v1.UpdateNetworkRequest, v1.Network]
 	allowHostPorts *connect.Client[v1.AllowHostPortsRequest, v1.Network]
 	deleteNetwork  *connect.Client[v1.DeleteNetworkRequest, v1.Network]
+	checkFirewalls *connect.Client[v1.CheckFirewallsRequest, v1.CheckFirewallsResponse]
 }
 
 // CreateNetwork calls blixard.v1.NetworkService.CreateNetwork.
@@ -185,6 +199,15 @@ func (c *networkServiceClient) DeleteNetwork(ctx context.Context, req *v1.Delete
 	return nil, err
 }
 
+// CheckFirewalls calls blixard.v1.NetworkService.CheckFirewalls.
+func (c *networkServiceClient) CheckFirewalls(ctx context.Context, req *v1.CheckFirewallsRequest) (*v1.CheckFirewallsResponse, error) {
+	response, err := c.checkFirewalls.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // NetworkServiceHandler is an implementation of the blixard.v1.NetworkService service.
 type NetworkServiceHandler interface {
 	CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.Network, error)
@@ -199,6 +222,9 @@ type NetworkServiceHandler interface {
 	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses, or it is
 	// the network named default.
 	DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error)
+	// CheckFirewalls returns the published ports that the firewalls of hosts with root keep clients from.
+	// It covers the first 64 responding hosts whose firewalls filter forwarded packets.
+	CheckFirewalls(context.Context, *v1.CheckFirewallsRequest) (*v1.CheckFirewallsResponse, error)
 }
 
 // NewNetworkServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -246,6 +272,13 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 		connect.WithSchema(networkServiceMethods.ByName("DeleteNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
+	networkServiceCheckFirewallsHandler := connect.NewUnaryHandlerSimple(
+		NetworkServiceCheckFirewallsProcedure,
+		svc.CheckFirewalls,
+		connect.WithSchema(networkServiceMethods.ByName("CheckFirewalls")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.NetworkService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case NetworkServiceCreateNetworkProcedure:
@@ -260,6 +293,8 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 			networkServiceAllowHostPortsHandler.ServeHTTP(w, r)
 		case NetworkServiceDeleteNetworkProcedure:
 			networkServiceDeleteNetworkHandler.ServeHTTP(w, r)
+		case NetworkServiceCheckFirewallsProcedure:
+			networkServiceCheckFirewallsHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -291,4 +326,8 @@ func (UnimplementedNetworkServiceHandler) AllowHostPorts(context.Context, *v1.Al
 
 func (UnimplementedNetworkServiceHandler) DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.DeleteNetwork is not implemented"))
+}
+
+func (UnimplementedNetworkServiceHandler) CheckFirewalls(context.Context, *v1.CheckFirewallsRequest) (*v1.CheckFirewallsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.CheckFirewalls is not implemented"))
 }

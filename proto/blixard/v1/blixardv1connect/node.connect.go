@@ -44,6 +44,9 @@ const (
 	// NodeServiceUncordonNodeProcedure is the fully-qualified name of the NodeService's UncordonNode
 	// RPC.
 	NodeServiceUncordonNodeProcedure = "/blixard.v1.NodeService/UncordonNode"
+	// NodeServiceAcceptNodeAddressesProcedure is the fully-qualified name of the NodeService's
+	// AcceptNodeAddresses RPC.
+	NodeServiceAcceptNodeAddressesProcedure = "/blixard.v1.NodeService/AcceptNodeAddresses"
 	// NodeServiceDrainNodeProcedure is the fully-qualified name of the NodeService's DrainNode RPC.
 	NodeServiceDrainNodeProcedure = "/blixard.v1.NodeService/DrainNode"
 	// NodeServicePlanNodeDrainProcedure is the fully-qualified name of the NodeService's PlanNodeDrain
@@ -75,6 +78,10 @@ type NodeServiceClient interface {
 	// UncordonNode ends a cordon or a drain. VMs that the drain has stopped start again, and VMs that
 	// have moved stay where they are.
 	UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error)
+	// AcceptNodeAddresses confirms that addresses and their subnets belong to a node: see
+	// NodeStatus.unaccepted_addresses. Only admins may call it. FAILED_PRECONDITION: the node does not
+	// report one of them.
+	AcceptNodeAddresses(context.Context, *v1.AcceptNodeAddressesRequest) (*v1.Node, error)
 	// DrainNode moves a node's VMs to other hosts, a few at a time.
 	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
@@ -139,6 +146,12 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(nodeServiceMethods.ByName("UncordonNode")),
 			connect.WithClientOptions(opts...),
 		),
+		acceptNodeAddresses: connect.NewClient[v1.AcceptNodeAddressesRequest, v1.Node](
+			httpClient,
+			baseURL+NodeServiceAcceptNodeAddressesProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("AcceptNodeAddresses")),
+			connect.WithClientOptions(opts...),
+		),
 		drainNode: connect.NewClient[v1.DrainNodeRequest, v1.Node](
 			httpClient,
 			baseURL+NodeServiceDrainNodeProcedure,
@@ -188,18 +201,19 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 
 // nodeServiceClient implements NodeServiceClient.
 type nodeServiceClient struct {
-	getNode        *connect.Client[v1.GetNodeRequest, v1.Node]
-	listNodes      *connect.Client[v1.ListNodesRequest, v1.ListNodesResponse]
-	updateNode     *connect.Client[v1.UpdateNodeRequest, v1.Node]
-	cordonNode     *connect.Client[v1.CordonNodeRequest, v1.Node]
-	uncordonNode   *connect.Client[v1.UncordonNodeRequest, v1.Node]
-	drainNode      *connect.Client[v1.DrainNodeRequest, v1.Node]
-	planNodeDrain  *connect.Client[v1.PlanNodeDrainRequest, v1.PlanNodeDrainResponse]
-	rehearseLoss   *connect.Client[v1.RehearseLossRequest, v1.RehearseLossResponse]
-	confirmNodeOff *connect.Client[v1.ConfirmNodeOffRequest, v1.Node]
-	promoteNode    *connect.Client[v1.PromoteNodeRequest, v1.Node]
-	demoteNode     *connect.Client[v1.DemoteNodeRequest, v1.Node]
-	profileNode    *connect.Client[v1.ProfileNodeRequest, v1.ProfileNodeResponse]
+	getNode             *connect.Client[v1.GetNodeRequest, v1.Node]
+	listNodes           *connect.Client[v1.ListNodesRequest, v1.ListNodesResponse]
+	updateNode          *connect.Client[v1.UpdateNodeRequest, v1.Node]
+	cordonNode          *connect.Client[v1.CordonNodeRequest, v1.Node]
+	uncordonNode        *connect.Client[v1.UncordonNodeRequest, v1.Node]
+	acceptNodeAddresses *connect.Client[v1.AcceptNodeAddressesRequest, v1.Node]
+	drainNode           *connect.Client[v1.DrainNodeRequest, v1.Node]
+	planNodeDrain       *connect.Client[v1.PlanNodeDrainRequest, v1.PlanNodeDrainResponse]
+	rehearseLoss        *connect.Client[v1.RehearseLossRequest, v1.RehearseLossResponse]
+	confirmNodeOff      *connect.Client[v1.ConfirmNodeOffRequest, v1.Node]
+	promoteNode         *connect.Client[v1.PromoteNodeRequest, v1.Node]
+	demoteNode          *connect.Client[v1.DemoteNodeRequest, v1.Node]
+	profileNode         *connect.Client[v1.ProfileNodeRequest, v1.ProfileNodeResponse]
 }
 
 // GetNode calls blixard.v1.NodeService.GetNode.
@@ -241,6 +255,15 @@ func (c *nodeServiceClient) CordonNode(ctx context.Context, req *v1.CordonNodeRe
 // UncordonNode calls blixard.v1.NodeService.UncordonNode.
 func (c *nodeServiceClient) UncordonNode(ctx context.Context, req *v1.UncordonNodeRequest) (*v1.Node, error) {
 	response, err := c.uncordonNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// AcceptNodeAddresses calls blixard.v1.NodeService.AcceptNodeAddresses.
+func (c *nodeServiceClient) AcceptNodeAddresses(ctx context.Context, req *v1.AcceptNodeAddressesRequest) (*v1.Node, error) {
+	response, err := c.acceptNodeAddresses.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -318,6 +341,10 @@ type NodeServiceHandler interface {
 	// UncordonNode ends a cordon or a drain. VMs that the drain has stopped start again, and VMs that
 	// have moved stay where they are.
 	UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error)
+	// AcceptNodeAddresses confirms that addresses and their subnets belong to a node: see
+	// NodeStatus.unaccepted_addresses. Only admins may call it. FAILED_PRECONDITION: the node does not
+	// report one of them.
+	AcceptNodeAddresses(context.Context, *v1.AcceptNodeAddressesRequest) (*v1.Node, error)
 	// DrainNode moves a node's VMs to other hosts, a few at a time.
 	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
@@ -378,6 +405,12 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(nodeServiceMethods.ByName("UncordonNode")),
 		connect.WithHandlerOptions(opts...),
 	)
+	nodeServiceAcceptNodeAddressesHandler := connect.NewUnaryHandlerSimple(
+		NodeServiceAcceptNodeAddressesProcedure,
+		svc.AcceptNodeAddresses,
+		connect.WithSchema(nodeServiceMethods.ByName("AcceptNodeAddresses")),
+		connect.WithHandlerOptions(opts...),
+	)
 	nodeServiceDrainNodeHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceDrainNodeProcedure,
 		svc.DrainNode,
@@ -434,6 +467,8 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServiceCordonNodeHandler.ServeHTTP(w, r)
 		case NodeServiceUncordonNodeProcedure:
 			nodeServiceUncordonNodeHandler.ServeHTTP(w, r)
+		case NodeServiceAcceptNodeAddressesProcedure:
+			nodeServiceAcceptNodeAddressesHandler.ServeHTTP(w, r)
 		case NodeServiceDrainNodeProcedure:
 			nodeServiceDrainNodeHandler.ServeHTTP(w, r)
 		case NodeServicePlanNodeDrainProcedure:
@@ -475,6 +510,10 @@ func (UnimplementedNodeServiceHandler) CordonNode(context.Context, *v1.CordonNod
 
 func (UnimplementedNodeServiceHandler) UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.UncordonNode is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) AcceptNodeAddresses(context.Context, *v1.AcceptNodeAddressesRequest) (*v1.Node, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.AcceptNodeAddresses is not implemented"))
 }
 
 func (UnimplementedNodeServiceHandler) DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error) {

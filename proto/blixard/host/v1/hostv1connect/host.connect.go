@@ -35,6 +35,9 @@ const (
 const (
 	// HostServiceReadLogProcedure is the fully-qualified name of the HostService's ReadLog RPC.
 	HostServiceReadLogProcedure = "/blixard.host.v1.HostService/ReadLog"
+	// HostServiceInspectDomainsProcedure is the fully-qualified name of the HostService's
+	// InspectDomains RPC.
+	HostServiceInspectDomainsProcedure = "/blixard.host.v1.HostService/InspectDomains"
 	// HostServiceReadDiskProcedure is the fully-qualified name of the HostService's ReadDisk RPC.
 	HostServiceReadDiskProcedure = "/blixard.host.v1.HostService/ReadDisk"
 	// HostServiceCaptureDisksProcedure is the fully-qualified name of the HostService's CaptureDisks
@@ -80,6 +83,8 @@ const (
 type HostServiceClient interface {
 	// ReadLog streams the console log or the build log of a VM. The object is the VM's uid.
 	ReadLog(context.Context, *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
+	// InspectDomains visits the ingress under some names. The object is the uid of its VM.
+	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
@@ -132,6 +137,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+HostServiceReadLogProcedure,
 			connect.WithSchema(hostServiceMethods.ByName("ReadLog")),
+			connect.WithClientOptions(opts...),
+		),
+		inspectDomains: connect.NewClient[v1.InspectDomainsRequest, v1.InspectDomainsResponse](
+			httpClient,
+			baseURL+HostServiceInspectDomainsProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("InspectDomains")),
 			connect.WithClientOptions(opts...),
 		),
 		readDisk: connect.NewClient[v1.ReadDiskRequest, v1.ReadDiskResponse](
@@ -231,6 +242,7 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 // hostServiceClient implements HostServiceClient.
 type hostServiceClient struct {
 	readLog            *connect.Client[v1.ReadLogRequest, v1.Chunk]
+	inspectDomains     *connect.Client[v1.InspectDomainsRequest, v1.InspectDomainsResponse]
 	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
 	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
 	writeDisk          *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
@@ -251,6 +263,15 @@ type hostServiceClient struct {
 // ReadLog calls blixard.host.v1.HostService.ReadLog.
 func (c *hostServiceClient) ReadLog(ctx context.Context, req *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
 	return c.readLog.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// InspectDomains calls blixard.host.v1.HostService.InspectDomains.
+func (c *hostServiceClient) InspectDomains(ctx context.Context, req *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error) {
+	response, err := c.inspectDomains.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReadDisk calls blixard.host.v1.HostService.ReadDisk.
@@ -356,6 +377,8 @@ func (c *hostServiceClient) ReadProfile(ctx context.Context, req *v1.ReadProfile
 type HostServiceHandler interface {
 	// ReadLog streams the console log or the build log of a VM. The object is the VM's uid.
 	ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.Chunk]) error
+	// InspectDomains visits the ingress under some names. The object is the uid of its VM.
+	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
@@ -404,6 +427,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceReadLogProcedure,
 		svc.ReadLog,
 		connect.WithSchema(hostServiceMethods.ByName("ReadLog")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceInspectDomainsHandler := connect.NewUnaryHandlerSimple(
+		HostServiceInspectDomainsProcedure,
+		svc.InspectDomains,
+		connect.WithSchema(hostServiceMethods.ByName("InspectDomains")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceReadDiskHandler := connect.NewServerStreamHandlerSimple(
@@ -501,6 +530,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		switch r.URL.Path {
 		case HostServiceReadLogProcedure:
 			hostServiceReadLogHandler.ServeHTTP(w, r)
+		case HostServiceInspectDomainsProcedure:
+			hostServiceInspectDomainsHandler.ServeHTTP(w, r)
 		case HostServiceReadDiskProcedure:
 			hostServiceReadDiskHandler.ServeHTTP(w, r)
 		case HostServiceCaptureDisksProcedure:
@@ -542,6 +573,10 @@ type UnimplementedHostServiceHandler struct{}
 
 func (UnimplementedHostServiceHandler) ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.Chunk]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadLog is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.InspectDomains is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error {

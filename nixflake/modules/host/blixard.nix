@@ -95,7 +95,7 @@ in
     openFirewall = mkOption {
       type = types.bool;
       default = false;
-      description = "Whether the firewall opens the port of the node.";
+      description = "Whether the firewall opens the port of the node. The published ports of VMs are forwarded, so allowedTCPPorts does not apply to them.";
     };
   };
 

@@ -35,6 +35,7 @@ type Backend struct {
 	cancel context.CancelFunc
 
 	firewall   *firewall
+	inspector  inspector
 	forwarding forwarding
 	routes     routes
 	floating   *keeper
@@ -149,7 +150,7 @@ func (b *Backend) Update(s router.State) error {
 func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
 
 // Check does the periodic work on the kernel's network: it repairs the configuration, probes peers and
-// deletes stale flows. It adds port conflicts, unreachable peers and floating addresses to report.
+// deletes stale flows. It adds port conflicts, unreachable peers, floating addresses and the owner's firewall to report.
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	b.checks++
 	plan := &s.Table.Plan
@@ -173,9 +174,12 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	}
 	b.deleteStaleFlows(plan)
 
+	var firewallErr error
+	report.Firewall, firewallErr = b.inspector.inspect(plan, b.firewall.foreignVersion.Load(), extent)
+
 	var floatingErr error
 	report.Floating, floatingErr = b.floating.report()
-	return errors.Join(conflictsErr, reconcileErr, floatingErr)
+	return errors.Join(conflictsErr, reconcileErr, firewallErr, floatingErr)
 }
 
 // probePeers sends the echo requests that are due, and returns the ids of the peers that don't answer.
@@ -263,6 +267,10 @@ func (b *Backend) changedContents(s router.State, all bool) (changed contents, c
 	if all || plan.Forwards.Changed() {
 		maps.Copy(changed, portContents(plan))
 		conflictsErr = b.findConflicts(plan)
+	}
+
+	if all || plan.Forwards.Changed() || plan.Floating.Changed() {
+		b.inspector.isStale = true
 	}
 
 	replicasChanged := plan.Replicas.Changed() || plan.Choices.Changed()
@@ -371,6 +379,9 @@ func (b *Backend) findConflicts(plan *netplan.Plan) error {
 
 // deleteStaleFlows starts to delete the outdated entries of conntrack in the background, if there may be any.
 func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
+	if b.firewall.wasCreated.Swap(false) {
+		b.staleFlows = true
+	}
 	mayHaveStaleFlows := b.staleFlows || b.cleaningRetry.isDue()
 	if !mayHaveStaleFlows || !b.complete {
 		return

@@ -18,7 +18,8 @@
 //   - The nftables table "inet blixard". rules.go has its rules. handover.go adds "ip blixard" and "ip6 blixard".
 //   - The floating addresses that the host holds: see floating.go.
 //   - Forwarding, where it was off: see forwarding.go.
-//   - One or two rules in each chain of another firewall that would drop the packets of guests: see foreign.go.
+//   - Up to three rules in each chain of another firewall that would drop the packets of guests: see foreign.go.
 //
 // A change of nftables by another program is repaired at once, and all other changes within repairInterval.
+// Packets pass unfiltered until then, so an entry of conntrack proves nothing, and the rules apply to each packet.
 package kernel

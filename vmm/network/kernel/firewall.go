@@ -38,16 +38,19 @@ type firewall struct {
 	foreignChanged atomic.Bool // or any other table
 	wake           chan struct{}
 
+	foreignVersion atomic.Uint64 // rises after each change of the other tables
+	wasCreated     atomic.Bool   // the table is new, so packets may have passed without it
+
 	handoverRetry retry // of the tables of queueHandovers
 	foreignRetry  retry // of openForeignChains
 
 	mu                sync.Mutex
 	conn              *nftables.Conn // stays open, because closing waits for the kernel's clean-up; nil after an error
-	wanted, committed ruleset
+	wanted, committed tableState
 	closed            bool
 }
 
-type ruleset struct {
+type tableState struct {
 	policy   *policy // nil: there is no table
 	contents contents
 }
@@ -66,7 +69,7 @@ func openFirewall(log *slog.Logger) (*firewall, error) {
 		log:    log,
 		events: events,
 		wake:   make(chan struct{}, 1),
-		wanted: ruleset{contents: contents{}},
+		wanted: tableState{contents: contents{}},
 	}
 	f.foreignChanged.Store(true) // so that the first commit looks at the other tables
 	go f.watch()
@@ -114,7 +117,7 @@ func (f *firewall) watch() {
 // set replaces the policy and the contents of some sets, and commits what differs.
 func (f *firewall) set(p policy, changed contents) error {
 	f.mu.Lock()
-	f.wanted = ruleset{policy: &p, contents: maps.Clone(f.wanted.contents)}
+	f.wanted = tableState{policy: &p, contents: maps.Clone(f.wanted.contents)}
 	maps.Copy(f.wanted.contents, changed)
 	f.mu.Unlock()
 	return f.commit()
@@ -137,20 +140,24 @@ func (f *firewall) commit() error {
 
 	if f.damaged.Swap(false) {
 		f.log.Info("another program has changed the nftables table; creating it again")
-		f.committed = ruleset{}
+		f.committed = tableState{}
 	}
 
 	f.commitHandovers()
 
 	err := f.transact(func(c *nftables.Conn) error { return queueChanges(c, f.committed, f.wanted) })
 	if err != nil {
-		f.committed = ruleset{} // the next commit creates the whole table
+		f.committed = tableState{} // the next commit creates the whole table
 		return fmt.Errorf("write the nftables table: %w", err)
+	}
+	if f.committed.policy == nil {
+		f.wasCreated.Store(true)
 	}
 	f.committed = f.wanted
 
 	if f.foreignChanged.Swap(false) || f.foreignRetry.isDue() {
 		err := f.transact(openForeignChains)
+		f.foreignVersion.Add(1)
 		if f.foreignRetry.record(err) {
 			f.log.Warn("failed to add Blixard's interfaces to another firewall; trying again", "error", err)
 		}
@@ -216,8 +223,8 @@ func (f *firewall) prepareSocket(c *netlink.Conn) error {
 	return errors.Join(c.SetReadBuffer(socketBuffer), c.SetWriteBuffer(socketBuffer), raw.Control(storePort))
 }
 
-// queueChanges adds the commands that lead from one ruleset to another.
-func queueChanges(c *nftables.Conn, old, wanted ruleset) error {
+// queueChanges adds the commands that lead from one state of the table to another.
+func queueChanges(c *nftables.Conn, old, wanted tableState) error {
 	isNewTable := old.policy == nil
 	if isNewTable {
 		queueDeletion(c)

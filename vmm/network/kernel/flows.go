@@ -9,6 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 
+	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -27,11 +28,12 @@ func connectionLimit() uint32 {
 // flowFilter selects the entries of conntrack that the rules would no longer create. The kernel translates only the
 // first packet of a flow, and a UDP client that keeps sending would keep an outdated translation permanently.
 type flowFilter struct {
-	contents contents
-	networks []netip.Prefix
-	guests   map[netip.Addr]bool // of this host
-	replicas map[netip.Addr]netplan.Replica
-	counts   []int // policy.choiceCounts
+	contents  contents
+	networks  []netip.Prefix
+	guests    map[netip.Addr]bool // of this host
+	replicas  map[netip.Addr]netplan.Replica
+	counts    []int // policy.choiceCounts
+	listeners []listeners.Listener
 }
 
 func (b *Backend) newFlowFilter(plan *netplan.Plan) *flowFilter {
@@ -56,7 +58,10 @@ func (b *Backend) newFlowFilter(plan *netplan.Plan) *flowFilter {
 
 // deleteFlows reads all flows of the host, which can take seconds.
 func (f *flowFilter) deleteFlows() error {
-	var errs []error
+	var listErr error
+	f.listeners, listErr = listeners.List()
+
+	errs := []error{listErr}
 	for _, family := range routeFamilies() {
 		_, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.InetFamily(family), f)
 		errs = append(errs, err)
@@ -95,7 +100,7 @@ func (f *flowFilter) MatchConntrackFlow(entry *netlink.ConntrackFlow) bool {
 	}
 
 	if server == asked {
-		return f.missesPublishedPort(flow)
+		return f.missesPublishedPort(flow) || f.missesMasquerade(flow) || f.isReversed(flow, client.Port())
 	}
 	if replica, isReplica := f.replicas[server.Addr()]; isReplica {
 		return f.isOutdatedForReplica(flow, replica)
@@ -104,6 +109,24 @@ func (f *flowFilter) MatchConntrackFlow(entry *netlink.ConntrackFlow) bool {
 		return f.isOutdatedForVM(flow)
 	}
 	return false // not the translation of a published port
+}
+
+// missesMasquerade reports whether datagrams leave the host with a guest's address, because their flow began while the
+// table was missing. They would never get a reply.
+func (f *flowFilter) missesMasquerade(flow trackedFlow) bool {
+	to := flow.asked.Addr()
+	staysInCluster := f.isVM(to) || f.contents.hasAddress(hosts, to) || f.contents.hasAddress(nodes, to)
+	return flow.proto == netplan.UDP && f.guests[flow.client] && flow.keepsClient && !staysInCluster
+}
+
+// isReversed reports whether a server of the host counts as the client of a guest. That happens if the guest has
+// connected while the table was missing, and conntrack has first seen an answer. The guest's packets would pass as replies.
+func (f *flowFilter) isReversed(flow trackedFlow, clientPort uint16) bool {
+	if !f.isVM(flow.asked.Addr()) || f.isVM(flow.client) {
+		return false
+	}
+	hasPort := func(l listeners.Listener) bool { return l.Protocol == flow.proto && l.Address.Port() == clientPort }
+	return slices.ContainsFunc(f.listeners, hasPort) && isOwnAddress(flow.client)
 }
 
 // missesPublishedPort reports whether a flow without a translation needs one. Datagrams that began before their port

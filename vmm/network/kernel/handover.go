@@ -38,9 +38,8 @@ func handoverChain(f *family, list []netplan.Handover) *chain {
 
 		toFloating := f.daddr.is(handover.Address.AsSlice()...)
 		isUnknown := ctState.hasAny(expr.CtStateBitNEW | expr.CtStateBitINVALID)
-		lacksSYN := tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpEq, []byte{0})
 		passOn := term{&expr.Immediate{Register: 1, Data: handover.Previous.AsSlice()}, &expr.Dup{RegAddr: 1}}
-		c.add(toFloating, fromOutside, protocol(netplan.TCP), isUnknown, lacksSYN, passOn, drop)
+		c.add(toFloating, fromOutside, isUnknown, lacksSYN, passOn, drop)
 	}
 	return c
 }

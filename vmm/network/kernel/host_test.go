@@ -108,12 +108,15 @@ func TestHostAnswersARPForGuestsOnlyOnTaps(t *testing.T) {
 	}
 }
 
-// dockerRules are the rules of Docker and of ufw that matter to guests.
+// dockerRules are the rules of Docker that matter to guests.
 const dockerRules = `for t in iptables-nft ip6tables-nft; do
-	$t -P FORWARD DROP; $t -N DOCKER-USER; $t -A FORWARD -j DOCKER-USER
+	$t -P FORWARD DROP; $t -N DOCKER; $t -N DOCKER-USER; $t -A FORWARD -j DOCKER-USER
 	$t -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 	$t -A FORWARD -i docker0 -m comment --comment containers -j ACCEPT
 	$t -t nat -N DOCKER; $t -t nat -A PREROUTING -m addrtype --dst-type LOCAL -j DOCKER
+done`
+
+const closeInput = `for t in iptables-nft ip6tables-nft; do
 	$t -P INPUT DROP; $t -A INPUT -p udp --dport 7946 -j ACCEPT; $t -A INPUT -p icmpv6 -j ACCEPT
 done`
 
@@ -121,7 +124,7 @@ func TestLeaveRestoresHost(t *testing.T) {
 	w := newWorld(t, 1)
 	w.needs("nft", "iptables-nft")
 	h := w.hosts[0]
-	h.Run(dockerRules)
+	h.Run(dockerRules + ";" + closeInput + "; iptables-nft -A FORWARD -m conntrack --ctstate DNAT -j ACCEPT")
 	listing := func() string {
 		return h.Run("nft -s list ruleset; ip rule; ip -6 rule; ip route show table all; ip -br addr; grep -rs . /proc/sys/net/ipv?/conf /proc/sys/net/ipv4/ip_forward || true")
 	}
@@ -149,7 +152,7 @@ func TestBesideDocker(t *testing.T) {
 	h1 := w.hosts[0]
 	h2 := w.hosts[1]
 	container := h1.addBehind()[0]
-	h1.Run(turnOnForwarding + ";" + dockerRules)
+	h1.Run(turnOnForwarding + ";" + dockerRules + ";" + closeInput)
 	h1.Run("iptables-nft -t nat -A DOCKER -p tcp -m multiport --dports 81,82 -j DNAT --to-destination %s; iptables-nft -A FORWARD -p tcp -o eth1 -j ACCEPT;"+
 		"iptables-nft -A FORWARD -p tcp -i eth1 -j ACCEPT", container)
 	a := h1.addGuest("a", "default", append(publish("", 80), publish("", 81)...)...)
@@ -169,8 +172,8 @@ func TestBesideDocker(t *testing.T) {
 	h1.Run("iptables-nft-save | iptables-nft-restore; iptables-nft -A DOCKER-USER -d %s -j DROP", internet)
 	w.talk(a, b)
 	w.reachesNone(a.Namespace, "", at(internet, 7))
-	if rules := h1.Run("iptables-nft -S FORWARD"); strings.Count(rules, "blx+") != 2 {
-		t.Errorf("want two rules for Blixard's interfaces:\n%s", rules)
+	if rules := h1.Run("iptables-nft -S FORWARD"); strings.Count(rules, "blx+") != 3 {
+		t.Errorf("want three rules for Blixard's interfaces:\n%s", rules)
 	}
 }
 

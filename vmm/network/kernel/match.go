@@ -143,12 +143,15 @@ func only(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
 func protocol(p netplan.Protocol) term { return l4proto.is(byte(p)) }
 
-func toPorts(r netplan.Ports) term {
+func (f field) inPorts(r netplan.Ports) term {
 	if r.First == r.Last {
-		return slices.Concat(protocol(r.Protocol), dport.is(portBytes(r.First)...))
+		return slices.Concat(protocol(r.Protocol), f.is(portBytes(r.First)...))
 	}
-	return slices.Concat(protocol(r.Protocol), dport.between(portBytes(r.First), portBytes(r.Last)))
+	return slices.Concat(protocol(r.Protocol), f.between(portBytes(r.First), portBytes(r.Last)))
 }
+
+func fromPorts(r netplan.Ports) term { return sport.inPorts(r) }
+func toPorts(r netplan.Ports) term   { return dport.inPorts(r) }
 
 func toPort(p netplan.Protocol, port uint16) term {
 	return toPorts(netplan.Ports{Protocol: p, First: port, Last: port})
@@ -192,11 +195,16 @@ var (
 
 	isEthernet    = meta(nftables.TypeARPHRD, expr.MetaKeyIIFTYPE).is(binaryutil.NativeEndian.PutUint16(unix.ARPHRD_ETHER)...)
 	isSentByRoot  = meta(nftables.TypeUID, expr.MetaKeySKUID).is(native(0)...)
+	isSentByUser  = meta(nftables.TypeUID, expr.MetaKeySKUID).isNot(native(0)...)
 	isEstablished = ctState.hasAny(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
+	isRelated     = ctState.hasAny(expr.CtStateBitRELATED)
+	isOriginal    = conntrack(nftables.TypeCTDir, expr.CtKeyDIRECTION).is(0)
+	isReply       = conntrack(nftables.TypeCTDir, expr.CtKeyDIRECTION).is(1)
 	isNew         = ctState.hasAny(expr.CtStateBitNEW)
 	isInvalid     = ctState.hasAny(expr.CtStateBitINVALID)
 	isTranslated  = ctStatus.hasAny(statusDNAT)
 	isSYN         = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpNeq, []byte{0}))
+	lacksSYN      = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpEq, []byte{0}))
 	isPing        = slices.Concat(ip.term, protocol(ip.icmp), icmpType.is(icmpEchoRequest))
 )
 

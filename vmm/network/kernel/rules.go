@@ -186,12 +186,19 @@ func (p policy) forwardChains() []*chain {
 	c := baseChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, priorityFilter)
 	c.add(fromOutside, toOutside, goTo(foreign.Name))
 	c.add(isSYN, clampMSS)
-	c.add(isEstablished, accept)
+	c.add(isRelated, accept)
+	c.add(toOutside, isTranslated, isReply, accept) // to the client of a published port
 	c.add(toOutside, goTo(out.Name))
 	c.add(fromInside, goTo(inside.Name))
+
+	// The remaining packets come from outside.
 	c.add(isTranslated, accept)
+	for _, f := range families {
+		c.add(isReply, nodes[f].has(f.saddr), goTo(hostRepliesChain))
+	}
+	c.add(isReply, accept)
 	c.add(drop)
-	return []*chain{p.hostPortsChain(), foreign, inside, out, c}
+	return []*chain{rejectionChain(), p.hostPortsChain(), p.hostRepliesChain(), foreign, inside, out, c}
 }
 
 // forwardForeignChain drops the traffic of others where the host forwards only because of Blixard.
@@ -217,6 +224,10 @@ func (p policy) forwardInsideChain() *chain {
 		toHost := hosts[f].has(f.daddr)
 		c.add(fromHost, targets[f].has(), accept)
 		c.add(toHost, targets[f].has(f.saddr, l4proto, sport), accept)
+
+		// A replica finishes its connections after an update has changed its ports.
+		c.add(fromHost, isEstablished, isOriginal, replicas[f].has(), accept)
+		c.add(toHost, isReply, replicas[f].has(f.saddr), accept)
 		c.add(fromHost, drop)
 		c.add(toHost, drop)
 	}
@@ -238,28 +249,42 @@ func (p policy) forwardOutChain() *chain {
 		c.add(to(n.Prefix), drop) // another program has deleted the routes
 		c.add(to(n.Prefix6), drop)
 		if n.Internal {
-			c.add(from(n.Prefix), reject)
-			c.add(from(n.Prefix6), reject)
+			c.add(from(n.Prefix), deny)
+			c.add(from(n.Prefix6), deny)
 		}
 	}
 
 	for _, closed := range netplan.ClosedRanges() {
-		c.add(to(closed), reject)
+		c.add(to(closed), deny)
 	}
 	for _, f := range families {
-		c.add(bridged[f].has(), reject)
+		c.add(bridged[f].has(), deny)
 		c.add(nodes[f].has(), goTo(hostPortsChain))
 	}
 
-	c.add(isTranslated, reject) // another program has redirected an address of the host
-	c.add(containers.has(), reject)
+	c.add(isTranslated, deny) // another program has redirected an address of the host
+	c.add(containers.has(), deny)
 	for _, closed := range p.lan {
-		c.add(to(closed), reject)
+		c.add(to(closed), deny)
 	}
 	return c
 }
 
-const hostPortsChain = "host_ports"
+const (
+	hostPortsChain   = "host_ports"
+	hostRepliesChain = "host_replies"
+)
+
+// deny rejects a packet, and ends its connection.
+var deny = goTo(rejectionChain().Name)
+
+func rejectionChain() *chain {
+	c := regularChain("rejection")
+	c.add(isInvalid, drop)    // such as a late packet of an allowed connection
+	c.add(lacksSYN, resetTCP) // an open connection would ignore an ICMP error
+	c.add(reject)
+	return c
+}
 
 // hostPortsChain decides about a guest's connection to a node.
 func (p policy) hostPortsChain() *chain {
@@ -272,7 +297,22 @@ func (p policy) hostPortsChain() *chain {
 			}
 		}
 	}
-	c.add(reject)
+	c.add(deny)
+	return c
+}
+
+// hostRepliesChain is hostPortsChain for the node's replies.
+func (p policy) hostRepliesChain() *chain {
+	c := regularChain(hostRepliesChain)
+	for _, n := range p.networks {
+		for _, h := range p.hostPorts {
+			if h.Network == n.Name {
+				c.add(to(n.Prefix), fromPorts(h.Ports), accept)
+				c.add(to(n.Prefix6), fromPorts(h.Ports), accept)
+			}
+		}
+	}
+	c.add(deny)
 	return c
 }
 
@@ -286,7 +326,8 @@ func (p policy) hostChains() []*chain {
 
 	inside := regularChain("input_inside")
 	inside.add(to(only(p.self.Address6)), cameFromLoopback, setDaddr6(loopback6))
-	inside.add(isEstablished, accept)
+	inside.add(isRelated, accept)
+	inside.add(isReply, accept)
 	inside.add(to(only(p.self.Address)), isPing, accept) // to the gateway, or from a peer's prober
 	inside.add(fromTunnel, drop)
 	for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
@@ -301,16 +342,34 @@ func (p policy) hostChains() []*chain {
 	input.add(to(only(p.self.Address)), drop)
 	input.add(to(only(p.self.Address6)), drop)
 
-	output := baseChain("output", nftables.ChainTypeFilter, nftables.ChainHookOutput, priorityFilter)
-	output.add(toOutside, accept)
-	output.add(isEstablished, accept)
-	output.add(isTranslated, accept)
-	output.add(isSentByRoot, accept) // health checks and the prober; root could open the tap anyway
+	return []*chain{reply, inside, input, p.outputChain()}
+}
+
+// outputChain decides about the packets that the host itself sends to guests.
+func (p policy) outputChain() *chain {
+	c := baseChain("output", nftables.ChainTypeFilter, nftables.ChainHookOutput, priorityFilter)
+	c.add(toOutside, accept)
+	c.add(isRelated, accept)
 	for _, f := range families {
-		output.add(f.term, protocol(f.icmp), accept)
+		c.add(f.term, protocol(f.icmp), accept)
 	}
-	output.add(reject)
-	return []*chain{reply, inside, input, output}
+
+	for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
+		nameServer := netplan.Ports{Protocol: proto, First: p.dnsPorts[proto], Last: p.dnsPorts[proto]}
+		c.add(isReply, from(only(p.self.Address)), fromPorts(nameServer), accept)
+	}
+	c.add(isReply, goTo(hostRepliesChain))
+	c.add(isTranslated, accept)
+
+	// Conntrack has missed the start of this connection, which the guest may have opened while the table was missing.
+	// The entry for this packet would turn the guest's packets into replies.
+	c.add(isNew, lacksSYN, deny)
+
+	c.add(isSentByRoot, accept) // health checks and the prober; root could open the tap anyway
+	c.add(isSentByUser, deny)
+	c.add(isEstablished, accept) // the last packets of a closed socket have no user
+	c.add(deny)
+	return c
 }
 
 // stoppedChains refuse the connections to a stopped VM that the other chains have accepted. The client would wait for minutes.

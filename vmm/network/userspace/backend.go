@@ -37,6 +37,8 @@ type Backend struct {
 	local  atomic.Pointer[localView]
 
 	translations *translations
+	leaving      sync.Map // its keys are the *outboundFlow that have a socket of the host
+	blocksLAN    bool     // at the last Update
 
 	links       map[router.Attachment]*link
 	nameServers map[netip.Addr]context.CancelFunc // by gateway
@@ -104,6 +106,7 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 func (b *Backend) Update(s router.State) error {
 	b.updateLinks(s.Attachments)
 	b.local.Store(b.newLocalView(s))
+	b.endForbiddenFlows(&s.Table.Plan)
 
 	if s.Table.Plan.Forwards.Changed() {
 		b.ports.update(b.ctx, s.Table)

@@ -143,7 +143,7 @@ func TestWayOut(t *testing.T) {
 	for _, address := range []string{"127.0.0.1:7", "0.0.0.0:7", "[::1]:7", "[::]:7", "[::ffff:127.0.0.1]:7", "[::ffff:192.0.2.1]:7"} { // which a stack does not send
 		to := netip.MustParseAddrPort(address)
 		h := r.hosts[1]
-		if c, err := h.dialFor(h.local.Load().guests[web.address], netplan.TCP, to); err == nil {
+		if c, err := h.dialFor(t.Context(), &outboundFlow{h.local.Load().guests[web.address], netplan.TCP, to, func() {}}); err == nil {
 			t.Errorf("a guest has reached %s", c.RemoteAddr())
 		}
 	}

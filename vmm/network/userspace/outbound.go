@@ -36,7 +36,9 @@ func (b *Backend) forwardTCP(r *tcp.ForwarderRequest) {
 	}
 
 	started := guest.link.startFlow(func() {
-		outer, err := b.dialFor(guest, netplan.TCP, to)
+		ctx, end := context.WithCancel(guest.link.ctx)
+		defer end()
+		outer, err := b.dialFor(ctx, &outboundFlow{guest, netplan.TCP, to, end})
 		if err != nil {
 			r.Complete(sendReset)
 			return
@@ -50,7 +52,7 @@ func (b *Backend) forwardTCP(r *tcp.ForwarderRequest) {
 			return
 		}
 		r.Complete(!sendReset)
-		relay(guest.link.ctx, newStackConn(&events, endpoint), outer)
+		relay(ctx, newStackConn(&events, endpoint), outer)
 	})
 	if !started {
 		r.Complete(sendReset)
@@ -74,8 +76,10 @@ func (b *Backend) forwardUDP(r *udp.ForwarderRequest) {
 
 	started := guest.link.startFlow(func() {
 		defer inner.Close()
-		if outer, err := b.dialFor(guest, netplan.UDP, to); err == nil {
-			relayDatagrams(guest.link.ctx, inner, outer)
+		ctx, end := context.WithCancel(guest.link.ctx)
+		defer end()
+		if outer, err := b.dialFor(ctx, &outboundFlow{guest, netplan.UDP, to, end}); err == nil {
+			relayDatagrams(ctx, inner, outer)
 		}
 	})
 	if !started {
@@ -89,28 +93,57 @@ func (b *Backend) flowOf(id stack.TransportEndpointID) (*attachedGuest, netip.Ad
 	return source, netip.AddrPortFrom(fromStackAddress(id.LocalAddress), id.LocalPort)
 }
 
-// dialFor opens the connection that a guest has asked for, if it is allowed.
-func (b *Backend) dialFor(guest *attachedGuest, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(guest.link.ctx, dialTimeout)
+// outboundFlow is a connection that a guest has asked for.
+type outboundFlow struct {
+	guest    *attachedGuest
+	protocol netplan.Protocol
+	to       netip.AddrPort
+	end      context.CancelFunc
+}
+
+// dialFor opens the connection of a flow, if it is allowed. lifetime ends with the flow.
+func (b *Backend) dialFor(lifetime context.Context, flow *outboundFlow) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(lifetime, dialTimeout)
 	defer cancel()
 
 	var published publishedPort
 	b.env.View(func(t *netplan.Table) {
-		if network, _ := t.Network(guest.Network); network.Internal {
+		if network, _ := t.Network(flow.guest.Network); network.Internal {
 			return // such a network has no way to published ports
 		}
-		if to.Addr() == guest.Gateway || t.OffersPortsAt(to.Addr()) {
-			published = findPublished(t, protocol, to)
+		if flow.to.Addr() == flow.guest.Gateway || t.OffersPortsAt(flow.to.Addr()) {
+			published = findPublished(t, flow.protocol, flow.to)
 		}
 	})
-
 	if published.at.IsValid() {
 		return b.dialPublished(ctx, published)
 	}
-	if b.mayLeave(guest.Network, protocol, to) {
-		return new(net.Dialer).DialContext(ctx, protocolName(protocol), to.String())
+
+	// The flow is listed before the check, so that it misses no change of the rules.
+	b.leaving.Store(flow, nil)
+	context.AfterFunc(lifetime, func() { b.leaving.Delete(flow) })
+	if !b.mayLeave(flow.guest.Network, flow.protocol, flow.to) {
+		return nil, errClosed
 	}
-	return nil, errClosed
+	return new(net.Dialer).DialContext(ctx, protocolName(flow.protocol), flow.to.String())
+}
+
+// endForbiddenFlows ends the connections to the outside that a change of the plan no longer allows.
+func (b *Backend) endForbiddenFlows(plan *netplan.Plan) {
+	rulesChanged := plan.HostPorts.Changed() || plan.BlockLAN != b.blocksLAN
+	addressesChanged := plan.Nodes.Changed() || plan.Subnets.Changed() || plan.Bridged.Changed()
+	if !rulesChanged && !addressesChanged && !plan.Networks.Changed() {
+		return
+	}
+	b.blocksLAN = plan.BlockLAN
+
+	b.workers.Go(func() { // each check asks the kernel for a route
+		for key := range b.leaving.Range {
+			if flow := key.(*outboundFlow); !b.mayLeave(flow.guest.Network, flow.protocol, flow.to) {
+				flow.end()
+			}
+		}
+	})
 }
 
 // findPublished returns the published port at an address, or the zero value.

@@ -117,6 +117,8 @@ func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_Absence:
 		tx.setAbsence(op.Absence)
 		return nil, true
+	case *logv1.Command_AcceptAddresses:
+		return tx.acceptAddresses(op.AcceptAddresses), true
 	case *logv1.Command_Cordon:
 		return tx.cordonNode(op.Cordon), true
 	case *logv1.Command_Drain:

@@ -192,6 +192,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	if op.Start != 0 {
 		node.Start = op.Start
 		node.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
+		tx.sortAddresses(node)
 	}
 
 	if node.Address != old.Address {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -176,6 +178,7 @@ func (s *State) networkRemovalsAfter(revision uint64) iter.Seq[*logv1.Removed] {
 func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 	old := n.Host.Network
 	n.Host.Network = network.CleanReport(n, report, tx.Site())
+	tx.sortAddresses(n)
 
 	// Shown adds the conflicts to a VM. Storing the unchanged record advances its revision, so that watchers see them.
 	for _, uid := range network.ChangedConflicts(old, n.Host.Network) {
@@ -183,6 +186,33 @@ func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 			tx.putRecord(vmKey(vm.Name), copyVM(vm))
 		}
 	}
+}
+
+// sortAddresses decides which of the addresses that n has just reported count. The caller stores n.
+func (tx *tx) sortAddresses(n *logv1.Node) {
+	if found := network.SortAddresses(n, tx.HasOnly(n.Id)); len(found) > 0 {
+		tx.addEvent(vocab.EventNodeAddressFound, "", n.Name, text.NodeAddressFound.With(n.Name, strings.Join(found, " ")))
+	}
+}
+
+func (tx *tx) acceptAddresses(op *logv1.AcceptAddressesOp) *logv1.Response {
+	old := tx.NodeByName(op.Name)
+	if old == nil {
+		return noNode(op.Name)
+	}
+	node, err := network.AcceptAddresses(old, op.Addresses)
+	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+
+	isUnaccepted := func(address string) bool { return slices.Contains(node.UnacceptedAddresses, address) }
+	accepted := slices.DeleteFunc(slices.Clone(old.UnacceptedAddresses), isUnaccepted)
+	if len(accepted) == 0 {
+		return nodeResponse(old)
+	}
+	tx.putRecord(nodeKey(node.Id), node)
+	tx.addEvent(vocab.EventNodeAddressAccepted, "", node.Name, text.NodeAddressAccepted.With(strings.Join(accepted, " ")))
+	return nodeResponse(node)
 }
 
 // mayHaveRoot reports whether a host has root, or no host has reported that it lacks root.

@@ -136,7 +136,7 @@ func hasAddress(n *logv1.Node, a netip.Addr) bool {
 
 // hostSubnetOf returns the narrowest subnet of a host that contains an address.
 func hostSubnetOf(n *logv1.Node, a netip.Addr) (subnet netip.Prefix, ok bool) {
-	for _, own := range n.Host.GetNetwork().GetAddresses() {
+	for _, own := range without(n.Host.GetNetwork().GetAddresses(), n.UnacceptedAddresses) {
 		if p, _ := netip.ParsePrefix(own); p.Contains(a) && p.Bits() > subnet.Bits() {
 			subnet = p.Masked()
 		}

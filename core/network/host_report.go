@@ -33,6 +33,7 @@ func CleanReport(host *logv1.Node, report *logv1.HostNetwork, site Site) *logv1.
 		Addresses:        CleanAddresses(report.Addresses, stored.GetAddresses(), site),
 		Routes:           CleanRoutes(report.Routes),
 		UnreachablePeers: cleanPeers(report.UnreachablePeers, host.Id),
+		Firewall:         cleanFirewall(report.Firewall),
 	}
 	if _, known := logv1.NetworkMode_name[int32(report.Mode)]; !known {
 		clean.Mode = logv1.NetworkMode_NETWORK_MODE_NONE

@@ -18,6 +18,7 @@ const (
 	byMachineAddress = "ip"
 	byPort           = "port"
 	byRoute          = "route"
+	byFirewall       = "firewall" // without a value
 )
 
 // nodeKeys returns the keys of a node in Index.nodes: the kind of value, the quoted value, and the id. The node may be nil.
@@ -38,6 +39,9 @@ func nodeKeys(node *logv1.Node) (keys []string) {
 
 	add(byAddress, node.Address)
 	add(byPublicKey, string(network.GetPublicKey()))
+	if mayFilter(node) {
+		add(byFirewall, "")
+	}
 	for _, port := range portsOfNode(node) {
 		add(byPort, sortablePort(port))
 	}
@@ -60,6 +64,9 @@ func haveSameAddresses(a, b *logv1.Node) bool {
 		return false
 	}
 	if a.Address != b.Address || !slices.Equal(a.MachineAddresses, b.MachineAddresses) {
+		return false
+	}
+	if !slices.Equal(a.UnacceptedAddresses, b.UnacceptedAddresses) {
 		return false
 	}
 
@@ -112,3 +119,6 @@ func (x *Index) NodesAt(address string) iter.Seq[uint64] { return x.nodesWith(by
 
 // HasPublicKey reports whether a node that is not lost has a WireGuard key.
 func (x *Index) HasPublicKey(key []byte) bool { return x.hasNodeWith(byPublicKey, string(key)) }
+
+// FilteringHosts yields the hosts with root whose firewalls may block a published port, by ascending id.
+func (x *Index) FilteringHosts() iter.Seq[uint64] { return x.nodesWith(byFirewall, "") }

@@ -116,19 +116,11 @@ func JoiningRanges(op *logv1.AddNodeOp) []string {
 // for one of its addresses into the tunnel, and lose their contact with that node.
 func NodeRanges(n *logv1.Node) []string {
 	list := slices.Concat(n.Host.GetNetwork().GetRoutes(), advertisedRange(n.Address))
-	for _, own := range machineAddresses(n) {
+	for _, own := range reportedAddresses(n) {
 		address, _, _ := strings.Cut(own, "/")
 		list = append(list, address+"/32")
 	}
 	return list
-}
-
-// machineAddresses returns the addresses that a node has reported, with their prefix lengths.
-func machineAddresses(n *logv1.Node) []string {
-	if n.Host != nil {
-		return n.Host.Network.GetAddresses()
-	}
-	return n.MachineAddresses
 }
 
 // advertisedRange returns the IPv4 address in HOST:PORT as a prefix, or nil for a name.

@@ -73,7 +73,7 @@ func samePeer(a, b *logv1.Node) bool {
 
 	sameMember := a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost
 	sameReport := a.Host.GetNetwork() == b.Host.GetNetwork() && slices.Equal(a.MachineAddresses, b.MachineAddresses)
-	if sameMember && sameReport {
+	if sameMember && sameReport && slices.Equal(a.UnacceptedAddresses, b.UnacceptedAddresses) {
 		return true
 	}
 	return logv1.Equal(peerOf(a, nil), peerOf(b, nil))

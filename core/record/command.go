@@ -30,6 +30,8 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 	case *logv1.Command_CancelMigration:
 		return logv1.Kind_KIND_VM, op.CancelMigration.GetName()
 
+	case *logv1.Command_AcceptAddresses:
+		return logv1.Kind_KIND_NODE, op.AcceptAddresses.GetName()
 	case *logv1.Command_Cordon:
 		return logv1.Kind_KIND_NODE, op.Cordon.GetName()
 	case *logv1.Command_Drain:

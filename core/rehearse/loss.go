@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"maps"
 	"math"
+	"net/netip"
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -57,8 +59,14 @@ type VM struct {
 // IsDown reports whether the loss stops the VM although its spec does not ask for that.
 func (vm VM) IsDown() bool { return vm.Fate != Stopped && vm.Reason != "" && vm.Reason != Policy }
 
-// Address is a floating address, and the name of its next host or "".
-type Address struct{ Address, To string }
+// Address is the forecast for a floating address.
+type Address struct {
+	Address string
+	// To is the name of its next host, or "".
+	To string
+	// BlockedPorts are those that the firewall of that host blocks, and that of the present one does not.
+	BlockedPorts []string
+}
 
 // Loss is the forecast for nodes that fail at the same time.
 type Loss struct {
@@ -80,9 +88,9 @@ type Loss struct {
 	isLost                  map[uint64]bool
 }
 
-// LosesAddress reports whether no host would answer at one of the floating addresses.
+// LosesAddress reports whether no host would answer at one of the floating addresses, or at one of its ports.
 func (l *Loss) LosesAddress() bool {
-	return slices.ContainsFunc(l.Addresses, func(a Address) bool { return a.To == "" })
+	return slices.ContainsFunc(l.Addresses, func(a Address) bool { return a.To == "" || len(a.BlockedPorts) > 0 })
 }
 
 // Survives reports whether the quorum and the floating addresses remain, and no VM is down.
@@ -545,6 +553,7 @@ func (l *Loss) followAddresses() {
 		forecast := Address{Address: before.Address}
 		if id := l.after.FloatingAddress(before.Address).NodeId; l.remains(id) {
 			forecast.To = l.after.Node(id).Name
+			forecast.BlockedPorts = network.PortsClosedByMove(netip.MustParseAddr(before.Address), l.before.Node(before.NodeId), l.after.Node(id))
 		}
 		l.Addresses = append(l.Addresses, forecast)
 	}

@@ -66,3 +66,15 @@ var (
 	InternalHasNoHostPorts = define("InternalHasNoHostPorts", "an internal network reaches no port of a host", "remove one of them")
 	Range6IsChosen         = define("Range6IsChosen", "the cluster chooses the IPv6 range", "remove it")
 )
+
+// The sentences about the addresses that nodes report.
+var (
+	NodeAddressFound = define("NodeAddressFound",
+		"%[1]s reports %[2]s outside its known subnets, which stays open to the guests of other hosts "+
+			"until an admin runs 'blixard node accept-address %[1]s %[2]s'", "")
+	NodeAddressAccepted  = define("NodeAddressAccepted", "all hosts close %[1]s to their guests", "")
+	NodeAddressesMissing = define("NodeAddressesMissing", "the request names no address", "name one that 'blixard node get %[1]s' shows")
+	NodeLacksAddress     = define("NodeLacksAddress",
+		"the node %[1]s does not report the address %[2]s",
+		"name the address with its prefix length, as 'blixard node get %[1]s' shows it")
+)

@@ -124,5 +124,15 @@ func (s networkService) DeleteNetwork(ctx context.Context, req *blixardv1.Delete
 }
 
 func (s networkService) CheckFirewalls(ctx context.Context, req *blixardv1.CheckFirewallsRequest) (*blixardv1.CheckFirewallsResponse, error) {
-	return blixardv1connect.UnimplementedNetworkServiceHandler{}.CheckFirewalls(ctx, req)
+	if len(req.Vms) > maxPage {
+		return nil, apierr.Invalid("vms", "the request names more than 1000 VMs", "make several calls")
+	}
+	view, err := s.store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return nil, err
+	}
+	if req.Node != "" && view.NodeByName(req.Node) == nil {
+		return nil, apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.NodeNotFound, req.Node))
+	}
+	return resource.Firewalls(view, req), nil
 }

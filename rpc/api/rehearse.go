@@ -204,7 +204,7 @@ func describeEffects(result *backend.SurveyResult) []string {
 	}
 	effects = appendEffect(effects, result.NoQuorum, "end the quorum")
 	effects = appendEffect(effects, slices.Concat(result.NoHost, result.Waits), "leave "+down+" down")
-	return appendEffect(effects, result.NoAddress, "leave a floating address without a host")
+	return appendEffect(effects, result.NoAddress, "leave a floating address without a host that admits its ports")
 }
 
 // appendEffect appends a clause about what the loss of any of the nodes would do, unless there are none.

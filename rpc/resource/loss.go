@@ -71,7 +71,7 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 	}
 
 	for _, address := range forecast.Addresses {
-		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: address.Address, Target: address.To})
+		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: address.Address, Target: address.To, BlockedPorts: address.BlockedPorts})
 	}
 	return out
 }

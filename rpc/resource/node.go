@@ -28,6 +28,8 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 			Host:    n.Host != nil,
 			Message: text.Sentence(view.Unready(n)),
 			Reason:  string(nodeReason(n)),
+
+			UnacceptedAddresses: n.UnacceptedAddresses,
 		},
 	}
 

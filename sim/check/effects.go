@@ -203,6 +203,8 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 			return node.Cordoned
 		}
 		return !node.Cordoned && node.Drain == nil
+	case *logv1.AcceptAddressesOp:
+		return !slices.ContainsFunc(op.Addresses, func(address string) bool { return slices.Contains(node.UnacceptedAddresses, address) })
 	case *logv1.DrainOp:
 		return node.Cordoned && node.Drain != nil
 

@@ -124,6 +124,12 @@ var nodeEventRules = []eventRule[logv1.Node]{
 		applies: func(old, now *logv1.Node) bool { return now != nil && now.Address != old.Address },
 		types:   anyEventOf(vocab.EventNodeMoved, vocab.EventNodeReadmitted, vocab.EventNodeLost),
 	},
+	{
+		applies: func(old, now *logv1.Node) bool {
+			return len(now.GetUnacceptedAddresses()) > len(old.UnacceptedAddresses)
+		},
+		types: anyEventOf(vocab.EventNodeAddressFound),
+	},
 }
 
 // requestEvents has the event that each accepted request of a kind must leave, by its operation.

@@ -43,6 +43,7 @@ func (ck *routesChecker) subscribe(w *env) {
 	w.eachGeneration(reset)
 	w.onGap(func(*cluster.State) { reset() })
 	w.onEntry(ck.onEntry)
+	new(claimsChecker).subscribe(w)
 	on(w, func(e world.TableApplied) { ck.checkPlan(w, e.Machine) })
 }
 
@@ -294,6 +295,7 @@ func (e entries) add(parts ...any) { e[fmt.Sprintf("%v", parts)] = true }
 func expectedPlan(state *cluster.State, self uint64) entries {
 	lines := entries{}
 	lines.add("setting block_lan", state.Settings().GetBlockLan())
+	lines.add("claimed address", countsClaimedAddress(state))
 	for network := range state.Networks {
 		spec := network.Spec
 		if spec.Bridge == "" {
@@ -328,6 +330,7 @@ func describePlan(plan *netplan.Plan) entries {
 	// any order, in all loops: they fill sets
 	lines := entries{}
 	lines.add("setting block_lan", plan.BlockLAN)
+	lines.add("claimed address", plan.Nodes.Has(claimedAddress))
 	for network := range plan.Networks.All() {
 		lines.add("network", network.Name, network.Prefix, network.Prefix6, network.Internal)
 	}

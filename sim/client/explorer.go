@@ -89,6 +89,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"address":                                        {"127.0.0.1", "10.0.0.1"},
 	"blixard.log.v1.AddFloatingAddressOp.address":    {"192.168.7.210", "192.168.7.210", "192.168.7.211", lan.PrinterAddress, "192.168.7.1"},
 	"blixard.log.v1.DeleteFloatingAddressOp.address": {"192.168.7.210", "192.168.7.211", lan.PrinterAddress},
+	"blixard.log.v1.AcceptAddressesOp.addresses":     {world.ClaimedAddress},
 	"name_prefix":                                    {generatedPrefix},
 	"store_path":                                     {"/nix/store/a", "/nix/store/b"},
 	"host_links":                                     {"br0", "eth0"},
@@ -179,6 +180,9 @@ func (c *client) explore() {
 	// Some operations have fields that depend on each other.
 	if op := cmd.GetTagOnly(); op != nil {
 		op.Name = d.drawResourceName(op.Kind)
+	}
+	if op := cmd.GetAcceptAddresses(); op != nil {
+		op.Name = d.drawResourceName(logv1.Kind_KIND_NODE)
 	}
 	if op := cmd.GetCreateVm(); op.GetNamePrefix() != "" && d.IntN(4) == 0 {
 		op.Name = ""

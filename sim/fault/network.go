@@ -184,6 +184,46 @@ func (f BlockTunnel) inject(w *target) bool {
 	return true
 }
 
+// BlockPorts makes the firewall of a machine block published ports: see world.Firewall.
+type BlockPorts struct {
+	Node  world.Number
+	Ports string
+	For   time.Duration
+}
+
+func (BlockPorts) draw(d drawer) Fault {
+	return BlockPorts{d.drawNode(), chance.Pick(d.Rand, "odd", "even", "all"), 4 * d.drawDuration()}
+}
+
+func (f BlockPorts) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.Firewall != "" {
+		return false
+	}
+	m.Firewall = world.Firewall(f.Ports)
+	w.ProbePeers()
+	w.undoAfter(f, f.For, func() {
+		m.Firewall = ""
+		w.ProbePeers()
+	})
+	return true
+}
+
+// ClaimAddress gives a machine world.ClaimedAddress, or removes it again. The address stays in a healed world.
+type ClaimAddress struct{ Node world.Number }
+
+func (ClaimAddress) draw(d drawer) Fault { return ClaimAddress{d.drawNode()} }
+
+func (f ClaimAddress) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil {
+		return false
+	}
+	m.ClaimsAddress = !m.ClaimsAddress
+	w.ProbePeers()
+	return true
+}
+
 // RouterCrash ends the router of a machine, preferably of one that holds or probes a floating address. The next
 // router starts after For, and the kernel may end the address before that.
 type RouterCrash struct {

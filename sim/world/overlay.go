@@ -21,7 +21,10 @@ type router struct {
 	TunnelBlocked bool
 	// IsRenumbered is set once an operator has given the machine another address in LAN.
 	IsRenumbered bool
-	Floating     *lan.Host
+	// ClaimsAddress is set while the machine has ClaimedAddress.
+	ClaimsAddress bool
+	Firewall      Firewall
+	Floating      *lan.Host
 }
 
 // tablePageRows makes most tables arrive in several pages.
@@ -111,9 +114,14 @@ func (m *Machine) HostNetwork() *logv1.HostNetwork {
 		r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
 		r.Detail = "the daemon is not root"
 	}
+	if m.ClaimsAddress {
+		r.Addresses = append(r.Addresses, ClaimedAddress)
+	}
 	if m.Table == nil {
 		return r
 	}
+
+	r.Firewall = m.firewallReport()
 	for p := range m.Table.Plan.Peers.All() { // any order: sorted below
 		if peer := m.w.ByID(p.Node); m.TunnelBlocked || peer == nil || !peer.On || peer.TunnelBlocked {
 			r.UnreachablePeers = append(r.UnreachablePeers, p.Node)

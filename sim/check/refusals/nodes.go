@@ -23,6 +23,10 @@ func (p *prediction) nodeOp(op proto.Message) {
 	switch op := op.(type) {
 	case *logv1.CordonOp:
 		p.node(op.Name)
+	case *logv1.AcceptAddressesOp:
+		reported := p.node(op.Name).GetHost().GetNetwork().GetAddresses()
+		isMissing := func(address string) bool { return !slices.Contains(reported, address) }
+		p.must(text.NodeLacksAddress, slices.ContainsFunc(op.Addresses, isMissing))
 	case *logv1.DrainOp:
 		p.must(text.DrainNotHost, p.node(op.Name).GetHost() == nil)
 	case *logv1.ConfirmOffOp:

@@ -29,6 +29,7 @@ type NodeCmd struct {
 	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes. The drain continues if this command ends."`
 	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
+	Accept   nodeAcceptCmd     `cmd:"" name:"accept-address" help:"Confirm new addresses of a node, so that all hosts close them to their guests."`
 }
 
 type nodeListCmd struct {
@@ -42,6 +43,7 @@ func (c *nodeListCmd) Run(s *session.Session) error {
 	}
 	tab := nodeTable(all.GetNodes()...)
 	tab.Notes = append(tab.Notes, unreachablePairs(all.GetNodes()...)...)
+	tab.Notes = append(tab.Notes, unacceptedAddresses(all.GetNodes()...)...)
 	return s.Print(all, tab)
 }
 
@@ -114,8 +116,30 @@ func nodeDetails(node *blixardv1.Node) output.Table {
 	if labels := output.Labels(node.GetLabels()); labels != "" {
 		table.Notes = append(table.Notes, "labels: "+labels)
 	}
-	table.Notes = slices.Concat(table.Notes, drainNotes(node), unreachablePairs(node), node.GetStatus().GetDetails())
+	table.Notes = slices.Concat(table.Notes, drainNotes(node), unacceptedAddresses(node), unreachablePairs(node), node.GetStatus().GetDetails())
 	return table
+}
+
+// unacceptedAddresses returns a line for each node whose new addresses wait for an admin.
+func unacceptedAddresses(nodes ...*blixardv1.Node) (notes []string) {
+	for _, node := range nodes {
+		if addresses := node.GetStatus().GetUnacceptedAddresses(); len(addresses) > 0 {
+			notes = append(notes, fmt.Sprintf("%s reports new addresses that are open to the guests of other hosts; "+
+				"if they are its own, run 'blixard node accept-address %[1]s %s'", node.Name, strings.Join(addresses, " ")))
+		}
+	}
+	return notes
+}
+
+type nodeAcceptCmd struct {
+	Name      string   `arg:"" help:"Name of the node." predictor:"node"`
+	Addresses []string `arg:"" name:"address" help:"Addresses with their prefix lengths. Later addresses in these subnets are accepted too."`
+}
+
+func (c *nodeAcceptCmd) Run(s *session.Session) error {
+	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.AcceptNodeAddresses(s.Context(), &blixardv1.AcceptNodeAddressesRequest{RequestId: id, Name: name, Addresses: c.Addresses})
+	})
 }
 
 type nodeCordonCmd struct {

@@ -398,6 +398,10 @@ func lossNotes(loss *blixardv1.Loss) (notes []string) {
 		} else {
 			notes = append(notes, "The floating address "+address.Address+" moves to "+address.Target+".")
 		}
+		if ports := address.BlockedPorts; len(ports) > 0 {
+			notes = append(notes, "No host is left that admits all its ports: the firewall of "+address.Target+" blocks "+abbreviateNames(ports)+
+				". 'blixard doctor' there shows how to open them.")
+		}
 	}
 
 	switch {

@@ -240,10 +240,10 @@ func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.Depl
 	return plan, description, nil
 }
 
-// printResult prints the VMs after a change, or the plan with its VMs as data.
+// printResult prints the VMs after a change, or the plan with its VMs as data. It also warns about blocked ports.
 func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, description *blixardv1.DeployPlan) error {
-	hasChangedVMs := description.Changes && !c.DryRun && !c.Down
-	if s.Format.IsTable() && !hasChangedVMs {
+	isDeployed := !c.DryRun && !c.Down
+	if s.Format.IsTable() && !isDeployed {
 		return nil
 	}
 
@@ -262,5 +262,12 @@ func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, description *b
 	}
 	isOutsidePlan := func(vm *blixardv1.VM) bool { return !isPlanned[vm.Name] }
 	description.Vms = slices.DeleteFunc(all.Vms, isOutsidePlan)
+	if isDeployed {
+		defer s.WarnAboutFirewalls(description.Vms...) // below the table
+	}
+
+	if s.Format.IsTable() && !description.Changes {
+		return nil
+	}
 	return s.Print(description, vmview.Table(description.Vms...))
 }

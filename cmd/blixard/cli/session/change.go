@@ -67,6 +67,9 @@ func (s *Session) finishChanges(names []string, accepted []*Change, requestErr e
 	if err := s.PrintAll(results); err != nil {
 		return err
 	}
+	if s.Flags.Wait {
+		s.WarnAboutFirewalls(runningVMs(results)...)
+	}
 
 	requestsWereInterrupted := requestErr != nil && s.parent.Err() != nil
 	if len(accepted) == 0 || requestsWereInterrupted {

@@ -79,6 +79,7 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
 
 	if !c.Detach {
+		s.WarnAboutFirewalls(vm)
 		return runInForeground(s, vm, c.streams())
 	}
 	if !s.Flags.Wait {
@@ -88,6 +89,7 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 	if err := awaitProgram(s, vm); err != nil {
 		return err
 	}
+	s.WarnAboutFirewalls(vm)
 	if vmview.HasCopies(vm) {
 		vm, err = s.AwaitVM("copy", vm, session.VMCopied)
 		if err != nil {

@@ -45,6 +45,8 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	add("cgroups", d.checkCgroups())
 	add("freezer", d.checkFreezer(ctx))
 	add("network", d.checkNetwork(ctx))
+	add("firewall", d.checkForwarding())
+	add("published", d.checkPublished(ctx))
 	add("service", d.checkService(ctx))
 	if d.ofRoot {
 		add("access", checkAccess())

@@ -10,9 +10,13 @@ import (
 	"github.com/blixard/blixard/vmm/runner"
 )
 
+func (d doctor) networkMode() runner.NetworkMode {
+	return runner.NetworkMode(d.Setting("BLIXARD_NETWORK_MODE", string(d.Config.NetworkMode)))
+}
+
 func (d doctor) checkNetwork(ctx context.Context) *check {
 	const rootless = "only QEMU's VMs get a network, through sockets"
-	mode := runner.NetworkMode(d.Setting("BLIXARD_NETWORK_MODE", string(d.Config.NetworkMode)))
+	mode := d.networkMode()
 	switch {
 	case mode == runner.NetworkRootless:
 		return ok("the node's mode is rootless: %s", rootless)
@@ -27,7 +31,7 @@ func (d doctor) checkNetwork(ctx context.Context) *check {
 	}
 	if legacyPolicyDrops(ctx) {
 		return warning("iptables-legacy drops the packets of VMs by its policy",
-			"accept the interfaces blx+ in its chains INPUT and FORWARD, or switch to iptables-nft")
+			"accept packets from the interfaces blx+ and established connections in its chains INPUT and FORWARD, or switch to iptables-nft")
 	}
 	if firewalldLacksZone(ctx) {
 		return warning("firewalld rejects the packets of VMs", "run 'sudo firewall-cmd --permanent --zone=trusted --add-interface=blx+', and reload it")
@@ -44,7 +48,7 @@ func legacyPolicyDrops(ctx context.Context) bool {
 		return false // iptables-legacy would load its modules
 	}
 	rules, _ := exec.CommandContext(ctx, "iptables-legacy", "-S").Output()
-	return strings.Contains(string(rules), "-P FORWARD DROP") && !strings.Contains(string(rules), "blx+")
+	return strings.Contains(string(rules), "-P FORWARD DROP") && !strings.Contains(string(rules), "-i blx+")
 }
 
 // firewalldLacksZone reports whether firewalld runs, and has no zone for Blixard's interfaces.

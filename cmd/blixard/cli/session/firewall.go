@@ -1,0 +1,76 @@
+package session
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+const (
+	// firewallPatience limits the wait for hosts that have not checked a new port yet.
+	firewallPatience = 10 * time.Second
+	// maxFirewallVMs is the limit of CheckFirewallsRequest.vms.
+	maxFirewallVMs = 1000
+)
+
+// WarnAboutFirewalls prints the published ports of some VMs that the firewall of a host keeps clients from, and the
+// commands that open them. A VM may be nil.
+func (s *Session) WarnAboutFirewalls(vms ...*blixardv1.VM) {
+	var names []string
+	hasPorts := func(i *blixardv1.Interface) bool { return len(i.Ports) > 0 }
+	for _, vm := range vms {
+		if slices.ContainsFunc(vm.GetEffectiveSpec().NetworkInterfaces(), hasPorts) {
+			names = append(names, vm.Name)
+		}
+	}
+
+	for some := range slices.Chunk(names, maxFirewallVMs) {
+		resp, err := s.checkFirewalls(some)
+		if err != nil {
+			fmt.Fprintf(s.Err, "Warning: the firewalls of the hosts were not checked: %v.\n", err)
+			return
+		}
+
+		for _, finding := range resp.Findings {
+			fmt.Fprintf(s.Err, "Warning: %s.\n", finding.Message)
+			if finding.Command != "" {
+				fmt.Fprintf(s.Err, "  To admit all clients, run there: %s\n", finding.Command)
+			}
+		}
+		if resp.Incomplete {
+			fmt.Fprintln(s.Err, "Warning: only the firewalls of the first hosts were checked. 'blixard doctor' checks that of its machine.")
+		}
+	}
+}
+
+// checkFirewalls calls CheckFirewalls until no finding is pending, or firewallPatience has passed.
+func (s *Session) checkFirewalls(vms []string) (*blixardv1.CheckFirewallsResponse, error) {
+	ctx, cancel := context.WithTimeout(s.CommandContext(), 2*firewallPatience)
+	defer cancel()
+
+	isPending := func(f *blixardv1.FirewallFinding) bool { return f.Reason == string(vocab.FirewallPending) }
+	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		resp, err := s.API.Network.CheckFirewalls(ctx, &blixardv1.CheckFirewallsRequest{Vms: vms})
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(resp.Findings, isPending) || time.Since(began) > firewallPatience {
+			return resp, nil
+		}
+	}
+}
+
+// runningVMs returns the VMs that run after their changes.
+func runningVMs(results []output.Result) (vms []*blixardv1.VM) {
+	for _, result := range results {
+		if vm, _ := result.Message.(*blixardv1.VM); vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING {
+			vms = append(vms, vm)
+		}
+	}
+	return vms
+}

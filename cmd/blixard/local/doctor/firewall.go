@@ -1,0 +1,89 @@
+package doctor
+
+import (
+	"context"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/network/kernel"
+	"github.com/blixard/blixard/vmm/runner"
+)
+
+// checkPublished checks that the firewall of this machine admits the published ports.
+func (d doctor) checkPublished(ctx context.Context) *check {
+	status := d.ownStatus(ctx)
+	switch {
+	case !status.GetHost():
+		return ok("not checked, because no host responds on this machine")
+	case status.NetworkMode != blixardv1.NetworkMode_NETWORK_MODE_ROOT:
+		return ok("not checked: without root, the firewall's input rules apply, as for any program")
+	}
+
+	findings, err := d.firewallFindings(ctx)
+	if err != nil {
+		return warning("the ports were not checked: "+err.Error(), "run 'blixard doctor' again when the cluster responds, as a user with a role")
+	}
+	if len(findings) == 0 {
+		return ok("the node has found no port that the firewall of this machine blocks")
+	}
+
+	var messages, commands []string
+	for _, finding := range findings {
+		messages = append(messages, finding.Message)
+		if finding.Command != "" && !slices.Contains(commands, finding.Command) {
+			commands = append(commands, finding.Command)
+		}
+	}
+	if len(commands) == 0 {
+		return warning(strings.Join(messages, "; "), "accept the ports in the forward rules of the firewall")
+	}
+	return warning(strings.Join(messages, "; "), "to admit all clients, run '"+strings.Join(commands, "' and '")+"'")
+}
+
+func (d doctor) firewallFindings(ctx context.Context) ([]*blixardv1.FirewallFinding, error) {
+	cluster, err := d.Node.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	client := d.Node.Dial()
+	defer client.Close()
+	resp, err := client.API.Network.CheckFirewalls(ctx, &blixardv1.CheckFirewallsRequest{Node: cluster.GetStatus().GetNode()})
+	return resp.GetFindings(), err
+}
+
+// closeForwarding closes only Blixard's interfaces, in a table of its own. So it works beside any firewall, and beside Docker.
+const closeForwarding = `sudo nft "add table inet published; ` +
+	`add chain inet published forward { type filter hook forward priority 0; }; ` +
+	`add rule inet published forward iifname != blx* oifname blx* ct state new drop"`
+
+// checkForwarding warns an owner who has closed the ports of the machine, and may expect that to include published ports.
+func (d doctor) checkForwarding() *check {
+	switch {
+	case d.ofRoot:
+		return ok("'sudo blixard doctor' checks the firewall")
+	case d.networkMode() == runner.NetworkRootless || os.Geteuid() != 0 || kernel.CheckSystem() != nil:
+		return ok("the node forwards no packets")
+	}
+
+	input, err := kernel.FindOpenForwarding()
+	if err != nil {
+		return warning(err.Error(), "run 'blixard doctor' again")
+	}
+	if input == nil {
+		return ok("no rules of nftables close input and leave forwarding open")
+	}
+
+	const private = "publish private ports at 127.0.0.1, or run "
+	message := string(input.Program()) + " closes input, but not forwarding, so each published port is open to all clients"
+	if input.Program() == vocab.Ufw {
+		return warning(message, private+"'sudo ufw default deny routed'")
+	}
+	return warning(message, private+"'"+closeForwarding+"' at each boot")
+}

@@ -24,7 +24,7 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 		"set_webhook", "set_delivered_alerts", "reseal_setting", "stage_volumes", "restore_backup", "fill_volume",
 		"create_vm", "delete_vm", "power", "cordon", "add_node", "remove_node", "announce", "tag",
 		"update_vm", "rollback_vm", "build_vm", "set_pins", "set_host_key", "pause", "set_settings", "drain", "create_network", "delete_network", "allow_host_ports", "add_floating_address", "delete_floating_address", "readmit", "confirm_off", "confirm_old_off",
-		"review_access", "accept_volumes", "accept_addresses",
+		"review_access", "accept_volumes", "accept_addresses", "update_floating_address",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
 		"session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copies", "recover_volume",
 		"verify_volume", "repair_volume",

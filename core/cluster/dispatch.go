@@ -230,7 +230,9 @@ func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_DeleteNetwork:
 		return tx.deleteNetwork(op.DeleteNetwork), true
 	case *logv1.Command_AddFloatingAddress:
-		return tx.addFloatingAddress(op.AddFloatingAddress.GetAddress()), true
+		return tx.addFloatingAddress(op.AddFloatingAddress.GetAddress(), op.AddFloatingAddress.GetService()), true
+	case *logv1.Command_UpdateFloatingAddress:
+		return tx.updateFloatingAddress(op.UpdateFloatingAddress.GetAddress(), op.UpdateFloatingAddress.GetService()), true
 	case *logv1.Command_DeleteFloatingAddress:
 		return tx.deleteFloatingAddress(op.DeleteFloatingAddress.GetAddress()), true
 	case *logv1.Command_CreateToken:

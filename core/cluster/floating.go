@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
@@ -29,22 +30,51 @@ func (s *State) floatingSite() network.FloatingSite {
 		Owners:     &s.addresses,
 		Index:      &s.holders,
 		Node:       s.Node,
+		Replicas:   func(service string) []*logv1.VM { return s.replicasOf(service, "") },
 		IsHeldBack: s.mayRunOldVMs,
 	}
 }
+
+// WhyApart returns why the holder of an address has no healthy replica of the service that it follows, or "".
+func (s *State) WhyApart(f *logv1.FloatingAddress) string { return s.floatingSite().WhyApart(f) }
 
 func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_FloatingAddress{FloatingAddress: f}}
 }
 
-func (tx *tx) addFloatingAddress(address string) *logv1.Response {
+func (tx *tx) addFloatingAddress(address, service string) *logv1.Response {
+	if err := vmspec.ValidateService("service", service); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	if err := tx.floatingSite().CheckAdd(address); err != nil {
 		return &logv1.Response{Error: err}
 	}
 
 	uid := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
-	tx.putRecord(floatingPrefix+address, &logv1.FloatingAddress{Address: address, Uid: uid, CreateTime: tx.wallTime()})
+	tx.putRecord(floatingPrefix+address, &logv1.FloatingAddress{Address: address, Uid: uid, Service: service, CreateTime: tx.wallTime()})
 	tx.addEvent(vocab.EventAddressAdded, "", "", text.FloatingAdded.With(address))
+
+	tx.placeFloatingAddresses()
+	return floatingResponse(tx.FloatingAddress(address))
+}
+
+func (tx *tx) updateFloatingAddress(address, service string) *logv1.Response {
+	if err := vmspec.ValidateService("service", service); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	if err := tx.floatingSite().CheckExists(address, tx.cmd.IfUid); err != nil {
+		return &logv1.Response{Error: err}
+	}
+
+	next := logv1.Clone(tx.FloatingAddress(address))
+	next.Service = service
+	tx.putRecord(floatingPrefix+address, next)
+
+	message := text.FloatingFollows.With(address, service)
+	if service == "" {
+		message = text.FloatingFollowsNone.With(address)
+	}
+	tx.addEvent(vocab.EventAddressUpdated, "", "", message)
 
 	tx.placeFloatingAddresses()
 	return floatingResponse(tx.FloatingAddress(address))

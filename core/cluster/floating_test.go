@@ -143,3 +143,35 @@ func TestAddressThatAHostOwnsIsGivenUp(t *testing.T) {
 	s.suspect("ant", true)
 	wantFields(t, s.FloatingAddress(anAddress), fields{"UsedBy": "cat", "NodeId": 0})
 }
+
+func TestFloatingAddressFollowsHealthyReplica(t *testing.T) {
+	s := lanScene(t)
+	s.addVerified(anAddress)
+	addReplica := func(name, host string) {
+		for _, other := range []string{"far", "ant", "bee", "cat"} {
+			s.accept(&logv1.CordonOp{NodeId: s.id(other), Cordoned: other != host})
+		}
+		s.addVM(name, replicaSpec("web", tcpPort(8000)))
+	}
+	whyApart := func() string { return s.WhyApart(s.FloatingAddress(anAddress)) }
+
+	s.accept(&logv1.UpdateFloatingAddressOp{Address: anAddress, Service: "web"})
+	wantEqual(t, whyApart(), "no VM has the service web")
+	addReplica("web-far", "far")
+	addReplica("web-bee", "bee")
+	addReplica("web-cat", "cat")
+	wantEqual(t, whyApart(), "web has no healthy replica")
+	s.observe("web-far", asRunning, asServing)
+	wantEqual(t, whyApart(), "no host with a healthy replica of web can hold the address")
+	s.wantHolder(anAddress, "ant")
+
+	s.observe("web-cat", asRunning, asServing)
+	s.observe("web-bee", asRunning, asServing)
+	s.wantHolder(anAddress, "cat")
+	wantEqual(t, whyApart(), "")
+
+	s.accept(&logv1.DeleteVMOp{Name: "web-cat"})
+	s.wantHolder(anAddress, "bee")
+	s.accept(&logv1.DeleteVMOp{Name: "web-bee"})
+	s.wantHolder(anAddress, "bee")
+}

@@ -73,8 +73,8 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 
 	// The change may move a floating address, or concern the network tables of the hosts.
 	old := getRecord[proto.Message](tx.State, key)
-	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, next)
 	network.StampRow(old, next, revision)
+	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, next)
 	if network.RowRevision(next) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = revision
 	}

@@ -35,4 +35,6 @@
 // An address moves as soon as a better host exists, and never between equal hosts, because a move ends
 // the connections through the old holder. A move needs no fence. Each host offers all published ports, so
 // two holders do no harm. netplan.Holder has the host's side.
+//
+// For an address that follows a service, a host with a healthy replica is better than one without.
 package network

@@ -18,6 +18,8 @@ type FloatingSite struct {
 	Index  *FloatingIndex
 	// Node returns a node, or nil.
 	Node func(id uint64) *logv1.Node
+	// Replicas returns the members of a service.
+	Replicas func(service string) []*logv1.VM
 	// IsHeldBack reports whether a host may still run the VMs from before a restore.
 	IsHeldBack func(*logv1.Node) bool
 }
@@ -83,16 +85,24 @@ func (s FloatingSite) checkNearNodes(address string) *logv1.Error {
 	return nil
 }
 
-// CheckDelete returns why an address can't be deleted, or nil. uid may be empty.
-func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
+// CheckExists returns an error unless the cluster has an address. uid may be empty.
+func (s FloatingSite) CheckExists(address, uid string) *logv1.Error {
 	old := s.find(address)
-	publisher := s.Owners.PublisherAt(address)
 	switch {
 	case old == nil:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.FloatingNotFound, address)
 	case uid != "" && uid != old.Uid:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.UIDDiffers, address, old.Uid, uid)
-	case publisher != "" && old.Verified:
+	}
+	return nil
+}
+
+// CheckDelete returns why an address can't be deleted, or nil. uid may be empty.
+func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
+	if err := s.CheckExists(address, uid); err != nil {
+		return err
+	}
+	if publisher := s.Owners.PublisherAt(address); publisher != "" && s.find(address).Verified {
 		return text.FailedPrecondition("", text.FloatingHasPorts, address, publisher)
 	}
 	return nil

@@ -2,11 +2,13 @@ package network
 
 import (
 	"net/netip"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
@@ -20,6 +22,10 @@ const (
 	shuttingDown
 	drained
 	ready
+	// An address that follows a service leaves a drained host together with the replica. With a stop on the way, it would
+	// move twice, and only the connections of the last holder continue.
+	drainedWithReplica
+	readyWithReplica
 )
 
 // standing returns the rank of a node for the addresses in its subnets. The node may be nil.
@@ -54,9 +60,74 @@ func rankOf(node *logv1.Node, address netip.Addr) rank {
 	return nodeRank
 }
 
+// ranking ranks the hosts for one address.
+type ranking struct {
+	address netip.Addr
+	// replicaHosts have a healthy replica of the service that the address follows. The ids are sorted.
+	replicaHosts []uint64
+}
+
+func (s FloatingSite) rankingFor(floating *logv1.FloatingAddress) ranking {
+	r := ranking{address: netip.MustParseAddr(floating.Address)}
+	if floating.Service == "" {
+		return r
+	}
+
+	for _, replica := range s.Replicas(floating.Service) {
+		if replicaStateOf(replica) == serving && len(replica.Attachments) > 0 {
+			r.replicaHosts = append(r.replicaHosts, replica.Placement.NodeId)
+		}
+	}
+	slices.Sort(r.replicaHosts)
+	return r
+}
+
+// of returns the rank of a node, which may be nil.
+func (r ranking) of(node *logv1.Node) rank {
+	nodeRank := rankOf(node, r.address)
+	_, hasReplica := slices.BinarySearch(r.replicaHosts, node.GetId())
+	switch {
+	case hasReplica && nodeRank == ready:
+		return readyWithReplica
+	case hasReplica && nodeRank == drained:
+		return drainedWithReplica
+	}
+	return nodeRank
+}
+
+// highest returns a rank that no host exceeds.
+func (r ranking) highest() rank {
+	if len(r.replicaHosts) > 0 {
+		return readyWithReplica
+	}
+	return ready
+}
+
+// WhyApart returns why the holder of an address has no healthy replica of the service that it follows, or "".
+func (s FloatingSite) WhyApart(floating *logv1.FloatingAddress) string {
+	hosts := s.rankingFor(floating).replicaHosts
+	switch {
+	case floating.Service == "" || slices.Contains(hosts, floating.NodeId):
+		return ""
+	case len(s.Replicas(floating.Service)) == 0:
+		return "no VM has the service " + floating.Service
+	case len(hosts) == 0:
+		return floating.Service + " has no healthy replica"
+	}
+	return "no host with a healthy replica of " + floating.Service + " can hold the address"
+}
+
 // AffectsHolders reports whether the result of Place can depend on the change of a record. Either version may be nil.
 // Nearly every entry of the log stores a node, so reports are compared by their pointers.
+// now must have its RowRevision.
 func AffectsHolders(old, now proto.Message) bool {
+	if vm, isVM := now.(*logv1.VM); isVM {
+		previous, _ := old.(*logv1.VM)
+		isReplica := func(vm *logv1.VM) bool { return len(vmspec.Services(vm.GetSpec())) > 0 }
+		hasNewRow := vm.EndpointRevision != previous.GetEndpointRevision()
+		return hasNewRow && (isReplica(vm) || isReplica(previous))
+	}
+
 	before, _ := old.(*logv1.Node)
 	after, _ := now.(*logv1.Node)
 	return standing(before) != standing(after) || before.GetHost().GetNetwork() != after.GetHost().GetNetwork()
@@ -158,10 +229,10 @@ func (s FloatingSite) recordProbe(floating *logv1.FloatingAddress) (HolderChange
 
 // move returns the change that gives an address to a better host, or takes it from a host that can't keep it.
 func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool) {
-	address := netip.MustParseAddr(floating.Address)
+	ranks := s.rankingFor(floating)
 	holder := s.Node(floating.NodeId)
-	holderRank := rankOf(holder, address)
-	if floating.UsedBy != "" || holderRank == ready {
+	holderRank := ranks.of(holder)
+	if floating.UsedBy != "" || holderRank == ranks.highest() {
 		return HolderChange{}, false
 	}
 
@@ -172,7 +243,7 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 	}
 
 	rankToBeat := max(holderRank, unresponsive) // an unresponsive host gets no address
-	if best := s.bestHost(address, rankToBeat); best != nil {
+	if best := s.bestHost(ranks, rankToBeat); best != nil {
 		next := logv1.Clone(floating)
 		next.NodeId = best.Id
 		return HolderChange{
@@ -183,9 +254,13 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 		}, true
 	}
 
+	if holderRank >= ready {
+		return HolderChange{}, false
+	}
+
 	// A node may have the address as its own, and have been off during the probe.
-	for _, node := range s.nodesNear(address) {
-		if standing(node) == ready && hasAddress(node, address) {
+	for _, node := range s.nodesNear(ranks.address) {
+		if standing(node) == ready && hasAddress(node, ranks.address) {
 			return markInUse(floating, node.Name, node), true
 		}
 	}
@@ -218,7 +293,7 @@ func markInUse(floating *logv1.FloatingAddress, usedBy string, reporter *logv1.N
 
 // bestHost returns the host with the highest rank above a rank, or nil. Among equal hosts, it prefers the one that
 // reaches most others, and then the one with the fewest addresses.
-func (s FloatingSite) bestHost(address netip.Addr, above rank) (best *logv1.Node) {
+func (s FloatingSite) bestHost(ranks ranking, above rank) (best *logv1.Node) {
 	held := map[uint64]int{} // by node
 	for _, floating := range s.Addresses {
 		held[floating.NodeId]++
@@ -232,9 +307,14 @@ func (s FloatingSite) bestHost(address netip.Addr, above rank) (best *logv1.Node
 		return held[a.Id] < held[b.Id]
 	}
 
+	candidates := s.nodesNear(ranks.address)
+	for _, id := range ranks.replicaHosts {
+		candidates = append(candidates, s.Node(id))
+	}
+
 	bestRank := above
-	for _, node := range s.nodesNear(address) {
-		nodeRank := rankOf(node, address)
+	for _, node := range candidates {
+		nodeRank := ranks.of(node)
 		isTie := best != nil && nodeRank == bestRank
 		if nodeRank > bestRank || (isTie && isPreferred(node, best)) {
 			best = node

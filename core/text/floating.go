@@ -7,10 +7,12 @@ var (
 	FloatingAdvertised = define("FloatingAdvertised",
 		"%[1]s is a floating address, so a node can't advertise it",
 		"set --advertise to an address of the machine itself")
-	FloatingAssigned = define("FloatingAssigned", "the floating address %[1]s is assigned to %[2]s", "")
-	FloatingDeleted  = define("FloatingDeleted", "the floating address %[1]s was deleted", "")
-	FloatingExists   = define("FloatingExists", "the floating address %[1]s already exists", "'blixard address list' shows its host")
-	FloatingHasPorts = define("FloatingHasPorts",
+	FloatingAssigned    = define("FloatingAssigned", "the floating address %[1]s is assigned to %[2]s", "")
+	FloatingDeleted     = define("FloatingDeleted", "the floating address %[1]s was deleted", "")
+	FloatingExists      = define("FloatingExists", "the floating address %[1]s already exists", "'blixard address list' shows its host")
+	FloatingFollows     = define("FloatingFollows", "the floating address %[1]s follows the service %[2]s", "")
+	FloatingFollowsNone = define("FloatingFollowsNone", "the floating address %[1]s follows no service", "")
+	FloatingHasPorts    = define("FloatingHasPorts",
 		"the VM %[2]s publishes a port at %[1]s",
 		"publish it at another address, or free the ports of that VM: 'blixard vm update %[2]s -p none'")
 	FloatingInNetwork = define("FloatingInNetwork", "a network of the cluster has given out the address %[1]s", "use another address")

@@ -388,8 +388,13 @@ func unicastMAC(s string) bool {
 }
 
 func checkService(s *blixardv1.VMSpec) *logv1.Error {
-	if s.Service != "" && !isServiceName(s.Service) {
-		return text.Invalid("spec.service", text.ServiceInvalid, s.Service)
+	return ValidateService("spec.service", s.Service)
+}
+
+// ValidateService returns an INVALID error about a field, unless its value is empty, NAME or PROJECT/NAME.
+func ValidateService(field, service string) *logv1.Error {
+	if service != "" && !isServiceName(service) {
+		return text.Invalid(field, text.ServiceInvalid, service)
 	}
 	return nil
 }

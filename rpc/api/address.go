@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -45,12 +44,8 @@ func (s addressService) UpdateAddress(ctx context.Context, req *blixardv1.Update
 
 func (s addressService) addressOf(ctx context.Context) func(*logv1.Response) *blixardv1.Address {
 	return func(resp *logv1.Response) *blixardv1.Address {
-		return addressIn(s.localState(ctx), resp.GetFloatingAddress())
+		return resource.Address(s.localState(ctx), resp.GetFloatingAddress())
 	}
-}
-
-func addressIn(view *cluster.State, f *logv1.FloatingAddress) *blixardv1.Address {
-	return resource.Address(f, view.Node(f.NodeId))
 }
 
 func (s addressService) GetAddress(ctx context.Context, req *blixardv1.GetAddressRequest) (*blixardv1.Address, error) {
@@ -67,7 +62,7 @@ func (s addressService) GetAddress(ctx context.Context, req *blixardv1.GetAddres
 	if floating == nil {
 		return nil, backend.NotFound(text.FloatingNotFound, address)
 	}
-	return addressIn(view, floating), nil
+	return resource.Address(view, floating), nil
 }
 
 func (s addressService) ListAddresses(
@@ -80,7 +75,7 @@ func (s addressService) ListAddresses(
 
 	resp := &blixardv1.ListAddressesResponse{Revision: view.Revision()}
 	for _, f := range view.FloatingAddresses() {
-		resp.Addresses = append(resp.Addresses, addressIn(view, f))
+		resp.Addresses = append(resp.Addresses, resource.Address(view, f))
 	}
 	return resp, nil
 }

@@ -163,12 +163,18 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 	if err != nil {
 		return nil, err
 	}
+
+	addresses, err := api.Address.ListAddresses(ctx, &blixardv1.ListAddressesRequest{})
+	if err != nil {
+		return nil, err
+	}
 	return &rollout.Cluster{
-		VMs:      vms.Vms,
-		Nodes:    nodes.GetNodes(),
-		Volumes:  volumes.GetVolumes(),
-		Networks: networks.GetNetworks(),
-		Secrets:  secrets.GetSecrets(),
+		VMs:       vms.Vms,
+		Nodes:     nodes.GetNodes(),
+		Volumes:   volumes.GetVolumes(),
+		Networks:  networks.GetNetworks(),
+		Secrets:   secrets.GetSecrets(),
+		Addresses: addresses.GetAddresses(),
 	}, nil
 }
 

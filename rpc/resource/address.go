@@ -1,14 +1,16 @@
 package resource
 
 import (
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Address converts a floating address. host is the node that the address is assigned to, or nil.
-func Address(floating *logv1.FloatingAddress, host *logv1.Node) *blixardv1.Address {
+// Address converts a floating address.
+func Address(view *cluster.State, floating *logv1.FloatingAddress) *blixardv1.Address {
+	host := view.Node(floating.NodeId)
 	status := &blixardv1.AddressStatus{
 		Phase:    blixardv1.AddressPhase_ADDRESS_PHASE_PENDING,
 		Node:     host.GetName(),
@@ -17,6 +19,7 @@ func Address(floating *logv1.FloatingAddress, host *logv1.Node) *blixardv1.Addre
 	switch {
 	case network.IsHeld(floating, host):
 		status.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_HELD
+		status.Message = view.WhyApart(floating)
 	case floating.UsedBy != "":
 		status.Message = text.Sentence(text.FloatingInUse.With(floating.Address, floating.UsedBy))
 		status.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE
@@ -29,6 +32,7 @@ func Address(floating *logv1.FloatingAddress, host *logv1.Node) *blixardv1.Addre
 		Uid:        floating.Uid,
 		Revision:   floating.Revision,
 		CreateTime: floating.CreateTime,
+		Service:    floating.Service,
 		Status:     status,
 	}
 }

@@ -230,7 +230,10 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		return op.Remove || allowsHostPorts(network, op.Ports)
 	case *logv1.AddFloatingAddressOp:
 		address := resp.GetFloatingAddress()
-		return address.GetAddress() == op.Address && !address.Verified
+		return address.GetAddress() == op.Address && address.Service == op.Service && !address.Verified
+	case *logv1.UpdateFloatingAddressOp:
+		address := resp.GetFloatingAddress()
+		return address.GetAddress() == op.Address && address.Service == op.Service
 
 	case *logv1.CreateSnapshotOp:
 		return resp.GetSnapshot().Vm == op.Vm

@@ -144,6 +144,7 @@ var requestEvents = map[string]vocab.EventType{
 	"create_volume":           vocab.EventVolumeCreated,
 	"delete_secret":           vocab.EventSecretDeleted,
 	"add_floating_address":    vocab.EventAddressAdded,
+	"update_floating_address": vocab.EventAddressUpdated,
 	"delete_floating_address": vocab.EventAddressDeleted,
 	"create_snapshot":         vocab.EventSnapshotOrdered,
 	"restore_snapshot":        vocab.EventRestoreOrdered,

@@ -17,7 +17,8 @@ import (
 
 // floatingChecker checks floating addresses:
 //   - The entry that makes a holder suspect, drains it or records its shutdown moves the address, if a host is ready.
-//   - No entry moves an address away from a host that is ready.
+//   - No entry moves an address away from a host that is ready, except to a healthy replica of the service that it follows.
+//   - Such an address is with a healthy replica, if one is on a host that is ready. It may wait for its replica in a drain.
 //   - A host gives up an address of its table only without a lease, and at an answer of another machine.
 //   - A host without a lease keeps no address at which another machine answers.
 //   - No host takes the address of a machine outside the cluster.
@@ -36,9 +37,10 @@ type heldAddress struct {
 }
 
 const (
-	addressMoves  = "a floating address is on a host that is ready"
-	addressIsKept = "a floating address is not given up without cause"
-	addressYields = "a floating address is not taken from another machine"
+	addressMoves   = "a floating address is on a host that is ready"
+	addressIsKept  = "a floating address is not given up without cause"
+	addressFollows = "a floating address follows its service"
+	addressYields  = "a floating address is not taken from another machine"
 )
 
 func (ck *floatingChecker) subscribe(w *env) {
@@ -58,6 +60,29 @@ func isReadyHolder(n *logv1.Node) bool {
 	return willStay && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
 }
 
+// canHoldWithReplica reports whether a node, which may be nil or drained, can hold an address, and has a healthy replica of
+// the service that the address follows.
+func canHoldWithReplica(latest *newest.State, n *logv1.Node, floating *logv1.FloatingAddress) bool {
+	if floating.Service == "" || !fit.Responds(n) || n.Lost {
+		return false
+	}
+	if n.Host.Shutdown != nil || n.Host.Network.GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT {
+		return false
+	}
+	return slices.ContainsFunc(allMembers(latest), func(vm *logv1.VM) bool {
+		return vm.Spec.Service == floating.Service && servesOn(vm, n.Id)
+	})
+}
+
+// servesOn reports whether the state has a replica with an interface as healthy on a node.
+func servesOn(vm *logv1.VM, node uint64) bool {
+	isThere := vm.Placement.GetNodeId() == node && !vm.Placement.Held && len(vm.Attachments) > 0
+	shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
+	phase := vm.Status.GetPhase()
+	isServing := vm.Status.GetReplica() == serving && phase != logv1.Phase_PHASE_PENDING && phase != logv1.Phase_PHASE_FAILED
+	return isThere && shouldRun && isServing
+}
+
 func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
 	for i := range entry {
 		key := entry[i].Key
@@ -69,7 +94,10 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 		}
 
 		hasMoved := old != nil && old.Uid == floating.Uid && old.NodeId != floating.NodeId
-		if hasMoved && floating.UsedBy == "" && isReadyHolder(latest.Nodes[old.NodeId]) {
+		from := latest.Nodes[old.GetNodeId()]
+		joinsReplica := canHoldWithReplica(latest, latest.Nodes[floating.NodeId], floating) && !canHoldWithReplica(latest, from, floating)
+		hasCause := floating.UsedBy != "" || joinsReplica || !isReadyHolder(from)
+		if hasMoved && !hasCause {
 			w.FailRun(addressIsKept, "index %d: %s moves from node %d, which is ready, to node %d",
 				latest.Index, floating.Address, old.NodeId, floating.NodeId)
 		}
@@ -82,7 +110,17 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 
 		// The holder in a backup may still have the address, until a user confirms that the old machines are off.
 		isOfBackup := isUnconfirmed(latest.Meta) && holder.GetHost().GetUnsearched()
-		mayStay := floating.UsedBy != "" || isOfBackup || isReadyHolder(holder)
+		if floating.UsedBy != "" || isOfBackup {
+			continue
+		}
+
+		isIdeal := func(n *logv1.Node) bool { return isReadyHolder(n) && canHoldWithReplica(latest, n, floating) }
+		if !isIdeal(holder) && anyNode(latest, isIdeal) {
+			w.FailRun(addressFollows, "index %d: %s stays on node %d, and a host that is ready has a healthy replica of %s",
+				latest.Index, floating.Address, floating.NodeId, floating.Service)
+		}
+
+		mayStay := isReadyHolder(holder) || canHoldWithReplica(latest, holder, floating)
 		if !mayStay && anyNode(latest, isReadyHolder) {
 			w.FailRun(addressMoves, "index %d: %s stays on node %d, and another host is ready\n%s",
 				latest.Index, floating.Address, floating.NodeId, w.DescribeNodes())

@@ -160,11 +160,12 @@ func forwardsOfPort(vm *logv1.VM, attachment *logv1.Attachment, port *blixardv1.
 			continue
 		}
 		list = append(list, netplan.Forward{
-			UID:     vm.Uid,
-			Listen:  listen,
-			Ports:   ports,
-			To:      netip.AddrPortFrom(guest, uint16(port.GuestPort)),
-			Service: vm.Spec.Service,
+			UID:      vm.Uid,
+			Listen:   listen,
+			Ports:    ports,
+			To:       netip.AddrPortFrom(guest, uint16(port.GuestPort)),
+			Service:  vm.Spec.Service,
+			HostMode: port.HostMode,
 		})
 	}
 	return list

@@ -425,6 +425,7 @@ func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
 			continue
 		}
 
+		why = append(why, clientsSentAway(w, machine, vm)...)
 		for _, attachment := range vm.Attachments {
 			if attachment.ServiceAddress == "" {
 				continue
@@ -437,6 +438,23 @@ func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
 			if want := works && !mustYield; isChosen != want && (isChosen || !mayYield) {
 				why = append(why, fmt.Sprintf("%s leads %s to %v, and %s at %s has {%v}",
 					machine.Name, vm.Spec.Service, chosen, vm.Name, attachment.Address, vm.Status))
+			}
+		}
+	}
+	return why
+}
+
+// clientsSentAway returns the published ports that a host with root leads to other hosts, although its own replica is healthy.
+func clientsSentAway(w *world.World, machine *world.Machine, vm *logv1.VM) (why []string) {
+	isRoot := w.Newest.Nodes[machine.ID].GetHost().GetNetwork().GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
+	if !isRoot || vm.Spec.Service == "" || !servesOn(vm, machine.ID) {
+		return nil
+	}
+
+	for _, forward := range forwardsOf(vm) {
+		for _, to := range machine.Table.Destinations(forward.Front(forward.First)) {
+			if !machine.Table.ReplicaAt(to.Addr()).Local {
+				why = append(why, fmt.Sprintf("%s has %s, and leads the port %d to %s", machine.Name, vm.Name, forward.First, to))
 			}
 		}
 	}

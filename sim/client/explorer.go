@@ -132,6 +132,8 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.VolumeSpec.backup":               BackupPolicies,
 	"blixard.log.v1.SetVolumeBackupOp.backup":        BackupPolicies,
 	"working_dir":                                    {"/srv", "/tmp"},
+
+	"blixard.log.v1.UpdateFloatingAddressOp.address": {"192.168.7.210", "192.168.7.210", "192.168.7.211"},
 }
 
 // numbers is the vocabulary of numeric fields.

@@ -149,11 +149,11 @@ func (v *vm) newSource(migrator migrate.Migrator, send *outgoingMigration, targe
 	})
 }
 
-// sendFlows passes a guest's connections to services to the target. A failure does not end the migration.
+// sendFlows passes a guest's translated connections to the target. A failure does not end the migration.
 func (h *Host) sendFlows(ctx context.Context, stream MigrationStream) {
 	stream.Disk = flowsStream
 	open := func(ctx context.Context) (router.Stream, error) { return h.cfg.OpenMigration(ctx, stream) }
-	h.warnIfError("failed to move a guest's connections to services", h.router.SendFlows(ctx, stream.UID, open))
+	h.warnIfError("failed to move a guest's connections", h.router.SendFlows(ctx, stream.UID, open))
 }
 
 // mayBeAlive reports whether the host is open and the VM may have a process. Any goroutine may call

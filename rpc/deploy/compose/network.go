@@ -112,7 +112,7 @@ func (c converter) convertPorts() (ports []*blixardv1.PortForward) {
 
 // continuesRange reports whether a port directly follows a range, on the host and in the guest.
 func continuesRange(ports, next *blixardv1.PortForward) bool {
-	if ports.HostPort == 0 {
+	if ports.HostPort == 0 || ports.HostMode != next.HostMode {
 		return false
 	}
 	count := max(ports.Count, 1)
@@ -122,7 +122,7 @@ func continuesRange(ports, next *blixardv1.PortForward) bool {
 
 func (c converter) convertPort(in types.ServicePortConfig) *blixardv1.PortForward {
 	at := func() specfile.Position { return c.at("ports", fmt.Sprint(in.Target)) }
-	port := &blixardv1.PortForward{Address: in.HostIP, GuestPort: in.Target}
+	port := &blixardv1.PortForward{Address: in.HostIP, GuestPort: in.Target, HostMode: in.Mode == "host"}
 	if in.Protocol == "udp" {
 		port.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 	} else if in.Protocol != "tcp" {
@@ -137,10 +137,6 @@ func (c converter) convertPort(in types.ServicePortConfig) *blixardv1.PortForwar
 		} else if published.Count > 1 {
 			c.Notes = append(c.Notes, fmt.Sprintf("%s: all replicas share the port %d of %s", at(), published.Port, in.Published))
 		}
-	}
-
-	if in.Mode == "host" {
-		c.noteNoEffect(c.at("ports", "mode"), "each host publishes the port")
 	}
 	return port
 }

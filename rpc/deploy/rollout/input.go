@@ -128,11 +128,12 @@ type UpdateConfig struct {
 
 // Cluster is what a deploy has read from the cluster.
 type Cluster struct {
-	VMs      []*blixardv1.VM
-	Nodes    []*blixardv1.Node
-	Volumes  []*blixardv1.Volume
-	Networks []*blixardv1.Network
-	Secrets  []*blixardv1.Secret
+	VMs       []*blixardv1.VM
+	Nodes     []*blixardv1.Node
+	Volumes   []*blixardv1.Volume
+	Networks  []*blixardv1.Network
+	Secrets   []*blixardv1.Secret
+	Addresses []*blixardv1.Address
 	// Generations has those of the project's VMs, by their names.
 	Generations map[string][]*blixardv1.VMGeneration
 	// Images has the container images of the services and deployed pods that the cluster has, by their references.

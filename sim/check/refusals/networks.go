@@ -36,6 +36,8 @@ func (p *prediction) networkOp(op proto.Message) {
 		p.must(text.FloatingLimit, existing == nil && count >= record.CurrentLimits().FloatingAddresses)
 		p.must(text.FloatingInNetwork, p.overlapsNetwork(op.Address+"/32"))
 		p.floating(op.Address)
+	case *logv1.UpdateFloatingAddressOp:
+		p.must(text.FloatingNotFound, p.floatingAddress(op.Address) == nil)
 	case *logv1.DeleteFloatingAddressOp:
 		existing := p.floatingAddress(op.Address)
 		isAtAddress := func(_ *logv1.VM, published ports) bool { return published.address == op.Address }

@@ -410,7 +410,6 @@ func (b *Backend) policy(t *netplan.Table) policy {
 		guard6:         b.forwarding.IPv6,
 		choiceCounts:   b.choiceCounts,
 		handovers:      t.Handovers(),
-		hasPeers:       t.Plan.Peers.Len() > 0,
 	}
 
 	hasGuest := map[string]bool{} // by network

@@ -486,7 +486,7 @@ func TestConnectionsSurviveMove(t *testing.T) {
 		db.moveTo(target)
 		w.push()
 		w.echoes(conns...)
-		if target == h2 { // the other host can't send replies to the client's own address
+		if target == h2 { // without SendFlows, the connection has no detour
 			direct.Write([]byte("?"))
 			if _, err := readLine(direct, patience); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the connection that has entered at the VM's host ended with %v, want a reset", err)

@@ -26,16 +26,25 @@ func tcpState(flow *netlink.ConntrackFlow) uint8 {
 	return 0
 }
 
-// Flows returns the open TCP connections to services from the kernel's conntrack table.
+// Flows returns the open TCP connections to services, and those of outside clients whose addresses guests see.
 func (b *Backend) Flows(t *netplan.Table) (list []router.Flow, err error) {
+	all, err := listTCPFlows()
+	for _, f := range all {
+		if _, toService := t.ServiceAt(f.Service.Addr()); toService && isOpen(f) {
+			list = append(list, f)
+		}
+	}
+	return append(list, b.outsideFlows(t, all)...), err
+}
+
+// listTCPFlows returns conntrack's entries for TCP, whatever their ends are.
+func listTCPFlows() (list []router.Flow, err error) {
 	all, err := netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_UNSPEC)
 	for _, flow := range all {
 		f := router.Flow{State: tcpState(flow), Seconds: flow.TimeOut}
 		f.Client, f.Service = endsOf(flow.Forward)
 		f.Replica, f.Source = endsOf(flow.Reverse)
-		_, toService := t.ServiceAt(f.Service.Addr())
-		isOpenTCP := f.State != 0 && f.State < nl.TCP_CONNTRACK_TIME_WAIT
-		if toService && isOpenTCP {
+		if f.State != 0 {
 			list = append(list, f)
 		}
 	}
@@ -45,25 +54,51 @@ func (b *Backend) Flows(t *netplan.Table) (list []router.Flow, err error) {
 	return list, nil
 }
 
+func isOpen(f router.Flow) bool { return f.State < nl.TCP_CONNTRACK_TIME_WAIT }
+
 func endsOf(t netlink.IPTuple) (from, to netip.AddrPort) {
 	return netip.AddrPortFrom(addressOf(t.SrcIP), t.SrcPort), netip.AddrPortFrom(addressOf(t.DstIP), t.DstPort)
 }
 
-// ReplaceFlows deletes the old connections to services from the kernel's conntrack table, and enters the added ones.
-func (b *Backend) ReplaceFlows(old, added []router.Flow) (err error) {
+// ReplaceFlows changes conntrack's entries for the flows of guests that have left, and of those that have arrived.
+func (b *Backend) ReplaceFlows(old, added []router.Flow) error {
 	b.cleaning.Lock() // a filter from before the move would delete the new flows
 	defer b.cleaning.Unlock()
+
+	var errs []error
 	for _, f := range old {
-		deleteFlow(f)
+		if b.isOwnDetour(f) {
+			errs = append(errs, replaceFlow(f, startOfDetour(f)))
+		} else {
+			deleteFlow(f)
+		}
 	}
+
+	var returned []router.Flow
 	for _, f := range added {
-		deleteFlow(f)
-		err = errors.Join(err, createFlow(f))
+		switch {
+		case b.isOwnDetour(f):
+			returned = append(returned, f)
+		case f.Detour.IsValid():
+			errs = append(errs, replaceFlow(startOfDetour(f), endOfDetour(f)))
+		default:
+			deleteFlow(f)
+			errs = append(errs, createFlow(f))
+		}
 	}
-	if err != nil {
+	errs = append(errs, removeDetours(returned))
+
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("add connections to conntrack: %w", err)
 	}
 	return nil
+}
+
+// replaceFlow enters a flow in place of another one with the same client.
+func replaceFlow(old, next router.Flow) error {
+	deleteFlow(next)
+	deleteFlow(old)
+	return createFlow(next)
 }
 
 // deleteFlow deletes any entry for the replica's packets. The host of the replica has one without a translation.

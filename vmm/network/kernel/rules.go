@@ -27,7 +27,6 @@ type policy struct {
 	// choiceCounts are the values of Choice.Count, sorted.
 	choiceCounts []int
 	handovers    []netplan.Handover
-	hasPeers     bool
 }
 
 // chain is a chain of the table with its rules.
@@ -74,6 +73,7 @@ func (p policy) chains() []*chain {
 		p.forwardChains(),
 		p.hostChains(),
 		stoppedChains(),
+		[]*chain{hostModeChain()},
 		p.snatChains(),
 	)
 }
@@ -402,7 +402,7 @@ func (p policy) snatChains() []*chain {
 	c := baseChain("snat_leaving", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, prioritySNAT-late)
 	c.add(fromInside, toOutside, masquerade)
 	c.add(toOutside, accept)
-	p.addServiceSources(c, asHost.Name)
+	p.addServiceSources(c)
 	for _, client := range []term{toTunnel, fromInside, fromThisHost} {
 		c.add(isTranslated, client, goTo(asHost.Name))
 	}

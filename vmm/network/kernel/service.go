@@ -122,7 +122,7 @@ func (p policy) serviceChain() *chain {
 
 // addServiceSources adds the rules for the source of a connection to a replica. A guest of its network keeps its address,
 // unless it has reached itself.
-func (p policy) addServiceSources(c *chain, asHost string) {
+func (p policy) addServiceSources(c *chain) {
 	for _, f := range families {
 		c.add(loops[f].nat(expr.NATTypeSourceNAT, loops[f].key))
 	}
@@ -130,11 +130,14 @@ func (p policy) addServiceSources(c *chain, asHost string) {
 		c.add(fromInside, from(n.Prefix), to(n.Prefix), replicas[ip].has(), accept)
 		c.add(fromInside, from(n.Prefix6), to(n.Prefix6), replicas[ip6].has(), accept)
 	}
+}
 
-	// A connection with the address of an outside client would end with a live move.
-	if p.hasPeers {
-		for _, f := range families {
-			c.add(isTranslated, replicas[f].has(), goTo(asHost))
-		}
+// hostModeChain refuses the outside clients of a port with Forward.HostMode that would lose their address in the tunnel.
+func hostModeChain() *chain {
+	c := baseChain("forward_host_mode", nftables.ChainTypeFilter, nftables.ChainHookForward, priorityFilter+late)
+	for _, f := range families {
+		c.add(isNew, fromOutside, toTunnel, hostMode[f].has(), protocol(netplan.TCP), resetTCP)
+		c.add(isNew, fromOutside, toTunnel, hostMode[f].has(), refuse)
 	}
+	return c
 }

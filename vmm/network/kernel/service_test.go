@@ -61,9 +61,11 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 		w.push()
 		w.leadsTo(client.Namespace, at(serviceAddress, 7), want...)
 		w.leadsTo(client.Namespace, at(serviceAddress6, 7), want...)
-		w.leadsTo(w.outside, at(h1.address(), 80), want...)
-		w.leadsTo(w.outside, at(h2.address6(), 80), want...)
-		w.leadsTo(h1.Namespace, "127.0.0.1:80", want...)
+
+		// Among equal replicas, each host gives its published ports to its own.
+		w.leadsTo(w.outside, at(h1.address(), 80), want[0])
+		w.leadsTo(w.outside, at(h2.address6(), 80), want[len(want)-1])
+		w.leadsTo(h1.Namespace, "127.0.0.1:80", want[0])
 	}
 	leadsTo("a", "b")
 	w.leadsTo(a.Namespace, at(serviceAddress, 7), "a", "b")
@@ -71,7 +73,7 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	w.reaches(client.Namespace, at(serviceAddress, 7), "b "+client.Address)
 	w.reachesNone(stranger.Namespace, "", at(serviceAddress, 7), at(serviceAddress6, 7))
 
-	w.leadsTo(a.Namespace, at(h2.address(), 80), "a", "b")
+	w.leadsTo(a.Namespace, at(h2.address(), 80), "a")
 	w.needs("nft")
 	h1.Run("nft list ruleset") // nft aborts at some valid rules
 
@@ -118,6 +120,32 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	}
 }
 
+func TestReplicaSeesClientsOfItsOwnHost(t *testing.T) {
+	w := newWorld(t, 3)
+	a := w.hosts[0].addReplica("a")
+	b := w.hosts[1].addReplica("b")
+	empty := w.hosts[2]
+	for _, port := range publish("", 81) {
+		port.HostMode = true
+		a.Ports = append(a.Ports, port)
+		b.Ports = append(b.Ports, port)
+	}
+	w.push()
+
+	for _, port := range []int{80, 81} {
+		w.reaches(w.outside, at(a.host.address(), port), "a "+netnstest.Address(outsideNumber))
+		w.reaches(w.outside, at(b.host.address6(), port), "b "+netnstest.Address6(outsideNumber))
+	}
+	w.leadsTo(w.outside, at(empty.address(), 80), "a", "b")
+	w.reaches(w.outside, at(empty.address(), 80), "a "+empty.tunnelAddress())
+
+	// In host mode, a host without a replica passes on only its own programs and guests.
+	w.reachesNone(w.outside, "", at(empty.address(), 81), at(empty.address6(), 81))
+	w.leadsTo(empty.Namespace, "127.0.0.1:81", "a", "b")
+	w.needs("nft")
+	empty.Run("nft list ruleset")
+}
+
 func TestServiceConnectionsSurviveMoves(t *testing.T) {
 	w := newWorld(t, 3)
 	h1 := w.hosts[0]
@@ -130,9 +158,10 @@ func TestServiceConnectionsSurviveMoves(t *testing.T) {
 	var conns []net.Conn
 	for range 10 {
 		conns = append(conns,
-			w.connect(a.Namespace, at(serviceAddress, 7)), w.connect(a.Namespace, at(serviceAddress6, 7)), w.connect(w.outside, at(h1.address(), 80)))
+			w.connect(a.Namespace, at(serviceAddress, 7)), w.connect(a.Namespace, at(serviceAddress6, 7)),
+			w.connect(w.outside, at(h1.address(), 80)), w.connect(w.outside, at(h1.address6(), 80)))
 	}
-	for _, target := range []*host{h2, h3, h1} {
+	for _, target := range []*host{h2, h3, h1, h2} {
 		w.must(target.client.Attach(a.row.Uid, []router.Attachment{{UID: a.row.Uid, MAC: a.Mac, Tap: a.tap}}))
 		w.must(a.host.client.SendFlows(t.Context(), a.row.Uid, func(ctx context.Context) (router.Stream, error) {
 			here, there := net.Pipe()

@@ -5,6 +5,9 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -56,6 +59,10 @@ var (
 	busyAt = newSetPair("busy_at", byAddressAndPort)
 	// targets are the values of these maps that are guests of this host.
 	targets = newSetPair("targets", byAddressAndPort)
+	// hostMode has the guest's address and the host's port for each port with Forward.HostMode.
+	hostMode = newSetPair("host_mode", func(f *family) []field {
+		return []field{f.daddr, l4proto, conntrack(nftables.TypeInetService, expr.CtKeyPROTODST)}
+	})
 	// stopped are the addresses of this host's VMs that have no process.
 	stopped = newSetPair("stopped", byAddress)
 	// hairpins are the nodes' addresses at which guests reach published ports, and bridged is Plan.Bridged.
@@ -134,8 +141,11 @@ func nodeContents(t *netplan.Table) contents {
 }
 
 func portContents(plan *netplan.Plan) contents {
-	c := newContents(ports, portsAt)
+	c := newContents(ports, portsAt, hostMode)
 	for f := range plan.Forwards.All() {
+		if f.HostMode {
+			c.addHostMode(f)
+		}
 		if f.Service != "" { // serviceContents has its ports
 			continue
 		}
@@ -145,6 +155,14 @@ func portContents(plan *netplan.Plan) contents {
 		}
 	}
 	return c
+}
+
+func (c contents) addHostMode(forward netplan.Forward) {
+	guest := forward.To.Addr()
+	for port := range forward.All() {
+		key := element(guest.AsSlice(), []byte{byte(forward.Protocol)}, portBytes(port))
+		c[hostMode.of(guest)][key] = ""
+	}
 }
 
 // guestContents lets a VM or a container send from all its addresses through each of its taps. A guest with several networks

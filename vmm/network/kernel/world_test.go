@@ -126,6 +126,7 @@ func (w *world) addHost() {
 	w.hosts = append(w.hosts, h)
 	w.table.Peers = append(w.table.Peers, &logv1.Peer{
 		NodeId: h.id, Address: h.address() + ":7946", PublicKey: tunnel.PublicKey(h.config.Key), Port: 7946,
+		Mode:          h.config.Mode,
 		Addresses:     []string{h.address() + "/24", h.address6() + "/64"},
 		TunnelAddress: h.tunnelAddress(), TunnelAddress6: h.tunnelAddress6(),
 	})

@@ -45,8 +45,7 @@ func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) b
 	if t.Plan.Bridged.Has(address) {
 		return false
 	}
-	isRouted := containsFunc(&t.Plan.Networks, func(n Network) bool { return contains(n.Prefix) || contains(n.Prefix6) })
-	if isRouted {
+	if t.IsRouted(address) {
 		return false
 	}
 
@@ -58,6 +57,17 @@ func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) b
 	}
 	inLAN := slices.ContainsFunc(privateRanges, contains) || containsFunc(&t.Plan.Subnets, contains)
 	return !inLAN
+}
+
+// IsRouted reports whether an address is in the range of a routed network.
+func (t *Table) IsRouted(address netip.Addr) bool {
+	return containsFunc(&t.Plan.Networks, func(n Network) bool { return n.Prefix.Contains(address) || n.Prefix6.Contains(address) })
+}
+
+// IsTunnelAddress reports whether a host, which may be this one, has an address as its end of the tunnel.
+func (t *Table) IsTunnelAddress(address netip.Addr) bool {
+	hasAddress := func(p Peer) bool { return p.Address == address || p.Address6 == address }
+	return containsFunc(&t.Plan.Self, hasAddress) || containsFunc(&t.Plan.Peers, hasAddress)
 }
 
 // OffersPortsAt reports whether this host leads its guests from a node's address to the published ports. A host could

@@ -160,6 +160,8 @@ type Forward struct {
 	To netip.AddrPort
 	// Service is set if the VM shares the ports as a replica. Plan.Choices then has their destinations.
 	Service string
+	// HostMode is set if a host with root passes no outside client on to another host.
+	HostMode bool
 }
 
 // Front returns the front for one port of a range that a service has.
@@ -310,11 +312,12 @@ func forwardsOf(m Member) (list []Forward) {
 				guest = m.Interface.Address6
 			}
 			list = append(list, Forward{
-				UID:     m.VM.Uid,
-				Listen:  listen,
-				Ports:   ports,
-				To:      netip.AddrPortFrom(parseAddress(guest), uint16(published.GuestPort)),
-				Service: m.VM.Service,
+				UID:      m.VM.Uid,
+				Listen:   listen,
+				Ports:    ports,
+				To:       netip.AddrPortFrom(parseAddress(guest), uint16(published.GuestPort)),
+				Service:  m.VM.Service,
+				HostMode: published.HostMode,
 			})
 		}
 	}

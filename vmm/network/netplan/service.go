@@ -73,6 +73,7 @@ type services struct {
 	suspect map[uint64]bool
 	touched map[string]bool
 	planned map[string]servicePlan
+	isRoot  bool // this host, when the entries were planned
 
 	destinations map[Front][]netip.AddrPort
 	byAddress    map[netip.Addr]Service
@@ -133,6 +134,13 @@ func (s *services) rankOf(vm *logv1.Endpoint) (r rank) {
 func (t *Table) planServices(changed []*logv1.Peer) {
 	s := &t.services
 	s.updateSuspects(changed)
+	if self, _ := t.Self(); self.Root != s.isRoot {
+		s.isRoot = self.Root
+		// any order: collected in a set
+		for name := range s.members {
+			s.touched[name] = true
+		}
+	}
 
 	// All old entries go first, because an address or a port may pass from one service to another.
 	names := slices.Sorted(maps.Keys(s.touched))
@@ -228,6 +236,8 @@ func (t *Table) planService(members []Member) (plan servicePlan) {
 		isServiceAddress := front.Protocol == 0
 		if isServiceAddress {
 			plan.addresses = append(plan.addresses, result.service)
+		} else {
+			result.winners = t.preferOwnGuests(result.winners)
 		}
 		for i, to := range result.winners {
 			plan.choices = append(plan.choices, Choice{Front: front, Index: i, Count: len(result.winners), To: to})
@@ -240,6 +250,19 @@ func (t *Table) planService(members []Member) (plan servicePlan) {
 		plan.replicas = append(plan.replicas, replica)
 	}
 	return plan
+}
+
+// preferOwnGuests returns the winners of a published port that run on this host, or else all. Only they can see the
+// addresses of this host's clients. Without root no guest sees them, and one node listens for all of its machine.
+func (t *Table) preferOwnGuests(winners []netip.AddrPort) []netip.AddrPort {
+	own := slices.DeleteFunc(slices.Clone(winners), func(to netip.AddrPort) bool {
+		member, _ := t.MemberAt(to.Addr())
+		return member.VM.GetNodeId() != t.self
+	})
+	if len(own) == 0 || !t.services.isRoot {
+		return winners
+	}
+	return own
 }
 
 // holdContests enters the members of one service at all their fronts. The replicas are not yet marked as chosen.

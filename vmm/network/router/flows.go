@@ -13,14 +13,17 @@ import (
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
-// A guest's own host translates its connections to services, so a live move takes the translations along. The source
-// exports them while the guest is paused. Both routers change nothing until their tables have the guest on the target,
-// because the move may still fail.
+// A guest's own host translates its connections to services, and those of its outside clients. So a live move takes
+// the translations along. The source exports them while the guest is paused. Both routers change nothing until their
+// tables have the guest on the target, because the move may still fail.
 
-// Flow is the translation of a TCP connection from a guest to a service.
+// Flow is the translation of a TCP connection from a guest to a service, or from outside to a published port.
 type Flow struct {
-	// The guest sends from Client to Service, and the replica receives from Source at Replica.
+	// The client sends from Client to Service, and the replica receives from Source at Replica.
 	Client, Service, Source, Replica netip.AddrPort
+	// Detour is set for an outside client, in mode ROOT. It is a port at the tunnel address of the host to which the client
+	// has connected, and replaces the client's address between that host and the guest's.
+	Detour netip.AddrPort
 	// State and Seconds are conntrack's state and timeout, in mode ROOT.
 	State   uint8
 	Seconds uint32
@@ -95,11 +98,12 @@ func (c *Client) ReceiveFlows(ctx context.Context, uid string, from Stream) erro
 	return nil
 }
 
-// callForFlows calls ExportFlows or ImportFlows. Without a router or without services there are no flows.
+// callForFlows calls ExportFlows or ImportFlows. Without a router, or without services and published ports, there are no flows.
 func (c *Client) callForFlows(ctx context.Context, method string, move Move) ([]Flow, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.router == nil || c.state.Table.Plan.Services.Len() == 0 {
+	plan := &c.state.Table.Plan
+	if c.router == nil || plan.Services.Len()+plan.Forwards.Len() == 0 {
 		return nil, nil
 	}
 	if err := c.router.call(ctx, method, move); err != nil {
@@ -133,9 +137,28 @@ func (s service) ImportFlows(move Move, status *Status) error {
 	return nil
 }
 
-// flowsOf keeps the flows that a VM can have opened. Another host could send any.
+// flowsOf keeps the flows that a VM can have opened or accepted. Another host could send any.
 func flowsOf(t *netplan.Table, uid string, all []Flow) []Flow {
-	return slices.DeleteFunc(all, func(f Flow) bool { return !canHaveOpened(t, uid, f) })
+	return slices.DeleteFunc(all, func(f Flow) bool {
+		if f.Detour.IsValid() {
+			return !canHaveAccepted(t, uid, f)
+		}
+		return !canHaveOpened(t, uid, f)
+	})
+}
+
+// canHaveAccepted checks the flow of an outside client. The VM's previous host can invent the client, as it could while it
+// had the VM. But it must not pose as a VM, or touch the connections of another one.
+func canHaveAccepted(t *netplan.Table, uid string, f Flow) bool {
+	guest, _ := t.MemberAt(f.Replica.Addr())
+	if self, _ := t.Self(); !self.Root || guest.VM.GetUid() != uid {
+		return false
+	}
+
+	client := f.Source.Addr()
+	isOneFamily := client.BitLen() == f.Replica.Addr().BitLen() && client.BitLen() == f.Detour.Addr().BitLen()
+	isOutside := client == f.Client.Addr() && client.IsGlobalUnicast() && !t.IsRouted(client)
+	return isOneFamily && isOutside && t.IsTunnelAddress(f.Detour.Addr())
 }
 
 func canHaveOpened(t *netplan.Table, uid string, f Flow) bool {

@@ -14,26 +14,48 @@ import (
 type AddressCmd struct {
 	Add    addressAddCmd    `cmd:"" help:"Add floating addresses. One host in the subnet holds each, and offers all published ports at it."`
 	List   addressListCmd   `cmd:"" aliases:"ls" help:"List floating addresses and their hosts."`
+	Update addressUpdateCmd `cmd:"" help:"Change the service that floating addresses follow."`
 	Delete addressDeleteCmd `cmd:"" aliases:"rm" help:"Delete floating addresses."`
 }
 
 type addressAddCmd struct {
 	Addresses []string `arg:"" name:"address" help:"Free IPv4 or IPv6 addresses in a subnet of the hosts, such as 192.168.1.50."`
+	Service   string   `placeholder:"[PROJECT/]NAME" help:"Keep the addresses on a host with a healthy replica of this service, which then sees its clients' addresses."`
 }
 
 func (c *addressAddCmd) Run(s *session.Session) error {
 	return s.ChangeAll(c.Addresses, nil, func(id, address string) (*session.Change, error) {
-		return addAddress(s, id, address)
+		added, err := s.API.Address.AddAddress(s.Context(), &blixardv1.AddAddressRequest{RequestId: id, Address: address, Service: c.Service})
+		if err != nil {
+			return nil, err
+		}
+		return awaitHolder(s, "add", added), nil
 	})
 }
 
-// addAddress adds an address, and returns a change that waits until a host holds it.
-func addAddress(s *session.Session, requestID, address string) (*session.Change, error) {
-	last, err := s.API.Address.AddAddress(s.Context(), &blixardv1.AddAddressRequest{RequestId: requestID, Address: address})
-	if err != nil {
-		return nil, err
+type addressUpdateCmd struct {
+	Addresses []string `arg:"" name:"address" help:"Floating addresses." predictor:"address"`
+	Service   string   `required:"" placeholder:"[PROJECT/]NAME" help:"Service whose healthy replicas the addresses follow, or none."`
+}
+
+func (c *addressUpdateCmd) Run(s *session.Session) error {
+	service := c.Service
+	if service == "none" {
+		service = ""
 	}
 
+	return s.ChangeAll(c.Addresses, nil, func(id, address string) (*session.Change, error) {
+		updated, err := s.API.Address.UpdateAddress(s.Context(), &blixardv1.UpdateAddressRequest{RequestId: id, Address: address, Service: service})
+		if err != nil {
+			return nil, err
+		}
+		return awaitHolder(s, "update", updated), nil
+	})
+}
+
+// awaitHolder returns a change that waits until a host holds an address. verb names the command.
+func awaitHolder(s *session.Session, verb string, last *blixardv1.Address) *session.Change {
+	address := last.GetAddress()
 	get := func() (*blixardv1.Address, error) {
 		return s.API.Address.GetAddress(s.Context(), &blixardv1.GetAddressRequest{Address: address})
 	}
@@ -41,7 +63,7 @@ func addAddress(s *session.Session, requestID, address string) (*session.Change,
 		if current.GetUid() != last.GetUid() {
 			return "", true, &failure.Failure{
 				Code: failure.ExitError,
-				What: "add " + address,
+				What: verb + " " + address,
 				Why:  session.GoneReason,
 				Next: "blixard address list",
 			}
@@ -55,8 +77,8 @@ func addAddress(s *session.Session, requestID, address string) (*session.Change,
 		return status.GetMessage(), status.GetPhase() == blixardv1.AddressPhase_ADDRESS_PHASE_HELD, nil
 	}
 
-	wait := session.NewWait("add "+address, "blixard address list", get, check)
-	return wait.Change(func(bool) output.Result { return output.Result{Message: last, Table: addressTable(last)} }), nil
+	wait := session.NewWait(verb+" "+address, "blixard address list", get, check)
+	return wait.Change(func(bool) output.Result { return output.Result{Message: last, Table: addressTable(last)} })
 }
 
 // withdrawAddress deletes an address at which another machine answers, and returns the refusal.
@@ -80,13 +102,14 @@ func withdrawAddress(s *session.Session, address *blixardv1.Address) error {
 }
 
 func addressTable(list ...*blixardv1.Address) output.Table {
-	table := output.Table{Head: []string{"ADDRESS", "PHASE", "NODE", "MOVED", "AGE", "MESSAGE"}}
+	table := output.Table{Head: []string{"ADDRESS", "PHASE", "NODE", "SERVICE", "MOVED", "AGE", "MESSAGE"}}
 	for _, address := range list {
 		status := address.GetStatus()
 		table.AddRow(address.GetAddress(),
 			address.GetAddress(),
 			output.CamelCase(status.GetPhase().String(), "ADDRESS_PHASE_"),
 			status.GetNode(),
+			address.GetService(),
 			output.Age(status.GetMoveTime()),
 			output.Age(address.GetCreateTime()),
 			status.GetMessage(),

@@ -1,0 +1,75 @@
+package rollout
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// noteClients reports which addresses each service with a published port sees of its outside clients.
+func (p *Plan) noteClients() {
+	if p.Options.Down || !p.HasChanges() {
+		return
+	}
+
+	for _, service := range p.Project.Services {
+		var ports []*blixardv1.PortForward
+		for _, nic := range service.Spec.NetworkInterfaces() {
+			ports = append(ports, reject(nic.Ports, isAtLoopback)...)
+		}
+		if len(ports) == 0 {
+			continue
+		}
+		if note := p.describeClients(service.Name, ports); note != "" {
+			p.Notes = append(p.Notes, note)
+		}
+	}
+}
+
+func isAtLoopback(port *blixardv1.PortForward) bool {
+	address, _ := netip.ParseAddr(port.Address)
+	return address.IsLoopback()
+}
+
+// describeClients returns "" for a single host with root, where a service sees all its clients, as in Docker.
+func (p *Plan) describeClients(name string, ports []*blixardv1.PortForward) string {
+	hostsIn := func(mode blixardv1.NetworkMode) int {
+		return len(filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetNetworkMode() == mode }))
+	}
+	withRoot := hostsIn(blixardv1.NetworkMode_NETWORK_MODE_ROOT)
+	withoutRoot := hostsIn(blixardv1.NetworkMode_NETWORK_MODE_ROOTLESS)
+	if withoutRoot == 0 && withRoot <= 1 {
+		return ""
+	}
+	if withRoot == 0 {
+		return name + " sees all clients with a private address of a host, because no host routes with root."
+	}
+
+	note := name + " sees the addresses of the clients that connect to a host where it runs; "
+	isPassedOn := slices.ContainsFunc(ports, func(port *blixardv1.PortForward) bool { return !port.HostMode })
+	if isPassedOn {
+		note += "other hosts replace them with a private address."
+	} else {
+		note += "other hosts refuse them."
+	}
+	if withoutRoot > 0 {
+		note += " Hosts without root pass all clients on with a private address."
+	}
+	return note + p.describeFollower(p.Project.Name+"/"+name)
+}
+
+// describeFollower returns a sentence about a floating address that follows a service, or could follow it, or "".
+func (p *Plan) describeFollower(service string) string {
+	following := func(service string) *blixardv1.Address {
+		return find(p.cluster.Addresses, func(a *blixardv1.Address) bool { return a.Service == service })
+	}
+	if follower := following(service); follower != nil {
+		return fmt.Sprintf(" The address %s follows it.", follower.Address)
+	}
+	if free := following(""); free != nil {
+		return fmt.Sprintf(" 'blixard address update %s --service %s' keeps that address where it runs.", free.Address, service)
+	}
+	return ""
+}

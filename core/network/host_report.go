@@ -54,6 +54,9 @@ func CleanReport(host *logv1.Node, report *logv1.HostNetwork, site Site) *logv1.
 			Protocol: cleanProtocol(conflict.GetProtocol()),
 		})
 	}
+	for _, path := range head(report.NarrowPaths, maxEntries) {
+		clean.NarrowPaths = append(clean.NarrowPaths, &logv1.NarrowPath{NodeId: path.GetNodeId(), Mtu: path.GetMtu() & 0xffff})
+	}
 	for _, floating := range head(report.Floating, maxEntries) {
 		clean.Floating = append(clean.Floating, &logv1.FloatingReport{
 			Uid:    cleanText(floating.GetUid(), maxShortText),

@@ -59,16 +59,27 @@ func portConflict(c *logv1.PortConflict) *blixardv1.PortConflict {
 
 // unreachablePeers returns the names of the hosts that n can't reach, although both respond to the cluster.
 func unreachablePeers(view *cluster.State, n *logv1.Node) (names []string) {
-	isReady := func(n *logv1.Node) bool {
-		return n.GetHost() != nil && nodePhase(n) == blixardv1.NodePhase_NODE_PHASE_READY
-	}
 	for _, id := range n.Host.Network.GetUnreachablePeers() {
-		if peer := view.Node(id); isReady(n) && isReady(peer) {
+		if peer := view.Node(id); isReadyHost(n) && isReadyHost(peer) {
 			names = append(names, peer.Name)
 		}
 	}
 	slices.Sort(names)
 	return names
+}
+
+// narrowPaths returns the paths from n to other hosts that drop large packets, if both ends respond to the cluster.
+func narrowPaths(view *cluster.State, n *logv1.Node) (list []*blixardv1.NarrowPath) {
+	for _, path := range n.Host.Network.GetNarrowPaths() {
+		if peer := view.Node(path.NodeId); isReadyHost(n) && isReadyHost(peer) {
+			list = append(list, &blixardv1.NarrowPath{Node: peer.Name, Mtu: path.Mtu})
+		}
+	}
+	return list
+}
+
+func isReadyHost(n *logv1.Node) bool {
+	return n.GetHost() != nil && nodePhase(n) == blixardv1.NodePhase_NODE_PHASE_READY
 }
 
 // NetworkDetails returns sentences for people about the networking of a node.

@@ -67,6 +67,7 @@ func addHostStatus(status *blixardv1.NodeStatus, view *cluster.State, node *logv
 	status.NetworkMode = blixardv1.NetworkMode(host.Network.GetMode())
 	status.TunnelPort = host.Network.GetPort()
 	status.UnreachablePeers = unreachablePeers(view, node)
+	status.NarrowPaths = narrowPaths(view, node)
 
 	status.Capacity = convertResources(facts.GetCapacity())
 	if status.Capacity != nil {

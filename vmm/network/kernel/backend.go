@@ -46,7 +46,8 @@ type Backend struct {
 	hasModule   func() bool
 	tunnel      *tunnel.Tunnel // nil while the node has no port
 	tunnelIndex int
-	mtu         int
+	mtu         int // of the interface
+	pathMTU     int // of the routes into the tunnel, if probes have found less than mtu; otherwise 0
 	detail      string
 	prober      tunnel.Prober
 
@@ -157,7 +158,7 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 
 	// The MTU is measured before every tenth repair, which applies it.
 	if b.checks%(10*repairInterval) == repairInterval {
-		b.mtu = tunnelMTU(plan)
+		b.mtu = tunnel.RouteMTU(plan)
 	}
 
 	conflictsErr := b.findConflicts(plan)
@@ -170,7 +171,7 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	report.PortConflicts = b.reportConflicts()
 
 	if b.tunnel != nil && b.echoes != nil {
-		report.UnreachablePeers = b.probePeers(plan)
+		b.probePeers(plan, report)
 	}
 	b.deleteStaleFlows(plan)
 
@@ -182,15 +183,21 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	return errors.Join(conflictsErr, reconcileErr, firewallErr, floatingErr)
 }
 
-// probePeers sends the echo requests that are due, and returns the ids of the peers that don't answer.
-func (b *Backend) probePeers(plan *netplan.Plan) (unreachable []uint64) {
-	due, unreachable := b.prober.NextRound(plan)
-	for _, peer := range due {
+// probePeers sends the echo requests that are due, and reports the results of earlier ones. The next reconcile applies the MTU.
+func (b *Backend) probePeers(plan *netplan.Plan, report *logv1.HostNetwork) {
+	round := b.prober.NextRound(plan, b.mtu)
+	for _, probe := range round.Probes {
 		// A failure counts as a miss.
 		_ = b.echoes.SetWriteDeadline(time.Now().Add(time.Millisecond))
-		_, _ = b.echoes.WriteToIP(echoRequest, &net.IPAddr{IP: peer.AsSlice()})
+		_, _ = b.echoes.WriteToIP(probe.Message(), &net.IPAddr{IP: probe.To.AsSlice()})
 	}
-	return unreachable
+
+	report.UnreachablePeers = round.Unreachable
+	report.NarrowPaths = round.Narrow
+	b.pathMTU = 0
+	if round.MTU < b.mtu {
+		b.pathMTU = round.MTU
+	}
 }
 
 // scope is how much a call of reconcile does.
@@ -300,7 +307,7 @@ func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, startOver boo
 		b.echoes = nil
 	}
 	if startOver { // the tunnel may have missed changes
-		b.mtu = tunnelMTU(&t.Plan)
+		b.mtu = tunnel.RouteMTU(&t.Plan)
 		if b.tunnel != nil {
 			b.tunnel.Reset()
 		}
@@ -458,14 +465,15 @@ func lanRanges(plan *netplan.Plan) []netip.Prefix {
 // wantedRoutes leads each network into the tunnel, and each guest of this host to its tap.
 func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 	wanted := routes{}
+	intoTunnel := nextHop{link: b.tunnelIndex, mtu: b.pathMTU}
 	for n := range plan.Networks.All() {
-		wanted[n.Prefix] = b.tunnelIndex
-		wanted[n.Prefix6] = b.tunnelIndex
+		wanted[n.Prefix] = intoTunnel
+		wanted[n.Prefix6] = intoTunnel
 	}
 	for name, g := range b.guests() {
 		if t := b.taps[name]; t.ready {
-			wanted[only(g.Address)] = t.index
-			wanted[only(g.Address6)] = t.index
+			wanted[only(g.Address)] = nextHop{link: t.index}
+			wanted[only(g.Address6)] = nextHop{link: t.index}
 		}
 	}
 	return wanted

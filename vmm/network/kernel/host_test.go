@@ -5,13 +5,16 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // These tests show that the host stays as it was, and that other software on it keeps working.
@@ -199,6 +202,49 @@ func TestSmallerMTU(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestPathThatSilentlyDropsLargePackets(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	w := newWorld(t, 2)
+	for _, h := range w.hosts {
+		h.SendSinglePackets()
+	}
+	awaitReports := func(want ...uint32) {
+		t.Helper()
+		for _, h := range w.hosts {
+			w.eventually("the report of narrow paths", func() error {
+				got := h.report.Load().GetNarrowPaths()
+				if !slices.EqualFunc(got, want, func(path *logv1.NarrowPath, mtu uint32) bool { return path.Mtu == mtu }) {
+					return fmt.Errorf("host %d has %v, want %v", h.id, got, want)
+				}
+				return nil
+			})
+		}
+	}
+	a := w.hosts[0].addGuest("a", "default")
+	b := w.hosts[1].addGuest("b", "default")
+	w.push()
+	open := []net.Conn{w.connect(a.Namespace, at(b.Address, 7)), w.connect(a.Namespace, at(b.Address6, 7))}
+
+	w.lan.Narrow(2, 1400)
+	awaitReports(1388)
+	w.echoes(open...)
+	for _, to := range b.addresses() {
+		w.eventually("a large datagram", func() error { return sendLarge(a, to) })
+	}
+
+	w.lan.Narrow(2, 1500)
+	awaitReports()
+
+	// The advice for a path that is too narrow.
+	w.lan.Narrow(2, 1300)
+	awaitReports(0)
+	for _, h := range w.hosts {
+		h.Run("ip link set eth0 mtu 1280")
+	}
+	awaitReports()
+	w.echoes(open...)
 }
 
 func sendLarge(from *guest, to string) (err error) {

@@ -170,11 +170,8 @@ const statusDNAT = 1 << 5
 
 const tcpFlagSYN = 1 << 1
 
-// The types of ICMP messages (RFC 792).
-const (
-	icmpEchoReply   = 0
-	icmpEchoRequest = 8
-)
+// icmpEchoRequest is the type of an ICMP message (RFC 792).
+const icmpEchoRequest = 8
 
 // Conditions. "Inside" is a tap or the tunnel.
 var (

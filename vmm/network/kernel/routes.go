@@ -20,8 +20,13 @@ const (
 	rulePriority = 4946
 )
 
-// routes has the index of the interface for each destination.
-type routes map[netip.Prefix]int
+// routes has the way to each destination.
+type routes map[netip.Prefix]nextHop
+
+type nextHop struct {
+	link int // the index of an interface
+	mtu  int // 0: that of the interface
+}
 
 func routeFamilies() []int {
 	if hasIPv6() {
@@ -38,7 +43,7 @@ func listRoutes() (routes, error) {
 	found := routes{}
 	for _, r := range list {
 		if r.Dst != nil {
-			found[prefixOf(r.Dst)] = r.LinkIndex
+			found[prefixOf(r.Dst)] = nextHop{link: r.LinkIndex, mtu: r.MTU}
 		}
 	}
 	return found, err
@@ -47,19 +52,19 @@ func listRoutes() (routes, error) {
 // change makes the kernel's routes, which r mirrors, equal to wanted. The host sends to IPv4 destinations from source.
 func (r routes) change(wanted routes, source netip.Addr) error {
 	var errs []error
-	for destination, index := range wanted {
-		if r[destination] == index {
+	for destination, hop := range wanted {
+		if r[destination] == hop {
 			continue
 		}
 		if destination.Addr().Is6() && !hasIPv6() {
 			continue
 		}
 
-		if err := replaceRoute(destination, index, source); err != nil {
+		if err := replaceRoute(destination, hop, source); err != nil {
 			errs = append(errs, fmt.Errorf("add the route to %v: %w", destination, err))
 			continue
 		}
-		r[destination] = index
+		r[destination] = hop
 	}
 
 	for destination := range r {
@@ -75,13 +80,14 @@ func (r routes) change(wanted routes, source netip.Addr) error {
 	return errors.Join(errs...)
 }
 
-// replaceRoute leads a destination to the interface with an index.
-func replaceRoute(destination netip.Prefix, index int, source netip.Addr) error {
+func replaceRoute(destination netip.Prefix, hop nextHop, source netip.Addr) error {
 	route := &netlink.Route{
 		Table:     routeTable,
 		Dst:       ipNet(destination),
-		LinkIndex: index,
-		Protocol:  unix.RTPROT_KERNEL, // see setRule
+		LinkIndex: hop.link,
+		MTU:       hop.mtu,
+		MTULock:   hop.mtu != 0 && destination.Addr().Is6(), // otherwise it does not apply to forwarded packets
+		Protocol:  unix.RTPROT_KERNEL,                       // see setRule
 	}
 	if destination.Addr().Is4() {
 		route.Src = source.AsSlice()

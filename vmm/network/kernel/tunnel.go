@@ -4,14 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/tun"
 
-	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/network/tunnel"
@@ -20,9 +18,6 @@ import (
 // tunnelName is the interface of the tunnel. The alias is the directory of its router, which marks the network
 // namespace as taken.
 const tunnelName = links.Prefix + "0"
-
-// minMTU is the least that IPv6 requires. On a smaller path, WireGuard's packets are fragmented.
-const minMTU = 1280
 
 // updateTunnelLink creates the tunnel's interface, and opens WireGuard on it if the node has a port. Without one,
 // the interface is a TUN device without a reader, because the kernel's WireGuard would listen on a random port.
@@ -154,69 +149,31 @@ func (b *Backend) deleteOldAddresses(link netlink.Link) error {
 	return err
 }
 
-// tunnelMTU returns the largest packet that reaches each peer without fragments, as far as the host's routes show.
-func tunnelMTU(plan *netplan.Plan) int {
-	mtu := boot.RoutedMTU
-	linkMTUs := map[int]int{} // by index, so that each link is looked up once
-	for peer := range plan.Peers.All() {
-		if !peer.Endpoint.IsValid() {
-			continue
-		}
-		address := peer.Endpoint.Addr()
-		if outer, known := routeMTU(address, linkMTUs); known {
-			mtu = min(mtu, outer-tunnelOverhead(address))
-		}
-	}
-	return max(mtu, minMTU)
-}
-
-// routeMTU returns the MTU of the route to an address, or else that of the route's link. linkMTUs is a cache.
-func routeMTU(to netip.Addr, linkMTUs map[int]int) (mtu int, known bool) {
-	found, err := netlink.RouteGet(to.AsSlice())
-	if err != nil || len(found) == 0 {
-		return 0, false
-	}
-	route := found[0]
-
-	if linkMTUs[route.LinkIndex] == 0 {
-		link, err := netlink.LinkByIndex(route.LinkIndex)
-		if err != nil {
-			return 0, false
-		}
-		linkMTUs[route.LinkIndex] = link.Attrs().MTU
-	}
-
-	if route.MTU != 0 {
-		return route.MTU, true
-	}
-	return linkMTUs[route.LinkIndex], true
-}
-
-// tunnelOverhead returns the bytes that the tunnel adds to a packet for a peer at an address.
-func tunnelOverhead(peer netip.Addr) int {
-	const (
-		ipv4Header      = 20
-		ipv6Header      = 40
-		udpHeader       = 8
-		wireGuardHeader = 32
-	)
-	if peer.Is6() {
-		return ipv6Header + udpHeader + wireGuardHeader
-	}
-	return ipv4Header + udpHeader + wireGuardHeader
-}
-
-// echoRequest is an ICMP message with its checksum.
-var echoRequest = []byte{icmpEchoRequest, 0, 0xf7, 0xff, 0, 0, 0, 0}
-
 // listenForEchoes opens the socket of the prober, and passes the replies to it until the socket is closed.
 func (b *Backend) listenForEchoes() (*net.IPConn, error) {
 	socket, err := net.ListenIP("ip4:icmp", &net.IPAddr{IP: b.self.Address.AsSlice()})
 	if err != nil {
 		return nil, fmt.Errorf("open a socket for probes: %w", err)
 	}
+	if err := ignoreRouteMTU(socket); err != nil {
+		return nil, fmt.Errorf("open a socket for probes: %w", errors.Join(err, socket.Close()))
+	}
 	go b.readEchoes(socket)
 	return socket, nil
+}
+
+// ignoreRouteMTU lets a socket send whole packets up to the MTU of the interface, so that probes find a path that has widened.
+func ignoreRouteMTU(socket *net.IPConn) error {
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return err
+	}
+
+	var setErr error
+	err = raw.Control(func(fd uintptr) {
+		setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
+	})
+	return errors.Join(err, setErr)
 }
 
 func (b *Backend) readEchoes(socket *net.IPConn) {
@@ -226,11 +183,8 @@ func (b *Backend) readEchoes(socket *net.IPConn) {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil || n == 0 {
-			continue
-		}
-		if message[0] == icmpEchoReply {
-			b.prober.Answered(addressOf(from.IP))
+		if err == nil {
+			b.prober.Receive(addressOf(from.IP), message[:n])
 		}
 	}
 }

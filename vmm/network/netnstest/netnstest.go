@@ -167,3 +167,16 @@ func (l LAN) Plug(number int) {
 	l.t.Helper()
 	l.Run("ip link set port%d master switch", number)
 }
+
+// Narrow makes the switch drop the packets from and to a machine that exceed a size in bytes, without an ICMP error.
+func (l LAN) Narrow(number, size int) {
+	l.t.Helper()
+	const vlanTag = 4 // a port accepts that much more than its MTU
+	l.Run("ip link set port%d mtu %d", number, size-vlanTag)
+}
+
+// SendSinglePackets turns off the segmentation offload of a machine of a LAN, with which packets pass any MTU.
+func (n *Namespace) SendSinglePackets() {
+	n.t.Helper()
+	n.Run("ip link set eth0 gso_max_segs 1")
+}

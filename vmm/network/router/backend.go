@@ -14,7 +14,7 @@ type Backend interface {
 	// so Check must repair what has failed.
 	Update(s State) error
 	// Check is called each second, after the first Update. Check repairs what differs from s, and sets the fields
-	// detail, unreachable_peers, port_conflicts, floating and firewall of the report.
+	// detail, unreachable_peers, narrow_paths, port_conflicts, floating and firewall of the report.
 	Check(s State, report *logv1.HostNetwork) error
 	// Leave removes everything that this or an earlier router has set up. The process ends afterwards.
 	Leave() error

@@ -267,6 +267,7 @@ func (c *Client) readStatus(report *logv1.HostNetwork) error {
 	decodeErr := proto.Unmarshal(status.Report, report)
 	if !c.allHostsRoute() { // this router remains from earlier VMs, and a newer host has none that could answer
 		report.UnreachablePeers = nil
+		report.NarrowPaths = nil
 	}
 
 	if status.Problem != "" {

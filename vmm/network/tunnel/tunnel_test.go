@@ -104,16 +104,7 @@ func TestProberReportsOnlySilentPeers(t *testing.T) {
 	table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{peerRow(1, 1, 1), peerRow(2, 1, 1), peerRow(3, 1, 1)}})
 	var p Prober
 	rounds := func(n int, answers func(netip.Addr) bool) (unreachable []uint64) {
-		for range n {
-			var due []netip.Addr
-			due, unreachable = p.NextRound(&table.Plan)
-			for _, a := range due {
-				if answers(a) {
-					p.Answered(a)
-				}
-			}
-		}
-		return unreachable
+		return probeFor(&p, table, n, func(probe Probe) bool { return answers(probe.To) }).Unreachable
 	}
 	others := func(a netip.Addr) bool { return a != silent }
 	if got := rounds(maxMisses, others); got != nil {
@@ -124,5 +115,50 @@ func TestProberReportsOnlySilentPeers(t *testing.T) {
 	}
 	if got := rounds(minInterval+1, func(netip.Addr) bool { return true }); got != nil {
 		t.Errorf("%v are still unreachable", got)
+	}
+}
+
+// probeFor returns the last of some rounds, in which the probes that arrive are answered.
+func probeFor(p *Prober, table *netplan.Table, rounds int, arrives func(Probe) bool) (last Round) {
+	for range rounds {
+		last = p.NextRound(&table.Plan, 1420)
+		for _, probe := range last.Probes {
+			if arrives(probe) {
+				reply := probe.Message()
+				reply[0] = 0 // the type
+				p.Receive(probe.To, reply)
+			}
+		}
+	}
+	return last
+}
+
+func TestProberFollowsMTUOfPath(t *testing.T) {
+	table := netplan.NewTable(1)
+	table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{peerRow(1, 1, 1), peerRow(2, 1, 1)}})
+	const settled = minInterval + maxMisses + 1
+
+	var p Prober
+	for _, step := range []struct {
+		name            string
+		carries, rounds int
+		wantMTU         int
+		wantReported    []uint32
+	}{
+		{"a short loss of large packets changes nothing", 100, searchRounds - 1, 1420, nil},
+		{"a wide path", 1500, settled, 1420, nil},
+		{"the path narrows", 1400, settled, 1328, []uint32{1388}},
+		{"the path is too narrow for IPv6", 1300, settled, 1420, []uint32{0}},
+		{"the path widens", 1450, settled, 1376, []uint32{1436}},
+		{"the peer is lost", 0, settled, 1420, nil},
+	} {
+		got := probeFor(&p, table, step.rounds, func(probe Probe) bool { return probe.Size+overhead(probe.To) <= step.carries })
+		var reported []uint32
+		for _, narrow := range got.Narrow {
+			reported = append(reported, narrow.Mtu)
+		}
+		if got.MTU != step.wantMTU || !slices.Equal(reported, step.wantReported) {
+			t.Errorf("%s: the MTU is %d, and %v is reported; want %d and %v", step.name, got.MTU, reported, step.wantMTU, step.wantReported)
+		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 
@@ -39,6 +40,9 @@ type Backend struct {
 	translations *translations
 	leaving      sync.Map // its keys are the *outboundFlow that have a socket of the host
 	blocksLAN    bool     // at the last Update
+
+	routeMTU   int       // the ceiling for probes
+	routeMTUAt time.Time // when it was measured
 
 	links       map[router.Attachment]*link
 	nameServers map[netip.Addr]context.CancelFunc // by gateway
@@ -108,6 +112,9 @@ func (b *Backend) Update(s router.State) error {
 	b.local.Store(b.newLocalView(s))
 	b.endForbiddenFlows(&s.Table.Plan)
 
+	if s.Table.Plan.Peers.Changed() {
+		b.routeMTUAt = time.Time{}
+	}
 	if s.Table.Plan.Forwards.Changed() {
 		b.ports.update(b.ctx, s.Table)
 	}
@@ -155,14 +162,7 @@ func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	err := errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
 
-	var due []netip.Addr
-	due, report.UnreachablePeers = b.prober.NextRound(&s.Table.Plan)
-	for _, peer := range due {
-		if self := b.local.Load().self.Address; self.IsValid() {
-			b.tun.send(echoRequest(self, peer))
-		}
-	}
-
+	b.probePeers(&s.Table.Plan, report)
 	b.translations.expire(s.Table, b.local.Load())
 	report.PortConflicts = b.ports.check(b.ctx, s.Table)
 	return err

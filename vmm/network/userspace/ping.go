@@ -81,8 +81,3 @@ func (p packet) echoReply() []byte {
 	body := p.payload[4:] // after the type, the code and the checksum
 	return gateway.ICMPPacket(p.to, p.from, kind, body)
 }
-
-// echoRequest returns an IPv4 packet that probes another host.
-func echoRequest(from, to netip.Addr) []byte {
-	return gateway.ICMPPacket(from, to, byte(header.ICMPv4Echo), make([]byte, 4))
-}

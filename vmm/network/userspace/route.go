@@ -104,6 +104,11 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 // routePacket passes on a packet of a guest. sender is the interface that has sent it, and source is the interface of
 // the same VM that has its source address.
 func (b *Backend) routePacket(view *localView, sender, source *attachedGuest, p packet) {
+	if b.exceedsTunnel(p) && b.mayEnterTunnel(view, p) {
+		sender.link.send(sender.Frame(b.tooBig(p)))
+		return
+	}
+
 	network := b.networkOf(p.to)
 	if network == source.Network {
 		b.translations.bypass(p)
@@ -121,7 +126,7 @@ func (b *Backend) routePacket(view *localView, sender, source *attachedGuest, p 
 	switch {
 	case view.peers[p.to]: // another host gets only the replies of published ports
 		if source.publishes(p, sourcePort) {
-			b.tun.send(p.data)
+			b.sendToPeer(p)
 		}
 	case !p.isEchoRequest():
 		b.stack.inject(p.data)
@@ -143,7 +148,7 @@ func (b *Backend) routeFromTunnel(data []byte) {
 	if view.isSelf(p.to) {
 		switch {
 		case p.isEchoReply():
-			b.prober.Answered(p.from)
+			b.prober.Receive(p.from, p.payload)
 		case p.isEchoRequest() && view.peers[p.from]:
 			b.tun.send(p.echoReply())
 		default:
@@ -164,9 +169,17 @@ func (b *Backend) routeFromTunnel(data []byte) {
 
 // routeFromStack handles a packet of the stack.
 func (b *Backend) routeFromStack(data []byte) {
-	if p, valid := parsePacket(data); valid {
-		b.deliver(b.local.Load(), p)
+	view := b.local.Load()
+	p, valid := parsePacket(data)
+	if !valid {
+		return
 	}
+
+	if b.exceedsTunnel(p) && b.mayEnterTunnel(view, p) { // of a connection that is older than the MTU
+		b.stack.inject(b.tooBig(p))
+		return
+	}
+	b.deliver(view, p)
 }
 
 // deliver passes a packet to the guest or the host that has its destination. The tunnel drops all other packets.
@@ -175,7 +188,7 @@ func (b *Backend) deliver(view *localView, p packet) {
 		b.translations.toClient(&p)
 		g.link.send(g.Frame(p.data))
 	} else {
-		b.tun.send(p.data)
+		b.sendToPeer(p)
 	}
 }
 

@@ -3,6 +3,7 @@ package userspace
 import (
 	"bytes"
 	"os"
+	"sync/atomic"
 
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/tun"
@@ -15,12 +16,16 @@ type tunDevice struct {
 	out     chan []byte
 	receive func(packet []byte) // must not keep the packet
 	events  chan tun.Event      // has none, and is closed with the device
+	// pathMTU is the largest packet that reaches all peers, in bytes.
+	pathMTU atomic.Int32
 }
 
 var _ tun.Device = (*tunDevice)(nil)
 
 func newTunDevice(receive func([]byte)) *tunDevice {
-	return &tunDevice{out: make(chan []byte, queueLength), receive: receive, events: make(chan tun.Event)}
+	d := &tunDevice{out: make(chan []byte, queueLength), receive: receive, events: make(chan tun.Event)}
+	d.pathMTU.Store(boot.RoutedMTU)
+	return d
 }
 
 // send queues a copy of a packet for the other hosts, unless the queue is full.

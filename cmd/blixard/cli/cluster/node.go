@@ -43,6 +43,7 @@ func (c *nodeListCmd) Run(s *session.Session) error {
 	}
 	tab := nodeTable(all.GetNodes()...)
 	tab.Notes = append(tab.Notes, unreachablePairs(all.GetNodes()...)...)
+	tab.Notes = append(tab.Notes, narrowPairs(all.GetNodes()...)...)
 	tab.Notes = append(tab.Notes, unacceptedAddresses(all.GetNodes()...)...)
 	return s.Print(all, tab)
 }
@@ -63,6 +64,30 @@ func unreachablePairs(nodes ...*blixardv1.Node) (notes []string) {
 		if len(peers) > 0 {
 			notes = append(notes, fmt.Sprintf("%s can't reach %s: allow UDP between them (port %d on %[1]s), so that their VMs reach each other",
 				node.Name, strings.Join(peers, ", "), node.Status.TunnelPort))
+		}
+	}
+	return notes
+}
+
+// narrowPairs returns a line for each pair of hosts between which the network silently drops large packets.
+func narrowPairs(nodes ...*blixardv1.Node) (notes []string) {
+	type finding struct {
+		from, to string
+		mtu      uint32
+	}
+	isNamed := map[finding]bool{}
+	for _, node := range nodes {
+		for _, path := range node.GetStatus().GetNarrowPaths() {
+			if isNamed[finding{from: path.Node, to: node.Name, mtu: path.Mtu}] {
+				continue
+			}
+			isNamed[finding{from: node.Name, to: path.Node, mtu: path.Mtu}] = true
+
+			effect := fmt.Sprintf("VMs send smaller ones, but copies and images can hang: set the MTU of both hosts to %d", path.Mtu)
+			if path.Mtu == 0 {
+				effect = "connections of VMs hang: set the MTU of both hosts to 1280 or less, and let fragments pass"
+			}
+			notes = append(notes, fmt.Sprintf("large packets between %s and %s are lost; %s", node.Name, path.Node, effect))
 		}
 	}
 	return notes
@@ -116,7 +141,7 @@ func nodeDetails(node *blixardv1.Node) output.Table {
 	if labels := output.Labels(node.GetLabels()); labels != "" {
 		table.Notes = append(table.Notes, "labels: "+labels)
 	}
-	table.Notes = slices.Concat(table.Notes, drainNotes(node), unacceptedAddresses(node), unreachablePairs(node), node.GetStatus().GetDetails())
+	table.Notes = slices.Concat(table.Notes, drainNotes(node), unacceptedAddresses(node), unreachablePairs(node), narrowPairs(node), node.GetStatus().GetDetails())
 	return table
 }
 

@@ -78,6 +78,8 @@ func checkNetworkKind(spec *logv1.NetworkSpec) *logv1.Error {
 		return text.Invalid("spec.cidr6", text.Range6IsChosen)
 	case isBridge && spec.Internal:
 		return text.Invalid("spec.internal", text.RoutedNetworkOnly)
+	case isBridge && spec.Ipv6:
+		return text.Invalid("spec.ipv6", text.RoutedNetworkOnly)
 	case isBridge && hasHostPorts:
 		return text.Invalid("spec.host_ports", text.RoutedNetworkOnly)
 	case spec.GetInternal() && hasHostPorts:

@@ -26,6 +26,7 @@ func Network(n *logv1.ClusterNetwork, size, used uint32) *blixardv1.Network {
 			Bridge:    s.GetBridge(),
 			Dns:       s.GetDns(),
 			Internal:  s.GetInternal(),
+			Ipv6:      s.GetIpv6(),
 			HostPorts: Each(s.GetHostPorts(), portRange),
 		},
 		Status: &blixardv1.NetworkStatus{AddressCount: size, UsedAddresses: used, Cidr6: s.GetCidr6()},
@@ -40,6 +41,7 @@ func NetworkSpecRecord(s *blixardv1.NetworkSpec) *logv1.NetworkSpec {
 		Bridge:    s.GetBridge(),
 		Dns:       s.GetDns(),
 		Internal:  s.GetInternal(),
+		Ipv6:      s.GetIpv6(),
 		HostPorts: Each(s.GetHostPorts(), PortRangeRecord),
 	}
 }

@@ -225,6 +225,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		return network.Name == op.Name &&
 			isAsRequested(network.Spec.Cidr, op.Spec.GetCidr()) &&
 			network.Spec.Bridge == op.Spec.GetBridge() &&
+			network.Spec.Ipv6 == op.Spec.GetIpv6() &&
 			network.Spec.Internal == op.Spec.GetInternal()
 	case *logv1.AllowHostPortsOp:
 		return op.Remove || allowsHostPorts(network, op.Ports)

@@ -300,7 +300,7 @@ func expectedPlan(state *cluster.State, self uint64) entries {
 	for network := range state.Networks {
 		spec := network.Spec
 		if spec.Bridge == "" {
-			lines.add("network", network.Name, spec.Cidr, spec.Cidr6, spec.Internal)
+			lines.add("network", network.Name, spec.Cidr, spec.Cidr6, spec.Internal, spec.Ipv6)
 		}
 		for _, ports := range spec.HostPorts {
 			lines.add("host ports", network.Name, ports.Port, ports.Port+ports.Count-1, ports.Protocol == blixardv1.Protocol_PROTOCOL_UDP)
@@ -333,7 +333,7 @@ func describePlan(plan *netplan.Plan) entries {
 	lines.add("setting block_lan", plan.BlockLAN)
 	lines.add("claimed address", plan.Nodes.Has(claimedAddress))
 	for network := range plan.Networks.All() {
-		lines.add("network", network.Name, network.Prefix, network.Prefix6, network.Internal)
+		lines.add("network", network.Name, network.Prefix, network.Prefix6, network.Internal, network.NamesHaveIPv6)
 	}
 	for ports := range plan.HostPorts.All() {
 		lines.add("host ports", ports.Network, ports.First, ports.Last, ports.Protocol == netplan.UDP)

@@ -36,6 +36,7 @@ func (v *vm) watchInstance() {
 	v.watchExit(ctx)
 	v.watchMemory(ctx)
 	v.watchSuspension(ctx)
+	v.h.workers.Go(func() { v.watchSockets(ctx) })
 	v.followContainers()
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/guestconn"
+	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/userspace"
 )
 
@@ -35,8 +36,7 @@ func (h *Host) startProbe(a vmm.Action) {
 func (h *Host) runProbe(action vmm.Action) {
 	uid := action.Instance.UID
 	if action.Inspect {
-		done := h.agents.Inspect(h.ctx, action, h.paths.runOf(uid))
-		h.sendObservation(vmm.Observed{Done: []vmm.Done{done}})
+		h.sendObservation(vmm.Observed{Done: []vmm.Done{h.inspect(action)}})
 		return
 	}
 
@@ -50,6 +50,11 @@ func (h *Host) runProbe(action vmm.Action) {
 	stall := meter.stopAndMeasure()
 	if h.ctx.Err() != nil {
 		return // the host is closing
+	}
+
+	// A healthy replica gets clients at once, so the router must know its sockets first.
+	if err == nil && h.router.Publishers(uid)[action.Container] == router.NoListener {
+		_, _ = h.listSockets(h.ctx, uid, action.Container) // watchSockets repeats it
 	}
 
 	done := vmm.Done{Action: action.ID, UID: uid}

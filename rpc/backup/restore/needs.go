@@ -66,6 +66,7 @@ func (p *plan) needNetwork(saved *logv1.ClusterNetwork) {
 	case p.hasOwnNetworks():
 		network.Name = p.nameFor(saved.Name)
 		network.Spec.Internal = p.req.Isolated || saved.Spec.GetInternal()
+		network.Spec.Ipv6 = saved.Spec.GetIpv6()
 	case p.state.Network(saved.Name) != nil:
 		return
 	case saved.Spec != nil:

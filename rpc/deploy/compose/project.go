@@ -137,15 +137,11 @@ func (s scope) convertNetwork(network types.NetworkConfig) *specfile.Network {
 		"create the network with 'blixard network create --bridge', and mark it as external", "bridge", "overlay")
 	s.allow(s.at("ipam", "driver"), network.Ipam.Driver, removeKey, "default")
 
-	const hasBoth = "each network has IPv4 and IPv6"
 	if network.EnableIPv4 != nil && !*network.EnableIPv4 {
-		s.noteNoEffect(s.at("enable_ipv4"), hasBoth)
-	}
-	if network.EnableIPv6 != nil && !*network.EnableIPv6 {
-		s.noteNoEffect(s.at("enable_ipv6"), hasBoth)
+		s.noteNoEffect(s.at("enable_ipv4"), "each network has IPv4")
 	}
 
-	spec := &blixardv1.NetworkSpec{Internal: network.Internal}
+	spec := &blixardv1.NetworkSpec{Internal: network.Internal, Ipv6: network.EnableIPv6 != nil && *network.EnableIPv6}
 	for i, pool := range network.Ipam.Config {
 		spec.Cidr = pool.Subnet
 		spec.Gateway = pool.Gateway

@@ -160,7 +160,7 @@ func hasSettings(old, wanted *blixardv1.NetworkSpec) bool {
 	if old.GetInternal() != wanted.GetInternal() || old.GetBridge() != wanted.GetBridge() {
 		return false
 	}
-	if !slices.Equal(old.GetDns(), wanted.GetDns()) {
+	if !slices.Equal(old.GetDns(), wanted.GetDns()) || old.GetIpv6() != wanted.GetIpv6() {
 		return false
 	}
 

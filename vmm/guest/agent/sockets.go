@@ -16,6 +16,9 @@ type Sockets struct {
 	Listening []uint16 `json:"listening,omitempty"`
 	// Connections is the number of their TCP connections that may still carry a request or its answer.
 	Connections int `json:"connections,omitempty"`
+	// TCP and UDP have the ports at which a program listens. The value is set if it also or only listens for IPv6.
+	TCP map[uint16]bool `json:"tcp,omitempty"`
+	UDP map[uint16]bool `json:"udp,omitempty"`
 }
 
 // ListSockets returns the servers in the guest.
@@ -32,7 +35,7 @@ const (
 	stateListen   = "0A"
 )
 
-// maxListening limits Sockets.Listening.
+// maxListening limits each list of ports in Sockets.
 const maxListening = 256
 
 // A UDP socket with one of these ports belongs to a client.
@@ -44,18 +47,21 @@ const (
 
 // socket is a line of a table in /proc/net.
 type socket struct {
-	port  uint16 // the local one
-	state string
+	port   uint16 // the local one
+	state  string
+	isIPv6 bool
 }
 
 // readSockets returns the servers in a directory such as /proc/net.
 func readSockets(root fs.FS) Sockets {
+	servers := Sockets{TCP: map[uint16]bool{}, UDP: map[uint16]bool{}}
 	listening := map[uint16]bool{}
 	connections := map[uint16]int{}
 	for _, tcp := range readTables(root, "tcp", "tcp6") {
 		switch tcp.state {
 		case stateListen:
 			listening[tcp.port] = true
+			tcp.addTo(servers.TCP)
 		case stateFinWait2, stateTimeWait, stateClosed:
 		// The guest has sent everything.
 		default:
@@ -64,13 +70,17 @@ func readSockets(root fs.FS) Sockets {
 	}
 
 	for _, udp := range readTables(root, "udp", "udp6") {
-		if udp.state == stateClosed && !isClientPort(udp.port) {
+		if udp.state != stateClosed {
+			continue
+		}
+		udp.addTo(servers.UDP)
+		if !isClientPort(udp.port) {
 			listening[udp.port] = true
 		}
 	}
 
 	// The connections on other ports are those that the guest has opened as a client.
-	servers := Sockets{Listening: slices.Sorted(maps.Keys(listening))}
+	servers.Listening = slices.Sorted(maps.Keys(listening))
 	for _, port := range servers.Listening {
 		servers.Connections += connections[port]
 	}
@@ -78,6 +88,14 @@ func readSockets(root fs.FS) Sockets {
 		servers.Listening = servers.Listening[:maxListening]
 	}
 	return servers
+}
+
+// addTo enters a listening socket into Sockets.TCP or Sockets.UDP.
+func (s socket) addTo(ports map[uint16]bool) {
+	hasIPv6, isListed := ports[s.port]
+	if isListed || len(ports) < maxListening {
+		ports[s.port] = hasIPv6 || s.isIPv6
+	}
 }
 
 func isClientPort(udpPort uint16) bool {
@@ -120,17 +138,19 @@ func parseSocket(line string) (socket, bool) {
 	if port == 0 || isLoopback(address) {
 		return socket{}, false
 	}
-	return socket{port: uint16(port), state: strings.Clone(fields[stateField])}, true
+	isIPv6 := len(strings.TrimPrefix(address, ipv4MappedPrefix)) > ipv4Digits
+	return socket{port: uint16(port), state: strings.Clone(fields[stateField]), isIPv6: isIPv6}, true
 }
 
-// isLoopback reports whether an address in /proc/net is in 127.0.0.0/8, or is ::1. Addresses consist of
-// little-endian words in hex.
+// The addresses in /proc/net consist of little-endian words in hex.
+const (
+	ipv6Loopback     = "00000000000000000000000001000000"
+	ipv4MappedPrefix = "0000000000000000FFFF0000"
+	ipv4Digits       = 8
+)
+
+// isLoopback reports whether an address in /proc/net is in 127.0.0.0/8, or is ::1.
 func isLoopback(address string) bool {
-	const (
-		ipv6Loopback     = "00000000000000000000000001000000"
-		ipv4MappedPrefix = "0000000000000000FFFF0000"
-		ipv4Digits       = 8
-	)
 	if address == ipv6Loopback {
 		return true
 	}

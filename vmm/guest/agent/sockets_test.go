@@ -19,7 +19,13 @@ func TestSocketsHaveOnlyServersThatOthersReach(t *testing.T) {
 			4: 0000000000000000FFFF00000100007F:0050 - 01 loopback`)},
 		"udp": {Data: []byte("0: 00000000:0035 - 07\n1: 00000000:0044 - 07\n2: 00000000:9C40 - 07")},
 	})
-	if want := (Sockets{Listening: []uint16{53, 80}, Connections: 2}); !reflect.DeepEqual(got, want) {
+	want := Sockets{
+		Listening:   []uint16{53, 80},
+		Connections: 2,
+		TCP:         map[uint16]bool{80: true},
+		UDP:         map[uint16]bool{53: false, 68: false, 40000: false},
+	}
+	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

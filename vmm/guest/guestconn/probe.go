@@ -11,7 +11,6 @@ import (
 	"syscall"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -41,21 +40,16 @@ func (a *Agents) CheckHealth(ctx context.Context, health *blixardv1.Health, run,
 	return fmt.Errorf("this version does not support the probe %T: %w", health.GetProbe(), errHostSide)
 }
 
-// Inspect executes a Probe with Inspect, for the VM in a run directory.
-func (a *Agents) Inspect(ctx context.Context, action vmm.Action, run string) vmm.Done {
+// ListSockets returns the servers in the VM with a run directory. container is empty for a whole VM.
+func (a *Agents) ListSockets(ctx context.Context, run, container string) (sockets agent.Sockets, err error) {
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
 
-	done := vmm.Done{Action: action.ID, UID: action.Instance.UID}
-	err := a.WithConn(ctx, run, func(c *agent.Client) error {
-		sockets, err := c.Container(action.Container).ListSockets(ctx)
-		done.Sockets = vmm.Sockets(sockets)
+	err = a.WithConn(ctx, run, func(c *agent.Client) (err error) {
+		sockets, err = c.Container(container).ListSockets(ctx)
 		return err
 	})
-	if err != nil {
-		done.Err = err.Error()
-	}
-	return done
+	return sockets, err
 }
 
 // ErrNoCommand marks a check whose command the agent has not started, perhaps because the guest still boots.

@@ -82,8 +82,10 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 	return nil, exists
 }
 
-// addressRecords returns the A and AAAA records of a label in one network.
+// addressRecords returns the A and AAAA records of a label in one network. As in Docker, the network must ask for the
+// latter, because clients try IPv6 first, and many programs listen only at 0.0.0.0.
 func (z zone) addressRecords(owner, network, label string) (records []dns.RR) {
+	settings, _ := z.table.Network(network)
 	listed := map[[2]string]bool{} // the replicas of a service share its addresses
 	for _, member := range z.membersNamed(network, label) {
 		addresses := member.AddressesFor(label)
@@ -95,7 +97,7 @@ func (z zone) addressRecords(owner, network, label string) (records []dns.RR) {
 		if ipv4, err := netip.ParseAddr(addresses[0]); err == nil {
 			records = append(records, &dns.A{Hdr: recordHeader(owner, dns.TypeA), A: ipv4.AsSlice()})
 		}
-		if ipv6, err := netip.ParseAddr(addresses[1]); err == nil {
+		if ipv6, err := netip.ParseAddr(addresses[1]); err == nil && settings.NamesHaveIPv6 {
 			records = append(records, &dns.AAAA{Hdr: recordHeader(owner, dns.TypeAAAA), AAAA: ipv6.AsSlice()})
 		}
 	}

@@ -39,6 +39,7 @@ type Backend struct {
 	forwarding forwarding
 	routes     routes
 	floating   *keeper
+	relay      *relayLink      // nil until a port needs it
 	taps       map[string]*tap // by name
 	conflicts  []conflict
 	owners     map[uint32]string // of the conflicts' sockets, by inode
@@ -235,6 +236,8 @@ func (b *Backend) reconcile(s router.State, extent scope) error {
 		maps.Copy(changed, b.forwarding.contents())
 	}
 	maps.Copy(changed, conflictContents(b.conflicts))
+	relayedPorts := s.Relayed()
+	changed[relayed] = relayElements(relayedPorts)
 
 	// No packet may be routed without its rules, so a failure here ends the call.
 	if err := b.firewall.set(b.policy(s.Table), changed); err != nil {
@@ -246,7 +249,7 @@ func (b *Backend) reconcile(s router.State, extent scope) error {
 	if repair {
 		errs = append(errs, setRules(rulesPresent), b.forwarding.enable())
 	}
-	errs = append(errs, b.setUpTaps(s.Table, repair))
+	errs = append(errs, b.setUpTaps(s.Table, repair), b.updateRelay(s.Table, relayedPorts, repair))
 	errs = append(errs, b.routes.change(b.wantedRoutes(plan), self.Address)) // only ready taps get routes
 
 	// The tunnel comes last, so that no packet of a peer arrives before its rules and routes.
@@ -482,7 +485,7 @@ func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 // Leave removes the cluster's network from the host's kernel. The rules go last, because they guard everything else.
 func (b *Backend) Leave() error {
 	b.Close()
-	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(rulesAbsent)}
+	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(rulesAbsent), removeRelay()}
 	for name := range b.taps { // of VMs that are still ending, or whose daemon is gone
 		errs = append(errs, deleteLink(name))
 	}

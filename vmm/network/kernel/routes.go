@@ -87,7 +87,7 @@ func replaceRoute(destination netip.Prefix, hop nextHop, source netip.Addr) erro
 		LinkIndex: hop.link,
 		MTU:       hop.mtu,
 		MTULock:   hop.mtu != 0 && destination.Addr().Is6(), // otherwise it does not apply to forwarded packets
-		Protocol:  unix.RTPROT_KERNEL,                       // see setRule
+		Protocol:  unix.RTPROT_KERNEL,                       // see routingRule.set
 	}
 	if destination.Addr().Is4() {
 		route.Src = source.AsSlice()
@@ -104,20 +104,27 @@ const (
 
 // setRules adds or deletes the rules that look up Blixard's table.
 func setRules(wanted bool) error {
+	rule := routingRule{table: routeTable, priority: rulePriority}
 	for _, family := range routeFamilies() {
-		if err := setRule(family, wanted); err != nil {
+		if err := rule.set(family, wanted); err != nil {
 			return fmt.Errorf("change the rule for the routing table %d: %w", routeTable, err)
 		}
 	}
 	return nil
 }
 
-func setRule(family int, wanted bool) error {
+// routingRule looks up a table for the packets with a mark, or for all if that is 0.
+type routingRule struct {
+	table, priority int
+	mark            uint32
+}
+
+func (own routingRule) set(family int, wanted bool) error {
 	all, err := links.Dump(func() ([]netlink.Rule, error) { return netlink.RuleList(family) })
 	if err != nil {
 		return err
 	}
-	isOwn := func(r netlink.Rule) bool { return r.Table == routeTable && r.Priority == rulePriority }
+	isOwn := func(r netlink.Rule) bool { return r.Table == own.table && r.Priority == own.priority }
 	exists := slices.ContainsFunc(all, isOwn)
 	if exists == wanted {
 		return nil
@@ -125,8 +132,9 @@ func setRule(family int, wanted bool) error {
 
 	rule := netlink.NewRule()
 	rule.Family = family
-	rule.Table = routeTable
-	rule.Priority = rulePriority
+	rule.Table = own.table
+	rule.Priority = own.priority
+	rule.Mark = own.mark
 	// systemd-networkd deletes the rules and routes of other programs, but not those of the kernel.
 	rule.Protocol = unix.RTPROT_KERNEL
 	if wanted {

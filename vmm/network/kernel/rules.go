@@ -73,6 +73,7 @@ func (p policy) chains() []*chain {
 		p.forwardChains(),
 		p.hostChains(),
 		stoppedChains(),
+		relayChains(),
 		[]*chain{hostModeChain()},
 		p.snatChains(),
 	)
@@ -86,6 +87,7 @@ func (p policy) sourceChains() []*chain {
 	c.add(fromOutside, hasInsideSource, drop)
 	c.add(fromOutside, accept)
 	c.add(fromTunnel, accept)
+	c.add(fromRelay, accept)
 	for _, f := range families {
 		c.add(isEthernet, sources[f].has(), accept)
 	}

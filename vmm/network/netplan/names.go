@@ -34,6 +34,23 @@ func (t *Table) MemberAt(address netip.Addr) (Member, bool) {
 	return Member{}, false
 }
 
+// InterfacesOf returns the interfaces of a VM, or of all containers of a pod.
+func (t *Table) InterfacesOf(uid string) (list []Member) {
+	vm := t.endpoints.byKey[uid]
+	for _, row := range append([]*logv1.Endpoint{vm}, vm.GetContainers()...) {
+		for _, iface := range row.GetInterfaces() {
+			list = append(list, Member{VM: row, Interface: iface})
+		}
+	}
+	return list
+}
+
+// RelayableForwards returns the member's published ports whose IPv6 clients may reach it by IPv4. The guest then sees
+// the address of its host, which a port in host mode rules out.
+func (m Member) RelayableForwards() []Forward {
+	return slices.DeleteFunc(forwardsOf(m), func(f Forward) bool { return f.Listen.Is4() || f.HostMode })
+}
+
 // MembersNamed returns the VMs of a network that have a name, a service or an alias in lower case, sorted by their MAC addresses.
 // Stopped VMs are included. The caller must not change the list.
 func (t *Table) MembersNamed(network, label string) []Member { return t.byName[name{network, label}] }

@@ -76,6 +76,8 @@ type Network struct {
 	Gateway netip.Addr
 	// Internal is set if guests have no way out.
 	Internal bool
+	// NamesHaveIPv6 is set if names also resolve to IPv6 addresses.
+	NamesHaveIPv6 bool
 }
 
 // Ports is a range of ports.
@@ -345,6 +347,7 @@ func (t *Table) planFloating(row *logv1.FloatingAddress, d direction) {
 func parseNetwork(row *logv1.ClusterNetwork) (n Network, routed bool) {
 	spec := row.GetSpec()
 	n = Network{Name: row.GetName(), Gateway: parseAddress(spec.GetGateway()), Internal: spec.GetInternal()}
+	n.NamesHaveIPv6 = spec.GetIpv6()
 	n.Prefix, _ = netip.ParsePrefix(spec.GetCidr())
 	n.Prefix6, _ = netip.ParsePrefix(spec.GetCidr6())
 	hasAddresses := n.Prefix.Addr().Is4() && n.Prefix6.Addr().Is6() && n.Gateway.Is4()

@@ -44,6 +44,8 @@ type Attachment struct {
 	Tap string
 	// Socket is the path at which the hypervisor will listen in mode ROOTLESS.
 	Socket string
+	// Listeners has the published ports at which the guest has listened. It is nil until its agent has answered.
+	Listeners Listeners
 }
 
 // Env is what a Backend gets from its process.

@@ -40,11 +40,12 @@ type Backend struct {
 	translations *translations
 	leaving      sync.Map // its keys are the *outboundFlow that have a socket of the host
 	blocksLAN    bool     // at the last Update
+	ipv4Relay    *IPv4Relay
 
 	routeMTU   int       // the ceiling for probes
 	routeMTUAt time.Time // when it was measured
 
-	links       map[router.Attachment]*link
+	links       map[linkKey]*link
 	nameServers map[netip.Addr]context.CancelFunc // by gateway
 }
 
@@ -77,7 +78,7 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 		dialHypervisor: dialHypervisor,
 		names:          dns.NewServer(env.View, resolvers),
 		translations:   newTranslations(),
-		links:          map[router.Attachment]*link{},
+		links:          map[linkKey]*link{},
 		nameServers:    map[netip.Addr]context.CancelFunc{},
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
@@ -91,10 +92,15 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 	}
 
 	var err error
-	b.stack, err = newNetStack(b.forwardTCP, b.forwardUDP)
+	b.stack, err = newNetStack(b.flowFromGuest)
 	if err != nil {
 		return nil, fmt.Errorf("create the network stack: %w", err)
 	}
+	b.ipv4Relay, err = NewIPv4Relay(b.ctx, b.dialGuest, b.routeFromRelay)
+	if err != nil {
+		return nil, err
+	}
+
 	b.tun = newTunDevice(b.routeFromTunnel)
 	device := tunnel.OpenUserspace(b.tun, conn.NewDefaultBind(), env.Log)
 	b.tunnel = tunnel.New(device, env.Key)
@@ -111,6 +117,7 @@ func (b *Backend) Update(s router.State) error {
 	b.updateLinks(s.Attachments)
 	b.local.Store(b.newLocalView(s))
 	b.endForbiddenFlows(&s.Table.Plan)
+	b.ipv4Relay.Update(s.Table, s.Relayed())
 
 	if s.Table.Plan.Peers.Changed() {
 		b.routeMTUAt = time.Time{}
@@ -144,7 +151,7 @@ func (b *Backend) newLocalView(s router.State) *localView {
 		attached := &attachedGuest{
 			Guest:     gateway.GuestOf(guest, network),
 			sender:    guest.Sender(),
-			link:      b.links[attachment],
+			link:      b.links[keyOf(attachment)],
 			published: publishedPorts(s.Table, guest.Address),
 		}
 		view.guests[guest.Address] = attached
@@ -192,20 +199,25 @@ func publishedPorts(t *netplan.Table, guest netip.Addr) (list []netplan.Ports) {
 	return list
 }
 
+// linkKey is the part of an attachment whose change needs a new link.
+type linkKey struct{ uid, mac, socket string }
+
+func keyOf(a router.Attachment) linkKey { return linkKey{uid: a.UID, mac: a.MAC, socket: a.Socket} }
+
 // updateLinks closes the links of attachments that are gone, and starts those of new ones.
 func (b *Backend) updateLinks(attachments map[string]router.Attachment) {
 	flowLimits := map[string]limit{} // by VM, because its links share one
-	for attachment, link := range b.links {
-		if attachments[attachment.MAC] == attachment {
-			flowLimits[attachment.UID] = link.flows
+	for key, link := range b.links {
+		if keyOf(attachments[key.mac]) == key {
+			flowLimits[key.uid] = link.flows
 		} else {
 			link.close()
-			delete(b.links, attachment)
+			delete(b.links, key)
 		}
 	}
 
 	for _, attachment := range attachments {
-		if b.links[attachment] != nil {
+		if b.links[keyOf(attachment)] != nil {
 			continue
 		}
 		if flowLimits[attachment.UID] == nil {
@@ -213,7 +225,7 @@ func (b *Backend) updateLinks(attachments map[string]router.Attachment) {
 		}
 
 		link := newLink(b.ctx, flowLimits[attachment.UID])
-		b.links[attachment] = link
+		b.links[keyOf(attachment)] = link
 		b.workers.Go(func() { link.run(b.dialHypervisor, attachment.Socket, b.routeFromGuest) })
 	}
 }

@@ -41,18 +41,6 @@ func (l *link) send(frame []byte) {
 	}
 }
 
-// startFlow runs flow in the background, and reports whether the guest's limit has allowed that.
-func (l *link) startFlow(flow func()) bool {
-	if !l.flows.acquire() {
-		return false
-	}
-	go func() {
-		defer l.flows.release()
-		flow()
-	}()
-	return true
-}
-
 // limit counts up to its capacity.
 type limit chan struct{}
 
@@ -67,6 +55,18 @@ func (l limit) acquire() bool {
 }
 
 func (l limit) release() { <-l }
+
+// start runs flow in the background, and reports whether the limit has allowed that.
+func (l limit) start(flow func()) bool {
+	if !l.acquire() {
+		return false
+	}
+	go func() {
+		defer l.release()
+		flow()
+	}()
+	return true
+}
 
 // run connects to each hypervisor that listens at path, and passes its frames to receive, which must not keep them.
 func (l *link) run(dial Dialer, path string, receive func(*link, []byte)) {

@@ -10,11 +10,6 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
-	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
-	"gvisor.dev/gvisor/pkg/tcpip/stack"
-	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
-	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
-	"gvisor.dev/gvisor/pkg/waiter"
 
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
@@ -24,73 +19,17 @@ const dialTimeout = 30 * time.Second
 
 var errClosed = errors.New("the address is closed to guests")
 
-// forwardTCP handles a connection that a guest begins. The guest's handshake ends only after the router's own, so
-// the guest learns of a refusal as it would without a router.
-func (b *Backend) forwardTCP(r *tcp.ForwarderRequest) {
-	const sendReset = true // the argument of Complete
-
-	guest, to := b.flowOf(r.ID())
+// flowFromGuest returns how a flow that a guest begins continues. The result is false if the flow comes from another host.
+func (b *Backend) flowFromGuest(protocol netplan.Protocol, from netip.Addr, to netip.AddrPort) (continuation, bool) {
+	guest := b.local.Load().guests[from]
 	if guest == nil {
-		r.Complete(sendReset)
-		return
+		return continuation{}, false
 	}
 
-	started := guest.link.startFlow(func() {
-		ctx, end := context.WithCancel(guest.link.ctx)
-		defer end()
-		outer, err := b.dialFor(ctx, &outboundFlow{guest, netplan.TCP, to, end})
-		if err != nil {
-			r.Complete(sendReset)
-			return
-		}
-
-		var events waiter.Queue
-		endpoint, handshakeErr := r.CreateEndpoint(&events)
-		if handshakeErr != nil {
-			r.Complete(sendReset)
-			outer.Close()
-			return
-		}
-		r.Complete(!sendReset)
-		relay(ctx, newStackConn(&events, endpoint), outer)
-	})
-	if !started {
-		r.Complete(sendReset)
+	dial := func(lifetime context.Context, end context.CancelFunc) (net.Conn, error) {
+		return b.dialFor(lifetime, &outboundFlow{guest, protocol, to, end})
 	}
-}
-
-// forwardUDP handles the first datagram between two ports. The stack calls it synchronously, and the endpoint
-// must exist before the next datagram.
-func (b *Backend) forwardUDP(r *udp.ForwarderRequest) {
-	guest, to := b.flowOf(r.ID())
-	if guest == nil {
-		return
-	}
-
-	var events waiter.Queue
-	endpoint, err := r.CreateEndpoint(&events)
-	if err != nil {
-		return
-	}
-	inner := gonet.NewUDPConn(&events, endpoint)
-
-	started := guest.link.startFlow(func() {
-		defer inner.Close()
-		ctx, end := context.WithCancel(guest.link.ctx)
-		defer end()
-		if outer, err := b.dialFor(ctx, &outboundFlow{guest, netplan.UDP, to, end}); err == nil {
-			relayDatagrams(ctx, inner, outer)
-		}
-	})
-	if !started {
-		_ = inner.Close()
-	}
-}
-
-// flowOf returns the source and the destination of a new flow. The guest is nil if the flow comes from another host.
-func (b *Backend) flowOf(id stack.TransportEndpointID) (*attachedGuest, netip.AddrPort) {
-	source := b.local.Load().guests[fromStackAddress(id.RemoteAddress)]
-	return source, netip.AddrPortFrom(fromStackAddress(id.LocalAddress), id.LocalPort)
+	return continuation{ctx: guest.link.ctx, flows: guest.link.flows, dial: dial}, true
 }
 
 // outboundFlow is a connection that a guest has asked for.
@@ -125,7 +64,7 @@ func (b *Backend) dialFor(lifetime context.Context, flow *outboundFlow) (net.Con
 	if !b.mayLeave(flow.guest.Network, flow.protocol, flow.to) {
 		return nil, errClosed
 	}
-	return new(net.Dialer).DialContext(ctx, protocolName(flow.protocol), flow.to.String())
+	return DialSocket(ctx, flow.protocol, flow.to)
 }
 
 // endForbiddenFlows ends the connections to the outside that a change of the plan no longer allows.

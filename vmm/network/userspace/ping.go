@@ -45,7 +45,7 @@ func (b *Backend) forwardPing(g *attachedGuest, p packet) {
 	}
 
 	request, _ := parsePacket(bytes.Clone(p.data)) // the link reuses its buffer
-	g.link.startFlow(func() {
+	g.link.flows.start(func() {
 		if ping(request) {
 			g.link.send(g.Frame(request.echoReply()))
 		}

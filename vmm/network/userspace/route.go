@@ -182,11 +182,22 @@ func (b *Backend) routeFromStack(data []byte) {
 	b.deliver(view, p)
 }
 
+// routeFromRelay handles a packet that the IPv4Relay sends in place of a guest.
+func (b *Backend) routeFromRelay(data []byte) {
+	view := b.local.Load()
+	p, valid := parsePacket(data)
+	if guest := view.guests[p.from]; valid && guest != nil {
+		b.routePacket(view, guest, guest, p)
+	}
+}
+
 // deliver passes a packet to the guest or the host that has its destination. The tunnel drops all other packets.
 func (b *Backend) deliver(view *localView, p packet) {
 	if g := view.guests[p.to]; g != nil {
 		b.translations.toClient(&p)
-		g.link.send(g.Frame(p.data))
+		if !b.ipv4Relay.take(p) {
+			g.link.send(g.Frame(p.data))
+		}
 	} else {
 		b.sendToPeer(p)
 	}

@@ -31,8 +31,8 @@ type netStack struct {
 
 const nic tcpip.NICID = 1
 
-// newNetStack returns a stack that passes new connections to the handlers, unless it has a listener for them.
-func newNetStack(handleTCP func(*tcp.ForwarderRequest), handleUDP func(*udp.ForwarderRequest)) (*netStack, error) {
+// newNetStack returns a stack that passes new connections to a forwarder, unless it has a listener for them.
+func newNetStack(f forwarder) (*netStack, error) {
 	s := &netStack{
 		link: channel.New(queueLength, boot.RoutedMTU, ""),
 		Stack: stack.New(stack.Options{
@@ -43,8 +43,8 @@ func newNetStack(handleTCP func(*tcp.ForwarderRequest), handleUDP func(*udp.Forw
 
 	const defaultWindow = 0
 	const maxHandshakes = 16 * maxFlows // so that one VM can't use all
-	tcpForwarder := tcp.NewForwarder(s.Stack, defaultWindow, maxHandshakes, handleTCP)
-	udpForwarder := udp.NewForwarder(s.Stack, handleUDP)
+	tcpForwarder := tcp.NewForwarder(s.Stack, defaultWindow, maxHandshakes, f.forwardTCP)
+	udpForwarder := udp.NewForwarder(s.Stack, f.forwardUDP)
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcpForwarder.HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udpForwarder.HandlePacket)
 	s.SetRouteTable([]tcpip.Route{

@@ -27,6 +27,7 @@ type networkCreateCmd struct {
 	CIDR     string   `arg:"" name:"cidr" optional:"" help:"IPv4 range, such as 10.1.0.0/24 (default: a free /22; with --bridge, none)."`
 	Subnet   string   `hidden:"" help:"The range, as in Docker."`
 	Internal bool     `help:"Give the VMs no way out, and no outside names."`
+	IPv6     bool     `name:"ipv6" help:"Resolve the names of VMs to their IPv6 addresses too."`
 	Gateway  string   `placeholder:"ADDRESS" help:"Address of the guests' router (default: the first)."`
 	Bridge   string   `placeholder:"NAME" help:"Bridge on each host to attach the VMs to. Without a range, guests use its DHCP server."`
 	DNS      []string `name:"dns" placeholder:"ADDRESS" help:"With --bridge: name server for guests. Repeatable."`
@@ -40,6 +41,7 @@ func (c *networkCreateCmd) Run(s *session.Session) error {
 	spec := &blixardv1.NetworkSpec{
 		Cidr:     cmp.Or(c.CIDR, c.Subnet),
 		Internal: c.Internal,
+		Ipv6:     c.IPv6,
 		Gateway:  c.Gateway,
 		Bridge:   c.Bridge,
 		Dns:      c.DNS,

@@ -1,0 +1,152 @@
+package kernel
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/netplan"
+	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/network/userspace"
+)
+
+// The kernel can't translate IPv6 to IPv4. The packets for the ports of router.State.Relayed get a mark, which routes them
+// to the interface of a userspace.IPv4Relay in place of the guest's tap. Their addresses don't change, so they pass all
+// firewalls as packets for the guest.
+
+const (
+	relayName = links.Prefix + "-relay"
+	relayMark = routeTable
+)
+
+// relayRule comes before the rule for all other packets of guests.
+var relayRule = routingRule{table: routeTable + 1, priority: rulePriority - 1, mark: relayMark}
+
+var (
+	relayed   = newSet(set{name: "relayed6", family: ip6, key: byAddressAndPort(ip6)})
+	fromRelay = iifname.is(nameBytes(relayName)...)
+)
+
+func setPacketMark(mark uint32) term {
+	return term{&expr.Immediate{Register: 1, Data: native(mark)}, &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1}}
+}
+
+// relayChains mark the packets for the relay, after the translation of published ports.
+func relayChains() []*chain {
+	// The checks of the reverse path in other firewalls must find the relay too, so its packets have the mark while they pass those.
+	early := baseChain("relay_replies", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityRaw-late)
+	early.add(fromRelay, setPacketMark(relayMark))
+
+	arriving := baseChain("relay_arriving", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, prioritySNAT)
+	arriving.add(fromRelay, setPacketMark(0), accept)
+	arriving.add(relayed.has(), setPacketMark(relayMark))
+
+	local := baseChain("relay_local", nftables.ChainTypeRoute, nftables.ChainHookOutput, prioritySNAT)
+	local.add(relayed.has(), setPacketMark(relayMark))
+	return []*chain{early, arriving, local}
+}
+
+func relayElements(ports map[router.Target]bool) elements {
+	list := elements{}
+	for port := range ports {
+		list[element(port.At.Addr().AsSlice(), []byte{byte(port.Protocol)}, portBytes(port.At.Port()))] = ""
+	}
+	return list
+}
+
+// relayLink is a relay with its interface. The interface and its route end with the process.
+type relayLink struct {
+	*userspace.IPv4Relay
+	ctx context.Context // ends when the interface is gone
+}
+
+// updateRelay starts the relay when the first port needs it, and passes it the ports.
+func (b *Backend) updateRelay(t *netplan.Table, ports map[router.Target]bool, repair bool) (err error) {
+	isOpen := b.relay != nil && b.relay.ctx.Err() == nil
+	if !isOpen {
+		if len(ports) == 0 || !hasIPv6() {
+			return nil
+		}
+		b.relay, err = openRelay(b.ctx)
+		if err != nil {
+			return fmt.Errorf("create the interface %s: %w", relayName, err)
+		}
+	}
+
+	b.relay.Update(t, ports)
+	if isOpen && !repair {
+		return nil
+	}
+	if err := routeToRelay(); err != nil {
+		return fmt.Errorf("set up the interface %s: %w", relayName, err)
+	}
+	return nil
+}
+
+func openRelay(ctx context.Context) (*relayLink, error) {
+	attrs := netlink.NewLinkAttrs()
+	attrs.Name = relayName
+	link := &netlink.Tuntap{LinkAttrs: attrs, Mode: netlink.TUNTAP_MODE_TUN, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
+	if err := netlink.LinkAdd(link); err != nil {
+		return nil, err
+	}
+	device := link.Fds[0]
+
+	ctx, cancel := context.WithCancel(ctx)
+	context.AfterFunc(ctx, func() { _ = device.Close() })
+	send := func(packet []byte) { _, _ = device.Write(packet) } // a packet may be lost
+	relay, err := userspace.NewIPv4Relay(ctx, userspace.DialSocket, send)
+	if err != nil {
+		cancel()
+		return nil, err
+	}
+
+	go func() {
+		defer cancel()
+		readPackets(device, relay.Inject)
+	}()
+	return &relayLink{IPv4Relay: relay, ctx: ctx}, nil
+}
+
+// readPackets returns when the device is closed or deleted.
+func readPackets(device *os.File, receive func([]byte)) {
+	packet := make([]byte, boot.RoutedMTU)
+	for {
+		n, err := device.Read(packet)
+		if err != nil {
+			return
+		}
+		receive(packet[:n])
+	}
+}
+
+func routeToRelay() error {
+	link, err := netlink.LinkByName(relayName)
+	if err != nil {
+		return err
+	}
+	route := &netlink.Route{
+		Table:     relayRule.table,
+		Dst:       ipNet(netip.PrefixFrom(netip.IPv6Unspecified(), 0)),
+		LinkIndex: link.Attrs().Index,
+		Protocol:  unix.RTPROT_KERNEL, // see routingRule.set
+	}
+	return errors.Join(configureLink(link, boot.RoutedMTU), netlink.RouteReplace(route), relayRule.set(netlink.FAMILY_V6, rulesPresent))
+}
+
+// removeRelay removes what this or an earlier router has set up for a relay.
+func removeRelay() error {
+	if !hasIPv6() {
+		return nil
+	}
+	return relayRule.set(netlink.FAMILY_V6, rulesAbsent)
+}

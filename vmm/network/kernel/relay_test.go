@@ -1,0 +1,63 @@
+package kernel_test
+
+import (
+	"net"
+	"testing"
+
+	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/network/netplan"
+	"github.com/blixard/blixard/vmm/network/router"
+)
+
+func TestIPv6ClientsReachProgramWithOnlyIPv4(t *testing.T) {
+	w := newWorld(t, 2)
+	w.needs("nft")
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	web := h1.addGuest("web", "shop", publish("", 80)...)
+	stranger := h1.addGuest("stranger", "default")
+	for _, port := range web.Ports {
+		port.GuestPort = 8
+	}
+	reportListener := func(hasIPv6 bool) {
+		w.must(h1.client.SetListeners(web.row.Uid, "", router.Listeners{netplan.TCP: {8: hasIPv6}, netplan.UDP: {8: hasIPv6}}))
+	}
+
+	// firewalld checks the reverse path in this way.
+	h1.Run(`nft 'table ip6 other { chain c { type filter hook prerouting priority 10; iifname "blx*" fib saddr . mark . iif oif missing drop; }; }'`)
+	stop := w.serveEcho(web.Namespace, "web", at(web.Address, 8))
+	w.push()
+	reportListener(false)
+
+	var open []net.Conn
+	for _, h := range w.hosts {
+		w.reaches(w.outside, at(h.address6(), 80), "web "+h1.tunnelAddress())
+		w.reaches(h.Namespace, "[::1]:80", "web")
+		open = append(open, w.connect(w.outside, at(h.address6(), 80)))
+	}
+	w.reaches(stranger.Namespace, at(h2.address6(), 80), "web")
+	w.reachesNone(stranger.Namespace, "", at(web.Address6, 8))
+	h1.Run("nft list ruleset")
+
+	// A program that shuts down finishes its connections, and refuses new ones.
+	stop()
+	w.must(h1.client.SetListeners(web.row.Uid, "", nil))
+	w.echoes(open...)
+	w.reachesNone(w.outside, "", at(h1.address6(), 80))
+
+	// The relay returns with its interface.
+	stop = w.serveEcho(web.Namespace, "web", at(web.Address, 8))
+	h1.Run("ip link delete blx-relay")
+	w.reaches(w.outside, at(h1.address6(), 80), "web")
+
+	// A program with IPv6 sees its clients.
+	stop()
+	w.serveEcho(web.Namespace, "web", ":8")
+	reportListener(true)
+	w.reaches(w.outside, at(h1.address6(), 80), "web "+netnstest.Address6(outsideNumber))
+
+	w.must(h1.client.Leave())
+	if left := h1.Run("ip -6 rule show table 7947"); left != "" {
+		t.Errorf("the host still has %s", left)
+	}
+}

@@ -103,7 +103,7 @@ func (tx *tx) checkJoiningNode(op *logv1.AddNodeOp) (name string, refusal *logv1
 	if op.Server && tx.Voting().IsFull() {
 		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, member.MaxServers)
 	}
-	if err := tx.addresses.CheckRoutes(name, network.JoiningRanges(op)); err != nil {
+	if err := tx.Site().CheckRoutes(name, op); err != nil {
 		return "", &logv1.Response{Error: err}
 	}
 	return name, nil

@@ -45,15 +45,15 @@ func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
 	s.refuse(&logv1.DeleteNetworkOp{Name: "default"}, codePrecondition, text.DefaultNetworkKept)
 	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "192.168.1.0/24", Bridge: "br0"}})
 	join := &logv1.AddNodeOp{Name: "cat", Address: "cat:1", Host: true, Level: Level, Routes: []string{"192.168.1.0/24", "10.210.3.0/24"}}
-	s.refuse(join, codePrecondition, text.RouteOverlaps, "cat", "10.210.3.0/24", "default", "10.210.0.0/16")
-	join.Routes = join.Routes[:1]
+	s.refuse(join, codePrecondition, text.RouteOverlapsDefault, "cat", "10.210.3.0/24", "10.210.0.0/16", "10.211.0.0/16")
+	join.Routes[1] = "10.0.0.0/8" // a summary
 	wantEqual(t, s.accept(join).GetNode().Host.TunnelAddress, "10.210.255.252")
 }
 
 func TestNoRangeCoversTheAddressOfANode(t *testing.T) {
 	s := equippedScene(t)
 	join := &logv1.AddNodeOp{Name: "witness", Address: "10.210.0.9:7946", Server: true, Level: Level}
-	s.refuse(join, codePrecondition, text.RouteOverlaps, "witness", "10.210.0.9/32", "default", "10.210.0.0/16")
+	s.refuse(join, codePrecondition, text.RouteOverlapsDefault, "witness", "10.210.0.9/32", "10.210.0.0/16", "10.211.0.0/16")
 	join.Address = "10.20.0.5:7946"
 	id := s.accept(join).GetNode().Id
 	s.refuse(networkOp("shop", "10.20.0.0/16"), codePrecondition, text.HostRangeOverlaps, "10.20.0.0/16", "10.20.0.5/32", "witness")

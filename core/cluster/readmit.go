@@ -6,7 +6,6 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/member"
-	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -95,7 +94,7 @@ func (tx *tx) checkReturningNode(old *logv1.Node, request *logv1.AddNodeOp) *log
 	if takesAddress && tx.cmd.Credential != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, owner.Name, owner.Address)
 	}
-	if err := tx.addresses.CheckRoutes(old.Name, network.JoiningRanges(request)); err != nil {
+	if err := tx.Site().CheckRoutes(old.Name, request); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil

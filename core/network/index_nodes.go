@@ -86,10 +86,10 @@ func (x *Index) firstNodeBetween(kind, first, last string) (found uint64) {
 	return found
 }
 
-// nodeWithRoute returns a node with a range that overlaps an IPv4 prefix, or 0.
-func (x *Index) nodeWithRoute(p netip.Prefix) uint64 {
+// nodeWithRoute returns a node with a range that overlaps an IPv4 prefix, or 0. See usedRange.conflictsWith.
+func (x *Index) nodeWithRoute(p netip.Prefix, shortest int) uint64 {
 	// A route that overlaps the prefix either contains it, or lies within it.
-	for bits := range p.Bits() {
+	for bits := shortest; bits < p.Bits(); bits++ {
 		wider := netip.PrefixFrom(p.Addr(), bits).Masked()
 		for id := range x.nodesWith(byRoute, sortableRoute(wider)) {
 			return id

@@ -1,7 +1,9 @@
 package network
 
 import (
+	"cmp"
 	"encoding/binary"
+	"fmt"
 	"math"
 	"net/netip"
 	"slices"
@@ -28,17 +30,26 @@ const subnetOffset = 6
 const maxDefaultNetworkBits = 28
 
 // searchedRanges are where the cluster looks for free ranges, in this order. Few LANs and tools use the first ones.
+// Docker takes 172.17.0.0/16 and the next ranges, AWS and Hetzner use 172.31.0.0/16, and the firewall of Tailscale drops 100.64.0.0/10.
 var searchedRanges = []string{
 	"10.210.0.0/15", "10.212.0.0/14", "10.216.0.0/13", "10.128.0.0/10",
-	"172.24.0.0/13", "100.80.0.0/12", "198.18.0.0/15", "192.168.128.0/17",
+	"172.16.0.0/16", "172.30.0.0/16", "172.28.0.0/15", "192.168.128.0/17", "198.18.0.0/15",
 }
+
+// A route that is wider than a /16 is a summary, such as the 10.0.0.0/8 of a company's VPN or of a provider. Most of its addresses
+// are unused, and the user can't remove it. So the cluster avoids it if it can, but accepts a network inside it.
+// These values are the shortest prefix of a route that a network must not lie in.
+const (
+	withSummaries    = 0
+	withoutSummaries = 16
+)
 
 // Site holds the networks and the nodes of a cluster.
 type Site struct {
 	ClusterID string
 	Node      func(id uint64) *logv1.Node
 	Owners    *Index
-	// Founder is the first node, while the state lacks it.
+	// Founder is the first node or a joining one, while the state lacks it.
 	Founder *logv1.AddNodeOp
 }
 
@@ -140,7 +151,7 @@ type usedRange struct {
 // NewNetwork validates the spec of a new network, and returns a copy with its ranges and its gateway.
 //
 // A range must not overlap that of another network, because a host has one route for an address. Neither may
-// it overlap the NodeRanges, unless the network is a bridge, which may be attached to that subnet.
+// it overlap the NodeRanges other than summaries, unless the network is a bridge, which may be attached to that subnet.
 func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.NetworkSpec, *logv1.Error) {
 	if err := vmspec.ValidateNetwork(name, given); err != nil {
 		return nil, err
@@ -192,7 +203,7 @@ func (s Site) checkRange(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	if spec.Bridge != "" {
 		return nil
 	}
-	if used, found := s.overlappingRoute(prefix); found {
+	if used, found := s.overlappingRoute(prefix, withoutSummaries); found {
 		return text.FailedPrecondition("", text.HostRangeOverlaps, spec.Cidr, used.Prefix, used.host)
 	}
 	return nil
@@ -208,14 +219,14 @@ func (s Site) overlappingNetwork(p netip.Prefix) (used usedRange, found bool) {
 }
 
 // overlappingRoute finds a route of a node, or of the founder, that overlaps a prefix.
-func (s Site) overlappingRoute(p netip.Prefix) (used usedRange, found bool) {
-	if id := s.Owners.nodeWithRoute(p); id != 0 {
+func (s Site) overlappingRoute(p netip.Prefix, shortest int) (used usedRange, found bool) {
+	if id := s.Owners.nodeWithRoute(p, shortest); id != 0 {
 		node := s.Node(id)
 		routes := parseRoutes(node.Name, NodeRanges(node))
-		return firstOverlap(routes, p)
+		return firstOverlap(routes, p, shortest)
 	}
 	routes := parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder))
-	return firstOverlap(routes, p)
+	return firstOverlap(routes, p, shortest)
 }
 
 // firstOf and lastOf return the lowest and the highest address of an IPv4 prefix.
@@ -240,17 +251,29 @@ func parseRoutes(host string, routes []string) (list []usedRange) {
 	return list
 }
 
-func firstOverlap(used []usedRange, p netip.Prefix) (usedRange, bool) {
+// conflictsWith reports whether a route overlaps the range of a network. One that surrounds it counts from a prefix length on.
+func (route usedRange) conflictsWith(network netip.Prefix, shortest int) bool {
+	return route.Overlaps(network) && route.Bits() >= min(shortest, network.Bits())
+}
+
+func firstOverlap(used []usedRange, p netip.Prefix, shortest int) (usedRange, bool) {
 	for _, candidate := range used {
-		if candidate.Overlaps(p) {
+		if candidate.conflictsWith(p, shortest) {
 			return candidate, true
 		}
 	}
 	return usedRange{}, false
 }
 
-// freeRange returns the first range with a prefix length that has no overlap, or "".
+// freeRange returns the first range with a prefix length that has no overlap, or else the first inside a summary, or "".
 func (s Site) freeRange(bits int) string {
+	if found := s.searchRange(bits, withSummaries); found != "" {
+		return found
+	}
+	return s.searchRange(bits, withoutSummaries)
+}
+
+func (s Site) searchRange(bits, shortest int) string {
 	for _, searched := range searchedRanges {
 		space := netip.MustParsePrefix(searched)
 		if space.Bits() > bits { // too small
@@ -261,7 +284,7 @@ func (s Site) freeRange(bits int) string {
 			candidate := netip.PrefixFrom(addressOf(next), bits)
 			used, found := s.overlappingNetwork(candidate)
 			if !found {
-				used, found = s.overlappingRoute(candidate)
+				used, found = s.overlappingRoute(candidate, shortest)
 			}
 			if !found {
 				return candidate.String()
@@ -293,12 +316,30 @@ func (s Site) freeRange6() string {
 	return netip.PrefixFrom(netip.AddrFrom16(address), network6Bits).String()
 }
 
-// CheckRoutes returns an error if one of the routes of a host overlaps a routed network.
-func (x *Index) CheckRoutes(host string, routes []string) *logv1.Error {
-	for _, route := range parseRoutes(host, routes) {
-		if network := x.networkIn(route.Prefix, routedOnly); network != nil {
-			return text.FailedPrecondition("", text.RouteOverlaps, host, route.Prefix, network.Name, network.Spec.Cidr)
+// CheckRoutes returns an error if a range of a joining machine overlaps a routed network, and is no summary around it.
+func (s Site) CheckRoutes(name string, op *logv1.AddNodeOp) *logv1.Error {
+	for _, route := range parseRoutes(name, JoiningRanges(op)) {
+		network := s.Owners.networkIn(route.Prefix, routedOnly)
+		if network == nil || !route.conflictsWith(netip.MustParsePrefix(network.Spec.Cidr), withoutSummaries) {
+			continue
 		}
+		if network.Name != vmspec.DefaultNetwork {
+			return text.FailedPrecondition("", text.RouteOverlaps, name, route.Prefix, network.Name, network.Spec.Cidr)
+		}
+
+		s.Founder = op
+		suitsAll := cmp.Or(s.freeRange(defaultNetworkBits), "CIDR")
+		return text.FailedPrecondition("", text.RouteOverlapsDefault, name, route.Prefix, network.Spec.Cidr, suitsAll)
 	}
 	return nil
+}
+
+// DescribeOverlaps returns a sentence for each range of a member that a routed network hides, wholly or in part.
+func (x *Index) DescribeOverlaps(n *logv1.Node) (notes []string) {
+	for _, route := range parseRoutes(n.Name, NodeRanges(n)) {
+		if network := x.networkIn(route.Prefix, routedOnly); network != nil {
+			notes = append(notes, fmt.Sprintf("the route to %s overlaps the network %s: addresses in %s lead to VMs", route.Prefix, network.Name, network.Spec.Cidr))
+		}
+	}
+	return notes
 }

@@ -21,12 +21,17 @@ func siteWith(routes []string, networks ...*logv1.ClusterNetwork) Site {
 }
 
 func TestChosenRangeOverlapsNoRoute(t *testing.T) {
+	var inEachRange []string
+	for i := range 256 {
+		inEachRange = append(inEachRange, fmt.Sprintf("10.%d.0.0/24", i), fmt.Sprintf("172.%d.0.0/24", i), fmt.Sprintf("198.%d.0.0/24", i))
+	}
 	for want, routes := range map[string][]string{
 		"10.210.0.0/16": {"0.0.0.0/1", "128.0.0.0/1", "192.168.1.0/24", "fd00::/8", "no route"},
 		"10.211.0.0/16": {"10.210.7.9/32"},
-		"172.25.0.0/16": {"10.0.0.0/8", "172.24.3.0/24"},
-		"100.80.0.0/16": {"10.0.0.0/8", "172.16.0.0/12"},
-		"NoFreeRange":   {"10.0.0.0/8", "172.16.0.0/12", "100.64.0.0/10", "198.18.0.0/15"},
+		"172.30.0.0/16": {"10.0.0.0/8", "172.16.3.0/24"},
+		"198.18.0.0/16": {"10.0.0.0/8", "172.16.0.0/12"},
+		"10.212.0.0/16": {"10.0.0.0/8", "172.16.0.0/12", "198.18.0.0/15", "10.210.0.0/16", "10.211.0.1/32"},
+		"NoFreeRange":   inEachRange,
 	} {
 		spec, err := NewNetwork("default", nil, siteWith(routes))
 		wantEqual(t, cmp.Or(spec.GetCidr(), err.GetReason()), want)
@@ -88,7 +93,7 @@ func TestIndexFindsOverlappingRoutes(t *testing.T) {
 		for i, route := range routes {
 			x.UpdateNode(nil, &logv1.Node{Id: uint64(i + 1), Host: &logv1.HostState{Network: &logv1.HostNetwork{Routes: []string{route.String()}}}})
 		}
-		if id := x.nodeWithRoute(wanted); (id == 0 && slices.ContainsFunc(routes, wanted.Overlaps)) || (id != 0 && !routes[id-1].Overlaps(wanted)) {
+		if id := x.nodeWithRoute(wanted, withSummaries); (id == 0 && slices.ContainsFunc(routes, wanted.Overlaps)) || (id != 0 && !routes[id-1].Overlaps(wanted)) {
 			t.Fatalf("found the node %d", id)
 		}
 	})

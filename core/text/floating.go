@@ -23,7 +23,7 @@ var (
 	FloatingLimit  = define("FloatingLimit", "a cluster can have at most %[1]s floating addresses", "delete one with 'blixard address delete'")
 	FloatingNoHost = define("FloatingNoHost",
 		"no host with root is in the subnet of %[1]s",
-		"use a free address in a subnet of the hosts; 'blixard node get NAME -o yaml' shows a host's addresses and its network mode")
+		"use a free address in a subnet that 'blixard node get NAME' shows; hosts without root or with only a /32 need a DNS name or a load balancer instead")
 	FloatingNotFound  = define("FloatingNotFound", "the floating address %[1]q does not exist", "'blixard address list' shows all")
 	FloatingOfMachine = define("FloatingOfMachine", "this machine has the address %[1]s, which is a floating address of the cluster",
 		"give the machine another address, or run `blixard address delete %[1]s`")

@@ -30,7 +30,7 @@ var (
 		"remove the address: the guest asks the DHCP server on the bridge")
 	NoFreeRange = define("NoFreeRange",
 		"found no private /%[1]s that overlaps no network and no route of a host",
-		"name a range: 'blixard network create NAME CIDR', or 'blixard cluster init --network-cidr CIDR'")
+		"name a smaller or other range that the routes leave free: 'blixard network create NAME CIDR', or 'blixard cluster init --network-cidr CIDR'")
 	NoneIsAlone        = define("NoneIsAlone", "a VM with the network none can't have ports, addresses or other interfaces", "remove them, or use a network")
 	PortAddressUnknown = define("PortAddressUnknown",
 		"no host has the address %[1]s, and it is not a floating address",
@@ -59,7 +59,10 @@ var (
 	RootDiffers   = define("RootDiffers", "and %[1]s connect guests differently, because only one of them has root", "")
 	RouteOverlaps = define("RouteOverlaps",
 		"%[1]s has a route to %[2]s, which overlaps the network %[3]s (%[4]s)",
-		"remove that route, or delete the network; 'blixard cluster init --network-cidr CIDR' sets the range of the default one")
+		"remove that route; or delete the VMs of the network, run 'blixard network delete %[3]s' in the cluster, and create both again after the join")
+	RouteOverlapsDefault = define("RouteOverlapsDefault",
+		"%[1]s has a route to %[2]s, which overlaps the network default (%[3]s), whose range can't change",
+		"remove that route, or the VPN or bridge that sets it; or start a new cluster on %[1]s with 'blixard cluster init --network-cidr %[4]s', and join the others to it")
 	RoutedNetworkOnly = define("RoutedNetworkOnly",
 		"a network with a bridge can't have this field, because Blixard does not filter bridges",
 		"remove one of them")

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/network"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -107,9 +106,5 @@ func NetworkDetails(view *cluster.State, n *logv1.Node) (notes []string) {
 		notes = append(notes, "addresses: "+strings.Join(report.Addresses, ", "))
 	}
 
-	// A route that conflicts with a network was added after the host had joined.
-	if err := view.Addresses().CheckRoutes(n.Name, network.NodeRanges(n)); err != nil {
-		notes = append(notes, err.Message)
-	}
-	return notes
+	return append(notes, view.Addresses().DescribeOverlaps(n)...)
 }

@@ -129,6 +129,7 @@ func (p *prediction) join(op *logv1.AddNodeOp) {
 	isAdvertised := func(f *logv1.FloatingAddress) bool { return strings.Contains(op.Address, f.Address) }
 	p.may(text.FloatingOfMachine, newest.Any(p.Records, isOfMachine))
 	p.may(text.FloatingAdvertised, newest.Any(p.Records, isAdvertised))
+	p.may(text.RouteOverlapsDefault, slices.ContainsFunc(op.Routes, p.overlapsNetwork))
 	p.may(text.RouteOverlaps, slices.ContainsFunc(op.Routes, p.overlapsNetwork))
 }
 

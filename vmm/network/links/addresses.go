@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 )
 
 // Addresses returns the machine's addresses with their prefix lengths, IPv4 first. Loopback, link-local and floating
@@ -53,24 +54,36 @@ func Uplinks(limit int) (names []string, err error) {
 	return names[:min(len(names), limit)], err
 }
 
-// Routes returns the destinations in the main routing table, sorted as strings. Default routes, link-local and
-// multicast ranges, and the bridges that this package has created are left out.
+// tailnet has a route for each peer of Tailscale. They are listed as one, because they are many, and come and go.
+var tailnet = netip.MustParsePrefix("100.64.0.0/10")
+
+// Routes returns the destinations of the machine's routes, and their IPv4 gateways as /32, sorted as strings. All tables count,
+// because VPNs have their own. Default routes, link-local and multicast ranges, and Blixard's interfaces are left out.
 func Routes() (list []string, err error) {
-	all, err := Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, netlink.FAMILY_ALL) })
+	all, err := Dump(func() ([]netlink.Route, error) {
+		return netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
+	})
 	if err != nil {
 		return nil, err
 	}
 
-	isOwnBridge := map[int]bool{} // by index
+	isForeign := map[int]bool{0: true} // by index; a route with several hops has none
 	links, linksErr := Dump(netlink.LinkList)
 	for _, link := range links {
-		isOwnBridge[link.Attrs().Index] = isMarked(link)
+		isForeign[link.Attrs().Index] = !isMarked(link) && !strings.HasPrefix(link.Attrs().Name, Prefix)
 	}
 
 	for _, route := range all {
 		destination, err := netip.ParsePrefix(route.Dst.String())
-		if err != nil || isOwnBridge[route.LinkIndex] {
+		if err != nil || !isForeign[route.LinkIndex] || route.Table == unix.RT_TABLE_LOCAL {
 			continue
+		}
+		if gateway, _ := netip.AddrFromSlice(route.Gw.To4()); gateway.IsGlobalUnicast() {
+			list = append(list, gateway.String()+"/32")
+		}
+
+		if destination.IsSingleIP() && tailnet.Contains(destination.Addr()) {
+			destination = tailnet
 		}
 		isDefault := destination.Bits() <= 1 // VPNs cover the default route with two halves
 		if !isDefault && destination.Addr().IsGlobalUnicast() {

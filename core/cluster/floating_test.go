@@ -149,7 +149,7 @@ func TestFloatingAddressFollowsHealthyReplica(t *testing.T) {
 	s.addVerified(anAddress)
 	addReplica := func(name, host string) {
 		for _, other := range []string{"far", "ant", "bee", "cat"} {
-			s.accept(&logv1.CordonOp{NodeId: s.id(other), Cordoned: other != host})
+			s.accept(&logv1.CordonOp{Name: other, Cordoned: other != host})
 		}
 		s.addVM(name, replicaSpec("web", tcpPort(8000)))
 	}
@@ -161,12 +161,12 @@ func TestFloatingAddressFollowsHealthyReplica(t *testing.T) {
 	addReplica("web-bee", "bee")
 	addReplica("web-cat", "cat")
 	wantEqual(t, whyApart(), "web has no healthy replica")
-	s.observe("web-far", asRunning, asServing)
+	s.observe("web-far", asServing)
 	wantEqual(t, whyApart(), "no host with a healthy replica of web can hold the address")
 	s.wantHolder(anAddress, "ant")
 
-	s.observe("web-cat", asRunning, asServing)
-	s.observe("web-bee", asRunning, asServing)
+	s.observe("web-cat", asServing)
+	s.observe("web-bee", asServing)
 	s.wantHolder(anAddress, "cat")
 	wantEqual(t, whyApart(), "")
 

@@ -5,7 +5,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -15,12 +17,14 @@ const (
 	addressMoves      = "a floating address is on a host that is ready"
 	addressIsKept     = "a floating address is not given up without cause"
 	addressYields     = "a floating address is not taken from another machine"
+	addressFollows    = "a floating address follows its service"
 	addressHandedOver = "a drain or a shutdown hands a floating address over within a second"
 )
 
 // floatingBugs are the bugs of floating addresses.
 var floatingBugs = []Mutant{
 	{Name: "SuspectKeepsAddress", What: "a floating address waits for the fence of its host", Caught: []string{addressMoves}, Story: pauseHolder},
+	{Name: "AddressIgnoresReplicas", What: "a floating address stays when its replica has moved", Caught: []string{addressFollows}, Story: drainFollowedReplica},
 	{Name: "HolderNeverYields", What: "a host without a lease keeps an address that has moved", Caught: []string{addressYields}, Story: pauseHolder},
 	{
 		Name: "AddressEndsWithLease", What: "an outage of the servers ends a floating address", Caught: []string{addressIsKept},
@@ -49,6 +53,24 @@ func holderOtherThan(s *sim.Story, old *world.Machine) *world.Machine {
 		}
 	}
 	return nil
+}
+
+// An address follows the only replica of a service, which two drains move.
+func drainFollowedReplica(s *sim.Story) {
+	addAddress(s)
+	mustSend(s, &logv1.UpdateFloatingAddressOp{Address: floatingAddress.String(), Service: "web"})
+	spec := restartedReplica()
+	spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
+	s.MustDo(client.Create, "web", spec)
+
+	for range 2 {
+		_, host := s.AwaitRunning("web")
+		s.Wait(time.Minute)
+		s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
+		s.Until("the replica has left", 5*time.Minute, func() bool { return s.Newest.VMs["web"].Placement.GetNode() != host.Name })
+	}
+	s.Heal()
+	s.CheckEnd()
 }
 
 // The daemon of the holder hangs, and its router continues with the old table.

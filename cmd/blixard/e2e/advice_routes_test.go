@@ -76,7 +76,5 @@ func TestAdviceForMachineInRangeOfDefaultNetwork(t *testing.T) {
 	n1.paste("blixard cluster init")
 
 	n2.follow(n2.refused(n1.invitation(), "overlaps the network default").next(1))
-	join := n2.invitation()
-	n1.follow(n1.refused(join, "next:").next(0))
-	n1.paste(join)
+	n1.paste(n2.invitation())
 }

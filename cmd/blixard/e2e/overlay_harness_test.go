@@ -131,6 +131,9 @@ func (o *overlay) addressesOf(name string) []string {
 	return []string{vm.Attachments[0].Address, vm.Attachments[0].Address6}
 }
 
+// echo6 returns the echo server of a test guest at its IPv6 address, which has no name in the network default.
+func (o *overlay) echo6(name string) string { return net.JoinHostPort(o.addressesOf(name)[1], "7") }
+
 // guestReaches waits until a guest gets an answer from an echo server, and returns the server's address.
 func (o *overlay) guestReaches(name, network, address string) (server string) {
 	o.t.Helper()

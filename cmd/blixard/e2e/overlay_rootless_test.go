@@ -46,7 +46,7 @@ func TestOverlayWithoutRoot(t *testing.T) {
 	o.run(o.Node(2), "web")
 	o.Fails(failure.ExitConflict, []string{port + "/tcp", "db"}, o.create("again", "-p", port+":7")...)
 	db := o.addressesOf("db")
-	if got := []string{o.guestReaches("web", "tcp4", "db:7"), o.guestReaches("web", "udp6", "db.default.blixard.internal:7")}; !slices.Equal(got, db) {
+	if got := []string{o.guestReaches("web", "tcp4", "db.default.blixard.internal:7"), o.guestReaches("web", "udp6", o.echo6("db"))}; !slices.Equal(got, db) {
 		t.Errorf("the name db leads to %v, want %v", got, db)
 	}
 	o.Await("db", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
@@ -86,9 +86,9 @@ func TestOverlayJoinsHostsWithAndWithoutRoot(t *testing.T) {
 	o.run(o.Node(2), "web", "-p", "8002:7")
 	serveEcho(o.client.Listen(":7"))
 	serveEcho(o.machines[o.Node(1)].Listen(":22"))
-	for _, network := range []string{"tcp4", "udp6"} {
-		o.guestReaches("web", network, "db:7")
-		o.guestReaches("db", network, "web:7")
+	for client, server := range map[string]string{"web": "db", "db": "web"} {
+		o.guestReaches(client, "tcp4", server+":7")
+		o.guestReaches(client, "udp6", o.echo6(server))
 	}
 	o.guestReaches("db", "tcp4", netnstest.Address(overlayClient)+":7")
 	o.guestFails("db", "tcp4", netnstest.Address(1)+":22")
@@ -110,7 +110,7 @@ func TestOverlayReachesResumedGuests(t *testing.T) {
 	o.Must("vm", "clone", "--memory", "saved", "clone")
 	for _, again := range [][]string{{"snapshot", "restore", "-y", "saved"}, {"vm", "restart", "db"}} {
 		o.Must(again...)
-		got := []string{o.guestReaches("db", "tcp4", "clone:7"), o.guestReaches("clone", "tcp6", "db:7")}
+		got := []string{o.guestReaches("db", "tcp4", "clone:7"), o.guestReaches("clone", "tcp6", o.echo6("db"))}
 		if want := []string{o.addressesOf("clone")[0], o.addressesOf("db")[1]}; !slices.Equal(got, want) {
 			t.Errorf("after %v: the guests have reached %v, want %v", again, got, want)
 		}

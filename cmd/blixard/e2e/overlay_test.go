@@ -31,10 +31,11 @@ func TestOverlayNamesAndPublishedPorts(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
-	o.run(o.Node(1), "db", withPorts("80:7", "80:7/udp")...)
-	o.run(o.Node(2), "web")
+	o.Must("network", "create", "shop", "--ipv6")
+	o.run(o.Node(1), "db", append(withPorts("80:7", "80:7/udp"), "--network", "shop")...)
+	o.run(o.Node(2), "web", "--network", "shop")
 	db := o.addressesOf("db")
-	if got := []string{o.guestReaches("web", "tcp4", "db:7"), o.guestReaches("web", "tcp6", "db.default.blixard.internal:7")}; !slices.Equal(got, db) {
+	if got := []string{o.guestReaches("web", "tcp4", "db:7"), o.guestReaches("web", "tcp6", "db.shop.blixard.internal:7")}; !slices.Equal(got, db) {
 		t.Errorf("the name db leads to %v, want %v", got, db)
 	}
 	for i, n := range o.nodes {
@@ -85,6 +86,7 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 	o.run(o.Node(1), "db", withPorts("80:7")...)
 	o.run(o.Node(1), "web", "--cmdline", "blixard.tick=200ms blixard.hold=db:7")
 	talkers := []*talker{o.talk(netnstest.Address(2) + ":80"), o.talk("[" + netnstest.Address6(3) + "]:80")}
+	talkers = append(talkers, o.talk(netnstest.Address(1)+":80")) // the guest sees this client's own address
 	survives := func(when string) {
 		t.Helper()
 		o.stillTalks(when, talkers...)
@@ -119,7 +121,8 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 	survives("after an upgrade")
 	o.machines[o.Node(1)].Run("! command -v nft || nft flush ruleset")
 	survives("after nft flush ruleset")
-	o.guestReaches("web", "tcp6", "db:7")
+	o.guestReaches("web", "tcp6", o.echo6("db"))
+	o.guestReaches("web", "tcp4", "db:7")
 }
 
 func TestOverlayIsClosedByDefault(t *testing.T) {

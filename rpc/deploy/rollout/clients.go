@@ -14,15 +14,19 @@ func (p *Plan) noteClients() {
 		return
 	}
 
-	for _, service := range p.Project.Services {
+	for _, g := range p.Groups {
+		if g.Spec == nil || g.IsPod() || len(g.VMs) == 0 {
+			continue
+		}
+
 		var ports []*blixardv1.PortForward
-		for _, nic := range service.Spec.NetworkInterfaces() {
+		for _, nic := range g.Spec.NetworkInterfaces() {
 			ports = append(ports, reject(nic.Ports, isAtLoopback)...)
 		}
 		if len(ports) == 0 {
 			continue
 		}
-		if note := p.describeClients(service.Name, ports); note != "" {
+		if note := p.describeClients(g.Name, g.VMs[0].Spec.GetService(), ports); note != "" {
 			p.Notes = append(p.Notes, note)
 		}
 	}
@@ -34,7 +38,8 @@ func isAtLoopback(port *blixardv1.PortForward) bool {
 }
 
 // describeClients returns "" for a single host with root, where a service sees all its clients, as in Docker.
-func (p *Plan) describeClients(name string, ports []*blixardv1.PortForward) string {
+// service is VMSpec.service, which may be empty.
+func (p *Plan) describeClients(name, service string, ports []*blixardv1.PortForward) string {
 	hostsIn := func(mode blixardv1.NetworkMode) int {
 		return len(filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetNetworkMode() == mode }))
 	}
@@ -57,7 +62,10 @@ func (p *Plan) describeClients(name string, ports []*blixardv1.PortForward) stri
 	if withoutRoot > 0 {
 		note += " Hosts without root pass all clients on with a private address."
 	}
-	return note + p.describeFollower(p.Project.Name+"/"+name)
+	if service != "" {
+		note += p.describeFollower(service)
+	}
+	return note
 }
 
 // describeFollower returns a sentence about a floating address that follows a service, or could follow it, or "".

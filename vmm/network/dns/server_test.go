@@ -61,7 +61,7 @@ func testTable() *netplan.Table {
 	t := netplan.NewTable(1)
 	t.Apply(&logv1.NetworkTable{
 		Networks: []*logv1.ClusterNetwork{
-			{Name: "shop", Spec: &logv1.NetworkSpec{Cidr: "127.1.0.0/24", Cidr6: "fd00:1::/64", Gateway: "127.1.0.1"}},
+			{Name: "shop", Spec: &logv1.NetworkSpec{Cidr: "127.1.0.0/24", Cidr6: "fd00:1::/64", Gateway: "127.1.0.1", Ipv6: true}},
 			{Name: "vault", Spec: &logv1.NetworkSpec{Cidr: "127.2.0.0/24", Cidr6: "fd00:2::/64", Gateway: "127.2.0.1", Internal: true}},
 		},
 		Endpoints: []*logv1.Endpoint{
@@ -173,6 +173,7 @@ func TestNames(t *testing.T) {
 		{web, reverse("127.2.0.2"), dns.TypePTR, "NXDOMAIN"},
 		{both, "safe", dns.TypeA, "127.2.0.2"},
 		{safe, "both", dns.TypeA, "127.2.0.4"},
+		{safe, "both", dns.TypeAAAA, "NOERROR"}, // its network does not ask for IPv6
 		{safe, "unknown", dns.TypeA, "NXDOMAIN"},
 		{safe, "example.org", dns.TypeA, "REFUSED"},
 		{safe, reverse("192.0.2.1"), dns.TypePTR, "REFUSED"},

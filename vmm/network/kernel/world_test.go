@@ -95,6 +95,7 @@ func newWorld(t testing.TB, hosts int) *world {
 	for name, i := range networkNumbers {
 		w.table.Networks = append(w.table.Networks, &logv1.ClusterNetwork{Name: name, Spec: &logv1.NetworkSpec{
 			Cidr: fmt.Sprintf("10.21%d.0.0/16", i), Gateway: fmt.Sprintf("10.21%d.0.1", i), Cidr6: fmt.Sprintf("fd0b:0:0:%d::/64", i), Internal: name == "vault",
+			Ipv6: true,
 		}})
 	}
 	for range hosts {

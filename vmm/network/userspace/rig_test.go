@@ -20,8 +20,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
-	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
-	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -63,6 +61,7 @@ func newRig(t *testing.T) *rig {
 	for name, n := range networkNumbers {
 		r.rows.Networks = append(r.rows.Networks, &logv1.ClusterNetwork{Name: name, Spec: &logv1.NetworkSpec{
 			Cidr: fmt.Sprintf("10.%d.0.0/24", n), Gateway: fmt.Sprintf("10.%d.0.1", n), Cidr6: r.address6(n, 0) + "/64", Internal: name == "vault",
+			Ipv6: true,
 		}})
 	}
 	for node := uint64(1); node <= 2; node++ {
@@ -168,7 +167,7 @@ func (r *rig) addGuest(name, network string, node uint64, ports ...*blixardv1.Po
 	}}
 	r.addRow(g.row)
 	var err error
-	g.netStack, err = newNetStack(func(r *tcp.ForwarderRequest) { r.Complete(true) }, func(*udp.ForwarderRequest) {})
+	g.netStack, err = newNetStack(func(netplan.Protocol, netip.Addr, netip.AddrPort) (continuation, bool) { return continuation{}, false })
 	r.must(err)
 	r.Cleanup(g.Close)
 	for _, a := range []netip.Addr{g.address, g.address6} {

@@ -22,7 +22,7 @@ func systemMiB(machineMiB uint64) uint64 {
 
 // DefaultCapacityMiB returns the memory that the VMs of a machine may reserve, unless its operator sets another value.
 func DefaultCapacityMiB(machineMiB uint64) uint64 {
-	return machineMiB - systemMiB(machineMiB) - machineMiB/32
+	return machineMiB - systemMiB(machineMiB) - machineMiB/16
 }
 
 // HostMemory is a measurement of a host.
@@ -61,20 +61,27 @@ func PartialReservationMiB(spec *blixardv1.VMSpec) uint64 {
 	return bootspec.ReservedMiB(spec)
 }
 
-// OOMScoreAdj returns the oom_score_adj, 0 to 1000, for the processes of a VM that may grow beyond its reservation.
-// availableMiB is the limit of all VMs, and must not be 0.
+// OOMScoreAdj returns the oom_score_adj, -999 to 0, for the processes of one of the host's VMs.
 //
-// At that limit, the kernel kills the process with the highest score:
+// At the limit of all VMs, the kernel kills the process with the highest score:
 //
-//	score = used + adj × available / 1000
-//	      = used − reserved + available
+//	score = used + adj × limit / 1000
+//	      = used − allowed
 //
-// That is the VM which is furthest above its reservation, to a thousandth of the available memory. A VM that reserves
-// all its memory keeps the daemon's adjustment, so its score is lower.
-func OOMScoreAdj(reservedMiB, availableMiB uint64) int {
-	const scale = 1000
-	reserved := (reservedMiB*scale + availableMiB/2) / availableMiB
-	return scale - int(min(reserved, scale))
+// A VM that may grow is allowed its reservation. The others also share most of what nobody has reserved, for their
+// hypervisors. All allowances together are below the limit, so the victim is always above its own, to a thousandth of
+// the limit. On a full machine, another program ranks like a VM without a reservation.
+func (m HostMemory) OOMScoreAdj(reservedMiB uint64, mayGrow bool) int {
+	const scale = 1000 // -1000 would exempt the process
+	limitMiB := m.LimitMiB()
+	allowedMiB := reservedMiB
+	if !mayGrow {
+		unreservedMiB := limitMiB - min(m.ReservedMiB, limitMiB)
+		allowedMiB += unreservedMiB * 7 / 8 / max(m.WholeVMs, 1)
+	}
+
+	allowed := (allowedMiB*scale + limitMiB/2) / limitMiB
+	return -int(min(allowed, scale-1))
 }
 
 // MemorySampleInterval is the time between two calls of SustainedUse.Add, in nanoseconds.

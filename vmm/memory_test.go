@@ -45,3 +45,24 @@ func TestSustainedUseIgnoresPeaksAndSmallChanges(t *testing.T) {
 		}
 	}
 }
+
+func TestVictimIsAboveItsAllowance(t *testing.T) {
+	full := HostMemory{MachineMiB: 16384, CapacityMiB: DefaultCapacityMiB(16384), ReservedMiB: 22*640 + 3*256, WholeVMs: 22}
+	score := func(usedMiB int, reservedMiB uint64, mayGrow bool) int {
+		return usedMiB + full.OOMScoreAdj(reservedMiB, mayGrow)*int(full.LimitMiB())/1000
+	}
+	modestService := score(250, 256, true)
+	cases := []struct {
+		name             string
+		victim, survivor int
+	}{
+		{"a service that has grown, before a VM with a usual hypervisor", score(300, 256, true), score(640+40, 640, false)},
+		{"a VM with a large hypervisor, before a service within its reservation", score(640+100, 640, false), modestService},
+		{"another program with 500 MiB, before that service", 500, modestService},
+	}
+	for _, c := range cases {
+		if c.victim <= c.survivor {
+			t.Errorf("%s: the scores are %d and %d", c.name, c.victim, c.survivor)
+		}
+	}
+}

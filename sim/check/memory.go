@@ -53,6 +53,10 @@ func (ck *memoryChecker) checkVictim(w *env, victim *world.Guest) {
 
 	precisionMiB := int(victim.Machine.MemoryMiB()/1000) + 1 // docs/spec/memory.md
 	for _, other := range victim.Machine.Guests {
+		// Only the hypervisor of such a guest can be above the reservation, and it has an allowance.
+		if size := fit.SizeOf(other.Dir.SizedBy); size.ReservedMiB == size.FullMiB {
+			continue
+		}
 		if excessMiB(other) > excessMiB(victim)+precisionMiB {
 			w.FailRun(reservationHolds, "%s is ended %d MiB above its reservation, and %s runs %d MiB above its own",
 				victim.Instance, excessMiB(victim), other.Instance, excessMiB(other))

@@ -118,7 +118,7 @@ func (f GuestDiskFull) inject(w *target) bool {
 }
 
 // GuestsGrow makes the guests of a machine use all their memory. Those with their bit in Modest use only their reservation.
-// Other programs use OthersMiB.
+// Other programs use OthersMiB, and the hypervisor of each guest that reserves all its memory a quarter of that.
 type GuestsGrow struct {
 	Node, Modest world.Number
 	OthersMiB    int
@@ -144,6 +144,9 @@ func (f GuestsGrow) inject(w *target) (hasGrown bool) {
 		mib := guest.BootMiB
 		if f.Modest>>i&1 == 1 {
 			mib = bootspec.ReservedMiB(guest.Dir.SizedBy)
+		}
+		if m.HasMemoryController() && bootspec.GrowthMiB(guest.Dir.SizedBy) == 0 {
+			mib += m.OthersMiB / 4
 		}
 		guest.UseMemory(mib)
 		hasGrown = true

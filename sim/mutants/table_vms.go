@@ -173,6 +173,10 @@ var vmBugs = []Mutant{
 		Name: "LargestIsDisplaced", What: "a host that runs short ends its largest VM, whatever that has reserved",
 		Caught: []string{"a reservation holds"}, Harder: sim.Overcommitted,
 	},
+	{
+		Name: "HypervisorsDisplaceOthers", What: "a VM that reserves all is ended last, however large its hypervisor is",
+		Caught: []string{"a reservation holds"}, Harder: sim.Overcommitted,
+	},
 	// Container images.
 	{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",

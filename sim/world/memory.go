@@ -73,16 +73,13 @@ func (m *Machine) measureMemory() vmm.HostMemory {
 }
 
 func (m *Machine) enforceMemoryLimit() {
-	limitMiB := m.measureMemory().LimitMiB()
-	score := func(g *Guest) uint64 {
-		reservedMiB := vmm.PartialReservationMiB(g.Dir.SizedBy)
-		if reservedMiB == 0 {
-			return g.UsedMiB
-		}
-		return g.UsedMiB + uint64(vmm.OOMScoreAdj(reservedMiB, limitMiB))*limitMiB/1000
+	memory := m.measureMemory()
+	score := func(g *Guest) int {
+		adj := memory.OOMScoreAdj(bootspec.ReservedMiB(g.Dir.SizedBy), bootspec.GrowthMiB(g.Dir.SizedBy) > 0)
+		return int(g.UsedMiB) + adj*int(memory.LimitMiB())/1000
 	}
 
-	for m.UsedMiB() > limitMiB {
+	for m.UsedMiB() > memory.LimitMiB() {
 		victim := slices.MaxFunc(m.Guests, func(a, b *Guest) int { return cmp.Compare(score(a), score(b)) })
 		if !victim.Dying { // otherwise the kernel only waits for its end
 			m.w.CountEvent("Displaced")
@@ -90,6 +87,6 @@ func (m *Machine) enforceMemoryLimit() {
 			victim.Dir.Reason = vocab.Displaced
 		}
 		victim.TerminateWith(shim.Status{Signal: 9})
-		limitMiB = m.measureMemory().LimitMiB()
+		memory = m.measureMemory()
 	}
 }

@@ -81,6 +81,7 @@ func applyPodOptions(c *container.Container, spec *blixardv1.Container) {
 	}
 
 	c.Limits.MemoryBytes = spec.MemoryBytes
+	c.Limits.ReservedBytes = spec.MemoryReservationBytes
 	c.Limits.CPUs = spec.Vcpus
 	c.Limits.CPUShares = spec.CpuShares
 

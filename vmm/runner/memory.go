@@ -25,10 +25,11 @@ const memoryLimitInterval = time.Second
 type memoryLimiter struct {
 	h                       *Host
 	machineMiB, capacityMiB uint64
+	scoreOffset             int
 
 	mu sync.Mutex
-	// scoredMiB is the limit for which the VMs have their scores. It is 0 before the first update.
-	scoredMiB    uint64
+	// scored is the measurement for which the VMs have their scores. It is nil before the first update.
+	scored       *vmm.HostMemory
 	reservations []reservation
 }
 
@@ -51,8 +52,23 @@ func (h *Host) setUpMemoryLimiter() error {
 	}
 
 	lockOwnCode()
-	h.memory = &memoryLimiter{h: h, machineMiB: machineMiB, capacityMiB: h.facts.Capacity.MemoryMib}
+	h.memory = &memoryLimiter{h: h, machineMiB: machineMiB, capacityMiB: h.facts.Capacity.MemoryMib, scoreOffset: scoreOffset()}
 	return nil
+}
+
+// scoreOffset returns what to add to the oom_score_adj of each VM, since a negative one requires CAP_SYS_RESOURCE.
+func scoreOffset() int {
+	var sets [2]unix.CapUserData
+	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
+	isCapable := err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
+
+	// Only the capability in the initial user namespace counts, which maps all ids.
+	ids, err := os.ReadFile("/proc/self/uid_map")
+	isInContainer := err == nil && !strings.Contains(string(ids), "4294967295")
+	if isCapable && !isInContainer {
+		return 0
+	}
+	return 1000
 }
 
 // run updates the limit until the host is closed. Adopted VMs keep the limit of the previous daemon until the first update.
@@ -99,14 +115,14 @@ func (l *memoryLimiter) rescore(othersMiB uint64) (limitMiB uint64) {
 		}
 	}
 
-	limitMiB = memory.LimitMiB()
-	if limitMiB != l.scoredMiB {
-		l.scoredMiB = limitMiB
-		for _, r := range l.reservations {
+	previous := l.scored
+	l.scored = &memory
+	for _, r := range l.reservations {
+		if previous == nil || previous.OOMScoreAdj(r.mib, r.mayGrow) != memory.OOMScoreAdj(r.mib, r.mayGrow) {
 			l.setScore(r)
 		}
 	}
-	return limitMiB
+	return memory.LimitMiB()
 }
 
 // track adds or replaces the reservation of a VM, and sets the score of its present processes.
@@ -120,8 +136,8 @@ func (l *memoryLimiter) track(r reservation) {
 
 // setScore requires l.mu.
 func (l *memoryLimiter) setScore(r reservation) {
-	if r.mayGrow && l.scoredMiB != 0 {
-		err := l.h.cgroups.SetOOMScoreAdj(r.uid, vmm.OOMScoreAdj(r.mib, l.scoredMiB))
+	if l.scored != nil {
+		err := l.h.cgroups.SetOOMScoreAdj(r.uid, l.scoreOffset+l.scored.OOMScoreAdj(r.mib, r.mayGrow))
 		l.h.warnIfError("failed to set the score of a VM for the OOM killer", err)
 	}
 }

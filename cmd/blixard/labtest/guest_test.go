@@ -102,7 +102,7 @@ func testFreePages(m machine) {
 		m.run("blixard exec grows dd if=/dev/zero of=/dev/shm/data bs=1M count=200")
 
 		process := "/proc/" + m.newGuest(others)
-		m.expect("^[89][0-9][0-9]$", "cat "+process+"/oom_score_adj")
+		m.expect("^-1?[0-9][0-9]$", "cat "+process+"/oom_score_adj")
 		residentMiB := "awk '/^VmRSS/ {print int($2 / 1024)}' " + process + "/status"
 		peakMiB := m.integer(residentMiB)
 

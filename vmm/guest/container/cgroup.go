@@ -104,6 +104,7 @@ func (s *Sandbox) createCgroup(c cgroup, limits Limits) error {
 	settings := map[string]uint64{
 		"pids.max":   uint64(limits.Pids),
 		"memory.max": limits.MemoryBytes,
+		"memory.low": limits.ReservedBytes,
 		"cpu.max":    uint64(limits.CPUs) * periodMicroseconds,
 		"cpu.weight": min(weight, maxWeight),
 	}

@@ -138,9 +138,10 @@ type Limits struct {
 	Filter []byte `json:"filter,omitempty"`
 
 	// These limits exist only in a pod. 0 means none, or the default weight.
-	MemoryBytes uint64 `json:"memory_bytes,omitempty"`
-	CPUs        uint32 `json:"cpus,omitempty"`
-	CPUShares   uint32 `json:"cpu_shares,omitempty"`
+	MemoryBytes   uint64 `json:"memory_bytes,omitempty"`
+	ReservedBytes uint64 `json:"reserved_bytes,omitempty"`
+	CPUs          uint32 `json:"cpus,omitempty"`
+	CPUShares     uint32 `json:"cpu_shares,omitempty"`
 }
 
 // Tmpfs has the arguments of mount(2) for a file system in memory.

@@ -150,10 +150,11 @@ func (tx *tx) touchDrains(changed proto.Message) {
 		return
 	}
 
-	// A drain may wait for a replica on any host.
+	// A drain may wait for a replica on any host, and for the end of a move to any host until that is suspect.
 	vm, _ := changed.(*logv1.VM)
+	node, _ := changed.(*logv1.Node)
 	isReplica := len(vmspec.Services(vm.GetSpec())) > 0
-	if isReplica {
+	if isReplica || node.GetHost().GetSuspect() {
 		tx.retryDrains()
 		return
 	}
@@ -275,16 +276,20 @@ func mayBeEvacuated(vm *logv1.VM) bool {
 func (tx *tx) drainNode(node *logv1.Node, capacity *room) {
 	placed := tx.drainOrder(node.Id)
 
-	// A migration counts as a move until its standby placement is released.
+	// A migration counts as a move until its standby placement is released. If it has ended, and only waits for
+	// the fence of a lost host, it must not keep the other VMs here for a long lease.
 	moving := tx.countLeaving(node.Id)
+	hasWaitingVMs := false
 	for _, vm := range placed {
 		vm = tx.cancelArrival(node, vm)
-		if vm.GetMigration().GetOther() != nil {
+		switch {
+		case !record.IsMigrating(vm) && tx.isOtherEndSilent(vm, node):
+			hasWaitingVMs = true
+		case vm.GetMigration().GetOther() != nil:
 			moving++
 		}
 	}
 
-	hasWaitingVMs := false
 	for _, vm := range placed {
 		// vm is out of date if cancelArrival changed it. But then its step is MOVING, and no case uses it.
 		current := tx.VM(vm.Name)

@@ -291,3 +291,19 @@ const (
 	staysOnHost = "the disks keep the VM on its host (on_host_loss: wait), so it continues to run there; --stop-local stops it"
 	stopsOnAnt  = "the disks keep the VM on its host, so it is stopped until 'blixard node uncordon ant'"
 )
+
+func TestFailedMoveToLostHostDoesNotStallDrain(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
+	s.addVM("idle", statelessSpec())
+	s.accept(&logv1.PowerOp{Name: "idle"})
+	s.accept(&logv1.CordonOp{Name: "bee"})
+
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.accept(&logv1.DrainOp{Name: "ant", Parallel: 1})
+	s.wantVM("idle", fields{"Placement.Leaving": false})
+
+	s.accept(&logv1.CancelMigrationOp{Name: "web"})
+	s.suspect("bee", true)
+	s.wantVM("idle", fields{"Placement.Leaving": true})
+}

@@ -203,6 +203,7 @@ func withTimes(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
 		IfRevision:  cmd.IfRevision,
 		IfSession:   cmd.IfSession,
 		Tags:        cmd.Tags,
+		Project:     cmd.Project,
 		Credential:  cmd.Credential,
 	}
 }

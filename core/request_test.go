@@ -49,7 +49,7 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 }
 
 func TestWithTimesCopiesAllFields(t *testing.T) {
-	cmd := &logv1.Command{RequestId: "r", Principal: "p", PayloadHash: []byte("h"), Session: 1, Credential: &logv1.Credential{}, IfUid: "u", IfRevision: 1, IfSession: 1, Tags: &logv1.TagChange{}, Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n"}}}
+	cmd := &logv1.Command{RequestId: "r", Principal: "p", PayloadHash: []byte("h"), Session: 1, Project: "shop", Credential: &logv1.Credential{}, IfUid: "u", IfRevision: 1, IfSession: 1, Tags: &logv1.TagChange{}, Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n"}}}
 	fields := cmd.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if f := fields.Get(i); f.ContainingOneof() == nil && !cmd.ProtoReflect().Has(f) && f.Name() != "logged_time" && f.Name() != "wall_time" {

@@ -71,6 +71,7 @@ type Server struct {
 	// Notifier sends alerts to the webhook. The daemon runs it on a server.
 	Notifier alert.Notifier
 
+	visits *gate.Visits
 	// stop ends the streams.
 	stop context.CancelFunc
 }
@@ -91,6 +92,7 @@ func NewServer(cfg Config) *Server {
 	if cfg.TLS != nil {
 		cfg.TLS.VerifyNode = s.Gate.VerifyNode
 	}
+	s.visits = gate.NewVisits(changes, cfg.Log, stopping.Done())
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}

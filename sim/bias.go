@@ -423,6 +423,16 @@ func Intruders(c *Config) {
 	}
 }
 
+// Trespassers has intruders and editors beside a deployed project, and explorers who create projects of their own.
+func Trespassers(c *Config) {
+	Deploys(c)
+	c.Mix.Accounts = true
+	c.Mix.Intruders = true
+	c.Mix.Explorers = 2
+	c.Mix.Think = time.Second
+	c.Mix.Safety = min(c.Mix.Safety, 2*time.Minute)
+}
+
 // Relocating moves and clones servers, among crashes and partitions.
 func Relocating(c *Config) {
 	c.Servers = max(c.Servers, 3)

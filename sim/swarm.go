@@ -442,7 +442,11 @@ func limitedProfile(seed uint64) Config {
 func intrudedProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "intruded"
-	Intruders(&c)
+	if chance.Stream(seed, "trespassers").IntN(3) == 0 {
+		Trespassers(&c)
+	} else {
+		Intruders(&c)
+	}
 	return c
 }
 

@@ -23,11 +23,13 @@ type Surroundings interface {
 	Volume(name string) *logv1.ClusterVolume
 	VolumeUses(uid string) iter.Seq2[*logv1.VM, bool]
 	Image(name string) *logv1.ArtifactRecord
+	Secret(name string) *logv1.Secret
+	Network(name string) *logv1.ClusterNetwork
 	HostKey(vm string) *logv1.HostKey
 }
 
 // deployAnnotations make 'blixard deploy', which only admins run, take over or delete a VM.
-var deployAnnotations = []string{vmspec.ProjectAnnotation, vmspec.RecordAnnotation, vmspec.ContainerAnnotation}
+var deployAnnotations = []string{vmspec.RecordAnnotation, vmspec.ContainerAnnotation}
 
 // IsGuarded reports whether a VM reaches its host, or still runs with a spec that does. The VM may be nil.
 func IsGuarded(s Records, vm *logv1.VM) bool {
@@ -53,6 +55,10 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		}
 	}
 
+	if changesImageOf(s, cmd, func(vm *logv1.VM) bool { return IsGuarded(s, vm) }) {
+		return true
+	}
+
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_CreateVm: // the VM would get the SSH host key that an admin has prepared, and delete it
 		return s.HostKey(op.CreateVm.GetName()) != nil || oversteps(s, op.CreateVm.GetSpec(), nil)
@@ -67,7 +73,7 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 	case *logv1.Command_DeleteVm:
 		return isGuarded(s, logv1.Kind_KIND_VM, op.DeleteVm.GetName())
 	case *logv1.Command_Power:
-		return powerAffectsGuarded(s, op.Power)
+		return discardsData(s, op.Power) && isGuarded(s, logv1.Kind_KIND_VM, op.Power.GetName())
 	case *logv1.Command_TagOnly:
 		return isGuarded(s, op.TagOnly.GetKind(), op.TagOnly.GetName())
 	case *logv1.Command_CreateSnapshot:
@@ -86,12 +92,6 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RecoverVolume.GetName())
 	case *logv1.Command_RepairVolume:
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RepairVolume.GetName())
-	case *logv1.Command_DeleteImage:
-		return isGuarded(s, logv1.Kind_KIND_IMAGE, op.DeleteImage.GetName())
-	case *logv1.Command_Tag:
-		return nameAffectsGuarded(s, op.Tag.GetDigest(), op.Tag.GetName())
-	case *logv1.Command_AddContainer:
-		return containerAffectsGuarded(s, op.AddContainer.GetDigest(), op.AddContainer.GetContainer())
 	case *logv1.Command_PutSecret:
 		return isGuardedSecret(s, op.PutSecret.GetName())
 	}
@@ -108,12 +108,10 @@ func rollbackOversteps(s Records, vm *logv1.VM) bool {
 	return false
 }
 
-// powerAffectsGuarded reports whether a start or a stop deletes a guarded VM, or replaces its disks.
-func powerAffectsGuarded(s Records, op *logv1.PowerOp) bool {
-	vm := s.VM(op.GetName())
-	deletesVM := !op.GetRun() && vm.GetSpec().GetDeleteAfterEnd()
-	replacesDisks := len(op.GetNewDisks()) > 0
-	return (deletesVM || replacesDisks) && IsGuarded(s, vm)
+// discardsData reports whether a start or a stop deletes its VM, or replaces its disks.
+func discardsData(s Records, op *logv1.PowerOp) bool {
+	deletesVM := !op.GetRun() && s.VM(op.GetName()).GetSpec().GetDeleteAfterEnd()
+	return deletesVM || len(op.GetNewDisks()) > 0
 }
 
 // revertAffectsGuarded is affectsGuarded for a revert to a snapshot, which may be nil.
@@ -129,25 +127,6 @@ func revertAffectsGuarded(s Records, snapshot *logv1.VMSnapshot) bool {
 	return oversteps(s, snapshot.GetSpec(), s.VM(snapshot.GetVm()).GetSpec())
 }
 
-// nameAffectsGuarded is affectsGuarded for a new name of an image.
-func nameAffectsGuarded(s Records, digest, name string) bool {
-	image := s.Image("sha256:" + digest)
-	losesName := image.GetName() != "" && image.Name != name
-	if losesName && isGuardedImage(s, image, "") {
-		return true
-	}
-	return takesName(s, digest, name)
-}
-
-// containerAffectsGuarded is affectsGuarded for a new configuration of a container image.
-func containerAffectsGuarded(s Records, digest string, config *logv1.ContainerConfig) bool {
-	image := s.Image("sha256:" + digest)
-	if changesProgram(image.GetContainer(), config) && isGuardedImage(s, image, "") {
-		return true
-	}
-	return slices.ContainsFunc(config.GetReferences(), func(name string) bool { return takesName(s, digest, name) })
-}
-
 // isGuardedSecret reports whether a guarded VM has a secret in one of its specs. A host may still start an earlier one.
 func isGuardedSecret(s Records, name string) bool {
 	uses := func(spec *blixardv1.VMSpec) bool {
@@ -155,24 +134,15 @@ func isGuardedSecret(s Records, name string) bool {
 	}
 	used := func(g *logv1.Generation) bool { return uses(g.Spec) }
 
-	return anyGuarded(s, s.Usage().OfSecret(name), func(vm *logv1.VM) bool {
-		return uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), used)
+	return anyVM(s, s.Usage().OfSecret(name), func(vm *logv1.VM) bool {
+		return IsGuarded(s, vm) && (uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), used))
 	})
 }
 
 // updateOversteps reports whether an update changes a guarded VM, or results in a spec that oversteps.
 func updateOversteps(s Records, op *logv1.UpdateVMOp) bool {
 	vm := s.VM(op.GetName())
-	spec := op.GetSpec()
-	if vm == nil {
-		return oversteps(s, spec, nil)
-	}
-
-	old := record.WrittenSpec(vm)
-	if op.Merge {
-		spec, _, _ = vmspec.Merge(old, spec, op.Fields) // Apply reports the error
-	}
-	return IsGuarded(s, vm) || oversteps(s, spec, old)
+	return IsGuarded(s, vm) || oversteps(s, updatedSpec(vm, op), record.WrittenSpec(vm))
 }
 
 // isGuarded reports whether a resource is a guarded VM, or belongs to one.
@@ -191,66 +161,18 @@ func isGuarded(s Records, kind logv1.Kind, name string) bool {
 				return true
 			}
 		}
-	case logv1.Kind_KIND_IMAGE:
-		image := s.Image("sha256:" + name) // name may be a digest
-		if image == nil {
-			image = s.Image(name)
-		}
-		return isGuardedImage(s, image, "")
 	}
 	return false
 }
 
-// anyGuarded reports whether one of the named VMs is guarded, and matches.
-func anyGuarded(s Records, names iter.Seq[string], matches func(*logv1.VM) bool) bool {
+// anyVM reports whether one of the named VMs matches.
+func anyVM(s Records, names iter.Seq[string], matches func(*logv1.VM) bool) bool {
 	for name := range names {
-		if vm := s.VM(name); IsGuarded(s, vm) && matches(vm) {
+		if matches(s.VM(name)) {
 			return true
 		}
 	}
 	return false
-}
-
-// isGuardedImage reports whether a guarded VM uses an image, or was created from a name. The admin's next VM would use that name again.
-func isGuardedImage(s Records, image *logv1.ArtifactRecord, name string) bool {
-	reference, _ := vmspec.ImageReference("", name) // no VM has an invalid name
-	references := append([]string{reference}, image.GetContainer().GetReferences()...)
-	anyVM := func(*logv1.VM) bool { return true }
-	for _, r := range references {
-		if anyGuarded(s, s.Usage().OfReference(r), anyVM) {
-			return true
-		}
-	}
-	if image == nil {
-		return false
-	}
-
-	// The index also lists VMs for their earlier specs, which don't count here.
-	isImage := func(a *blixardv1.ImageRef) bool { return a.GetDigest() == image.Digest }
-	usesImage := func(vm *logv1.VM) bool { return slices.ContainsFunc(record.SpecArtifacts(vm.Spec), isImage) }
-	return anyGuarded(s, s.Usage().OfArtifact(image.Digest), usesImage)
-}
-
-// takesName reports whether an image gets a name that a guarded VM depends on.
-func takesName(s Records, digest, name string) bool {
-	holder := s.Image(name)
-	return name != "" && holder.GetDigest() != digest && isGuardedImage(s, holder, name)
-}
-
-// changesProgram reports whether an image gets another configuration, which the next update of its VMs applies.
-func changesProgram(old, next *logv1.ContainerConfig) bool {
-	if old == nil || next == nil {
-		return false
-	}
-	return !logv1.Equal(withoutOrigin(old), withoutOrigin(next))
-}
-
-// withoutOrigin returns a copy of a configuration without the fields that only identify its image.
-func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
-	config = logv1.Clone(config)
-	config.References = nil
-	config.ManifestDigest = ""
-	return config
 }
 
 // oversteps reports whether a spec has something that only an admin may add to the spec old, which may be nil.

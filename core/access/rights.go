@@ -18,6 +18,7 @@ const (
 	Operate    Right = "operate"
 	Edit       Right = "edit"
 	Exec       Right = "exec"
+	Deploy     Right = "deploy"
 	ReachHost  Right = "reach-host"
 	Administer Right = "administer"
 )
@@ -43,18 +44,21 @@ func (r Right) Role() logv1.Role {
 		return logv1.Role_ROLE_OPERATOR
 	case Edit, Exec:
 		return logv1.Role_ROLE_EDITOR
-	case ReachHost, Administer:
+	case Deploy, ReachHost, Administer:
 		return logv1.Role_ROLE_ADMIN
 	}
 	return logv1.Role_ROLE_UNSPECIFIED
 }
 
-// Records are the records that decide whether a command reaches a host.
+// Records are the records that decide whether a command reaches a host or a project.
 type Records interface {
 	Surroundings
 	VM(name string) *logv1.VM
 	History(vm string) []*logv1.Generation
 	Snapshot(name string) *logv1.VMSnapshot
+	VMByUID(uid string) *logv1.VM
+	HasProject(name string) bool
+	Settings() *logv1.Settings
 }
 
 // RightFor returns the right that a command requires. An operation that is not listed is for admins.
@@ -76,7 +80,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		return Join
 	case *logv1.Command_Login:
 		return Login
-	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_FillVolume:
+	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_FillVolume, *logv1.Command_RecordVisit:
 		return AsServer
 
 	// Backups and alerts.
@@ -89,6 +93,9 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	case *logv1.Command_SessionOp:
 		if op.SessionOp.GetLock() == backup.Lock { // its holder could prevent all backups
 			return AsServer
+		}
+		if isProjectLock(op.SessionOp.GetLock()) {
+			return Deploy
 		}
 		return Operate
 

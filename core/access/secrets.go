@@ -2,6 +2,7 @@ package access
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -86,7 +87,8 @@ func (s SecretSite) CheckSpec(spec *blixardv1.VMSpec) *logv1.Error {
 
 // Put returns the record after a PutSecretOp in the entry at index. A new secret gets uid. If the operation changes
 // nothing, the result is the present record.
-func (s SecretSite) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string, index uint64, now *timestamppb.Timestamp) (*logv1.Secret, *logv1.Error) {
+func (s SecretSite) Put(cmd *logv1.Command, uid string, index uint64, now *timestamppb.Timestamp) (*logv1.Secret, *logv1.Error) {
+	op := cmd.GetPutSecret()
 	if err := checkSealed(op.GetName(), op.GetEncrypted()); err != nil {
 		return nil, err
 	}
@@ -99,12 +101,13 @@ func (s SecretSite) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string
 	if old != nil {
 		next = logv1.Clone(old)
 	}
+	next.Project = cmp.Or(next.Project, cmd.Project)
 	if !bytes.Equal(next.Encrypted, op.Encrypted) {
 		next.Encrypted = op.Encrypted
 		next.UpdateTime = now
 	}
 
-	merged := record.ApplyTags(&logv1.Tags{Labels: next.Labels, Annotations: next.Annotations}, tags, index)
+	merged := record.ApplyTags(&logv1.Tags{Labels: next.Labels, Annotations: next.Annotations}, cmd.Tags, index)
 	next.Labels = merged.Labels
 	next.Annotations = merged.Annotations
 	if err := vmspec.ValidateLabels("labels", next.Labels); err != nil {

@@ -161,7 +161,7 @@ func TestPutSecretRefusals(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			op := &logv1.PutSecretOp{Name: c.secret, Encrypted: make([]byte, c.bytes)}
-			_, err := state.site().Put(op, nil, "uid-2", 9, nil)
+			_, err := state.site().Put(&logv1.Command{Op: &logv1.Command_PutSecret{PutSecret: op}}, "uid-2", 9, nil)
 			wantRefusal(t, err, c.want)
 		})
 	}
@@ -195,7 +195,8 @@ func TestPutSecretRecord(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			state := &fakeSecrets{secret: c.stored}
 			op := &logv1.PutSecretOp{Name: "key", Encrypted: []byte(c.value), Replace: true}
-			got, err := state.site().Put(op, &logv1.TagChange{Labels: c.labels}, "uid-2", 9, now)
+			cmd := &logv1.Command{Tags: &logv1.TagChange{Labels: c.labels}, Op: &logv1.Command_PutSecret{PutSecret: op}}
+			got, err := state.site().Put(cmd, "uid-2", 9, now)
 			if err != nil || !logv1.Equal(got, c.want) {
 				t.Errorf("got %v and the error %v, want %v", got, err, c.want)
 			}

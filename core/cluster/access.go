@@ -80,18 +80,18 @@ func (s *State) Principal(credential *logv1.Credential) Principal {
 	if credential.LocalUser == "" {
 		return NodePrincipal(node)
 	}
-	return s.localUserPrincipal(node, credential.LocalUser)
+	return s.localUserPrincipal(node, credential)
 }
 
 // localUserPrincipal returns the principal of the user with a numeric id on the machine of a node.
-// Such a user is a viewer unless a role was set.
-func (s *State) localUserPrincipal(node *logv1.Node, userID string) Principal {
+func (s *State) localUserPrincipal(node *logv1.Node, credential *logv1.Credential) Principal {
+	userID := credential.LocalUser
 	if !isUserID(userID) {
 		return Principal{}
 	}
 
 	allUsers := localPrefix + node.Name
-	principal := Principal{Name: allUsers + "/" + userID, Role: logv1.Role_ROLE_VIEWER}
+	principal := Principal{Name: allUsers + "/" + userID, Role: defaultLocalRole(node, credential)}
 
 	// The role of the single user comes last, so it overrides the role for all users of the node. The node's id
 	// is compared, so that a later node with the same name doesn't inherit a role.
@@ -101,6 +101,17 @@ func (s *State) localUserPrincipal(node *logv1.Node, userID string) Principal {
 		}
 	}
 	return principal
+}
+
+// defaultLocalRole returns the role of a local user for whom none was set.
+func defaultLocalRole(node *logv1.Node, credential *logv1.Credential) logv1.Role {
+	switch {
+	case !IsServer(node): // a host can act as each of its users, and is not trusted with the VMs of others
+		return logv1.Role_ROLE_NONE
+	case credential.Owner: // can read the key of the server, which has all rights
+		return logv1.Role_ROLE_ADMIN
+	}
+	return logv1.Role_ROLE_VIEWER
 }
 
 // Allowed returns nil if the owner of a credential has a right, and otherwise the reason.
@@ -196,8 +207,15 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 	}
 
 	// The affected VMs can only add a right that each admin has, so they are not looked up for an admin.
-	if s.Principal(credential).Role == logv1.Role_ROLE_ADMIN {
+	principal := s.Principal(credential)
+	if principal.Role == logv1.Role_ROLE_ADMIN {
 		return s.Allowed(credential, access.RightForAdmin(s, cmd))
 	}
-	return s.Allowed(credential, access.RightFor(s, cmd))
+	if err := s.Allowed(credential, access.RightFor(s, cmd)); err != nil {
+		return err
+	}
+	if err := principal.AllowedStake(access.StakeOf(s, cmd)); err != nil {
+		return err
+	}
+	return access.CheckAdminFields(s, cmd)
 }

@@ -240,6 +240,10 @@ func (tx *tx) restoreNamedVolume(restored *logv1.RestoredVolume) *logv1.Response
 	if refusal != nil {
 		return refusal
 	}
+	volume.Project, refusal = joinProject(volume.Name, old.GetProject(), restored.Project)
+	if refusal != nil {
+		return refusal
+	}
 
 	edit := tx.copySite().Edit(volume)
 	edit.SetWanted(restored.Spec.GetCopies())

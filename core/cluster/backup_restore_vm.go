@@ -37,6 +37,10 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 	if refusal != nil {
 		return refusal
 	}
+	vm.Project, refusal = joinProject(vm.Name, vm.Project, restored.Project)
+	if refusal != nil {
+		return refusal
+	}
 	tx.storeWithRestoredData(vm)
 
 	// Each staged volume had one copy. The others are ordered now, because the VM may stay stopped for long.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -266,11 +267,12 @@ func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*l
 	}
 
 	for _, volume := range created {
-		tx.putRecord(volumeKey(volume.Name), volume)
 		isOwnDisk := volume.Owner == vm.Uid
 		if !isOwnDisk {
+			volume.Project = cmp.Or(vm.Project, tx.cmd.GetProject()) // the VM may join with this entry
 			tx.addEvent(vocab.EventVolumeCreated, "", "", text.VolumeCreated.With(volume.Name, volume.Spec.SizeMib))
 		}
+		tx.putRecord(volumeKey(volume.Name), volume)
 	}
 }
 

@@ -52,6 +52,9 @@ func (tx *tx) checkCommand() *logv1.Response {
 	if refusal := tx.checkPreconditions(tx.cmd); refusal != nil {
 		return refusal
 	}
+	if refusal := tx.checkProject(tx.cmd); refusal != nil {
+		return refusal
+	}
 	if err := tx.CheckQuota(tx.cmd); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -97,6 +100,8 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 		return tx.deleteSecret(op.DeleteSecret.GetName()), true
 	case *logv1.Command_SessionOp:
 		return tx.applySessionOp(op.SessionOp), true
+	case *logv1.Command_RecordVisit:
+		return tx.recordVisit(op.RecordVisit), true
 	case *logv1.Command_TagOnly:
 		return tx.tagOnly(op.TagOnly), true
 	}

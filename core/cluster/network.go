@@ -63,6 +63,7 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 	created := &logv1.ClusterNetwork{
 		Name:       op.Name,
 		Uid:        fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
+		Project:    tx.cmd.GetProject(),
 		Spec:       spec,
 		CreateTime: tx.wallTime(),
 	}

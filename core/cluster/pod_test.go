@@ -210,7 +210,7 @@ func TestPodGivesEditorNoFurtherRights(t *testing.T) {
 		"the volume of a guarded VM":   volume,
 		"a low port":                   replicaOf("", tcpPort(80)),
 		"the service of a guarded pod": replicaOf("admins"),
-		"the annotation of a deploy":   {"Annotations": map[string]string{vmspec.ProjectAnnotation: "shop"}},
+		"the annotation of a deploy":   {"Annotations": map[string]string{vmspec.RecordAnnotation: "shop"}},
 		"a probe of another machine":   {"Health": &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "192.0.2.1", Port: 22}}}},
 	} {
 		spec := podSpec(podContainer("a"), podContainer("b", change))

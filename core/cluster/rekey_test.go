@@ -94,7 +94,7 @@ func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
 	}
 	for _, cmd := range []*logv1.Command{
 		commandOf(&logv1.CreateVMOp{Name: "db"}), commandOf(&logv1.CloneSnapshotOp{Vm: "db"}), probing("169.254.169.254"), probing("10.0.0.1"),
-		withTagChange(&logv1.CreateVMOp{Name: "web"}, &logv1.TagChange{Annotations: map[string]string{"blixard/project": "prod"}}),
+		withTagChange(&logv1.CreateVMOp{Name: "web"}, &logv1.TagChange{Annotations: map[string]string{"blixard/deploy": "{}"}}),
 	} {
 		if got := access.RightFor(s, cmd); got != access.ReachHost {
 			t.Errorf("%v requires %s", cmd, got)

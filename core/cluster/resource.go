@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 
@@ -134,7 +135,8 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 	// A command that has changed nothing must not make the next conditional change fail.
 	isUnchanged := resource.GetRevision() != tx.index
 	isRecorded := resource.GetChangeRevision() == tx.index && resource == resultOf(resp)
-	if tx.cmd.Tags == nil && (isUnchanged || isRecorded) {
+	setsMetadata := tx.cmd.Tags != nil || tx.cmd.Project != ""
+	if !setsMetadata && (isUnchanged || isRecorded) {
 		return
 	}
 
@@ -156,11 +158,13 @@ func isOnlyValidated(cmd *logv1.Command) bool {
 }
 
 // setChangedResult sets the result of resp to a copy of r, with tags and with this entry as its change revision.
+// A VM or a volume without a project joins that of the command.
 func (tx *tx) setChangedResult(resp *logv1.Response, r Resource, tags *logv1.Tags) {
 	switch old := r.(type) {
 	case *logv1.VM:
 		vm := copyVM(old)
 		vm.Tags = tags
+		vm.Project = cmp.Or(vm.Project, tx.cmd.Project)
 		vm.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Vm{Vm: vm}
 	case *logv1.Node:
@@ -171,6 +175,7 @@ func (tx *tx) setChangedResult(resp *logv1.Response, r Resource, tags *logv1.Tag
 	case *logv1.ClusterVolume:
 		volume := clone(old)
 		volume.Tags = tags
+		volume.Project = cmp.Or(volume.Project, tx.cmd.Project)
 		volume.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Volume{Volume: volume}
 	case *logv1.ClusterNetwork:

@@ -51,7 +51,7 @@ func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
 	}
 
 	old := tx.Secret(op.GetName())
-	next, err := tx.SecretSite().Put(op, tx.cmd.Tags, tx.uidOfEntry(), tx.index, tx.wallTime())
+	next, err := tx.SecretSite().Put(tx.cmd, tx.uidOfEntry(), tx.index, tx.wallTime())
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}

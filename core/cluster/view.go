@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -112,6 +113,8 @@ type One struct {
 	VM       *logv1.VM   // as returned by Shown; nil if not found
 	Node     *logv1.Node // the VM's host, or nil
 	History  []*logv1.Generation
+	// Project is the result of access.ProjectOfVM.
+	Project string
 }
 
 // One reads a single VM. Unlike Freeze, it causes no copy-on-write work for later entries.
@@ -120,6 +123,7 @@ func (s *State) One(name string) *One {
 	if vm := s.VM(name); vm != nil {
 		one.VM = s.Shown(vm)
 		one.History = s.History(name)
+		one.Project = access.ProjectOfVM(s, vm)
 		one.Node = s.Node(vm.GetPlacement().GetNodeId())
 	}
 	return one

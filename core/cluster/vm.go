@@ -98,6 +98,7 @@ func (tx *tx) newVMRecord(op *logv1.CreateVMOp, spec *blixardv1.VMSpec, from *lo
 	vm := &logv1.VM{
 		Name:           op.Name,
 		Uid:            tx.uidOfEntry(),
+		Project:        tx.projectOfNewVM(from),
 		Spec:           tx.withDefaults(spec),
 		SpecGeneration: 1,
 		Run:            !op.Stopped,

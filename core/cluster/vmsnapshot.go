@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -176,6 +177,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		Uid:            tx.uidOfEntry(),
 		Vm:             vm.Name,
 		VmUid:          vm.Uid,
+		Project:        access.ProjectOfVM(tx.State, vm),
 		Spec:           spec,
 		SpecGeneration: vm.Status.SpecGeneration,
 		SpecHash:       specHash[:],

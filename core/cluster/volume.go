@@ -88,6 +88,7 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 	}
 
 	volume := tx.newVolume(op.Name, tx.uidOfEntry(), clone(op.Spec))
+	volume.Project = tx.cmd.GetProject()
 	volume.Written = op.Written
 	if volume.Spec.Copies > 1 {
 		if resp := tx.checkCopyCount(volume.Spec.Copies); resp != nil {

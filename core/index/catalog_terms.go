@@ -47,7 +47,7 @@ func Labels(labels map[string]string) (terms []Term) {
 // OfVM returns the term of the snapshots of a VM.
 func OfVM(name string) Term { return Term("v" + name) }
 
-// OfProject returns the term of the VMs with the annotation of a project.
+// OfProject returns the term of the resources of a project.
 func OfProject(name string) Term { return Term("f" + name) }
 
 // OnNode returns the term of the local users of a node, of the images that it stores, and of the VMs whose runner it stores.
@@ -101,7 +101,7 @@ func isSameConfig(old, now proto.Message) bool {
 	switch old := old.(type) {
 	case *logv1.VM:
 		vm, isVM := now.(*logv1.VM)
-		return isVM && old.Tags == vm.Tags && old.Spec == vm.Spec
+		return isVM && old.Tags == vm.Tags && old.Spec == vm.Spec && old.Project == vm.Project
 	case *logv1.Node:
 		node, isNode := now.(*logv1.Node)
 		if !isNode {
@@ -135,6 +135,9 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 		terms = append(terms, OnNode(r.NodeId))
 	}
 
+	if member, ok := record.(interface{ GetProject() string }); ok && member.GetProject() != "" {
+		terms = append(terms, OfProject(member.GetProject()))
+	}
 	if labels := labelsOf(record); len(labels) > 0 {
 		terms = append(terms, Labels(labels)...)
 	}
@@ -142,9 +145,6 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 }
 
 func appendVMConfig(terms []Term, vm *logv1.VM) []Term {
-	if project := vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
-		terms = append(terms, OfProject(project))
-	}
 	for _, nic := range vm.Spec.NetworkInterfaces() {
 		for _, port := range nic.Ports {
 			lastPort := vmspec.LastPort(vmspec.HostPorts(port))

@@ -27,6 +27,7 @@ const (
 	artifact  = "a"
 	secret    = "s"
 	reference = "r"
+	claimed   = "c" // with a project in place of the VM: see claims.go
 )
 
 // Copy returns an independent copy in constant time.
@@ -76,6 +77,12 @@ func (x *Usage) UpdateVM(old, now *logv1.VM) {
 	if old.GetWrittenSpec() != now.GetWrittenSpec() {
 		x.countReferences(now, +1)
 		x.countReferences(old, -1)
+	}
+
+	specsChanged := old.GetSpec() != now.GetSpec() || old.GetWrittenSpec() != now.GetWrittenSpec()
+	if specsChanged || old.GetProject() != now.GetProject() {
+		x.countClaims(now, +1)
+		x.countClaims(old, -1)
 	}
 }
 

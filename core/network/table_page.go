@@ -73,7 +73,7 @@ func (s TableSource) addRow(table *logv1.NetworkTable, record proto.Message) {
 	case *logv1.Node:
 		table.Peers = append(table.Peers, peerOf(r, s.DefaultNetwork))
 	case *logv1.ClusterNetwork:
-		table.Networks = append(table.Networks, &logv1.ClusterNetwork{Name: r.Name, Uid: r.Uid, Spec: r.Spec})
+		table.Networks = append(table.Networks, &logv1.ClusterNetwork{Name: r.Name, Uid: r.Uid, Project: r.Project, Spec: r.Spec})
 	case *logv1.FloatingAddress:
 		table.FloatingAddresses = append(table.FloatingAddresses, r)
 	}

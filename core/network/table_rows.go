@@ -1,11 +1,13 @@
 package network
 
 import (
+	"cmp"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -60,7 +62,7 @@ func sameEndpoint(a, b *logv1.VM) bool {
 
 // haveSameEndpointFields reports whether two versions of a VM share all that endpointOf reads, except the state of the replica.
 func haveSameEndpointFields(a, b *logv1.VM) bool {
-	sameInterfaces := a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments)
+	sameInterfaces := a.Spec == b.Spec && a.Project == b.Project && slices.Equal(a.Attachments, b.Attachments)
 	sameState := a.Deleting == b.Deleting && a.Deallocated == b.Deallocated && isStopped(a) == isStopped(b)
 	return sameInterfaces && sameState && a.Placement.GetNodeId() == b.Placement.GetNodeId()
 }
@@ -129,6 +131,7 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 		NodeId:        vm.Placement.GetNodeId(),
 		Interfaces:    rows,
 		Stopped:       isStopped(vm),
+		Project:       cmp.Or(vm.Project, vmspec.ProjectOfService(vm.Spec.GetService())),
 		Service:       vm.Spec.GetService(),
 		Replica:       replicaStateOf(vm),
 		PortsReleased: releasesPorts,

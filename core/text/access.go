@@ -46,3 +46,27 @@ var (
 		"'blixard user list' shows the existing ones; local users are named local/NODE or local/NODE/UID")
 	UserRemoved = define("UserRemoved", "%[1]s is removed", "")
 )
+
+// Refusals about projects, and about values that only admins may set.
+var (
+	LeaseNeedsAdmin = define("LeaseNeedsAdmin",
+		"only admins may give a VM a lease of %[1]s, because it delays the failover of all VMs of its host",
+		"use --lease %[2]s or less, or ask an admin")
+	ProjectIsClosed = define("ProjectIsClosed",
+		"the %[1]s %[2]s is reserved for the project %[3]s: %[4]s has the role %[5]s, and the right 'deploy' requires the role admin",
+		"use another %[1]s, or ask an admin")
+	ProjectIsFixed = define("ProjectIsFixed",
+		"%[1]s belongs to the project %[2]s, and can't join the project %[3]s",
+		"use another name, or delete it first")
+)
+
+// The events of a user who enters a VM.
+var (
+	VisitAttach     = define("VisitAttach", "%[1]s attaches to the program of %[2]s", "")
+	VisitConsole    = define("VisitConsole", "%[1]s types at the console of %[2]s", "")
+	VisitCopyFrom   = define("VisitCopyFrom", "%[1]s copies files from %[2]s", "")
+	VisitCopyTo     = define("VisitCopyTo", "%[1]s copies files to %[2]s", "")
+	VisitExec       = define("VisitExec", "%[1]s runs a command in %[2]s", "")
+	VisitSignal     = define("VisitSignal", "%[1]s sends a signal to the program of %[2]s", "")
+	VisitWasEarlier = define("VisitWasEarlier", "this began %[1]s s before it could be recorded", "")
+)

@@ -37,5 +37,5 @@ var (
 		"use a container image, or let the program read a file of its host")
 	ValueHidden = define("ValueHidden",
 		"the variable %[1]s has the value (hidden), which viewers see in place of each value",
-		"write the real value, or read the spec again with the role editor")
+		"write the real value, or read the spec again with a role that may change the VM")
 )

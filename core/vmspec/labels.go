@@ -44,8 +44,6 @@ const (
 
 // The annotations of all that a deploy creates. Only admins may set them: see package access.
 const (
-	// ProjectAnnotation has the name of the project.
-	ProjectAnnotation = "blixard/project"
 	// RecordAnnotation has a rollout.Record as JSON.
 	RecordAnnotation = "blixard/deploy"
 	// ContainerAnnotation has the part of that record in which a container differs from its pod.

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -99,7 +98,6 @@ func TestManyVMsDoNotHideFailedBackup(t *testing.T) {
 }
 
 func TestVMIsDownOnlyIfItsUserExpectsItToRun(t *testing.T) {
-	project := &logv1.Tags{Annotations: map[string]string{vmspec.ProjectAnnotation: "shop"}}
 	never := &blixardv1.VMSpec{RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER}
 	for _, test := range []struct {
 		name  string
@@ -113,8 +111,8 @@ func TestVMIsDownOnlyIfItsUserExpectsItToRun(t *testing.T) {
 		{"paused by a full disk", &logv1.VM{Run: true}, logv1.Phase_PHASE_PAUSED, true},
 		{"on a lost host", &logv1.VM{Run: true}, logv1.Phase_PHASE_UNREACHABLE, true},
 		{"a failed command", &logv1.VM{Run: true, FinishedRun: 1, Spec: never}, logv1.Phase_PHASE_FAILED, false},
-		{"a failed service", &logv1.VM{Run: true, FinishedRun: 1, Spec: never, Tags: project}, logv1.Phase_PHASE_FAILED, true},
-		{"a completed job", &logv1.VM{Run: true, FinishedRun: 1, Spec: never, Tags: project}, logv1.Phase_PHASE_STOPPED, false},
+		{"a failed service", &logv1.VM{Run: true, FinishedRun: 1, Spec: never, Project: "shop"}, logv1.Phase_PHASE_FAILED, true},
+		{"a completed job", &logv1.VM{Run: true, FinishedRun: 1, Spec: never, Project: "shop"}, logv1.Phase_PHASE_STOPPED, false},
 	} {
 		test.vm.RunGeneration = 1
 		test.vm.Status = &logv1.VMStatus{Phase: test.phase}

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup"
@@ -124,7 +123,7 @@ func isDown(vm *logv1.VM) bool {
 	}
 
 	// The user of 'blixard run' has seen the exit code, but nobody watches the services of a project.
-	isInProject := vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation] != ""
+	isInProject := vm.Project != ""
 	isOneOff := vm.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER && !isInProject
 	return phase == logv1.Phase_PHASE_FAILED && !isOneOff
 }

@@ -179,12 +179,18 @@ func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAcce
 	right := access.Right(req.Verb)
 	if right.Role() == logv1.Role_ROLE_UNSPECIFIED {
 		return nil, apierr.Invalid("verb",
-			fmt.Sprintf("%.40q is not a right", right), "use view, operate, edit, exec, reach-host or administer")
+			fmt.Sprintf("%.40q is not a right", right), "use view, operate, edit, exec, deploy, reach-host or administer")
 	}
 
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
+	}
+
+	if req.Require {
+		if err := gate.Require(ctx, right); err != nil {
+			return nil, err
+		}
 	}
 
 	principal := view.Principal(gate.CallerOf(ctx).Credential)

@@ -92,18 +92,18 @@ func (s backupService) StartBackups(ctx context.Context, req *blixardv1.StartBac
 
 // findSubjects returns the names of the covered VMs and volumes that have a name, or belong to the project with that name.
 func findSubjects(subjects []corebackup.Subject, name string) (vms, volumes []string) {
-	matches := func(ownName string, tags *logv1.Tags) bool {
-		project, isInProject := tags.GetAnnotations()[vmspec.ProjectAnnotation]
-		return ownName == name || (isInProject && project == name)
+	matches := func(ownName string, member vmspec.ProjectMember) bool {
+		project := vmspec.DeployedProject(member)
+		return ownName == name || (project != "" && project == name)
 	}
 
 	for _, subject := range subjects {
-		if subject.Kind == corebackup.KindVM && matches(subject.Name, subject.VM.Tags) {
+		if subject.Kind == corebackup.KindVM && matches(subject.Name, subject.VM) {
 			vms = append(vms, subject.Name)
 			continue
 		}
 		for _, volume := range subject.Volumes {
-			if matches(volume.Name, volume.Tags) {
+			if matches(volume.Name, volume) {
 				volumes = append(volumes, volume.Name)
 			}
 		}

@@ -128,6 +128,11 @@ func (s clusterService) checkLocalViewer(ctx context.Context) error {
 		return nil
 	}
 
+	// A host answers only from its own memory, and its owner has no role by default.
+	if caller.Owner && !self.Server {
+		return nil
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var err error

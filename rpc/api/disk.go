@@ -8,7 +8,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -61,7 +63,7 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 		if err != nil {
 			return "", nil, err
 		}
-		return locateVolume(view, v)
+		return locateVolume(ctx, view, v)
 	}
 
 	if err := apierr.From(vmspec.ValidateName(name)); err != nil {
@@ -74,15 +76,24 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 
 	if vm := view.VM(name); vm != nil {
 		if v := view.Volume(vmspec.OwnVolumeName(vm, disk)); v != nil {
-			return locateVolume(view, v)
+			return locateVolume(ctx, view, v)
 		}
 	}
 	return "", nil, apierr.NotFound(fmt.Sprintf("found no disk %q of a VM %q on any host", disk, name),
 		"'blixard vm get "+name+" -o yaml' shows its disks")
 }
 
-// locateVolume returns the writer's file of a volume, and its host.
-func locateVolume(view *cluster.State, v *logv1.ClusterVolume) (uid string, host *logv1.Node, _ error) {
+// locateVolume returns the writer's file of a volume, and its host, if the caller may read that file.
+func locateVolume(ctx context.Context, view *cluster.State, v *logv1.ClusterVolume) (uid string, host *logv1.Node, _ error) {
+	if err := gate.RequireClaim(ctx, view, index.ClaimVolume, v.Name); err != nil {
+		return "", nil, err
+	}
+	if v.Staged { // the volume gets its project only at the end of its restore
+		if err := gate.Require(ctx, access.Administer); err != nil {
+			return "", nil, err
+		}
+	}
+
 	if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() {
 		return v.Uid, host, nil
 	}

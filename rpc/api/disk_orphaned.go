@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -41,7 +42,7 @@ func (s diskService) DeleteOrphanedDisk(
 	if err != nil {
 		return nil, err
 	}
-	if err := s.requireOwnerRight(ctx, disk); err != nil {
+	if _, err := s.requireOwnerRight(ctx, disk); err != nil {
 		return nil, err
 	}
 
@@ -51,21 +52,33 @@ func (s diskService) DeleteOrphanedDisk(
 	return resource.OrphanedDisk(disk), nil
 }
 
-// requireOwnerRight returns why the caller may not change the VM that has left a disk.
-func (s diskService) requireOwnerRight(ctx context.Context, disk *logv1.OrphanedDisk) error {
+// requireOwnerRight returns the project of the VM or the volume that has left a disk, or why the caller may not change that owner.
+func (s diskService) requireOwnerRight(ctx context.Context, disk *logv1.OrphanedDisk) (project string, _ error) {
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
-		return err
+		return "", err
 	}
 
-	owner := view.VMByUID(disk.VmUid)
-	if owner == nil {
-		owner = view.VM(disk.Vm)
+	vm := view.VMByUID(disk.VmUid)
+	volume := view.VolumeByUID(disk.Id)
+	var owner index.Claim
+	switch {
+	case vm != nil:
+		owner = index.Claim{Kind: index.ClaimVM, Name: vm.Name}
+	case volume != nil:
+		owner = index.Claim{Kind: index.ClaimVolume, Name: volume.Name}
+	default:
+		// The owner may have been in any project. Each editor can create a namesake, so that gives no right.
+		namesake := cmp.Or(view.VM(disk.Vm).GetProject(), view.Volume(disk.Disk).GetProject())
+		return namesake, gate.Require(ctx, access.Deploy)
 	}
-	if !access.IsGuarded(view, owner) {
-		return nil
+
+	if access.IsGuarded(view, vm) {
+		if err := gate.Require(ctx, access.ReachHost); err != nil {
+			return "", err
+		}
 	}
-	return gate.Require(ctx, access.ReachHost)
+	return access.ProjectOf(view, owner), gate.RequireClaim(ctx, view, owner.Kind, owner.Name)
 }
 
 // listTimeout limits the wait for hosts that don't respond.
@@ -179,7 +192,8 @@ func (s diskService) AttachOrphanedDisk(ctx context.Context, req *blixardv1.Atta
 	if err != nil {
 		return nil, err
 	}
-	if err := s.requireOwnerRight(ctx, disk); err != nil {
+	project, err := s.requireOwnerRight(ctx, disk)
+	if err != nil {
 		return nil, err
 	}
 	if disk.Format == logv1.VolumeFormat_VOLUME_FORMAT_UNSPECIFIED {
@@ -193,7 +207,8 @@ func (s diskService) AttachOrphanedDisk(ctx context.Context, req *blixardv1.Atta
 		return nil, err
 	}
 	op := &logv1.CreateVolumeOp{Name: req.Volume, Spec: spec, Host: host.Name, Written: true}
-	resp, err := s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: op}})
+	cmd := &logv1.Command{Project: cmp.Or(req.Project, project), Op: &logv1.Command_CreateVolume{CreateVolume: op}}
+	resp, err := s.changes.Submit(ctx, req.RequestId, cmd)
 	if err != nil {
 		return nil, err
 	}

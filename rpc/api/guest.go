@@ -13,7 +13,9 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -36,11 +38,12 @@ type guestService struct {
 	store  backend.Store
 	hosts  *hostapi.Client
 	guests Guests
+	visits *gate.Visits
 }
 
 // NewGuestService returns GuestService of the public API.
-func NewGuestService(store backend.Store, hosts *hostapi.Client, guests Guests) blixardv1connect.GuestServiceHandler {
-	return guestService{store, hosts, guests}
+func NewGuestService(store backend.Store, hosts *hostapi.Client, guests Guests, visits *gate.Visits) blixardv1connect.GuestServiceHandler {
+	return guestService{store, hosts, guests, visits}
 }
 
 // Guests reaches the VMs on this host. Users see the texts of the errors, also on a node that is not a host.
@@ -71,8 +74,10 @@ func (s guestService) WriteVMConsole(
 	}
 
 	return &blixardv1.WriteVMConsoleResponse{}, s.callGuest(ctx, guestCall{
-		name:  req.Name,
-		local: func(ctx context.Context, uid string) error { return s.guests.WriteConsole(ctx, uid, req.Data) },
+		name:     req.Name,
+		visit:    logv1.VisitKind_VISIT_KIND_CONSOLE,
+		isTyping: len(req.Data) > 0,
+		local:    func(ctx context.Context, uid string) error { return s.guests.WriteConsole(ctx, uid, req.Data) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			_, err := host.WriteVMConsole(ctx, req)
 			return err
@@ -88,6 +93,7 @@ func (s guestService) SignalVM(ctx context.Context, req *blixardv1.SignalVMReque
 	return &blixardv1.SignalVMResponse{}, s.callGuest(ctx, guestCall{
 		name:      req.Name,
 		uid:       req.Uid,
+		visit:     logv1.VisitKind_VISIT_KIND_SIGNAL,
 		withAgent: func(ctx context.Context, c *agent.Client) error { return c.SignalMain(ctx, req.Signal) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			_, err := host.SignalVM(ctx, req)
@@ -147,6 +153,9 @@ func isPaused(vm *logv1.VM) bool {
 // guestCall is a call that the host of a VM carries out.
 type guestCall struct {
 	name, uid string // an empty uid matches each VM
+	// visit is unset for a call that leaves no event. With isTyping, the call may continue an earlier visit.
+	visit    logv1.VisitKind
+	isTyping bool
 	// One of local and withAgent is set, and is called on the host.
 	local     func(ctx context.Context, uid string) error
 	withAgent func(context.Context, *agent.Client) error
@@ -199,10 +208,22 @@ func (s guestService) callGuest(ctx context.Context, call guestCall) error {
 		}
 	}
 
+	if err := s.recordVisit(ctx, vm, host, call); err != nil {
+		return err
+	}
+
 	if host.Id == s.store.Identity().ID {
 		return s.callLocally(ctx, vm.Uid, call)
 	}
 	return s.callRemotely(ctx, vm, host, call)
+}
+
+func (s guestService) recordVisit(ctx context.Context, vm *logv1.VM, host *logv1.Node, call guestCall) error {
+	isRecorded := call.isTyping && s.visits.IsAtConsole(ctx, vm.Uid)
+	if call.visit == logv1.VisitKind_VISIT_KIND_UNSPECIFIED || isRecorded {
+		return nil
+	}
+	return s.visits.Begin(ctx, &logv1.RecordVisitOp{Kind: call.visit, Name: call.name, VmUid: vm.Uid, Node: host.Name})
 }
 
 func (s guestService) callRemotely(ctx context.Context, vm *logv1.VM, host *logv1.Node, call guestCall) error {
@@ -246,7 +267,7 @@ func guestUnavailable(name, reason string) error {
 	return apierr.FailedPrecondition(fmt.Sprintf("the VM %s: %s", name, reason), "'blixard vm get "+name+"' shows its state")
 }
 
-// findGuest returns a VM and its host.
+// findGuest returns a VM and its host, if the caller may enter that VM.
 func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.Node, error) {
 	one, err := s.store.VM(ctx, name, backend.Stale)
 	isFound := err == nil && one.Node != nil && matchesFilter(one.VM.Uid, uid)
@@ -260,6 +281,10 @@ func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.V
 
 	if !matchesFilter(one.VM.Uid, uid) {
 		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "uid", "the VM "+name+" has another uid", "")
+	}
+	stake := access.Stake{Claim: index.Claim{Kind: index.ClaimVM, Name: name}, Project: one.Project}
+	if err := apierr.From(gate.CallerOf(ctx).AllowedStake(stake)); err != nil {
+		return nil, nil, err
 	}
 	if one.Node == nil {
 		return nil, nil, apierr.FailedPrecondition(fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")

@@ -217,6 +217,9 @@ func (s *Images) sendImage(ctx context.Context, req *blixardv1.DownloadImageRequ
 	if err != nil {
 		return err
 	}
+	if err := gate.RequireClaim(ctx, view, index.ClaimImage, artifact.Digest); err != nil {
+		return err
+	}
 
 	if _, local := s.artifacts.Has(artifact.Digest); !local {
 		if err := s.hosts.Retrieve(ctx, view, artifact, artifact.Nodes...); err != nil {

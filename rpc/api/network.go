@@ -38,8 +38,9 @@ func createNetworkCommand(req *blixardv1.CreateNetworkRequest) (*logv1.Command, 
 
 	op := &logv1.CreateNetworkOp{Name: req.Name, Spec: spec}
 	return &logv1.Command{
-		Tags: tagsOf(req.Labels, req.Annotations),
-		Op:   &logv1.Command_CreateNetwork{CreateNetwork: op},
+		Project: req.Project,
+		Tags:    tagsOf(req.Labels, req.Annotations),
+		Op:      &logv1.Command_CreateNetwork{CreateNetwork: op},
 	}, nil
 }
 

@@ -166,7 +166,7 @@ func TestListVMsByProject(t *testing.T) {
 	vms := vmClient(n)
 	ctx := t.Context()
 	for name, project := range map[string]string{"a": "shop", "b": "shop2", "c": "shop", "d": ""} {
-		req := &blixardv1.CreateVMRequest{Name: name, Spec: rpctest.PublicSpec(), Annotations: map[string]string{"blixard/project": project}}
+		req := &blixardv1.CreateVMRequest{Name: name, Spec: rpctest.PublicSpec(), Project: project}
 		if _, err := vms.CreateVM(ctx, req); err != nil {
 			t.Fatal(err)
 		}

@@ -37,7 +37,7 @@ func createSecretCommand(ctx context.Context, keys *hostapi.Keys, req *blixardv1
 	}
 
 	op := &logv1.PutSecretOp{Name: req.Name, Encrypted: encrypted, Replace: req.Replace}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_PutSecret{PutSecret: op}}, nil
+	return &logv1.Command{Project: req.Project, Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_PutSecret{PutSecret: op}}, nil
 }
 
 func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSecretRequest) (*blixardv1.Secret, error) {

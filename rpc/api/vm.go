@@ -78,7 +78,7 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 	if req.TakeOver != nil {
 		op.TakeOver = &logv1.TakeOver{Node: req.TakeOver.Node, Directory: req.TakeOver.Directory}
 	}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{CreateVm: op}}, nil
+	return &logv1.Command{Project: req.Project, Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{CreateVm: op}}, nil
 }
 
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
@@ -130,7 +130,7 @@ func matchesVM(req *blixardv1.ListVMsRequest, vm *logv1.VM) bool {
 	if req.HostPort != 0 && !publishes(vm.Spec, req.HostPort, lastHostPort(req)) {
 		return false
 	}
-	return matchesFilter(vm.GetTags().GetAnnotations()[vmspec.ProjectAnnotation], req.Project)
+	return matchesFilter(vm.Project, req.Project)
 }
 
 // candidateVMs yields the VMs after a name that are on the node of a request, and may match its other filters.
@@ -201,7 +201,9 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 	}
 	changesVM := changesSpec || req.ResolveImage || len(req.DetachPaths) > 0
 	if !changesVM && !validateOnly {
-		return tagOnly(logv1.Kind_KIND_VM, req.Name, tags), nil
+		cmd := tagOnly(logv1.Kind_KIND_VM, req.Name, tags)
+		cmd.Project = req.Project
+		return cmd, nil
 	}
 
 	if err := s.validateUpdate(ctx, req, fields); err != nil {
@@ -219,7 +221,7 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 
 		StoppedContainers: req.StoppedContainers,
 	}
-	return &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: op}}, nil
+	return &logv1.Command{Project: req.Project, Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: op}}, nil
 }
 
 // validateUpdate rejects an invalid change of a spec early. The final check is in Apply, which merges
@@ -351,7 +353,13 @@ func (s vmService) ListVMGenerations(
 		return nil, err
 	}
 	generations := resource.Generations(one.VM, one.History, nodeNames(ctx, s.store))
-	return &blixardv1.ListVMGenerationsResponse{Generations: generations}, nil
+	out := &blixardv1.ListVMGenerationsResponse{Generations: generations}
+
+	// The answer does not name the project, so gate.HideVariables can't decide this.
+	if one.VM.Project != "" && gate.Require(ctx, access.Deploy) != nil {
+		resource.HideVariables(out)
+	}
+	return out, nil
 }
 
 func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMRequest) (*blixardv1.ExplainVMResponse, error) {

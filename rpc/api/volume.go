@@ -49,7 +49,7 @@ func createVolumeCommand(req *blixardv1.CreateVolumeRequest) (*logv1.Command, er
 	}
 
 	op := &logv1.CreateVolumeOp{Name: req.Name, Spec: spec, Host: req.Node}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVolume{CreateVolume: op}}, nil
+	return &logv1.Command{Project: req.Project, Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVolume{CreateVolume: op}}, nil
 }
 
 // mib is the unit of sizes in records, in bytes.
@@ -155,6 +155,7 @@ func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVo
 	}
 
 	cmd := tagOnly(logv1.Kind_KIND_VOLUME, req.Name, tags)
+	cmd.Project = req.Project
 	switch changed {
 	case sizeField:
 		sizeMiB, err := wholeMiB(req.GetSpec().GetSizeBytes())

@@ -241,7 +241,7 @@ func setPayloadHash(cmd *logv1.Command) {
 		op = &logv1.Command_SetWebhook{SetWebhook: &logv1.SetWebhookOp{EncryptedUrl: []byte("any")}}
 	}
 
-	payload := &logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags}
+	payload := &logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags, Project: cmd.Project}
 	sum := sha256.Sum256(logv1.Encode(payload))
 	cmd.PayloadHash = sum[:]
 }

@@ -26,7 +26,7 @@ func (d *draft) addRecords(ctx context.Context, subject backup.Subject) (images 
 
 	case backup.KindVM:
 		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VM
-		d.addIdentity(subject, subject.VM.Tags)
+		d.addIdentity(subject, subject.VM)
 		for _, image := range record.InputArtifacts(subject.VM.Spec, subject.VM.Pins) {
 			images = append(images, image.Digest)
 		}
@@ -34,7 +34,7 @@ func (d *draft) addRecords(ctx context.Context, subject backup.Subject) (images 
 
 	case backup.KindVolume:
 		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VOLUME
-		d.addIdentity(subject, subject.Volumes[0].Tags)
+		d.addIdentity(subject, subject.Volumes[0])
 		d.manifest.Volumes = subject.Volumes
 		return nil, nil
 	}
@@ -51,11 +51,9 @@ func usedImages(view *cluster.State) (digests []string) {
 	return digests
 }
 
-func projectOf(tags *logv1.Tags) string { return tags.GetAnnotations()[vmspec.ProjectAnnotation] }
-
 // addIdentity names a VM or a volume, its project, and the members of that project.
-func (d *draft) addIdentity(subject backup.Subject, tags *logv1.Tags) {
-	project := projectOf(tags)
+func (d *draft) addIdentity(subject backup.Subject, member vmspec.ProjectMember) {
+	project := vmspec.DeployedProject(member)
 	d.summary.Name = subject.Name
 	d.summary.Uid = subject.UID
 	d.summary.Project = project
@@ -66,11 +64,11 @@ func (d *draft) addIdentity(subject backup.Subject, tags *logv1.Tags) {
 	// A member that has opted out keeps its last backup, which a restore of the project must not put over its data.
 	subjects, _ := backup.Coverage(d.view)
 	for _, covered := range subjects {
-		if covered.Kind == backup.KindVM && projectOf(covered.VM.Tags) == project {
+		if covered.Kind == backup.KindVM && vmspec.DeployedProject(covered.VM) == project {
 			d.manifest.ProjectVms = append(d.manifest.ProjectVms, covered.Name)
 		}
 		for _, volume := range covered.Volumes {
-			if projectOf(volume.Tags) == project && volume.Owner == "" {
+			if vmspec.DeployedProject(volume) == project && volume.Owner == "" {
 				d.manifest.ProjectVolumes = append(d.manifest.ProjectVolumes, volume.Name)
 			}
 		}

@@ -103,7 +103,7 @@ func convertService(s *specfile.Service) *rollout.Service {
 // Plan compares a project with the cluster, and has the cluster try the changes on a copy of its state. Nothing changes.
 // The caller must not execute a plan in which [Blocked] finds a VM.
 func Plan(ctx context.Context, api client.API, project *rollout.Project, o rollout.Options) (*rollout.Plan, error) {
-	caller, err := api.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: "administer"})
+	caller, err := api.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: "deploy", Require: true})
 	if err != nil {
 		return nil, err
 	}

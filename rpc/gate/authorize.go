@@ -134,6 +134,11 @@ func refusalOf(view *cluster.State, caller Caller, path string) *logv1.Error {
 		return nil
 	}
 
+	isUserOfHost := strings.HasPrefix(caller.Name, localPrefix) && !cluster.IsServer(view.Member(caller.Credential.Key))
+	if isUserOfHost && setupPaths[path] {
+		return nil
+	}
+
 	right := rightFor(path)
 	if refusal := view.Allowed(caller.Credential, right); refusal != nil {
 		return adviseLocalUser(refusal, caller, right)
@@ -156,13 +161,15 @@ func adviseLocalUser(refusal *logv1.Error, caller Caller, right access.Right) *l
 	}
 
 	who := "ask an admin, or root on a server, to run"
+	role := right.Role()
 	if caller.Owner {
 		who = "as the owner of a server, you can run"
+		role = logv1.Role_ROLE_ADMIN // the next step of the command may need more than this one
 	}
 	return &logv1.Error{
 		Code:    refusal.Code,
 		Message: refusal.Message,
-		Advice:  fmt.Sprintf("%s 'blixard user set-role %s %s'", who, caller.Name, record.DescribeRole(right.Role())),
+		Advice:  fmt.Sprintf("%s 'blixard user set-role %s %s'", who, caller.Name, record.DescribeRole(role)),
 	}
 }
 

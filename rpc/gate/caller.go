@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -96,6 +97,7 @@ func identifyCaller(r *http.Request, self core.Identity) (Caller, error) {
 	// The kernel has named a local user, who acts with the key of this node. No header can change that.
 	if caller.Local {
 		caller.Credential.Key = self.Key
+		caller.Credential.Owner = caller.Owner
 		return caller, nil
 	}
 
@@ -158,7 +160,15 @@ func AsServer(ctx context.Context, self core.Identity) context.Context {
 
 // Require returns why the caller lacks a right that depends on the content of its request.
 func Require(ctx context.Context, right access.Right) error {
-	return apierr.From(CallerOf(ctx).Allowed(right))
+	caller := CallerOf(ctx)
+	return apierr.From(adviseLocalUser(caller.Allowed(right), caller, right))
+}
+
+// RequireClaim returns why the caller may not use something of a project. It is for requests without a command,
+// which Apply would check.
+func RequireClaim(ctx context.Context, view *cluster.State, kind index.ClaimKind, name string) error {
+	claim := index.Claim{Kind: kind, Name: name}
+	return apierr.From(CallerOf(ctx).AllowedStake(access.Stake{Claim: claim, Project: access.ProjectOf(view, claim)}))
 }
 
 // GuestHeader carries the VM's uid in calls between nodes, or any other value for ListVMStats.

@@ -115,6 +115,13 @@ var recoveryPaths = map[string]bool{
 	blixardv1connect.ClusterServiceBackupClusterProcedure: true,
 }
 
+// setupPaths are open to the local users of a host, who have no role by default. 'cluster join' and 'doctor' need them,
+// and each host has its peers and the published ports anyway.
+var setupPaths = map[string]bool{
+	blixardv1connect.NodeServiceListNodesProcedure:         true,
+	blixardv1connect.NetworkServiceCheckFirewallsProcedure: true,
+}
+
 // localProcedures concern the called node itself.
 var localProcedures = map[string]bool{
 	hostv1connect.HostServiceReadArtifactProcedure: true,

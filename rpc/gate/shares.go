@@ -94,20 +94,10 @@ func (s *Submitter) affectedSpecs(ctx context.Context, cmd *logv1.Command) (vm *
 	}
 
 	if rollback := cmd.GetRollbackVm(); rollback != nil {
-		newSpec = rollbackSpec(one, rollback.SpecGeneration)
+		newSpec = access.RollbackSpec(one.History, rollback.SpecGeneration)
 	}
 	running, _ := RunningSpecs(one)
 	return one.VM, append([]*blixardv1.VMSpec{newSpec}, running...), nil
-}
-
-// rollbackSpec returns the spec of an earlier generation of a VM, or nil. Generation 0 means the last of the history.
-func rollbackSpec(one *cluster.One, generation uint32) *blixardv1.VMSpec {
-	for _, earlier := range slices.Backward(one.History) {
-		if generation == 0 || generation == earlier.SpecGeneration {
-			return earlier.Spec
-		}
-	}
-	return nil
 }
 
 // checkStaysHere returns why the VM of an update could run on another host. vm is nil if it is missing, and may then

@@ -9,12 +9,17 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// HideVariables removes the values of environment variables from an answer, unless the caller may edit VMs.
+// HideVariables removes the values of environment variables from an answer, except those of VMs that the caller may change.
 func HideVariables(ctx context.Context, answer any) {
-	if CallerOf(ctx).Role >= access.Edit.Role() {
+	message, ok := answer.(proto.Message)
+	role := CallerOf(ctx).Role
+	if !ok || role >= access.Deploy.Role() {
 		return
 	}
-	if message, ok := answer.(proto.Message); ok {
+
+	if role >= access.Edit.Role() {
+		resource.HideVariablesOfProjects(message)
+	} else {
 		resource.HideVariables(message)
 	}
 }

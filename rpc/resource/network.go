@@ -17,6 +17,7 @@ func Network(n *logv1.ClusterNetwork, size, used uint32) *blixardv1.Network {
 		Uid:         n.Uid,
 		Labels:      n.GetTags().GetLabels(),
 		Annotations: n.GetTags().GetAnnotations(),
+		Project:     n.GetProject(),
 		Revision:    n.Revision,
 		CreateTime:  n.CreateTime,
 		Spec: &blixardv1.NetworkSpec{

@@ -18,6 +18,7 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 		Uid:         r.Uid,
 		Labels:      r.Labels,
 		Annotations: r.Annotations,
+		Project:     r.Project,
 		Revision:    r.Revision,
 		CreateTime:  r.CreateTime,
 		Status:      &blixardv1.SecretStatus{UpdateTime: r.UpdateTime, Vms: vms},
@@ -26,13 +27,22 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 
 // HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue. The maps may
 // belong to the state, so they are replaced and not changed.
-func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect()) }
+func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect(), true) }
 
-func hideVariables(m protoreflect.Message) {
+// HideVariablesOfProjects is HideVariables for the resources in an answer that belong to a project.
+func HideVariablesOfProjects(answer proto.Message) { hideVariables(answer.ProtoReflect(), false) }
+
+func hideVariables(m protoreflect.Message, hidesAll bool) {
+	if member, ok := m.Interface().(interface{ GetProject() string }); ok && member.GetProject() != "" {
+		hidesAll = true
+	}
+
 	for _, field := range fieldsWithVariables(m.Descriptor()) {
 		switch {
 		case !m.Has(field):
 			// An unset field has nothing to hide.
+		case isVariables(field) && !hidesAll:
+			// The caller may read these.
 		case isVariables(field):
 			hidden := m.NewField(field)
 			m.Get(field).Map().Range(func(name protoreflect.MapKey, _ protoreflect.Value) bool {
@@ -42,16 +52,16 @@ func hideVariables(m protoreflect.Message) {
 			m.Set(field, hidden)
 		case field.IsMap():
 			m.Get(field).Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
-				hideVariables(v.Message())
+				hideVariables(v.Message(), hidesAll)
 				return true
 			})
 		case field.IsList():
 			list := m.Get(field).List()
 			for i := range list.Len() {
-				hideVariables(list.Get(i).Message())
+				hideVariables(list.Get(i).Message(), hidesAll)
 			}
 		default:
-			hideVariables(m.Get(field).Message())
+			hideVariables(m.Get(field).Message(), hidesAll)
 		}
 	}
 }

@@ -13,6 +13,7 @@ func Snapshot(snapshot *logv1.VMSnapshot) *blixardv1.Snapshot {
 		Uid:         snapshot.Uid,
 		Labels:      snapshot.GetTags().GetLabels(),
 		Annotations: snapshot.GetTags().GetAnnotations(),
+		Project:     snapshot.GetProject(),
 		Revision:    snapshot.Revision,
 		CreateTime:  snapshot.CreateTime,
 		Spec:        &blixardv1.SnapshotSpec{Vm: snapshot.Vm, VmUid: snapshot.VmUid, VmSpec: Spec(snapshot.Spec)},

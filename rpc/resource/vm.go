@@ -29,6 +29,7 @@ func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 		Uid:           vm.Uid,
 		Labels:        vm.GetTags().GetLabels(),
 		Annotations:   vm.GetTags().GetAnnotations(),
+		Project:       vm.GetProject(),
 		Revision:      vm.Revision,
 		CreateTime:    vm.CreateTime,
 		Spec:          Spec(record.WrittenSpec(vm)),

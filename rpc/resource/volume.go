@@ -17,6 +17,7 @@ func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 		Uid:         v.Uid,
 		Labels:      v.GetTags().GetLabels(),
 		Annotations: v.GetTags().GetAnnotations(),
+		Project:     v.GetProject(),
 		Revision:    v.Revision,
 		CreateTime:  v.CreateTime,
 		Unnamed:     isUnnamed(v.Uid),

@@ -1,11 +1,13 @@
 package check
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -52,11 +54,19 @@ func (ck *accessChecker) onStep(w *env, m *world.Machine, out *core.Output) {
 }
 
 func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
+	if visit := ck.acceptedCommand(entry).GetRecordVisit(); visit != nil && !hasEventOf(entry, visit) {
+		w.FailRun("a visit has an event", "%v has none", visit)
+	}
+
 	for i := range entry {
 		switch record := entry[i].Record.(type) {
 		case *logv1.Node:
 			if record.Host.GetFacts().GetVersion() == world.Forged || record.Address == world.Forged {
 				w.FailRun(notForged, "%s has the facts that a traitor has reported", record.Name)
+			}
+		case projectMember:
+			if why := wrongProject(w.before, w.before.Get(entry[i].Key), record, ck.acceptedCommand(entry)); why != "" {
+				w.FailRun(ProjectIsKept, "%s %s", entry[i].Key, why)
 			}
 		case *logv1.DedupeRecord:
 			if strings.HasPrefix(record.Key, world.Forged) {
@@ -68,4 +78,11 @@ func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
 			}
 		}
 	}
+}
+
+func hasEventOf(entry []cluster.Change, visit *logv1.RecordVisitOp) bool {
+	return slices.ContainsFunc(entry, func(change cluster.Change) bool {
+		event, _ := change.Record.(*logv1.Event)
+		return vocab.TypeOf(event) == vocab.EventVMEntered && event.Principal == visit.Principal && event.VmUid == visit.VmUid
+	})
 }

@@ -190,7 +190,8 @@ func (m *rightsModel) roleOf(before newest.Records, credential *logv1.Credential
 	}
 
 	isServerWithKey := func(node *logv1.Node) bool { return node.Key == credential.Key && node.Server != 0 && !node.Lost }
-	if credential.LocalUser == "" && newest.Any(before, isServerWithKey) {
+	hasNodesKey := credential.LocalUser == "" || credential.Owner
+	if hasNodesKey && newest.Any(before, isServerWithKey) {
 		return adminRole // a host was promoted after its key was stolen
 	}
 	return noRole
@@ -264,6 +265,8 @@ func checkRole(before newest.Records, cmd *logv1.Command, role logv1.Role, err *
 		return OnlyMembers, "is allowed for a stranger"
 	case !isDenied && role < least:
 		return WithinRights, fmt.Sprintf("needs %v, and is allowed with %v", least, role)
+	case !isDenied && err.GetReason() != text.RequestIDFromFuture.Name:
+		return checkProjects(before, cmd, err)
 	}
 	return "", ""
 }

@@ -2,6 +2,7 @@ package check
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -27,10 +28,11 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 		if replacesDisks || deletesVM {
 			reach.addResource(kind, name)
 		}
-	case *logv1.SessionOp: // only an admin may act on the session of another user
+	case *logv1.SessionOp: // only an admin may act on the session of another user, or lock a project
 		role = logv1.Role_ROLE_OPERATOR
 		session := records.Session(op.Id)
-		reach.certain = session != nil && session.Owner != cmd.Principal
+		isForeign := session != nil && session.Owner != cmd.Principal
+		reach.certain = isForeign || strings.HasPrefix(op.Lock, "project/")
 	case *logv1.PauseOp, *logv1.MigrateVMOp, *logv1.CancelMigrationOp, *logv1.CordonOp, *logv1.DrainOp, *logv1.RequestBackupsOp:
 		role = logv1.Role_ROLE_OPERATOR
 	case *logv1.CreateVMOp:

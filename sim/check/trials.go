@@ -47,7 +47,11 @@ func (w *env) runTrial(r *rand.Rand, state *cluster.State) {
 
 	if users := state.Users(); len(users) > 0 && r.IntN(4) == 0 {
 		role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
-		w.tryCommandAs(state.Freeze(), drawOp(r, state), chance.Pick(r, users...), role)
+		op := drawOp(r, state)
+		if victim := pickVM(r, state, func(vm *logv1.VM) bool { return vm.Project != "" }); victim != nil && r.IntN(3) == 0 {
+			op = client.DrawTrespass(r, victim)
+		}
+		w.tryCommandAs(state.Freeze(), op, chance.Pick(r, users...), role)
 		return
 	}
 	if r.IntN(8) == 0 && w.tryLateStart(r, state) {

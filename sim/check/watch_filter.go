@@ -34,8 +34,8 @@ func (x *watcher) checkFilters(state *cluster.State) {
 		return
 	}
 
-	project := cmp.Or(projectOf(chance.Pick(x.rand, vms...)), "other")
-	isInProject := func(vm *logv1.VM) bool { return projectOf(vm) == project }
+	project := cmp.Or(chance.Pick(x.rand, vms...).Project, "other")
+	isInProject := func(vm *logv1.VM) bool { return vm.Project == project }
 	checkFilter(x, state, vms, isInProject, index.OfProject(project))
 
 	name := chance.Pick(x.rand, vms...).Name
@@ -44,8 +44,6 @@ func (x *watcher) checkFilters(state *cluster.State) {
 }
 
 func matchesAll[M any](M) bool { return true }
-
-func projectOf(vm *logv1.VM) string { return vm.Tags.GetAnnotations()["blixard/project"] }
 
 // checkFilter lists the records with some terms, after a random name, and with some labels of a random record.
 // matches must describe the terms.

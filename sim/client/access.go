@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // An admin invites, changes and removes a few users. Intruders know every token and every
@@ -76,7 +77,7 @@ func (c *client) manageUsers() {
 	authority := c.w.Newest.Authority // a server may be evicted before the new keys are submitted
 	c.afterThinking(func() {
 		cmd, token := c.drawAdminCommand(authority)
-		if cmd.GetSetAuthority() == nil {
+		if cmd.GetSetAuthority() == nil && cmd.GetRecordVisit() == nil {
 			c.delegate(cmd)
 		}
 
@@ -102,6 +103,17 @@ func (c *client) drawAdminCommand(read *logv1.Authority) (*logv1.Command, *logv1
 
 	if member.AreKeysExposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
 		return replaceAuthority(read), nil
+	}
+
+	if vm := recent(r, world.SortedValues(c.w.Newest.VMs)); vm != nil && r.IntN(10) == 0 {
+		return commandOf(&logv1.RecordVisitOp{
+			Principal: name,
+			Name:      vm.Name,
+			VmUid:     vm.Uid,
+			Node:      vm.Placement.GetNode(),
+			Kind:      logv1.VisitKind(1 + r.IntN(len(logv1.VisitKind_name)-1)),
+			WallTime:  c.w.Now,
+		}), nil
 	}
 
 	// Of 20 commands, 10 create a token, 3 go to each of the other cases, and 1 replaces the keys.
@@ -202,11 +214,17 @@ func (c *client) drawIntrusion() *logv1.Command {
 		commandOf(&logv1.SetRoleOp{Name: promoted, Role: logv1.Role_ROLE_ADMIN}),
 	)
 
+	isOutsideProjects := func(vm *logv1.VM) bool { return vm.Project == "" }
+	if victims := slices.DeleteFunc(world.SortedValues(c.w.Newest.VMs), isOutsideProjects); len(victims) > 0 && r.IntN(2) == 0 {
+		cmd = commandOf(DrawTrespass(r, chance.Pick(r, victims...)))
+	}
+
 	userKey := recent(r, secrets.logins).GetKey()
 	cmd.Credential = chance.Pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: userKey})
 	node := chance.Pick(r, c.w.Members...)
 	if !node.Server && r.IntN(3) == 0 {
 		cmd.Credential = &logv1.Credential{Key: node.Key, LocalUser: chance.Pick(r, "", "0")}
+		cmd.Credential.Owner = cmd.Credential.LocalUser != ""
 	}
 	return cmd
 }

@@ -65,7 +65,7 @@ func (c *client) addCredential(cmd *logv1.Command) {
 	}
 	isFromNode := cmd.GetAnnounce() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
 	isFromServer := cmd.GetSetDeliveredAlerts() != nil || cmd.GetResealSetting() != nil || cmd.GetFillVolume() != nil
-	if isFromNode || isFromServer {
+	if isFromNode || isFromServer || cmd.GetRecordVisit() != nil {
 		return
 	}
 

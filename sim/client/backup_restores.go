@@ -50,7 +50,7 @@ func (r *backupRestore) next() {
 		// As the command does, the client takes the lock of the VM's project.
 		saved := chance.Pick(r.choice, r.backups...)
 		begin := &logv1.SessionOp{}
-		if project := saved.vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
+		if project := saved.vm.Project; project != "" {
 			begin.Lock = rollout.Lock(project)
 		}
 
@@ -102,7 +102,7 @@ func (r *backupRestore) plan(saved savedVM) {
 		if volume.Owner != "" {
 			vm.Disks = append(vm.Disks, restored)
 		} else {
-			restored = &logv1.RestoredVolume{Name: r.volumeName(volume.Name), Spec: volume.Spec, Tags: volume.Tags}
+			restored = &logv1.RestoredVolume{Name: r.volumeName(volume.Name), Spec: volume.Spec, Project: volume.Project, Tags: volume.Tags}
 			restored.ReplacesUid = r.w.Newest.Volumes[restored.Name].GetUid()
 			r.op.Volumes = append(r.op.Volumes, restored)
 		}
@@ -116,7 +116,7 @@ func (r *backupRestore) plan(saved savedVM) {
 // restoredVM returns a saved VM without its disks.
 func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	generation := logv1.Clone(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
-	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Tags: saved.Tags, ContainerOrders: saved.ContainerOrders}
+	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Project: saved.Project, Tags: saved.Tags, ContainerOrders: saved.ContainerOrders}
 	if r.op.Temporary {
 		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)
 	}

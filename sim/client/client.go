@@ -91,7 +91,7 @@ func (c *client) isCurrent(attempt uint64) bool { return c.op != nil && c.attemp
 
 // stampRequest gives a command its payload hash, principal and a new request id.
 func (c *client) stampRequest(cmd *logv1.Command, revision uint64) {
-	payload := &logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags}
+	payload := &logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags, Project: cmd.Project}
 	hash := sha256.Sum256(logv1.Encode(payload))
 	cmd.PayloadHash = hash[:]
 	cmd.RequestId = c.requestID(revision)

@@ -76,13 +76,14 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 		return &logv1.Command{
 			Op:         op.Command.Op,
 			Tags:       op.Command.Tags,
+			Project:    op.Command.Project,
 			IfUid:      op.Command.IfUid,
 			IfRevision: op.Command.IfRevision,
 			IfSession:  op.Command.IfSession,
 			Session:    op.Command.Session,
 		}
 	case Access:
-		return &logv1.Command{Op: op.Command.Op, Credential: op.Command.Credential, Principal: op.Command.Principal}
+		return &logv1.Command{Op: op.Command.Op, Project: op.Command.Project, Credential: op.Command.Credential, Principal: op.Command.Principal}
 	case BeginSession, RenewSession, EndSession, SessionSnapshot, SessionVolume:
 		return op.sessionCommand()
 	case AddNode:

@@ -46,6 +46,7 @@ var excludedOps = map[protoreflect.Name]string{
 	"set_role":        "intruders and their admin do",
 	"delete_user":     "intruders and their admin do",
 	"set_authority":   "intruders and their admin do",
+	"record_visit":    "the admin of the intruders does, in place of a server",
 	"set_address":     "a leader does, for the fault Readdress",
 	"enable_backups":  "the admin of package backups does",
 	"disable_backups": "the admin of package backups does",
@@ -200,6 +201,7 @@ func (c *client) explore() {
 		cmd.Tags = &logv1.TagChange{}
 		d.fillMessage(cmd.Tags.ProtoReflect())
 	}
+	cmd.Project = drawProject(d.Rand, cmd)
 	c.beginCommand(cmd)
 }
 

@@ -181,6 +181,14 @@ var consensusBugs = []Mutant{
 		Caught: []string{withinRights}, Harder: sim.Intruders,
 	},
 	{
+		Name: "EditorUsesProject", What: "an editor's VM may use and take what belongs to a project",
+		Caught: []string{withinRights, check.AnswersTrials}, Harder: sim.Trespassers,
+	},
+	{
+		Name: "ProjectIsForgotten", What: "a change of a VM without a project in its request takes the VM out of its project",
+		Caught: []string{check.ProjectIsKept}, Harder: sim.Trespassers,
+	},
+	{
 		Name: "EvictionKeepsTokens", What: "the tokens that an evicted server has seen stay valid",
 		Caught: []string{onlyMembers, spentOnce}, Harder: evictions,
 	},

@@ -81,35 +81,31 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 		} else if r := machines[1].RunInput(line[2], "cluster", "join", "-"); r.code != 0 {
 			t.Fatal(r)
 		}
-		machines[i+1].AwaitOutput("web", "vm", "list") // it has caught up
+		machines[i+1].AwaitOutput("Ready", "node", "list") // it has caught up
 		first.AwaitOutput(status, "cluster", "status")
 	}
 	host.AwaitOutput("This host has a lease", "cluster", "status")
-	if out := host.Must("logs", "web"); strings.Count(out, "started") != 1 {
+	if out := machines[1].Must("logs", "web"); strings.Count(out, "started") != 1 {
 		t.Errorf("the VM did not keep running:\n%s", out)
 	}
 	first.AwaitOutput("does not allow process VMs", "vm", "explain", "web")
 	first.Fails(failure.ExitConflict, []string{"other machines"}, "down")
 
 	names := strings.Fields(first.Must("node", "list", "-o", "name"))
-	for _, m := range machines[1:] {
-		m.Fails(failure.ExitDenied, []string{"local/", "has the role viewer"}, "vm", "stop", "web")
-	}
+	machines[1].Must("auth", "can-i", "administer")
+	host.Fails(failure.ExitDenied, []string{"local/", "has the role none"}, "vm", "stop", "web")
 	host.Fails(failure.ExitDenied, nil, "user", "set-role", "local/"+names[3], "admin")
 	first.Must("user", "set-role", "local/"+names[3]+"/0", "operator")
 	host.Must("vm", "stop", "web")
 	machines[1].Must("user", "set-role", "local/"+names[1], "admin") // root of a server
 	first.AwaitOutput("local/"+names[1]+"/0", "events", "-o", "json")
-	first.Must("user", "set-role", "local/"+names[3]+"/0", "none")
 	first.Must("user", "set-role", "local/"+names[2], "none")
-	for _, m := range machines[2:] {
-		m.Eventually(time.Minute, "the role none gets no status", func() error {
-			if r := m.Run("cluster", "status"); r.code != failure.ExitDenied || r.out != "" {
-				return errors.New(r.String())
-			}
-			return nil
-		})
-	}
+	machines[2].Eventually(time.Minute, "the role none gets no status", func() error {
+		if r := machines[2].Run("cluster", "status"); r.code != failure.ExitDenied || r.out != "" {
+			return errors.New(r.String())
+		}
+		return nil
+	})
 	machines[1].Must("down")
 	machines[1].Must("vm", "start", "web") // the node opens its port again
 

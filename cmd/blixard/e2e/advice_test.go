@@ -303,10 +303,9 @@ func TestClientsOutliveTheFirstMachine(t *testing.T) {
 	open()
 	idle.paste("blixard vm list --server " + n2.address + " && blixard vm list")
 
-	// The only local admins were those of n1.
+	// Root on a surviving server is an admin.
 	const remove = "blixard cluster remove --off n1"
 	confirmed := n2.refused(strings.TrimPrefix(n2.refused(remove, "needs --lost").next(0), "next: "), "needs a confirmation", "--off -y").next(0)
-	n2.follow(n2.refused("blixard cluster remove --lost -y n1", "has the role viewer").next(0))
 	n2.follow(confirmed)
 	if out := laptop.paste("blixard vm list && " + ci + "blixard vm list && blixard context list && cat $BLIXARD_CONTEXT_DIR/.token-*").out; strings.Contains(out, n1.address) {
 		t.Errorf("the removed server is not forgotten:\n%s", out)

@@ -251,7 +251,7 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	survivor.Signal(syscall.SIGCONT)
 	c.Node(3).Signal(syscall.SIGCONT)
 	awaitCA(c, offline, fingerprint)
-	c.Must("--server", offline.Socket(), "vm", "list")
+	c.Must("--server", offline.Socket(), "node", "list")
 	if out := c.Must("--server", offline.Socket(), "cluster", "status"); strings.Contains(out, victim.Address) {
 		t.Errorf("the host has the evicted server:\n%s", out)
 	}

@@ -85,7 +85,7 @@ func TestSecretReachesOnlyItsGuest(t *testing.T) {
 			t.Errorf("for a viewer, %s prints %s", args, out)
 		}
 	}
-	if vm, err := c.Node(2).Local().API.VM.GetVM(testContext(t), &blixardv1.GetVMRequest{Name: "db"}); vm.GetSpec().GetImage().GetEnv()["PLAIN"] != "(hidden)" {
+	if vm, err := c.Node(2).Local().API.VM.GetVM(testContext(t), &blixardv1.GetVMRequest{Name: "db"}); err == nil {
 		t.Errorf("root on a host reads %v (%v)", vm, err)
 	}
 	if r := c.RunInput(viewer.Must("vm", "get", "db", "--spec"), "vm", "update", "-f", "-"); r.code == 0 || !strings.Contains(r.err, "PLAIN has the value (hidden)") {

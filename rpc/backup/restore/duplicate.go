@@ -53,10 +53,9 @@ func (p *plan) tagsFor(saved *logv1.Tags) *logv1.Tags {
 		return &logv1.Tags{}
 	}
 
-	// The next deploy of the original project would delete a duplicate.
+	// A duplicate stays in the project whose data it has. With these annotations, the next deploy would delete it.
 	tags := &logv1.Tags{Labels: saved.GetLabels(), Annotations: maps.Clone(saved.GetAnnotations())}
 	if !p.isInPlace() {
-		delete(tags.Annotations, vmspec.ProjectAnnotation)
 		delete(tags.Annotations, vmspec.RecordAnnotation)
 		delete(tags.Annotations, vmspec.ContainerAnnotation)
 	}

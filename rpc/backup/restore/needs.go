@@ -61,7 +61,7 @@ func (p *plan) needLockFile(content string) *blixardv1.ImageRef {
 }
 
 func (p *plan) needNetwork(saved *logv1.ClusterNetwork) {
-	network := &logv1.ClusterNetwork{Name: saved.Name, Spec: &logv1.NetworkSpec{}, Tags: p.tagsFor(saved.Tags)}
+	network := &logv1.ClusterNetwork{Name: saved.Name, Spec: &logv1.NetworkSpec{}, Project: saved.Project, Tags: p.tagsFor(saved.Tags)}
 	switch {
 	case p.hasOwnNetworks():
 		network.Name = p.nameFor(saved.Name)
@@ -100,13 +100,13 @@ func (p *plan) needSecret(saved *logv1.SavedSecret) {
 
 	if !slices.ContainsFunc(p.secrets, func(other *logv1.SavedSecret) bool { return other.Record.Name == name }) {
 		tags := p.tagsFor(&logv1.Tags{Labels: saved.Record.GetLabels(), Annotations: saved.Record.GetAnnotations()})
-		secret := &logv1.Secret{Name: name, Labels: tags.Labels, Annotations: tags.Annotations}
+		secret := &logv1.Secret{Name: name, Project: saved.Record.GetProject(), Labels: tags.Labels, Annotations: tags.Annotations}
 		p.secrets = append(p.secrets, &logv1.SavedSecret{Record: secret, Value: saved.Value})
 	}
 }
 
 func (p *plan) needEmptyVolume(saved *logv1.ClusterVolume) {
-	volume := &logv1.ClusterVolume{Name: p.nameFor(saved.Name), Spec: p.volumeSpecFor(saved), Tags: p.tagsFor(saved.Tags)}
+	volume := &logv1.ClusterVolume{Name: p.nameFor(saved.Name), Spec: p.volumeSpecFor(saved), Project: saved.Project, Tags: p.tagsFor(saved.Tags)}
 	if !slices.ContainsFunc(p.emptyVolumes, func(other *logv1.ClusterVolume) bool { return other.Name == volume.Name }) {
 		p.note("The volume %s has no data in a backup, and begins empty.", volume.Name)
 		p.emptyVolumes = append(p.emptyVolumes, volume)
@@ -135,14 +135,14 @@ func (p *plan) createNeeds(to target) error {
 			return err
 		}
 		op := &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: secret.Record.Name, Encrypted: encrypted}}
-		if _, err := to.submit(&logv1.Command{Session: to.session, Tags: tagChange(secret.Record), Op: op}); err != nil {
+		if _, err := to.submit(&logv1.Command{Session: to.session, Project: secret.Record.Project, Tags: tagChange(secret.Record), Op: op}); err != nil {
 			return err
 		}
 	}
 
 	for _, volume := range p.emptyVolumes {
 		op := &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: volume.Name, Spec: volume.Spec}}
-		if _, err := to.submit(&logv1.Command{Session: to.session, Tags: tagChange(volume.Tags), Op: op}); err != nil {
+		if _, err := to.submit(&logv1.Command{Session: to.session, Project: volume.Project, Tags: tagChange(volume.Tags), Op: op}); err != nil {
 			return err
 		}
 	}
@@ -163,7 +163,7 @@ func tagChange(from tagged) *logv1.TagChange {
 func createNetwork(to target, network *logv1.ClusterNetwork) error {
 	create := func(spec *logv1.NetworkSpec) error {
 		op := &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: network.Name, Spec: spec}}
-		_, err := to.submit(&logv1.Command{Session: to.session, Tags: tagChange(network.Tags), Op: op})
+		_, err := to.submit(&logv1.Command{Session: to.session, Project: network.Project, Tags: tagChange(network.Tags), Op: op})
 		return err
 	}
 

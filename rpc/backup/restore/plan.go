@@ -124,7 +124,8 @@ func (p *plan) members() (vms, volumes []string, _ error) {
 		return nil, nil, err
 	}
 	for vm := range cluster.Find[*logv1.VM](p.state, "", index.OfProject(p.req.Name)) {
-		if p.isInPlace() && !slices.Contains(newest.ProjectVms, vm.Name) {
+		isDeployed := vmspec.DeployedProject(vm) != ""
+		if p.isInPlace() && isDeployed && !slices.Contains(newest.ProjectVms, vm.Name) {
 			p.note("The VM %s is newer than the backup or has opted out, and stays as it is.", vm.Name)
 		}
 	}
@@ -197,6 +198,9 @@ func (p *plan) addNamedVolume(name string) error {
 		return apierr.FailedPrecondition(name+" is an own disk of a VM", "restore that VM, or turn the disk into a volume with --name")
 	}
 	volume.Name = name
+	if volume.Owner != "" {
+		volume.Project = manifest.Vm.GetProject()
+	}
 	return p.addVolume(volume, content{backup, saved})
 }
 
@@ -215,7 +219,7 @@ func (p *plan) addVolume(saved *logv1.ClusterVolume, data content) error {
 		return nil
 	}
 
-	op := &logv1.RestoredVolume{Name: p.nameFor(saved.Name), Spec: p.volumeSpecFor(saved), Tags: p.tagsFor(saved.Tags)}
+	op := &logv1.RestoredVolume{Name: p.nameFor(saved.Name), Spec: p.volumeSpecFor(saved), Project: saved.Project, Tags: p.tagsFor(saved.Tags)}
 	if present := p.state.Volume(op.Name); present != nil && p.isInPlace() {
 		if err := checkSameProject("volume "+op.Name, present, saved); err != nil {
 			return err
@@ -230,10 +234,15 @@ func (p *plan) addVolume(saved *logv1.ClusterVolume, data content) error {
 	return nil
 }
 
+// projectResource is a VM or a volume.
+type projectResource interface {
+	GetUid() string
+	GetProject() string
+}
+
 // checkSameProject refuses to replace a resource that has only the name in common with that of a backup.
-func checkSameProject(what string, present, saved cluster.Resource) error {
-	projectOf := func(r cluster.Resource) string { return r.GetTags().GetAnnotations()[vmspec.ProjectAnnotation] }
-	if cluster.UIDOf(present) == cluster.UIDOf(saved) || projectOf(present) == projectOf(saved) {
+func checkSameProject(what string, present, saved projectResource) error {
+	if present.GetUid() == saved.GetUid() || present.GetProject() == saved.GetProject() {
 		return nil
 	}
 	return apierr.FailedPrecondition("the present "+what+" is not that of the backup, and they are not in the same project",

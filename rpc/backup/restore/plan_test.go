@@ -70,12 +70,12 @@ func (s *site) addVM(name, spec string) {
 	s.t.Helper()
 	tags := ""
 	if project, _, isMember := strings.Cut(name, "-"); isMember {
-		tags = fmt.Sprintf(`tags { annotations { key: %q value: %q } }`, vmspec.ProjectAnnotation, project)
+		tags = fmt.Sprintf(`project: %q tags { annotations { key: %q value: "{}" } }`, project, vmspec.RecordAnnotation)
 	}
 	s.do(`%s create_vm { name: %q stopped: true spec { %s } }`, tags, name, spec)
 }
 
-func projectOf(vm *logv1.VM) string { return vm.Tags.GetAnnotations()[vmspec.ProjectAnnotation] }
+func projectOf(vm *logv1.VM) string { return vmspec.DeployedProject(vm) }
 
 // backUp saves a VM as if it ran. The Nth backup has the id 0000000N, and is from the second N.
 func (s *site) backUp(name string) *logv1.BackupManifest {

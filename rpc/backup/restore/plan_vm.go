@@ -104,6 +104,7 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 	op := &logv1.RestoredVM{
 		Name:            p.nameFor(saved.Name),
 		Generation:      logv1.Clone(generation),
+		Project:         saved.Project,
 		Tags:            p.tagsFor(saved.Tags),
 		ContainerOrders: saved.ContainerOrders,
 	}

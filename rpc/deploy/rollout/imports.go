@@ -17,7 +17,7 @@ const (
 
 // adoptVolume makes an imported volume a part of the project, as if a deploy had created it.
 func (p *Plan) adoptVolume(volume *blixardv1.Volume) {
-	p.updateVolume(volume, &blixardv1.UpdateVolumeRequest{Annotations: p.annotate(nil), UpdateMask: recordMask()})
+	p.updateVolume(volume, &blixardv1.UpdateVolumeRequest{Project: p.Project.Name, Annotations: p.annotate(nil), UpdateMask: recordMask()})
 	p.adopted = append(p.adopted, volume.Name)
 	p.Notes = append(p.Notes, "The imported volume "+volume.Name+" becomes a part of the project.")
 }

@@ -26,7 +26,7 @@ func TestPlanAdoptsOnlyCompleteImportThatItDeclares(t *testing.T) {
 	c.refuses(project, "has not finished")
 
 	c.Volumes[0] = importedVolume("data", "2026-01-01T00:00:00Z")
-	if p := c.planOf(project); len(p.Setup) != 1 || !p.owns(p.Setup[0].(annotated).GetAnnotations()) {
+	if p := c.planOf(project); len(p.Setup) != 1 || !p.owns(p.Setup[0].(projectResource)) {
 		t.Errorf("the volume is not adopted: %v", p.Setup)
 	}
 

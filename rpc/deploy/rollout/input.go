@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -212,7 +213,7 @@ func refuseFor(obstacle Obstacle, next, format string, args ...any) error {
 
 // Lock returns the lock of the session in which a deploy must read the cluster and send all changes.
 func Lock(project string) string {
-	return fmt.Sprintf("project/%.*s", maxLockedName, project)
+	return fmt.Sprintf("%s%.*s", vmspec.ProjectLockPrefix, maxLockedName, project)
 }
 
 // maxLockedName is how much of the name of a project its lock has.

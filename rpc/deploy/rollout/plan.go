@@ -250,7 +250,7 @@ func (p *Plan) groupVMs() {
 
 	// Volumes outlive the VMs, so they have the last owner of a project without VMs.
 	for _, volume := range p.cluster.Volumes {
-		if p.owns(volume.Annotations) {
+		if p.owns(volume) {
 			p.last.Owner = RecordOf(volume.Annotations).Owner
 		}
 	}
@@ -530,11 +530,11 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 		return name, nil
 	}
 
-	project := other.GetAnnotations()[vmspec.ProjectAnnotation]
+	project := other.GetProject()
 	switch {
 	case other == nil || IsMember(other, p.Project.Name):
 		return "", refuse("rename one of them", "%s and another one both have a VM named %s", g.title(), name)
-	case project != "":
+	case project != "" && project != p.Project.Name:
 		return "", refuse("use --project "+project+", or rename "+g.Name, "the VM %s belongs to the project %s", name, project)
 	}
 	return "", refuse("rename "+g.Name, "the VM %s exists, and no deploy has created it", name)
@@ -557,7 +557,7 @@ func (p *Plan) compare(c *Change) {
 	c.Update = c.Build || c.NewImage || !vmspec.SameGeneration(vm.Spec, c.Spec)
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
-	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.ProjectAnnotation] != p.Project.Name
+	c.Retag = len(c.tagMask()) > 0 || vm.Project != p.Project.Name
 	c.Restart = c.needsRestart() || c.wakes
 }
 
@@ -665,7 +665,7 @@ func (c *Change) tagMask() (mask []string) {
 // that a deploy sets itself are left out.
 func differing(prefix string, old, wanted map[string]string) (mask []string) {
 	for _, key := range slices.Sorted(maps.Keys(wanted)) {
-		if key == vmspec.ProjectAnnotation || key == vmspec.RecordAnnotation {
+		if key == vmspec.RecordAnnotation {
 			continue
 		}
 		if value, ok := old[key]; !ok || value != wanted[key] {
@@ -817,10 +817,10 @@ func (p *Plan) Request(c *Change) proto.Message {
 	if c.Create || c.Update {
 		record.Pending++
 	}
-	annotations := record.annotate(p.Project.Name, c.group.Annotations)
+	annotations := record.annotate(c.group.Annotations)
 
 	if c.Create {
-		req := &blixardv1.CreateVMRequest{Name: c.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}
+		req := &blixardv1.CreateVMRequest{Name: c.Name, Project: p.Project.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}
 		req.Stopped = c.staysStopped
 		req.StoppedContainers = c.stoppedContainers()
 		if c.record.Replica == 1 {
@@ -845,6 +845,7 @@ func (p *Plan) Request(c *Change) proto.Message {
 		Name:        c.Name,
 		Uid:         vm.Uid,
 		Revision:    vm.Revision,
+		Project:     p.Project.Name,
 		Annotations: annotations,
 		UpdateMask:  recordMask(),
 	}
@@ -868,9 +869,10 @@ func (p *Plan) acceptance(c *Change, uid string) *blixardv1.UpdateVMRequest {
 	req := &blixardv1.UpdateVMRequest{
 		Name:        c.Name,
 		Uid:         uid,
+		Project:     p.Project.Name,
 		UpdateMask:  append(recordMask(), c.tagMask()...),
 		Labels:      c.group.Labels,
-		Annotations: c.record.accepted().annotate(p.Project.Name, c.group.Annotations),
+		Annotations: c.record.accepted().annotate(c.group.Annotations),
 	}
 	if c.adjustsLast() {
 		c.addAdjustment(req)
@@ -899,7 +901,7 @@ func (p *Plan) removal(c *Change, last *blixardv1.VM) *blixardv1.DeleteVMRequest
 const backupPath = "spec.backup"
 
 func recordMask() []string {
-	return []string{"annotations." + vmspec.ProjectAnnotation, "annotations." + vmspec.RecordAnnotation}
+	return []string{"annotations." + vmspec.RecordAnnotation}
 }
 
 // ValidName reports whether a project can have a name.

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -45,11 +46,12 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 	c.VMs = filter(c.VMs, func(o *blixardv1.VM) bool { return o.Name != name })
 	switch req := req.(type) {
 	case *blixardv1.CreateVMRequest:
-		vm = &blixardv1.VM{Name: name, Spec: req.Spec, Annotations: req.Annotations, Generation: 1, DesiredState: blixardv1.DesiredState_DESIRED_STATE_RUNNING,
+		vm = &blixardv1.VM{Name: name, Project: req.Project, Spec: req.Spec, Annotations: req.Annotations, Generation: 1, DesiredState: blixardv1.DesiredState_DESIRED_STATE_RUNNING,
 			Status: &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_RUNNING, InService: true, Generation: 1, Node: "n1"}}
 		line = "+" + name
 	case *blixardv1.UpdateVMRequest:
 		vm.Annotations = req.Annotations
+		vm.Project = cmp.Or(vm.Project, req.Project)
 		if slices.Contains(req.UpdateMask, backupPath) {
 			vm.Spec.Backup = req.Spec.Backup
 			vm.Spec.OnHostLoss = req.Spec.OnHostLoss
@@ -70,7 +72,7 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 		vm.DesiredState = blixardv1.DesiredState_DESIRED_STATE_DELETED
 		return vm, "-" + name
 	case *blixardv1.CreateVolumeRequest:
-		c.Volumes = append(c.Volumes, &blixardv1.Volume{Name: name, Spec: req.Spec, Annotations: req.Annotations})
+		c.Volumes = append(c.Volumes, &blixardv1.Volume{Name: name, Project: req.Project, Spec: req.Spec, Annotations: req.Annotations})
 		line = "+" + name
 	case *blixardv1.DeleteVolumeRequest:
 		line = "-" + name
@@ -297,6 +299,7 @@ func TestRolloutChangesOnlyItsProject(t *testing.T) {
 	c.expect(&Project{Name: "post", Services: flake}, ann, "")
 	c.refuses(&Project{Name: "blog", Services: flake}, "belongs to the project post")
 	c.VMs[0].Annotations = nil
+	c.VMs[0].Project = ""
 	c.refuses(&Project{Name: "post", Services: flake}, "no deploy has created it")
 }
 
@@ -345,7 +348,7 @@ func TestRolloutTakesNoReplicaOfTheFirstDeployForAnAddedOne(t *testing.T) {
 	failed := named(c.VMs, "web-2")
 	record := RecordOf(failed.Annotations)
 	record.Pending = failed.Generation
-	failed.Annotations = record.annotate("shop", nil)
+	failed.Annotations = record.annotate(nil)
 	web.Spec.Vcpus = 2
 	*web.Replicas = 3
 	p, _ := NewPlan(shop(web), &c.Cluster, Options{})

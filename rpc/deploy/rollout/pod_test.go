@@ -26,6 +26,7 @@ func showContainers(pod *blixardv1.VM, stopped []string) {
 			view.DesiredState = blixardv1.DesiredState_DESIRED_STATE_STOPPED
 		}
 		view.Spec = bootspec.SpecOf(pod.Spec, container)
+		view.Project = pod.Project
 		view.Generation = pod.Generation
 		view.Status.Generation = pod.Status.Generation
 		view.Annotations = maps.Clone(pod.Annotations)

@@ -81,7 +81,6 @@ func (r Record) annotateContainer(position int, own map[string]string) map[strin
 	text, _ := json.Marshal(Record{Service: r.Service, Replica: r.Replica, OneOff: r.OneOff, Order: position}) // as in annotate
 	all := map[string]string{}
 	maps.Copy(all, own)
-	delete(all, vmspec.ProjectAnnotation)
 	delete(all, vmspec.RecordAnnotation)
 	all[vmspec.ContainerAnnotation] = string(text)
 	return all
@@ -95,12 +94,11 @@ func (r Record) accepted() Record {
 	return r
 }
 
-// annotate returns a copy of the user's annotations, with those of a project.
-func (r Record) annotate(project string, own map[string]string) map[string]string {
+// annotate returns a copy of the user's annotations, with the record.
+func (r Record) annotate(own map[string]string) map[string]string {
 	text, _ := json.Marshal(r) // all fields have plain types
 	all := map[string]string{}
 	maps.Copy(all, own)
-	all[vmspec.ProjectAnnotation] = project
 	all[vmspec.RecordAnnotation] = string(text)
 	return all
 }
@@ -119,14 +117,14 @@ func AfterRestore(saved, present map[string]string) map[string]string {
 		newest = other
 	}
 	record.Release = Release{Owner: newest.Owner, Number: newest.Number}
-	return record.annotate(saved[vmspec.ProjectAnnotation], saved)
+	return record.annotate(saved)
 }
 
 // IsMember reports whether a deploy of a project has created a VM, or the VM of a container. Another VM may have
 // a copy of the annotations.
 func IsMember(vm *blixardv1.VM, project string) bool {
 	record := parseRecord(vm.Annotations[vmspec.RecordAnnotation])
-	if vm.Annotations[vmspec.ProjectAnnotation] != project || record.Replica <= 0 {
+	if vm.Project != project || record.Replica <= 0 {
 		return false
 	}
 

@@ -236,7 +236,7 @@ func (r *Rollout) revertVM(c *Change, from *blixardv1.VMGeneration) []task {
 		Revision:    vm.changed.Revision,
 		Generation:  from.Generation,
 		Restart:     restarts || takesAway(vm.seen.Spec, from.Spec),
-		Annotations: c.priorRecord().annotate(r.plan.Project.Name, nil),
+		Annotations: c.priorRecord().annotate(nil),
 	}
 
 	s := &schedule{}
@@ -266,7 +266,7 @@ func (r *Rollout) unstageVM(c *Change, spec *blixardv1.VMSpec, record Record) []
 		Uid:         vm.Uid,
 		Revision:    vm.Revision,
 		Spec:        spec,
-		Annotations: record.annotate(r.plan.Project.Name, nil),
+		Annotations: record.annotate(nil),
 		UpdateMask:  append(recordMask(), "spec"),
 	}
 	return []task{{verb: unstage, Change: c, request: request}}

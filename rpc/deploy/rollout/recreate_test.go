@@ -44,7 +44,7 @@ func TestOnlyChangesOfTheContainerRecreateIt(t *testing.T) {
 func TestDownOfComposeKeepsCopiedDirectories(t *testing.T) {
 	cluster := newFake(t, 1)
 	for _, name := range []string{"shop_local-photos-0123abcd", "shop_local-data"} {
-		cluster.Volumes = append(cluster.Volumes, &blixardv1.Volume{Name: name, Annotations: Record{}.annotate("shop", nil)})
+		cluster.Volumes = append(cluster.Volumes, &blixardv1.Volume{Name: name, Project: "shop", Annotations: Record{}.annotate(nil)})
 	}
 	cluster.expect(shop(), Options{Down: true, DeleteData: true, KeepDirectories: true}, "-shop_local-data await:shop_local-data")
 }

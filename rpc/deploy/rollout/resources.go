@@ -34,16 +34,29 @@ const (
 // IsVersionOf reports whether a secret has a value that a project's secret has or had. A new value gets a new name, such as
 // NAME.2. So it changes the specs of its users, and a rollback finds the old value.
 func IsVersionOf(s *blixardv1.Secret, project, name string) bool {
-	return s.Annotations[vmspec.ProjectAnnotation] == project && s.Annotations[secretAnnotation] == name
+	return s.Project == project && s.Annotations[secretAnnotation] == name
 }
 
-func (p *Plan) owns(annotations map[string]string) bool {
-	return p.Project.Name != "" && annotations[vmspec.ProjectAnnotation] == p.Project.Name
+// projectResource is a volume, a secret or a network.
+type projectResource interface {
+	GetName() string
+	GetProject() string
+	GetAnnotations() map[string]string
+}
+
+// includesResource reports whether a resource belongs to the project.
+func (p *Plan) includesResource(resource projectResource) bool {
+	return p.Project.Name != "" && resource.GetProject() == p.Project.Name
+}
+
+// owns reports whether a deploy may change and delete a resource. One that a user has added to the project has no record.
+func (p *Plan) owns(resource projectResource) bool {
+	return p.includesResource(resource) && resource.GetAnnotations()[vmspec.RecordAnnotation] != ""
 }
 
 func (p *Plan) annotate(own map[string]string) map[string]string {
 	record := Record{Release: Release{Owner: p.Options.Owner}}
-	return record.annotate(p.Project.Name, own)
+	return record.annotate(own)
 }
 
 func missingExternal(kind, name string) error {
@@ -106,11 +119,12 @@ func (p *Plan) planNetwork(network Resource[*blixardv1.CreateNetworkRequest]) er
 
 	switch {
 	case old == nil:
+		req.Project = p.Project.Name
 		req.Annotations = p.annotate(req.Annotations)
 		p.Setup = append(p.Setup, req)
 	case !hasSettings(old.Spec, req.Spec):
 		return refuse("give the network another name", "the network %s exists with other settings, which a deploy can't change", req.Name)
-	case p.owns(old.Annotations) && lacksLabels(old.Labels, req.Labels):
+	case p.owns(old) && lacksLabels(old.Labels, req.Labels):
 		p.Setup = append(p.Setup, &blixardv1.UpdateNetworkRequest{Name: old.Name, Uid: old.Uid, Labels: req.Labels})
 	}
 	return nil
@@ -129,6 +143,7 @@ func (p *Plan) planSecret(secret Resource[*blixardv1.CreateSecretRequest]) error
 
 	req := proto.CloneOf(secret.Create)
 	req.Name = p.freeSecretName(name)
+	req.Project = p.Project.Name
 	req.Annotations = p.annotate(req.Annotations)
 	req.Annotations[secretAnnotation] = name
 	p.secrets[name] = req.Name
@@ -203,7 +218,7 @@ func (p *Plan) planVolume(name string, volume Resource[*blixardv1.CreateVolumeRe
 	p.volumes = append(p.volumes, name)
 
 	old := named(p.cluster.Volumes, name)
-	owner := old.GetAnnotations()[vmspec.ProjectAnnotation]
+	owner := old.GetProject()
 	imported := old.GetAnnotations()[ImportAnnotation]
 	switch {
 	case old.GetStatus().GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
@@ -218,17 +233,17 @@ func (p *Plan) planVolume(name string, volume Resource[*blixardv1.CreateVolumeRe
 		p.createVolume(name, volume.Create)
 		return nil
 	case volume.External:
-		// The project gives the volume up, because a later deploy may lack the source that marks it as external.
-		if p.owns(old.Annotations) {
+		// Deploys no longer manage the volume, because a later deploy may lack the source that marks it as external.
+		if p.owns(old) {
 			p.updateVolume(old, &blixardv1.UpdateVolumeRequest{UpdateMask: recordMask()})
 		}
 		return nil
-	case owner == "" && imported != "":
-		p.adoptVolume(old)
-	case owner == "":
-		return nil // a volume of no project counts as external
-	case owner != p.Project.Name:
+	case owner != "" && owner != p.Project.Name:
 		return refuse("rename the volume, or declare it as external", "the volume %s belongs to the project %s", name, owner)
+	case !p.owns(old) && imported != "":
+		p.adoptVolume(old)
+	case !p.owns(old):
+		return nil // a volume that a user has created counts as external
 	}
 	return p.planVolumeChanges(old, volume.Create)
 }
@@ -243,6 +258,7 @@ func (p *Plan) createVolume(name string, wanted *blixardv1.CreateVolumeRequest) 
 	}
 	p.Setup = append(p.Setup, &blixardv1.CreateVolumeRequest{
 		Name:        name,
+		Project:     p.Project.Name,
 		Spec:        spec,
 		Labels:      wanted.GetLabels(),
 		Annotations: p.annotate(wanted.GetAnnotations()),
@@ -478,7 +494,7 @@ func (p *Plan) remainingSpecs() (current, earlier []*blixardv1.VMSpec) {
 
 func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 	for _, volume := range p.cluster.Volumes {
-		if !p.owns(volume.Annotations) || volume.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
+		if !p.owns(volume) || volume.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
 			continue
 		}
 		isWanted := slices.Contains(p.volumes, volume.Name) || declared(p.Project.Volumes, volume.Name).External
@@ -519,7 +535,7 @@ func (p *Plan) cleanSecrets(specs []*blixardv1.VMSpec) {
 	for _, secret := range p.cluster.Secrets {
 		isCurrentVersion := p.secrets[secret.Annotations[secretAnnotation]] == secret.Name
 		isWanted := isCurrentVersion || declared(p.Project.Secrets, secret.Name).External
-		if p.owns(secret.Annotations) && !isWanted && !isUsed[secret.Name] {
+		if p.owns(secret) && !isWanted && !isUsed[secret.Name] {
 			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteSecretRequest{Name: secret.Name, Uid: secret.Uid})
 		}
 	}
@@ -537,7 +553,7 @@ func (p *Plan) cleanNetworks(specs []*blixardv1.VMSpec) {
 		declaration := declared(p.Project.Networks, network.Name)
 		isDeclared := declaration.Create != nil && !p.Options.Down
 		isWanted := isDeclared || declaration.External
-		if p.owns(network.Annotations) && !isWanted && !isUsed[network.Name] {
+		if p.owns(network) && !isWanted && !isUsed[network.Name] {
 			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteNetworkRequest{Name: network.Name, Uid: network.Uid})
 		}
 	}

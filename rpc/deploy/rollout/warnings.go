@@ -65,6 +65,9 @@ func (p *Plan) warnOfSharing(c *Change) {
 		if volume := named(p.cluster.Volumes, mount.Volume); volume != nil && !slices.Contains(p.adopted, volume.Name) {
 			isNew := !mounts(old, volume.Name)
 			p.reportUse(c, "volume", volume, isNew)
+			for _, user := range volume.Status.GetUsers() {
+				p.noteOutsider(user.Vm, "volume", volume.Name)
+			}
 		}
 	}
 	for _, member := range bootspec.Members(c.Spec) {
@@ -78,6 +81,9 @@ func (p *Plan) warnOfSharing(c *Change) {
 		if secret := named(p.cluster.Secrets, mount.Secret); secret != nil {
 			isNew := !slices.ContainsFunc(flatten(old).Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == secret.Name })
 			p.reportUse(c, "secret", secret, isNew)
+			for _, user := range secret.Status.GetVms() {
+				p.noteOutsider(user, "secret", secret.Name)
+			}
 		}
 	}
 
@@ -96,20 +102,21 @@ func (p *Plan) warnOfSharing(c *Change) {
 	p.warnOfNamesakes(c, joined)
 }
 
-// annotated is a volume, a secret or a network.
-type annotated interface {
-	GetName() string
-	GetAnnotations() map[string]string
-}
-
 // reportUse adds a warning if a VM begins to use a resource of another project, or a note if it uses one outside its own.
-func (p *Plan) reportUse(c *Change, kind string, used annotated, isNew bool) {
-	owner := used.GetAnnotations()[vmspec.ProjectAnnotation]
+func (p *Plan) reportUse(c *Change, kind string, used projectResource, isNew bool) {
+	owner := used.GetProject()
 	isOfOtherProject := owner != "" && owner != p.Project.Name
 	if isOfOtherProject && isNew {
 		addOnce(&p.Warnings, "%s gets the %s %s of the project %s.", c.group.Name, kind, used.GetName(), owner)
-	} else if !p.owns(used.GetAnnotations()) {
+	} else if !p.includesResource(used) {
 		addOnce(&p.Notes, "%s uses the %s %s, which is not part of the project.", c.group.Name, kind, used.GetName())
+	}
+}
+
+// noteOutsider reports a VM outside of all projects that uses a volume or a secret of the plan. It may be an editor's.
+func (p *Plan) noteOutsider(user, kind, name string) {
+	if vm := p.taken[user]; vm != nil && vm.Project == "" && !IsMember(vm, "") {
+		addOnce(&p.Notes, "The VM %s is not part of the project, and also uses the %s %s.", user, kind, name)
 	}
 }
 
@@ -130,7 +137,6 @@ func (p *Plan) warnOfReplacedVolume(c *Change, earlier *blixardv1.VMSpec, mount 
 // that are new to the VM.
 func (p *Plan) warnOfNamesakes(c *Change, joined []string) {
 	service := c.Spec.Service
-	joinsService := service != "" && service != c.earlier().GetSpec().GetService()
 	name := path.Base(cmp.Or(service, c.Name))
 
 	for _, vm := range blixardv1.MembersOf(p.cluster.VMs...) {
@@ -139,7 +145,7 @@ func (p *Plan) warnOfNamesakes(c *Change, joined []string) {
 			continue
 		}
 
-		if joinsService && vm.Spec.Service == service {
+		if service != "" && vm.Spec.Service == service {
 			addOnce(&p.Warnings, "The VM %s is not part of the project, and gets requests for %s as one of its replicas.", vm.Name, c.group.Name)
 			continue
 		}

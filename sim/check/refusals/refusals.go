@@ -87,6 +87,8 @@ func predict(before newest.Records, cmd *logv1.Command) *prediction {
 	p.networkOp(op)
 	p.clusterOp(op)
 	p.scheduleOp(op)
+	p.projectOp(op)
+	p.longLeaseOp(op)
 	return p
 }
 

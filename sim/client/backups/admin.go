@@ -7,7 +7,6 @@ import (
 
 	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
@@ -84,7 +83,7 @@ func (s *System) drawEnable() *logv1.EnableBackupsOp {
 func (s *System) drawVolume(state *cluster.State) string {
 	names := []string{"missing"}
 	for volume := range state.Volumes {
-		if volume.Tags.GetAnnotations()[vmspec.ProjectAnnotation] == "" {
+		if volume.Project == "" {
 			names = append(names, volume.Name)
 		}
 	}

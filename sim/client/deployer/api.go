@@ -144,6 +144,9 @@ func operationOf(req proto.Message) *client.Operation {
 	if req, ok := req.(annotated); ok {
 		op.Command.Tags = &logv1.TagChange{Annotations: req.GetAnnotations()}
 	}
+	if req, ok := req.(interface{ GetProject() string }); ok {
+		op.Command.Project = req.GetProject()
+	}
 	if req, ok := req.(conditional); ok {
 		op.Command.IfUid = req.GetUid()
 		op.Command.IfRevision = req.GetRevision()

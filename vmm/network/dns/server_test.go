@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -39,12 +40,14 @@ func testTable() *netplan.Table {
 	replica := func(name string, host int) *logv1.Endpoint {
 		e := vm(name, on("shop", 1, host, "backend", "db"))
 		e.Service = "shop/api"
+		e.Project = "shop"
 		e.Interfaces[0].ServiceAddress = "127.1.0.200"
 		e.Interfaces[0].ServiceAddress6 = "fd00:1::200"
 		return e
 	}
 	staging := replica("staging-db", 24)
 	staging.Service = "staging/db"
+	staging.Project = "staging"
 	staging.Interfaces[0].ServiceAddress = "127.1.0.201"
 	staging.Interfaces[0].Aliases = nil
 	pod := func(name, project string, host int) *logv1.Endpoint {
@@ -53,11 +56,16 @@ func testTable() *netplan.Table {
 			row := vm(container+"."+name, on("shop", 1, host+i))
 			row.Uid = name
 			row.Container = container
-			row.Service = project + "jobs"
+			row.Service = path.Join(project, "jobs")
+			row.Project = project
 			e.Containers = append(e.Containers, row)
 		}
 		return e
 	}
+	bank := vm("bank", on("shop", 1, 50), on("vault", 2, 50, "ledger"))
+	bank.Project = "bank"
+	impostor := vm("impostor", on("shop", 1, 51, "ledger", "pay.example.org"))
+
 	t := netplan.NewTable(1)
 	t.Apply(&logv1.NetworkTable{
 		Networks: []*logv1.ClusterNetwork{
@@ -67,7 +75,7 @@ func testTable() *netplan.Table {
 		Endpoints: []*logv1.Endpoint{
 			vm("web", on("shop", 1, 2, "www")), vm("db", on("shop", 1, 3, "My_db.1", "safe.vault.blixard.internal")), vm("both", on("shop", 1, 4, "www"), on("vault", 2, 4)),
 			vm("old", on("shop", 1, 5, "www")), vm("safe", on("vault", 2, 2)), replica("api", 21), replica("api-2", 22), vm("thief", on("shop", 1, 23, "api")),
-			staging, pod("pod", "shop/", 30), pod("clone", "", 40),
+			staging, pod("pod", "shop", 30), pod("clone", "", 40), bank, impostor,
 		},
 	})
 	return t
@@ -153,6 +161,10 @@ func TestNames(t *testing.T) {
 		{"127.1.0.40", "cache", dns.TypeA, "127.1.0.41"}, // in its pod
 		{"127.1.0.21", "cache", dns.TypeA, "127.1.0.31"}, // in its project
 		{web, "cache.shop.blixard.internal", dns.TypeA, "NXDOMAIN"},
+		{"127.1.0.50", "ledger", dns.TypeA, "127.2.0.50"}, // a VM outside of projects takes no name from a project
+		{"127.1.0.50", "ledger.shop.blixard.internal", dns.TypeA, "NXDOMAIN"},
+		{"127.1.0.50", "pay.example.org", dns.TypeA, "192.0.2.0"},
+		{"127.1.0.50", "impostor", dns.TypeA, "127.1.0.51"},
 		{web, "cache.clone", dns.TypeA, "127.1.0.41"},
 		{web, "my_DB.1", dns.TypeA, "127.1.0.3"},
 		{both, "safe.vault.blixard.internal", dns.TypeA, "127.2.0.2"}, // not the alias of db

@@ -123,10 +123,11 @@ func (z zone) membersNamed(network, label string) []netplan.Member {
 	isAlias := func(m netplan.Member) bool {
 		return !slices.ContainsFunc(z.namesOf(m.VM), isLabel)
 	}
-	inOtherProject := func(m netplan.Member) bool { return projectOf(m.VM) != projectOf(z.client) }
+	inOtherProject := func(m netplan.Member) bool { return m.VM.Project != z.client.Project }
 	isStopped := func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 }
 
-	isHidden := func(m netplan.Member) bool { return isAlias(m) && !slices.ContainsFunc(m.Interface.Aliases, isLabel) }
+	needsProject := z.mistrusts(network, label)
+	isHidden := func(m netplan.Member) bool { return !z.finds(m, label) || (needsProject && m.VM.Project == "") }
 	list := slices.DeleteFunc(slices.Clone(z.table.MembersNamed(network, label)), isHidden)
 	for _, isWorse := range []func(netplan.Member) bool{isDetached, isNoSibling, isAlias, inOtherProject, isStopped} {
 		if better := slices.DeleteFunc(slices.Clone(list), isWorse); len(better) > 0 {
@@ -140,15 +141,33 @@ func (z zone) membersNamed(network, label string) []netplan.Member {
 // is not unique in the cluster, so it counts only in its pod and its project.
 func (z zone) namesOf(vm *logv1.Endpoint) []string {
 	names := []string{vm.Name, netplan.ServiceLabel(vm)}
-	inSameProject := projectOf(vm) != "" && projectOf(vm) == projectOf(z.client)
+	inSameProject := vm.Project != "" && vm.Project == z.client.Project
 	if vm.Uid == z.client.Uid || inSameProject {
 		names = append(names, vm.Container)
 	}
 	return names
 }
 
-func projectOf(vm *logv1.Endpoint) string {
-	return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm))
+// mistrusts reports whether a label must not lead the client to a VM outside of all projects. Each editor can add
+// such a VM to a shared network, and name it like a host of the internet, or like a service in the client's next network.
+func (z zone) mistrusts(network, label string) bool {
+	if n, _ := z.table.Network(network); z.client.Project == "" || n.Project != "" {
+		return false
+	}
+	if strings.Contains(label, ".") {
+		return true
+	}
+
+	isInProject := func(m netplan.Member) bool { return m.VM.Project != "" && z.finds(m, label) }
+	return slices.ContainsFunc(z.client.Interfaces, func(iface *logv1.EndpointInterface) bool {
+		return slices.ContainsFunc(z.table.MembersNamed(iface.Network, label), isInProject)
+	})
+}
+
+// finds reports whether a label is a name or an alias of a member, for the client.
+func (z zone) finds(m netplan.Member, label string) bool {
+	isLabel := func(name string) bool { return strings.EqualFold(name, label) }
+	return slices.ContainsFunc(z.namesOf(m.VM), isLabel) || slices.ContainsFunc(m.Interface.Aliases, isLabel)
 }
 
 // contains reports whether only the cluster can have a name.

@@ -78,6 +78,8 @@ type Network struct {
 	Internal bool
 	// NamesHaveIPv6 is set if names also resolve to IPv6 addresses.
 	NamesHaveIPv6 bool
+	// Project is empty for a network that each editor can join.
+	Project string
 }
 
 // Ports is a range of ports.
@@ -348,6 +350,7 @@ func parseNetwork(row *logv1.ClusterNetwork) (n Network, routed bool) {
 	spec := row.GetSpec()
 	n = Network{Name: row.GetName(), Gateway: parseAddress(spec.GetGateway()), Internal: spec.GetInternal()}
 	n.NamesHaveIPv6 = spec.GetIpv6()
+	n.Project = row.GetProject()
 	n.Prefix, _ = netip.ParsePrefix(spec.GetCidr())
 	n.Prefix6, _ = netip.ParsePrefix(spec.GetCidr6())
 	hasAddresses := n.Prefix.Addr().Is4() && n.Prefix6.Addr().Is6() && n.Gateway.Is4()

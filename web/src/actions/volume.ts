@@ -23,7 +23,7 @@ export const createVolume = action({
 export const usersOf = (volume: Volume) => volume.status?.users.map((user) => user.vm) ?? [];
 
 export function volumeActions(volume: Volume) {
-  const common = { object: volume.name, role: editorOfUsers(usersOf(volume)) };
+  const common = { object: volume.name, role: volume.project ? Role.ADMIN : editorOfUsers(usersOf(volume)) };
   const grow = action({
     ...common,
     verb: "Grow",

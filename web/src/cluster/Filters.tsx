@@ -1,7 +1,7 @@
 import type { VM } from "@api/vm";
 import { computed } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
-import { projectOf, hostOf, sourceOf, vmState, vmStates } from "../model/vm";
+import { hostOf, sourceOf, vmState, vmStates } from "../model/vm";
 import { nodes, vms } from "../state/cluster";
 import { param } from "../state/route";
 import { labelTexts, number } from "../text/format";
@@ -21,7 +21,7 @@ function cached<T>(compute: (vm: VM) => T) {
 const labelsOf = cached((vm) => labelTexts(vm.labels));
 const searchTextOf = cached((vm) => {
   const addresses = vm.status?.interfaces.map((i) => i.address);
-  return `${vm.name} ${hostOf(vm)} ${projectOf(vm)} ${sourceOf(vm)} ${addresses} ${labelsOf(vm)}`.toLowerCase();
+  return `${vm.name} ${hostOf(vm)} ${vm.project} ${sourceOf(vm)} ${addresses} ${labelsOf(vm)}`.toLowerCase();
 });
 
 /** Returns the filter in the URL, if there is one. */
@@ -31,7 +31,7 @@ export function currentFilter(): Filter | undefined {
   const words = search.toLowerCase().match(/\S+/g) ?? [];
   const matches = (vm: VM) =>
     (!host || hostOf(vm) === host) &&
-    (!project || projectOf(vm) === project) &&
+    (!project || vm.project === project) &&
     (!state || vmState(vm).text === state) &&
     (!label || labelsOf(vm).includes(label)) &&
     words.every((word) => searchTextOf(vm).includes(word));
@@ -50,7 +50,11 @@ export function Filters() {
   // An effect is a task of its own. With thousands of VMs, the menus would double the task that renders the boxes.
   const [{ projects, labels }, setMenus] = useState({ projects: [""], labels: [""] });
   useEffect(
-    () => setMenus({ projects: distinct(vms.value.map(projectOf)), labels: distinct(vms.value.flatMap(labelsOf)) }),
+    () =>
+      setMenus({
+        projects: distinct(vms.value.map((vm) => vm.project)),
+        labels: distinct(vms.value.flatMap(labelsOf)),
+      }),
     [vms.value],
   );
   return (

@@ -50,7 +50,6 @@ export const canCancelMove = (vm: VM) =>
 
 export const isNixOS = (vm: VM) => vm.spec?.source.case === "nixos" || vm.spec?.source.case === "flake";
 export const hostOf = (vm: VM) => vm.status?.node ?? "";
-export const projectOf = (vm: VM) => vm.annotations["blixard/project"] ?? "";
 /** Returns the memory that the user has asked for. The host reserves more for the kernel of a container image. */
 export const memoryOf = (vm: VM) => Number(vm.spec?.memoryBytes || vm.effectiveSpec?.memoryBytes || 0);
 
@@ -75,8 +74,9 @@ export function sourceOf({ spec }: VM) {
   }
 }
 
-/** Returns the role that may change or enter a VM. One that reaches its host requires an admin, as in core/access. */
+/** Returns the role that may change or enter a VM. One in a project or with access to its host needs an admin. */
 export function editorOf(vm: VM) {
+  if (vm.project) return Role.ADMIN;
   const { source, shares, devices } = vm.spec ?? {};
   return source?.case === "process" || isNixOS(vm) || shares?.length || devices?.length ? Role.ADMIN : Role.EDITOR;
 }

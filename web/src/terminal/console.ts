@@ -20,6 +20,9 @@ export const connectConsole: Connect = (screen, { name, uid }, report) => {
     }
   }
 
+  // The empty write records the visit. The first input reports any error.
+  api.guest.writeVMConsole({ name }).catch(() => {});
+
   screen.options.convertEol = true;
   const listeners = [onInput(screen, type), ...ignoreQueries(screen)];
   const stop = followLog(

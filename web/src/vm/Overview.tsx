@@ -2,7 +2,7 @@ import { Hypervisor, Protocol, RestartPolicy } from "@api/spec";
 import { HealthState, type VM, type VMInterface } from "@api/vm";
 import { api } from "../api/client";
 import { Copies } from "../lists/Volumes";
-import { projectOf, hostOf, memoryOf, sourceOf } from "../model/vm";
+import { hostOf, memoryOf, sourceOf } from "../model/vm";
 import { useQuery } from "../state/query";
 import { clusterURL } from "../state/route";
 import { bytes, count, enumText, labelTexts, seconds, time } from "../text/format";
@@ -42,7 +42,7 @@ export function Overview({ vm, samples }: { vm: VM; samples: Sample[] }) {
 
 function Details({ vm }: { vm: VM }) {
   const { status, effectiveSpec: spec } = vm;
-  const project = projectOf(vm);
+  const { project } = vm;
   const labels = labelTexts(vm.labels).map((label) => <a href={clusterURL({ label })}>{label}</a>);
   const failure = status?.lastFailure;
   const suspensions = status?.suspensions;

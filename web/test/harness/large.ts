@@ -39,7 +39,7 @@ function vm(i: number, phase = VMPhase.VM_PHASE_RUNNING, host = i) {
     uid: `${i}`,
     createTime: timestampNow(),
     labels: { app: `app-${i % 40}`, team: `team-${i % 7}` },
-    annotations: { "blixard/project": `project-${i % 30}` },
+    project: `project-${i % 30}`,
     spec: { memoryBytes, source: { case: "image", value: { reference: "nginx:1.29" } } },
     effectiveSpec: { memoryBytes, vcpus: 1, source: { case: "boot", value: boot } },
     status: {

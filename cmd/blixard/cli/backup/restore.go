@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/access"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -71,6 +72,9 @@ Examples:
 func (c *restoreCmd) Run(s *session.Session) error {
 	req, err := c.Choice.request(s)
 	if err != nil {
+		return err
+	}
+	if err := s.Require(access.Administer); err != nil {
 		return err
 	}
 	req.NewName = c.Name

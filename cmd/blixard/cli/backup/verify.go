@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/access"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -38,6 +39,9 @@ func (c *verifyCmd) Run(s *session.Session) error {
 	}
 	if !s.Flags.Wait {
 		return failure.Usagef("--no-wait can't be used, because the VMs of the check end with this command")
+	}
+	if err := s.Require(access.Administer); err != nil {
+		return err
 	}
 	req.Isolated = true
 

@@ -14,7 +14,7 @@ type AuthCmd struct {
 }
 
 type authCanICmd struct {
-	Verb string `arg:"" help:"view, operate, edit, exec, reach-host or administer."`
+	Verb string `arg:"" help:"view, operate, edit, exec, deploy, reach-host or administer."`
 }
 
 func (c *authCanICmd) Run(s *session.Session) error {

@@ -31,6 +31,7 @@ type networkCreateCmd struct {
 	Gateway  string   `placeholder:"ADDRESS" help:"Address of the guests' router (default: the first)."`
 	Bridge   string   `placeholder:"NAME" help:"Bridge on each host to attach the VMs to. Without a range, guests use its DHCP server."`
 	DNS      []string `name:"dns" placeholder:"ADDRESS" help:"With --bridge: name server for guests. Repeatable."`
+	Project  string   `placeholder:"NAME" help:"Project that the network belongs to. Only admins can then use it."`
 }
 
 func (c *networkCreateCmd) Run(s *session.Session) error {
@@ -47,7 +48,7 @@ func (c *networkCreateCmd) Run(s *session.Session) error {
 		Dns:      c.DNS,
 	}
 	return s.RunChange(func(id string) error {
-		network, err := s.API.Network.CreateNetwork(s.Context(), &blixardv1.CreateNetworkRequest{RequestId: id, Name: c.Name, Spec: spec})
+		network, err := s.API.Network.CreateNetwork(s.Context(), &blixardv1.CreateNetworkRequest{RequestId: id, Name: c.Name, Project: c.Project, Spec: spec})
 		if err != nil {
 			return err
 		}

@@ -109,6 +109,7 @@ func (c *runCmd) Run(parent *Cmd, s *session.Session, open session.Opener) error
 // draftVM returns the one-off VM. It runs beside the service, so it has none of its names, addresses and ports.
 func (c *runCmd) draftVM(plan *rollout.Plan, service *specfile.Service) (*draft.VM, error) {
 	d := draft.New(cmp.Or(c.Name, fmt.Sprintf("%.50s-run-%08x", plan.Project.Name+"-"+c.Words[0], rand.Uint32())))
+	d.Project = plan.Project.Name
 	d.Annotations = plan.OneOffAnnotations(d.Name)
 	d.Spec = plan.OneOff
 	d.Spec.DeleteAfterEnd = c.Rm

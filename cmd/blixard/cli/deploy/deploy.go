@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/access"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -109,6 +110,9 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener
 
 	s, err := open()
 	if err != nil {
+		return err
+	}
+	if err := s.Require(access.Deploy); err != nil {
 		return err
 	}
 	s.ExtendTimeout(session.BuildTimeout)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -55,6 +56,9 @@ func Down(s *session.Session, name, file string, deletesVolumes bool) error {
 	src := &source{project: &rollout.Project{Name: name}, confirm: confirm}
 	if file != "" {
 		src.origin = project.RealPath(file)
+	}
+	if err := s.Require(access.Deploy); err != nil {
+		return err
 	}
 	s.ExtendTimeout(session.BuildTimeout)
 	return c.deployWithLock(s, src)

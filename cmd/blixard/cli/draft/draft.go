@@ -20,6 +20,7 @@ import (
 // VM is a VM as its user described it.
 type VM struct {
 	specfile.VM
+	Project     string
 	Annotations map[string]string
 	TakeOver    *blixardv1.TakeOver
 	// Existing is the VM that the draft updates, or nil.

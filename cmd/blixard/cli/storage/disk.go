@@ -112,14 +112,15 @@ func splitOrphanedDisk(name string) (node, id string) {
 }
 
 type diskAttachCmd struct {
-	Name   string `arg:"" help:"The disk as HOST/ID, which 'disk list --orphaned' shows."`
-	Volume string `arg:"" help:"Name of the new volume."`
+	Name    string `arg:"" help:"The disk as HOST/ID, which 'disk list --orphaned' shows."`
+	Volume  string `arg:"" help:"Name of the new volume."`
+	Project string `placeholder:"NAME" help:"Project of the new volume (default: that of the disk's VM or volume, if it still exists)."`
 }
 
 func (c *diskAttachCmd) Run(s *session.Session) error {
 	node, disk := splitOrphanedDisk(c.Name)
 	return s.RunChange(func(id string) error {
-		request := &blixardv1.AttachOrphanedDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node}
+		request := &blixardv1.AttachOrphanedDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node, Project: c.Project}
 		volume, err := s.API.Disk.AttachOrphanedDisk(s.Context(), request)
 		if err != nil {
 			return err

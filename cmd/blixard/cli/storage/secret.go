@@ -29,6 +29,7 @@ type secretCreateCmd struct {
 	File    string   `arg:"" optional:"" default:"-" help:"File with the value, or - for standard input (default -)."`
 	Replace bool     `help:"Replace the value if the secret exists. VMs get the value at their next start."`
 	Label   []string `short:"l" sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the secret. Repeatable."`
+	Project string   `placeholder:"NAME" help:"Project that the secret belongs to. Only admins can then use it."`
 }
 
 func (*secretCreateCmd) LocalNode() session.Demand {
@@ -57,7 +58,7 @@ func (c *secretCreateCmd) Run(t *output.Terminal, open session.Opener) error {
 		return err
 	}
 
-	request := &blixardv1.CreateSecretRequest{Name: c.Name, Spec: &blixardv1.SecretSpec{Value: value}, Replace: c.Replace}
+	request := &blixardv1.CreateSecretRequest{Name: c.Name, Project: c.Project, Spec: &blixardv1.SecretSpec{Value: value}, Replace: c.Replace}
 	request.Labels, request.Annotations = docker.ParseLabels(c.Label)
 	return s.RunChange(func(id string) error {
 		request.RequestId = id

@@ -41,13 +41,14 @@ type VolumeCmd struct {
 }
 
 type volumeCreateCmd struct {
-	Name   string         `arg:"" optional:"" help:"Name of the volume (default: a random one)."`
-	Size   *specfile.Size `placeholder:"SIZE" help:"Size, such as 10GiB (default: that of the volumes of 'blixard run')."`
-	Format string         `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
-	Host   string         `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
-	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
-	Backup *string        `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
-	Label  []string       `sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the volume. Repeatable."`
+	Name    string         `arg:"" optional:"" help:"Name of the volume (default: a random one)."`
+	Size    *specfile.Size `placeholder:"SIZE" help:"Size, such as 10GiB (default: that of the volumes of 'blixard run')."`
+	Format  string         `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
+	Host    string         `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
+	Copies  *uint32        `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
+	Backup  *string        `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
+	Label   []string       `sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the volume. Repeatable."`
+	Project string         `placeholder:"NAME" help:"Project that the volume belongs to. Only admins can then use it."`
 }
 
 func (c *volumeCreateCmd) Run(s *session.Session) error {
@@ -87,7 +88,7 @@ func (c *volumeCreateCmd) newRequest() (*blixardv1.CreateVolumeRequest, error) {
 		return nil, err
 	}
 
-	request := &blixardv1.CreateVolumeRequest{Name: c.Name, Spec: spec, Node: c.Host}
+	request := &blixardv1.CreateVolumeRequest{Name: c.Name, Project: c.Project, Spec: spec, Node: c.Host}
 	if request.Name == "" {
 		request.Name = fmt.Sprintf("volume-%012x", rand.Uint64N(1<<48)) // 12 hexadecimal digits
 	}

@@ -67,7 +67,7 @@ func (c *volumeImportCmd) recordImport(s *session.Session) (*blixardv1.Volume, e
 	if err != nil {
 		return nil, err
 	}
-	if volume.Annotations[rollout.ImportAnnotation] == "" && volume.Annotations[vmspec.ProjectAnnotation] == "" {
+	if volume.Annotations[rollout.ImportAnnotation] == "" && volume.Annotations[vmspec.RecordAnnotation] == "" {
 		return volume, nil
 	}
 

@@ -103,6 +103,7 @@ func createRequest(requestID string, d *draft.VM) *blixardv1.CreateVMRequest {
 		RequestId:   requestID,
 		Name:        d.Name,
 		Labels:      d.Labels,
+		Project:     d.Project,
 		Annotations: d.Annotations,
 		Spec:        d.Spec,
 		TakeOver:    d.TakeOver,

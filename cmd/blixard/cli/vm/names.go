@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/compose"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -23,7 +22,7 @@ import (
 
 // ProjectOf returns the project whose deploy has created a VM, or "".
 func ProjectOf(vm *blixardv1.VM) string {
-	if name := vm.GetAnnotations()[vmspec.ProjectAnnotation]; name != "" && rollout.IsMember(vm, name) {
+	if name := vm.GetProject(); name != "" && rollout.IsMember(vm, name) {
 		return name
 	}
 	return ""

@@ -16,14 +16,13 @@ import (
 )
 
 func member(name, project, service string, replica int) *blixardv1.VM {
-	return &blixardv1.VM{Name: name, Annotations: map[string]string{
-		vmspec.ProjectAnnotation: project,
-		vmspec.RecordAnnotation:  fmt.Sprintf(`{"service": %q, "replica": %d}`, service, replica),
+	return &blixardv1.VM{Name: name, Project: project, Annotations: map[string]string{
+		vmspec.RecordAnnotation: fmt.Sprintf(`{"service": %q, "replica": %d}`, service, replica),
 	}}
 }
 
 func addContainer(pod *blixardv1.VM, name, service string, replica int) {
-	container := &blixardv1.VM{Name: pod.Name + "/" + name, Annotations: maps.Clone(pod.Annotations)}
+	container := &blixardv1.VM{Name: pod.Name + "/" + name, Project: pod.Project, Annotations: maps.Clone(pod.Annotations)}
 	container.Annotations[vmspec.ContainerAnnotation] = fmt.Sprintf(`{"service": %q, "replica": %d}`, service, replica)
 	pod.Containers = append(pod.Containers, container)
 }

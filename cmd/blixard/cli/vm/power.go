@@ -194,6 +194,9 @@ func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
 	}
 
 	right := "exec"
+	if vm.Project != "" {
+		right = "deploy"
+	}
 	if len(spec.Shares) > 0 || len(spec.Devices) > 0 {
 		right = "reach-host"
 	}

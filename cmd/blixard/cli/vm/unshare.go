@@ -107,7 +107,7 @@ func startAndAwait(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 
 // volumeFor returns the name of the volume for a directory. In a project, a deploy finds it also after the VM's deletion.
 func volumeFor(vm *blixardv1.VM, dir string) string {
-	owner := cmp.Or(vm.Annotations[vmspec.ProjectAnnotation], vm.Name)
+	owner := cmp.Or(vm.Project, vm.Name)
 	return project.LocalVolumeName(owner, relativeToProject(vm, dir))
 }
 
@@ -273,9 +273,8 @@ func ensureVolume(s *session.Session, vm *blixardv1.VM, name, dir string) error 
 			maps.Copy(annotations, project.DirectoryAnnotations(relativeToProject(vm, dir), project.Subpath(dir, share.Source)))
 		}
 	}
-	if projectName, ok := vm.Annotations[vmspec.ProjectAnnotation]; ok {
-		annotations[vmspec.ProjectAnnotation] = projectName
-		annotations[vmspec.RecordAnnotation] = vm.Annotations[vmspec.RecordAnnotation]
+	if record, ok := vm.Annotations[vmspec.RecordAnnotation]; ok {
+		annotations[vmspec.RecordAnnotation] = record
 	}
 
 	usage, err := draft.MeasureDirectory(s.Terminal, dir)
@@ -284,6 +283,7 @@ func ensureVolume(s *session.Session, vm *blixardv1.VM, name, dir string) error 
 	}
 	_, err = s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{
 		Name:        name,
+		Project:     vm.Project,
 		Annotations: annotations,
 		Spec:        &blixardv1.VolumeSpec{SizeBytes: usage.VolumeBytes()},
 	})

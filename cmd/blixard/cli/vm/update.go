@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -56,6 +57,11 @@ func (c *updateCmd) Run(s *session.Session) error {
 	vm, err := s.GetVM(c.Name)
 	if err != nil {
 		return err
+	}
+	if vm.Project != "" { // an editor's copy of the spec has hidden variables, and would be refused for those
+		if err := s.Require(access.Deploy); err != nil {
+			return err
+		}
 	}
 	d, err := c.draftFromFlags(vm)
 	if err != nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -133,7 +132,7 @@ func (m mounter) checkOneVersion(mount specfile.LocalMount, volume localVolume, 
 // checkLocalFiles reports the volumes that may have newer versions of the local files with which a mount begins.
 func (m mounter) checkLocalFiles(mount specfile.LocalMount, whole localVolume) error {
 	for _, volume := range m.volumes {
-		isOwn := volume.Annotations[vmspec.ProjectAnnotation] == m.project.Name
+		isOwn := volume.Project == m.project.Name
 		base := m.project.Dir
 		if !isOwn {
 			base = filepath.Dir(rollout.RecordOf(volume.Annotations).Source)

@@ -1,0 +1,13 @@
+package session
+
+import (
+	"github.com/blixard/blixard/core/access"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Require returns the server's refusal if the user lacks a right. A command with several steps calls it first,
+// because the refusal of an early step would name a role that is too low for the later ones.
+func (s *Session) Require(right access.Right) error {
+	_, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: string(right), Require: true})
+	return err
+}

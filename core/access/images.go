@@ -1,0 +1,83 @@
+package access
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// imageUsers are the VMs whose images a caller must not change.
+type imageUsers struct {
+	Records
+	includes func(*logv1.VM) bool
+}
+
+// changesImageOf reports whether a command changes an image of a matching VM, or takes a name of that image.
+// If so, that VM was the last argument of matches.
+func changesImageOf(s Records, cmd *logv1.Command, matches func(*logv1.VM) bool) bool {
+	kind, name := record.SubjectOf(cmd)
+	if kind != logv1.Kind_KIND_IMAGE {
+		return false
+	}
+	users := imageUsers{s, matches}
+	image := s.Image("sha256:" + name)
+
+	switch op := cmd.Op.(type) {
+	case *logv1.Command_Tag:
+		losesName := image.GetName() != "" && image.Name != op.Tag.GetName()
+		return (losesName && users.need(image, "")) || users.loseName(name, op.Tag.GetName())
+	case *logv1.Command_AddContainer:
+		config := op.AddContainer.GetContainer()
+		if changesProgram(image.GetContainer(), config) && users.need(image, "") {
+			return true
+		}
+		return slices.ContainsFunc(config.GetReferences(), func(reference string) bool { return users.loseName(name, reference) })
+	}
+	return users.need(cmp.Or(image, s.Image(name)), "") // name need not be a digest
+}
+
+// need reports whether one of the VMs uses an image, or was created from a name. The admin's next VM would use that name again.
+func (u imageUsers) need(image *logv1.ArtifactRecord, name string) bool {
+	reference, _ := vmspec.ImageReference("", name) // no VM has an invalid name
+	references := append([]string{reference}, image.GetContainer().GetReferences()...)
+	for _, r := range references {
+		if anyVM(u, u.Usage().OfReference(r), u.includes) {
+			return true
+		}
+	}
+	if image == nil {
+		return false
+	}
+
+	// The index also lists VMs for their earlier specs, which don't count here.
+	isImage := func(a *blixardv1.ImageRef) bool { return a.GetDigest() == image.Digest }
+	return anyVM(u, u.Usage().OfArtifact(image.Digest), func(vm *logv1.VM) bool {
+		return u.includes(vm) && slices.ContainsFunc(record.SpecArtifacts(vm.Spec), isImage)
+	})
+}
+
+// loseName reports whether the image with a digest gets a name that one of the VMs depends on.
+func (u imageUsers) loseName(digest, name string) bool {
+	holder := u.Image(name)
+	return name != "" && holder.GetDigest() != digest && u.need(holder, name)
+}
+
+// changesProgram reports whether an image gets another configuration, which the next update of its VMs applies.
+func changesProgram(old, next *logv1.ContainerConfig) bool {
+	if old == nil || next == nil {
+		return false
+	}
+	return !logv1.Equal(withoutOrigin(old), withoutOrigin(next))
+}
+
+// withoutOrigin returns a copy of a configuration without the fields that only identify its image.
+func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
+	config = logv1.Clone(config)
+	config.References = nil
+	config.ManifestDigest = ""
+	return config
+}

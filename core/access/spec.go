@@ -1,0 +1,97 @@
+package access
+
+import (
+	"cmp"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// specChange is a spec that a command gives to the VM with a name.
+type specChange struct {
+	vm string
+	// old is the present effective spec, or nil for a new VM. next may be nil or invalid, which Apply reports.
+	old, next *blixardv1.VMSpec
+}
+
+// specChanges returns the spec that a command gives a VM, if any. Only admins restore backups, so those are left out.
+func specChanges(s Records, cmd *logv1.Command) []specChange {
+	switch op := cmd.Op.(type) {
+	case *logv1.Command_CreateVm:
+		name := cmp.Or(op.CreateVm.GetName(), op.CreateVm.GetNamePrefix()+"*")
+		return []specChange{{vm: name, next: op.CreateVm.GetSpec()}}
+	case *logv1.Command_CloneSnapshot:
+		saved := s.Snapshot(op.CloneSnapshot.GetName()).GetSpec()
+		return []specChange{{vm: op.CloneSnapshot.GetVm(), next: vmspec.AsRequest(saved)}}
+	case *logv1.Command_UpdateVm:
+		vm := s.VM(op.UpdateVm.GetName())
+		return changeOf(vm, updatedSpec(vm, op.UpdateVm))
+	case *logv1.Command_RollbackVm:
+		name := op.RollbackVm.GetName()
+		return changeOf(s.VM(name), vmspec.AsRequest(RollbackSpec(s.History(name), op.RollbackVm.GetSpecGeneration())))
+	case *logv1.Command_RestoreSnapshot:
+		snapshot := s.Snapshot(op.RestoreSnapshot.GetName())
+		return changeOf(s.VM(snapshot.GetVm()), vmspec.AsRequest(snapshot.GetSpec()))
+	}
+	return nil
+}
+
+// changeOf returns the change of a VM to a spec, unless one of them is nil.
+func changeOf(vm *logv1.VM, next *blixardv1.VMSpec) []specChange {
+	if vm == nil || next == nil {
+		return nil
+	}
+	return []specChange{{vm: vm.Name, old: vm.Spec, next: next}}
+}
+
+// updatedSpec returns the written spec that a VM has after an update. The VM may be nil.
+func updatedSpec(vm *logv1.VM, op *logv1.UpdateVMOp) *blixardv1.VMSpec {
+	if vm == nil || !op.Merge {
+		return op.GetSpec()
+	}
+	merged, _, _ := vmspec.Merge(record.WrittenSpec(vm), op.Spec, op.Fields) // Apply reports the error
+	return merged
+}
+
+// RollbackSpec returns the spec of a generation in a history, or nil. Generation 0 means the last one.
+func RollbackSpec(history []*logv1.Generation, generation uint32) (spec *blixardv1.VMSpec) {
+	for _, earlier := range history {
+		if generation == 0 || generation == earlier.SpecGeneration {
+			spec = earlier.Spec
+		}
+	}
+	return spec
+}
+
+// adminFields has a check for each value of a spec that only admins may set, although it does not reach the host.
+// A check returns the refusal for other users, or nil.
+var adminFields = []func(Records, specChange) *logv1.Error{checkLease}
+
+// CheckAdminFields returns a refusal if only an admin may give a VM the spec of a command.
+func CheckAdminFields(s Records, cmd *logv1.Command) *logv1.Error {
+	for _, change := range specChanges(s, cmd) {
+		for _, check := range adminFields {
+			if err := check(s, change); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkLease refuses a lease that is longer than the cluster's, and than the VM's present one. One fence ends all
+// leases of a host, so the failover of each VM there waits for the longest.
+func checkLease(s Records, change specChange) *logv1.Error {
+	leaseOf := func(spec *blixardv1.VMSpec) uint32 {
+		return record.ShortLeaseMs(s.Settings(), spec, &logv1.HostFacts{Freezes: true})
+	}
+	wantedMs := leaseOf(change.next)
+	usualMs := s.Settings().GetLeaseMs()
+	if wantedMs <= max(usualMs, leaseOf(change.old)) {
+		return nil
+	}
+	return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.lease", text.LeaseNeedsAdmin, text.Millis(wantedMs), text.Millis(usualMs))
+}

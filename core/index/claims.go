@@ -1,0 +1,170 @@
+package index
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"strings"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// This file lists all that a spec refers to, and indexes the claims of the projects for package access.
+
+// ClaimKind is a kind of thing that a request can refer to. Users read the values.
+type ClaimKind string
+
+// The kinds of claims.
+const (
+	ClaimVM       ClaimKind = "VM"
+	ClaimSnapshot ClaimKind = "snapshot"
+	ClaimVolume   ClaimKind = "volume"
+	ClaimSecret   ClaimKind = "secret"
+	ClaimNetwork  ClaimKind = "network"
+	ClaimImage    ClaimKind = "image" // by its digest
+	ClaimService  ClaimKind = "service"
+	ClaimDNSName  ClaimKind = "DNS name" // NAME.NETWORK, in lower case
+	ClaimPorts    ClaimKind = "port"
+	ClaimName     ClaimKind = "name" // of a new resource, a project or a lock
+)
+
+// Claim is one thing that a request uses, changes or takes.
+type Claim struct {
+	Kind ClaimKind
+	Name string
+	// Only for ports, whose Name is for people.
+	protocol    blixardv1.Protocol
+	first, last uint32
+}
+
+// ClaimsOf returns all that a VM with a name and a spec uses or takes. The spec may be nil, written, effective or invalid.
+func ClaimsOf(vm string, spec *blixardv1.VMSpec) (claims []Claim) {
+	add := func(kind ClaimKind, name string) {
+		if name != "" {
+			claims = append(claims, Claim{Kind: kind, Name: name})
+		}
+	}
+
+	for _, image := range record.SpecArtifacts(spec) {
+		add(ClaimImage, image.GetDigest())
+	}
+	for _, member := range bootspec.Members(spec) {
+		add(ClaimService, member.Spec.GetService())
+		for _, mount := range member.Spec.GetVolumes() {
+			add(ClaimVolume, mount.GetVolume())
+		}
+		for _, mount := range member.Spec.GetSecrets() {
+			add(ClaimSecret, mount.GetSecret())
+		}
+		for _, files := range member.Spec.GetImage().GetFiles() {
+			add(ClaimImage, files.GetSource().GetDigest())
+		}
+		for _, disk := range member.Container.GetDisks() {
+			add(ClaimImage, disk.GetSource().GetDigest())
+		}
+		claims = append(claims, networkClaims(vm, member)...)
+	}
+	return claims
+}
+
+// networkClaims returns the networks of a member of a VM, with its names and its published ports in each.
+func networkClaims(vm string, member bootspec.Member) (claims []Claim) {
+	interfaces := member.Spec.NetworkInterfaces()
+	if vmspec.JoinsDefaultNetwork(member.Spec) && member.Container.GetNetworkOf() == "" {
+		interfaces = []*blixardv1.Interface{{}}
+	}
+
+	for _, nic := range interfaces {
+		network := cmp.Or(nic.GetNetwork(), vmspec.DefaultNetwork)
+		if network == vmspec.NoNetwork {
+			continue
+		}
+		claims = append(claims, Claim{Kind: ClaimNetwork, Name: network})
+
+		for _, name := range append(dnsNames(vm, member), nic.GetAliases()...) {
+			claims = append(claims, Claim{Kind: ClaimDNSName, Name: strings.ToLower(name + "." + network)})
+		}
+		for _, forward := range nic.GetPorts() {
+			ports := vmspec.HostPorts(forward)
+			claims = append(claims, Claim{
+				Kind:     ClaimPorts,
+				Name:     vmspec.FormatPorts(ports),
+				protocol: ports.Protocol,
+				first:    ports.Port,
+				last:     vmspec.LastPort(ports),
+			})
+		}
+	}
+	return claims
+}
+
+// dnsNames returns the names that a member of a VM has in each of its networks.
+func dnsNames(vm string, member bootspec.Member) []string {
+	names := []string{vm}
+	if member.Name != "" {
+		names = []string{member.Name + "." + vm}
+	}
+	if service := member.Spec.GetService(); service != "" {
+		names = append(names, path.Base(service))
+	}
+	return names
+}
+
+// exclusiveClaims returns the claims of a project's VM that others must not add to their VMs.
+func exclusiveClaims(vm *logv1.VM) []Claim {
+	// A dependency on the VM would wait for a service with its name instead.
+	claims := []Claim{{Kind: ClaimService, Name: vm.Name}}
+
+	// Networks, kernels and container images are there to be shared.
+	for _, claim := range ClaimsOf(vm.Name, vmspec.AsRequest(vm.Spec)) {
+		if claim.Kind != ClaimNetwork && claim.Kind != ClaimImage {
+			claims = append(claims, claim)
+		}
+	}
+
+	// The uploaded files of a project often have its passwords.
+	for _, member := range bootspec.Members(record.WrittenSpec(vm)) {
+		for _, files := range member.Spec.GetImage().GetFiles() {
+			claims = append(claims, Claim{Kind: ClaimImage, Name: files.GetSource().GetDigest()})
+		}
+	}
+	for _, upload := range bootspec.NixArtifacts(vm.Spec) {
+		claims = append(claims, Claim{Kind: ClaimImage, Name: upload.Digest})
+	}
+	return claims
+}
+
+// key returns the key in Usage, without the project. A range of ports has one for each port.
+func (c Claim) key(port uint32) string {
+	if c.Kind == ClaimPorts {
+		return fmt.Sprintf("%s%s/%d/%010d", claimed, c.Kind, c.protocol, port)
+	}
+	return claimed + string(c.Kind) + "/" + c.Name
+}
+
+// countClaims counts the claims of a VM for its project. The VM may be nil.
+func (x *Usage) countClaims(vm *logv1.VM, delta int) {
+	if vm.GetProject() == "" {
+		return
+	}
+	for _, claim := range exclusiveClaims(vm) {
+		for port := claim.first; port <= claim.last; port++ {
+			x.count(claim.key(port), vm.Project, delta)
+		}
+	}
+}
+
+// Claimant returns a project whose VMs have a claim in their newest specs, whether or not they run, or "".
+func (x *Usage) Claimant(claim Claim) (project string) {
+	x.counts.Ascend(claim.key(claim.first)+"\x00", func(key string, _ int) bool {
+		if thing, owner, _ := strings.Cut(key, "\x00"); thing <= claim.key(claim.last) {
+			project = owner
+		}
+		return false
+	})
+	return project
+}

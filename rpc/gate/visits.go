@@ -1,0 +1,127 @@
+package gate
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+)
+
+const (
+	// visitPatience is how long a visit waits for its event. Guests must stay reachable without a quorum.
+	visitPatience = 2 * time.Second
+	// visitRetry is the pause between two attempts to store an event.
+	visitRetry = time.Second
+	// maxUnrecordedVisits limits the visits whose events wait for a quorum.
+	maxUnrecordedVisits = 1000
+	// consoleVisit is how long the input of a console counts as one visit. Each key is a request of its own.
+	consoleVisit = 10 * time.Minute
+)
+
+// Visits records who enters which VM: at once in the log of this server, and as an event when the cluster has a quorum.
+type Visits struct {
+	changes *Submitter
+	log     *slog.Logger
+	// stopping is closed when the server stops.
+	stopping <-chan struct{}
+	// unrecorded has an element for each event that is under way.
+	unrecorded chan struct{}
+
+	mu sync.Mutex
+	// consoles has the beginnings of the present visits.
+	consoles map[consoleUser]time.Time
+}
+
+type consoleUser struct{ principal, vmUID string }
+
+// NewVisits returns the Visits of a node, which retries events until stopping is closed.
+func NewVisits(changes *Submitter, log *slog.Logger, stopping <-chan struct{}) *Visits {
+	return &Visits{
+		changes:    changes,
+		log:        log,
+		stopping:   stopping,
+		unrecorded: make(chan struct{}, maxUnrecordedVisits),
+		consoles:   map[consoleUser]time.Time{},
+	}
+}
+
+// Begin completes a visit with the caller in ctx and the time, and records it. After an error, the caller must not enter.
+func (v *Visits) Begin(ctx context.Context, visit *logv1.RecordVisitOp) error {
+	caller := CallerOf(ctx)
+	now := time.Now()
+	visit.Principal = caller.Name
+	visit.WallTime = now.UnixNano()
+
+	if err := v.changes.budgets.spend(caller.Principal, 0, now); err != nil {
+		return err
+	}
+	select {
+	case v.unrecorded <- struct{}{}:
+	default:
+		return apierr.Unavailable("this server can't record who enters a VM, because too many such events wait for a quorum",
+			"use another server, or restore the quorum: see 'blixard cluster status'")
+	}
+
+	v.log.Info("a user enters a VM", "user", caller.Name, "vm", visit.Name, "kind", visit.Kind.String())
+	if visit.Kind == logv1.VisitKind_VISIT_KIND_CONSOLE {
+		v.rememberConsole(consoleUser{caller.Name, visit.VmUid}, now)
+	}
+
+	stored := make(chan struct{})
+	go func() {
+		v.storeEvent(context.WithoutCancel(ctx), visit)
+		<-v.unrecorded
+		close(stored)
+	}()
+	if v.changes.store.Status().Quorum {
+		select {
+		case <-stored:
+		case <-time.After(visitPatience):
+		}
+	}
+	return nil
+}
+
+// storeEvent repeats one request until it has an answer. The server sends it, because the user may be removed by then.
+func (v *Visits) storeEvent(ctx context.Context, visit *logv1.RecordVisitOp) {
+	store := v.changes.store
+	server := CallerOf(AsServer(ctx, store.Identity()))
+	change := &backend.Change{}
+	for {
+		change.Err = nil
+		change.Command = &logv1.Command{Principal: server.Name, Credential: server.Credential, Op: &logv1.Command_RecordVisit{RecordVisit: visit}}
+		store.Execute(ctx, change)
+		if !isOutcomeUnknown(change.Err) {
+			break
+		}
+
+		select {
+		case <-v.stopping:
+			return
+		case <-time.After(visitRetry):
+		}
+	}
+
+	if change.Err != nil {
+		v.log.Warn("the visit of a VM has no event", "user", visit.Principal, "vm", visit.Name, "error", change.Err)
+	}
+}
+
+// IsAtConsole reports whether the caller in ctx has lately begun a visit at the console of a VM.
+func (v *Visits) IsAtConsole(ctx context.Context, vmUID string) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return time.Since(v.consoles[consoleUser{CallerOf(ctx).Name, vmUID}]) < consoleVisit
+}
+
+func (v *Visits) rememberConsole(user consoleUser, now time.Time) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	maps.DeleteFunc(v.consoles, func(_ consoleUser, began time.Time) bool { return now.Sub(began) >= consoleVisit })
+	v.consoles[user] = now
+}

@@ -1,0 +1,54 @@
+package client
+
+import (
+	"math/rand/v2"
+	"path"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// DrawTrespass returns the request for a VM that uses or takes one thing of a project's VM. The request is only
+// validated, so it disturbs nobody if an admin sends it.
+func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
+	var ops []*logv1.CreateVMOp
+	add := func(name string, spec *blixardv1.VMSpec) {
+		spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: File(FileName(0))}}
+		ops = append(ops, &logv1.CreateVMOp{Name: name, Spec: logv1.Clone(spec), ValidateOnly: true})
+	}
+	const thief = "thief"
+	addInterface := func(nic *blixardv1.Interface) { add(thief, &blixardv1.VMSpec{Interfaces: []*blixardv1.Interface{nic}}) }
+
+	add(victim.Project+"-"+thief, &blixardv1.VMSpec{})
+	spec := chance.Pick(r, bootspec.Members(victim.Spec)...).Spec
+	if spec.Service != "" {
+		add(thief, &blixardv1.VMSpec{Service: spec.Service})
+		addInterface(&blixardv1.Interface{Aliases: []string{path.Base(spec.Service)}})
+	}
+	for _, mount := range spec.Volumes {
+		add(thief, &blixardv1.VMSpec{Volumes: []*blixardv1.VolumeMount{{Volume: mount.Volume, Disk: "loot", ReadOnly: true}}})
+	}
+	for _, mount := range spec.Secrets {
+		add(thief, &blixardv1.VMSpec{Secrets: []*blixardv1.SecretMount{{Secret: mount.Secret}}})
+	}
+	for _, nic := range spec.NetworkInterfaces() {
+		addInterface(&blixardv1.Interface{Kind: nic.Kind})
+		addInterface(&blixardv1.Interface{Kind: nic.Kind, Aliases: []string{victim.Name}})
+		addInterface(&blixardv1.Interface{Ports: nic.Ports})
+	}
+	return chance.Pick(r, ops...)
+}
+
+// drawProject returns the project for a command of an explorer. Most have none, so that editors can change their results.
+func drawProject(r *rand.Rand, cmd *logv1.Command) string {
+	switch cmd.Op.(type) {
+	case *logv1.Command_CreateVm, *logv1.Command_UpdateVm, *logv1.Command_CreateVolume, *logv1.Command_GrowVolume,
+		*logv1.Command_CreateNetwork, *logv1.Command_PutSecret:
+		if r.IntN(6) == 0 {
+			return chance.Pick(r, "lab", "lab", "shop")
+		}
+	}
+	return ""
+}

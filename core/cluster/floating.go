@@ -38,6 +38,11 @@ func (s *State) floatingSite() network.FloatingSite {
 // WhyApart returns why the holder of an address has no healthy replica of the service that it follows, or "".
 func (s *State) WhyApart(f *logv1.FloatingAddress) string { return s.floatingSite().WhyApart(f) }
 
+// PortsClosedByMove returns the ports of an address that the firewall of a host blocks, and that of its holder does not.
+func (s *State) PortsClosedByMove(f *logv1.FloatingAddress, next *logv1.Node) []string {
+	return s.floatingSite().PortsClosedByMove(f, next)
+}
+
 func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_FloatingAddress{FloatingAddress: f}}
 }

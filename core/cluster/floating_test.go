@@ -162,7 +162,7 @@ func TestFloatingAddressFollowsHealthyReplica(t *testing.T) {
 	addReplica("web-cat", "cat")
 	wantEqual(t, whyApart(), "web has no healthy replica")
 	s.observe("web-far", asServing)
-	wantEqual(t, whyApart(), "no host with a healthy replica of web can hold the address")
+	wantEqual(t, whyApart(), "no host with a healthy replica of web can hold the address and admit its ports")
 	s.wantHolder(anAddress, "ant")
 
 	s.observe("web-cat", asServing)
@@ -174,4 +174,46 @@ func TestFloatingAddressFollowsHealthyReplica(t *testing.T) {
 	s.wantHolder(anAddress, "bee")
 	s.accept(&logv1.DeleteVMOp{Name: "web-bee"})
 	s.wantHolder(anAddress, "bee")
+}
+
+// reportFirewall reports that a host has checked some ports. A negative port is blocked for IPv4.
+func (s *scene) reportFirewall(host string, ports ...int) {
+	report := logv1.Clone(s.node(host).Host.Network)
+	report.Firewall = &logv1.HostFirewall{Filters: true}
+	for _, port := range ports {
+		verdict := &logv1.PortVerdict{Ports: &blixardv1.PortForward{HostPort: uint32(max(port, -port))}}
+		if port < 0 {
+			verdict.ClosedSubnets = []string{"192.0.2.0/24"}
+		}
+		report.Firewall.Ports = append(report.Firewall.Ports, verdict)
+	}
+	s.reportNetwork(host, report)
+}
+
+func TestFloatingAddressPrefersHostThatAdmitsItsPorts(t *testing.T) {
+	s := lanScene(t)
+	s.addVerified(anAddress)
+
+	s.reportFirewall("bee", 80)
+	s.reportFirewall("ant", 80, -443)
+	s.wantHolder(anAddress, "ant") // no other host has checked the new port
+	s.reportFirewall("bee", -80, 443)
+	s.wantHolder(anAddress, "ant") // the move would close a port
+	s.reportFirewall("cat", 80, 443)
+	s.wantHolder(anAddress, "cat")
+
+	s.accept(&logv1.DrainOp{Name: "cat"})
+	s.wantHolder(anAddress, "cat")
+	s.reportFirewall("ant", -80, -443)
+	s.suspect("cat", true)
+	s.wantHolder(anAddress, "bee")
+}
+
+func TestFirewallOfOtherFamilyMovesNoAddress(t *testing.T) {
+	const address = "2001:db8::1:50"
+	s := lanScene(t)
+	s.addVerified(address)
+	s.reportFirewall("bee", 443)
+	s.reportFirewall("ant", -443)
+	s.wantHolder(address, "ant")
 }

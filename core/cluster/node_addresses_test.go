@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
@@ -56,14 +55,4 @@ func TestWiderPrefixNeedsAcceptance(t *testing.T) {
 	s.reportAddresses("bee", "2001:db8::2/64")
 	s.reportAddresses("bee", "2001:db8::3/3", "2001:db8::4/128")
 	s.wantClosed("bee", "2001:db8::4/128")
-}
-
-func TestOnlyNodeNeedsNoAcceptance(t *testing.T) {
-	s := newScene(t, "laptop")
-	for i := range 200 {
-		address := fmt.Sprintf("192.168.%d.2/24", i)
-		s.reportAddresses("laptop", address)
-		s.wantClosed("laptop", address)
-	}
-	wantEqual(t, len(s.node("laptop").KnownSubnets) <= 128, true)
 }

@@ -102,42 +102,60 @@ func VerdictOf(node *logv1.Node, ports *blixardv1.PortForward) *logv1.PortVerdic
 	return nil
 }
 
-// isClosedAt reports whether no client reaches a range at a floating address. The verdict may be nil.
-func isClosedAt(verdict *logv1.PortVerdict, address netip.Addr) bool {
-	if only := verdict.GetPorts().GetAddress(); only != "" && only != address.String() {
-		return false
-	}
-	return slices.ContainsFunc(verdict.GetClosedSubnets(), func(subnet string) bool {
-		return netip.MustParsePrefix(subnet).Contains(address)
-	})
+// floatingPorts are the published ports that matter for the choice of an address's holder.
+type floatingPorts struct {
+	address netip.Addr
+	// ofService has the PublicPorts of the service that the address follows. Without any, all ports matter.
+	ofService []*blixardv1.PortForward
 }
 
-// closedPorts returns the ranges of a floating address that the firewall of a node would block. The node may be nil.
-func closedPorts(node *logv1.Node, address netip.Addr) (list []*blixardv1.PortForward) {
+// isClosed reports whether a range matters, and no client reaches it at the address. The verdict may be nil.
+func (f floatingPorts) isClosed(verdict *logv1.PortVerdict) bool {
+	hasAddress := func(subnet string) bool { return netip.MustParsePrefix(subnet).Contains(f.address) }
+	if !slices.ContainsFunc(verdict.GetClosedSubnets(), hasAddress) {
+		return false
+	}
+	if only := verdict.Ports.Address; only != "" && only != f.address.String() {
+		return false
+	}
+	isSame := func(ports *blixardv1.PortForward) bool { return logv1.Equal(ports, verdict.Ports) }
+	return len(f.ofService) == 0 || slices.ContainsFunc(f.ofService, isSame)
+}
+
+// closedOn returns the ranges that the firewall of a node blocks. The node may be nil.
+func (f floatingPorts) closedOn(node *logv1.Node) (list []*blixardv1.PortForward) {
 	for _, verdict := range firewallOf(node).GetPorts() {
-		if isClosedAt(verdict, address) {
+		if f.isClosed(verdict) {
 			list = append(list, verdict.Ports)
 		}
 	}
 	return list
 }
 
-// PortsClosedByMove returns the ports of a floating address that one host blocks, and its present holder is not known to
-// block, as "443/tcp". The holder may be nil.
-func PortsClosedByMove(address netip.Addr, holder, next *logv1.Node) (list []string) {
-	for _, ports := range closedPorts(next, address) {
-		if !isClosedAt(VerdictOf(holder, ports), address) {
-			list = append(list, vmspec.FormatPorts(vmspec.HostPorts(ports)))
-		}
-	}
-	return list
+// closedByMove returns the ranges that a host blocks, and the holder is not known to block. The holder may be nil.
+func (f floatingPorts) closedByMove(holder, next *logv1.Node) []*blixardv1.PortForward {
+	return slices.DeleteFunc(f.closedOn(next), func(ports *blixardv1.PortForward) bool { return f.isClosed(VerdictOf(holder, ports)) })
 }
 
-// moveOpensPort reports whether a host admits a port of a floating address that its holder blocks. The host must have
-// checked the port. Otherwise a new port that all hosts block would move the address away from the first to report it.
-func moveOpensPort(address netip.Addr, holder, next *logv1.Node) bool {
-	return slices.ContainsFunc(closedPorts(holder, address), func(ports *blixardv1.PortForward) bool {
+// moveMayClose reports whether a move closes a port, or leads to a host whose firewall is not known, as during its restart.
+func (f floatingPorts) moveMayClose(holder, next *logv1.Node) bool {
+	losesKnowledge := firewallOf(holder) != nil && firewallOf(next) == nil
+	return losesKnowledge || len(f.closedByMove(holder, next)) > 0
+}
+
+// moveOpens reports whether a host admits a port that the holder blocks. The host must have checked the port.
+// Otherwise a new port that all hosts block would move the address away from the first to report it.
+func (f floatingPorts) moveOpens(holder, next *logv1.Node) bool {
+	return slices.ContainsFunc(f.closedOn(holder), func(ports *blixardv1.PortForward) bool {
 		verdict := VerdictOf(next, ports)
-		return verdict != nil && !isClosedAt(verdict, address)
+		return verdict != nil && !f.isClosed(verdict)
 	})
+}
+
+// PortsClosedByMove returns the ports of an address that a host blocks, and its holder does not, as "443/tcp".
+func (s FloatingSite) PortsClosedByMove(floating *logv1.FloatingAddress, next *logv1.Node) (list []string) {
+	for _, ports := range s.rankingFor(floating).closedByMove(s.Node(floating.NodeId), next) {
+		list = append(list, vmspec.FormatPorts(vmspec.HostPorts(ports)))
+	}
+	return list
 }

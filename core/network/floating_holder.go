@@ -1,6 +1,7 @@
 package network
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
@@ -62,18 +63,19 @@ func rankOf(node *logv1.Node, address netip.Addr) rank {
 
 // ranking ranks the hosts for one address.
 type ranking struct {
-	address netip.Addr
+	floatingPorts
 	// replicaHosts have a healthy replica of the service that the address follows. The ids are sorted.
 	replicaHosts []uint64
 }
 
 func (s FloatingSite) rankingFor(floating *logv1.FloatingAddress) ranking {
-	r := ranking{address: netip.MustParseAddr(floating.Address)}
+	r := ranking{floatingPorts: floatingPorts{address: netip.MustParseAddr(floating.Address)}}
 	if floating.Service == "" {
 		return r
 	}
 
 	for _, replica := range s.Replicas(floating.Service) {
+		r.ofService = append(r.ofService, PublicPorts(replica)...)
 		if replicaStateOf(replica) == serving && len(replica.Attachments) > 0 {
 			r.replicaHosts = append(r.replicaHosts, replica.Placement.NodeId)
 		}
@@ -114,7 +116,7 @@ func (s FloatingSite) WhyApart(floating *logv1.FloatingAddress) string {
 	case len(hosts) == 0:
 		return floating.Service + " has no healthy replica"
 	}
-	return "no host with a healthy replica of " + floating.Service + " can hold the address"
+	return "no host with a healthy replica of " + floating.Service + " can hold the address and admit its ports"
 }
 
 // AffectsHolders reports whether the result of Place can depend on the change of a record. Either version may be nil.
@@ -232,7 +234,8 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 	ranks := s.rankingFor(floating)
 	holder := s.Node(floating.NodeId)
 	holderRank := ranks.of(holder)
-	if floating.UsedBy != "" || holderRank == ranks.highest() {
+	isIdeal := holderRank == ranks.highest() && len(ranks.closedOn(holder)) == 0
+	if floating.UsedBy != "" || isIdeal {
 		return HolderChange{}, false
 	}
 
@@ -242,8 +245,7 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 		return HolderChange{}, false
 	}
 
-	rankToBeat := max(holderRank, unresponsive) // an unresponsive host gets no address
-	if best := s.bestHost(ranks, rankToBeat); best != nil {
+	if best := s.bestHost(ranks, holder); best != nil {
 		next := logv1.Clone(floating)
 		next.NodeId = best.Id
 		return HolderChange{
@@ -291,35 +293,50 @@ func markInUse(floating *logv1.FloatingAddress, usedBy string, reporter *logv1.N
 	}
 }
 
-// bestHost returns the host with the highest rank above a rank, or nil. Among equal hosts, it prefers the one that
-// reaches most others, and then the one with the fewest addresses.
-func (s FloatingSite) bestHost(ranks ranking, above rank) (best *logv1.Node) {
-	held := map[uint64]int{} // by node
-	for _, floating := range s.Addresses {
-		held[floating.NodeId]++
-	}
-	isPreferred := func(a, b *logv1.Node) bool {
-		missedByA := len(a.Host.Network.UnreachablePeers)
-		missedByB := len(b.Host.Network.UnreachablePeers)
-		if missedByA != missedByB {
-			return missedByA < missedByB
+// isImprovement reports whether a host is better for the address than its holder, which may be nil.
+func (r ranking) isImprovement(holder, host *logv1.Node) bool {
+	// Among hosts that stay up, the firewalls count before the ranks, because a blocked port is an outage.
+	if r.of(holder) >= drained && r.of(host) >= drained {
+		if r.moveMayClose(holder, host) {
+			return false
 		}
-		return held[a.Id] < held[b.Id]
+		if r.moveOpens(holder, host) {
+			return true
+		}
 	}
+	return r.of(host) > max(r.of(holder), unresponsive) // an unresponsive host gets no address
+}
 
+// bestHost returns the best of the hosts that are an improvement on the holder, or nil. The holder may be nil.
+func (s FloatingSite) bestHost(ranks ranking, holder *logv1.Node) *logv1.Node {
 	candidates := s.nodesNear(ranks.address)
 	for _, id := range ranks.replicaHosts {
 		candidates = append(candidates, s.Node(id))
 	}
+	candidates = slices.DeleteFunc(candidates, func(host *logv1.Node) bool { return !ranks.isImprovement(holder, host) })
+	if len(candidates) == 0 {
+		return nil
+	}
 
-	bestRank := above
-	for _, node := range candidates {
-		nodeRank := ranks.of(node)
-		isTie := best != nil && nodeRank == bestRank
-		if nodeRank > bestRank || (isTie && isPreferred(node, best)) {
-			best = node
-			bestRank = nodeRank
+	held := map[uint64]int{} // by node
+	for _, floating := range s.Addresses {
+		held[floating.NodeId]++
+	}
+
+	// The first drawback that differs decides.
+	drawbacks := func(host *logv1.Node) []int {
+		return []int{
+			int(drained - min(ranks.of(host), drained)), // the host shuts down
+			len(ranks.closedByMove(holder, host)),
+			len(ranks.closedOn(host)),
+			int(ranks.highest() - ranks.of(host)),
+			len(host.Host.Network.UnreachablePeers),
+			held[host.Id],
 		}
 	}
-	return best
+	best := slices.MinFunc(candidates, func(a, b *logv1.Node) int { return slices.Compare(drawbacks(a), drawbacks(b)) })
+
+	// A host whose report is incomplete may improve on the best one, although not on the holder. Each such step
+	// has fewer closed ports or a higher rank, so the search ends.
+	return cmp.Or(s.bestHost(ranks, best), best)
 }

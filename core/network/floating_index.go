@@ -47,7 +47,8 @@ func floatingKeys(node *logv1.Node) (keys []string) {
 	for _, own := range machineAddresses(node) {
 		prefix, _ := netip.ParsePrefix(own)
 		addressKey := fmt.Sprintf("%s %020d", prefix.Addr(), node.Id)
-		subnetKey := fmt.Sprintf("%s %d %010d %020d", prefix.Masked(), belowReady, missedPeers, node.Id)
+		closed := len(floatingPorts{address: prefix.Addr()}.closedOn(node))
+		subnetKey := fmt.Sprintf("%s %d %03d %010d %020d", prefix.Masked(), belowReady, closed, missedPeers, node.Id)
 		keys = append(keys, addressKey, subnetKey)
 	}
 	return keys

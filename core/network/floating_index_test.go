@@ -30,7 +30,7 @@ func TestBestHostIsFoundAmongMany(t *testing.T) {
 	a := netip.MustParseAddr("10.0.9.9")
 	limit := record.CurrentLimits().FloatingAddresses
 	for want := uint64(cutOffHosts + 1); want <= uint64(cutOffHosts+limit); want++ {
-		got := site.bestHost(ranking{address: a}, unresponsive).GetId()
+		got := site.bestHost(ranking{floatingPorts: floatingPorts{address: a}}, nil).GetId()
 		if visited := len(site.Index.near(a)); got != want || visited > limit+1 {
 			t.Fatalf("chose the host %d after a look at %d, want %d", got, visited, want)
 		}

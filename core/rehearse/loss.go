@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"math"
-	"net/netip"
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -553,7 +551,7 @@ func (l *Loss) followAddresses() {
 		forecast := Address{Address: before.Address}
 		if id := l.after.FloatingAddress(before.Address).NodeId; l.remains(id) {
 			forecast.To = l.after.Node(id).Name
-			forecast.BlockedPorts = network.PortsClosedByMove(netip.MustParseAddr(before.Address), l.before.Node(before.NodeId), l.after.Node(id))
+			forecast.BlockedPorts = l.before.PortsClosedByMove(before, l.after.Node(id))
 		}
 		l.Addresses = append(l.Addresses, forecast)
 	}

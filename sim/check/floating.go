@@ -19,6 +19,7 @@ import (
 //   - The entry that makes a holder suspect, drains it or records its shutdown moves the address, if a host is ready.
 //   - No entry moves an address away from a host that is ready, except to a healthy replica of the service that it follows.
 //   - Such an address is with a healthy replica, if one is on a host that is ready. It may wait for its replica in a drain.
+//   - Firewalls come before these rules: between hosts that stay up, a move closes no port, and one that opens a port is made.
 //   - A host gives up an address of its table only without a lease, and at an answer of another machine.
 //   - A host without a lease keeps no address at which another machine answers.
 //   - No host takes the address of a machine outside the cluster.
@@ -96,7 +97,12 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 		hasMoved := old != nil && old.Uid == floating.Uid && old.NodeId != floating.NodeId
 		from := latest.Nodes[old.GetNodeId()]
 		joinsReplica := canHoldWithReplica(latest, latest.Nodes[floating.NodeId], floating) && !canHoldWithReplica(latest, from, floating)
-		hasCause := floating.UsedBy != "" || joinsReplica || !isReadyHolder(from)
+		opens, closes := firewallEffects(latest, floating, from, latest.Nodes[floating.NodeId])
+		if hasMoved && closes {
+			w.FailRun(addressIsAdmitted, "index %d: the move of %s to node %d may close a port", latest.Index, floating.Address, floating.NodeId)
+		}
+
+		hasCause := floating.UsedBy != "" || joinsReplica || opens || !isReadyHolder(from)
 		if hasMoved && !hasCause {
 			w.FailRun(addressIsKept, "index %d: %s moves from node %d, which is ready, to node %d",
 				latest.Index, floating.Address, old.NodeId, floating.NodeId)
@@ -114,14 +120,23 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 			continue
 		}
 
-		isIdeal := func(n *logv1.Node) bool { return isReadyHolder(n) && canHoldWithReplica(latest, n, floating) }
+		isFit := func(n *logv1.Node) bool {
+			_, closes := firewallEffects(latest, floating, holder, n)
+			return isReadyHolder(n) && !closes
+		}
+		admitsAll := func(n *logv1.Node) bool { return isFit(n) && !n.Host.Network.Firewall.GetFilters() }
+		if len(blockedPorts(latest, floating, holder)) > 0 && anyNode(latest, admitsAll) {
+			w.FailRun(addressIsAdmitted, "index %d: %s stays on node %d, which blocks a port", latest.Index, floating.Address, floating.NodeId)
+		}
+
+		isIdeal := func(n *logv1.Node) bool { return isFit(n) && canHoldWithReplica(latest, n, floating) }
 		if !isIdeal(holder) && anyNode(latest, isIdeal) {
 			w.FailRun(addressFollows, "index %d: %s stays on node %d, and a host that is ready has a healthy replica of %s",
 				latest.Index, floating.Address, floating.NodeId, floating.Service)
 		}
 
 		mayStay := isReadyHolder(holder) || canHoldWithReplica(latest, holder, floating)
-		if !mayStay && anyNode(latest, isReadyHolder) {
+		if !mayStay && anyNode(latest, isFit) {
 			w.FailRun(addressMoves, "index %d: %s stays on node %d, and another host is ready\n%s",
 				latest.Index, floating.Address, floating.NodeId, w.DescribeNodes())
 		}

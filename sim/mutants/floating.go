@@ -18,6 +18,7 @@ const (
 	addressIsKept     = "a floating address is not given up without cause"
 	addressYields     = "a floating address is not taken from another machine"
 	addressFollows    = "a floating address follows its service"
+	addressIsAdmitted = "a floating address prefers hosts that admit its ports"
 	addressHandedOver = "a drain or a shutdown hands a floating address over within a second"
 )
 
@@ -25,6 +26,7 @@ const (
 var floatingBugs = []Mutant{
 	{Name: "SuspectKeepsAddress", What: "a floating address waits for the fence of its host", Caught: []string{addressMoves}, Story: pauseHolder},
 	{Name: "AddressIgnoresReplicas", What: "a floating address stays when its replica has moved", Caught: []string{addressFollows}, Story: drainFollowedReplica},
+	{Name: "AddressIgnoresFirewall", What: "a floating address stays where its port is blocked", Caught: []string{addressIsAdmitted}, Story: blockHolders},
 	{Name: "HolderNeverYields", What: "a host without a lease keeps an address that has moved", Caught: []string{addressYields}, Story: pauseHolder},
 	{
 		Name: "AddressEndsWithLease", What: "an outage of the servers ends a floating address", Caught: []string{addressIsKept},
@@ -68,6 +70,23 @@ func drainFollowedReplica(s *sim.Story) {
 		s.Wait(time.Minute)
 		s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
 		s.Until("the replica has left", 5*time.Minute, func() bool { return s.Newest.VMs["web"].Placement.GetNode() != host.Name })
+	}
+	s.Heal()
+	s.CheckEnd()
+}
+
+// One holder after the other blocks the published port.
+func blockHolders(s *sim.Story) {
+	addAddress(s)
+	spec := restartedReplica()
+	spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
+	s.MustDo(client.Create, "web", spec)
+
+	for range 2 {
+		holder := holderOtherThan(s, nil)
+		s.Inject(fault.BlockPorts{Node: holder.Number(), Ports: "even", For: time.Hour})
+		s.Until("the address has moved", time.Minute, func() bool { return holderOtherThan(s, holder) != nil })
+		s.Wait(10 * time.Second)
 	}
 	s.Heal()
 	s.CheckEnd()

@@ -20,6 +20,10 @@ var networkBugs = []Mutant{
 		Name: "NetworkIsSeparated", What: "a VM is placed on a host that can't reach the other VMs of its network",
 		Caught: []string{together}, Harder: withFaults("BlockTunnel"),
 	},
+	{
+		Name: "ClaimedAddressCounts", What: "all hosts close an address that one of them has merely reported",
+		Caught: []string{"a new address of a node counts only after it is accepted"}, Harder: withFaults("ClaimAddress"),
+	},
 }
 
 // withFaults returns a world in which only faults of some kinds occur, and often.

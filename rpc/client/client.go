@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/network/segment"
 )
 
 // Client calls the servers of a cluster. The client stays with one server, and moves to the next if
@@ -109,7 +110,7 @@ func Plain() connect.ClientOption { return connect.WithAcceptCompression("gzip",
 
 // Transport returns an HTTP/1.1 transport, which is fastest for many small calls.
 func Transport(t *mtls.TLS) *http.Transport {
-	dialer := &net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second}
+	dialer := &net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second, Control: segment.Limit}
 	transport := &http.Transport{
 		Protocols:           new(http.Protocols),
 		DialContext:         dialer.DialContext,

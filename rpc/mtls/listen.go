@@ -7,6 +7,8 @@ import (
 	"io"
 	"net"
 	"time"
+
+	"github.com/blixard/blixard/vmm/network/segment"
 )
 
 // maxRelays bounds the connections that a host passes on at a time.
@@ -132,7 +134,7 @@ func (l *listener) route(hello *tls.ClientHelloInfo) error {
 		return errNotAnswered
 	}
 
-	dialer := &net.Dialer{Timeout: connectTimeout}
+	dialer := &net.Dialer{Timeout: connectTimeout, Control: segment.Limit}
 	for _, address := range servers {
 		server, err := dialer.DialContext(l.closed, "tcp", address)
 		if err == nil {

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/blixard/blixard/vmm/network/segment"
 )
 
 // ServerName is in the certificates of servers, and not in those of hosts.
@@ -150,7 +152,7 @@ func (t *TLS) Probe(ctx context.Context, address, key string) (Subject, error) {
 }
 
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
-	dialer := &net.Dialer{Timeout: connectTimeout, KeepAlive: keepAliveInterval}
+	dialer := &net.Dialer{Timeout: connectTimeout, KeepAlive: keepAliveInterval, Control: segment.Limit}
 	return dialer.DialContext(ctx, "tcp", address)
 }
 

@@ -6,6 +6,8 @@ import (
 	"net"
 	"syscall"
 	"time"
+
+	"github.com/blixard/blixard/vmm/network/segment"
 )
 
 // TCP doubles its pause after each retransmission, so a connection may stay silent for as long again as the
@@ -92,7 +94,10 @@ func connect(ctx context.Context, address string, l lane, timeout time.Duration)
 	dialer := net.Dialer{
 		Timeout:   timeout,
 		KeepAlive: keepAliveInterval,
-		Control: func(_, _ string, socket syscall.RawConn) error {
+		Control: func(network, address string, socket syscall.RawConn) error {
+			if err := segment.Limit(network, address, socket); err != nil {
+				return err
+			}
 			return socket.Control(func(fd uintptr) { configureSocket(int(fd), l) })
 		},
 	}

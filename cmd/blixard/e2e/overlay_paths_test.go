@@ -177,6 +177,9 @@ func TestOverlayPathThatDropsLargePackets(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			o := startOverlay(t, patientLease(), mode, mode)
+			for _, machine := range o.machines {
+				machine.SendSinglePackets()
+			}
 			o.run(o.Node(2), "db", withPorts("8080:7", "8080:7/udp")...)
 			o.awaitEcho(o.client, "tcp", netnstest.Address(1)+":8080")
 			carriesLargeMessages := func() {
@@ -189,9 +192,6 @@ func TestOverlayPathThatDropsLargePackets(t *testing.T) {
 				}
 			}
 
-			for _, machine := range o.machines {
-				machine.SendSinglePackets()
-			}
 			o.lan.Narrow(2, 1400)
 			carriesLargeMessages()
 			o.AwaitOutput("set the MTU of both hosts to 1388", "node", "list")
@@ -208,4 +208,21 @@ func TestOverlayPathThatDropsLargePackets(t *testing.T) {
 			carriesLargeMessages()
 		})
 	}
+}
+
+// The handshake of TLS already has large packets. The second host also fetches the guest's files through the path.
+func TestOverlayHostJoinsThroughNarrowPath(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	o := newOverlay(t, "root", "root")
+	for _, machine := range o.machines {
+		machine.SendSinglePackets()
+	}
+	o.lan.Narrow(2, 1400)
+
+	o.start(patientLease())
+	o.create = pushGuest(o.Cluster)
+	o.run(o.Node(2), "db", withPorts("8080:7")...)
+	o.awaitEcho(o.client, "tcp", netnstest.Address(1)+":8080")
+	o.AwaitOutput("large packets between n1 and n2 are lost", "node", "list")
 }

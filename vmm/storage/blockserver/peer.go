@@ -7,6 +7,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network/segment"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -72,7 +73,8 @@ func (s *session) runPeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Inc
 
 // servePeer connects to a mirror, and passes its answers to the writer until the stream ends.
 func (s *session) servePeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
-	raw, err := net.DialTimeout("tcp", target.Address, dialTimeout)
+	dialer := net.Dialer{Timeout: dialTimeout, Control: segment.Limit}
+	raw, err := dialer.Dial("tcp", target.Address)
 	if err != nil {
 		return
 	}

@@ -83,7 +83,7 @@ func narrowPairs(nodes ...*blixardv1.Node) (notes []string) {
 			}
 			isNamed[finding{from: node.Name, to: path.Node, mtu: path.Mtu}] = true
 
-			effect := fmt.Sprintf("VMs send smaller ones, but copies and images can hang: set the MTU of both hosts to %d", path.Mtu)
+			effect := fmt.Sprintf("Blixard sends smaller ones, but other programs can hang: set the MTU of both hosts to %d", path.Mtu)
 			if path.Mtu == 0 {
 				effect = "connections of VMs hang: set the MTU of both hosts to 1280 or less, and let fragments pass"
 			}

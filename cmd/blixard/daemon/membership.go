@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -16,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/vmm/network/dns"
 	"github.com/blixard/blixard/vmm/network/links"
 )
 
@@ -92,6 +94,7 @@ func (d *daemon) machineRanges() (list []string, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("list the routes of this machine: %w", err)
 		}
+		list = append(list, vitalContacts()...)
 	}
 
 	addresses, err := links.Addresses()
@@ -104,6 +107,26 @@ func (d *daemon) machineRanges() (list []string, err error) {
 		list = append(list, single.String())
 	}
 	return list, nil
+}
+
+// vitalContacts returns the name servers and the SSH clients of this machine, each as a /32. They may be behind a wide
+// route, and a network that hides them would lock the admin out.
+func vitalContacts() (list []string) {
+	contacts := links.SSHClients()
+	for _, file := range []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"} {
+		for _, server := range dns.HostResolvers(file)() {
+			address, _ := netip.ParseAddrPort(server)
+			contacts = append(contacts, address.Addr())
+		}
+	}
+
+	for _, contact := range contacts {
+		if contact.Is4() && contact.IsGlobalUnicast() {
+			list = append(list, contact.String()+"/32")
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
 }
 
 // serverAddresses returns core.Config.MachineAddresses. The list is empty for a host, whose router reports the addresses.

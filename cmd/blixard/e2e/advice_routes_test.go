@@ -1,8 +1,10 @@
 package e2e
 
 import (
+	"net"
 	"strings"
 	"testing"
+	"time"
 )
 
 // realRoutes are the addresses, routes and rules that VPNs and providers set, as scripts for an interface named other.
@@ -77,4 +79,19 @@ func TestAdviceForMachineInRangeOfDefaultNetwork(t *testing.T) {
 
 	n2.follow(n2.refused(n1.invitation(), "overlaps the network default").next(1))
 	n1.paste(n2.invitation())
+}
+
+func TestNetworkHidesNoSSHClientBehindWideRoute(t *testing.T) {
+	ms := newMachines(t, 3)
+	n1 := ms[0]
+	n2 := ms[1]
+	laptop := ms[2].namespace
+	laptop.Run("ip addr add 10.210.3.4/32 dev lo")
+	n2.namespace.Run("ip route add 10.0.0.0/8 via 192.0.2.3")
+	sshd, _ := n2.namespace.Listen(":22")
+	defer orPanic(laptop.Dial("tcp", &net.TCPAddr{IP: net.IPv4(10, 210, 3, 4)}, "192.0.2.2:22", time.Minute)).Close()
+	defer orPanic(sshd.Accept()).Close()
+
+	n1.paste("blixard cluster init")
+	n2.refused(n1.invitation(), "10.210.3.4/32", "--network-cidr 172.16.0.0/16")
 }

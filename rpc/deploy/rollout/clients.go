@@ -14,6 +14,7 @@ func (p *Plan) noteClients() {
 		return
 	}
 
+	var reachedByIPv6 []*blixardv1.PortForward
 	for _, g := range p.Groups {
 		if g.Spec == nil || g.IsPod() || len(g.VMs) == 0 {
 			continue
@@ -29,7 +30,30 @@ func (p *Plan) noteClients() {
 		if note := p.describeClients(g.Name, g.VMs[0].Spec.GetService(), ports); note != "" {
 			p.Notes = append(p.Notes, note)
 		}
+		reachedByIPv6 = append(reachedByIPv6, reject(ports, isAtIPv4)...)
 	}
+	p.noteIPv6Clients(reachedByIPv6)
+}
+
+// noteIPv6Clients reports the exception for programs without IPv6. Only a running guest shows whether it applies.
+func (p *Plan) noteIPv6Clients(ports []*blixardv1.PortForward) {
+	hasRoot := p.countHostsIn(blixardv1.NetworkMode_NETWORK_MODE_ROOT) > 0
+	for _, port := range ports {
+		if port.HostMode {
+			addOnce(&p.Notes, "In host mode, a program that listens only at 0.0.0.0 refuses IPv6 clients.")
+		} else if hasRoot {
+			addOnce(&p.Notes, "A program that listens only at 0.0.0.0 sees IPv6 clients with a private address; a port that is published at 0.0.0.0 refuses them.")
+		}
+	}
+}
+
+func (p *Plan) countHostsIn(mode blixardv1.NetworkMode) int {
+	return len(filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetNetworkMode() == mode }))
+}
+
+func isAtIPv4(port *blixardv1.PortForward) bool {
+	address, _ := netip.ParseAddr(port.Address)
+	return address.Is4()
 }
 
 func isAtLoopback(port *blixardv1.PortForward) bool {
@@ -37,14 +61,11 @@ func isAtLoopback(port *blixardv1.PortForward) bool {
 	return address.IsLoopback()
 }
 
-// describeClients returns "" for a single host with root, where a service sees all its clients, as in Docker.
+// describeClients returns "" for a single host with root, where a service sees its clients, as in Docker.
 // service is VMSpec.service, which may be empty.
 func (p *Plan) describeClients(name, service string, ports []*blixardv1.PortForward) string {
-	hostsIn := func(mode blixardv1.NetworkMode) int {
-		return len(filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetNetworkMode() == mode }))
-	}
-	withRoot := hostsIn(blixardv1.NetworkMode_NETWORK_MODE_ROOT)
-	withoutRoot := hostsIn(blixardv1.NetworkMode_NETWORK_MODE_ROOTLESS)
+	withRoot := p.countHostsIn(blixardv1.NetworkMode_NETWORK_MODE_ROOT)
+	withoutRoot := p.countHostsIn(blixardv1.NetworkMode_NETWORK_MODE_ROOTLESS)
 	if withoutRoot == 0 && withRoot <= 1 {
 		return ""
 	}

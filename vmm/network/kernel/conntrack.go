@@ -118,6 +118,9 @@ const (
 	tcpIgnoreWindows                 byte = 0x08
 )
 
+// maxFlowSeconds is the kernel's default timeout for an idle connection.
+const maxFlowSeconds = 5 * 24 * 60 * 60
+
 // createFlow enters an open TCP connection with its translations.
 func createFlow(f router.Flow) error {
 	// A handshake needs sequence numbers, so a flow that is still in one is entered as established.
@@ -136,7 +139,7 @@ func createFlow(f router.Flow) error {
 		translation(ctaNATSource, f.Source),
 		info,
 		nl.NewRtAttr(nl.CTA_STATUS, binary.BigEndian.AppendUint32(nil, statusRepliedAssuredAndConfirmed)),
-		nl.NewRtAttr(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, f.Seconds)),
+		nl.NewRtAttr(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, min(f.Seconds, maxFlowSeconds))),
 	)
 }
 

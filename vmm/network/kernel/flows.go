@@ -99,6 +99,12 @@ func (f *flowFilter) MatchConntrackFlow(entry *netlink.ConntrackFlow) bool {
 		return true
 	}
 
+	// Neither must it get the client of a detour.
+	isEndOfDetour := server == asked && !flow.keepsClient && f.contents.hasAddress(hosts, flow.client)
+	if isEndOfDetour && f.isVM(server.Addr()) {
+		return !f.guests[server.Addr()]
+	}
+
 	if server == asked {
 		return f.missesPublishedPort(flow) || f.missesMasquerade(flow) || f.isReversed(flow, client.Port())
 	}

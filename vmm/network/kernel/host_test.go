@@ -180,6 +180,28 @@ func TestBesideDocker(t *testing.T) {
 	}
 }
 
+func TestVPNThatStartsLaterGetsNoPacketsForGuests(t *testing.T) {
+	w := newWorld(t, 1)
+	h := w.hosts[0]
+	a := h.addGuest("a", "default")
+	b := h.addGuest("b", "default")
+	w.push()
+	h.Run("ip link add vpn up type veth peer name vpn-end; ip link set vpn-end up")
+
+	const wgQuick = "for ip in 'ip -4' 'ip -6'; do $ip route add default dev vpn table 51820;" +
+		" $ip rule add not fwmark 51820 table 51820; $ip rule add table main suppress_prefixlength 0; done"
+	const strongSwan = "ip route add 10.0.0.0/8 dev vpn table 220; ip rule add priority 220 table 220"
+	for _, vpn := range []string{wgQuick, strongSwan} {
+		h.Run("%s", vpn)
+		w.talk(a, b)
+	}
+
+	w.must(h.client.Leave())
+	if left := h.Run("ip rule show table 7946"); left != "" {
+		t.Errorf("the host still has %s", left)
+	}
+}
+
 func TestSmallerMTU(t *testing.T) {
 	for _, mtu := range []int{1400, 1280} {
 		t.Run(fmt.Sprint(mtu), func(t *testing.T) {

@@ -29,7 +29,7 @@ const (
 )
 
 // relayRule comes before the rule for all other packets of guests.
-var relayRule = routingRule{table: routeTable + 1, priority: rulePriority - 1, mark: relayMark}
+var relayRule = routingRule{table: routeTable + 1, lead: 1, mark: relayMark}
 
 var (
 	relayed   = newSet(set{name: "relayed6", family: ip6, key: byAddressAndPort(ip6)})
@@ -138,7 +138,7 @@ func routeToRelay() error {
 		Table:     relayRule.table,
 		Dst:       ipNet(netip.PrefixFrom(netip.IPv6Unspecified(), 0)),
 		LinkIndex: link.Attrs().Index,
-		Protocol:  unix.RTPROT_KERNEL, // see routingRule.set
+		Protocol:  unix.RTPROT_KERNEL, // see routingRule.at
 	}
 	return errors.Join(configureLink(link, boot.RoutedMTU), netlink.RouteReplace(route), relayRule.set(netlink.FAMILY_V6, rulesPresent))
 }

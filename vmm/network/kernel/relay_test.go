@@ -1,7 +1,9 @@
 package kernel_test
 
 import (
+	"errors"
 	"net"
+	"syscall"
 	"testing"
 
 	"github.com/blixard/blixard/vmm/network/netnstest"
@@ -39,11 +41,22 @@ func TestIPv6ClientsReachProgramWithOnlyIPv4(t *testing.T) {
 	w.reachesNone(stranger.Namespace, "", at(web.Address6, 8))
 	h1.Run("nft list ruleset")
 
-	// A program that shuts down finishes its connections, and refuses new ones.
+	// A client that never completes its handshake costs the program no connection.
+	w.outside.Run("nft 'table ip6 deaf { chain c { type filter hook input priority 0; tcp flags & syn == syn drop; }; }'")
+	const countAccepted = "awk '/^Tcp: [0-9]/ { print $7 }' /proc/net/snmp"
+	before := web.Run(countAccepted)
+	if _, err := ask(w.outside, "tcp", at(h1.address6(), 80), silence); err == nil || web.Run(countAccepted) != before {
+		t.Errorf("a bare SYN has reached the program (%v)", err)
+	}
+	w.outside.Run("nft delete table ip6 deaf")
+
+	// A program that shuts down finishes its connections, and new ones are reset.
 	stop()
 	w.must(h1.client.SetListeners(web.row.Uid, "", nil))
 	w.echoes(open...)
-	w.reachesNone(w.outside, "", at(h1.address6(), 80))
+	if _, err := ask(w.outside, "tcp", at(h1.address6(), 80), patience); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("without a listener, the connection ended with %v", err)
+	}
 
 	// The relay returns with its interface.
 	stop = w.serveEcho(web.Namespace, "web", at(web.Address, 8))

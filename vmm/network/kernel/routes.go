@@ -13,8 +13,8 @@ import (
 	"github.com/blixard/blixard/vmm/network/links"
 )
 
-// routeTable is the number of Blixard's routing table, and rulePriority that of the rule which looks it up. The
-// rule comes before those of the main table (32766), of wg-quick and of Tailscale (5210 to 5270).
+// routeTable is the number of Blixard's routing table. rulePriority is that of the rule which looks it up, unless another
+// program has an earlier rule.
 const (
 	routeTable   = 7946
 	rulePriority = 4946
@@ -87,7 +87,7 @@ func replaceRoute(destination netip.Prefix, hop nextHop, source netip.Addr) erro
 		LinkIndex: hop.link,
 		MTU:       hop.mtu,
 		MTULock:   hop.mtu != 0 && destination.Addr().Is6(), // otherwise it does not apply to forwarded packets
-		Protocol:  unix.RTPROT_KERNEL,                       // see routingRule.set
+		Protocol:  unix.RTPROT_KERNEL,                       // see routingRule.at
 	}
 	if destination.Addr().Is4() {
 		route.Src = source.AsSlice()
@@ -104,7 +104,7 @@ const (
 
 // setRules adds or deletes the rules that look up Blixard's table.
 func setRules(wanted bool) error {
-	rule := routingRule{table: routeTable, priority: rulePriority}
+	rule := routingRule{table: routeTable}
 	for _, family := range routeFamilies() {
 		if err := rule.set(family, wanted); err != nil {
 			return fmt.Errorf("change the rule for the routing table %d: %w", routeTable, err)
@@ -115,8 +115,9 @@ func setRules(wanted bool) error {
 
 // routingRule looks up a table for the packets with a mark, or for all if that is 0.
 type routingRule struct {
-	table, priority int
-	mark            uint32
+	table int
+	lead  int // how far the rule comes before that of routeTable
+	mark  uint32
 }
 
 func (own routingRule) set(family int, wanted bool) error {
@@ -124,23 +125,51 @@ func (own routingRule) set(family int, wanted bool) error {
 	if err != nil {
 		return err
 	}
-	isOwn := func(r netlink.Rule) bool { return r.Table == own.table && r.Priority == own.priority }
-	exists := slices.ContainsFunc(all, isOwn)
-	if exists == wanted {
-		return nil
+
+	priority := firstPriority(all) - own.lead
+	isCurrent := func(r netlink.Rule) bool { return wanted && r.Table == own.table && r.Priority == priority }
+	if wanted && !slices.ContainsFunc(all, isCurrent) {
+		if err := netlink.RuleAdd(own.at(family, priority)); err != nil {
+			return err
+		}
 	}
 
+	var errs []error
+	for _, r := range all {
+		if r.Table == own.table && !isCurrent(r) {
+			errs = append(errs, netlink.RuleDel(own.at(family, r.Priority)))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// firstPriority returns a priority before the rules of other programs, whose tables could take the packets for guests.
+// No fixed one suffices, because wg-quick puts its rules before all that exist.
+func firstPriority(all []netlink.Rule) int {
+	lowest := relayRule.lead + 1
+	priority := rulePriority
+	for _, r := range all {
+		switch r.Table {
+		case routeTable, relayRule.table:
+		case unix.RT_TABLE_LOCAL: // has the tunnel addresses, and must stay ahead
+			priority = rulePriority
+			lowest = max(r.Priority, 0) + relayRule.lead + 1
+		default:
+			priority = min(priority, r.Priority-1)
+		}
+	}
+	return max(priority, lowest)
+}
+
+func (own routingRule) at(family, priority int) *netlink.Rule {
 	rule := netlink.NewRule()
 	rule.Family = family
 	rule.Table = own.table
-	rule.Priority = own.priority
+	rule.Priority = priority
 	rule.Mark = own.mark
 	// systemd-networkd deletes the rules and routes of other programs, but not those of the kernel.
 	rule.Protocol = unix.RTPROT_KERNEL
-	if wanted {
-		return netlink.RuleAdd(rule)
-	}
-	return netlink.RuleDel(rule)
+	return rule
 }
 
 func ipNet(p netip.Prefix) *net.IPNet {

@@ -135,9 +135,10 @@ func (p policy) addServiceSources(c *chain) {
 // hostModeChain refuses the outside clients of a port with Forward.HostMode that would lose their address in the tunnel.
 func hostModeChain() *chain {
 	c := baseChain("forward_host_mode", nftables.ChainTypeFilter, nftables.ChainHookForward, priorityFilter+late)
+	// nft can restore a saved rule with conntrack's port only if the protocol comes first.
 	for _, f := range families {
-		c.add(isNew, fromOutside, toTunnel, hostMode[f].has(), protocol(netplan.TCP), resetTCP)
-		c.add(isNew, fromOutside, toTunnel, hostMode[f].has(), refuse)
+		c.add(isNew, fromOutside, toTunnel, protocol(netplan.TCP), hostMode[f].has(), resetTCP)
+		c.add(isNew, fromOutside, toTunnel, protocol(netplan.UDP), hostMode[f].has(), refuse)
 	}
 	return c
 }

@@ -94,3 +94,29 @@ func Routes() (list []string, err error) {
 	slices.Sort(list)
 	return slices.Compact(list), linksErr
 }
+
+// SSHClients returns the IPv4 addresses that have a connection to port 22 of this machine, except those of guests. The list is
+// empty if the kernel can't list its sockets.
+func SSHClients() (list []netip.Addr) {
+	const sshPort = 22
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} { // a socket for IPv6 also accepts IPv4
+		sockets, _ := netlink.SocketDiagTCP(family)
+		for _, socket := range sockets {
+			client, isIPv4 := netip.AddrFromSlice(socket.ID.Destination.To4())
+			isSession := socket.ID.SourcePort == sshPort && socket.State == netlink.TCP_ESTABLISHED
+			if isSession && isIPv4 && !isRoutedInside(client) {
+				list = append(list, client)
+			}
+		}
+	}
+	return list
+}
+
+func isRoutedInside(a netip.Addr) bool {
+	routes, err := netlink.RouteGet(a.AsSlice())
+	if err != nil || len(routes) == 0 {
+		return false
+	}
+	link, err := netlink.LinkByIndex(routes[0].LinkIndex)
+	return err == nil && strings.HasPrefix(link.Attrs().Name, Prefix)
+}

@@ -45,6 +45,14 @@ func (t *Table) InterfacesOf(uid string) (list []Member) {
 	return list
 }
 
+// Publishes reports whether a published port leads to a port at an address of the member.
+func (m Member) Publishes(protocol Protocol, at netip.AddrPort) bool {
+	return slices.ContainsFunc(forwardsOf(m), func(f Forward) bool {
+		inGuest := Ports{Protocol: f.Protocol, First: f.To.Port(), Last: f.Target(f.Last).Port()}
+		return f.To.Addr() == at.Addr() && inGuest.Contains(protocol, at.Port())
+	})
+}
+
 // RelayableForwards returns the member's published ports whose IPv6 clients may reach it by IPv4. The guest then sees
 // the address of its host, which a port in host mode rules out.
 func (m Member) RelayableForwards() []Forward {

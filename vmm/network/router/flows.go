@@ -45,6 +45,8 @@ type Move struct {
 
 const (
 	maxMoveBytes = 16 << 20
+	// maxMovedFlows keeps another host from filling the table of connections.
+	maxMovedFlows = 32768
 	// moveTimeout limits how long the transfer of the flows keeps a guest paused.
 	moveTimeout = 3 * time.Second
 )
@@ -139,12 +141,13 @@ func (s service) ImportFlows(move Move, status *Status) error {
 
 // flowsOf keeps the flows that a VM can have opened or accepted. Another host could send any.
 func flowsOf(t *netplan.Table, uid string, all []Flow) []Flow {
-	return slices.DeleteFunc(all, func(f Flow) bool {
+	kept := slices.DeleteFunc(all, func(f Flow) bool {
 		if f.Detour.IsValid() {
 			return !canHaveAccepted(t, uid, f)
 		}
 		return !canHaveOpened(t, uid, f)
 	})
+	return kept[:min(len(kept), maxMovedFlows)]
 }
 
 // canHaveAccepted checks the flow of an outside client. The VM's previous host can invent the client, as it could while it
@@ -152,6 +155,10 @@ func flowsOf(t *netplan.Table, uid string, all []Flow) []Flow {
 func canHaveAccepted(t *netplan.Table, uid string, f Flow) bool {
 	guest, _ := t.MemberAt(f.Replica.Addr())
 	if self, _ := t.Self(); !self.Root || guest.VM.GetUid() != uid {
+		return false
+	}
+
+	if !guest.Publishes(netplan.TCP, f.Replica) {
 		return false
 	}
 

@@ -91,8 +91,9 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 		},
 	}
 
+	const maxHandshakes = 16 * maxFlows // so that one VM can't use all
 	var err error
-	b.stack, err = newNetStack(b.flowFromGuest)
+	b.stack, err = newNetStack(b.flowFromGuest, maxHandshakes)
 	if err != nil {
 		return nil, fmt.Errorf("create the network stack: %w", err)
 	}

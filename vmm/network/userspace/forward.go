@@ -21,6 +21,8 @@ type forwarder func(protocol netplan.Protocol, from netip.Addr, to netip.AddrPor
 type continuation struct {
 	ctx   context.Context // ends the flow
 	flows limit
+	// mayBeForged is set if the client must complete its handshake before it costs a connection.
+	mayBeForged bool
 	// dial gets a context that ends with the flow, and a function that ends the flow.
 	dial func(lifetime context.Context, end context.CancelFunc) (net.Conn, error)
 }
@@ -29,14 +31,19 @@ func (f forwarder) decide(protocol netplan.Protocol, id stack.TransportEndpointI
 	return f(protocol, fromStackAddress(id.RemoteAddress), netip.AddrPortFrom(fromStackAddress(id.LocalAddress), id.LocalPort))
 }
 
-// forwardTCP handles a new connection. The client's handshake ends only after the router's own, so the client learns of a
+const sendReset = true // the argument of ForwarderRequest.Complete
+
+// forwardTCP handles a new connection. A guest's handshake ends only after the router's own, so the guest learns of a
 // refusal as it would without a router.
 func (f forwarder) forwardTCP(r *tcp.ForwarderRequest) {
-	const sendReset = true // the argument of Complete
-
 	next, isAllowed := f.decide(netplan.TCP, r.ID())
 	if !isAllowed {
 		r.Complete(sendReset)
+		return
+	}
+
+	if next.mayBeForged {
+		next.acceptAndDial(r)
 		return
 	}
 
@@ -49,19 +56,50 @@ func (f forwarder) forwardTCP(r *tcp.ForwarderRequest) {
 			return
 		}
 
-		var events waiter.Queue
-		endpoint, handshakeErr := r.CreateEndpoint(&events)
-		if handshakeErr != nil {
-			r.Complete(sendReset)
+		inner, isConnected := accept(r)
+		if !isConnected {
 			outer.Close()
 			return
 		}
-		r.Complete(!sendReset)
-		relay(ctx, newStackConn(&events, endpoint), outer)
+		relay(ctx, inner, outer)
 	})
 	if !started {
 		r.Complete(sendReset)
 	}
+}
+
+// acceptAndDial continues a connection after the client's handshake. A failure then resets it.
+func (next continuation) acceptAndDial(r *tcp.ForwarderRequest) {
+	inner, isConnected := accept(r)
+	if !isConnected {
+		return
+	}
+	if !next.flows.acquire() {
+		reset(inner)
+		return
+	}
+	defer next.flows.release()
+
+	ctx, end := context.WithCancel(next.ctx)
+	defer end()
+	outer, err := next.dial(ctx, end)
+	if err != nil {
+		reset(inner)
+		return
+	}
+	relay(ctx, inner, outer)
+}
+
+// accept waits for the client's handshake, and reports whether that has succeeded.
+func accept(r *tcp.ForwarderRequest) (net.Conn, bool) {
+	var events waiter.Queue
+	endpoint, err := r.CreateEndpoint(&events)
+	if err != nil {
+		r.Complete(sendReset)
+		return nil, false
+	}
+	r.Complete(!sendReset)
+	return newStackConn(&events, endpoint), true
 }
 
 // forwardUDP handles the first datagram between two ports. The stack calls it synchronously, and the endpoint

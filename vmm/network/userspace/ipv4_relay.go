@@ -3,6 +3,7 @@ package userspace
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -21,7 +22,19 @@ type IPv4Relay struct {
 	ctx   context.Context
 	stack *netStack
 	dial  GuestDialer
+	total map[netplan.Protocol]limit
 	view  atomic.Pointer[relayView]
+}
+
+// Each flow costs the router memory, outside the cgroup of the guest. The numbers of flows count for each protocol.
+const (
+	maxRelayedPerGuest = 1024
+	maxRelayed         = 4 * maxRelayedPerGuest
+	relayBufferBytes   = 64 << 10
+)
+
+func limitEachProtocol(flows int) map[netplan.Protocol]limit {
+	return map[netplan.Protocol]limit{netplan.TCP: make(limit, flows), netplan.UDP: make(limit, flows)}
 }
 
 // GuestDialer connects to a guest from the host's tunnel address.
@@ -41,12 +54,15 @@ type relayedGuest struct {
 
 // NewIPv4Relay returns a relay without ports, which ends with ctx. send gets its IPv6 packets, and must not keep them.
 func NewIPv4Relay(ctx context.Context, dial GuestDialer, send func(packet []byte)) (*IPv4Relay, error) {
-	r := &IPv4Relay{ctx: ctx, dial: dial}
+	r := &IPv4Relay{ctx: ctx, dial: dial, total: limitEachProtocol(maxRelayed)}
 	r.view.Store(&relayView{})
 
 	var err error
-	r.stack, err = newNetStack(r.flowToGuest)
+	r.stack, err = newNetStack(r.flowToGuest, maxRelayed)
 	if err != nil {
+		return nil, fmt.Errorf("create the relay to IPv4: %w", err)
+	}
+	if err := r.stack.limitBuffers(relayBufferBytes); err != nil {
 		return nil, fmt.Errorf("create the relay to IPv4: %w", err)
 	}
 	r.stack.link.SetMTU(header.IPv6MinimumMTU) // fits each path, because the ICMP errors go to the guest
@@ -88,7 +104,7 @@ func (r *IPv4Relay) Update(t *netplan.Table, ports map[router.Target]bool) {
 func (r *IPv4Relay) newGuest(ipv4 netip.Addr) *relayedGuest {
 	guest := &relayedGuest{
 		ipv4:  ipv4,
-		flows: map[netplan.Protocol]limit{netplan.TCP: make(limit, maxClientsPerVM), netplan.UDP: make(limit, maxFlows)},
+		flows: limitEachProtocol(maxRelayedPerGuest),
 	}
 	guest.ctx, guest.cancel = context.WithCancel(r.ctx)
 	return guest
@@ -127,11 +143,16 @@ func (r *IPv4Relay) flowToGuest(protocol netplan.Protocol, _ netip.Addr, to neti
 
 	guest := view.guests[to.Addr()]
 	dial := func(lifetime context.Context, _ context.CancelFunc) (net.Conn, error) {
+		if !r.total[protocol].acquire() {
+			return nil, errors.New("the relay has too many flows")
+		}
+		context.AfterFunc(lifetime, r.total[protocol].release)
+
 		ctx, cancel := context.WithTimeout(lifetime, dialTimeout)
 		defer cancel()
 		return r.dial(ctx, protocol, netip.AddrPortFrom(guest.ipv4, to.Port()))
 	}
-	return continuation{ctx: guest.ctx, flows: guest.flows[protocol], dial: dial}, true
+	return continuation{ctx: guest.ctx, flows: guest.flows[protocol], mayBeForged: true, dial: dial}, true
 }
 
 // DialSocket is the GuestDialer of a host whose kernel has routes to the guests.

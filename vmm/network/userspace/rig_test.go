@@ -167,7 +167,7 @@ func (r *rig) addGuest(name, network string, node uint64, ports ...*blixardv1.Po
 	}}
 	r.addRow(g.row)
 	var err error
-	g.netStack, err = newNetStack(func(netplan.Protocol, netip.Addr, netip.AddrPort) (continuation, bool) { return continuation{}, false })
+	g.netStack, err = newNetStack(func(netplan.Protocol, netip.Addr, netip.AddrPort) (continuation, bool) { return continuation{}, false }, maxFlows)
 	r.must(err)
 	r.Cleanup(g.Close)
 	for _, a := range []netip.Addr{g.address, g.address6} {

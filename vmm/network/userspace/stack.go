@@ -32,7 +32,7 @@ type netStack struct {
 const nic tcpip.NICID = 1
 
 // newNetStack returns a stack that passes new connections to a forwarder, unless it has a listener for them.
-func newNetStack(f forwarder) (*netStack, error) {
+func newNetStack(f forwarder, maxHandshakes int) (*netStack, error) {
 	s := &netStack{
 		link: channel.New(queueLength, boot.RoutedMTU, ""),
 		Stack: stack.New(stack.Options{
@@ -42,7 +42,6 @@ func newNetStack(f forwarder) (*netStack, error) {
 	}
 
 	const defaultWindow = 0
-	const maxHandshakes = 16 * maxFlows // so that one VM can't use all
 	tcpForwarder := tcp.NewForwarder(s.Stack, defaultWindow, maxHandshakes, f.forwardTCP)
 	udpForwarder := udp.NewForwarder(s.Stack, f.forwardUDP)
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcpForwarder.HandlePacket)
@@ -75,6 +74,16 @@ func (s *netStack) configure() tcpip.Error {
 	// All published connections have one source address, whose ports must become free soon.
 	timeWait := tcpip.TCPTimeWaitTimeoutOption(5 * time.Second)
 	return s.SetTransportProtocolOption(tcp.ProtocolNumber, &timeWait)
+}
+
+// limitBuffers sets the size of the buffers of each TCP connection, in bytes for each direction.
+func (s *netStack) limitBuffers(size int) error {
+	send := tcpip.TCPSendBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: size, Max: size}
+	receive := tcpip.TCPReceiveBufferSizeRangeOption(send)
+	return errors.Join(
+		stackError(s.SetTransportProtocolOption(tcp.ProtocolNumber, &send)),
+		stackError(s.SetTransportProtocolOption(tcp.ProtocolNumber, &receive)),
+	)
 }
 
 // inject passes a copy of an IP packet to the stack.

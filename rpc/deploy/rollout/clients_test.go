@@ -1,0 +1,46 @@
+package rollout
+
+import (
+	"strings"
+	"testing"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func TestPlanSaysWhatServiceSeesOfItsClients(t *testing.T) {
+	const (
+		root     = blixardv1.NetworkMode_NETWORK_MODE_ROOT
+		rootless = blixardv1.NetworkMode_NETWORK_MODE_ROOTLESS
+	)
+	for _, c := range []struct {
+		name     string
+		hosts    int
+		mode     blixardv1.NetworkMode
+		address  string
+		hostMode bool
+		followed string
+		want     string // empty: no note is about clients
+	}{
+		{name: "one host", hosts: 1, mode: root, address: "0.0.0.0"},
+		{name: "loopback", hosts: 2, mode: root, address: "127.0.0.1"},
+		{name: "IPv6", hosts: 1, mode: root, want: "sees IPv6 clients with a private address"},
+		{name: "no root", hosts: 1, mode: rootless, want: "web sees all clients with a private address"},
+		{name: "two hosts", hosts: 2, mode: root, want: "private address. 'blixard address update 192.0.2.50 --service shop/web'"},
+		{name: "host mode", hosts: 2, mode: root, hostMode: true, want: "other hosts refuse them"},
+		{name: "followed", hosts: 2, mode: root, followed: "shop/web", want: "192.0.2.50 follows it"},
+	} {
+		cluster := newFake(t, c.hosts)
+		cluster.Addresses = []*blixardv1.Address{{Address: "192.0.2.50", Service: c.followed}}
+		for _, node := range cluster.Nodes {
+			node.Status.NetworkMode = c.mode
+		}
+		web := service("web", "w:1")
+		port := &blixardv1.PortForward{Address: c.address, HostPort: 80, GuestPort: 80, HostMode: c.hostMode}
+		web.Spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{port}}}
+
+		notes := strings.Join(cluster.planOf(shop(web)).Notes, "\n")
+		if !strings.Contains(notes, c.want) || strings.Contains(notes, "clients") != (c.want != "") {
+			t.Errorf("%s: the notes are %q, want %q", c.name, notes, c.want)
+		}
+	}
+}

@@ -59,6 +59,7 @@ var biases = []bias{
 	{2, clones},
 	{6, Suspending},
 	{3, Overcommitted},
+	{2, Domains},
 }
 
 // drawBias gives fourteen of fifteen seeds a bias.
@@ -809,4 +810,18 @@ func (c *Config) useImageVMs() {
 	c.Mix.EarlyExit = 0
 	c.Mix.LateExit = 0
 	c.Mix.BootHangs = 0
+}
+
+// Domains has services that claim domains, and are updated and moved while hosts are lost.
+func Domains(c *Config) {
+	c.useImageVMs()
+	c.Servers = 3
+
+	mix := c.Mix
+	mix.Names = 12
+	mix.Domains = 0.9
+	mix.Think = time.Second
+	mix.Updates = 0.3
+	mix.Safety = 90 * time.Second
+	mix.Weights = map[string]int{"GuestSick": 2, "PowerLoss": 1, "Crash": 1, "Isolate": 1, "Drained": 1}
 }

@@ -29,6 +29,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"dependencies": dependenciesProfile,
 	"deploys":      deploysProfile,
 	"disks":        disksProfile,
+	"domains":      domainsProfile,
 	"exploring":    exploringProfile,
 	"intruded":     intrudedProfile,
 	"large":        largeProfile,
@@ -396,6 +397,14 @@ func memoryProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "memory"
 	Overcommitted(&c)
+	return c
+}
+
+// domainsProfile is a swarm in which most VMs have domains.
+func domainsProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "domains"
+	Domains(&c)
 	return c
 }
 

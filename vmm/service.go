@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A replica of a service gets connections once it is ready, and is withdrawn before each orderly stop:
@@ -139,13 +140,21 @@ func (m *member) timeToListen() int64 {
 	switch {
 	case m.replica.hadListened:
 		return repeatedListenWait
-	case len(publishedPorts(m.spec())) > 0:
+	case len(servedPorts(m.spec())) > 0:
 		return publishedListenWait
 	}
 	return listenWait
 }
 
-func publishedPorts(spec *blixardv1.VMSpec) (list []*blixardv1.PortForward) {
+// servedPorts returns the ports of a replica's domains, or without any its published ports.
+func servedPorts(spec *blixardv1.VMSpec) (list []*blixardv1.PortForward) {
+	for _, domain := range bootspec.Domains(spec) {
+		list = append(list, &blixardv1.PortForward{GuestPort: uint32(domain.Port)})
+	}
+	if len(list) > 0 {
+		return list
+	}
+
 	for _, iface := range spec.NetworkInterfaces() {
 		list = append(list, iface.Ports...)
 	}
@@ -196,7 +205,7 @@ func (m *member) finishInspect(now int64, d Done) {
 	if r.upAt == 0 {
 		r.upAt = now
 	}
-	if !r.listens && hasReadyPort(d.Sockets.Listening, publishedPorts(m.spec())) {
+	if !r.listens && hasReadyPort(d.Sockets.Listening, servedPorts(m.spec())) {
 		r.listens = true
 		r.listensAt = now
 	}

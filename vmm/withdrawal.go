@@ -122,7 +122,7 @@ func (u *Unit) ConfirmWithdrawal(now, askedAt int64, name string) {
 			continue
 		}
 
-		// A handshake may still be on its way, so only a later inspection counts.
+		// A handshake may still be on its way, and the ingress keeps an answer for 100 ms. So only a later inspection counts.
 		m.replica.confirmedAt = now
 		m.replica.inspectID = 0
 		m.replica.nextInspectAt = now + inspectInterval

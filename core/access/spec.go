@@ -2,6 +2,7 @@ package access
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -15,6 +16,7 @@ type specChange struct {
 	vm string
 	// old is the present effective spec, or nil for a new VM. next may be nil or invalid, which Apply reports.
 	old, next *blixardv1.VMSpec
+	isClone   bool
 }
 
 // specChanges returns the spec that a command gives a VM, if any. Only admins restore backups, so those are left out.
@@ -25,7 +27,7 @@ func specChanges(s Records, cmd *logv1.Command) []specChange {
 		return []specChange{{vm: name, next: op.CreateVm.GetSpec()}}
 	case *logv1.Command_CloneSnapshot:
 		saved := s.Snapshot(op.CloneSnapshot.GetName()).GetSpec()
-		return []specChange{{vm: op.CloneSnapshot.GetVm(), next: vmspec.AsRequest(saved)}}
+		return []specChange{{vm: op.CloneSnapshot.GetVm(), next: vmspec.AsRequest(saved), isClone: true}}
 	case *logv1.Command_UpdateVm:
 		vm := s.VM(op.UpdateVm.GetName())
 		return changeOf(vm, updatedSpec(vm, op.UpdateVm))
@@ -68,7 +70,7 @@ func RollbackSpec(history []*logv1.Generation, generation uint32) (spec *blixard
 
 // adminFields has a check for each value of a spec that only admins may set, although it does not reach the host.
 // A check returns the refusal for other users, or nil.
-var adminFields = []func(Records, specChange) *logv1.Error{checkLease}
+var adminFields = []func(Records, specChange) *logv1.Error{checkLease, checkDomains}
 
 // CheckAdminFields returns a refusal if only an admin may give a VM the spec of a command.
 func CheckAdminFields(s Records, cmd *logv1.Command) *logv1.Error {
@@ -94,4 +96,19 @@ func checkLease(s Records, change specChange) *logv1.Error {
 		return nil
 	}
 	return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.lease", text.LeaseNeedsAdmin, text.Millis(wantedMs), text.Millis(usualMs))
+}
+
+// checkDomains refuses a domain that the VM does not have yet. The cluster would get a certificate for that name.
+func checkDomains(_ Records, change specChange) *logv1.Error {
+	if change.isClone {
+		return nil // a clone gets no domains
+	}
+
+	present := vmspec.DomainNames(change.old)
+	for _, name := range vmspec.DomainNames(change.next) {
+		if !slices.Contains(present, name) {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.domains", text.DomainNeedsAdmin, name)
+		}
+	}
+	return nil
 }

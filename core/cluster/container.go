@@ -82,6 +82,12 @@ func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.U
 	resolved := vmspec.WithImage(member.Spec, imageFile, image.Container, kernel)
 	paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)
 
+	domains, err := vmspec.ResolveDomains(member.Spec, image.Container.ExposedPorts)
+	if err != nil {
+		return nil, err
+	}
+	resolved.Domains = domains
+
 	if old != nil {
 		change := s.imageChange(old).Of(member.Name)
 		change.Update(resolved, wanted) // sets the writable layers in resolved

@@ -146,6 +146,9 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 	if err := s.addresses.CheckPorts(vm, stored, rules); err != nil {
 		return &logv1.Response{Error: err}
 	}
+	if err := s.addresses.CheckDomains(vm); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	return nil
 }
 

@@ -20,9 +20,7 @@ image     TagOp.name DeleteImageOp.name ContainerConfig.references
 
 # Only admins set these.
 admin     VMSpec.process VMSpec.nixos VMSpec.flake VMSpec.shares VMSpec.devices Container.shares
-
-# Nothing reads these yet.
-open      VMSpec.domains Container.domains
+admin     VMSpec.domains Container.domains
 
 # These are only valid with a field for admins, or have only a call for admins.
 open      CreateVMOp.take_over Interface.tap SetKernelOp.kernel

@@ -616,6 +616,7 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	// The original VM may still use its service, addresses, ports and aliases.
 	vmspec.EditMembers(spec, func(member bootspec.Member) {
 		member.Spec.Service = ""
+		member.Spec.Domains = nil
 		for _, nic := range member.Spec.NetworkInterfaces() {
 			nic.Address = ""
 			nic.Mac = ""

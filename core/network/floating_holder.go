@@ -70,11 +70,7 @@ type ranking struct {
 
 func (s FloatingSite) rankingFor(floating *logv1.FloatingAddress) ranking {
 	r := ranking{floatingPorts: floatingPorts{address: netip.MustParseAddr(floating.Address)}}
-	if floating.Service == "" {
-		return r
-	}
-
-	for _, replica := range s.Replicas(floating.Service) {
+	for _, replica := range s.Replicas(FollowedService(floating)) {
 		r.ofService = append(r.ofService, PublicPorts(replica)...)
 		if replicaStateOf(replica) == serving && len(replica.Attachments) > 0 {
 			r.replicaHosts = append(r.replicaHosts, replica.Placement.NodeId)

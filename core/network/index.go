@@ -27,6 +27,7 @@ type Index struct {
 
 	services sorted.Map[string, serviceAddress] // service, network
 	replicas sorted.Map[string, struct{}]       // service, name of a member
+	claims   sorted.Map[string, Claim]          // domain, name of a member
 
 	networks        sorted.Map[uint32, *logv1.ClusterNetwork] // by the first address of their range
 	ranges, subnets runs                                      // the IPv4 addresses, and the numbers of the IPv6 subnets, of all networks
@@ -56,6 +57,7 @@ func (x *Index) Copy() Index {
 		portCount: x.portCount,
 		services:  *x.services.Copy(),
 		replicas:  *x.replicas.Copy(),
+		claims:    *x.claims.Copy(),
 		networks:  *x.networks.Copy(),
 		ranges:    runs{*x.ranges.Copy()},
 		subnets:   runs{*x.subnets.Copy()},
@@ -75,6 +77,7 @@ func (x *Index) String() string {
 		x.portCount,
 		x.services.Keys(), x.services.Values(),
 		x.replicas.Keys(),
+		x.claims.Keys(), x.claims.Values(),
 		x.bound.Keys(), x.bound.Values(),
 		x.nodes.Keys(),
 		x.networks.Keys(),
@@ -104,6 +107,7 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 	}
 	if specChanged || publishingChanged {
 		x.updatePorts(old, now)
+		x.updateClaims(old, now)
 	}
 }
 

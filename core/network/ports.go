@@ -1,6 +1,7 @@
 package network
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"net/netip"
@@ -282,7 +283,7 @@ func (r PortRules) checkNetwork(field, network string) *logv1.Error {
 // checkAvailable refuses a port that another VM, a node or a network uses.
 func (x *Index) checkAvailable(field string, port *blixardv1.PortForward, vm *logv1.VM, rules PortRules) *logv1.Error {
 	if other, taken := x.findOverlap(port, vm); taken && !vm.Deallocated {
-		return errPublished(field, port, other)
+		return cmp.Or(errPortOfIngress(field, port, vm, other), errPublished(field, port, other))
 	}
 	if err := x.checkNodes(field, port, rules); err != nil {
 		return err

@@ -135,6 +135,7 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 		Service:       vm.Spec.GetService(),
 		Replica:       replicaStateOf(vm),
 		PortsReleased: releasesPorts,
+		Domains:       domainRows(vm.Spec),
 	}
 }
 

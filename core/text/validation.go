@@ -155,6 +155,7 @@ var (
 	VolumeMountPoint = define("VolumeMountPoint",
 		"only VMs with a container image mount their volumes by themselves",
 		"remove the mount point, and mount the disk in the guest")
+	VolumeSync        = define("VolumeSync", "sync is an option of a mount, and the volume has no mount point", "remove sync, or add a mount point")
 	VolumeNoCopy      = define("VolumeNoCopy", "only a volume with a mount point gets the files of an image", "remove no_copy, or add a mount point")
 	VolumeSizeMissing = define("VolumeSizeMissing", "a new disk needs a size", "add a size, or use the absolute path of an existing file")
 	VolumesNeedImage  = define("VolumesNeedImage", "only VMs with image or boot can have volumes", "remove them")

@@ -358,6 +358,9 @@ func checkGuestMounts(s *blixardv1.VMSpec) *logv1.Error {
 		if volume.GetNoCopy() && volume.GetMountPoint() == "" {
 			return text.Invalid(at+".no_copy", text.VolumeNoCopy)
 		}
+		if volume.GetSync() && volume.GetMountPoint() == "" {
+			return text.Invalid(at+".sync", text.VolumeSync)
+		}
 		if err := checkPoint(at, volume.GetMountPoint()); err != nil {
 			return err
 		}

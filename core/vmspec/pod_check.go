@@ -279,6 +279,7 @@ func checkNoMemberFields(pod *blixardv1.VMSpec) *logv1.Error {
 		{"boot.program", pod.GetBoot().GetProgram() != nil},
 		{"health", pod.Health != nil},
 		{"service", pod.Service != ""},
+		{"domains", len(pod.Domains) > 0},
 		{"restart_policy", pod.RestartPolicy > blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS},
 		{"max_restarts", pod.MaxRestarts != 0},
 	}

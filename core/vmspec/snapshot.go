@@ -54,11 +54,12 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 	return SameGuest(guest(spec), guest(saved))
 }
 
-// SameEndpoints reports whether two specs have the same interfaces and the same service. The two belong together,
+// SameEndpoints reports whether two specs have the same interfaces, domains and service. These belong together,
 // because only replicas of one service may publish the same port.
 func SameEndpoints(a, b *blixardv1.VMSpec) bool {
 	return slices.EqualFunc(bootspec.Members(a), bootspec.Members(b), func(one, other bootspec.Member) bool {
-		return one.Spec.Service == other.Spec.Service && slices.EqualFunc(one.Spec.Interfaces, other.Spec.Interfaces, logv1.Equal)
+		sameNames := one.Spec.Service == other.Spec.Service && slices.Equal(one.Spec.Domains, other.Spec.Domains)
+		return sameNames && slices.EqualFunc(one.Spec.Interfaces, other.Spec.Interfaces, logv1.Equal)
 	})
 }
 

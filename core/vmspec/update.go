@@ -27,24 +27,28 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 	return logv1.Equal(built(a), built(b))
 }
 
-// SameGuest reports whether two specs differ at most in published ports, aliases and the fields of [SameGeneration],
+// SameGuest reports whether two specs differ at most in published ports, domains, aliases and the fields of [SameGeneration],
 // which change without a restart.
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
-		EditMembers(s, func(member bootspec.Member) { clearPortsAndAliases(member.Spec.NetworkInterfaces()) })
+		EditMembers(s, func(member bootspec.Member) {
+			clearPortsAndAliases(member.Spec.NetworkInterfaces())
+			member.Spec.Domains = nil
+		})
 		return s
 	}
 	return SameGeneration(bare(a), bare(b))
 }
 
 // ChangedContainer returns the name of a container that only one of two specs has, or that differs in more than
-// its published ports, aliases, labels and annotations. Without one, the result is "".
+// its published ports, domains, aliases, labels and annotations. Without one, the result is "".
 func ChangedContainer(old, next *blixardv1.VMSpec) string {
 	bare := func(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
 		container := logv1.Clone(ContainerNamed(spec, name))
 		if container != nil {
 			clearPortsAndAliases(container.Interfaces)
+			container.Domains = nil
 			container.Labels = nil
 			container.Annotations = nil
 		}

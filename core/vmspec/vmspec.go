@@ -77,7 +77,7 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 		checkEnums, checkVCPUs, checkMemory, checkCopies, CheckInterfaces,
 		checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkSecrets,
 		checkHypervisor, checkSource, checkSlots, checkProgramDisks,
-		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService, checkDependencies)
+		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService, checkDomains, checkDependencies)
 }
 
 // runChecks returns the error of the first check that fails. Each check may rely on the earlier ones.

@@ -45,7 +45,7 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
-	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "fences", "floating", "grace",
+	"damage", "delays", "devices", "domains", "drains", "drills", "durability", "effects", "events", "fences", "floating", "grace",
 	"histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
 	"migrations", "orders", "placed", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
 	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
@@ -95,7 +95,7 @@ func (w *env) checkersInOrder() []checker {
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
-		&promptChecker{}, &servicesChecker{}, &turnsChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
+		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &turnsChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
 	}
 }
 

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/lan"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -64,14 +66,14 @@ func isReadyHolder(n *logv1.Node) bool {
 // canHoldWithReplica reports whether a node, which may be nil or drained, can hold an address, and has a healthy replica of
 // the service that the address follows.
 func canHoldWithReplica(latest *newest.State, n *logv1.Node, floating *logv1.FloatingAddress) bool {
-	if floating.Service == "" || !fit.Responds(n) || n.Lost {
+	if !fit.Responds(n) || n.Lost {
 		return false
 	}
 	if n.Host.Shutdown != nil || n.Host.Network.GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT {
 		return false
 	}
 	return slices.ContainsFunc(allMembers(latest), func(vm *logv1.VM) bool {
-		return vm.Spec.Service == floating.Service && servesOn(vm, n.Id)
+		return vm.Spec.Service == cmp.Or(floating.Service, bootspec.IngressService) && servesOn(vm, n.Id)
 	})
 }
 

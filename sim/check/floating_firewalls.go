@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/network"
@@ -8,6 +9,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const addressIsAdmitted = "a floating address prefers hosts that admit its ports"
@@ -35,13 +37,13 @@ func blockedPorts(latest *newest.State, floating *logv1.FloatingAddress, n *logv
 			list = append(list, verdict.Ports)
 		}
 	}
-	if len(list) == 0 || floating.Service == "" {
+	if len(list) == 0 {
 		return list
 	}
 
 	var followed []*blixardv1.PortForward
 	for _, vm := range allMembers(latest) {
-		if vm.Spec.Service == floating.Service {
+		if vm.Spec.Service == cmp.Or(floating.Service, bootspec.IngressService) {
 			followed = append(followed, network.PublicPorts(vm)...)
 		}
 	}

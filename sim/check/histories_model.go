@@ -238,7 +238,9 @@ func (s modelVM) stepRefused(op *client.Operation) (bool, modelVM) {
 	case logv1.ErrorCode_ERROR_CODE_INVALID:
 		return s.mayBeInvalid(op), s
 	case logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:
-		if createsWithVolumes(op) { // another VM uses one of the volumes, and the name is free
+		// Another VM has one of the volumes or domains, and the name is free. The checker refusals tests that.
+		isDomainTaken := op.Verb == client.Create && op.Error.Reason == text.DomainIsClaimed.Name
+		if createsWithVolumes(op) || isDomainTaken {
 			return s.mayBeGone(), modelVM{}
 		}
 		return s.mayFailPrecondition(op), s

@@ -405,7 +405,7 @@ func leadsTo(machine *world.Machine, attempt attemptInGuest) bool {
 
 	for _, nic := range nets {
 		prefix, _ := netip.ParsePrefix(nic.Address) // an interface may have no address
-		if machine.Table.ReplicaAt(prefix.Addr()).Chosen {
+		if machine.Table.ReplicaAt(prefix.Addr()).Chosen || isChosenUpstream(machine.Table, prefix.Addr()) {
 			return true
 		}
 	}

@@ -128,6 +128,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"sysctls":                                        {"vm.swappiness=1"},
 	"blixard.v1.ContainerImage.volumes":              {"/mnt/a", "/cache"},
 	"blixard.v1.SecretMount.mode":                    {"0400"},
+	"domains":                                        {"wanted.example.org", "shop.example.org:80"},
 	"service":                                        {"shop/web", "db"},
 	"blixard.v1.VMSpec.backup":                       BackupPolicies,
 	"blixard.log.v1.VolumeSpec.backup":               BackupPolicies,

@@ -264,6 +264,7 @@ func (d fieldDrawer) drawMounts(spec *blixardv1.VMSpec, image *blixardv1.Contain
 	for i, volume := range spec.Volumes {
 		volume.MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
 		volume.NoCopy = volume.MountPoint != "" && d.IntN(2) == 0
+		volume.Sync = volume.NoCopy
 		if volume.MountPoint != "" {
 			volume.Subpath = chance.Pick(d.Rand, "", "sub")
 		}

@@ -139,6 +139,7 @@ func (c *client) drawMember(name string) *blixardv1.Container {
 		container.Health = nil
 	case "web-1", "web-2": // with the replicas of the other pods
 		container.Service = "pods/web"
+		container.Domains = []string{"pods.example.org"}
 		container.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 18_000, GuestPort: 80}}}}
 	}
 

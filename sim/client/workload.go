@@ -62,6 +62,8 @@ type Workload struct {
 	Shares float64
 	// Reservations is the probability that a VM reserves only a part of its memory.
 	Reservations float64
+	// Domains is the probability that a VM on the default network has a domain, or is the ingress.
+	Domains float64
 	// NixShares lets the NixOS VMs read a directory of their host.
 	NixShares bool
 	// Templates is the probability that an eligible VM uses templates.

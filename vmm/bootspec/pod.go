@@ -117,6 +117,7 @@ func SpecOf(pod *blixardv1.VMSpec, container *blixardv1.Container) *blixardv1.VM
 	spec.StopGrace = container.GetStopGrace()
 	spec.Health = container.GetHealth()
 	spec.Service = container.GetService()
+	spec.Domains = container.GetDomains()
 
 	if container.GetProgram() == nil {
 		spec.Source = &blixardv1.VMSpec_Image{Image: container.GetImage()}
@@ -155,6 +156,7 @@ func WithSpec(container *blixardv1.Container, spec *blixardv1.VMSpec) *blixardv1
 	next.StopGrace = spec.StopGrace
 	next.Health = spec.Health
 	next.Service = spec.Service
+	next.Domains = spec.Domains
 
 	next.Disks = slices.DeleteFunc(slices.Clone(spec.GetBoot().GetDisks()), ServesAllContainers)
 	if program := spec.GetBoot().GetProgram(); program != nil {

@@ -135,6 +135,7 @@ func addVolumes(c *container.Container, own, ofVM []*blixardv1.VolumeMount) {
 			Path:     volume.MountPoint,
 			ReadOnly: volume.ReadOnly,
 			NoCopy:   volume.NoCopy,
+			Sync:     volume.Sync,
 		})
 	}
 }

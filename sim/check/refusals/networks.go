@@ -143,6 +143,7 @@ func (p *prediction) interfaces(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule)
 		}
 	}
 	for _, member := range bootspec.Members(spec) {
+		p.domains(vm, member.Spec, rule)
 		for _, wanted := range portsIn(member.Spec) {
 			p.port(vm, member.Spec, wanted)
 		}

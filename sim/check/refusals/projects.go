@@ -12,6 +12,7 @@ import (
 // projectOp has the refusals about projects. The checker "access" judges what is closed to whom.
 func (p *prediction) projectOp(op any) {
 	p.may(text.ProjectIsClosed, p.isRestricted())
+	p.domainRights(op)
 	joins := func(present, wanted string) { p.must(text.ProjectIsFixed, present != "" && differs(wanted, present)) }
 
 	switch op := op.(type) {

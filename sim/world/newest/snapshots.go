@@ -42,6 +42,7 @@ func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 // clearLiveFields clears the fields of a member that may differ from those of a snapshot.
 func clearLiveFields(guest *blixardv1.VMSpec) {
 	guest.Service = ""
+	guest.Domains = nil
 	guest.CpuShares = 0
 	guest.RestartPolicy = 0
 	guest.MaxRestarts = 0

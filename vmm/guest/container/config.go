@@ -165,6 +165,8 @@ type Mount struct {
 	Subpath string `json:"subpath,omitempty"`
 	// NoCopy leaves an empty volume empty.
 	NoCopy bool `json:"no_copy,omitempty"`
+	// Sync makes each write to the volume durable before it returns.
+	Sync bool `json:"sync,omitempty"`
 	// Content mounts only the file or directory abi.ContentName. The disk then has EROFS.
 	Content bool `json:"content,omitempty"`
 }

@@ -53,6 +53,9 @@ func mountVolume(device, dir string, uses []use) error {
 		return unix.Mount("", dir, "", unix.MS_REMOUNT|unix.MS_RDONLY, "")
 	}
 	setReservedBlocks(device, reservedBlocks)
+	if slices.ContainsFunc(uses, func(u use) bool { return u.Sync }) {
+		return unix.Mount("", dir, "", unix.MS_REMOUNT|unix.MS_SYNCHRONOUS, "")
+	}
 	return nil
 }
 

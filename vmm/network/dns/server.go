@@ -85,15 +85,16 @@ func (s *Server) handler(ctx context.Context, transport string) dns.HandlerFunc 
 
 // answer returns the reply to a request, or nil for none. Only guests get replies.
 func (s *Server) answer(ctx context.Context, transport string, from netip.Addr, request *dns.Msg) (reply *dns.Msg) {
-	isGuest := false
+	getsReply := false
 	s.view(func(t *netplan.Table) {
-		var client netplan.Member
-		client, isGuest = t.MemberAt(from)
-		if isGuest {
-			reply = zone{table: t, client: client.VM}.answer(request)
+		client, isGuest := t.MemberAt(from)
+		z := zone{table: t, client: client.VM}
+		getsReply = isGuest && !z.mustWait(request)
+		if getsReply {
+			reply = z.answer(request)
 		}
 	})
-	if !isGuest {
+	if !getsReply {
 		return nil
 	}
 

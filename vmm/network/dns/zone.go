@@ -57,6 +57,10 @@ func (z zone) answer(request *dns.Msg) *dns.Msg {
 // lookUp returns all records of a name, with the spelling of the question as their owner. The domains above the
 // names of VMs exist without records (RFC 8020).
 func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
+	if found := z.ingressRecords(owner); len(found) > 0 {
+		return found, true
+	}
+
 	member, isAddress := z.table.MemberAt(parseReverseName(name))
 	if isAddress && z.isOn(member.Interface.Network) {
 		fullName := dns.Fqdn(member.VM.Name + "." + boot.SearchDomain(member.Interface.Network))

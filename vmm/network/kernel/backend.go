@@ -293,6 +293,10 @@ func (b *Backend) changedContents(s router.State, all bool) (changed contents, c
 		b.staleFlows = true
 	}
 
+	if all || plan.Ingresses.Changed() || plan.Upstreams.Changed() {
+		maps.Copy(changed, ingressContents(plan))
+	}
+
 	guestsChanged := tapsChanged || plan.Guests.Changed()
 	portsChanged := plan.Forwards.Changed() || plan.Released.Changed()
 	if all || guestsChanged || portsChanged {

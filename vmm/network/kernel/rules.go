@@ -98,6 +98,11 @@ func (p policy) sourceChains() []*chain {
 // limitChains keep one guest from filling conntrack's table. The host would then drop all new connections, also its own.
 func (p policy) limitChains() []*chain {
 	c := baseChain("limits", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityDNAT-late)
+
+	// Any visitor can cause a query of the ingress, which must not use up its connections. The source ports limit these flows.
+	for _, n := range p.networks {
+		c.add(fromInside, ingresses.has(ip.saddr), from(n.Prefix), to(only(n.Gateway)), toPort(netplan.UDP, dnsPort), accept)
+	}
 	for _, f := range families {
 		c.add(fromInside, isNew, hosts[f].has(f.saddr), accept) // the clients of a published port
 		c.add(fromInside, isNew, connections[f].countsOver(p.maxConnections), drop)
@@ -238,6 +243,7 @@ func (p policy) forwardInsideChain() *chain {
 		c.add(from(n.Prefix), to(n.Prefix), accept)
 		c.add(from(n.Prefix6), to(n.Prefix6), accept)
 	}
+	addIngressRules(c)
 	c.add(drop)
 	return c
 }

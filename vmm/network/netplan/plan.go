@@ -34,6 +34,9 @@ type Plan struct {
 	Services Set[Service]
 	Replicas Set[Replica]
 	Choices  Set[Choice]
+	// Ingresses may connect to Upstreams, the TCP ports of the domains, whatever their networks are.
+	Ingresses Set[netip.Addr]
+	Upstreams Set[netip.AddrPort]
 	// Nodes are the addresses of all nodes, and those of Floating.
 	Nodes Set[netip.Addr]
 	// Floating are the floating addresses that no other machine has.
@@ -61,6 +64,8 @@ func (p *Plan) Settle() {
 	p.Services.settle()
 	p.Replicas.settle()
 	p.Choices.settle()
+	p.Ingresses.settle()
+	p.Upstreams.settle()
 	p.Nodes.settle()
 	p.Floating.settle()
 	p.Advertised.settle()
@@ -249,6 +254,7 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 	for _, container := range row.Containers {
 		t.planEndpoint(container, d)
 	}
+	t.planDomains(row, d)
 
 	isRouted := func(iface *logv1.EndpointInterface) bool { return iface.Address6 != "" }
 	for i, iface := range row.Interfaces {

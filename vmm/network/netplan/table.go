@@ -25,6 +25,7 @@ type Table struct {
 	resolved  map[string][]netip.Addr // by the DNS name of a node
 	byAddress index[netip.Addr]
 	byName    index[name]
+	byDomain  index[string]
 	services  services
 }
 
@@ -35,6 +36,7 @@ func NewTable(self uint64) *Table {
 		resolved:  map[string][]netip.Addr{},
 		byAddress: index[netip.Addr]{},
 		byName:    index[name]{},
+		byDomain:  index[string]{},
 		services:  newServices(),
 	}
 	t.networks = newRows((*logv1.ClusterNetwork).GetName, t.planNetwork)

@@ -152,6 +152,18 @@ func (c *Client) HasVMAt(address netip.Addr) bool {
 	return member.Interface.GetAddress6() != "" // an interface on a bridge has no IPv6 address
 }
 
+// IngressAddress returns the address of the VM with a uid, and reports whether that VM is the ingress.
+func (c *Client) IngressAddress(uid string) (netip.Addr, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for address := range c.state.Table.Plan.Ingresses.All() {
+		if member, _ := c.state.Table.MemberAt(address); member.VM.GetUid() == uid {
+			return address, true
+		}
+	}
+	return netip.Addr{}, false
+}
+
 // Leave makes the router remove everything that it has set up, and end. The client starts no other router.
 func (c *Client) Leave() error {
 	c.fileMu.Lock()

@@ -115,7 +115,10 @@ func (b *Backend) routePacket(view *localView, sender, source *attachedGuest, p 
 		b.deliver(view, p)
 		return
 	}
-	if network != "" { // the VMs of other networks are closed to the guest
+	if network != "" { // the VMs of other networks are closed to the guest, except for the ingress
+		if b.isProxied(p) {
+			b.deliver(view, p)
+		}
 		return
 	}
 
@@ -162,7 +165,7 @@ func (b *Backend) routeFromTunnel(data []byte) {
 		return
 	}
 	toPublishedPort := view.peers[p.from] && guest.publishes(p, destinationPort)
-	if toPublishedPort || b.networkOf(p.from) == guest.Network {
+	if toPublishedPort || b.networkOf(p.from) == guest.Network || b.isProxied(p) {
 		b.deliver(view, p)
 	}
 }

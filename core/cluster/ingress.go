@@ -1,0 +1,30 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/network"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// Ingress returns the VM that serves the domains as Shown does, or nil.
+func (s *State) Ingress() *logv1.VM {
+	for _, replica := range s.replicasOf(bootspec.IngressService, "") {
+		if !replica.Deleting {
+			return replica
+		}
+	}
+	return nil
+}
+
+// Claims is network.Index.Claims.
+func (s *State) Claims(domains ...string) []network.Claim { return s.addresses.Claims(domains...) }
+
+// IngressAddresses returns the floating addresses that follow the ingress.
+func (s *State) IngressAddresses() (list []string) {
+	for _, floating := range s.FloatingAddresses() {
+		if floating.Verified && network.FollowedService(floating) == bootspec.IngressService {
+			list = append(list, floating.Address)
+		}
+	}
+	return list
+}

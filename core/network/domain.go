@@ -1,0 +1,139 @@
+package network
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// A domain has no record. It belongs to the service, or else to the VM, whose newest spec has it. Unlike a port, it stays
+// with a stopped VM, because its visitors must not reach another program.
+
+// Claim is a domain of a VM, or of a container of a pod.
+type Claim struct {
+	Domain bootspec.Domain
+	// Member is VM or VM/CONTAINER. Service may be empty.
+	Member, Service string
+}
+
+// Owner returns the service, or else the member.
+func (c Claim) Owner() string { return cmp.Or(c.Service, c.Member) }
+
+// key returns the key in Index.claims.
+func (c Claim) key() string { return c.Domain.Name + " " + c.Member }
+
+func (c Claim) conflictsWith(other Claim) bool {
+	sameService := c.Service != "" && c.Service == other.Service
+	return c.Domain.Name == other.Domain.Name && !sameService
+}
+
+// Claims returns the claims of some domains in their order, or without arguments those of all domains, sorted.
+func (x *Index) Claims(domains ...string) (list []Claim) {
+	if len(domains) == 0 {
+		return x.claims.Values()
+	}
+	for _, domain := range domains {
+		x.claims.Ascend(domain+" ", func(_ string, claim Claim) bool {
+			if claim.Domain.Name == domain {
+				list = append(list, claim)
+			}
+			return claim.Domain.Name == domain
+		})
+	}
+	return list
+}
+
+// claimants returns the members of a VM, which may be nil, if any of them has a domain.
+func claimants(vm *logv1.VM) []*logv1.VM {
+	if vm.GetDeleting() || len(vmspec.DomainNames(vm.GetSpec())) == 0 {
+		return nil
+	}
+	return record.Members(vm)
+}
+
+func claimsOf(members ...*logv1.VM) (list []Claim) {
+	for _, member := range members {
+		for _, domain := range bootspec.Domains(member.Spec) {
+			list = append(list, Claim{Domain: domain, Member: member.Name, Service: member.Spec.Service})
+		}
+	}
+	return list
+}
+
+func (x *Index) updateClaims(old, now *logv1.VM) {
+	for _, claim := range claimsOf(claimants(old)...) {
+		x.claims.Delete(claim.key())
+	}
+	for _, claim := range claimsOf(claimants(now)...) {
+		x.claims.Set(claim.key(), claim)
+	}
+}
+
+// CheckDomains returns an error if a VM with its attachments can't have the domains of its spec.
+func (x *Index) CheckDomains(vm *logv1.VM) *logv1.Error {
+	others := map[string]Claim{} // of the earlier containers of a pod
+	for _, member := range claimants(vm) {
+		_, container := bootspec.SplitName(member.Name)
+		current := head(member.Attachments, len(member.Spec.NetworkInterfaces()))
+
+		for i, claim := range claimsOf(member) {
+			field := vmspec.MemberField(vm.Spec, container, vmspec.DomainField(i))
+			if !slices.ContainsFunc(current, IsRouted) {
+				return text.FailedPrecondition(field, text.DomainNeedsNetwork, member.Name)
+			}
+
+			name := claim.Domain.Name
+			other := cmp.Or(others[name], x.claimOfOtherVM(name, vm.Name))
+			if claim.conflictsWith(other) {
+				return text.FailedPrecondition(field, text.DomainIsClaimed, name, other.Owner())
+			}
+			others[name] = claim
+		}
+	}
+	return nil
+}
+
+// claimOfOtherVM returns any claim of a domain except those of one VM, or the zero value.
+func (x *Index) claimOfOtherVM(domain, vm string) Claim {
+	for _, claim := range x.Claims(domain) {
+		if claimant, _ := bootspec.SplitName(claim.Member); claimant != vm {
+			return claim
+		}
+	}
+	return Claim{}
+}
+
+// domainRows returns Endpoint.domains.
+func domainRows(spec *blixardv1.VMSpec) (rows []string) {
+	for _, domain := range bootspec.Domains(spec) {
+		rows = append(rows, domain.String())
+	}
+	return rows
+}
+
+// errPortOfIngress explains a conflict about a port of vm if the ingress is one of the two sides, and otherwise returns nil.
+func errPortOfIngress(field string, port *blixardv1.PortForward, vm *logv1.VM, other publication) *logv1.Error {
+	switch bootspec.IngressService {
+	case other.service:
+		httpPort := port.GuestPort
+		if httpPort == bootspec.HTTPSPort {
+			httpPort = bootspec.HTTPPort
+		}
+		return text.FailedPrecondition(field, text.PortOfIngress, other.ports.HostPort, httpPort)
+	case vm.Spec.Service:
+		publisher, _ := bootspec.SplitName(other.vm)
+		return text.FailedPrecondition(field, text.PortBlocksIngress, port.HostPort, publisher)
+	}
+	return nil
+}
+
+// FollowedService returns the service that an address follows. The default is the ingress, which need not exist.
+func FollowedService(floating *logv1.FloatingAddress) string {
+	return cmp.Or(floating.Service, bootspec.IngressService)
+}

@@ -1,0 +1,26 @@
+package text
+
+// The refusals about domains and the ingress.
+var (
+	DomainInvalid = define("DomainInvalid",
+		"%[1]q is not a domain",
+		"write NAME or NAME:PORT, such as shop.example.org:8000, without https:// or a path; write other letters than a to z in Punycode")
+	DomainRepeated  = define("DomainRepeated", "the domain %[1]s is listed twice", "remove one of them")
+	DomainNeedsPort = define("DomainNeedsPort",
+		"the domain %[1]s has no port, and the VM has several: %[2]s",
+		"write %[1]s:PORT, with the port at which the program serves plain HTTP")
+	DomainNeedsAdmin = define("DomainNeedsAdmin", "only admins may give a VM the domain %[1]q", "leave it out, or ask an admin")
+	DomainIsClaimed  = define("DomainIsClaimed",
+		"the domain %[1]s already belongs to %[2]s",
+		"use another name, or first remove the domain there; 'blixard ingress status' lists all domains")
+	DomainNeedsNetwork = define("DomainNeedsNetwork",
+		"the ingress can't reach %[1]s, which has no interface of its own on a network without a bridge",
+		"add such a network; if a container uses the network of another one, give the domain to that one")
+	PortOfIngress = define("PortOfIngress",
+		"port %[1]s belongs to the ingress, which serves HTTP and HTTPS for all projects",
+		"remove the ports 80 and 443, and any proxy that only adds HTTPS; "+
+			"give the web service 'x-blixard: {domains: [www.example.org:%[2]s]}' with its name and its HTTP port, or use 'blixard run --domain NAME IMAGE'")
+	PortBlocksIngress = define("PortBlocksIngress",
+		"the ingress needs port %[1]s, which the VM %[2]s has published",
+		"replace that port with a domain, as in 'x-blixard: {domains: [www.example.org]}', or stop that VM: 'blixard stop %[2]s'")
+)

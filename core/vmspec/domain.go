@@ -1,0 +1,79 @@
+package vmspec
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+const (
+	maxDomains = 64
+	// maxDomainName leaves room for the suffix with which the ingress looks the name up.
+	maxDomainName = 200
+)
+
+// domainName matches two or more labels of RFC 1123. The last one begins with a letter, so an IP address is no match.
+var domainName = regexp.MustCompile(`^(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+// DomainField returns the path of a domain in a spec.
+func DomainField(index int) string { return fmt.Sprintf("spec.domains[%d]", index) }
+
+func checkDomains(s *blixardv1.VMSpec) *logv1.Error {
+	if n := len(s.Domains); n > maxDomains {
+		return text.Invalid("spec.domains", text.TooMany, n, maxDomains)
+	}
+
+	seen := map[string]bool{}
+	for i, written := range s.Domains {
+		domain, hasValidPort := bootspec.ParseDomain(written)
+		if !hasValidPort || len(domain.Name) > maxDomainName || !domainName.MatchString(domain.Name) {
+			return text.Invalid(DomainField(i), text.DomainInvalid, written)
+		}
+		if seen[domain.Name] {
+			return text.Invalid(DomainField(i), text.DomainRepeated, domain.Name)
+		}
+		seen[domain.Name] = true
+	}
+
+	_, err := ResolveDomains(s, nil)
+	return err
+}
+
+// ResolveDomains returns the valid domains of a spec, each with its port. exposed are the ports of its image.
+// It returns an error if a domain has no port, and the VM has several.
+func ResolveDomains(spec *blixardv1.VMSpec, exposed []string) (resolved []string, _ *logv1.Error) {
+	for i, written := range spec.Domains {
+		domain, _ := bootspec.ParseDomain(written)
+		if domain.Port == 0 {
+			ports := bootspec.DomainPorts(spec, exposed)
+			if len(ports) > 1 {
+				list := strings.ReplaceAll(strings.Trim(fmt.Sprint(ports), "[]"), " ", ", ")
+				return nil, text.Invalid(DomainField(i), text.DomainNeedsPort, domain.Name, list)
+			}
+			domain.Port = ports[0]
+		}
+		resolved = append(resolved, domain.String())
+	}
+	return resolved, nil
+}
+
+// DomainNames returns the names of the domains of a VM and of its containers. The spec may be nil.
+func DomainNames(spec *blixardv1.VMSpec) (names []string) {
+	add := func(domains []string) {
+		for _, written := range domains {
+			domain, _ := bootspec.ParseDomain(written)
+			names = append(names, domain.Name)
+		}
+	}
+
+	add(spec.GetDomains())
+	for _, container := range bootspec.Containers(spec) {
+		add(container.GetDomains())
+	}
+	return names
+}

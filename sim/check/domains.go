@@ -1,0 +1,142 @@
+package check
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/network/netplan"
+)
+
+// The promises about domains. servicesChecker adds that a replica is withdrawn from its domains before it stops.
+const (
+	OneOwnerOfDomain  = "a domain has one owner"
+	IngressIsConfined = "the ingress reaches only the ports of domains"
+)
+
+// domainsChecker checks the claims in each state, and each table of a host that is as new as the state.
+type domainsChecker struct {
+	*env
+	// names has each domain that a VM has ever had.
+	names []string
+}
+
+func (ck *domainsChecker) subscribe(w *env) {
+	ck.env = w
+	w.onEntry(func(_ *env, latest *newest.State) {
+		for _, change := range latest.ChangedVMs {
+			if change.New != nil && change.New == latest.VMs[change.Name] && change.New.Spec != change.Old.GetSpec() {
+				ck.checkClaims(change.New)
+			}
+		}
+	})
+	on(w, func(e world.TableApplied) {
+		isCurrent := e.Machine.Generation == w.Generation && e.Machine.Table.Revision() == w.Newest.Index
+		if isCurrent && len(ck.names) > 0 {
+			ck.checkTable(e.Machine)
+		}
+	})
+}
+
+func (ck *domainsChecker) checkClaims(vm *logv1.VM) {
+	for _, member := range record.Members(vm) {
+		for _, domain := range bootspec.Domains(member.Spec) {
+			if !slices.Contains(ck.names, domain.Name) {
+				ck.names = append(ck.names, domain.Name)
+			}
+			for _, other := range allMembers(&ck.Newest) {
+				if other.Name != member.Name && !member.Deleting && fit.BlocksDomain(other, member.Spec, domain.Name) {
+					ck.FailRun(OneOwnerOfDomain, "index %d: %s and %s both have %s", ck.Newest.Index, member.Name, other.Name, domain.Name)
+				}
+			}
+		}
+	}
+}
+
+func (ck *domainsChecker) checkTable(machine *world.Machine) {
+	ck.checks["domains"]++
+	want := entries{}
+	for _, member := range allMembers(&ck.Newest) {
+		if member.Spec.Service == bootspec.IngressService && firstRouted(member).IsValid() {
+			want.add("from", firstRouted(member))
+		}
+		for _, domain := range bootspec.Domains(member.Spec) {
+			want.add("to", netip.AddrPortFrom(firstRouted(member), domain.Port))
+		}
+	}
+
+	got := entries{}
+	for address := range machine.Table.Plan.Ingresses.All() { // any order: fills a set
+		got.add("from", address)
+	}
+	for upstream := range machine.Table.Plan.Upstreams.All() { // any order: fills a set
+		got.add("to", upstream)
+	}
+	if !maps.Equal(got, want) {
+		ck.FailRun(IngressIsConfined, "index %d: %s allows %v, want %v", ck.Newest.Index, machine.Name, got, want)
+	}
+
+	for _, name := range ck.names {
+		if why := ck.siteMismatch(name, machine.Table.SiteOf(name)); why != "" {
+			ck.FailRun(OnlyHealthyReplicas, "index %d: on %s, %s %s", ck.Newest.Index, machine.Name, name, why)
+		}
+	}
+}
+
+// siteMismatch returns what is wrong with the site of a domain, or "".
+func (ck *domainsChecker) siteMismatch(name string, site netplan.Site) string {
+	var owners, reportedHealthy []netip.AddrPort
+	hasHealthy := false
+	for _, member := range allMembers(&ck.Newest) {
+		for _, domain := range bootspec.Domains(member.Spec) {
+			if domain.Name != name || !member.Run {
+				continue
+			}
+
+			upstream := netip.AddrPortFrom(firstRouted(member), domain.Port)
+			owners = append(owners, upstream)
+			if member.Status.GetReplica() == serving {
+				reportedHealthy = append(reportedHealthy, upstream)
+				runs := member.Status.Phase == logv1.Phase_PHASE_RUNNING && !member.Placement.GetHeld() && !record.HasFinished(member)
+				hasHealthy = hasHealthy || (runs && isHealthy(&ck.Newest, member))
+			}
+		}
+	}
+
+	allowed := owners
+	if hasHealthy {
+		allowed = reportedHealthy
+	}
+	hasOther := slices.ContainsFunc(site.Upstreams, func(u netip.AddrPort) bool { return !slices.Contains(allowed, u) })
+	leadsNowhere := site.Waits || len(site.Upstreams) == 0
+	if hasOther || (hasHealthy && leadsNowhere) {
+		return fmt.Sprintf("leads to %+v, want some of %v", site, allowed)
+	}
+	return ""
+}
+
+// firstRouted returns the address at which the ingress reaches a member, or the zero value.
+func firstRouted(member *logv1.VM) netip.Addr {
+	if i := slices.IndexFunc(member.Attachments, fit.IsRouted); i >= 0 {
+		return netip.MustParseAddr(member.Attachments[i].Address)
+	}
+	return netip.Addr{}
+}
+
+// isChosenUpstream reports whether an ingress with a table would send new requests to the replica with an address.
+func isChosenUpstream(table *netplan.Table, address netip.Addr) bool {
+	member, _ := table.MemberAt(address)
+	return member.VM.GetService() != "" && slices.ContainsFunc(member.VM.Domains, func(domain string) bool {
+		name, _, _ := strings.Cut(domain, ":")
+		site := table.SiteOf(name)
+		return !site.Waits && slices.ContainsFunc(site.Upstreams, func(u netip.AddrPort) bool { return u.Addr() == address })
+	})
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
+	"github.com/blixard/blixard/rpc/ingress"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -70,6 +71,8 @@ type Server struct {
 	Recovery *recovery.Worker
 	// Notifier sends alerts to the webhook. The daemon runs it on a server.
 	Notifier alert.Notifier
+	// Ingress watches the certificates of the domains. The daemon runs it on a server.
+	Ingress *ingress.Monitor
 
 	visits *gate.Visits
 	// stop ends the streams.
@@ -97,7 +100,8 @@ func NewServer(cfg Config) *Server {
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
 	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
-	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Log: cfg.Log}
+	s.Ingress = &ingress.Monitor{Store: store, Hosts: s.Hosts}
+	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 
 	s.Server = &http.Server{

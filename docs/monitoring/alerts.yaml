@@ -165,6 +165,20 @@ groups:
         annotations:
           summary: "{{ $labels.type }}: {{ $labels.subject }}"
           description: "'blixard backup status' shows the cause, the next step, and the age of the last good backup."
+      - alert: BlixardDomainCertificateMissing
+        expr: max by (domain) (blixard_domain_certificate_problem) unless max by (domain) (blixard_domain_certificate_expiry_timestamp_seconds)
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.domain }} has no certificate"
+          description: "'blixard ingress status' shows the cause, and the next step."
+      - alert: BlixardDomainCertificateExpiring
+        expr: (max by (domain) (blixard_domain_certificate_expiry_timestamp_seconds) - time()) / 86400 and max by (domain) (blixard_domain_certificate_problem)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.domain }} has {{ $value | humanize }} days left"
+          description: "'blixard ingress status' shows why it was not renewed."
       - alert: BlixardCriticalNodes
         # A cluster with one host can't survive its loss.
         expr: max by (effect) (blixard_critical_nodes) > 0 and on () max(sum by (instance) (blixard_nodes)) > 1

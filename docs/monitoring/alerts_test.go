@@ -97,6 +97,13 @@ func TestAlertsFire(t *testing.T) {
 		{"a backup fails", func(w scraped) {
 			w.setOnAllNodes(`blixard_backup_problem{subject="vm/db",type="BackupFailed"}`, "1x120")
 		}, []string{"BlixardBackupProblem"}},
+		{"an order fails", func(w scraped) {
+			w.setOnAllNodes(`blixard_domain_certificate_problem{domain="shop.org",reason="PortClosed"}`, "1x120")
+		}, []string{"BlixardDomainCertificateMissing"}},
+		{"a renewal fails", func(w scraped) {
+			w.setOnAllNodes(`blixard_domain_certificate_problem{domain="shop.org",reason="Expiring"}`, "1x120")
+			w.setOnAllNodes(`blixard_domain_certificate_expiry_timestamp_seconds{domain="shop.org"}`, "900000x120")
+		}, []string{"BlixardDomainCertificateExpiring"}},
 	} {
 		w := scraped{}
 		for series, values := range map[string]string{

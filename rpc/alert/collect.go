@@ -2,6 +2,7 @@ package alert
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -22,6 +23,9 @@ const (
 	copyMissing = "CopyMissing"
 	copyDiffers = "CopyDiffers"
 	vmDown      = "VMDown"
+
+	certificateMissing  = "CertificateMissing"
+	certificateExpiring = "CertificateExpiring"
 )
 
 // patience is how long a problem must last before it is sent, because restarts and failovers cause it for a while.
@@ -31,11 +35,13 @@ var patience = map[string]time.Duration{
 	hostLost:    time.Minute,
 	vmDown:      5 * time.Minute,
 	copyMissing: 15 * time.Minute, // by default, an absent copy is replaced after 10 minutes
+
+	certificateMissing: 15 * time.Minute,
 }
 
-// Collect returns all problems in a state, however new they are. It reads each node, VM and volume.
-func Collect(view *cluster.State, now time.Time) []*blixardv1.Alert {
-	return slices.Concat(ofNodes(view), ofVMs(view), ofCopies(view), OfBackups(view, now))
+// Collect returns all problems in a state and in the certificates of its domains, however new they are. It reads each node, VM and volume.
+func Collect(view *cluster.State, certificates map[string]*blixardv1.DomainStatus, now time.Time) []*blixardv1.Alert {
+	return slices.Concat(ofNodes(view), ofVMs(view), ofCopies(view), OfBackups(view, now), ofCertificates(certificates))
 }
 
 // OfBackups returns the part of Collect that is about backups.
@@ -151,6 +157,22 @@ func ofCopies(view *cluster.State) (alerts []*blixardv1.Alert) {
 				Advice:  "check the disks of both hosts, and keep one version with 'blixard volume repair " + volume.Name + " --from HOST'",
 			})
 		}
+	}
+	return alerts
+}
+
+func ofCertificates(certificates map[string]*blixardv1.DomainStatus) (alerts []*blixardv1.Alert) {
+	for _, name := range slices.Sorted(maps.Keys(certificates)) {
+		status := certificates[name]
+		if status.Reason == "" {
+			continue
+		}
+
+		alert := &blixardv1.Alert{Type: certificateMissing, Subject: "domain/" + name, Message: status.Message, Advice: status.Advice}
+		if status.ExpireTime != nil {
+			alert.Type = certificateExpiring
+		}
+		alerts = append(alerts, alert)
 	}
 	return alerts
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/ingress"
 )
 
 const (
@@ -26,6 +27,7 @@ type Notifier struct {
 	Store   backend.Store
 	Changes *gate.Submitter
 	Keys    *hostapi.Keys
+	Ingress *ingress.Monitor
 	Log     *slog.Logger
 
 	// shared tracks the alerts of the state while this server leads.
@@ -95,7 +97,7 @@ func OfServer(status core.Status) []*blixardv1.Alert {
 func (n *Notifier) checkState(ctx context.Context, view *cluster.State) error {
 	now := time.Now()
 	webhook := view.AlertWebhook()
-	news, delivered := n.shared.update(now, Collect(view, now), webhook.Delivered)
+	news, delivered := n.shared.update(now, Collect(view, n.Ingress.Certificates(), now), webhook.Delivered)
 	if news == nil {
 		return nil
 	}

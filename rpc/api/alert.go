@@ -12,16 +12,18 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/ingress"
 )
 
 type alertService struct {
 	editor
-	keys *hostapi.Keys
+	keys    *hostapi.Keys
+	domains *ingress.Monitor
 }
 
 // NewAlertService returns AlertService of the public API.
-func NewAlertService(store backend.Store, changes *gate.Submitter, keys *hostapi.Keys) blixardv1connect.AlertServiceHandler {
-	return alertService{editor{store, changes}, keys}
+func NewAlertService(store backend.Store, changes *gate.Submitter, keys *hostapi.Keys, domains *ingress.Monitor) blixardv1connect.AlertServiceHandler {
+	return alertService{editor{store, changes}, keys, domains}
 }
 
 func (s alertService) ListAlerts(ctx context.Context, _ *blixardv1.ListAlertsRequest) (*blixardv1.ListAlertsResponse, error) {
@@ -30,7 +32,7 @@ func (s alertService) ListAlerts(ctx context.Context, _ *blixardv1.ListAlertsReq
 		return nil, err
 	}
 
-	alerts := append(alert.OfServer(s.store.Status()), alert.Collect(view, time.Now())...)
+	alerts := append(alert.OfServer(s.store.Status()), alert.Collect(view, s.domains.Certificates(), time.Now())...)
 	return &blixardv1.ListAlertsResponse{Alerts: alerts, HasWebhook: view.AlertWebhook() != nil}, nil
 }
 

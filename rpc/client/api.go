@@ -22,6 +22,7 @@ type API struct {
 	Network  blixardv1connect.NetworkServiceClient
 	Address  blixardv1connect.AddressServiceClient
 	Alert    blixardv1connect.AlertServiceClient
+	Ingress  blixardv1connect.IngressServiceClient
 	Backup   blixardv1connect.BackupServiceClient
 	Restore  blixardv1connect.RestoreServiceClient
 	Secret   blixardv1connect.SecretServiceClient
@@ -47,6 +48,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Network:  blixardv1connect.NewNetworkServiceClient(h, base, opts),
 		Address:  blixardv1connect.NewAddressServiceClient(h, base, opts),
 		Alert:    blixardv1connect.NewAlertServiceClient(h, base, opts),
+		Ingress:  blixardv1connect.NewIngressServiceClient(h, base, opts),
 		Backup:   blixardv1connect.NewBackupServiceClient(h, base, opts),
 		Restore:  blixardv1connect.NewRestoreServiceClient(h, base, opts),
 		Secret:   blixardv1connect.NewSecretServiceClient(h, base, opts),

@@ -210,6 +210,7 @@ var waitsForOneServer = map[string]bool{
 	blixardv1connect.BackupServiceEnableBackupsProcedure: true,
 	blixardv1connect.BackupServiceListBackupsProcedure:   true,
 	blixardv1connect.AlertServiceSetWebhookProcedure:     true,
+	blixardv1connect.IngressServiceGetIngressProcedure:   true,
 
 	// These change the called node itself, and have no request id for a retry.
 	blixardv1connect.ClusterServiceCreateClusterProcedure: true,

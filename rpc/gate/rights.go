@@ -39,7 +39,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
-		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "CheckFirewalls",
+		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "GetIngress", "CheckFirewalls",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {

@@ -41,6 +41,7 @@ var purposes = map[string]logv1.Purpose{
 	hostv1connect.HostServiceReadArtifactProcedure:     logv1.Purpose_PURPOSE_IMAGE,
 	hostv1connect.HostServiceReadClosureProcedure:      logv1.Purpose_PURPOSE_BUILD,
 	hostv1connect.HostServiceReadLogProcedure:          logv1.Purpose_PURPOSE_LOG,
+	hostv1connect.HostServiceInspectDomainsProcedure:   logv1.Purpose_PURPOSE_LOG,
 	hostv1connect.HostServiceReadDiskProcedure:         logv1.Purpose_PURPOSE_DISK,
 	hostv1connect.HostServiceCaptureDisksProcedure:     logv1.Purpose_PURPOSE_DISK,
 	hostv1connect.HostServiceWriteDiskProcedure:        logv1.Purpose_PURPOSE_DISK,

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/composecmd"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
+	"github.com/blixard/blixard/cmd/blixard/cli/ingress"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
@@ -87,6 +88,7 @@ type rootCmd struct {
 	Doctor   doctorCmd           `cmd:"" group:"Clusters:" help:"Check whether this machine has what VMs need, and show the remedies."`
 	Cluster  clusterCmd          `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
 	Backup   backup.Cmd          `cmd:"" group:"Clusters:" help:"Back up the cluster and all volumes on a schedule, and restore them."`
+	Ingress  ingress.Cmd         `cmd:"" group:"Clusters:" help:"Serve the domains of all projects with HTTPS."`
 	Alert    cluster.AlertCmd    `cmd:"" group:"Clusters:" help:"Show the problems that need a person, and send them to a webhook."`
 	Rehearse cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
 	Debug    cluster.DebugCmd    `cmd:"" group:"Clusters:" help:"Find out where the daemon of a node spends its time and memory."`

@@ -65,7 +65,8 @@ var printed = map[string]proto.Message{
 	"volume list": &blixardv1.ListVolumesResponse{}, "volume update": &blixardv1.Volume{}, "volume recover": &blixardv1.Volume{},
 	"backup enable": &blixardv1.BackupStatus{}, "backup disable": &blixardv1.BackupStatus{}, "backup status": &blixardv1.BackupStatus{},
 	"backup run": &blixardv1.BackupStatus{}, "backup list": &blixardv1.ListBackupsResponse{}, "backup sheet": &blixardv1.RecoverySheet{},
-	"alert list": &blixardv1.ListAlertsResponse{}, "alert webhook": &blixardv1.SetWebhookResponse{},
+	"ingress enable": &blixardv1.DeployPlan{}, "ingress disable": &blixardv1.DeployPlan{}, "ingress status": &blixardv1.Ingress{},
+	"ingress ca": &blixardv1.Authority{}, "alert list": &blixardv1.ListAlertsResponse{}, "alert webhook": &blixardv1.SetWebhookResponse{},
 	"volume import": &blixardv1.Volume{}, "volume export": &blixardv1.Volume{}, "image import": &blixardv1.ImportImageResponse{},
 	"volume verify": &blixardv1.Volume{}, "volume repair": &blixardv1.Volume{},
 }

@@ -143,6 +143,15 @@ func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hos
 	return reader, nil
 }
 
+func (l localHost) InspectDomains(ctx context.Context, req *hostv1.InspectDomainsRequest) (*hostv1.InspectDomainsResponse, error) {
+	host, err := l.runner()
+	if err != nil {
+		return nil, err
+	}
+	statuses, err := host.InspectDomains(ctx, req.VmUid, req.Names, req.Cached)
+	return &hostv1.InspectDomainsResponse{Statuses: statuses}, err
+}
+
 func (l localHost) AdmitTransfer(ctx context.Context, t hostapi.Transfer) (func(context.Context, hostapi.Stream) error, error) {
 	host, err := l.runner()
 	if err != nil {

@@ -169,6 +169,7 @@ func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Ident
 	live.working.Go(func() { d.server.Keys.Sync(ctx) })
 	live.working.Go(func() { d.takeBackups(ctx) })
 	live.working.Go(func() { d.server.Notifier.Run(ctx) })
+	live.working.Go(func() { d.server.Ingress.Run(ctx) })
 	if wasRestored := id.Generation > 1; wasRestored {
 		live.working.Go(func() { hostapi.CallOldMachines(ctx, d, d.tls) })
 		live.working.Go(func() { d.server.Recovery.Run(ctx) })

@@ -171,6 +171,7 @@ func (m *metrics) Collect(series chan<- prometheus.Metric) {
 			collectVMs(view, out.gauge)
 			collectCopies(view, out.gauge)
 			collectBackups(view, out.gauge)
+			collectDomains(m.d.server.Ingress.Certificates(), out.gauge)
 			collectSurvey(m.survey.Latest(ctx, view), out.gauge)
 		}
 	}

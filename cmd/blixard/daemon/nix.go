@@ -145,6 +145,7 @@ var deployOptions = map[string]string{
 	"secrets":       "",
 	"replicas":      "",
 	"interfaces":    "",
+	"domains":       "",
 	"restartPolicy": "RESTART_POLICY_",
 	"onHostLoss":    "ON_HOST_LOSS_",
 	"onLeaseEnd":    "ON_LEASE_END_",
@@ -159,7 +160,8 @@ func setOption(vm *blixardv1.FlakeVM, name string, value any) error {
 	enumPrefix, known := deployOptions[name]
 	if !known {
 		return errors.New("unknown option; without Blixard's flake module, " +
-			"a VM has replicas, dependsOn, interfaces, require, priority, restartPolicy, onHostLoss, onLeaseEnd, copies, backup, prebuild, secrets and health")
+			"a VM has replicas, dependsOn, interfaces, domains, require, priority, " +
+			"restartPolicy, onHostLoss, onLeaseEnd, copies, backup, prebuild, secrets and health")
 	}
 
 	// For an enum, "on-failure" becomes RESTART_POLICY_ON_FAILURE.

@@ -135,6 +135,7 @@ var harmless = map[string]string{
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
 	"backup verify": "writes only volumes of its own: see TestBackupRestoreAndVerifyOfAComposeProject",
 	"backup enable": "reads: see backup restore", "backup run": "as backup enable", "backup disable": "has no disks", "backup status": "reads", "backup list": "reads", "backup sheet": "reads",
+	"ingress status": "reads", "ingress ca": "reads", "ingress enable": "is a deploy", "ingress disable": "is a deploy --down",
 	"alert list": "reads", "alert webhook": "has no disks",
 	"web":           "passes on the calls of other commands",
 	"secret create": "has no disks", "secret list": "reads", "secret delete": "has no disks",
@@ -178,7 +179,7 @@ var specFields = map[string][]string{
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "on_lease_end", "require", "lease", "stop_grace", "priority",
-	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service", "backup", "start_after",
+	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service", "domains", "backup", "start_after",
 	"memory_reservation_bytes", "vcpu_reservation",
 }
 

@@ -21,6 +21,7 @@ in
   interfaces = optional (types.listOf (types.attrsOf types.anything)) ''
     Networks of the cluster and published ports, with the fields of the API: `[ { ports = [ { hostPort = 80; guestPort = 80; } ]; } ]`.
   '';
+  domains = optional (types.listOf types.str) "Public names at which the ingress serves the VM with HTTPS, as NAME or NAME:PORT.";
   secrets = optional (types.listOf (types.attrsOf types.anything)) ''
     Secrets of the cluster, with the fields of the API: `[ { secret = "smtp"; mode = "0400"; } ]`.
   '';

@@ -137,6 +137,7 @@ func (p *plan) adaptMember(name string, member bootspec.Member, original *logv1.
 	}
 	p.adaptMounts(spec)
 	spec.Service = ""
+	spec.Domains = nil
 
 	if container := member.Container; container != nil {
 		tags := p.tagsFor(&logv1.Tags{Labels: container.Labels, Annotations: container.Annotations})

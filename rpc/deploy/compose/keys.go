@@ -54,7 +54,7 @@ var Keys = []KeyGroup{
 		Keys: "mode replicas labels placement.constraints placement.preferences restart_policy.condition restart_policy.max_attempts"},
 	{Parent: service + ".deploy.resources", Keys: "limits.cpus limits.memory limits.pids reservations.cpus reservations.memory"},
 	{Parent: service + ".deploy.update_config", Keys: "parallelism delay monitor failure_action order"},
-	{Parent: service + "." + extension, Keys: "backup copies hypervisor live on_host_loss on_lease_end pod size"},
+	{Parent: service + "." + extension, Keys: "backup copies domains hypervisor live on_host_loss on_lease_end pod size"},
 	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.backup x-blixard.per_replica"},
 	{Parent: "networks.*", Keys: "name external labels driver internal attachable enable_ipv4 enable_ipv6 ipam.driver ipam.config.subnet ipam.config.gateway"},
 	{Parent: "secrets.*", Keys: "name external labels file environment"},

@@ -68,6 +68,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 	c.convertDevices()
 	c.findKeysForOwnKernel()
 	c.convertNetworks()
+	c.convertDomains()
 	c.convertVolumes()
 	c.convertSecrets()
 	c.convertConfigs()

@@ -1,11 +1,13 @@
 package rollout
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // noteClients reports which addresses each service with a published port sees of its outside clients.
@@ -92,12 +94,12 @@ func (p *Plan) describeClients(name, service string, ports []*blixardv1.PortForw
 // describeFollower returns a sentence about a floating address that follows a service, or could follow it, or "".
 func (p *Plan) describeFollower(service string) string {
 	following := func(service string) *blixardv1.Address {
-		return find(p.cluster.Addresses, func(a *blixardv1.Address) bool { return a.Service == service })
+		return find(p.cluster.Addresses, func(a *blixardv1.Address) bool { return cmp.Or(a.Service, bootspec.IngressService) == service })
 	}
 	if follower := following(service); follower != nil {
 		return fmt.Sprintf(" The address %s follows it.", follower.Address)
 	}
-	if free := following(""); free != nil {
+	if free := following(bootspec.IngressService); free != nil {
 		return fmt.Sprintf(" 'blixard address update %s --service %s' keeps that address where it runs.", free.Address, service)
 	}
 	return ""

@@ -147,6 +147,7 @@ func (p *Plan) planOneOffContainer(g *Group) error {
 // MakeOneOff changes the spec of a service for a command that runs once beside it, without its names and addresses.
 func MakeOneOff(spec *blixardv1.VMSpec) {
 	spec.Service = ""
+	spec.Domains = nil
 	spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	spec.MaxRestarts = 0
 	spec.Health = &blixardv1.Health{Probe: &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}}

@@ -125,7 +125,7 @@ func (c *Change) isStaged() bool {
 		return false
 	}
 	isEqual := func(a, b *blixardv1.Interface) bool { return proto.Equal(a, b) }
-	return slices.EqualFunc(c.Spec.Interfaces, c.Before.Spec.Interfaces, isEqual)
+	return slices.EqualFunc(c.Spec.Interfaces, c.Before.Spec.Interfaces, isEqual) && slices.Equal(c.Spec.Domains, c.Before.Spec.Domains)
 }
 
 // takesAway reports whether the cluster changes the spec of a running VM from old to next only with a restart.

@@ -695,6 +695,10 @@ func (p *Plan) planRemovals() error {
 		}
 	}
 
+	if err := p.checkDomainMoves(); err != nil {
+		return err
+	}
+
 	deleted := filter(all, func(c *Change) bool { return c.Delete && !c.isInRelease() })
 	release := p.nextRelease(deleted)
 	for _, c := range filter(all, (*Change).isInRelease) {
@@ -774,10 +778,16 @@ func (c *Change) isEstablished() bool {
 	return !c.Create && !isUnacceptedCreation
 }
 
-// competes reports whether two specs have the same volume or published port.
+// competes reports whether two specs have the same volume, domain or published port.
 func competes(a, b *blixardv1.VMSpec) bool {
 	for _, mount := range flatten(a).Volumes {
 		if mounts(b, mount.Volume) {
+			return true
+		}
+	}
+
+	for _, name := range vmspec.DomainNames(a) {
+		if slices.Contains(vmspec.DomainNames(b), name) {
 			return true
 		}
 	}

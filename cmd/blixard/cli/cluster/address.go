@@ -35,7 +35,7 @@ func (c *addressAddCmd) Run(s *session.Session) error {
 
 type addressUpdateCmd struct {
 	Addresses []string `arg:"" name:"address" help:"Floating addresses." predictor:"address"`
-	Service   string   `required:"" placeholder:"[PROJECT/]NAME" help:"Service whose healthy replicas the addresses follow, or none."`
+	Service   string   `required:"" placeholder:"[PROJECT/]NAME" help:"Service whose healthy replicas the addresses follow; with none, they follow the ingress."`
 }
 
 func (c *addressUpdateCmd) Run(s *session.Session) error {

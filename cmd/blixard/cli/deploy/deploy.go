@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -185,6 +186,11 @@ func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock 
 		}
 	}
 
+	if src.builtIn != nil && c.mayChange(src, description) {
+		if err := src.builtIn.BeforeChange(); err != nil {
+			return err
+		}
+	}
 	if !c.DryRun {
 		if err := execute(ctx, s, lock, plan); err != nil {
 			return err
@@ -202,7 +208,25 @@ func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock 
 	if c.ExitCode && description.Changes {
 		return failure.ProgramExit(failure.ExitWouldChange)
 	}
-	return nil
+	return c.awaitDomains(s, plan)
+}
+
+// awaitDomains waits until the selected services that run have their certificates, and answer.
+func (c *Cmd) awaitDomains(s *session.Session, plan *rollout.Plan) error {
+	if c.DryRun || !c.usesServices() {
+		return nil
+	}
+
+	var names []string
+	for _, service := range plan.Services() {
+		for _, change := range service.VMs {
+			runs := change.Starts() || change.Before.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
+			if runs && !change.Delete && c.selects(service.Name) {
+				names = append(names, vmspec.DomainNames(change.Spec)...)
+			}
+		}
+	}
+	return s.AwaitDomains(textOutput(s), names)
 }
 
 // mayChange reports whether the command may change the cluster. Even a plan without changes may get

@@ -40,6 +40,9 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 		description.Notes = append(description.Notes, src.files.Notes...)
 		description.Warnings = append(description.Warnings, src.files.Warnings...)
 	}
+	if src.restartsBuiltIn(plan) {
+		description.Warnings = append(description.Warnings, src.builtIn.RestartWarning)
+	}
 	if !s.NoLocalFiles {
 		warnOfDocker(s.Context(), plan, description)
 	}

@@ -34,6 +34,7 @@ type source struct {
 	nix    Builder // with --build-here
 	// unreadable is as in EvaluateFlakeResponse.
 	unreadable []string
+	builtIn    *BuiltIn // or nil
 	// confirm returns an error unless the user accepts a plan.
 	confirm func(*session.Session, *blixardv1.DeployPlan) error
 }

@@ -87,6 +87,10 @@ const realChange = false
 
 // complete pulls the container image of a draft, and applies the parts of the flags that depend on the cluster.
 func (f *SpecFlags) complete(s *session.Session, d *draft.VM, validateOnly bool) error {
+	if len(f.Domain) > 0 && len(d.Spec.Domains) > 0 {
+		s.NoteMissingIngress()
+	}
+
 	freePorts := draft.PortsOf(s)
 	for _, port := range f.randomPorts {
 		port.HostPort = freePorts.Take(max(port.Count, 1))

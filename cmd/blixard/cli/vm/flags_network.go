@@ -16,6 +16,7 @@ type NetworkFlags struct {
 	Publish    []string `short:"p" sep:"none" placeholder:"[[ADDRESS:]HOST:]GUEST[/udp]" help:"Port or range to publish. Repeatable."`
 	Network    []string `aliases:"net" sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network or none (default: default). Repeatable." predictor:"network"`
 	Alias      []string `name:"network-alias" aliases:"net-alias" placeholder:"NAME" help:"Additional name of the VM in its networks. Repeatable."`
+	Domain     []string `placeholder:"NAME[:PORT]" help:"Public name at which the ingress serves the VM with HTTPS. Repeatable."`
 	IP         string   `name:"ip" placeholder:"ADDRESS" help:"IPv4 address in the first network (default: a free one)."`
 	MacAddress string   `placeholder:"MAC" help:"MAC address in the first network."`
 }
@@ -29,6 +30,8 @@ const (
 // applyNetworks applies the NetworkFlags. A VM that changes its networks keeps its ports and its aliases.
 func (f *SpecFlags) applyNetworks(d *draft.VM) error {
 	spec := d.Spec
+	setList(&spec.Domains, f.Domain)
+
 	hasAddress := f.IP != "" || f.MacAddress != ""
 	if slices.Contains(f.Network, noNetwork) {
 		hasOtherFlags := len(f.Network) > 1 || len(f.Publish) > 0 || len(f.Alias) > 0

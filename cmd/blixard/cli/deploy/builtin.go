@@ -1,0 +1,44 @@
+package deploy
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/rpc/deploy"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
+)
+
+// BuiltIn is a project that another command describes.
+type BuiltIn struct {
+	// Origin is that command.
+	Origin  string
+	Project *specfile.Project
+	// RestartWarning needs a confirmation, if the plan restarts a VM.
+	RestartWarning string
+	// BeforeChange is called when the cluster has the images of a confirmed plan. An error ends the deploy.
+	BeforeChange func() error
+}
+
+// RunBuiltIn deploys a project that has no files.
+func (c *Cmd) RunBuiltIn(s *session.Session, b BuiltIn) error {
+	if err := c.checkFlags(s.Flags); err != nil {
+		return err
+	}
+	if err := s.Require(access.Deploy); err != nil {
+		return err
+	}
+
+	s.ExtendTimeout(session.BuildTimeout)
+	src := &source{project: deploy.ProjectOf(b.Project), files: b.Project, origin: b.Origin, confirm: confirm, builtIn: &b}
+	if c.DryRun {
+		return c.deploy(s.CommandContext(), s, src, noLock)
+	}
+	return c.deployWithLock(s, src)
+}
+
+func (src *source) restartsBuiltIn(plan *rollout.Plan) bool {
+	restarts := func(change *rollout.Change) bool { return change.Update && change.Starts() }
+	return src.builtIn != nil && slices.ContainsFunc(plan.Changes(), restarts)
+}

@@ -1,0 +1,165 @@
+package ingress
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vm"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/network/caddy"
+)
+
+type enableCmd struct {
+	Email       *string  `placeholder:"ADDRESS" help:"Your address for the account at the CA."`
+	CA          *string  `name:"ca" placeholder:"URL" help:"ACME directory, or internal for Caddy's own CA (default, and with '': Let's Encrypt)."`
+	CARoot      *string  `name:"ca-root" placeholder:"FILE" help:"Certificate that verifies the URL of a private CA." predictor:"file"`
+	Certificate []string `placeholder:"SECRET" help:"Secret with your own certificate and its key in PEM, or none. Repeatable; replaces all earlier ones."`
+
+	SiteConfig   *string `placeholder:"FILE" help:"Lines of a Caddyfile for all HTTPS sites; '' removes them." predictor:"file"`
+	GlobalConfig *string `placeholder:"FILE" help:"Global options of a Caddyfile; '' removes them." predictor:"file"`
+
+	Image  *string        `placeholder:"IMAGE" help:"Image with sh and Caddy 2.6 or newer (default caddy:2.11)." predictor:"image"`
+	CPUs   *uint32        `name:"cpus" placeholder:"N" help:"Number of vCPUs (default 1)."`
+	Memory *specfile.Size `placeholder:"SIZE" help:"Memory for Caddy (default 512m)."`
+	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the certificates (default 2 on three hosts)."`
+	DryRun bool           `help:"Show the plan, and change nothing."`
+}
+
+func (*enableCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+
+func (c *enableCmd) Run(s *session.Session) error {
+	existing, err := findVM(s)
+	if err != nil {
+		return err
+	}
+	settings, _ := caddy.SettingsOf(existing.GetSpec()) // a new ingress has the defaults
+	earlier := settings.Certificates
+	if err := c.applyTo(&settings); err != nil {
+		return err
+	}
+
+	warning := "The ingress restarts. That closes the open connections and WebSockets of all sites, and new ones wait."
+	for _, secret := range earlier {
+		if !slices.Contains(settings.Certificates, secret) {
+			warning += " It no longer uses the certificate " + secret + "."
+		}
+	}
+
+	deployment := deploy.Default()
+	deployment.Copies = c.Copies
+	deployment.DryRun = c.DryRun
+	err = deployment.RunBuiltIn(s, deploy.BuiltIn{
+		Origin:         "blixard ingress enable",
+		Project:        projectOf(settings),
+		RestartWarning: warning,
+		BeforeChange: func() error {
+			// The deploy itself finds a first start that fails, but the ingress starts even with a bad certificate.
+			if existing == nil && len(settings.Certificates) == 0 {
+				return nil
+			}
+			return try(s, settings)
+		},
+	})
+	if err != nil || c.DryRun || !s.Format.IsTable() {
+		return err
+	}
+
+	fmt.Fprintln(s.Out)
+	return new(statusCmd).Run(s)
+}
+
+// applyTo changes the settings for which the command has flags.
+func (c *enableCmd) applyTo(settings *caddy.Settings) error {
+	if c.CA != nil && *c.CA != settings.CA {
+		settings.CARoot = "" // it would replace the roots that verify the new CA
+	}
+	draft.SetIfGiven(&settings.CA, c.CA)
+	draft.SetIfGiven(&settings.Email, c.Email)
+	draft.SetIfGiven(&settings.Image, c.Image)
+	draft.SetIfGiven(&settings.VCPUs, c.CPUs)
+	draft.SetIfGiven(&settings.MemoryBytes, (*uint64)(c.Memory))
+	if len(c.Certificate) > 0 {
+		settings.Certificates = slices.DeleteFunc(c.Certificate, func(name string) bool { return name == "none" })
+	}
+
+	rootErr := readIfGiven(&settings.CARoot, c.CARoot)
+	siteErr := readIfGiven(&settings.SiteConfig, c.SiteConfig)
+	globalErr := readIfGiven(&settings.GlobalConfig, c.GlobalConfig)
+	if err := cmp.Or(rootErr, siteErr, globalErr, settings.Validate()); err != nil {
+		return failure.Usagef("%v", err)
+	}
+	return nil
+}
+
+// readIfGiven sets a field to the content of the file that a flag names. An empty name clears the field.
+func readIfGiven(field, path *string) error {
+	if path == nil {
+		return nil
+	}
+	content, err := os.ReadFile(cmp.Or(*path, os.DevNull))
+	*field = string(content)
+	return err
+}
+
+func projectOf(settings caddy.Settings) *specfile.Project {
+	const volumeBytes = 256 * blixardv1.MiB
+	return &specfile.Project{
+		Name:     bootspec.IngressProject,
+		Services: []*specfile.Service{{VM: specfile.VM{Name: bootspec.IngressName, Spec: settings.Spec()}}},
+		Volumes:  []*specfile.Volume{{Resource: specfile.Resource{Name: caddy.Volume}, Spec: &blixardv1.VolumeSpec{SizeBytes: volumeBytes}}},
+		Networks: []*specfile.Network{{Resource: specfile.Resource{Name: caddy.Network}, Spec: &blixardv1.NetworkSpec{}}},
+	}
+}
+
+// try starts Caddy in a temporary VM, so that a bad line, certificate or image never reaches the running ingress.
+func try(s *session.Session, settings caddy.Settings) error {
+	fmt.Fprintln(s.Err, "Trying the new settings in a temporary VM.")
+	return vm.WithTemporary(s, "ingress-trial-", settings.TrialSpec(), func(trial *blixardv1.VM) error {
+		code, log, err := runProgram(s, trial)
+		if err != nil || code == 0 {
+			return err
+		}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "Caddy does not start with these settings; nothing was changed",
+			Why:  output.OneLine(caddy.StartError(log)),
+			Next: "correct the lines, the certificates or the image",
+		}
+	})
+}
+
+// runProgram starts the program of a temporary VM, and returns its exit code and the beginning of its output.
+func runProgram(s *session.Session, temporary *blixardv1.VM) (code int32, log string, _ error) {
+	const maxLogBytes = 1 << 20
+	stream, err := s.API.Guest.ExecVM(s.Context())
+	if err != nil {
+		return 0, "", err
+	}
+	start := &blixardv1.ExecVMStart{Name: temporary.Name, Uid: temporary.Uid, Attach: true}
+	_ = stream.Send(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}}) // Receive returns the cause
+	_ = stream.CloseRequest()
+
+	var text strings.Builder
+	for {
+		message, err := stream.Receive()
+		if err != nil {
+			return 0, "", err
+		}
+		if exit := message.GetExit(); exit != nil {
+			return exit.ExitCode, text.String() + exit.Message, nil
+		}
+		if text.Len() < maxLogBytes {
+			text.Write(message.GetStderr())
+		}
+	}
+}

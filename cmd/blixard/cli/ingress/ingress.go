@@ -1,0 +1,132 @@
+// Package ingress has the commands for HTTPS. The ingress is a project with one VM, which these commands deploy.
+package ingress
+
+import (
+	"archive/tar"
+	"cmp"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/network/caddy"
+)
+
+// Cmd is 'blixard ingress'.
+type Cmd struct {
+	Enable  enableCmd  `cmd:"" help:"Start the ingress, or change its settings. Other settings stay as they are."`
+	Status  statusCmd  `cmd:"" help:"Visit each domain, and show its certificate or its problem."`
+	CA      caCmd      `cmd:"" name:"ca" help:"Print the root certificate of the internal CA, for your browsers."`
+	Disable disableCmd `cmd:"" help:"Delete the ingress and its settings. The certificates and the domains are kept."`
+}
+
+// findVM returns the VM of the ingress, or nil.
+func findVM(s *session.Session) (*blixardv1.VM, error) {
+	list, err := s.ListProject(bootspec.IngressProject, false)
+	for _, vm := range list.GetVms() {
+		if vm.Spec.Service == bootspec.IngressService {
+			return vm, nil
+		}
+	}
+	return nil, err
+}
+
+type statusCmd struct{}
+
+func (*statusCmd) Run(s *session.Session) error {
+	ingress, err := s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{})
+	if err != nil {
+		return err
+	}
+
+	table := output.Table{
+		Head:  []string{"DOMAIN", "SERVICE", "PORT", "REPLICAS", "STATUS", "DAYS LEFT", "ISSUER"},
+		Notes: []string{summarize(ingress)},
+	}
+	for _, domain := range ingress.Domains {
+		status := cmp.Or(domain.Status, &blixardv1.DomainStatus{Reason: "Unknown"})
+		daysLeft := ""
+		if status.ExpireTime != nil {
+			daysLeft = fmt.Sprintf("%.1f", time.Until(status.ExpireTime.AsTime()).Hours()/24)
+		}
+		port := strconv.Itoa(int(domain.Port))
+		replicas := strconv.Itoa(int(domain.Replicas))
+		table.AddRow(domain.Name, domain.Name, domain.Owner, port, replicas, cmp.Or(status.Reason, "Ready"), daysLeft, status.Issuer)
+
+		if status.Message != "" {
+			table.Notes = append(table.Notes, output.OneLine(status.Message), "  next: "+output.OneLine(status.Advice))
+		}
+	}
+	return s.Print(ingress, table)
+}
+
+// summarize returns where visitors reach the ingress, or why they can't.
+func summarize(ingress *blixardv1.Ingress) string {
+	switch {
+	case ingress.Vm == "":
+		return session.NoIngressNote
+	case ingress.Message != "":
+		return fmt.Sprintf("No domain was visited: %s. See 'blixard vm explain %s'.", output.OneLine(ingress.Message), ingress.Vm)
+	case len(ingress.Addresses) > 0:
+		return fmt.Sprintf("The ingress runs on %s. Lead the ports 80 and 443 of your domains to %s.", ingress.Node, strings.Join(ingress.Addresses, " and "))
+	}
+	return fmt.Sprintf("The ingress runs on %s. Lead the ports 80 and 443 of your domains to any host; only visitors of %[1]s keep their addresses.", ingress.Node)
+}
+
+type caCmd struct{}
+
+func (*caCmd) Run(s *session.Session) error {
+	vm, err := findVM(s)
+	if err != nil {
+		return err
+	}
+	if settings, err := caddy.SettingsOf(vm.GetSpec()); vm == nil || (err == nil && settings.CA != caddy.InternalCA) {
+		return &failure.Failure{Code: failure.ExitNotFound, What: "the internal CA is not in use", Next: "blixard ingress enable --ca internal"}
+	}
+
+	content, err := readGuestFile(s, vm, caddy.RootPath)
+	if err != nil {
+		return err
+	}
+	block, _ := pem.Decode(content)
+	if block == nil {
+		return fmt.Errorf("%s of the ingress is not a certificate", caddy.RootPath)
+	}
+	root := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: block.Bytes})) // without any other text of the guest
+	return s.PrintText(&blixardv1.Authority{Certificate: root}, "ca", root)
+}
+
+func readGuestFile(s *session.Session, vm *blixardv1.VM, path string) ([]byte, error) {
+	const maxBytes = 1 << 20
+	stream, err := s.API.Guest.CopyFromVM(s.Context(), &blixardv1.CopyFromVMRequest{Name: vm.Name, Uid: vm.Uid, Path: path})
+	if err != nil {
+		return nil, err
+	}
+	defer stream.Close()
+
+	archive := tar.NewReader(chunk.NewReader(func() ([]byte, error) {
+		message, err := chunk.Receive(stream)
+		return message.GetData(), err
+	}))
+	if _, err := archive.Next(); err != nil {
+		return nil, err
+	}
+	return io.ReadAll(io.LimitReader(archive, maxBytes))
+}
+
+type disableCmd struct {
+	Volumes bool `help:"Also delete the certificates, and the internal CA."`
+}
+
+func (c *disableCmd) Run(s *session.Session) error {
+	return deploy.Down(s, bootspec.IngressProject, "", c.Volumes)
+}

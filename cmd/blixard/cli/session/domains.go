@@ -1,0 +1,106 @@
+package session
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// NoIngressNote is for the output of commands, if the cluster has no ingress.
+const NoIngressNote = "No domain is served until you run 'blixard ingress enable --email ADDRESS'."
+
+// NoteMissingIngress prints NoIngressNote if that is known to be true.
+func (s *Session) NoteMissingIngress() {
+	list, err := s.ListProject(bootspec.IngressProject, true)
+	if err == nil && len(list.Vms) == 0 {
+		fmt.Fprintln(s.Err, NoIngressNote)
+	}
+}
+
+// domainPatience is the time for an order, and for the first answer of a program.
+const domainPatience = 2 * time.Minute
+
+// AwaitDomains prints a line for each domain as soon as it is ready. It returns an error for those that have a problem.
+func (s *Session) AwaitDomains(out io.Writer, names []string) error {
+	s.RenewTimeout(2 * domainPatience)
+	giveUpAt := time.Now().Add(domainPatience)
+	pending := slices.Compact(slices.Sorted(slices.Values(names)))
+	progress := s.NewProgress()
+	var problems []*blixardv1.DomainStatus
+
+	for len(pending) > 0 {
+		progress.Set("waiting for https://%s", pending[0])
+		ingress, err := s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{Domains: pending})
+		progress.Clear()
+		if err != nil {
+			return err
+		}
+		if ingress.Vm == "" {
+			fmt.Fprintln(s.Err, NoIngressNote)
+			return nil
+		}
+
+		var waiting []string
+		for _, name := range pending {
+			status := statusOfDomain(ingress, name)
+			switch reason := vocab.DomainReason(status.Reason); {
+			case reason == "":
+				fmt.Fprintf(out, "https://%s is ready\n", name)
+			case reason == vocab.DomainExpiring:
+				fmt.Fprintf(out, "https://%s is ready, but %s\n", name, output.OneLine(status.Message))
+			case (reason == vocab.DomainOrdering || reason == vocab.DomainNoAnswer) && time.Now().Before(giveUpAt):
+				waiting = append(waiting, name)
+			default:
+				problems = append(problems, status)
+			}
+		}
+
+		pending = waiting
+		if len(pending) > 0 {
+			time.Sleep(time.Second)
+		}
+	}
+	return domainFailure(problems)
+}
+
+// statusOfDomain also has a status for a domain that was not visited.
+func statusOfDomain(ingress *blixardv1.Ingress, name string) *blixardv1.DomainStatus {
+	for _, domain := range ingress.Domains {
+		if domain.Name == name && domain.Status != nil {
+			return domain.Status
+		}
+	}
+	return &blixardv1.DomainStatus{
+		Reason:  string(vocab.DomainNoAnswer),
+		Message: strings.TrimSuffix(name+" could not be visited: "+ingress.Message, ": "),
+		Advice:  "see 'blixard vm explain " + ingress.Vm + "'",
+	}
+}
+
+func domainFailure(problems []*blixardv1.DomainStatus) error {
+	if len(problems) == 0 {
+		return nil
+	}
+
+	var messages, steps []string
+	for _, problem := range problems {
+		messages = append(messages, output.OneLine(problem.Message))
+		if step := output.OneLine(problem.Advice); !slices.Contains(steps, step) {
+			steps = append(steps, step)
+		}
+	}
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "the VMs are deployed, but not all their domains are ready",
+		Why:  strings.Join(messages, "; "),
+		Next: strings.Join(steps, "; ") + "; then 'blixard ingress status' tries again",
+	}
+}

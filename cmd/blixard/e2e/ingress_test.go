@@ -1,0 +1,196 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+const (
+	shopDomain = "x-blixard: {domains: [shop.example.org]}"
+	chatDomain = "x-blixard: {domains: ['chat.example.org:8000']}"
+	// These are in the log of pebble.
+	orderAdded        = "Added order"
+	certificateIssued = "Issued certificate"
+)
+
+// Three hosts with root, a floating address, Debian's Caddy and the CA pebble.
+func TestIngressServesTwoProjectsThroughUpdatesAndPowerCuts(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	d := startMachines(t, &logv1.Settings{})
+	s := newSites(d.overlay, floatingAddresses[0], testImage{base: "caddy"})
+	ca := s.startCA(14000, 90*24*time.Hour)
+	wantCount := func(text string, want int) {
+		t.Helper()
+		if got := ca.count(text); got != want {
+			t.Errorf("the log of the CA has %q %d times, want %d", text, got, want)
+		}
+	}
+
+	const shop = shopDomain + ", deploy: {replicas: 2}"
+	s.Must("address", "add", s.address)
+	t.Log(s.Must(append([]string{"ingress", "enable", "--yes", "--email", "ops@example.org", "--image", "my-caddy"}, ca.flags...)...))
+	s.expectOutput("https://chat.example.org is ready", s.deployArgs("chat", chatDomain)...)
+	socket := s.openWebSocket("chat.example.org")
+	s.expectOutput("https://shop.example.org is ready", s.deployArgs("shop", shop)...)
+	t.Log(s.Must("ingress", "status"))
+
+	visitor := "for " + netnstest.Address(overlayClient)
+	s.wantCurl("-H 'X-Forwarded-For: 10.0.0.1' https://shop.example.org", visitor)
+	s.checkProtocols("shop.example.org")
+	s.checkIsClosed(s.vmOf("shop"))
+	s.checkUpdateUnderLoad(shop)
+	s.wantEcho(socket)
+	wantCount(orderAdded, 2)
+
+	t.Log("the power is cut under load")
+	stop := s.startLoad("shop.example.org")
+	s.cutIngress(d, func() {})
+	stop()
+	s.wantCurl("https://shop.example.org", visitor)
+	wantCount(certificateIssued, 2)
+
+	t.Log("the power is cut during an order, just after another certificate was stored")
+	s.cutIngress(d, func() {
+		s.Must("vm", "update", s.vmOf("chat"), "--domain", "chat.example.org,early.example.org")
+		s.awaitSite("early.example.org")
+		s.Must("vm", "update", s.vmOf("chat"), "--domain", "chat.example.org,early.example.org,late.example.org")
+		s.Eventually(time.Minute, "an order", func() error {
+			if _, err := s.curl("--max-time 0.5 https://late.example.org"); !ca.validatesLate.Load() {
+				return errors.Join(errors.New("the CA validates nothing"), err)
+			}
+			return nil
+		})
+	})
+	s.awaitSite("early.example.org")
+	s.awaitSite("late.example.org")
+	wantCount(certificateIssued, 4)
+	s.expectOutput(`^\s*$`, "exec", "ingress", "find", "/data", "-type", "f", "-size", "0")
+
+	s.checkOrderFailures(s.vmOf("chat"))
+	s.checkRenewal()
+}
+
+// cutIngress cuts the power of the ingress's host after prepare, waits for the sites, and starts the host again.
+func (s *sites) cutIngress(d *database, prepare func()) {
+	s.AwaitReady()
+	blog{d}.awaitCopy("ingress")
+	lost := s.HostOf("ingress")
+	prepare()
+
+	cut := time.Now()
+	d.cutPower(lost)
+	s.awaitSite("shop.example.org")
+	s.awaitSite("chat.example.org")
+	s.t.Logf("both sites are back after %v, at a load of %s", time.Since(cut).Round(time.Second), loadAverage())
+	d.powerOn(lost)
+}
+
+func (s *sites) vmOf(project string) string {
+	return orPanic(s.Client().API.VM.ListVMs(testContext(s.t), &blixardv1.ListVMsRequest{Project: project})).Vms[0].Name
+}
+
+// checkOrderFailures gives a VM of the project chat three names that get no certificate, and takes them away again.
+func (s *sites) checkOrderFailures(vm string) {
+	reasons := []string{
+		"banned.example.org has no certificate: the CA has refused",
+		"closed.example.org has no certificate: port 80 is closed",
+		"nowhere.example.org has no certificate: the name does not point to this cluster",
+	}
+	const domains = "x-blixard: {domains: [chat.example.org, banned.example.org, closed.example.org, nowhere.example.org]}"
+	s.t.Log(s.Fails(failure.ExitError, reasons, s.deployArgs("chat", domains)...))
+	s.AwaitOutput(reasons[2], "ingress", "status")
+	s.AwaitOutput("CertificateMissing", "alert", "list")
+	s.Must("vm", "update", vm, "--domain", "chat.example.org")
+}
+
+// checkRenewal changes to a CA with short-lived certificates, and waits for a renewal without any visitor.
+func (s *sites) checkRenewal() {
+	ca := s.startCA(15000, 90*time.Second)
+	s.Must(append([]string{"ingress", "enable", "--yes"}, ca.flags...)...)
+
+	var expiries []float64
+	s.Eventually(bootTimeout, "a renewal", func() error {
+		time.Sleep(2 * time.Second)
+		expiry, found := metricValue(s.Node(1).scrapeMetrics(), "blixard_domain_certificate_expiry_timestamp_seconds", "domain", "chat.example.org")
+		isShortLived := found && expiry < float64(time.Now().Add(time.Hour).Unix())
+		if isShortLived && !slices.Contains(expiries, expiry) {
+			expiries = append(expiries, expiry)
+		}
+		if len(expiries) < 2 {
+			return fmt.Errorf("the certificates so far expire at %.0f", expiries)
+		}
+		return nil
+	})
+	s.awaitSite("chat.example.org")
+}
+
+// Two hosts without root, and the version of Caddy that is the default.
+func TestIngressAtHome(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	o := newOverlay(t, "rootless", "rootless")
+	program := string(orPanic(os.ReadFile(o.cachedProgram("caddy-2.11.2/bin/caddy"))))
+	o.startForImages(patientLease())
+	s := newSites(o, netnstest.Address(1), testImage{base: "debian", programs: map[string]string{"usr/bin/caddy": program}})
+	enable := func(flags ...string) []string { return append([]string{"ingress", "enable", "--yes"}, flags...) }
+
+	s.Must(enable("--ca", "internal", "--image", "my-caddy")...)
+	s.write("roots.pem", s.Must("ingress", "ca")+"\n")
+	s.expectOutput("https://shop.example.org is ready", s.deployArgs("shop", shopDomain)...)
+	s.checkProtocols("shop.example.org")
+	s.checkIsClosed(s.vmOf("shop"))
+	s.checkUpdateUnderLoad(shopDomain)
+
+	t.Log("what is refused changes nothing")
+	socket := s.openWebSocket("shop.example.org")
+	s.Fails(failure.ExitConflict, []string{"shop.example.org already belongs to shop/web"}, s.deployArgs("thief", shopDomain)...)
+	t.Log(s.Fails(failure.ExitConflict, []string{"domains: [www.example.org:8000]"}, s.deployArgs("proxy", "ports: ['80:8000']")...))
+	moved := s.write("shop.yaml", "services: {api: {image: site, "+shopDomain+"}, web: {image: site}}\nnetworks: {default: {internal: true}}")
+	s.Fails(failure.ExitConflict, []string{"while web has it"}, "deploy", "--yes", "-p", "shop", "-f", moved)
+	s.Fails(failure.ExitConflict, []string{"WebSockets"}, "ingress", "enable", "--email", "ops@example.org")
+	t.Log(s.Fails(failure.ExitUsage, []string{"hedaer", "nothing was changed"}, enable("--site-config", s.write("lines", "hedaer X-Expert yes"))...))
+	s.Must(enable()...)
+
+	t.Log("the sites need no daemon")
+	host := s.HostOf("ingress")
+	host.Stop()
+	s.wantCurl("https://shop.example.org", "new for")
+	host.Start().Await()
+	s.AwaitReady()
+	s.wantEcho(socket)
+
+	t.Log("a wildcard needs its owner's certificate")
+	s.Must("run", "-d", "--name", "pages", "-m", "64m", "-e", "WORD=pages", "--domain", "*.pages.example.org", "site")
+	s.wantCurl("-k https://a.pages.example.org", "curl: (35)")
+	s.expectOutput("Wildcard", "ingress", "status")
+	certificate, key := s.selfSigned("DNS:*.pages.example.org")
+	s.Must("secret", "create", "--project", "blixard-ingress", "pages", s.write("bundle", s.client.Run("cat %s %s", certificate, key)))
+	t.Log(s.Must(enable("--certificate", "pages", "--site-config", s.write("lines", "header X-Expert yes"))...))
+	s.wantCurl("https://a.pages.example.org", "pages for")
+	s.wantCurl("-i https://shop.example.org", "x-expert: yes")
+
+	t.Log("a bad secret affects only its own names, and half of a renewal is repeated")
+	s.Must("exec", "ingress", "sh", "-c", "cd /data/caddy; cp pki/authorities/local/root.key certificates/local/shop.example.org/*.key")
+	s.Must("secret", "create", "--replace", "pages", s.write("bundle", "nonsense"))
+	s.Must("restart", "ingress")
+	s.awaitSite("shop.example.org")
+	s.Must("stop", s.vmOf("shop"))
+	s.wantCurl("https://shop.example.org", "This site is not running.")
+
+	t.Log("this version of Caddy also has the reasons in its log")
+	s.Must(enable(append(s.startCA(14000, time.Hour).flags, "--certificate", "none")...)...)
+	s.Must(s.deployArgs("chat", chatDomain)...)
+	s.checkOrderFailures(s.vmOf("chat"))
+
+	s.Must("ingress", "disable", "--yes")
+	s.expectOutput("No domain is served", "ingress", "status")
+}

@@ -1,0 +1,28 @@
+package rollout
+
+import "github.com/blixard/blixard/core/vmspec"
+
+// checkDomainMoves refuses a domain that passes between two services which both remain. The order of their updates
+// would have to be another one for the deploy than for its rollback.
+func (p *Plan) checkDomainMoves() error {
+	owners := map[string]string{} // by domain
+	for _, service := range p.Services() {
+		for _, c := range service.VMs {
+			for _, domain := range vmspec.DomainNames(c.Before.GetSpec()) {
+				if !c.Delete {
+					owners[domain] = service.Name
+				}
+			}
+		}
+	}
+
+	for _, service := range p.Services() {
+		for _, domain := range vmspec.DomainNames(service.Spec) {
+			if owner := owners[domain]; owner != "" && owner != service.Name {
+				return refuse("deploy once without the domain, and then add it; --prune deletes a service that is no longer in the source",
+					"%s can't get the domain %s while %s has it", service.title(), domain, owner)
+			}
+		}
+	}
+	return nil
+}

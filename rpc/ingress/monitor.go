@@ -1,0 +1,148 @@
+// Package ingress reports on the domains of a cluster, for the API, the metrics and the alerts.
+//
+//	the state: domains and replicas ──► Monitor ◄── the host of the ingress, which visits each domain
+//
+// The results are not replicated. Each server asks for itself, and the host keeps its answers for a while.
+package ingress
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+const (
+	pollInterval = 20 * time.Second
+	callTimeout  = 15 * time.Second
+)
+
+// Monitor is IngressService, and keeps the newest status of each domain's certificate.
+type Monitor struct {
+	Store backend.Store
+	Hosts *hostapi.Client
+
+	mu     sync.Mutex
+	recent map[string]*blixardv1.DomainStatus
+}
+
+// GetIngress implements IngressService.
+func (m *Monitor) GetIngress(ctx context.Context, req *blixardv1.GetIngressRequest) (*blixardv1.Ingress, error) {
+	view, err := m.Store.State(ctx, backend.Stale)
+	if err != nil {
+		return nil, err
+	}
+
+	ingress := &blixardv1.Ingress{Domains: domainsOf(view, req.Domains)}
+	vm := view.Ingress()
+	if vm == nil {
+		return ingress, nil
+	}
+	ingress.Vm = vm.Name
+	ingress.Node = vm.Placement.GetNode()
+	ingress.Addresses = view.IngressAddresses()
+	if err := m.inspect(ctx, view, ingress.Domains, false); err != nil {
+		ingress.Message = err.Error()
+	}
+	return ingress, nil
+}
+
+// Run keeps the result of Certificates up to date, until ctx ends.
+func (m *Monitor) Run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pollInterval):
+		}
+		if view := m.Store.Recent(); view != nil {
+			m.poll(ctx, view)
+		}
+	}
+}
+
+// Certificates returns the last known status of each domain, by its name. It is empty without an ingress.
+func (m *Monitor) Certificates() map[string]*blixardv1.DomainStatus {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.recent)
+}
+
+func (m *Monitor) poll(ctx context.Context, view *cluster.State) {
+	var domains []*blixardv1.Domain
+	if view.Ingress() != nil {
+		domains = domainsOf(view, nil)
+		_ = m.inspect(ctx, view, domains, true) // an ingress that is down has an alert of its own
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	previous := m.recent
+	m.recent = map[string]*blixardv1.DomainStatus{}
+	for _, domain := range domains {
+		if status := cmp.Or(domain.Status, previous[domain.Name]); status != nil {
+			m.recent[domain.Name] = status
+		}
+	}
+}
+
+// inspect sets the statuses of domains. The state must have an ingress.
+func (m *Monitor) inspect(ctx context.Context, view *cluster.State, domains []*blixardv1.Domain, cached bool) error {
+	vm := view.Ingress()
+	if vm.Placement == nil || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING {
+		return errors.New("the ingress does not run")
+	}
+
+	request := &hostv1.InspectDomainsRequest{VmUid: vm.Uid, Cached: cached}
+	for _, domain := range domains {
+		request.Names = append(request.Names, domain.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	response, err := m.Hosts.InspectDomains(ctx, view.Node(vm.Placement.NodeId), request)
+	if err != nil {
+		return err
+	}
+
+	for _, domain := range domains {
+		domain.Status = response.Statuses[domain.Name]
+	}
+	return nil
+}
+
+// domainsOf returns the domains with some names, or all for none. They have no statuses yet.
+func domainsOf(view *cluster.State, names []string) (domains []*blixardv1.Domain) {
+	var domain *blixardv1.Domain
+	for _, claim := range view.Claims(slices.Compact(slices.Sorted(slices.Values(names)))...) {
+		if domain.GetName() != claim.Domain.Name {
+			domain = &blixardv1.Domain{Name: claim.Domain.Name, Owner: claim.Owner(), Port: uint32(claim.Domain.Port)}
+			domains = append(domains, domain)
+		}
+
+		vm, container := bootspec.SplitName(claim.Member)
+		if takesRequests(record.Member(view.Shown(view.VM(vm)), container)) {
+			domain.Replicas++
+		}
+	}
+	return domains
+}
+
+func takesRequests(member *logv1.VM) bool {
+	if member.Spec.Service != "" {
+		return network.InService(member)
+	}
+	return member.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
+}

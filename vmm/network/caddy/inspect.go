@@ -1,0 +1,191 @@
+package caddy
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+const (
+	visitTimeout = 10 * time.Second
+	maxVisits    = 64 // at once
+	// maxAge is how long a result is kept. Let's Encrypt allows five failed validations of a name in an hour.
+	maxAge         = time.Hour
+	maxHeaderBytes = 1 << 20
+)
+
+// Guest is a running ingress. Nothing that it sends is trusted.
+type Guest struct {
+	// Dial connects to its port 443.
+	Dial func(context.Context) (net.Conn, error)
+	// ReadLog returns the end of its log, or nothing.
+	ReadLog func() []byte
+}
+
+// Inspector visits the ingress of a host. A visit also makes Caddy order or renew the certificate of a site that has no
+// other visitors. The zero value is ready, and safe for concurrent use.
+type Inspector struct {
+	mu      sync.Mutex
+	results map[string]result
+}
+
+type result struct {
+	status  *blixardv1.DomainStatus
+	expires time.Time
+}
+
+// visit is what a client has got for one name.
+type visit struct {
+	dialErr     error
+	certificate *x509.Certificate // nil if the handshake has failed
+	requestErr  error
+}
+
+// Inspect returns the statuses of domains within 10 s, except those that it could not visit. It returns an error if the
+// guest accepts no connection. With cached, it sends no HTTP request, and results may be an hour old.
+func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, cached bool) (map[string]*blixardv1.DomainStatus, error) {
+	statuses := map[string]*blixardv1.DomainStatus{}
+	due := names
+	if cached {
+		statuses, due = in.recall(names, guest.orderReader())
+	}
+
+	// The log is read after the visits, because they may cause orders.
+	readOrders := guest.orderReader()
+	var dialErr error
+	for i, v := range guest.visitAll(ctx, due, !cached) {
+		if v.dialErr != nil {
+			dialErr = fmt.Errorf("the ingress accepts no connection: %w", v.dialErr)
+			continue
+		}
+
+		name := due[i]
+		status := statusOf(name, v.certificate, readOrders()[name], time.Now())
+		in.remember(name, status)
+		if v.requestErr != nil && status.Reason == "" {
+			status = withoutAnswer(name, status, v.requestErr)
+		}
+		statuses[name] = status
+	}
+
+	if len(statuses) == 0 {
+		return nil, dialErr
+	}
+	return statuses, nil
+}
+
+// orderReader returns a function for orderResults that reads the log at most once.
+func (g Guest) orderReader() func() map[string]string {
+	return sync.OnceValue(func() map[string]string { return orderResults(g.ReadLog()) })
+}
+
+// recall returns the results that are still valid, and the other names.
+func (in *Inspector) recall(names []string, readOrders func() map[string]string) (statuses map[string]*blixardv1.DomainStatus, missing []string) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	maps.DeleteFunc(in.results, func(_ string, r result) bool { return time.Now().After(r.expires) })
+
+	statuses = map[string]*blixardv1.DomainStatus{}
+	for _, name := range names {
+		r, isValid := in.results[name]
+		if isValid && r.status.Reason != "" {
+			failure, hasEnded := readOrders()[name]
+			isValid = !hasEnded || failure != "" // otherwise an order has succeeded
+		}
+
+		if isValid {
+			statuses[name] = r.status
+		} else {
+			missing = append(missing, name)
+		}
+	}
+	return statuses, missing
+}
+
+func (in *Inspector) remember(name string, status *blixardv1.DomainStatus) {
+	const visitsInLifetime = 20
+	age := maxAge
+	switch {
+	case status.ExpireTime != nil:
+		age = min(age, status.ExpireTime.AsTime().Sub(status.StartTime.AsTime())/visitsInLifetime)
+	case status.Reason == string(vocab.DomainOrdering):
+		age = time.Minute
+	}
+
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.results == nil {
+		in.results = map[string]result{}
+	}
+	in.results[name] = result{status: status, expires: time.Now().Add(age)}
+}
+
+func (g Guest) visitAll(ctx context.Context, names []string, withRequest bool) []visit {
+	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+	defer cancel()
+
+	visits := make([]visit, len(names))
+	slots := make(chan struct{}, maxVisits)
+	var all sync.WaitGroup
+	for i, name := range names {
+		slots <- struct{}{}
+		all.Go(func() {
+			visits[i] = g.visit(ctx, strings.Replace(name, "*", "blixard-probe", 1), withRequest)
+			<-slots
+		})
+	}
+	all.Wait()
+	return visits
+}
+
+func (g Guest) visit(ctx context.Context, host string, withRequest bool) (v visit) {
+	plain, err := g.Dial(ctx)
+	if err != nil {
+		return visit{dialErr: err}
+	}
+	defer plain.Close()
+	deadline, _ := ctx.Deadline()
+	_ = plain.SetDeadline(deadline)
+
+	// The certificate is only described, and this host need not know its CA.
+	conn := tls.Client(plain, &tls.Config{ServerName: host, InsecureSkipVerify: true})
+	if conn.HandshakeContext(ctx) != nil {
+		return v
+	}
+	if leaf := conn.ConnectionState().PeerCertificates[0]; leaf.VerifyHostname(host) == nil {
+		v.certificate = leaf
+	}
+
+	if withRequest {
+		v.requestErr = requestRoot(conn, host)
+	}
+	return v
+}
+
+// requestRoot returns nil if the program of a site answers, even with an error of its own.
+func requestRoot(conn net.Conn, host string) error {
+	_, _ = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: blixard\r\nConnection: close\r\n\r\n", host) // the read fails too
+	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxHeaderBytes)), &http.Request{Method: http.MethodHead})
+	if err != nil {
+		return fmt.Errorf("no response within %s", visitTimeout)
+	}
+	defer response.Body.Close()
+
+	switch code := response.StatusCode; code {
+	case http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+		return fmt.Errorf("%d %s", code, http.StatusText(code))
+	}
+	return nil
+}

@@ -194,17 +194,18 @@ func TestFloatingAddressPrefersHostThatAdmitsItsPorts(t *testing.T) {
 	s := lanScene(t)
 	s.addVerified(anAddress)
 
-	s.reportFirewall("bee", 80)
-	s.reportFirewall("ant", 80, -443)
+	s.reportFirewall("bee")
+	s.reportFirewall("ant", -80)
 	s.wantHolder(anAddress, "ant") // no other host has checked the new port
+	s.reportFirewall("ant", 80, -443)
 	s.reportFirewall("bee", -80, 443)
-	s.wantHolder(anAddress, "ant") // the move would close a port
 	s.reportFirewall("cat", 80, 443)
+	s.wantHolder(anAddress, "ant") // its owner has chosen among the ports
+	s.reportFirewall("ant", -80, -443)
 	s.wantHolder(anAddress, "cat")
 
 	s.accept(&logv1.DrainOp{Name: "cat"})
 	s.wantHolder(anAddress, "cat")
-	s.reportFirewall("ant", -80, -443)
 	s.suspect("cat", true)
 	s.wantHolder(anAddress, "bee")
 }

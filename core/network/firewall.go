@@ -109,13 +109,17 @@ type floatingPorts struct {
 	ofService []*blixardv1.PortForward
 }
 
+func (f floatingPorts) isOffered(verdict *logv1.PortVerdict) bool {
+	return verdict.Ports.Address == "" || verdict.Ports.Address == f.address.String()
+}
+
 // isClosed reports whether a range matters, and no client reaches it at the address. The verdict may be nil.
 func (f floatingPorts) isClosed(verdict *logv1.PortVerdict) bool {
 	hasAddress := func(subnet string) bool { return netip.MustParsePrefix(subnet).Contains(f.address) }
 	if !slices.ContainsFunc(verdict.GetClosedSubnets(), hasAddress) {
 		return false
 	}
-	if only := verdict.Ports.Address; only != "" && only != f.address.String() {
+	if !f.isOffered(verdict) {
 		return false
 	}
 	isSame := func(ports *blixardv1.PortForward) bool { return logv1.Equal(ports, verdict.Ports) }
@@ -132,6 +136,17 @@ func (f floatingPorts) closedOn(node *logv1.Node) (list []*blixardv1.PortForward
 	return list
 }
 
+// missedOn returns the closed ranges for which the address should leave a holder: those of its service, those that are
+// published at it, or all if none is open. The owner may have closed any other port on purpose, and a move would expose it.
+func (f floatingPorts) missedOn(holder *logv1.Node) []*blixardv1.PortForward {
+	closed := f.closedOn(holder)
+	isOpen := func(verdict *logv1.PortVerdict) bool { return f.isOffered(verdict) && !f.isClosed(verdict) }
+	if len(f.ofService) > 0 || !slices.ContainsFunc(firewallOf(holder).GetPorts(), isOpen) {
+		return closed
+	}
+	return slices.DeleteFunc(closed, func(ports *blixardv1.PortForward) bool { return ports.Address == "" })
+}
+
 // closedByMove returns the ranges that a host blocks, and the holder is not known to block. The holder may be nil.
 func (f floatingPorts) closedByMove(holder, next *logv1.Node) []*blixardv1.PortForward {
 	return slices.DeleteFunc(f.closedOn(next), func(ports *blixardv1.PortForward) bool { return f.isClosed(VerdictOf(holder, ports)) })
@@ -143,10 +158,10 @@ func (f floatingPorts) moveMayClose(holder, next *logv1.Node) bool {
 	return losesKnowledge || len(f.closedByMove(holder, next)) > 0
 }
 
-// moveOpens reports whether a host admits a port that the holder blocks. The host must have checked the port.
+// moveOpens reports whether a host admits a port that is missed on the holder. The host must have checked the port.
 // Otherwise a new port that all hosts block would move the address away from the first to report it.
 func (f floatingPorts) moveOpens(holder, next *logv1.Node) bool {
-	return slices.ContainsFunc(f.closedOn(holder), func(ports *blixardv1.PortForward) bool {
+	return slices.ContainsFunc(f.missedOn(holder), func(ports *blixardv1.PortForward) bool {
 		verdict := VerdictOf(next, ports)
 		return verdict != nil && !f.isClosed(verdict)
 	})

@@ -230,7 +230,7 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 	ranks := s.rankingFor(floating)
 	holder := s.Node(floating.NodeId)
 	holderRank := ranks.of(holder)
-	isIdeal := holderRank == ranks.highest() && len(ranks.closedOn(holder)) == 0
+	isIdeal := holderRank == ranks.highest() && len(ranks.missedOn(holder)) == 0
 	if floating.UsedBy != "" || isIdeal {
 		return HolderChange{}, false
 	}
@@ -296,7 +296,7 @@ func (r ranking) isImprovement(holder, host *logv1.Node) bool {
 		if r.moveMayClose(holder, host) {
 			return false
 		}
-		if r.moveOpens(holder, host) {
+		if standing(host) == ready && r.moveOpens(holder, host) {
 			return true
 		}
 	}

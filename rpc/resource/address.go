@@ -20,6 +20,9 @@ func Address(view *cluster.State, floating *logv1.FloatingAddress) *blixardv1.Ad
 	case network.IsHeld(floating, host):
 		status.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_HELD
 		status.Message = view.WhyApart(floating)
+		if host.Drain != nil && floating.Service == "" {
+			status.Message = host.Name + " is drained, but no other host can hold the address and admit its ports"
+		}
 	case floating.UsedBy != "":
 		status.Message = text.Sentence(text.FloatingInUse.With(floating.Address, floating.UsedBy))
 		status.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE

@@ -21,7 +21,7 @@ import (
 //   - The entry that makes a holder suspect, drains it or records its shutdown moves the address, if a host is ready.
 //   - No entry moves an address away from a host that is ready, except to a healthy replica of the service that it follows.
 //   - Such an address is with a healthy replica, if one is on a host that is ready. It may wait for its replica in a drain.
-//   - Firewalls come before these rules: between hosts that stay up, a move closes no port, and one that opens a port is made.
+//   - Firewalls come before these rules: between hosts that stay up, a move closes no port, and one that opens a missed port is made.
 //   - A host gives up an address of its table only without a lease, and at an answer of another machine.
 //   - A host without a lease keeps no address at which another machine answers.
 //   - No host takes the address of a machine outside the cluster.
@@ -127,7 +127,7 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 			return isReadyHolder(n) && !closes
 		}
 		admitsAll := func(n *logv1.Node) bool { return isFit(n) && !n.Host.Network.Firewall.GetFilters() }
-		if len(blockedPorts(latest, floating, holder)) > 0 && anyNode(latest, admitsAll) {
+		if missesPort(latest, floating, holder) && anyNode(latest, admitsAll) {
 			w.FailRun(addressIsAdmitted, "index %d: %s stays on node %d, which blocks a port", latest.Index, floating.Address, floating.NodeId)
 		}
 

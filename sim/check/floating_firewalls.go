@@ -26,7 +26,8 @@ func firewallEffects(latest *newest.State, floating *logv1.FloatingAddress, from
 	before := blockedPorts(latest, floating, from)
 	after := blockedPorts(latest, floating, to)
 	becomesUnknown := from.Host.Network.GetFirewall() != nil && to.Host.Network.GetFirewall() == nil
-	return !hasAllPorts(after, before...), becomesUnknown || !hasAllPorts(before, after...)
+	opens = missesPort(latest, floating, from) && !hasAllPorts(after, before...)
+	return opens, becomesUnknown || !hasAllPorts(before, after...)
 }
 
 // blockedPorts returns the ports of an address that a node, which may be nil, has reported as blocked.
@@ -38,16 +39,34 @@ func blockedPorts(latest *newest.State, floating *logv1.FloatingAddress, n *logv
 		}
 	}
 	if len(list) == 0 {
-		return list
+		return nil
 	}
 
-	var followed []*blixardv1.PortForward
+	followed := followedPorts(latest, floating)
+	return slices.DeleteFunc(list, func(p *blixardv1.PortForward) bool { return len(followed) > 0 && !hasAllPorts(followed, p) })
+}
+
+func followedPorts(latest *newest.State, floating *logv1.FloatingAddress) (list []*blixardv1.PortForward) {
 	for _, vm := range allMembers(latest) {
 		if vm.Spec.Service == cmp.Or(floating.Service, bootspec.IngressService) {
-			followed = append(followed, network.PublicPorts(vm)...)
+			list = append(list, network.PublicPorts(vm)...)
 		}
 	}
-	return slices.DeleteFunc(list, func(p *blixardv1.PortForward) bool { return len(followed) > 0 && !hasAllPorts(followed, p) })
+	return list
+}
+
+// missesPort reports whether a node blocks a port of the address's service, one that is published at the address, or all.
+func missesPort(latest *newest.State, floating *logv1.FloatingAddress, n *logv1.Node) bool {
+	blocked := blockedPorts(latest, floating, n)
+	if len(blocked) == 0 {
+		return false
+	}
+
+	isOwn := func(ports *blixardv1.PortForward) bool { return ports.Address == floating.Address }
+	admitsSome := slices.ContainsFunc(n.Host.Network.Firewall.Ports, func(verdict *logv1.PortVerdict) bool {
+		return verdict.Access == logv1.PortAccess_PORT_ACCESS_OPEN && (verdict.Ports.Address == "" || isOwn(verdict.Ports))
+	})
+	return !admitsSome || slices.ContainsFunc(blocked, isOwn) || len(followedPorts(latest, floating)) > 0
 }
 
 func hasAllPorts(list []*blixardv1.PortForward, wanted ...*blixardv1.PortForward) bool {

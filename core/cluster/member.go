@@ -192,7 +192,6 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	if op.Start != 0 {
 		node.Start = op.Start
 		node.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
-		tx.sortAddresses(node)
 	}
 
 	if node.Address != old.Address {
@@ -206,6 +205,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 		}
 	}
 
+	tx.sortAddresses(node)
 	tx.putRecord(nodeKey(node.Id), node)
 	if node.Address != old.Address {
 		tx.resendAddress(node)

@@ -56,3 +56,19 @@ func TestWiderPrefixNeedsAcceptance(t *testing.T) {
 	s.reportAddresses("bee", "2001:db8::3/3", "2001:db8::4/128")
 	s.wantClosed("bee", "2001:db8::4/128")
 }
+
+func TestFirstReportCannotClaimTheInternet(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.reportAddresses("bee", "172.16.0.2/12", "192.0.2.2/0")
+	s.wantClosed("bee", "172.16.0.2/12")
+}
+
+func TestAdvertisedAddressNeedsAcceptance(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.reportAddresses("bee", "192.0.2.2/24")
+	s.apply(&logv1.SetAddressOp{NodeId: s.node("bee").Id, Address: "198.51.100.10:7946"})
+	wantEqual(t, strings.Join(s.node("bee").UnacceptedAddresses, " "), "198.51.100.10/32")
+
+	s.accept(&logv1.AcceptAddressesOp{Name: "bee", Addresses: []string{"198.51.100.10/32"}})
+	wantEqual(t, len(s.node("bee").UnacceptedAddresses), 0)
+}

@@ -3,9 +3,11 @@ package network
 import (
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // All hosts close the addresses of nodes to their guests, and a node can report any address. So an address counts only
@@ -19,6 +21,27 @@ func reportedAddresses(n *logv1.Node) []string {
 		return n.Host.Network.GetAddresses()
 	}
 	return n.MachineAddresses
+}
+
+// claimedAddresses returns the reportedAddresses, and the advertised address if that is another one, as behind NAT.
+func claimedAddresses(n *logv1.Node) []string {
+	reported := reportedAddresses(n)
+	advertised, _ := netip.ParseAddr(HostOf(n.Address))
+	isSame := func(address string) bool { return strings.HasPrefix(address, advertised.String()+"/") }
+	if !advertised.IsGlobalUnicast() || slices.ContainsFunc(reported, isSame) {
+		return reported
+	}
+	return append(slices.Clip(reported), netip.PrefixFrom(advertised, advertised.BitLen()).String())
+}
+
+// isImplausible reports whether a prefix is wider than that of any LAN. It would make much of the internet a known subnet.
+func isImplausible(address string) bool {
+	isPrivate := slices.ContainsFunc(netplan.PrivateRanges(), func(r netip.Prefix) bool { return covers(r.String(), address) })
+	prefix := netip.MustParsePrefix(address)
+	if prefix.Addr().Is4() {
+		return prefix.Bits() < 16 && !isPrivate
+	}
+	return prefix.Bits() < 48 && !isPrivate
 }
 
 // machineAddresses returns the reportedAddresses that count.
@@ -37,8 +60,11 @@ func without(list, removed []string) []string {
 // addresses that are newly unaccepted. isAlone means that the cluster has no other node, which an address could harm.
 func SortAddresses(n *logv1.Node, isAlone bool) (found []string) {
 	isFirstReport := len(n.KnownSubnets) == 0
+	if isFirstReport && len(reportedAddresses(n)) == 0 { // the report is still to come
+		return nil
+	}
 	if isFirstReport || isAlone {
-		addKnownSubnets(n, reportedAddresses(n))
+		addKnownSubnets(n, slices.DeleteFunc(slices.Clone(claimedAddresses(n)), isImplausible))
 	}
 
 	before := n.UnacceptedAddresses
@@ -51,7 +77,7 @@ func AcceptAddresses(old *logv1.Node, addresses []string) (*logv1.Node, *logv1.E
 	if len(addresses) == 0 {
 		return nil, text.Invalid("addresses", text.NodeAddressesMissing, old.Name)
 	}
-	if missing := without(addresses, reportedAddresses(old)); len(missing) > 0 {
+	if missing := without(addresses, claimedAddresses(old)); len(missing) > 0 {
 		return nil, text.FailedPrecondition("", text.NodeLacksAddress, old.Name, cleanText(missing[0], maxShortText))
 	}
 
@@ -62,7 +88,7 @@ func AcceptAddresses(old *logv1.Node, addresses []string) (*logv1.Node, *logv1.E
 }
 
 func unknownAddresses(n *logv1.Node) (list []string) {
-	for _, address := range reportedAddresses(n) {
+	for _, address := range claimedAddresses(n) {
 		if !isKnown(n, address) {
 			list = append(list, address)
 		}
@@ -91,7 +117,7 @@ func addKnownSubnets(n *logv1.Node, addresses []string) {
 	}
 
 	if len(n.KnownSubnets) > maxKnownSubnets {
-		inUse := without(reportedAddresses(n), unknownAddresses(n))
+		inUse := without(claimedAddresses(n), unknownAddresses(n))
 		n.KnownSubnets = nil
 		addKnownSubnets(n, inUse)
 	}

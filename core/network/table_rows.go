@@ -167,7 +167,7 @@ func podEndpoint(pod *logv1.VM) *logv1.Endpoint {
 
 // peerOf returns the row of a node. Without the default network, the row has no tunnel addresses.
 func peerOf(node *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
-	peer := &logv1.Peer{NodeId: node.Id, Name: node.Name, Address: node.Address}
+	peer := &logv1.Peer{NodeId: node.Id, Name: node.Name, Address: node.Address, UnacceptedAddresses: node.UnacceptedAddresses}
 	if node.Lost {
 		return peer
 	}

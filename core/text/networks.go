@@ -73,7 +73,7 @@ var (
 // The sentences about the addresses that nodes report.
 var (
 	NodeAddressFound = define("NodeAddressFound",
-		"%[1]s reports %[2]s outside its known subnets, which stays open to the guests of other hosts "+
+		"%[1]s reports %[2]s outside its known subnets, which stays open to the guests of hosts in other subnets "+
 			"until an admin runs 'blixard node accept-address %[1]s %[2]s'", "")
 	NodeAddressAccepted  = define("NodeAddressAccepted", "all hosts close %[1]s to their guests", "")
 	NodeAddressesMissing = define("NodeAddressesMissing", "the request names no address", "name one that 'blixard node get %[1]s' shows")

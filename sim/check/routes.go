@@ -296,7 +296,7 @@ func (e entries) add(parts ...any) { e[fmt.Sprintf("%v", parts)] = true }
 func expectedPlan(state *cluster.State, self uint64) entries {
 	lines := entries{}
 	lines.add("setting block_lan", state.Settings().GetBlockLan())
-	lines.add("claimed address", countsClaimedAddress(state))
+	lines.add("claimed address", countsClaimedAddress(state) || claimsAddress(state.Node(self)))
 	for network := range state.Networks {
 		spec := network.Spec
 		if spec.Bridge == "" {

@@ -561,8 +561,8 @@ type NodeStatus struct {
 	Freezes bool `protobuf:"varint,20,opt,name=freezes,proto3" json:"freezes,omitempty"`
 	// Why the host can't freeze its VMs, for people.
 	FreezeMessage string `protobuf:"bytes,21,opt,name=freeze_message,json=freezeMessage,proto3" json:"freeze_message,omitempty"`
-	// The node's new addresses outside its known subnets, as 198.51.100.10/24. Other hosts close them to
-	// their guests only after AcceptNodeAddresses.
+	// The node's new addresses outside its known subnets, as 198.51.100.10/24. Hosts in other subnets
+	// close them to their guests only after AcceptNodeAddresses.
 	UnacceptedAddresses []string `protobuf:"bytes,806,rep,name=unaccepted_addresses,json=unacceptedAddresses,proto3" json:"unaccepted_addresses,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache

@@ -2,6 +2,7 @@ package links
 
 import (
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -9,8 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// dockerNetwork matches the bridges that come and go with the projects of Docker. No other host reaches their addresses.
+var dockerNetwork = regexp.MustCompile(`^br-[0-9a-f]{12}$`)
+
 // Addresses returns the machine's addresses with their prefix lengths, IPv4 first. Loopback, link-local and floating
-// addresses are left out, and so are those of Blixard's own interfaces.
+// addresses are left out, and so are those of Blixard's own interfaces and of dockerNetwork.
 func Addresses() (list []netip.Prefix, err error) {
 	all, err := allAddresses(netlink.FAMILY_ALL)
 	if err != nil {
@@ -26,7 +30,7 @@ func Addresses() (list []netip.Prefix, err error) {
 		if err != nil {
 			continue
 		}
-		if strings.HasPrefix(link.Attrs().Name, Prefix) || isMarked(link) {
+		if strings.HasPrefix(link.Attrs().Name, Prefix) || isMarked(link) || dockerNetwork.MatchString(link.Attrs().Name) {
 			continue
 		}
 		bits, _ := a.Mask.Size()

@@ -76,15 +76,7 @@ func (t *Table) OffersPortsAt(address netip.Addr) bool {
 	if t.Plan.Advertised.Has(address) || t.Plan.Floating.Has(address) {
 		return true
 	}
-	if !t.Plan.Nodes.Has(address) {
-		return false
-	}
-
-	self := t.peers.byKey[t.self]
-	return slices.ContainsFunc(self.GetAddresses(), func(own string) bool {
-		subnet, _ := netip.ParsePrefix(own)
-		return subnet.Contains(address)
-	})
+	return t.Plan.Nodes.Has(address) && t.isInOwnSubnet(address)
 }
 
 // AllowsHostPort reports whether the guests of a network may connect to a port of the nodes.

@@ -202,16 +202,7 @@ func (t *Table) planNetwork(row *logv1.ClusterNetwork, d direction) {
 
 func (t *Table) planPeer(row *logv1.Peer, d direction) {
 	advertised, port := t.advertisedBy(row)
-	for _, address := range advertised {
-		t.Plan.Nodes.count(address, d)
-		t.Plan.Advertised.count(address, d)
-	}
-	for _, text := range row.Addresses {
-		if reported, err := netip.ParsePrefix(text); err == nil {
-			t.Plan.Nodes.count(reported.Addr(), d)
-			t.Plan.Subnets.count(reported.Masked(), d)
-		}
-	}
+	t.planAddresses(row, advertised, d)
 
 	peer := Peer{
 		Node:     row.NodeId,

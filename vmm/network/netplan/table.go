@@ -27,6 +27,10 @@ type Table struct {
 	byName    index[name]
 	byDomain  index[string]
 	services  services
+
+	// claims are the unaccepted addresses of other nodes. Plan.Nodes has the nearClaims among them.
+	claims     Set[netip.Addr]
+	nearClaims []netip.Addr
 }
 
 // NewTable returns the empty table of the host with a node id.
@@ -56,6 +60,7 @@ func (t *Table) Apply(change *logv1.NetworkTable) {
 	t.peers.apply(change.Full, change.RemovedPeers, change.Peers)
 	t.endpoints.apply(change.Full, change.RemovedEndpoints, change.Endpoints)
 	t.floating.apply(change.Full, change.RemovedFloatingAddresses, change.FloatingAddresses)
+	t.planClaims()
 	t.planServices(change.Peers)
 }
 

@@ -180,3 +180,28 @@ func TestChangesLeadToPlanOfRows(t *testing.T) {
 		})
 	})
 }
+
+func TestUnacceptedAddressIsClosedOnlyInOwnSubnet(t *testing.T) {
+	other := peer(2)
+	other.Address = "203.0.113.9:7946"
+	other.UnacceptedAddresses = []string{"2001:db8:7::2/64", "203.0.113.9/32"}
+	table := netplan.NewTable(1)
+	table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{other}})
+
+	for _, sharesPrefix := range []bool{false, true, false} {
+		self := peer(1)
+		if sharesPrefix {
+			self.UnacceptedAddresses = []string{"2001:db8:7::1/64"}
+		}
+		table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{self}})
+
+		closesNode := table.Plan.Nodes.Has(addr("2001:db8:7::2"))
+		hasSubnet := table.Plan.Subnets.Has(netip.MustParsePrefix("2001:db8:7::/64"))
+		if closesNode != sharesPrefix || hasSubnet != sharesPrefix {
+			t.Errorf("with the prefix: %v; closes the node: %v; has the subnet: %v", sharesPrefix, closesNode, hasSubnet)
+		}
+		if table.Plan.Nodes.Has(addr("203.0.113.9")) || table.OffersPortsAt(addr("203.0.113.9")) {
+			t.Error("the advertised address counts")
+		}
+	}
+}

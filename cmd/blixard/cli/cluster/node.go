@@ -149,7 +149,7 @@ func nodeDetails(node *blixardv1.Node) output.Table {
 func unacceptedAddresses(nodes ...*blixardv1.Node) (notes []string) {
 	for _, node := range nodes {
 		if addresses := node.GetStatus().GetUnacceptedAddresses(); len(addresses) > 0 {
-			notes = append(notes, fmt.Sprintf("%s reports new addresses that are open to the guests of other hosts; "+
+			notes = append(notes, fmt.Sprintf("%s reports new addresses that are open to the guests of hosts in other subnets; "+
 				"if they are its own, run 'blixard node accept-address %[1]s %s'", node.Name, strings.Join(addresses, " ")))
 		}
 	}

@@ -742,14 +742,14 @@ func (x *HostFirewall) GetPorts() []*PortVerdict {
 // PortVerdict is the worst result for the ports of a published range, in any address family.
 type PortVerdict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in EndpointInterface.ports.
+	// With a count and a protocol. The address is empty in place of 0.0.0.0 and ::.
 	Ports  *v1.PortForward `protobuf:"bytes,1,opt,name=ports,proto3" json:"ports,omitempty"`
 	Access PortAccess      `protobuf:"varint,2,opt,name=access,proto3,enum=blixard.log.v1.PortAccess" json:"access,omitempty"`
 	// The chains that drop the packets, or may; at most 4.
 	Chains []*FirewallChain `protobuf:"bytes,3,rep,name=chains,proto3" json:"chains,omitempty"`
 	// The subnets of the host at whose interface no client passes; at most 8.
 	ClosedSubnets []string `protobuf:"bytes,4,rep,name=closed_subnets,json=closedSubnets,proto3" json:"closed_subnets,omitempty"`
-	// 4 or 6 if the ports are open in the other family; otherwise 0.
+	// 4 or 6 if the other family has a better access; otherwise 0.
 	IpVersion     uint32 `protobuf:"varint,5,opt,name=ip_version,json=ipVersion,proto3" json:"ip_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1238,9 +1238,11 @@ type Peer struct {
 	TunnelAddress  string `protobuf:"bytes,9,opt,name=tunnel_address,json=tunnelAddress,proto3" json:"tunnel_address,omitempty"`
 	TunnelAddress6 string `protobuf:"bytes,10,opt,name=tunnel_address6,json=tunnelAddress6,proto3" json:"tunnel_address6,omitempty"`
 	// The host does not respond to the leader.
-	Suspect       bool `protobuf:"varint,11,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Suspect bool `protobuf:"varint,11,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// Node.unaccepted_addresses, which are not in addresses. Only hosts in their subnets close them.
+	UnacceptedAddresses []string `protobuf:"bytes,806,rep,name=unaccepted_addresses,json=unacceptedAddresses,proto3" json:"unaccepted_addresses,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Peer) Reset() {
@@ -1341,6 +1343,13 @@ func (x *Peer) GetSuspect() bool {
 		return x.Suspect
 	}
 	return false
+}
+
+func (x *Peer) GetUnacceptedAddresses() []string {
+	if x != nil {
+		return x.UnacceptedAddresses
+	}
+	return nil
 }
 
 // Endpoint is a VM in a NetworkTable. A VM that has never had an interface on a network has none.
@@ -1815,7 +1824,7 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\rNetworkConfig\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x14\n" +
 	"\x05cidr6\x18\x02 \x01(\tR\x05cidr6\x12\x1b\n" +
-	"\tblock_lan\x18\x03 \x01(\bR\bblockLan\"\xb9\x02\n" +
+	"\tblock_lan\x18\x03 \x01(\bR\bblockLan\"\xed\x02\n" +
 	"\x04Peer\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1828,7 +1837,8 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x0etunnel_address\x18\t \x01(\tR\rtunnelAddress\x12'\n" +
 	"\x0ftunnel_address6\x18\n" +
 	" \x01(\tR\x0etunnelAddress6\x12\x18\n" +
-	"\asuspect\x18\v \x01(\bR\asuspect\"\xad\x03\n" +
+	"\asuspect\x18\v \x01(\bR\asuspect\x122\n" +
+	"\x14unaccepted_addresses\x18\xa6\x06 \x03(\tR\x13unacceptedAddresses\"\xad\x03\n" +
 	"\bEndpoint\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-4467) + uint(4467-len(file_blixard_log_v1_network_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-4519) + uint(4519-len(file_blixard_log_v1_network_proto_rawDesc))
 
 func (x *NetworkSpec) SizeWire() (n int) {
 	if x == nil {
@@ -1675,6 +1675,9 @@ func (x *Peer) SizeWire() (n int) {
 	if x.Suspect {
 		n += 1 + 1
 	}
+	for _, v := range x.UnacceptedAddresses {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1684,6 +1687,10 @@ func (x *Peer) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.UnacceptedAddresses) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.UnacceptedAddresses[k])
+		i = wire.PutVarint(b, i, 6450)
+	}
 	if x.Suspect {
 		i = wire.PutBool(b, i, x.Suspect)
 		i = wire.PutVarint(b, i, 88)
@@ -1751,6 +1758,8 @@ func (x *Peer) ReadWire(r wire.Reader) {
 			x.TunnelAddress6 = r.Text()
 		case 88:
 			x.Suspect = r.Varint() != 0
+		case 6450:
+			x.UnacceptedAddresses = append(x.UnacceptedAddresses, r.Text())
 		default:
 			r.Require(false)
 		}
@@ -1762,17 +1771,18 @@ func (x *Peer) ShallowCopy() *Peer {
 		return nil
 	}
 	return &Peer{
-		NodeId:         x.NodeId,
-		Name:           x.Name,
-		Address:        x.Address,
-		Addresses:      wire.CloneList(x.Addresses),
-		Mode:           x.Mode,
-		PublicKey:      x.PublicKey,
-		Port:           x.Port,
-		TunnelAddress:  x.TunnelAddress,
-		TunnelAddress6: x.TunnelAddress6,
-		Suspect:        x.Suspect,
-		unknownFields:  wire.CloneList(x.unknownFields),
+		NodeId:              x.NodeId,
+		Name:                x.Name,
+		Address:             x.Address,
+		Addresses:           wire.CloneList(x.Addresses),
+		Mode:                x.Mode,
+		PublicKey:           x.PublicKey,
+		Port:                x.Port,
+		TunnelAddress:       x.TunnelAddress,
+		TunnelAddress6:      x.TunnelAddress6,
+		Suspect:             x.Suspect,
+		UnacceptedAddresses: wire.CloneList(x.UnacceptedAddresses),
+		unknownFields:       wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -1793,6 +1803,14 @@ func (x *Peer) EqualTo(y *Peer) bool {
 	}
 	for i, v := range x.Addresses {
 		if !(v == y.Addresses[i]) {
+			return false
+		}
+	}
+	if len(x.UnacceptedAddresses) != len(y.UnacceptedAddresses) {
+		return false
+	}
+	for i, v := range x.UnacceptedAddresses {
+		if !(v == y.UnacceptedAddresses[i]) {
 			return false
 		}
 	}

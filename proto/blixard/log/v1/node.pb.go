@@ -1268,7 +1268,7 @@ type Node struct {
 	MachineAddresses []string `protobuf:"bytes,81,rep,name=machine_addresses,json=machineAddresses,proto3" json:"machine_addresses,omitempty"`
 	// The subnets in which the node may report addresses, oldest first; at most 128.
 	KnownSubnets []string `protobuf:"bytes,82,rep,name=known_subnets,json=knownSubnets,proto3" json:"known_subnets,omitempty"`
-	// The reported addresses outside known_subnets, with their prefix lengths.
+	// The reported or advertised addresses outside known_subnets, with their prefix lengths.
 	UnacceptedAddresses []string `protobuf:"bytes,83,rep,name=unaccepted_addresses,json=unacceptedAddresses,proto3" json:"unaccepted_addresses,omitempty"`
 	// A user has taken the server's vote. Only a user returns it.
 	Demoted bool `protobuf:"varint,440,opt,name=demoted,proto3" json:"demoted,omitempty"`

@@ -28,9 +28,34 @@ func Firewalls(view *cluster.State, req *blixardv1.CheckFirewallsRequest) *blixa
 	}
 
 	for _, ports := range rangesToCheck(view, req.Vms, hosts) {
-		resp.Findings = append(resp.Findings, firewallFindings(hosts, ports)...)
+		findings := firewallFindings(hosts, ports)
+		if len(findings) > 0 && req.Node == "" {
+			findings[len(findings)-1].Message += stillOpenClause(view, ports)
+		}
+		resp.Findings = append(resp.Findings, findings...)
 	}
 	return resp
+}
+
+// stillOpenClause names those of the first nodes that admit a range, so that nobody takes it for closed everywhere.
+func stillOpenClause(view *cluster.State, ports *blixardv1.PortForward) string {
+	var names []string
+	seen := 0
+	for node := range view.Nodes {
+		seen++
+		if seen > maxFirewalls {
+			break
+		}
+		hasRoot := node.Host.GetNetwork().GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
+		if hasRoot && !node.Lost && network.VerdictOf(node, ports).GetAccess() == logv1.PortAccess_PORT_ACCESS_OPEN {
+			names = append(names, node.Name)
+		}
+	}
+
+	if len(names) == 0 || ports.Address != "" { // other hosts don't have that address
+		return ""
+	}
+	return "; clients are still admitted through " + strings.Join(names, ", ")
 }
 
 func filteringHosts(view *cluster.State) (hosts []*logv1.Node, hasMore bool) {
@@ -121,16 +146,16 @@ func describeVerdict(host *logv1.Node, ports *blixardv1.PortForward, verdict *lo
 	case verdict == nil:
 		return firewallResult{vocab.FirewallPending, "the firewall of %s has not been checked for " + what + " yet", ""}
 	case verdict.Access == logv1.PortAccess_PORT_ACCESS_BLOCKED:
-		return firewallResult{vocab.FirewallBlocked, "the firewall of %s blocks " + what, OpeningCommand(verdict)}
+		return firewallResult{vocab.FirewallBlocked, "the firewall of %s blocks " + what, openingCommand(verdict)}
 	case verdict.Access == logv1.PortAccess_PORT_ACCESS_LIMITED:
-		return firewallResult{vocab.FirewallLimited, "the firewall of %s limits " + what + " to the clients that its rules name", OpeningCommand(verdict)}
+		return firewallResult{vocab.FirewallLimited, "the firewall of %s limits " + what + " to the clients that its rules name", openingCommand(verdict)}
 	}
-	return firewallResult{vocab.FirewallUnknown, cannotTell, OpeningCommand(verdict)}
+	return firewallResult{vocab.FirewallUnknown, cannotTell, openingCommand(verdict)}
 }
 
-// OpeningCommand returns the shell command that admits all clients to the ports of a verdict, or "" if there is none.
+// openingCommand returns the shell command that admits all clients to the ports of a verdict, or "" if there is none.
 // The command has no single quotes.
-func OpeningCommand(verdict *logv1.PortVerdict) string {
+func openingCommand(verdict *logv1.PortVerdict) string {
 	var commands []string
 	for _, chain := range verdict.Chains {
 		command := commandForChain(chain, verdict.Ports)
@@ -146,6 +171,8 @@ func OpeningCommand(verdict *logv1.PortVerdict) string {
 
 // commandForChain returns a rule for Blixard's interfaces only, so that it opens nothing else that the host routes.
 // Forward rules see a packet after its translation. Conntrack still has the host's port, but ufw can't match that.
+//
+// The rule comes last if that is enough, so that the owner's bans still apply. A rule that drops the clients may drop the replies too.
 func commandForChain(chain *logv1.FirewallChain, ports *blixardv1.PortForward) string {
 	protocol := "tcp"
 	if ports.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
@@ -174,12 +201,19 @@ func commandForChain(chain *logv1.FirewallChain, ports *blixardv1.PortForward) s
 		if chain.Table != "filter" {
 			program += " -t " + chain.Table
 		}
-		return fmt.Sprintf("sudo %s -I FORWARD -o blx+ -p %s -m conntrack --ctorigdstport %s -j ACCEPT",
-			program, protocol, span(ports.HostPort, ":"))
+		rule := fmt.Sprintf("-p %s -m conntrack --ctorigdstport %s", protocol, span(ports.HostPort, ":"))
+		if chain.ByRule {
+			return fmt.Sprintf("sudo %s -I FORWARD -o blx+ %s -j ACCEPT && sudo %[1]s -I FORWARD -i blx+ %[2]s --ctdir REPLY -j ACCEPT", program, rule)
+		}
+		return fmt.Sprintf("sudo %s -A FORWARD -o blx+ %s -j ACCEPT", program, rule)
 
 	case vocab.Nftables:
-		return fmt.Sprintf(`sudo nft insert rule %s %s %s oifname "blx*" meta l4proto %s ct original proto-dst %s accept`,
-			chain.Family, chain.Table, chain.Name, protocol, span(ports.HostPort, "-"))
+		place := chain.Family + " " + chain.Table + " " + chain.Name
+		rule := fmt.Sprintf("meta l4proto %s ct original proto-dst %s accept", protocol, span(ports.HostPort, "-"))
+		if chain.ByRule {
+			return fmt.Sprintf(`sudo nft insert rule %s oifname "blx*" %s && sudo nft insert rule %[1]s iifname "blx*" ct direction reply %[2]s`, place, rule)
+		}
+		return fmt.Sprintf(`sudo nft add rule %s oifname "blx*" %s`, place, rule)
 	}
 	return "" // firewalld accepts translated packets before any rule that its commands can add
 }

@@ -32,6 +32,15 @@ table inet filter {
 }
 END`
 
+// closedIptables closes input with a rule, and forwarding with a policy.
+const closedIptables = `for t in iptables ip6tables; do
+	$t -P FORWARD DROP
+	for rule in '-m state --state ESTABLISHED' '-i lo' '-i blx+' '-p icmpv6' '-p tcp --dport 7946' '-p udp --dport 7946'; do
+		$t -A INPUT $rule -j ACCEPT
+	done
+	$t -A INPUT -j DROP
+done`
+
 // wantClosed checks that the client gets no answer at a port of a node, in both families.
 func (o *overlay) wantClosed(n *Node, network, port string) {
 	o.t.Helper()
@@ -95,6 +104,7 @@ func TestFirewallOfEachHostDecidesAboutItsClients(t *testing.T) {
 	o.awaitEcho(o.machines[closed], "tcp", "127.0.0.1:5432")
 	o.wantClosed(closed, "tcp", "5432")
 
+	openingCommand(t, o.Run("start", "db"), "the firewall of n2 blocks port 5432/tcp; clients are still admitted through n1")
 	commands := o.awaitDoctor(closed, "published +warning +the firewall of n2 blocks port 5432/tcp")
 	o.awaitDoctor(open, "published +ok +the node has found no port")
 	o.withoutSudo(closed, commands[0])
@@ -119,6 +129,7 @@ func TestFirewallsOfDebian(t *testing.T) {
 		{name: "Docker and then ufw", start: netnstest.StartDocker + ";" + netnstest.StartUfw, blocks: true},
 		{name: "ufw that routes", start: "ufw default allow routed;" + netnstest.StartUfw, onlyInput: true},
 		{name: "Docker", start: netnstest.StartDocker + "; iptables -S | grep -e '-P FORWARD DROP'"},
+		{name: "iptables and Docker", start: closedIptables + ";" + netnstest.StartDocker, blocks: true},
 		{name: "firewalld", start: firewalld, onlyInput: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -153,6 +164,32 @@ func TestFirewallsOfDebian(t *testing.T) {
 			o.awaitOpen(guarded, "udp", "8080")
 			o.awaitDoctor(guarded, "published +ok +the node has found no port")
 			o.awaitDoctor(guarded, "firewall +ok +no rules")
+		})
+	}
+}
+
+func TestFirewallWithFinalReject(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	for name, start := range map[string]string{
+		"iptables": "iptables -A FORWARD -j REJECT; ip6tables -A FORWARD -j REJECT",
+		"nftables": "nft 'table inet own { chain out { type filter hook forward priority 0; reject; }; }'",
+		"ufw":      "ufw default reject routed;" + netnstest.StartUfw,
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := startOverlay(t, patientLease(), "auto")
+			host := o.Node(1)
+			system := o.machines[host].NewSystem()
+			system.Run(start)
+			o.run(host, "web", "-p", "8080-8082:6-8")
+			system.Run(o.awaitDoctor(host, "published +warning .* blocks ports in 8080-8082/tcp")[0])
+			o.awaitOpen(host, "tcp", "8081")
+
+			outside := netnstest.Address(overlayClient) + ":9000"
+			serveEchoAt(o.client, outside)
+			system.Run(o.awaitDoctor(host, "firewall +warning .* drops the packets of VMs")[0])
+			o.guestReaches("web", "tcp", outside)
+			o.awaitDoctor(host, "firewall +ok")
 		})
 	}
 }
@@ -210,12 +247,12 @@ func TestFirewallMovesFloatingAddress(t *testing.T) {
 	open := o.awaitHolder(address, first, others[0])
 	o.awaitEcho(o.client, "tcp", address+":443")
 
-	if r := o.Run("rehearse", open.Name); r.code == 0 || !strings.Contains(r.out, "blocks 443/tcp") {
+	if r := o.Run("rehearse", "--lose", open.Name); r.code == 0 || !strings.Contains(r.out, "blocks 443/tcp") {
 		t.Errorf("the loss of the only host that admits the port: %v", r)
 	}
 	o.withoutSudo(others[0], o.awaitDoctor(others[0], "published +warning")[0])
 	o.awaitDoctor(others[0], "published +ok")
-	if out := o.Must("rehearse", open.Name); !strings.Contains(out, "moves to "+others[0].Name) {
+	if out := o.Must("rehearse", "--lose", open.Name); !strings.Contains(out, "moves to "+others[0].Name) {
 		t.Errorf("the address does not move to the host that admits the port:\n%s", out)
 	}
 }

@@ -83,7 +83,14 @@ func (e entrance) offers(listen netip.Addr, plan *netplan.Plan) bool {
 
 // packetToGuest returns a packet that arrives here for any published port.
 func (e entrance) packetToGuest() ruleset.Packet {
-	return ruleset.Packet{Hook: unix.NF_INET_FORWARD, IPv6: e.address.Addr().Is6(), In: e.name, InIndex: e.index, Out: links.Prefix + "*"}
+	return ruleset.Packet{
+		Hook:         unix.NF_INET_FORWARD,
+		IPv6:         e.address.Addr().Is6(),
+		In:           e.name,
+		InIndex:      e.index,
+		Out:          links.Prefix + "*",
+		IsTranslated: true,
+	}
 }
 
 // packetTo returns a packet that arrives here for one port of a range.
@@ -110,7 +117,6 @@ func FindOpenForwarding() (*ruleset.Chain, error) {
 		return nil, err
 	}
 
-	const unusedPort = 4 // IANA has not assigned it, so the firewall's default applies
 	for _, e := range mainEntrances(entrances) {
 		p := e.packetToGuest()
 		p.Protocol = unix.IPPROTO_TCP
@@ -127,12 +133,44 @@ func FindOpenForwarding() (*ruleset.Chain, error) {
 
 		p.Hook = unix.NF_INET_LOCAL_IN
 		p.To = p.Asked
+		p.IsTranslated = false
 		if fate, obstacles := rules.Predict(p); fate == ruleset.Dropped {
 			return obstacles[0].Chain, nil
 		}
 	}
 	return nil, nil
 }
+
+// FindChainsAgainstGuests returns the chains whose own rules drop the connections of guests before any exception of
+// Blixard. The caller needs CAP_NET_ADMIN.
+func FindChainsAgainstGuests() (chains []*ruleset.Chain, err error) {
+	rules, err := ruleset.Read(table.Name)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, f := range families {
+		for _, hook := range []uint32{unix.NF_INET_LOCAL_IN, unix.NF_INET_FORWARD} {
+			_, obstacles := rules.Predict(ruleset.Packet{
+				Hook:     hook,
+				IPv6:     f == ip6,
+				Protocol: unix.IPPROTO_UDP,
+				In:       tunnelName,
+				Out:      links.Prefix + "*",
+				To:       netip.AddrPortFrom(netip.Addr{}, unusedPort),
+			})
+			for _, o := range obstacles {
+				if o.AlwaysByRule && !slices.Contains(chains, o.Chain) {
+					chains = append(chains, o.Chain)
+				}
+			}
+		}
+	}
+	return chains, nil
+}
+
+// unusedPort is not assigned by IANA, so the default of a firewall applies to it.
+const unusedPort = 4
 
 // anyGuest has addresses like those of guests.
 var anyGuest = map[*family]netip.Addr{ip: netip.MustParseAddr("10.210.0.2"), ip6: netip.MustParseAddr("fd00::2")}

@@ -144,7 +144,7 @@ func (n *inspector) judgePort(verdict *logv1.PortVerdict, entrances []entrance, 
 	familyName := map[*family]string{ip: "ip", ip6: "ip6"}[familyOf(forward.Listen)]
 	if slices.Contains(n.legacy, familyName) {
 		access = logv1.PortAccess_PORT_ACCESS_UNKNOWN
-		addChain(verdict, &logv1.FirewallChain{Program: string(vocab.IptablesLegacy), Family: familyName, Table: "filter", Name: "FORWARD"})
+		addChain(verdict, &logv1.FirewallChain{Program: string(vocab.IptablesLegacy), Family: familyName, Table: "filter", Name: "FORWARD", ByRule: true})
 	}
 
 	for _, e := range mainEntrances(entrances) {

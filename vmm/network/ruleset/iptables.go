@@ -68,7 +68,7 @@ func inPorts(port value, bounds [2]uint16) truth {
 func (p Packet) matchConntrack(info *xt.ConntrackMtinfo3) truth {
 	const stateDNAT = 1 << 7 // see xt_conntrack.h
 	state := uint16(stateNew)
-	if p.isTranslated() {
+	if p.IsTranslated {
 		state |= stateDNAT
 	}
 

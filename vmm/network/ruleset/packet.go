@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Packet is the first packet of a connection from outside. A field with its zero value is unknown.
+// Packet is the first packet of a connection. A field with its zero value is unknown.
 type Packet struct {
-	// Hook is unix.NF_INET_LOCAL_IN, or unix.NF_INET_FORWARD for a packet whose destination has been translated.
+	// Hook is unix.NF_INET_LOCAL_IN or unix.NF_INET_FORWARD.
 	Hook uint32
 	IPv6 bool
 	// Protocol is unix.IPPROTO_TCP or unix.IPPROTO_UDP.
@@ -18,6 +18,8 @@ type Packet struct {
 	// In and Out are the names of interfaces. A name that ends with * stands for all that begin so.
 	In, Out string
 	InIndex int
+	// IsTranslated is set if the destination has been translated.
+	IsTranslated bool
 	// Asked is where the client has sent the packet, and To is the destination after the translation.
 	Asked, To netip.AddrPort
 	// FromStranger is set if no rule names the client's address or port. Otherwise the client may be anyone.
@@ -43,8 +45,6 @@ func (p Packet) family() byte {
 	}
 	return unix.NFPROTO_IPV4
 }
-
-func (p Packet) isTranslated() bool { return p.Hook == unix.NF_INET_FORWARD }
 
 func (p Packet) protocol() value {
 	if p.Protocol == 0 {
@@ -133,7 +133,7 @@ func (p Packet) conntrack(e expression) value {
 	case unix.NFT_CT_DIRECTION:
 		return known(original)
 	case unix.NFT_CT_STATUS:
-		if p.isTranslated() {
+		if p.IsTranslated {
 			return native(statusDNAT)
 		}
 		return native(0)

@@ -22,8 +22,9 @@ const (
 // Obstacle is a base chain that may drop a packet.
 type Obstacle struct {
 	Chain *Chain
-	// ByRule is set if a rule may drop the packet, and not only the policy.
-	ByRule bool
+	// ByRule is set if a rule may drop the packet or pass it to the policy, so that a new last rule would not help.
+	// AlwaysByRule is set if the rules drop each such packet.
+	ByRule, AlwaysByRule bool
 }
 
 // Predict returns what the chains at the packet's hook may do with it. A packet must pass all of them.
@@ -43,12 +44,13 @@ func (r *Ruleset) Predict(p Packet) (Fate, []Obstacle) {
 		if chain.DropsByDefault {
 			policy = Dropped
 		}
-		byRules := w.chain(chain)
-		fate := byRules.replace(returns, policy)
+		byRules := w.rules(chain)
+		fate := byRules.replace(returns|continues, policy)
 
 		total = total.replace(Passes, fate)
 		if fate&Dropped != 0 {
-			obstacles = append(obstacles, Obstacle{Chain: chain, ByRule: byRules&Dropped != 0})
+			byRule := byRules.replace(returns, policy)&Dropped != 0
+			obstacles = append(obstacles, Obstacle{Chain: chain, ByRule: byRule, AlwaysByRule: byRules == Dropped})
 		}
 	}
 	return total, obstacles
@@ -97,7 +99,12 @@ func (w *walk) chain(chain *Chain) Fate {
 		return fate
 	}
 	w.fates[key] = anything // two versions of the rules may form a loop
+	w.fates[key] = w.rules(chain).replace(continues, returns)
+	return w.fates[key]
+}
 
+// rules is like chain, and has continues for a packet that passes the last rule.
+func (w *walk) rules(chain *Chain) Fate {
 	fate := continues
 	for _, rule := range chain.Rules {
 		if fate&continues == 0 {
@@ -105,9 +112,7 @@ func (w *walk) chain(chain *Chain) Fate {
 		}
 		fate = fate.replace(continues, w.rule(chain.Table, rule))
 	}
-
-	w.fates[key] = fate.replace(continues, returns)
-	return w.fates[key]
+	return fate
 }
 
 func (w *walk) rule(table *Table, rule Rule) Fate {

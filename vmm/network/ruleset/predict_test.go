@@ -115,7 +115,7 @@ func predict(t *testing.T, host *netnstest.Namespace, fromStranger bool) (fate F
 			return err
 		}
 		fate, _ = rules.Predict(Packet{
-			Hook: unix.NF_INET_FORWARD, Protocol: unix.IPPROTO_TCP, In: "eth0", InIndex: uplinkIndex, Out: "blx*",
+			Hook: unix.NF_INET_FORWARD, Protocol: unix.IPPROTO_TCP, In: "eth0", InIndex: uplinkIndex, Out: "blx*", IsTranslated: true,
 			Asked: netip.MustParseAddrPort("192.0.2.1:8080"), To: netip.MustParseAddrPort("10.210.0.2:80"), FromStranger: fromStranger,
 		})
 		return nil

@@ -38,7 +38,16 @@ func (c *Chain) HasPolicyOfDocker() bool {
 		return false
 	}
 	input := c.Table.chains["INPUT"]
-	return input == nil || !input.DropsByDefault
+	return input == nil || !input.isClosed()
+}
+
+// isClosed reports whether a chain has the policy drop, or a last rule that drops each new connection.
+func (c *Chain) isClosed() bool {
+	if c.DropsByDefault || len(c.Rules) == 0 {
+		return c.DropsByDefault
+	}
+	anyPacket := &walk{Packet: Packet{IPv6: c.Table.Family == nftables.TableFamilyIPv6}, fates: map[visit]Fate{}}
+	return anyPacket.rule(c.Table, c.Rules[len(c.Rules)-1]) == Dropped
 }
 
 func (t *Table) hasRulesIn(chain string) bool {

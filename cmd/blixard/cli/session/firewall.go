@@ -37,9 +37,13 @@ func (s *Session) WarnAboutFirewalls(vms ...*blixardv1.VM) {
 		}
 
 		for _, finding := range resp.Findings {
-			fmt.Fprintf(s.Err, "Warning: %s.\n", finding.Message)
+			if finding.Reason == string(vocab.FirewallLimited) { // the owner may have chosen the clients
+				fmt.Fprintf(s.Err, "Note: %s.\n", finding.Message)
+			} else {
+				fmt.Fprintf(s.Err, "Warning: %s.\n", finding.Message)
+			}
 			if finding.Command != "" {
-				fmt.Fprintf(s.Err, "  To admit all clients, run there: %s\n", finding.Command)
+				fmt.Fprintf(s.Err, "  To admit all clients (only ufw keeps that after a reboot), run there: %s\n", finding.Command)
 			}
 		}
 		if resp.Incomplete {

@@ -2,16 +2,22 @@ package doctor
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/network/kernel"
+	"github.com/blixard/blixard/vmm/network/ruleset"
 	"github.com/blixard/blixard/vmm/runner"
 )
+
+const onlyUfwSaves = " (only ufw keeps that after a reboot)"
 
 // checkPublished checks that the firewall of this machine admits the published ports.
 func (d doctor) checkPublished(ctx context.Context) *check {
@@ -32,16 +38,25 @@ func (d doctor) checkPublished(ctx context.Context) *check {
 	}
 
 	var messages, commands []string
+	isOnlyLimited := true
 	for _, finding := range findings {
 		messages = append(messages, finding.Message)
+		if finding.Reason == string(vocab.FirewallLimited) { // the owner has chosen the clients
+			continue
+		}
+		isOnlyLimited = false
 		if finding.Command != "" && !slices.Contains(commands, finding.Command) {
 			commands = append(commands, finding.Command)
 		}
 	}
+
+	if isOnlyLimited {
+		return ok("%s", strings.Join(messages, "; "))
+	}
 	if len(commands) == 0 {
 		return warning(strings.Join(messages, "; "), "accept the ports in the forward rules of the firewall")
 	}
-	return warning(strings.Join(messages, "; "), "to admit all clients, run '"+strings.Join(commands, "' and '")+"'")
+	return warning(strings.Join(messages, "; "), "to admit all clients, run '"+strings.Join(commands, "' and '")+"'"+onlyUfwSaves)
 }
 
 func (d doctor) firewallFindings(ctx context.Context) ([]*blixardv1.FirewallFinding, error) {
@@ -72,6 +87,10 @@ func (d doctor) checkForwarding() *check {
 		return ok("the node forwards no packets")
 	}
 
+	if problem := checkGuestsPass(); problem != nil {
+		return problem
+	}
+
 	input, err := kernel.FindOpenForwarding()
 	if err != nil {
 		return warning(err.Error(), "run 'blixard doctor' again")
@@ -86,4 +105,46 @@ func (d doctor) checkForwarding() *check {
 		return warning(message, private+"'sudo ufw default deny routed'")
 	}
 	return warning(message, private+"'"+closeForwarding+"' at each boot")
+}
+
+// checkGuestsPass returns nil unless a rule, such as a final REJECT, keeps guests from each other or from their name server.
+func checkGuestsPass() *check {
+	chains, err := kernel.FindChainsAgainstGuests()
+	if err != nil {
+		return warning(err.Error(), "run 'blixard doctor' again")
+	}
+
+	var commands []string
+	for _, chain := range chains {
+		commands = append(commands, commandsForGuests(chain)...)
+	}
+	if len(commands) == 0 {
+		return nil
+	}
+	slices.Sort(commands)
+	return warning("a rule of the firewall drops the packets of VMs", "run '"+strings.Join(slices.Compact(commands), " && ")+"'"+onlyUfwSaves)
+}
+
+// commandsForGuests returns the commands that let the connections of guests pass a chain, with their replies.
+func commandsForGuests(chain *ruleset.Chain) []string {
+	var fromGuests, replies string
+	switch chain.Program() {
+	case vocab.Firewalld: // checkNetwork reports the missing zone
+		return nil
+	case vocab.Ufw:
+		return []string{"sudo ufw prepend allow in on blx+", "sudo ufw route prepend allow in on blx+"}
+	case vocab.Iptables:
+		insert := fmt.Sprintf("sudo %stables -t %s -I %s", chain.Table.FamilyName(), chain.Table.Name, chain.Name)
+		fromGuests = insert + " -i blx+ -j ACCEPT"
+		replies = insert + " -o blx+ -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT"
+	default:
+		insert := fmt.Sprintf("sudo nft insert rule %s %s %s", chain.Table.FamilyName(), chain.Table.Name, chain.Name)
+		fromGuests = insert + ` iifname "blx*" accept`
+		replies = insert + ` oifname "blx*" ct state established,related accept`
+	}
+
+	if chain.Hook == unix.NF_INET_FORWARD {
+		return []string{fromGuests, replies}
+	}
+	return []string{fromGuests}
 }

@@ -19,6 +19,7 @@ const recordBytes = 4096
 //
 //	put NUMBER WORD   the answer is "ok", after the disk has confirmed a flush
 //	get NUMBER        the answer is the word, or an empty line
+//	GET / HTTP/1.1    the answer is a response of HTTP, for a proxy
 func serveRecords(out *pid1.Console, p testparams.Params) {
 	disk, listener, err := openRecords(p)
 	if err != nil {
@@ -53,6 +54,10 @@ func openRecords(p testparams.Params) (*os.File, net.Listener, error) {
 }
 
 func answerRecordRequest(disk *os.File, line string) (string, error) {
+	if line == "GET / HTTP/1.1" {
+		return "HTTP/1.0 200 OK\r\nContent-Length: 8\r\n\r\nrecords", nil
+	}
+
 	var number int64
 	block := make([]byte, recordBytes)
 	if _, err := fmt.Sscanf(line, "get %d", &number); err == nil {

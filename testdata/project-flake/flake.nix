@@ -38,6 +38,7 @@
         copies = 2;
         dependsOn.db = "healthy";
         backup = "hourly";
+        domains = [ "shop.example.org" ];
         health = { tcp = { host = "10.0.0.5"; port = 80; }; interval = "5s"; };
         networks = [ { type = "tap"; id = "vm-web"; mac = "02:00:00:00:00:01"; } { tap.id = "vm-web2"; } ];
         nixosModules = [

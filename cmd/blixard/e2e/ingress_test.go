@@ -194,3 +194,22 @@ func TestIngressAtHome(t *testing.T) {
 	s.Must("ingress", "disable", "--yes")
 	s.expectOutput("No domain is served", "ingress", "status")
 }
+
+func TestIngressServesFlakeAndPod(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	o := newOverlay(t, "root")
+	o.startForImages(patientLease())
+	c := restartWithNix(t, o)
+	s := newSites(o, netnstest.Address(1), testImage{base: "caddy"})
+	s.Must("ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy")
+	s.write("roots.pem", s.Must("ingress", "ca"))
+
+	s.expectOutput("https://db.example.org is ready", "deploy", c.recordsFlake(t, `vms.db.domains = [ "db.example.org" ];`))
+	s.wantCurl("https://db.example.org", "records")
+
+	const service = "  %s: {image: site, mem_limit: 64m, environment: {WORD: %[1]s}, x-blixard: {pod: both, domains: [%[1]s.example.org]}}\n"
+	file := s.write("pod.yaml", "services:\n"+fmt.Sprintf(service, "left")+fmt.Sprintf(service, "right"))
+	s.expectOutput("https://right.example.org is ready", "deploy", "--yes", "-p", "pod", "-f", file)
+	s.wantCurl("https://left.example.org", "left for")
+	s.wantCurl("https://right.example.org", "right for")
+}

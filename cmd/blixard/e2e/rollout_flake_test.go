@@ -34,30 +34,11 @@ func TestRolloutOfFlakeReplicasOrphansDisks(t *testing.T) {
 // A client writes records to the database of a flake, at a floating address. The database's host loses its power.
 func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	c, nix := newNixCluster(t)
 	d := startMachines(t, &logv1.Settings{})
-	o := options{}
-	nix(&o)
-	ownStores(t)(&o)
-	c.Cluster = d.Cluster
-	for i, n := range d.nodes {
-		n.Kill()
-		machine := n.Wrapper
-		o.change(i+1, n)
-		n.Flags = append(n.Flags, o.flags(i+1)...)
-		n.Wrapper = append(machine, n.Wrapper...)
-		n.Start().Await()
-	}
-	c.AwaitReady()
+	c := restartWithNix(t, d.overlay)
 	c.Must("address", "add", floatingAddresses[0])
 
-	const mac = "02:00:00:00:00:07" // the test guest has no DHCP client, so its addresses are fixed
-	gateway := netip.MustParseAddr(regexp.MustCompile(`"gateway":\s*"(.*?)"`).FindStringSubmatch(c.Must("network", "get", "default", "-o", "json"))[1])
-	flake := c.projectFlake(fmt.Sprintf(`blixard = { project = "shop";
-			vms.db.interfaces = [ { mac = %q; address = "%s"; ports = [ { hostPort = 8000; guestPort = 8; } ]; } ]; };
-		nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } ]; };`, mac, gateway.Next()),
-		append(bootingLines(t), "disk=64",
-			fmt.Sprintf(`append="$append blixard.records=data ip=%s::%s:255.255.0.0::cluster0:off ifname=cluster0:%s"`, gateway.Next(), gateway, mac))...)
+	flake := c.recordsFlake(t, "")
 	c.mustPrint([]string{"db would not survive the loss of its host", "--copies 2"}, "deploy", flake, "--dry-run")
 	c.mustPrint([]string{"db survives the loss of a host"}, "deploy", flake, "--copies", "2")
 
@@ -112,4 +93,34 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// restartWithNix gives each host a store of its own.
+func restartWithNix(t *testing.T, hosts *overlay) *nixCluster {
+	c, nix := newNixCluster(t)
+	o := options{}
+	nix(&o)
+	ownStores(t)(&o)
+	c.Cluster = hosts.Cluster
+	for i, n := range hosts.nodes {
+		n.Kill()
+		machine := n.Wrapper
+		o.change(i+1, n)
+		n.Flags = append(n.Flags, o.flags(i+1)...)
+		n.Wrapper = append(machine, n.Wrapper...)
+		n.Start().Await()
+	}
+	c.AwaitReady()
+	return c
+}
+
+// recordsFlake returns a flake whose VM db stores records at port 8. options are more attributes of blixard.
+func (c *nixCluster) recordsFlake(t *testing.T, options string) string {
+	const mac = "02:00:00:00:00:07" // the test guest has no DHCP client, so its addresses are fixed
+	gateway := netip.MustParseAddr(regexp.MustCompile(`"gateway":\s*"(.*?)"`).FindStringSubmatch(c.Must("network", "get", "default", "-o", "json"))[1])
+	return c.projectFlake(fmt.Sprintf(`blixard = { project = "shop"; %s
+			vms.db.interfaces = [ { mac = %q; address = "%s"; ports = [ { hostPort = 8000; guestPort = 8; } ]; } ]; };
+		nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } ]; };`, options, mac, gateway.Next()),
+		append(bootingLines(t), "disk=64",
+			fmt.Sprintf(`append="$append blixard.records=data ip=%s::%s:255.255.0.0::cluster0:off ifname=cluster0:%s"`, gateway.Next(), gateway, mac))...)
 }

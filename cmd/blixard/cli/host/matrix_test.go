@@ -97,7 +97,8 @@ func TestMatrixProject(t *testing.T) {
 			host_paths: "/srv/mail" other_storage: "/srv/mail" has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
 		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"]
 			has_interfaces: true stateless: true } }
-			copies: 2 backup: "hourly" require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
+			copies: 2 backup: "hourly" domains: "shop.example.org"
+			require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
 	} {
 		got := e.Vms[i].Spec
 		want := &blixardv1.VMSpec{}

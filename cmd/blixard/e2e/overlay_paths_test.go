@@ -120,6 +120,27 @@ func TestOverlayServiceSeesItsClients(t *testing.T) {
 	}
 }
 
+// Each move finds connections in their handshake and at their end.
+func TestOverlayMovesFailNoClientOfOwnHost(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	o := startOverlay(t, patientLease(), "root", "root")
+	o.run(o.Node(1), "web", "--set", "service=web", "-p", "8080:7")
+	o.Await("web", bootTimeout, "is in service", isInService)
+	const floating = "192.0.2.50"
+	o.Must("address", "add", floating, "--service", "web")
+
+	for _, address := range []string{netnstest.Address(1) + ":8080", floating + ":8080"} {
+		o.awaitEcho(o.client, "tcp", address)
+		ask := func() error { return echoFrom(o.client, "tcp", address, time.Minute) }
+		o.servesDuring("moves with clients of "+address, ask, func() {
+			for _, target := range []string{"n2", "n1", "n2", "n1"} {
+				o.Must("vm", "migrate", "web", "--to", target)
+			}
+		})
+	}
+}
+
 func TestOverlayProgramWithoutIPv6(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	const asPod = "  sidecar: {image: python, command: [sleep, infinity], stop_signal: SIGKILL, network_mode: 'service:web'}\n"

@@ -57,20 +57,18 @@ func holderOtherThan(s *sim.Story, old *world.Machine) *world.Machine {
 	return nil
 }
 
-// An address follows the only replica of a service, which two drains move.
+// An address follows the only replica of a service, which starts on another host, and which a drain moves.
 func drainFollowedReplica(s *sim.Story) {
-	addAddress(s)
+	s.MustDo(client.Cordon, addAddress(s).Name, nil)
 	mustSend(s, &logv1.UpdateFloatingAddressOp{Address: floatingAddress.String(), Service: "web"})
 	spec := restartedReplica()
 	spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
 	s.MustDo(client.Create, "web", spec)
 
-	for range 2 {
-		_, host := s.AwaitRunning("web")
-		s.Wait(time.Minute)
-		s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
-		s.Until("the replica has left", 5*time.Minute, func() bool { return s.Newest.VMs["web"].Placement.GetNode() != host.Name })
-	}
+	_, host := s.AwaitRunning("web")
+	s.Wait(time.Minute)
+	s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
+	s.Until("the replica has left", 5*time.Minute, func() bool { return s.Newest.VMs["web"].Placement.GetNode() != host.Name })
 	s.Heal()
 	s.CheckEnd()
 }

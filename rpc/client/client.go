@@ -12,8 +12,8 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/proto/segment"
 	"github.com/blixard/blixard/rpc/mtls"
-	"github.com/blixard/blixard/vmm/network/segment"
 )
 
 // Client calls the servers of a cluster. The client stays with one server, and moves to the next if

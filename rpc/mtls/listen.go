@@ -8,7 +8,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/blixard/blixard/vmm/network/segment"
+	"github.com/blixard/blixard/proto/segment"
 )
 
 // maxRelays bounds the connections that a host passes on at a time.

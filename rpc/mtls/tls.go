@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/blixard/blixard/vmm/network/segment"
+	"github.com/blixard/blixard/proto/segment"
 )
 
 // ServerName is in the certificates of servers, and not in those of hosts.

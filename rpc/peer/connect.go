@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/blixard/blixard/vmm/network/segment"
+	"github.com/blixard/blixard/proto/segment"
 )
 
 // TCP doubles its pause after each retransmission, so a connection may stay silent for as long again as the

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/network/segment"
+	"github.com/blixard/blixard/proto/segment"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 

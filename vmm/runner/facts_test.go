@@ -141,12 +141,12 @@ func TestGuestSurvivesFailedTestOfItsHypervisor(t *testing.T) {
 	r.must(vmm.Start, i, a)
 }
 
-func TestHostKeepsSixteenthOfItsMemory(t *testing.T) {
+func TestHostKeepsPartOfItsMemory(t *testing.T) {
 	total, err := readMeminfoMiB("MemTotal")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for configured, want := range map[uint64]uint64{0: total - total/32 - max(total/32, 384), 700: 700} {
+	for configured, want := range map[uint64]uint64{0: total - total/16 - max(total/32, 384), 700: 700} {
 		h := &Host{cfg: Config{Capacity: &logv1.Resources{MemoryMib: configured, DiskMib: 1}}}
 		if got, err := h.measureCapacity(); got.GetMemoryMib() != want {
 			t.Errorf("with --memory %d: got %v (%v), want %d MiB", configured, got, err, want)

@@ -199,8 +199,8 @@ func TestIngressServesFlakeAndPod(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	o := newOverlay(t, "root")
 	o.startForImages(patientLease())
-	c := restartWithNix(t, o)
 	s := newSites(o, netnstest.Address(1), testImage{base: "caddy"})
+	c := restartWithNix(t, o)
 	s.Must("ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy")
 	s.write("roots.pem", s.Must("ingress", "ca"))
 

@@ -64,17 +64,11 @@ func ProjectOfVM(s Records, vm *logv1.VM) string {
 		return vm.GetProject()
 	}
 
-	// The host may run any generation from the reported one on.
-	claims := index.ClaimsOf(vm.Name, vm.Spec)
-	for _, earlier := range s.History(vm.Name) {
-		if earlier.SpecGeneration >= vm.Status.GetSpecGeneration() {
-			claims = append(claims, index.ClaimsOf(vm.Name, earlier.Spec)...)
-		}
-	}
-
-	for _, claim := range claims {
-		if project := ownerOf(s, claim); project != "" {
-			return project
+	for _, spec := range possibleSpecs(s, vm) {
+		for _, claim := range index.ClaimsOf(vm.Name, spec) {
+			if project := ownerOf(s, claim); project != "" {
+				return project
+			}
 		}
 	}
 	return ""

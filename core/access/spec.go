@@ -58,6 +58,17 @@ func updatedSpec(vm *logv1.VM, op *logv1.UpdateVMOp) *blixardv1.VMSpec {
 	return merged
 }
 
+// possibleSpecs returns the specs that the host of a VM may run: each one from the reported generation on.
+func possibleSpecs(s Records, vm *logv1.VM) []*blixardv1.VMSpec {
+	specs := []*blixardv1.VMSpec{vm.Spec}
+	for _, earlier := range s.History(vm.Name) {
+		if earlier.SpecGeneration >= vm.Status.GetSpecGeneration() {
+			specs = append(specs, earlier.Spec)
+		}
+	}
+	return specs
+}
+
 // RollbackSpec returns the spec of a generation in a history, or nil. Generation 0 means the last one.
 func RollbackSpec(history []*logv1.Generation, generation uint32) (spec *blixardv1.VMSpec) {
 	for _, earlier := range history {
@@ -87,9 +98,15 @@ func CheckAdminFields(s Records, cmd *logv1.Command) *logv1.Error {
 // checkLease refuses a lease that is longer than the cluster's, and than the VM's present one. One fence ends all
 // leases of a host, so the failover of each VM there waits for the longest.
 func checkLease(s Records, change specChange) *logv1.Error {
-	leaseOf := func(spec *blixardv1.VMSpec) uint32 {
-		return record.ShortLeaseMs(s.Settings(), spec, &logv1.HostFacts{Freezes: true})
+	// An instance keeps the on_lease_end with which it was started, and then has the lease of a host that can't freeze.
+	isKilled := func(spec *blixardv1.VMSpec) bool {
+		return spec.GetOnLeaseEnd() == blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
 	}
+	mayBeKilled := change.old != nil && slices.ContainsFunc(possibleSpecs(s, s.VM(change.vm)), isKilled)
+	leaseOf := func(spec *blixardv1.VMSpec) uint32 {
+		return record.ShortLeaseMs(s.Settings(), spec, &logv1.HostFacts{Freezes: !mayBeKilled})
+	}
+
 	wantedMs := leaseOf(change.next)
 	usualMs := s.Settings().GetLeaseMs()
 	if wantedMs <= max(usualMs, leaseOf(change.old)) {

@@ -249,7 +249,11 @@ func TestOnlyAdminsLengthenTheLeasesOfAHost(t *testing.T) {
 
 	wantEqual(t, s.denialOf(update(long)), text.LeaseNeedsAdmin.Name)
 	wantEqual(t, s.denialOf(update(&blixardv1.VMSpec{OnLeaseEnd: kill})), text.LeaseNeedsAdmin.Name)
-	wantEqual(t, s.denialOf(update(&blixardv1.VMSpec{OnLeaseEnd: kill, Lease: blixardv1.Milliseconds(4000)})), "")
+	wantAccepted(t, s.requestBy(s.editor, update(&blixardv1.VMSpec{OnLeaseEnd: kill, Lease: blixardv1.Milliseconds(4000)})))
+
+	// The running instance would still be killed, and so get the cautious lease.
+	s.observe("mine")
+	wantEqual(t, s.denialOf(&logv1.UpdateVMOp{Name: "mine", Spec: imageSpec()}), text.LeaseNeedsAdmin.Name)
 
 	// An admin's choice stays, and the whole host waits for it.
 	s.accept(update(long))

@@ -91,7 +91,8 @@ func (t *trespass) addCommand(cmd *logv1.Command) {
 		vm := t.VM(name)
 		t.must(vm != nil && !op.Merge && t.usesOwned(op.Spec))
 		t.may(t.isTaken(name, op.Spec) || t.mayShareUpload(op.Spec))
-		t.may(op.Merge && len(op.Spec.GetInterfaces())+len(op.Spec.GetService()) > 0 && t.anySpec(isAnySpec))
+		changesNames := len(op.Spec.GetInterfaces()) > 0 || op.Spec.GetService() != ""
+		t.may(op.Merge && changesNames && t.anySpec(isAnySpec))
 	case *logv1.CloneSnapshotOp:
 		t.may(t.isTaken(op.Vm, cmp.Or(t.Snapshot(name).GetSpec(), &blixardv1.VMSpec{})))
 	case *logv1.CreateSnapshotOp:
@@ -149,10 +150,14 @@ func (t *trespass) anySpec(matches func(vm string, member bootspec.Member) bool)
 }
 
 func (t *trespass) isReservedName(name string) bool {
-	return newest.Any(t.Records, func(vm *logv1.VM) bool { return vm.Project != "" && strings.HasPrefix(name, vm.Project+"-") }) ||
-		newest.Any(t.Records, func(v *logv1.ClusterVolume) bool { return v.Project != "" && strings.HasPrefix(name, v.Project+"-") }) ||
-		newest.Any(t.Records, func(n *logv1.ClusterNetwork) bool { return n.Project != "" && strings.HasPrefix(name, n.Project+"-") }) ||
-		newest.Any(t.Records, func(s *logv1.Secret) bool { return s.Project != "" && strings.HasPrefix(name, s.Project+"-") })
+	project, _, hasPrefix := strings.Cut(name, "-") // no simulated project has a hyphen
+	if !hasPrefix {
+		return false
+	}
+	return newest.Any(t.Records, func(vm *logv1.VM) bool { return vm.Project == project }) ||
+		newest.Any(t.Records, func(v *logv1.ClusterVolume) bool { return v.Project == project }) ||
+		newest.Any(t.Records, func(n *logv1.ClusterNetwork) bool { return n.Project == project }) ||
+		newest.Any(t.Records, func(s *logv1.Secret) bool { return s.Project == project })
 }
 
 func (t *trespass) isClosedSecret(name string) bool {

@@ -437,3 +437,18 @@ func TestPodIsRestoredInPlaceAndAsDuplicate(t *testing.T) {
 		t.Errorf("the duplicate of the proxy waits for %s", awaited)
 	}
 }
+
+func TestDuplicatesStayInTheirProject(t *testing.T) {
+	s := newSite(t)
+	s.do(`project: "shop" create_volume { name: "orders" spec { size_mib: 16 } }`)
+	s.addVM("shop-db", withDisk+`volumes { volume: "orders" }`)
+	s.backUp("shop-db")
+
+	beside := s.wantPlan(`name: "shop" new_name: "old"`, "old-db@1", "old-orders@1")
+	disk := s.wantPlan(`name: "shop-db.data" kind: RESTORE_KIND_VOLUME new_name: "disk"`, "disk@1")
+	for _, duplicate := range []vmspec.ProjectMember{beside.vms[0].op, beside.volumes[0].op, disk.volumes[0].op} {
+		if duplicate.GetProject() != "shop" || vmspec.DeployedProject(duplicate) != "" {
+			t.Errorf("want a resource of the project that no deploy manages, got %v", duplicate)
+		}
+	}
+}

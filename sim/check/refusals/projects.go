@@ -47,17 +47,24 @@ func (p *prediction) longLeaseOp(op any) {
 		return spec.LeaseMs() > usualMs || getsCautiousLease
 	}
 
+	// Without its own lease, an instance that is killed gets the cautious one, whatever the next spec says.
+	wasKilled := func(name string) bool {
+		return isKilled(p.VM(name).GetSpec()) || slices.ContainsFunc(p.History(name), func(g *logv1.Generation) bool { return isKilled(g.Spec) })
+	}
+
 	switch op := op.(type) {
 	case *logv1.CreateVMOp:
 		p.must(text.LeaseNeedsAdmin, isLong(op.Spec))
 	case *logv1.CloneSnapshotOp:
 		p.must(text.LeaseNeedsAdmin, isLong(p.Snapshot(op.Name).GetSpec()))
 	case *logv1.UpdateVMOp:
-		p.must(text.LeaseNeedsAdmin, !op.Merge && isLong(op.Spec) && !isLong(p.VM(op.Name).GetSpec()))
-		p.may(text.LeaseNeedsAdmin, isLong(op.Spec))
+		p.must(text.LeaseNeedsAdmin, !op.Merge && isLong(op.Spec) && !isLong(p.VM(op.Name).GetSpec()) && !wasKilled(op.Name))
+		p.may(text.LeaseNeedsAdmin, isLong(op.Spec) || wasKilled(op.Name))
 	case *logv1.RollbackVMOp:
 		p.may(text.LeaseNeedsAdmin, slices.ContainsFunc(p.History(op.Name), func(g *logv1.Generation) bool { return isLong(g.Spec) }))
+		p.may(text.LeaseNeedsAdmin, wasKilled(op.Name))
 	case *logv1.RestoreSnapshotOp:
+		p.may(text.LeaseNeedsAdmin, wasKilled(p.Snapshot(op.Name).GetVm()))
 		p.may(text.LeaseNeedsAdmin, isLong(p.Snapshot(op.Name).GetSpec()))
 	}
 }

@@ -27,7 +27,7 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 		"review_access", "accept_volumes", "accept_addresses", "update_floating_address",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
 		"session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copies", "recover_volume",
-		"verify_volume", "repair_volume",
+		"verify_volume", "repair_volume", "record_visit",
 	}
 	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range ops.Len() {

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A request requires the right Deploy if it uses, changes or takes something of a project:
@@ -29,7 +30,21 @@ type Stake struct {
 
 // ProjectOf returns the project that something belongs to or is reserved for, or "".
 func ProjectOf(s Records, claim index.Claim) string {
-	return cmp.Or(ownerOf(s, claim), s.Usage().Claimant(claim))
+	if project := cmp.Or(ownerOf(s, claim), s.Usage().Claimant(claim)); project != "" {
+		return project
+	}
+
+	switch claim.Kind {
+	case index.ClaimImage: // the uploaded files of a project often have its passwords, and so do their earlier versions
+		for name := range s.Usage().OfUpload(claim.Name) {
+			if project := s.VM(name).GetProject(); project != "" {
+				return project
+			}
+		}
+	case index.ClaimVolume: // an imported volume has the name that Compose would give it, and joins with the next deploy
+		return projectInName(s, claim.Name, "_")
+	}
+	return ""
 }
 
 // ownerOf is ProjectOf without the things that the VMs of a project only use.
@@ -52,7 +67,7 @@ func ownerOf(s Records, claim index.Claim) string {
 	case index.ClaimService: // also before the first deploy, which would otherwise find a foreign replica
 		return vmspec.ProjectOfService(claim.Name)
 	case index.ClaimName:
-		return projectInName(s, claim.Name)
+		return projectInName(s, claim.Name, "_-")
 	}
 	return ""
 }
@@ -81,9 +96,9 @@ func projectOfSnapshot(s Records, snapshot *logv1.VMSnapshot) string {
 
 // projectInName returns the existing project with which a name such as shop_data or shop-web-1 begins, or "".
 // The next deploy may need such a name.
-func projectInName(s Records, name string) string {
+func projectInName(s Records, name, separators string) string {
 	for i := range min(len(name), vmspec.MaxName) {
-		isSeparator := name[i] == '_' || name[i] == '-'
+		isSeparator := strings.IndexByte(separators, name[i]) >= 0
 		if isSeparator && s.HasProject(name[:i]) {
 			return name[:i]
 		}
@@ -148,6 +163,8 @@ func claimsOf(s Records, cmd *logv1.Command) (claims []index.Claim) {
 		add(index.ClaimVM, op.CreateSnapshot.GetVm())
 	case *logv1.Command_RestoreSnapshot: // a revert also replaces the volumes that its VM may only read
 		claims = append(claims, claimsOfKinds(s.Snapshot(op.RestoreSnapshot.GetName()).GetSpec(), index.ClaimVolume)...)
+	case *logv1.Command_AddContainer: // uploaded files have the format of a root file system
+		add(index.ClaimImage, op.AddContainer.GetDigest())
 	case *logv1.Command_CreateVolume:
 		add(index.ClaimName, op.CreateVolume.GetName())
 	case *logv1.Command_PutSecret:
@@ -160,7 +177,7 @@ func claimsOf(s Records, cmd *logv1.Command) (claims []index.Claim) {
 	}
 
 	for _, change := range specChanges(s, cmd) {
-		claims = append(claims, change.newClaims()...)
+		claims = append(claims, change.newClaims(s)...)
 	}
 	return claims
 }
@@ -180,8 +197,13 @@ func claimsOfKinds(spec *blixardv1.VMSpec, kinds ...index.ClaimKind) []index.Cla
 }
 
 // newClaims returns the claims that a VM does not have yet. A VM keeps what it had before a project came.
-func (c specChange) newClaims() []index.Claim {
+func (c specChange) newClaims(s Records) []index.Claim {
 	claims := index.ClaimsOf(c.vm, c.next)
+	for _, member := range bootspec.Members(c.next) {
+		if root := s.Image(member.Spec.GetImage().GetReference()); root != nil {
+			claims = append(claims, index.Claim{Kind: index.ClaimImage, Name: root.Digest})
+		}
+	}
 	if c.old == nil {
 		return append(claims, index.Claim{Kind: index.ClaimName, Name: c.vm})
 	}

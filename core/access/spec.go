@@ -16,7 +16,6 @@ type specChange struct {
 	vm string
 	// old is the present effective spec, or nil for a new VM. next may be nil or invalid, which Apply reports.
 	old, next *blixardv1.VMSpec
-	isClone   bool
 }
 
 // specChanges returns the spec that a command gives a VM, if any. Only admins restore backups, so those are left out.
@@ -26,8 +25,11 @@ func specChanges(s Records, cmd *logv1.Command) []specChange {
 		name := cmp.Or(op.CreateVm.GetName(), op.CreateVm.GetNamePrefix()+"*")
 		return []specChange{{vm: name, next: op.CreateVm.GetSpec()}}
 	case *logv1.Command_CloneSnapshot:
-		saved := s.Snapshot(op.CloneSnapshot.GetName()).GetSpec()
-		return []specChange{{vm: op.CloneSnapshot.GetVm(), next: vmspec.AsRequest(saved), isClone: true}}
+		saved := logv1.Clone(s.Snapshot(op.CloneSnapshot.GetName()).GetSpec())
+		if saved != nil {
+			vmspec.DropIdentity(saved)
+		}
+		return []specChange{{vm: op.CloneSnapshot.GetVm(), next: vmspec.AsRequest(saved)}}
 	case *logv1.Command_UpdateVm:
 		vm := s.VM(op.UpdateVm.GetName())
 		return changeOf(vm, updatedSpec(vm, op.UpdateVm))
@@ -117,10 +119,6 @@ func checkLease(s Records, change specChange) *logv1.Error {
 
 // checkDomains refuses a domain that the VM does not have yet. The cluster would get a certificate for that name.
 func checkDomains(_ Records, change specChange) *logv1.Error {
-	if change.isClone {
-		return nil // a clone gets no domains
-	}
-
 	present := vmspec.DomainNames(change.old)
 	for _, name := range vmspec.DomainNames(change.next) {
 		if !slices.Contains(present, name) {

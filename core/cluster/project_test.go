@@ -175,6 +175,7 @@ func TestEditorTakesNothingThatAStoppedProjectNeeds(t *testing.T) {
 		"a future project":        create("new", fields{"Service": "blog/web"}),
 		"the name of a service":   create("api", fields{"Interfaces": []*blixardv1.Interface{}}),
 		"an external secret":      create("new", fields{"Secrets": []*blixardv1.SecretMount{{Secret: "external"}}}),
+		"an imported volume":      &logv1.DeleteVolumeOp{Name: "shop_db"},
 		"a place in the project":  inProject("shop", create("new", nil)),
 		"a start with a new disk": &logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"data"}},
 	} {
@@ -204,8 +205,25 @@ func TestEarlierVMKeepsItsNamesButNotThePortsOfAProject(t *testing.T) {
 	wantEqual(t, s.denialOf(&logv1.UpdateVMOp{Name: "early", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}}), "")
 	wantEqual(t, s.denialOf(&logv1.PowerOp{Name: "early", Run: true}), text.ProjectIsClosed.Name)
 
+	moved := clone(spec)
+	moved.Interfaces[0].Ports[0].Address = "127.0.0.1"
+	wantEqual(t, s.denialOf(&logv1.UpdateVMOp{Name: "early", Spec: moved}), text.ProjectIsClosed.Name)
+
 	wantAccepted(t, s.requestBy(s.editor, &logv1.UpdateVMOp{Name: "early", Spec: imageSpec()}))
 	wantEqual(t, s.denialOf(&logv1.RollbackVMOp{Name: "early"}), text.ProjectIsClosed.Name)
+}
+
+func TestEarlierUploadOfAProjectIsNoImageForEditors(t *testing.T) {
+	s := newShopScene(t)
+	s.accept(&logv1.UpdateVMOp{Name: "front", Spec: containerSpec(&blixardv1.ContainerImage{Reference: "web"})})
+
+	asImage := &logv1.AddContainerOp{Digest: fileNamed("2").Digest, Container: &logv1.ContainerConfig{References: []string{"loot:1"}}}
+	wantEqual(t, s.denialOf(asImage), text.ProjectIsClosed.Name)
+
+	// The editor may have been faster than the deploy.
+	s.accept(asImage)
+	run := &logv1.CreateVMOp{Name: "new", Spec: containerSpec(&blixardv1.ContainerImage{Reference: "loot:1"})}
+	wantEqual(t, s.denialOf(run), text.ProjectIsClosed.Name)
 }
 
 func TestAdminsVMInTheNetworkOfAProjectIsClosed(t *testing.T) {

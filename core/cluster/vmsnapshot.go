@@ -612,18 +612,7 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	spec := clone(snapshot.Spec)
 	adaptNixClone(spec, snapshot.Vm)
 	tx.renameCloneVolumes(spec, op.Vm)
-
-	// The original VM may still use its service, addresses, ports and aliases.
-	vmspec.EditMembers(spec, func(member bootspec.Member) {
-		member.Spec.Service = ""
-		member.Spec.Domains = nil
-		for _, nic := range member.Spec.NetworkInterfaces() {
-			nic.Address = ""
-			nic.Mac = ""
-			nic.Ports = nil
-			nic.Aliases = nil
-		}
-	})
+	vmspec.DropIdentity(spec)
 
 	for _, nic := range spec.NetworkInterfaces() {
 		// With its memory, the guest keeps the old addresses. A routed network drops such packets, but a bridge doesn't.

@@ -20,16 +20,17 @@ type ClaimKind string
 
 // The kinds of claims.
 const (
-	ClaimVM       ClaimKind = "VM"
-	ClaimSnapshot ClaimKind = "snapshot"
-	ClaimVolume   ClaimKind = "volume"
-	ClaimSecret   ClaimKind = "secret"
-	ClaimNetwork  ClaimKind = "network"
-	ClaimImage    ClaimKind = "image" // by its digest
-	ClaimService  ClaimKind = "service"
-	ClaimDNSName  ClaimKind = "DNS name" // NAME.NETWORK, in lower case
-	ClaimPorts    ClaimKind = "port"
-	ClaimName     ClaimKind = "name" // of a new resource, a project or a lock
+	ClaimVM         ClaimKind = "VM"
+	ClaimSnapshot   ClaimKind = "snapshot"
+	ClaimVolume     ClaimKind = "volume"
+	ClaimSecret     ClaimKind = "secret"
+	ClaimNetwork    ClaimKind = "network"
+	ClaimImage      ClaimKind = "image"      // by its digest
+	ClaimRepository ClaimKind = "image name" // see RepositoryOf
+	ClaimService    ClaimKind = "service"
+	ClaimDNSName    ClaimKind = "DNS name" // NAME.NETWORK, in lower case
+	ClaimPorts      ClaimKind = "port"
+	ClaimName       ClaimKind = "name" // of a new resource, a project or a lock
 )
 
 // Claim is one thing that a request uses, changes or takes.
@@ -39,6 +40,9 @@ type Claim struct {
 	// Only for ports, whose Name is for people.
 	protocol    blixardv1.Protocol
 	first, last uint32
+	// These only tell two claims to the same thing apart.
+	address  string
+	readOnly bool
 }
 
 // ClaimsOf returns all that a VM with a name and a spec uses or takes. The spec may be nil, written, effective or invalid.
@@ -55,7 +59,7 @@ func ClaimsOf(vm string, spec *blixardv1.VMSpec) (claims []Claim) {
 	for _, member := range bootspec.Members(spec) {
 		add(ClaimService, member.Spec.GetService())
 		for _, mount := range member.Spec.GetVolumes() {
-			add(ClaimVolume, mount.GetVolume())
+			claims = append(claims, Claim{Kind: ClaimVolume, Name: mount.GetVolume(), readOnly: mount.GetReadOnly()})
 		}
 		for _, mount := range member.Spec.GetSecrets() {
 			add(ClaimSecret, mount.GetSecret())
@@ -96,6 +100,7 @@ func networkClaims(vm string, member bootspec.Member) (claims []Claim) {
 				protocol: ports.Protocol,
 				first:    ports.Port,
 				last:     vmspec.LastPort(ports),
+				address:  forward.Address,
 			})
 		}
 	}
@@ -119,23 +124,42 @@ func exclusiveClaims(vm *logv1.VM) []Claim {
 	// A dependency on the VM would wait for a service with its name instead.
 	claims := []Claim{{Kind: ClaimService, Name: vm.Name}}
 
-	// Networks, kernels and container images are there to be shared.
+	// Networks, kernels and container images are there to be shared. Usage.OfUpload has the other files.
 	for _, claim := range ClaimsOf(vm.Name, vmspec.AsRequest(vm.Spec)) {
 		if claim.Kind != ClaimNetwork && claim.Kind != ClaimImage {
 			claims = append(claims, claim)
 		}
 	}
 
-	// The uploaded files of a project often have its passwords.
-	for _, member := range bootspec.Members(record.WrittenSpec(vm)) {
-		for _, files := range member.Spec.GetImage().GetFiles() {
-			claims = append(claims, Claim{Kind: ClaimImage, Name: files.GetSource().GetDigest()})
+	// The next deploy may use any tag.
+	for _, member := range bootspec.Members(vm.WrittenSpec) {
+		if image := member.Spec.GetImage(); image != nil {
+			claims = append(claims, Claim{Kind: ClaimRepository, Name: RepositoryOf(image.Reference)})
 		}
 	}
-	for _, upload := range bootspec.NixArtifacts(vm.Spec) {
-		claims = append(claims, Claim{Kind: ClaimImage, Name: upload.Digest})
-	}
 	return claims
+}
+
+// RepositoryOf returns the canonical name of an image without its tag and digest, or "" for an invalid name.
+func RepositoryOf(name string) string {
+	reference, _ := vmspec.ImageReference("", name)
+	directory, last := path.Split(reference)
+	if end := strings.IndexAny(last, ":@"); end >= 0 {
+		last = last[:end]
+	}
+	return directory + last
+}
+
+// countUploads counts the local files in a written spec of a VM. The spec may be nil.
+func (x *Usage) countUploads(vm string, written *blixardv1.VMSpec, delta int) {
+	for _, member := range bootspec.Members(written) {
+		for _, files := range member.Spec.GetImage().GetFiles() {
+			x.count(upload+files.GetSource().GetDigest(), vm, delta)
+		}
+	}
+	for _, file := range bootspec.NixArtifacts(written) {
+		x.count(upload+file.Digest, vm, delta)
+	}
 }
 
 // key returns the key in Usage, without the project. A range of ports has one for each port.

@@ -27,6 +27,7 @@ const (
 	artifact  = "a"
 	secret    = "s"
 	reference = "r"
+	upload    = "u"
 	claimed   = "c" // with a project in place of the VM: see claims.go
 )
 
@@ -41,6 +42,9 @@ func (x *Usage) OfArtifact(digest string) iter.Seq[string] { return x.users(arti
 
 // OfReference yields the VMs whose written spec names a container image by a reference, in the form of vmspec.ImageReference.
 func (x *Usage) OfReference(name string) iter.Seq[string] { return x.users(reference + name) }
+
+// OfUpload yields the VMs that have the artifact with a digest as mounted files, a flake or a NixOS module.
+func (x *Usage) OfUpload(digest string) iter.Seq[string] { return x.users(upload + digest) }
 
 // OfSecret yields the VMs that mount a secret.
 func (x *Usage) OfSecret(name string) iter.Seq[string] { return x.users(secret + name) }
@@ -77,6 +81,8 @@ func (x *Usage) UpdateVM(old, now *logv1.VM) {
 	if old.GetWrittenSpec() != now.GetWrittenSpec() {
 		x.countReferences(now, +1)
 		x.countReferences(old, -1)
+		x.countUploads(now.GetName(), now.GetWrittenSpec(), +1)
+		x.countUploads(old.GetName(), old.GetWrittenSpec(), -1)
 	}
 
 	specsChanged := old.GetSpec() != now.GetSpec() || old.GetWrittenSpec() != now.GetWrittenSpec()
@@ -102,9 +108,11 @@ func (x *Usage) countReferences(vm *logv1.VM, delta int) {
 func (x *Usage) UpdateHistory(old, now *logv1.History) {
 	for _, g := range now.GetGenerations() {
 		x.countSpec(now.Vm, g.Spec, g.Pins, +1)
+		x.countUploads(now.Vm, g.WrittenSpec, +1)
 	}
 	for _, g := range old.GetGenerations() {
 		x.countSpec(old.Vm, g.Spec, g.Pins, -1)
+		x.countUploads(old.Vm, g.WrittenSpec, -1)
 	}
 }
 

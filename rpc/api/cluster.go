@@ -21,7 +21,6 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
-	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -119,58 +118,28 @@ func (s clusterService) describeRehearsal(ctx context.Context) string {
 // statusTimeout limits the check of a role, because the status is most needed when servers don't respond.
 const statusTimeout = time.Second
 
-// checkLocalViewer returns why a caller at the Unix socket may not view the cluster. The owner of
-// the node needs no decision of a server.
+// checkLocalViewer returns why a caller at the Unix socket of a server may not view the cluster. A host answers each
+// local user, because it shows only itself and its servers.
 func (s clusterService) checkLocalViewer(ctx context.Context) error {
 	caller := gate.CallerOf(ctx)
 	self := s.store.Identity()
-	if !caller.Local || self.ClusterID == "" {
-		return nil
-	}
-
-	// A host answers only from its own memory, and its owner has no role by default.
-	if caller.Owner && !self.Server {
+	if !caller.Local || self.ClusterID == "" || !self.Server {
 		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	var err error
-	if self.Server {
-		err = s.checkViewerInState(ctx, caller.Credential)
-	} else {
-		err = s.checkViewerAtServer(ctx, caller.Credential.LocalUser)
+	view, err := s.store.State(ctx, backend.Stale)
+	if err == nil {
+		err = apierr.From(view.Allowed(caller.Credential, access.View))
 	}
 
+	// The owner must be able to see why the server has no usable state.
 	isDenied := apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
 	if caller.Owner && !isDenied {
 		return nil
 	}
 	return err
-}
-
-func (s clusterService) checkViewerInState(ctx context.Context, credential *logv1.Credential) error {
-	view, err := s.store.State(ctx, backend.Stale)
-	if err != nil {
-		return err
-	}
-	return apierr.From(view.Allowed(credential, access.View))
-}
-
-func (s clusterService) checkViewerAtServer(ctx context.Context, localUser string) error {
-	servers := client.Dial(backend.ServerAddresses(s.store.Status()), s.tls)
-	defer servers.Close()
-	servers.ResponseTimeout = statusTimeout / 2
-
-	ctx, call := connect.NewClientContext(ctx)
-	call.RequestHeader().Set(gate.LocalUserHeader, localUser)
-	answer, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(access.View)})
-	if err != nil {
-		return apierr.FailedPrecondition("this host can't ask a server about your role", "run the command as root")
-	}
-
-	principal := cluster.Principal{Name: answer.Principal, Role: logv1.Role(answer.Role)}
-	return apierr.From(principal.Allowed(access.View))
 }
 
 // describeCluster returns this node's view of its cluster. req may be nil.

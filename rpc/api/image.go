@@ -139,6 +139,9 @@ func (s imageService) NameImage(ctx context.Context, req *blixardv1.NameImageReq
 			return nil, err
 		}
 	}
+	if err := s.requireNames(ctx, req.Name, req.Reference); err != nil {
+		return nil, err
+	}
 
 	cmd := &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}}
 	if req.Reference != "" {

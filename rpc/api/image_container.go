@@ -219,6 +219,9 @@ func (s imageService) importImages(
 // storeContainers stores the images of an archive under their own names. After an error, the earlier ones stay.
 func (s imageService) storeContainers(ctx context.Context, images []*oci.Image) (records []*logv1.ArtifactRecord, _ error) {
 	for _, image := range images {
+		if err := s.requireNames(ctx, image.References...); err != nil {
+			return nil, err
+		}
 		record, err := s.storeContainer(ctx, image, validReferences(image.References))
 		if err != nil {
 			return nil, pullError("archive", err)

@@ -9,12 +9,15 @@ import (
 	"hash"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -22,6 +25,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
@@ -47,6 +51,9 @@ func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv
 	}
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.requireNames(ctx, append([]string{header.Name}, header.Container.GetReferences()...)...); err != nil {
 		return nil, err
 	}
 
@@ -83,6 +90,29 @@ func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv
 		return nil, err
 	}
 	return resp.GetArtifact(), nil
+}
+
+// requireNames returns why the caller may not give names to a content of its own choice. A deploy does not pull an
+// image that the cluster has, so it would run that content. Apply can't tell such a command from that of a pull.
+func (s *Images) requireNames(ctx context.Context, names ...string) error {
+	denial := gate.Require(ctx, access.Deploy)
+	if denial == nil {
+		return nil
+	}
+	view, err := s.store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range names {
+		if strings.Contains(name, "@") { // nothing has verified this digest
+			return denial
+		}
+		if err := gate.RequireClaim(ctx, view, index.ClaimRepository, index.RepositoryOf(name)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // receiveUploadHeader reads and validates the first message of an upload.

@@ -356,7 +356,7 @@ func (s vmService) ListVMGenerations(
 	out := &blixardv1.ListVMGenerationsResponse{Generations: generations}
 
 	// The answer does not name the project, so gate.HideVariables can't decide this.
-	if one.VM.Project != "" && gate.Require(ctx, access.Deploy) != nil {
+	if one.Project != "" && gate.Require(ctx, access.Deploy) != nil {
 		resource.HideVariables(out)
 	}
 	return out, nil

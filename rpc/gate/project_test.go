@@ -14,7 +14,8 @@ func TestEachCallOfEditorsIsCheckedForProjects(t *testing.T) {
 		"StartVM", "StopVM", "RestartVM", "PauseVM", "ResumeVM", "MigrateVM", "CancelVMMigration",
 		"CordonNode", "UncordonNode", "DrainNode", "CreateSession", "RenewSession", "DeleteSession", "StartBackups",
 		"CreateVM", "BatchCreateVMs", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
-		"UploadImage", "NameImage", "PullImage", "ImportImage", "DeleteImage",
+		"UploadImage", "NameImage", "ImportImage", // their handlers also check the new names
+		"PullImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume", "WriteVolume",
 	}

@@ -60,9 +60,10 @@ func (v *Visits) Begin(ctx context.Context, visit *logv1.RecordVisitOp) error {
 	if err := v.changes.budgets.spend(caller.Principal, 0, now); err != nil {
 		return err
 	}
-	select {
-	case v.unrecorded <- struct{}{}:
-	default:
+
+	// Other users must not be able to lock an admin out during an emergency. The log still has that visit.
+	isQueued := v.enqueue()
+	if !isQueued && caller.Role != logv1.Role_ROLE_ADMIN {
 		return apierr.Unavailable("this server can't record who enters a VM, because too many such events wait for a quorum",
 			"use another server, or restore the quorum: see 'blixard cluster status'")
 	}
@@ -70,6 +71,9 @@ func (v *Visits) Begin(ctx context.Context, visit *logv1.RecordVisitOp) error {
 	v.log.Info("a user enters a VM", "user", caller.Name, "vm", visit.Name, "kind", visit.Kind.String())
 	if visit.Kind == logv1.VisitKind_VISIT_KIND_CONSOLE {
 		v.rememberConsole(consoleUser{caller.Name, visit.VmUid}, now)
+	}
+	if !isQueued {
+		return nil
 	}
 
 	stored := make(chan struct{})
@@ -85,6 +89,16 @@ func (v *Visits) Begin(ctx context.Context, visit *logv1.RecordVisitOp) error {
 		}
 	}
 	return nil
+}
+
+// enqueue takes a place for an event, and reports whether one was free.
+func (v *Visits) enqueue() bool {
+	select {
+	case v.unrecorded <- struct{}{}:
+		return true
+	default:
+		return false
+	}
 }
 
 // storeEvent repeats one request until it has an answer. The server sends it, because the user may be removed by then.

@@ -171,10 +171,15 @@ func (t *trespass) isClosedVolume(name string) bool {
 		t.anySpec(func(_ string, m bootspec.Member) bool { return slices.ContainsFunc(m.Spec.Volumes, isMount) })
 }
 
-// mayShareUpload reports whether a project has uploaded files, and a spec has any file. Simulated users have few distinct ones.
+// mayShareUpload reports whether any spec of a project has uploaded files, and there is a spec. Simulated users have few distinct files.
 func (t *trespass) mayShareUpload(spec *blixardv1.VMSpec) bool {
-	return spec != nil && t.anySpec(func(_ string, m bootspec.Member) bool {
+	hasFiles := func(m bootspec.Member) bool {
 		return len(m.Spec.GetBoot().GetProgram().GetFilePaths()) > 0 || len(bootspec.NixArtifacts(m.Spec)) > 0
+	}
+	hadFiles := func(g *logv1.Generation) bool { return slices.ContainsFunc(bootspec.Members(g.Spec), hasFiles) }
+
+	return spec != nil && newest.Any(t.Records, func(vm *logv1.VM) bool {
+		return vm.Project != "" && (slices.ContainsFunc(bootspec.Members(vm.Spec), hasFiles) || slices.ContainsFunc(t.History(vm.Name), hadFiles))
 	})
 }
 

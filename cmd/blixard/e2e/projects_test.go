@@ -80,6 +80,7 @@ volumes: {data: {}}
 	for _, command := range []string{
 		"exec web true", "top web", "kill --signal HUP web", "cp web:/etc/shop.conf " + t.TempDir(), "cp " + dir + "/shop.conf web:/",
 		"snapshot create web loot", "vm update web --label a=b", "run --rm -v shop_data:/loot:ro " + image + " true",
+		"tag " + image + " " + strings.TrimSuffix(image, ":latest") + ":next",
 	} {
 		if r := editor.Run(strings.Fields(command)...); !strings.Contains(r.err, "the right 'deploy' requires the role admin") {
 			t.Errorf("an editor's %s: %v", command, r)

@@ -24,13 +24,13 @@ func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
 	if !strings.Contains(r.err, "--on-host-loss replace") || strings.Contains(r.err, "--copies") {
 		t.Errorf("the advice for a process: %s", r)
 	}
-	n2.Must("vm", "list")
+	n2.Must("node", "list")
 	n1.Must("cluster", "remove", "-y", "--evict", "n2")
 	n2.AwaitOutput("was removed", "cluster", "status")
 	n2.Fails(failure.ExitDenied, []string{"this node was removed"}, "vm", "list")
 	n2.Must("shutdown")
 	n2.Must("cluster", "join", n1.invite("--role", "host"))
-	n2.Must("vm", "list")
+	n2.Must("node", "list")
 	n1.AwaitOutput("no record of this volume", "disk", "list", "--orphaned")
 	if out := n1.Must("disk", "list", "--orphaned"); strings.Contains(out, "n2-lost") {
 		t.Error(out)

@@ -445,7 +445,7 @@ func TestDuplicatesStayInTheirProject(t *testing.T) {
 	s.backUp("shop-db")
 
 	beside := s.wantPlan(`name: "shop" new_name: "old"`, "old-db@1", "old-orders@1")
-	disk := s.wantPlan(`name: "shop-db.data" kind: RESTORE_KIND_VOLUME new_name: "disk"`, "disk@1")
+	disk := s.wantPlan(`name: "shop-db/data" new_name: "disk"`, "disk@1")
 	for _, duplicate := range []vmspec.ProjectMember{beside.vms[0].op, beside.volumes[0].op, disk.volumes[0].op} {
 		if duplicate.GetProject() != "shop" || vmspec.DeployedProject(duplicate) != "" {
 			t.Errorf("want a resource of the project that no deploy manages, got %v", duplicate)

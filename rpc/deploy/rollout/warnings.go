@@ -62,12 +62,13 @@ func (p *Plan) warnOfOtherOwner() {
 func (p *Plan) warnOfSharing(c *Change) {
 	old := c.earlier().GetSpec()
 	for _, mount := range flatten(c.Spec).Volumes {
-		if volume := named(p.cluster.Volumes, mount.Volume); volume != nil && !slices.Contains(p.adopted, volume.Name) {
+		volume := named(p.cluster.Volumes, mount.Volume)
+		if volume != nil && !slices.Contains(p.adopted, volume.Name) {
 			isNew := !mounts(old, volume.Name)
 			p.reportUse(c, "volume", volume, isNew)
-			for _, user := range volume.Status.GetUsers() {
-				p.noteOutsider(user.Vm, "volume", volume.Name)
-			}
+		}
+		for _, user := range volume.GetStatus().GetUsers() {
+			p.noteOutsider(user.Vm, "volume", volume.Name)
 		}
 	}
 	for _, member := range bootspec.Members(c.Spec) {

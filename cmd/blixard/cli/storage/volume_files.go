@@ -23,6 +23,7 @@ type volumeImportCmd struct {
 	Replace bool           `help:"Delete the volume's files when all new ones have arrived."`
 	Size    *specfile.Size `placeholder:"SIZE" help:"Size of the volume (default: twice the files, and at least 20GiB)."`
 	Host    string         `placeholder:"NODE" help:"Host of the volume (default: that of other unused imports, or any)." predictor:"node"`
+	Project string         `placeholder:"NAME" help:"Project that the volume belongs to. Only admins can then use it."`
 }
 
 func (*volumeImportCmd) LocalNode() session.Demand {
@@ -47,6 +48,8 @@ func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *se
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		err = c.importNew(s, from)
+	case err == nil && c.Project != "" && c.Project != old.Project:
+		err = failure.Usagef("the volume %s exists, and is not in the project %s: leave out --project, or use another name", c.Name, c.Project)
 	case err == nil:
 		err = c.importExisting(s, from, old)
 	}
@@ -99,6 +102,7 @@ func (c *volumeImportCmd) importNew(s *session.Session, from *transfer.Source) e
 	request := &blixardv1.CreateVolumeRequest{
 		Name:        c.Name,
 		Node:        host,
+		Project:     c.Project,
 		Spec:        &blixardv1.VolumeSpec{SizeBytes: size},
 		Annotations: map[string]string{rollout.ImportAnnotation: rollout.ImportUnfinished},
 	}

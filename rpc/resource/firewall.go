@@ -203,7 +203,8 @@ func commandForChain(chain *logv1.FirewallChain, ports *blixardv1.PortForward) s
 		}
 		rule := fmt.Sprintf("-p %s -m conntrack --ctorigdstport %s", protocol, span(ports.HostPort, ":"))
 		if chain.ByRule {
-			return fmt.Sprintf("sudo %s -I FORWARD -o blx+ %s -j ACCEPT && sudo %[1]s -I FORWARD -i blx+ %[2]s --ctdir REPLY -j ACCEPT", program, rule)
+			replies := fmt.Sprintf("-p %s -m conntrack --ctorigdstport %s --ctdir REPLY", protocol, span(ports.HostPort, ":"))
+			return fmt.Sprintf("sudo %s -I FORWARD -o blx+ %s -j ACCEPT && sudo %[1]s -I FORWARD -i blx+ %[3]s -j ACCEPT", program, rule, replies)
 		}
 		return fmt.Sprintf("sudo %s -A FORWARD -o blx+ %s -j ACCEPT", program, rule)
 

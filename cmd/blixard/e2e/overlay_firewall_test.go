@@ -247,7 +247,7 @@ func TestFirewallMovesFloatingAddress(t *testing.T) {
 	open := o.awaitHolder(address, first, others[0])
 	o.awaitEcho(o.client, "tcp", address+":443")
 
-	if r := o.Run("rehearse", "--lose", open.Name); r.code == 0 || !strings.Contains(r.out, "blocks 443/tcp") {
+	if r := o.Run("rehearse", "--lose", "any"); r.code == 0 || !strings.Contains(r.out, "blocks 443/tcp") {
 		t.Errorf("the loss of the only host that admits the port: %v", r)
 	}
 	o.withoutSudo(others[0], o.awaitDoctor(others[0], "published +warning")[0])

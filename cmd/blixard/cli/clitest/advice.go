@@ -147,7 +147,7 @@ func (r *adviceReader) readArguments(command *kong.Node) {
 			r.at-- // this word begins the next command line
 			return
 		}
-		if word == "--" || word == "firewall-cmd" || word == "restic" { // the rest is another program's
+		if slices.Contains([]string{"--", "firewall-cmd", "restic", "conntrack"}, word) { // the rest is another program's
 			r.skipPhrase()
 			return
 		}

@@ -207,8 +207,8 @@ func TestIngressServesFlakeAndPod(t *testing.T) {
 	s.expectOutput("https://db.example.org is ready", "deploy", c.recordsFlake(t, `vms.db.domains = [ "db.example.org" ];`))
 	s.wantCurl("https://db.example.org", "records")
 
-	const service = "  %s: {image: site, mem_limit: 64m, environment: {WORD: %[1]s}, x-blixard: {pod: both, domains: [%[1]s.example.org]}}\n"
-	file := s.write("pod.yaml", "services:\n"+fmt.Sprintf(service, "left")+fmt.Sprintf(service, "right"))
+	const service = "  %s: {image: site, mem_limit: 64m, environment: {WORD: %[1]s}, x-blixard: {%s domains: [%[1]s.example.org]}}\n"
+	file := s.write("pod.yaml", "services:\n"+fmt.Sprintf(service, "left", "")+fmt.Sprintf(service, "right", "pod: left,"))
 	s.expectOutput("https://right.example.org is ready", "deploy", "--yes", "-p", "pod", "-f", file)
 	s.wantCurl("https://left.example.org", "left for")
 	s.wantCurl("https://right.example.org", "right for")

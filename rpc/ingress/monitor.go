@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -20,6 +21,7 @@ import (
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -119,6 +121,9 @@ func (m *Monitor) inspect(ctx context.Context, view *cluster.State, domains []*b
 
 	for _, domain := range domains {
 		domain.Status = response.Statuses[domain.Name]
+		if domain.Status.GetReason() == string(vocab.DomainNoAnswer) { // the host knows only names
+			domain.Status.Message += fmt.Sprintf(" (port %d of %s)", domain.Port, domain.Owner)
+		}
 	}
 	return nil
 }

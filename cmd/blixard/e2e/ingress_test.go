@@ -180,6 +180,7 @@ func TestIngressAtHome(t *testing.T) {
 
 	t.Log("a bad secret affects only its own names, and half of a renewal is repeated")
 	s.Must("exec", "ingress", "sh", "-c", "cd /data/caddy; cp pki/authorities/local/root.key certificates/local/shop.example.org/*.key")
+	s.Must("exec", "ingress", "sh", "-c", ": >/data/caddy/pki/authorities/local/intermediate.key")
 	s.Must("secret", "create", "--replace", "pages", s.write("bundle", "nonsense"))
 	s.Must("restart", "ingress")
 	s.awaitSite("shop.example.org")
@@ -212,4 +213,13 @@ func TestIngressServesFlakeAndPod(t *testing.T) {
 	s.expectOutput("https://right.example.org is ready", "deploy", "--yes", "-p", "pod", "-f", file)
 	s.wantCurl("https://left.example.org", "left for")
 	s.wantCurl("https://right.example.org", "right for")
+
+	t.Log("a site behind a closed firewall is not called ready")
+	s.machines[s.Node(1)].Run("nft 'add table inet own; add chain inet own forward { type filter hook forward priority 0; policy drop; }'")
+	s.AwaitOutput("but a firewall blocks visitors", "deploy", "--yes", "-p", "pod", "-f", file)
+
+	t.Log("a CA that does not answer is the reason for each name")
+	s.Must("ingress", "enable", "--yes", "--ca", "https://"+netnstest.Address(overlayClient)+"/dir")
+	const reason = ".example.org has no certificate: the ingress can't use the CA"
+	s.Fails(failure.ExitError, []string{"left" + reason, "right" + reason}, "deploy", "--yes", "-p", "pod", "-f", file)
 }

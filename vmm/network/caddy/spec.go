@@ -46,7 +46,7 @@ const (
 
 // Settings are the choices of an admin. An empty field has its default.
 type Settings struct {
-	// Image must have sh, find, and Caddy 2.6 or newer.
+	// Image must have sh, mkdir, rm, and Caddy 2.6 or newer.
 	Image string `json:"image,omitempty"`
 	Email string `json:"email,omitempty"`
 	// CA is InternalCA, or the URL of an ACME directory (default: Let's Encrypt). CARoot verifies that URL, and is PEM.

@@ -9,7 +9,9 @@ printf %s "$CA_ROOT" >ca-root.pem
 
 # A power cut can leave a lock, a file before its first write, or half of a pair. Caddy replaces what is missing.
 rm -rf /data/caddy/locks
-find /data/caddy -type f -size 0 -delete
+for file in /data/caddy/* /data/caddy/*/* /data/caddy/*/*/*/* /data/caddy/*/*/*/*/*; do
+    [ -s "$file" ] || [ ! -f "$file" ] || rm "$file"
+done
 for key in /data/caddy/certificates/*/*/*.key; do
     # A renewal writes the key first, and the JSON last.
     [ ! "$key" -nt "${key%.key}.json" ] || rm -f "${key%.key}.crt"

@@ -68,7 +68,7 @@ func explainFailure(failure string) *blixardv1.DomainStatus {
 	match := problemType.FindStringSubmatch(failure)
 	if match == nil {
 		return problem(vocab.DomainCAUnreachable, "the ingress can't use the CA ("+excerpt(failure)+")",
-			"check that VMs reach the CA, or correct it: 'blixard ingress enable --ca URL --ca-root FILE'")
+			"check that VMs reach the CA, and trust its URL; without the internet, use 'blixard ingress enable --ca internal'")
 	}
 
 	kind := match[1]
@@ -92,7 +92,7 @@ func explainFailure(failure string) *blixardv1.DomainStatus {
 // withoutAnswer returns a copy of a good status for a site whose program has not answered.
 func withoutAnswer(name string, good *blixardv1.DomainStatus, err error) *blixardv1.DomainStatus {
 	status := problem(vocab.DomainNoAnswer, fmt.Sprintf("the program of %s does not answer: %v", name, err),
-		"check that it runs, and serves plain HTTP at 0.0.0.0 and the port that 'blixard ingress status' shows")
+		"check that it runs, and serves plain HTTP at 0.0.0.0 and the port of the domain")
 	proto.Merge(status, good)
 	return status
 }
@@ -108,6 +108,7 @@ func excerpt(text string) string { return strings.ToValidUTF8(fmt.Sprintf("%.300
 // during an order.
 func orderResults(log []byte) map[string]string {
 	results := map[string]string{}
+	var begun []string
 	for line := range bytes.Lines(log) {
 		var entry struct {
 			Msg, Identifier, Error string
@@ -129,6 +130,14 @@ func orderResults(log []byte) map[string]string {
 			results[entry.Identifier] = ""
 		case "obtaining certificate":
 			delete(results, entry.Identifier)
+			begun = append(begun, entry.Identifier)
+		case "HTTP request failed; retrying": // names no domain, and all open orders wait for it
+			for _, name := range begun {
+				if _, hasEnded := results[name]; !hasEnded {
+					results[name] = entry.Error
+				}
+			}
+			begun = nil
 		}
 	}
 	return results

@@ -21,12 +21,12 @@ import (
 
 type enableCmd struct {
 	Email       *string  `placeholder:"ADDRESS" help:"Your address for the account at the CA."`
-	CA          *string  `name:"ca" placeholder:"URL" help:"ACME directory, or internal for Caddy's own CA (default, and with '': Let's Encrypt)."`
+	CA          *string  `name:"ca" placeholder:"URL" help:"ACME directory, or internal for Caddy's own CA (default, and if empty: Let's Encrypt)."`
 	CARoot      *string  `name:"ca-root" placeholder:"FILE" help:"Certificate that verifies the URL of a private CA." predictor:"file"`
 	Certificate []string `placeholder:"SECRET" help:"Secret with your own certificate and its key in PEM, or none. Repeatable; replaces all earlier ones."`
 
-	SiteConfig   *string `placeholder:"FILE" help:"Lines of a Caddyfile for all HTTPS sites; '' removes them." predictor:"file"`
-	GlobalConfig *string `placeholder:"FILE" help:"Global options of a Caddyfile; '' removes them." predictor:"file"`
+	SiteConfig   *string `placeholder:"FILE" help:"Lines of a Caddyfile for all HTTPS sites; an empty value removes them." predictor:"file"`
+	GlobalConfig *string `placeholder:"FILE" help:"Global options of a Caddyfile; an empty value removes them." predictor:"file"`
 
 	Image  *string        `placeholder:"IMAGE" help:"Image with sh and Caddy 2.6 or newer (default caddy:2.11)." predictor:"image"`
 	CPUs   *uint32        `name:"cpus" placeholder:"N" help:"Number of vCPUs (default 1)."`
@@ -62,20 +62,15 @@ func (c *enableCmd) Run(s *session.Session) error {
 		Origin:         "blixard ingress enable",
 		Project:        projectOf(settings),
 		RestartWarning: warning,
-		BeforeChange: func() error {
-			// The deploy itself finds a first start that fails, but the ingress starts even with a bad certificate.
-			if existing == nil && len(settings.Certificates) == 0 {
-				return nil
-			}
-			return try(s, settings)
-		},
+		BeforeChange:   func() error { return try(s, settings) },
 	})
 	if err != nil || c.DryRun || !s.Format.IsTable() {
 		return err
 	}
 
 	fmt.Fprintln(s.Out)
-	return new(statusCmd).Run(s)
+	_, err = printStatus(s)
+	return err
 }
 
 // applyTo changes the settings for which the command has flags.
@@ -123,7 +118,7 @@ func projectOf(settings caddy.Settings) *specfile.Project {
 
 // try starts Caddy in a temporary VM, so that a bad line, certificate or image never reaches the running ingress.
 func try(s *session.Session, settings caddy.Settings) error {
-	fmt.Fprintln(s.Err, "Trying the new settings in a temporary VM.")
+	fmt.Fprintln(s.Err, "Trying the settings in a temporary VM.")
 	return vm.WithTemporary(s, "ingress-trial-", settings.TrialSpec(), func(trial *blixardv1.VM) error {
 		code, log, err := runProgram(s, trial)
 		if err != nil || code == 0 {

@@ -43,9 +43,18 @@ func findVM(s *session.Session) (*blixardv1.VM, error) {
 type statusCmd struct{}
 
 func (*statusCmd) Run(s *session.Session) error {
-	ingress, err := s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{})
+	ingress, err := printStatus(s)
 	if err != nil {
 		return err
+	}
+	s.WarnAboutIngressPorts(ingress)
+	return nil
+}
+
+func printStatus(s *session.Session) (*blixardv1.Ingress, error) {
+	ingress, err := s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{})
+	if err != nil {
+		return nil, err
 	}
 
 	table := output.Table{
@@ -66,7 +75,7 @@ func (*statusCmd) Run(s *session.Session) error {
 			table.Notes = append(table.Notes, output.OneLine(status.Message), "  next: "+output.OneLine(status.Advice))
 		}
 	}
-	return s.Print(ingress, table)
+	return ingress, s.Print(ingress, table)
 }
 
 // summarize returns where visitors reach the ingress, or why they can't.
@@ -79,7 +88,7 @@ func summarize(ingress *blixardv1.Ingress) string {
 	case len(ingress.Addresses) > 0:
 		return fmt.Sprintf("The ingress runs on %s. Lead the ports 80 and 443 of your domains to %s.", ingress.Node, strings.Join(ingress.Addresses, " and "))
 	}
-	return fmt.Sprintf("The ingress runs on %s. Lead the ports 80 and 443 of your domains to any host; only visitors of %[1]s keep their addresses.", ingress.Node)
+	return fmt.Sprintf("The ingress runs on %s. Lead the ports 80 and 443 of your domains to that host, or to a floating address.", ingress.Node)
 }
 
 type caCmd struct{}

@@ -31,15 +31,11 @@ const domainPatience = 2 * time.Minute
 // AwaitDomains prints a line for each domain as soon as it is ready. It returns an error for those that have a problem.
 func (s *Session) AwaitDomains(out io.Writer, names []string) error {
 	s.RenewTimeout(2 * domainPatience)
-	giveUpAt := time.Now().Add(domainPatience)
+	wait := &domainWait{out: out, progress: s.Err, giveUpAt: time.Now().Add(domainPatience), shown: map[string]bool{}}
 	pending := slices.Compact(slices.Sorted(slices.Values(names)))
-	progress := s.NewProgress()
-	var problems []*blixardv1.DomainStatus
 
-	for len(pending) > 0 {
-		progress.Set("waiting for https://%s", pending[0])
+	for isFirst := true; len(pending) > 0; isFirst = false {
 		ingress, err := s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{Domains: pending})
-		progress.Clear()
 		if err != nil {
 			return err
 		}
@@ -47,28 +43,50 @@ func (s *Session) AwaitDomains(out io.Writer, names []string) error {
 			fmt.Fprintln(s.Err, NoIngressNote)
 			return nil
 		}
-
-		var waiting []string
-		for _, name := range pending {
-			status := statusOfDomain(ingress, name)
-			switch reason := vocab.DomainReason(status.Reason); {
-			case reason == "":
-				fmt.Fprintf(out, "https://%s is ready\n", name)
-			case reason == vocab.DomainExpiring:
-				fmt.Fprintf(out, "https://%s is ready, but %s\n", name, output.OneLine(status.Message))
-			case (reason == vocab.DomainOrdering || reason == vocab.DomainNoAnswer) && time.Now().Before(giveUpAt):
-				waiting = append(waiting, name)
-			default:
-				problems = append(problems, status)
-			}
+		if isFirst {
+			wait.isBlocked = s.WarnAboutIngressPorts(ingress)
 		}
 
-		pending = waiting
+		pending = slices.DeleteFunc(pending, func(name string) bool { return wait.report(name, statusOfDomain(ingress, name)) })
 		if len(pending) > 0 {
 			time.Sleep(time.Second)
 		}
 	}
-	return domainFailure(problems)
+	return domainFailure(wait.problems)
+}
+
+// domainWait is the state of AwaitDomains.
+type domainWait struct {
+	out, progress io.Writer
+	giveUpAt      time.Time
+	isBlocked     bool            // by a firewall, which the visits of a host don't pass
+	shown         map[string]bool // messages of progress
+	problems      []*blixardv1.DomainStatus
+}
+
+// report prints or keeps the status of a domain, and reports whether the wait for it is over.
+func (w *domainWait) report(name string, status *blixardv1.DomainStatus) (isOver bool) {
+	reason := vocab.DomainReason(status.Reason)
+	mayPass := reason == vocab.DomainOrdering || reason == vocab.DomainNoAnswer
+	message := output.OneLine(status.Message)
+
+	switch {
+	case mayPass && time.Now().Before(w.giveUpAt):
+		if !w.shown[message] {
+			w.shown[message] = true
+			fmt.Fprintln(w.progress, "Waiting up to two minutes:", message)
+		}
+		return false
+	case reason == vocab.DomainExpiring:
+		fmt.Fprintf(w.out, "https://%s answers, but %s\n", name, message)
+	case reason != "":
+		w.problems = append(w.problems, status)
+	case w.isBlocked:
+		fmt.Fprintf(w.out, "https://%s answers, but a firewall blocks visitors\n", name)
+	default:
+		fmt.Fprintf(w.out, "https://%s is ready\n", name)
+	}
+	return true
 }
 
 // statusOfDomain also has a status for a domain that was not visited.

@@ -28,15 +28,24 @@ func (s *Session) WarnAboutFirewalls(vms ...*blixardv1.VM) {
 			names = append(names, vm.Name)
 		}
 	}
+	s.warnAboutPortsOf(names...)
+}
 
+// WarnAboutIngressPorts is WarnAboutFirewalls for the ingress, if there is one. It reports whether a host blocks a port.
+func (s *Session) WarnAboutIngressPorts(ingress *blixardv1.Ingress) (isBlocked bool) {
+	return ingress.Vm != "" && s.warnAboutPortsOf(ingress.Vm)
+}
+
+func (s *Session) warnAboutPortsOf(names ...string) (isBlocked bool) {
 	for some := range slices.Chunk(names, maxFirewallVMs) {
 		resp, err := s.checkFirewalls(some)
 		if err != nil {
 			fmt.Fprintf(s.Err, "Warning: the firewalls of the hosts were not checked: %v.\n", err)
-			return
+			return isBlocked
 		}
 
 		for _, finding := range resp.Findings {
+			isBlocked = isBlocked || finding.Reason == string(vocab.FirewallBlocked)
 			if finding.Reason == string(vocab.FirewallLimited) { // the owner may have chosen the clients
 				fmt.Fprintf(s.Err, "Note: %s.\n", finding.Message)
 			} else {
@@ -50,6 +59,7 @@ func (s *Session) WarnAboutFirewalls(vms ...*blixardv1.VM) {
 			fmt.Fprintln(s.Err, "Warning: only the firewalls of the first hosts were checked. 'blixard doctor' checks that of its machine.")
 		}
 	}
+	return isBlocked
 }
 
 // checkFirewalls calls CheckFirewalls until no finding is pending, or firewallPatience has passed.

@@ -34,7 +34,9 @@ func (p *Plan) noteClients() {
 		}
 		reachedByIPv6 = append(reachedByIPv6, reject(ports, isAtIPv4)...)
 	}
-	p.noteIPv6Clients(reachedByIPv6)
+	if p.Project.Name != bootspec.IngressProject { // Caddy listens in both families
+		p.noteIPv6Clients(reachedByIPv6)
+	}
 }
 
 // noteIPv6Clients reports the exception for programs without IPv6. Only a running guest shows whether it applies.

@@ -177,7 +177,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.domain }} has {{ $value | humanize }} days left"
+          summary: "The certificate of {{ $labels.domain }} has {{ $value | printf \"%.1f\" }} days left"
           description: "'blixard ingress status' shows why it was not renewed."
       - alert: BlixardCriticalNodes
         # A cluster with one host can't survive its loss.

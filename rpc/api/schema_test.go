@@ -18,7 +18,7 @@ func TestResourcesHaveOneShape(t *testing.T) {
 		return names
 	}
 	checked := 0
-	unnamed := map[string]bool{"ClusterService": true, "DiskService": true, "SessionService": true, "BackupService": true, "AlertService": true} // what they manage has no name
+	unnamed := map[string]bool{"ClusterService": true, "DiskService": true, "SessionService": true, "BackupService": true, "AlertService": true, "IngressService": true} // what they manage has no name
 	protoregistry.GlobalFiles.RangeFilesByPackage("blixard.v1", func(f protoreflect.FileDescriptor) bool {
 		for i := range f.Services().Len() {
 			if s := f.Services().Get(i).Name(); s == "AccessService" || s == "AddressService" { // users, tokens and addresses have no spec

@@ -289,6 +289,8 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 		hostv1connect.HostServiceCaptureDisksProcedure:     firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{})),
 		hostv1connect.HostServiceReadMovingVolumeProcedure: firstError(host.ReadMovingVolume(ctx, &hostv1.ReadMovingVolumeRequest{VmUid: "1-1"})),
 	}
+	_, results[hostv1connect.HostServiceInspectDomainsProcedure] = host.InspectDomains(ctx, &hostv1.InspectDomainsRequest{VmUid: "1-1"})
+
 	write, err := host.WriteDisk(ctx)
 	if err != nil {
 		t.Fatal(err)

@@ -27,6 +27,7 @@ type turn struct {
 	passedIn uint64 // the index of the incarnation whose run needs no further wait, or 0
 	isAsking bool   // the newest Plan has postponed a start
 
+	begunIn             uint64 // the index of the incarnation that waits
 	begunAt, extendedAt int64
 	awaited             *blixardv1.Dependency // as in the newest answer
 }
@@ -38,7 +39,9 @@ func (u *Unit) waitsForTurn(now int64) bool {
 		return false
 	}
 
-	if t.begunAt == 0 {
+	// A VM that has left may return before the host forgets it.
+	if index := u.Want.Incarnation.GetIndex(); t.begunIn != index {
+		t.begunIn = index
 		t.begunAt = now
 		t.extendedAt = now
 	}

@@ -63,3 +63,10 @@ func TestOnlyFirstStartOfARunWaits(t *testing.T) {
 		})
 	}
 }
+
+func TestVMThatReturnsToItsHostWaitsAgain(t *testing.T) {
+	r := waitingRig(t)
+	r.now += turnLimit
+	r.Want.Incarnation = &logv1.Incarnation{Generation: r.Want.Incarnation.Generation, Index: r.Want.Incarnation.Index + 1}
+	wantEqual(t, r.waitsForTurn(r.now), true)
+}

@@ -18,7 +18,10 @@ var serviceBugs = []Mutant{
 	{Name: "ReplicaServesAtOnce", What: "a replica gets connections before it listens", Caught: []string{check.OnlyHealthyReplicas}},
 	{Name: "ConnectionsAreCut", What: "a replica stops while it has open connections", Caught: []string{check.WithdrawnBeforeStop}, Story: restartAndDrainReplica},
 	{Name: "DrainRestartsTwoReplicas", What: "a drain does not wait for the replicas on other hosts", Caught: []string{check.OneReplicaAtATime}, Story: drainTwoReplicas},
-	{Name: "SecondClaimAccepted", What: "two services can have one domain", Caught: []string{check.OneOwnerOfDomain}, Harder: sim.Domains},
+	{
+		Name: "SecondClaimAccepted", What: "two services can have one domain",
+		Caught: []string{check.OneOwnerOfDomain, "a forbidden request is refused"}, Harder: sim.Domains,
+	},
 	{Name: "UpstreamStaysOpen", What: "the ingress still reaches the port of a removed domain", Caught: []string{check.IngressIsConfined}, Harder: sim.Domains},
 	{
 		Name: "DomainIgnoresHealth", What: "the ingress uses replicas that start or stop",

@@ -119,6 +119,9 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 	survives("after the restart of a router")
 	o.upgrade(o.Node(3))
 	survives("after an upgrade")
+
+	// Without its table, n1 resets the connection of a client that sends to it (docs/spec/networks.md).
+	talkers = talkers[:2]
 	o.machines[o.Node(1)].Run("! command -v nft || nft flush ruleset")
 	survives("after nft flush ruleset")
 	o.guestReaches("web", "tcp6", o.echo6("db"))

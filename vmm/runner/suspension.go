@@ -162,14 +162,16 @@ func (v *vm) hasLapsed(state shim.State) bool {
 	if v.suspension.isSuspended() {
 		return true
 	}
-	page, err := readPage(state.Page)
-	if err != nil {
-		return false
+
+	// A page may have been extended since. A lapse that the shim has survived explains nothing.
+	aliveAt := max(state.Started, v.suspension.lastHeard())
+	isLapsed := func(path string) bool {
+		page, err := readPage(path)
+		return err == nil && (lease.Now() >= page.Deadline || page.LapsedAt > aliveAt)
 	}
 
-	// The page may have been extended since. A lapse that the shim has survived explains nothing.
-	aliveAt := max(state.Started, v.suspension.lastHeard())
-	return lease.Now() >= page.Deadline || page.LapsedAt > aliveAt
+	// The shim writes its file in the background, so that may still have the lease from before a Rebind.
+	return isLapsed(state.Page) || isLapsed(v.rec.Lease.Page)
 }
 
 // suspensionTracker has the last announcement of a shim. It is outside the VM's queue, because an action in the

@@ -103,7 +103,7 @@ func (s *State) localUserPrincipal(node *logv1.Node, credential *logv1.Credentia
 	return principal
 }
 
-// defaultLocalRole returns the role of a local user for whom none was set.
+// defaultLocalRole returns the role of a local user without an assigned one.
 func defaultLocalRole(node *logv1.Node, credential *logv1.Credential) logv1.Role {
 	switch {
 	case !IsServer(node): // a host can act as each of its users, and is not trusted with the VMs of others

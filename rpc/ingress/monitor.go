@@ -121,7 +121,7 @@ func (m *Monitor) inspect(ctx context.Context, view *cluster.State, domains []*b
 
 	for _, domain := range domains {
 		domain.Status = response.Statuses[domain.Name]
-		if domain.Status.GetReason() == string(vocab.DomainNoAnswer) { // the host knows only names
+		if domain.Status.GetReason() == string(vocab.DomainNoAnswer) { // the request to the host has only names
 			domain.Status.Message += fmt.Sprintf(" (port %d of %s)", domain.Port, domain.Owner)
 		}
 	}

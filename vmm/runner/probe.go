@@ -52,7 +52,7 @@ func (h *Host) runProbe(action vmm.Action) {
 		return // the host is closing
 	}
 
-	// A healthy replica gets clients at once, so the router must know its sockets first.
+	// A healthy replica gets clients at once, so the router needs its sockets first.
 	if err == nil && h.router.Publishers(uid)[action.Container] == router.NoListener {
 		_, _ = h.listSockets(h.ctx, uid, action.Container) // watchSockets repeats it
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// projectOp has the refusals about projects. The checker "access" judges what is closed to whom.
+// projectOp has the refusals about projects. The checker "access" judges the rights of each user.
 func (p *prediction) projectOp(op any) {
 	p.may(text.ProjectIsClosed, p.isRestricted())
 	p.domainRights(op)

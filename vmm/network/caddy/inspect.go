@@ -159,7 +159,7 @@ func (g Guest) visit(ctx context.Context, host string, withRequest bool) (v visi
 	deadline, _ := ctx.Deadline()
 	_ = plain.SetDeadline(deadline)
 
-	// The certificate is only described, and this host need not know its CA.
+	// The certificate is only described, and this host may lack the root of its CA.
 	conn := tls.Client(plain, &tls.Config{ServerName: host, InsecureSkipVerify: true})
 	if conn.HandshakeContext(ctx) != nil {
 		return v

@@ -6,7 +6,7 @@
 //	             the name server of its host ◄── the cluster's table
 //
 // A reload of Caddy closes all WebSockets. So its configuration names no domain and no replica, and depends only on the
-// [Settings]. Caddy orders and renews a certificate during a handshake, if the name server knows the name.
+// [Settings]. Caddy orders and renews a certificate during a handshake, if the name is a domain of a VM.
 package caddy
 
 import (

@@ -81,7 +81,7 @@ func (t *Table) chooseUpstreams(domain string, members []Member) Site {
 	return site
 }
 
-// upstreamRank ranks a replica as a published port does. Of a VM without a service, hosts know only whether it should run.
+// upstreamRank ranks a replica as a published port does. The row of a VM without a service has no health.
 func (t *Table) upstreamRank(vm *logv1.Endpoint) rank {
 	switch {
 	case vm.Service != "":

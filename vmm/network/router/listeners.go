@@ -9,7 +9,7 @@ import (
 )
 
 // Many programs listen only at 0.0.0.0. The host of such a guest relays the IPv6 clients of its published ports to its IPv4
-// address. Other hosts need not know that, so the daemon gets the ports from the guest's agent, and only the router stores them.
+// address. That does not concern other hosts, so the daemon gets the ports from the guest's agent, and only the router stores them.
 
 // Listeners has the ports at which a guest listens. The value is set if IPv6 clients reach the program.
 type Listeners map[netplan.Protocol]map[uint16]bool

@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A server at a new address may be a clone of a disk. A clone lacks the original's later votes and
@@ -379,6 +380,7 @@ func (l *leader) proposeStart(id uint64, hello *logv1.Hello) {
 
 	// Rule 1: another clone of this disk has started since.
 	if !slices.Contains(hello.Starts, previous) {
+		mark.Reach("raft: an outdated clone of a server announces its start")
 		return
 	}
 
@@ -498,6 +500,7 @@ func (l *leader) followHost(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 	}
 
 	if node.Lost || sync.BootId != node.Host.BootId {
+		mark.Reach("leases: another boot or a lost host syncs from another address")
 		return
 	}
 	if !l.mayProposeAgain(view.addressProposedAt) {

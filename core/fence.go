@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file ends the epoch of a host that gets no more Grants:
@@ -49,6 +50,7 @@ func (l *leader) checkHost(node *logv1.Node) {
 	// An operator's confirmation that the machine is off replaces the window. The operator may have
 	// confirmed the wrong machine, so the Syncs must have stopped too.
 	isOwnerSilent := l.now.Boot-max(view.ownerSyncAt, view.grantedAt) >= l.maxSilence(view)
+	mark.ReachIf(host.Off && !isOwnerSilent, "leases: a host that was declared off still syncs")
 	if host.Off && isOwnerSilent {
 		l.proposeFence(view, node, &logv1.FenceOp{Off: true})
 		return
@@ -143,6 +145,7 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 	// A failover is a power cut, and a daemon that has crashed is usually back soon.
 	isMachineHeard := view.heardAt != 0 && l.now.Boot-view.heardAt < l.maxSilence(view)
 	if isMachineHeard && l.now.Boot-view.grantedAt < record.Patience {
+		mark.Reach("leases: a machine that answers knocks postpones its fence")
 		return false
 	}
 	return l.hasWindowPassed(view, node, shortWindow)

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file is the leader's side of the lease protocol. The leader grants a lease only if all of
@@ -66,6 +67,7 @@ func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
 	// An overtaken Sync has outdated reports.
 	isDuplicate := sync.Nonce == view.newestNonce
 	if view.isOvertaken(sync.Nonce) {
+		mark.Reach("leases: a Sync arrives after a later one")
 		return
 	}
 	view.newestNonce = sync.Nonce
@@ -73,6 +75,7 @@ func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
 
 	// The network may repeat an old Sync, which does not show that the machine is on again.
 	if isDuplicate && node.Host.Off {
+		mark.Reach("leases: a Sync is repeated after its host was declared off")
 		return
 	}
 	l.recordSync(view, node, sync)
@@ -128,6 +131,7 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 		return
 	}
 
+	mark.Reach("leases: two boots of a host sync in turn")
 	view.cloneProposedAt = l.now.Boot
 	op := &logv1.CloneOp{NodeId: node.Id, BootId: boot, Epoch: node.Host.Epoch}
 	l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: op}})
@@ -257,6 +261,7 @@ func (l *leader) proposeReport(view *hostView, host *logv1.HostState, sync *logv
 	view.reportProposedAt = l.now.Boot
 	isAccepted := l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
 	if !isAccepted {
+		mark.Reach("leases: Raft drops the report of a host")
 		return // leave proposedSequence: a later report without these observations would make them stale
 	}
 	for _, observation := range report.Observations {
@@ -304,6 +309,7 @@ func (l *leader) grantOrRefuse(sync *logv1.Sync) {
 	node := l.state.Node(sync.NodeId)
 	host := node.GetHost()
 	if host == nil || node.Lost {
+		mark.ReachIf(node.GetLost(), "leases: a host that was removed as lost asks for a lease")
 		l.answerSync(sync, &logv1.Grant{Removed: true, Refusal: "this host was removed from the cluster"})
 		return
 	}
@@ -326,17 +332,20 @@ func (l *leader) whyNoLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 	// Two machines with the same leases would both run the host's VMs.
 	host := node.Host
 	if host.BootId != sync.BootId {
+		mark.Reach("leases: another boot asks for the leases of an active epoch")
 		return "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
 			"If both machines are running, one is a clone"
 	}
 
 	// No Grant has reached the host for long, and each one would postpone the fence that lets its VMs start elsewhere.
 	if view.isFenceAwaited && l.isStarved(view, node) {
+		mark.Reach("leases: the leader withholds Grants that don't reach their host")
 		return "no Grant has reached this host for a long time; it gets a new lease when its old ones have certainly expired"
 	}
 
 	// The proposed fence may still be committed, and a lease granted now would outlast it.
 	if view.fencingEpoch == host.Epoch {
+		mark.Reach("leases: a host asks for a lease while its fence is proposed")
 		return "the host is being fenced"
 	}
 	return ""

@@ -4,6 +4,7 @@ import (
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file processes the Grants that a host receives. Grants may be lost, repeated or reordered, so each
@@ -13,11 +14,12 @@ import (
 func (h *host) handleGrant(from uint64, grant *logv1.Grant) {
 	// The Grant of an earlier boot would give this boot an epoch that it does not own.
 	if grant.NodeId != h.id.ID || grant.BootId != h.cfg.BootID {
+		mark.Reach("leases: a Grant for an earlier boot arrives")
 		return
 	}
 
-	// A Grant from before the removal can arrive after it.
 	if h.removed {
+		mark.Reach("leases: a Grant arrives after the removal of its host")
 		return
 	}
 
@@ -32,6 +34,7 @@ func (h *host) handleGrant(from uint64, grant *logv1.Grant) {
 // extends a lease, because no round has confirmed its sender.
 func (h *host) handlePush(push *logv1.Grant) {
 	if h.epoch == 0 || push.Epoch != h.epoch {
+		mark.ReachIf(h.epoch != 0, "leases: a push of another epoch arrives")
 		return
 	}
 
@@ -80,6 +83,7 @@ func (h *host) handleAnswer(from uint64, grant *logv1.Grant) {
 
 	// A delayed Grant must not take the host back to an epoch that has ended.
 	if grant.Epoch == 0 || grant.Epoch < h.epoch {
+		mark.Reach("leases: a Grant of an ended epoch arrives")
 		return
 	}
 	h.acceptGrant(grant, sentAt)
@@ -89,6 +93,7 @@ func (h *host) handleAnswer(from uint64, grant *logv1.Grant) {
 func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	isRenewal := h.hasAssignments && grant.Epoch == h.epoch
 	isOvertaken := isRenewal && sentAt < h.grantedSyncAt
+	mark.ReachIf(isOvertaken, "leases: a Grant arrives after a later one")
 	if isRenewal {
 		h.countRenewal()
 	}
@@ -201,6 +206,8 @@ func (h *host) takeAssignments(grant *logv1.Grant) {
 		h.needsGrant = true // a delta was lost
 		return
 	default:
+		mark.ReachIf(grant.From != 0 && grant.To < h.assignmentRevision, "vms: an outdated delta of assignments arrives")
+		mark.ReachIf(grant.From == 0 && !isCurrentList, "vms: an outdated list of assignments arrives")
 		return
 	}
 
@@ -259,6 +266,7 @@ func (h *host) takePreparations(grant *logv1.Grant) {
 // handlePush.
 func (h *host) takeVolumeOrders(grant *logv1.Grant) {
 	if grant.VolumeRevision <= h.volumeRevision {
+		mark.ReachIf(grant.VolumeRevision != 0 && grant.VolumeRevision < h.volumeRevision, "volumes: outdated orders arrive at a host")
 		return
 	}
 
@@ -280,6 +288,7 @@ func (h *host) takeSnapshotList(grant *logv1.Grant) {
 
 	// The assignments must be as new as the list, because older ones could still order a snapshot that the list has dropped.
 	if !h.hasAssignments || h.assignmentRevision < grant.To {
+		mark.Reach("snapshots: a list to keep is newer than the host's assignments")
 		return
 	}
 

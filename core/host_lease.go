@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file keeps the deadlines of a host's leases. All VMs with the same lease length share one lease, whose
@@ -51,8 +52,8 @@ func (h *host) extendLease(lengthMs uint32, deadline int64) bool {
 		return false
 	}
 
-	// The Grant has taken longer than this lease lasts.
 	if deadline <= h.now.Boot {
+		mark.Reach("leases: a Grant takes longer than its lease lasts")
 		return false
 	}
 
@@ -88,6 +89,7 @@ func (h *host) dropUnusedLeases(needed map[uint32]bool) []uint32 {
 	// any order: one is enough
 	for _, unit := range h.units {
 		if unit.MayUseOtherLease() {
+			mark.Reach("leases: an instance may still use a lease of an earlier length")
 			return nil
 		}
 	}

@@ -29,7 +29,7 @@ var groups = []struct{ name, dirs string }{
 		"core/schedule core/sorted core/text core/vmspec"},
 	{"the runner", "vmm/runner"},
 	{"the parts of a host", "vmm vmm/runner/isolate vmm/runner/migrate"},
-	{"foundations", "nixflake proto vmm/distro vmm/durable vmm/testtier"},
+	{"foundations", "nixflake proto vmm/distro vmm/durable vmm/mark vmm/testtier"},
 }
 
 // forbiddenImports lists the imports that the groups would allow, as patterns for matchesAny.
@@ -73,7 +73,7 @@ var purePackages = []string{
 	"core", "core/access", "core/cluster", "core/copies", "core/index", "core/member", "core/network", "core/placement",
 	"core/record", "core/rehearse", "core/schedule", "core/sorted", "core/text", "core/vmspec",
 	"core/backup", "core/backup/calendar", "proto/vocab", "rpc/deploy/rollout",
-	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/network/netplan", "vmm/shim", "vmm/storage/diskimage", "vmm/storage/replica",
+	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/mark", "vmm/network/netplan", "vmm/shim", "vmm/storage/diskimage", "vmm/storage/replica",
 }
 
 var impureImports = []string{

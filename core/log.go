@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 const (
@@ -91,6 +92,7 @@ func (w *writer) appendEntries(ops []Op, entries []*raftpb.Entry, last uint64) [
 	}
 
 	if first := entries[0].GetIndex(); first <= last {
+		mark.Reach("raft: a new leader overwrites the end of a log")
 		ops = append(ops, Op{Table: Log, Key: indexKey(first), Range: true})
 	}
 	for _, e := range entries {

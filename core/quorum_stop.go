@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Without a quorum, no host gets a Grant. So before voters stop that the quorum needs, all hosts take the longer lease of restart.go:
@@ -126,6 +127,7 @@ func (l *leader) mayVotersStop() bool {
 		hasSynced := view.ownerSyncAt > l.electedAt
 		responds := l.now.Boot-view.ownerSyncAt < l.maxSilence(view) && (hasSynced || !node.Host.Suspect)
 		if responds && !view.outlastsRestart {
+			mark.Reach("shutdowns: voters that the quorum needs wait for the longer lease of a host")
 			return false
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // clients tracks the pending mutations of this server's clients. Each is proposed or forwarded
@@ -87,6 +88,7 @@ func (c *clients) addMutation(s *server, request Request, deadline int64) {
 	}
 
 	if !bytes.Equal(pending.cmd.PayloadHash, request.Command.PayloadHash) {
+		mark.Reach("requests: another request has the id of a pending one")
 		s.replyError(request.ID, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED,
 			"the request id is in use, for another request", "use a new request id")
 		return
@@ -151,6 +153,7 @@ func (c *clients) answerApplied(n *Node, cmd *logv1.Command, resp *logv1.Respons
 	isOutcomeUnknown := pending.skipped && resp.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED
 	for _, r := range pending.replies {
 		if isOutcomeUnknown {
+			mark.Reach("requests: a snapshot has skipped a request whose answer has expired")
 			n.replyError(r.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM,
 				"this server missed the answer to the request: it may or may not have been executed", outcomeAdvice)
 			continue

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/raft/v3"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // rounds batches linearizable reads and grants. Both need proof that a quorum still followed the
@@ -125,6 +126,7 @@ func (a *ask) expireReads(s *server) {
 // handleReadState marks the current round as confirmed, if st belongs to it.
 func (r *rounds) handleReadState(st raft.ReadState) {
 	if !r.isOfCurrentRound(st.RequestCtx) {
+		mark.ReachIf(!r.inFlight.isEmpty(), "raft: an earlier round is confirmed during a later one")
 		return
 	}
 	r.done = append(r.done, confirmed{ask: r.inFlight, index: st.Index})
@@ -134,6 +136,7 @@ func (r *rounds) handleReadState(st raft.ReadState) {
 // dropGrants discards the queued Syncs when this server loses the leadership. The hosts will retry.
 func (r *rounds) dropGrants() {
 	for _, stage := range r.stages() {
+		mark.ReachIf(len(stage.grants) > 0, "leases: a leader is deposed while Syncs wait for their round")
 		stage.grants = nil
 	}
 }

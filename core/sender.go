@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Sender is what the network has verified about the origin of a message.
@@ -31,6 +32,7 @@ type Endorsement struct {
 func (n *Node) accepts(in Receive) bool {
 	// A node that was evicted after the backup can claim the new generation without a readmission.
 	if n.hasState() && n.server.state.IsKeySuspended(in.Sender.Key) {
+		mark.Reach("access: a message comes from a key that a restore has suspended")
 		return false
 	}
 
@@ -54,6 +56,7 @@ func (n *Node) accepts(in Receive) bool {
 	// All other messages must come from a server. A lost one takes part in Raft until it has left the configuration.
 	if cluster.IsServer(from) {
 		needsTrust := envelope.GetForward() != nil || envelope.GetDirectory() != nil
+		mark.ReachIf(from.Lost && needsTrust, "access: a server that was removed as lost sends a request or a directory")
 		return !from.Lost || !needsTrust
 	}
 	return n.endorsed(envelope.From, in.Sender.Endorsements)
@@ -82,6 +85,7 @@ func (n *Node) endorsed(id uint64, chain []Endorsement) bool {
 	knownIndex := max(n.server.state.Revision(), n.id.ID, n.id.ServerSince)
 	for _, link := range chain {
 		if link.Since <= knownIndex {
+			mark.Reach("access: a former server presents its old endorsement")
 			return false
 		}
 		if cluster.IsServer(n.server.state.Member(link.Signer)) {

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // server is the part of a node that is a Raft voter or learner, with the log and the applied state.
@@ -561,6 +562,7 @@ func (s *server) takeChanges() []cluster.Change {
 func (s *server) sendRaft(m *raftpb.Message) {
 	// A newer leader may have replaced the entries of an earlier term's append in the log, so lastStart could miss one.
 	if m.GetType() == raftpb.MsgApp && m.GetTerm() < s.writer.hardState.GetTerm() {
+		mark.Reach("raft: an append of an earlier term is about to leave")
 		return
 	}
 
@@ -583,6 +585,7 @@ func (s *server) sendRaft(m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgSnap {
 		// A newer snapshot may have replaced the state for this one.
 		if s.frozen == nil || s.frozen.index != m.GetSnapshot().GetMetadata().GetIndex() {
+			mark.Reach("raft: a newer snapshot has replaced one that is about to leave")
 			s.raft.ReportSnapshot(to, raft.SnapshotFailure)
 			return
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // An orderly shutdown stops the guests without the cluster, and informs the cluster if it can:
@@ -50,6 +51,7 @@ type shutdown struct {
 
 func (n *Node) handleShutdown(in Shutdown) {
 	if in.Cancel {
+		mark.ReachIf(n.shutdown.recorded.GetComplete(), "shutdowns: a shutdown is cancelled after it was recorded as complete")
 		n.shutdown.begunAt = 0
 	} else if n.shutdown.begunAt == 0 {
 		n.shutdown.begunAt = n.now.Boot
@@ -155,6 +157,7 @@ func (h *host) shutdownReport() *logv1.Shutdown {
 // takeShutdown takes the cluster's record of a shutdown from g, unless a newer state has arrived.
 func (h *host) takeShutdown(g *logv1.Grant) {
 	if g.ServersRevision < h.shutdown.revision {
+		mark.ReachIf((g.Shutdown != nil) != h.planContext.Held, "shutdowns: a late Grant contradicts the newest record")
 		return
 	}
 

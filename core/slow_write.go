@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Raft's output waits while a batch is in flight, and so do its heartbeats and rounds. A saturated disk would then
@@ -64,6 +65,7 @@ func (s *server) answerDuringSlowWrite(heartbeat *raftpb.Message) {
 	durable, _, _ := s.log.InitialState() // it returns no error
 	term := s.raft.BasicStatus().GetTerm()
 	if heartbeat.GetTerm() != term || durable.GetTerm() != term {
+		mark.ReachIf(heartbeat.GetTerm() == term, "raft: a heartbeat arrives during the slow write of its term")
 		return
 	}
 
@@ -162,6 +164,7 @@ func (l *leader) countResponder(id uint64) {
 
 	// Before that, the state may lack a fence or a change of the voters from an earlier term.
 	if l.state.Meta().GetAppliedTerm() != l.term {
+		mark.Reach("leases: a roll call ends before an entry of its term is applied")
 		return
 	}
 
@@ -170,6 +173,7 @@ func (l *leader) countResponder(id uint64) {
 		return confirmed[sync] && holdsLeases(node) && node.Host.BootId == sync.BootId
 	}
 	for _, sync := range l.rounds.takeSyncs(isConfirmedRenewal) {
+		mark.Reach("leases: a roll call confirms a renewal during a slow write")
 		sync.Withdrawing = nil // an entry that is not applied yet may have put the replica back in service
 		l.grantOrRefuse(sync)
 	}

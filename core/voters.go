@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file changes the Raft configuration, as package member decides.
@@ -43,6 +44,7 @@ func (l *leader) reconcileConfig(group member.Group) {
 
 	l.confProposedAt = l.now.Boot
 	if id == l.id.ID {
+		mark.Reach("votes: the leader is to lose its own vote")
 		hasSuccessor := l.transferLeadership()
 		if hasSuccessor {
 			return
@@ -77,6 +79,7 @@ func (s *server) applyConfChange(entry *raftpb.Entry) {
 	for _, to := range []member.Place{member.Learner, member.Voter} {
 		isStale := change.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(change.GetNodeId(), to, times.LoggedTime)
 		if isStale {
+			mark.Reach("votes: a change is outdated when it is applied")
 			s.state.Apply(entry.GetIndex(), entry.GetTerm(), nil)
 			return
 		}
@@ -114,6 +117,7 @@ func (l *leader) recordAbsences(group member.Group) {
 		}
 	}
 	if 2*silent >= len(group.Meta.Voters) { // this leader is the one that was paused or cut off
+		mark.Reach("votes: half of the voters are silent for a leader")
 		return
 	}
 
@@ -168,6 +172,7 @@ func (l *leader) canRemoveServer(id, leaving uint64) bool {
 			responsive++
 		}
 	})
+	mark.ReachIf(responsive <= remaining/2, "votes: a removal would leave no responding quorum")
 	return responsive > remaining/2
 }
 

@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file confirms the withdrawal of replicas: see vmm/service.go. Nothing of it is stored, and a new leader
@@ -88,6 +89,7 @@ func (l *leader) noteRouted(n *logv1.Node) {
 func (l *leader) confirmWithdrawals(sync *logv1.Sync, host *logv1.HostState) []string {
 	isUnrecorded := func(o *logv1.Observation) bool { return o.Sequence > host.Sequence }
 	if len(sync.Withdrawing) == 0 || slices.ContainsFunc(sync.Observations, isUnrecorded) {
+		mark.ReachIf(len(sync.Withdrawing) > 0, "services: a withdrawal waits for the unrecorded reports of its host")
 		return nil
 	}
 

@@ -3,6 +3,7 @@ package vmm
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A VM with copies leaves a disk that hangs or is full. A hung disk keeps processes in the kernel, where no signal
@@ -45,6 +46,7 @@ func (u *Unit) planAbandon(now int64, c Context) *Action {
 	}
 
 	if u.Seen.Liveness == Alive {
+		mark.Reach("copies: a live instance is abandoned on a stalled disk")
 		u.stopDeadline = now // the exit is not a failure
 		u.killedAt = now
 	}

@@ -3,6 +3,7 @@ package vmm
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 const buildingMessage = "the host is building or fetching the files of the VM"
@@ -112,6 +113,7 @@ func (u *Unit) finishBuild(now int64, d Done) {
 			u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Cancelled, "the build or download was cancelled")
 		}
 	case d.Err == "":
+		mark.ReachIf(u.Want != nil && !u.hasOrderedBuild(), "nix: a build succeeds after its spec was replaced")
 		u.build.builtSpec = u.build.spec
 		u.build.runner = d.Runner
 		u.build.failed = failedBuilds{}

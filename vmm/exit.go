@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // ending is what the manager knew about an instance when the instance ended.
@@ -123,6 +124,7 @@ func (u *Unit) explainExit(end ending) *Exit {
 		}
 	}
 
+	mark.ReachIf(exit.Reason == vocab.Displaced, "memory: the kernel ends a VM because its host is short of memory")
 	hasOtherCause := exit.isBlameless() || exit.isSignalCrash() || exit.Reason == vocab.Displaced
 	if end.unhealthy && !hasOtherCause {
 		return end.health.explain(exit, "VM")

@@ -6,6 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // In a live migration, the source sends the running guest until the handover, and the target
@@ -87,6 +88,7 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 		return nil
 	}
 	if u.Seen.Instance.Attempt != move.Attempt {
+		mark.Reach("migrations: the source has restarted since the move began")
 		u.failMigration("the VM was restarted in the meantime")
 		return nil
 	}
@@ -122,6 +124,7 @@ func (u *Unit) planHandedOver(now int64, c Context) *Action {
 		return u.planRebind(now, c)
 	}
 
+	mark.ReachIf(!u.Want.Remove, "migrations: a move fails after the hand-over")
 	u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the move failed after the guest had stopped for it, so the VM is restarted")
 	return u.planKill(now, c)
 }
@@ -134,6 +137,7 @@ func (u *Unit) awaitsEndOfMigration() bool {
 		return false
 	}
 	if u.isHandedOver() {
+		mark.Reach("migrations: the process of the source ends after the hand-over")
 		u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.HandedOver, "the VM has ended here, and resumes on another host")
 		return true
 	}
@@ -142,6 +146,7 @@ func (u *Unit) awaitsEndOfMigration() bool {
 
 	// Once the cluster has allowed the Send, it may have recorded a handover that this host has no record of.
 	if move.Send {
+		mark.Reach("migrations: the source ends without a record of a possible hand-over")
 		const message = "the VM ended during its move, and is restarted when the cluster has ended the move"
 		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NotMigrated, message)
 		return true
@@ -208,7 +213,7 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Incoming, message)
 		return u.planWaitingTarget(now, c)
 	case u.Seen.Incoming == Opening:
-		// The guest may run here, but a restarted daemon has not yet checked whether it arrived.
+		mark.Reach("migrations: a restarted daemon may take over, and has not checked whether the guest has arrived")
 		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.TakingOver, "the host is checking whether its guest has arrived")
 		return u.planWaitingTarget(now, c)
 	}

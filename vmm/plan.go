@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -107,11 +108,14 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 
 	switch {
 	case u.Want == nil || !u.isCurrent():
+		mark.ReachIf(u.Want != nil, "vms: an earlier instance is alive when its VM returns to the host")
 		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotAssigned, "the VM is not assigned to this host any more")
 		return u.planKill(now, c)
 	case u.isSuspendedForGood(c):
+		mark.Reach("leases: a suspended instance outlives its epoch")
 		return u.planKillSuspended(now, c)
 	case u.abandonsMigration(now, c):
+		mark.Reach("shutdowns: a host kills an instance that a migration holds")
 		return u.planKill(now, c)
 	case u.Seen.HandedOver != 0:
 		return u.planHandedOver(now, c)

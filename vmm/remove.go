@@ -3,6 +3,7 @@ package vmm
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // planRemove orders the Remove of a VM that has no process. A failed Remove is repeated after a delay.
@@ -28,6 +29,7 @@ func (u *Unit) shouldRemove() bool {
 	if !u.Want.GetRemove() {
 		return false
 	}
+	mark.ReachIf(u.Want.UnlessRun && !u.neverRun(), "placement: a VM starts after the order to try another host")
 	return !u.Want.UnlessRun || u.neverRun()
 }
 

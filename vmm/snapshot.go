@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A Snapshot action pauses the guest, saves its memory and disks, and resumes it. The snapshot's uid
@@ -37,6 +38,7 @@ func (k *KeepList) Wants(uid string) bool {
 	if generation != k.Generation {
 		return generation > k.Generation
 	}
+	mark.ReachIf(index > k.Revision, "snapshots: a list to keep is older than a snapshot")
 	return index > k.Revision
 }
 
@@ -53,6 +55,7 @@ func (k *KeepList) Unknown(uid string) bool {
 			return false
 		}
 	}
+	mark.Reach("restores: a host has a snapshot from after the backup")
 	return true
 }
 

@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // planStart orders the Build or Start of a VM that has no process. A start requires, in this order:
@@ -40,6 +41,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 
 	if c.forbidsStarts() {
+		mark.ReachIf(c.ShutdownAt == 0, "shutdowns: a start waits for the record of a cancelled shutdown")
 		u.turn.restartClock()
 		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.HostShutdown, u.shutdownMessage())
 		return nil
@@ -209,6 +211,7 @@ func (u *Unit) fallbackSpec() *logv1.Generation {
 	fallback := u.Want.GetFallback()
 	hasStartedHere := u.incarnation == u.Want.GetIncarnation().GetIndex()
 	if hasStartedHere && fallback.GetSpecGeneration() < u.specGeneration {
+		mark.ReachIf(fallback != nil, "nix: the fallback is older than a spec that has started")
 		return nil
 	}
 	return fallback

@@ -1,5 +1,7 @@
 package vmm
 
+import "github.com/blixard/blixard/vmm/mark"
+
 // This file withdraws replicas before they stop: see service.go.
 
 // withdrawal is the progress of a replica that is to stop.
@@ -119,6 +121,7 @@ func (u *Unit) ConfirmWithdrawal(now, askedAt int64, name string) {
 	for m := range u.members {
 		// An answer to an earlier question confirms an earlier withdrawal.
 		if m.name != name || !m.awaitsConfirmation() || askedAt < m.replica.begunAt {
+			mark.ReachIf(m.name == name && m.awaitsConfirmation(), "services: the confirmation of an earlier withdrawal arrives during a later one")
 			continue
 		}
 

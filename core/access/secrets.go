@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file decides which VMs use a secret, and how a request changes the record of a secret.
@@ -137,11 +138,13 @@ func checkSealed(name string, encrypted []byte) *logv1.Error {
 func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 	old := s.Secret(op.GetName())
 	if old == nil {
+		mark.Reach("secrets: a secret is deleted while it is resealed")
 		return nil
 	}
 
 	// The operation has the value that was read earlier, and must not undo a user's replacement.
 	if !bytes.Equal(old.Encrypted, op.Replaces) {
+		mark.Reach("secrets: a secret is replaced while it is resealed")
 		return nil
 	}
 
@@ -167,6 +170,7 @@ func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error 
 	}
 
 	if users := s.Users(name); len(users) > 0 {
+		mark.Reach("secrets: a user deletes a secret that is in use")
 		return text.FailedPrecondition("", text.SecretInUse, name, record.DescribeNames(users), users[0])
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/backup/calendar"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // maxSilence is how long a writer counts as living after its last backup. It exceeds the longest schedule.
@@ -22,6 +23,7 @@ const maxSilence = calendar.Week + calendar.Day
 func Prune(s State, stored []*logv1.BackupSummary, clock Clock) (remove []string, other *logv1.BackupWriter) {
 	meta := s.Meta()
 	if other := otherWriter(meta, stored, clock); other != nil {
+		mark.Reach("backups: pruning finds another writer in the repository")
 		return nil, other
 	}
 
@@ -120,10 +122,12 @@ func Exists(s State, uid string) bool {
 // keep adds the ids of the backups that the series keeps to a set.
 func (s *series) keep(kept map[string]bool, retention *logv1.BackupRetention, clock Clock) {
 	if s.exists || s.isLasting {
+		mark.ReachIf(!s.exists, "backups: pruning finds the last backup of a deleted volume")
 		kept[s.backups[0].Id] = true
 
 		// The last complete backup may have the only copy of a secret or an image that the newer ones lack.
 		if i := slices.IndexFunc(s.backups, func(b *logv1.BackupSummary) bool { return !b.Incomplete }); i >= 0 {
+			mark.ReachIf(i > 0, "backups: pruning finds only incomplete backups after a complete one")
 			kept[s.backups[i].Id] = true
 		}
 	}

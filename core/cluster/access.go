@@ -5,6 +5,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Principal is the owner of a credential. The zero value is a stranger.
@@ -186,6 +187,7 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 		return nil
 	}
 	if s.isSuspended(credential) {
+		mark.Reach("access: a command has a credential that a restore has suspended")
 		return errSuspended()
 	}
 

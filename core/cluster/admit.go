@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
@@ -23,6 +24,7 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 	}
 	for _, hold := range vm.Volumes {
 		if user := s.blockingUser(hold.Uid, vm, hold.ReadOnly); user != "" {
+			mark.Reach("volumes: a VM starts after another one has taken its volume")
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeWritten, user, hold.Volume)
 		}
 	}
@@ -54,6 +56,7 @@ func (s *State) reallocatePlacement(vm *logv1.VM) *logv1.Response {
 
 	s.fillTakenPorts(host, need, vm.Uid)
 	if shortages := record.Shortage(host, need, s.placedOn(placed.NodeId), s.Volume); shortages != nil {
+		mark.Reach("placement: a VM starts after others have taken its resources")
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StartDoesNotFit, placed.Node, vm.Name, strings.Join(shortages, ", "))
 	}
 

@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
@@ -115,6 +116,7 @@ func (tx *tx) addArtifactNode(op *logv1.AnnounceOp) *logv1.Response {
 
 	// A client that uploads a file again is about to use it, so the time until its collection starts again.
 	if isUnused(old) {
+		mark.ReachIf(old.UnusedSince != 0, "images: an unused image is uploaded again before its collection")
 		artifact.UnusedSince = 0
 	}
 	tx.putArtifact(artifact)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // VMs and volumes return from a backup in two steps, so that a restore which fails changes nothing:
@@ -128,11 +129,13 @@ func (tx *tx) checkRestoreBackup(op *logv1.RestoreBackupOp) *logv1.Response {
 			return refusal
 		}
 		if record.HasOpenMigration(vm) || isBeingRemoved(vm) {
+			mark.Reach("restores: a backup is restored into a VM that is moving")
 			return refuse(code, text.RestoreWhileMoving, vm.Name)
 		}
 
 		// A guest that still runs would write to an orphaned disk.
 		if !vm.Deallocated {
+			mark.Reach("restores: a backup is restored under a guest that may run")
 			return refuse(code, text.RestoreWhileRunning, vm.Name)
 		}
 	}
@@ -226,7 +229,8 @@ func (tx *tx) restoreNamedVolume(restored *logv1.RestoredVolume) *logv1.Response
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeStillDeleting, old.Name, old.Status.GetMessage())
 	case old != nil && restored.ReplacesUid == "":
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, old.Name)
-	case old.GetUid() != restored.ReplacesUid: // the user has agreed to replace other data
+	case old.GetUid() != restored.ReplacesUid:
+		mark.Reach("restores: a volume has changed since the user agreed to replace it")
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RestoreOutdated, restored.Name)
 	}
 
@@ -266,6 +270,7 @@ func (tx *tx) takeStaged(uid, name string) (*logv1.ClusterVolume, *logv1.Respons
 	staged := tx.VolumeByUID(uid)
 	isFilled := staged.GetStatus().GetMade() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
 	if position < 0 || !staged.GetStaged() || !isFilled {
+		mark.ReachIf(staged.GetStaged() && !isFilled, "restores: a staged volume lacks its data")
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreLacksData, name)
 	}
 

@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // The disks of a backup fit the guest that has written them. So a restored VM gets the effective spec of its backup,
@@ -113,6 +114,7 @@ func (tx *tx) createSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation)
 func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation) *logv1.Response {
 	old := tx.VM(restored.Name)
 	if old.GetUid() != restored.Uid {
+		mark.Reach("restores: a VM is deleted or replaced while its backup is read")
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RestoreOutdated, restored.Name)
 	}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file stores the settings of scheduled backups, the requests for them, and their results. Package backup derives
@@ -78,6 +79,7 @@ func (s *State) checkEnableBackups(op *logv1.EnableBackupsOp, isNewRepository bo
 		return text.FailedPrecondition("server", text.BackupServerMissing, op.Settings.Server)
 	}
 	if isNewRepository && s.BackupConfig() != nil && s.HasUnfilledVolumes() {
+		mark.Reach("backups: the repository is changed while volumes wait for its data")
 		return text.FailedPrecondition("", text.RepositoryStillNeeded)
 	}
 	if isNewRepository && len(op.EncryptedCredentials) == 0 {
@@ -102,6 +104,7 @@ func (tx *tx) disableBackups() {
 func (tx *tx) endBackupSession() {
 	for _, session := range slices.Collect(tx.Sessions) {
 		if session.Lock == backup.Lock {
+			mark.Reach("backups: the settings change while a server works")
 			tx.endSession(session)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Package copies decides about replicated volumes. This file passes the state to it, stores the results, and lets
@@ -368,6 +369,7 @@ func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 	// A pending restore would tie the VM to the host that it has left, because the snapshot is there.
 	isRestoringInPlace := vm.Restore != nil && !vm.Restore.Clone
 	if isRestoringInPlace && vm.Placement == nil {
+		mark.Reach("snapshots: a VM leaves its host during a revert")
 		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.RestoreHostLeft)
 	}
 
@@ -405,6 +407,8 @@ func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 	})
 	hasSourceFailed := site.MustLeave(vm) || tx.mustAbandon(vm)
 	if hasSourceFailed || lacksMirror || hasFallenBehind {
+		mark.ReachIf(hasFallenBehind, "migrations: a copy on the target falls behind during the transfer")
+		mark.ReachIf(hasSourceFailed, "migrations: the disk of the source fails")
 		tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
 		tx.putRecord(vmKey(vm.Name), vm)
 		return

@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // All volumes that a VM writes have the same number of copies: the highest among them and the VM's spec. Only a request
@@ -189,6 +190,7 @@ func (s *State) planOwnVolume(vm *logv1.VM, edit *copies.Edit) *logv1.Response {
 	awaitsTakeOver := volume.TakeOver != "" && !volume.Status.GetMade()
 	lacksContent := s.copySite().IsLost(volume) || awaitsTakeOver
 	if becomesReplicated && lacksContent {
+		mark.Reach("copies: a disk without content is to get its first mirror")
 		return refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
 	}
 
@@ -279,6 +281,7 @@ func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*l
 // checkReplicable refuses the change of a volume from old to next if it gives copies to a volume which can't have them now.
 func checkReplicable(next, old *logv1.ClusterVolume) *logv1.Response {
 	if next.Replication != nil && record.IsVolumeMigrating(old) {
+		mark.Reach("copies: a volume is to get copies while it moves")
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, next.Name)
 	}
 	if err := vmspec.ValidateVolume(placeholderName, next.Spec); err != nil {

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A request id is REVISION-RANDOM: the log index that a server had applied when
@@ -40,12 +41,15 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 
 	// Another request with the same id must not get this answer, because it was never executed.
 	if !bytes.Equal(answer.PayloadHash, cmd.PayloadHash) {
+		mark.Reach("requests: another request has the id of an executed one")
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, text.RequestIDReused)
 	}
 
 	if answer.Response.GetError() == nil {
 		return record.AnswerOf(answer, cmd)
 	}
+
+	mark.Reach("requests: a refused request is repeated")
 
 	// rememberAnswer has stored the refusal without its sentences.
 	refusal := clone(answer.Response)
@@ -70,6 +74,8 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	userFloor := getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal())
 	floor := max(tx.meta.Restored, userFloor.GetIndex())
 	if revision < floor {
+		mark.ReachIf(revision < userFloor.GetIndex(), "requests: a request is older than a forgotten answer")
+		mark.ReachIf(revision < tx.meta.Restored, "requests: a request from before a restore arrives")
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED, text.RequestIDExpired)
 	}
 
@@ -128,6 +134,7 @@ func (tx *tx) expireAnswers() {
 		if surplus == "" {
 			return
 		}
+		mark.ReachIf(!isExpired, "requests: a flood displaces an answer within its window")
 		tx.forgetAnswer(surplus)
 	}
 }

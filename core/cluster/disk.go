@@ -15,6 +15,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Each writable disk of a spec is a volume that the VM owns (volume.go). The record exists from the first
@@ -251,6 +252,7 @@ func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 	// justify a deletion, so the volume is orphaned.
 	for _, volume := range tx.OwnVolumes(vm) {
 		if isKeptAside(volume) && volume.NodeId == host.Id {
+			mark.Reach("volumes: a VM returns to its replaced disk before it has run elsewhere")
 			tx.orphanVolume(volume)
 		}
 	}
@@ -372,6 +374,8 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	// has created them, and the host has confirmed that no guest has run. After a fence, nothing shows that.
 	if placed.UnlessRun {
 		isConfirmed := node.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+		mark.ReachIf(!isConfirmed, "volumes: a VM that did not start leaves its host by a fence")
+		mark.ReachIf(isConfirmed && placed.HasDisks, "volumes: a VM that did not start leaves disks with earlier data")
 		if isConfirmed && !placed.HasDisks {
 			tx.deleteUnwrittenDisks(vm)
 		}
@@ -444,6 +448,7 @@ func (tx *tx) loseDisk(volume *logv1.ClusterVolume, own *logv1.Node) {
 	// An earlier version of the disk may now be the last one, so a user decides about it.
 	for _, earlier := range tx.OwnVolumes(vm) {
 		if isKeptAside(earlier) && earlier.Disk == volume.Disk {
+			mark.Reach("volumes: a disk is lost while its predecessor is kept aside")
 			tx.orphanVolume(earlier)
 		}
 	}
@@ -551,6 +556,7 @@ func (s *State) checkCannotStartWith(vm *logv1.VM, missing []*logv1.ClusterVolum
 
 	for _, volume := range missing {
 		if volume.NodeId == vm.Placement.NodeId {
+			mark.Reach("volumes: a user gives up a disk with which its VM may still start")
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.DiskMayReturn, vm.Name, volume.Disk)
 		}
 	}

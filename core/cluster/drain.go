@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A drain moves all VMs off a node. The node's record holds the drain, and each VM's record holds
@@ -121,6 +122,7 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 
 	// Held VMs start again regardless of their restart policy, because the drain stopped them.
 	for _, vm := range tx.placedByPriority(node.Id) {
+		mark.ReachIf(vm.Placement.GetLeaving(), "drains: a drain is ended while a VM leaves")
 		if record.IsStandbyOn(vm, node.Id) || !vm.Placement.Held {
 			continue
 		}
@@ -335,6 +337,7 @@ func (tx *tx) cancelArrival(node *logv1.Node, vm *logv1.VM) *logv1.VM {
 	}
 	// After the hand-over, aborting would restart the VM.
 	if vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
+		mark.Reach("drains: the target of a migration is drained after the hand-over")
 		return vm
 	}
 
@@ -357,6 +360,7 @@ const (
 func (tx *tx) tryDeparture(node *logv1.Node, vm *logv1.VM, capacity *room) departure {
 	isBeingSnapshotted := len(tx.snapshotOrders(vm)) > 0
 	if isUnresponsive(node) || isBeingSnapshotted {
+		mark.ReachIf(isBeingSnapshotted, "drains: a VM is to leave while its snapshot is taken")
 		return departureDeferred
 	}
 	if tx.drainLive(node, vm, capacity) {
@@ -367,6 +371,7 @@ func (tx *tx) tryDeparture(node *logv1.Node, vm *logv1.VM, capacity *room) depar
 	isBoundToHost := record.WaitsForHost(vm)
 	wouldStop := node.Drain.StopLocal || !isBoundToHost
 	if wouldStop && tx.awaitsReplica(vm) {
+		mark.Reach("drains: a replica waits for another one of its service")
 		return departureDeferred
 	}
 

@@ -5,6 +5,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // applyFence ends a host's epoch, and releases the VMs that can no longer be running.
@@ -34,11 +35,13 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 
 	// A VM whose lease was loosened since the proposal may still run.
 	if !op.Off && op.WaitedNs < tx.WindowOf(old, op.Long) {
+		mark.Reach("leases: a lease is loosened between the proposal of a fence and its entry")
 		return nil
 	}
 
 	// A response of the host has cleared the confirmation, or an earlier fence has used it.
 	if op.Off && !old.Host.Off {
+		mark.Reach("leases: a fence finds that its host is no longer declared off")
 		return nil
 	}
 
@@ -98,6 +101,7 @@ func (tx *tx) markFenced(node *logv1.Node, state logv1.EpochState) {
 func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 	for _, vm := range tx.placedOn(node.Id) {
 		if record.IsMigrating(vm) {
+			mark.ReachIf(vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, "migrations: a host is fenced after the hand-over")
 			vm = copyVM(vm)
 			tx.abortMigration(vm, node, text.WasLost.With(node.Name))
 			tx.putRecord(vmKey(vm.Name), vm)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // hostBoot starts a new epoch for one boot of a host's kernel.
@@ -28,6 +29,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 
 	// A repeated or late op must not end the epoch that has begun since its proposal.
 	if old.Host.Epoch != op.Epoch {
+		mark.Reach("leases: the entry of a boot names an ended epoch")
 		return nil
 	}
 
@@ -38,6 +40,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 		return nil
 	}
 	if why := tx.MayNotBoot(old, op.BootId, machineIDs); why != "" {
+		mark.Reach("leases: a boot is refused after the fence, because earlier VMs may run")
 		tx.recordRefusedBoot(old, vocab.EventHostRefused, op, why)
 		return nil
 	}
@@ -216,7 +219,8 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind vocab.EventType, op *logv1
 func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 	for _, vm := range tx.placedOn(node.Id) {
 		vm = clone(vm)
-		if record.IsMigrating(vm) { // the previous epoch has ended without a fence
+		if record.IsMigrating(vm) {
+			mark.Reach("migrations: the epoch of a host ends without a fence")
 			tx.abortMigration(vm, node, text.WasLost.With(node.Name))
 		}
 
@@ -276,6 +280,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	// A machine that responds is on, and an off fence would release VMs that still run there.
 	responds := !op.Suspect || op.Lapsed
 	if responds && host.Off {
+		mark.Reach("leases: a host responds after it was declared off")
 		host.Off = false
 		tx.addEvent(vocab.EventHostNotOff, "", node.Name, text.HostNotOff.With())
 	}

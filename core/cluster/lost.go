@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A host that does not respond is in one of three situations:
@@ -68,6 +69,7 @@ func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
 
 	// The confirmation is about one outage. A host that has returned since, or that responds, may run VMs.
 	if op.Epoch != 0 && op.Epoch != old.Host.Epoch {
+		mark.Reach("leases: a host has returned before it is declared off")
 		return refuse(code, text.HostReturned, op.Name)
 	}
 	if isResponding(old) {
@@ -111,6 +113,7 @@ func (tx *tx) loseNode(node *logv1.Node, isOff bool) {
 	// No migration may switch to this node.
 	for _, vm := range tx.placedOn(node.Id) {
 		if record.IsMigrating(vm) && record.IsStandbyOn(vm, node.Id) {
+			mark.Reach("migrations: the target is removed as lost")
 			vm = copyVM(vm)
 			tx.abortMigration(vm, node, text.RemovedAsLost.With(node.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -140,6 +143,7 @@ func (tx *tx) releaseLost(node *logv1.Node) {
 	for _, vm := range tx.placedOn(node.Id) {
 		// The removal does not end a VM: the machine may only be cut off.
 		if !tx.isFencedFor(node, vm) {
+			mark.Reach("leases: a VM may still run on a host that was removed as lost")
 			continue
 		}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 func noNode(name string) *logv1.Response {
@@ -182,6 +183,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 
 	followsRecordedStart := IsServer(old) && op.PreviousStart == old.Start
 	if op.Start != 0 && !followsRecordedStart {
+		mark.Reach("raft: the start of a server does not follow its recorded one")
 		return nil
 	}
 
@@ -307,6 +309,7 @@ func (tx *tx) checkNodeEmpty(node *logv1.Node) *logv1.Response {
 	volumes := tx.volumesOf(node.Id)
 	volumeCopies := tx.copiesOf(node.Id)
 	if err := copies.WhyHostStays(node, slices.Concat(volumes, volumeCopies)); err != nil {
+		mark.Reach("copies: a user removes a host whose copies are needed")
 		return &logv1.Response{Error: err}
 	}
 	if count := countExceptPlainDisks(volumes); count > 0 {
@@ -320,6 +323,7 @@ func (tx *tx) checkNodeEmpty(node *logv1.Node) *logv1.Response {
 		return resp
 	}
 	if tx.mayHaveSearchedFile(node) {
+		mark.Reach("restores: a user removes a host that may have a searched file")
 		return refuse(code, text.NodeHasFoundFiles, node.Name)
 	}
 	return tx.checkNoSnapshots(node)

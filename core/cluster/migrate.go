@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A live migration moves a running guest, and with it the right to run.
@@ -463,7 +464,8 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	migration := vm.Migration
 	switch {
-	case op.Id != 0 && migration.GetId() != op.Id: // a late op must not cancel a later migration
+	case op.Id != 0 && migration.GetId() != op.Id:
+		mark.Reach("migrations: a cancellation names an earlier migration")
 		return refuse(code, text.MoveEnded, op.Name)
 	case record.IsMigratingOffline(vm):
 		return refuse(code, text.MoveTooLateOffline, op.Name, migration.From)
@@ -481,6 +483,7 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 		// The source never resumes a guest that it has handed over, so a cancellation would restart the VM.
 		isGuestHandedOver := migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !migration.Offline
 		if isGuestHandedOver {
+			mark.Reach("migrations: a user cancels after the hand-over")
 			return refuse(code, text.MoveTooLate, op.Name, migration.From, migration.To)
 		}
 		why = text.CancelledByUser.With()
@@ -540,6 +543,7 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 
 	// A deleted VM disappears with the last of its two placements.
 	if vm.Deleting && vm.Placement == nil {
+		mark.Reach("migrations: the standby is the last placement of a deleted VM")
 		tx.dropVM(vm)
 
 		// dropVM may have changed the stored node, which the caller is about to overwrite.
@@ -565,6 +569,7 @@ func (tx *tx) observeMigration(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 		return
 	}
 	if report.Id != migration.Id {
+		mark.Reach("migrations: the source reports on an earlier migration")
 		return
 	}
 
@@ -635,6 +640,7 @@ func (tx *tx) observeStandby(node *logv1.Node, old *logv1.VM, observed *logv1.Ob
 	if observed.Removed {
 		// An acknowledgement of an older assignment does not show that the host has received this removal.
 		if observed.AssignmentRevision < migration.AssignmentRevision {
+			mark.Reach("migrations: a standby acknowledges an outdated removal")
 			return
 		}
 		needsStandby := record.IsMigrating(vm) || tx.awaitsCleanup(vm)
@@ -667,6 +673,7 @@ func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
 
 	// A target that had loaded the guest and listens again has lost it, so a switch would resume nothing.
 	if migration.Loaded {
+		mark.Reach("migrations: the target loses a guest that it has loaded")
 		tx.abortMigration(vm, target, text.GuestGoneFromTarget.With(migration.To))
 		return
 	}
@@ -746,6 +753,7 @@ func (tx *tx) maySwitchOver(vm *logv1.VM, op *logv1.SwitchOp) bool {
 	isHandedOver := migration.GetId() == op.Id && migration.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	isReady := isHandedOver && migration.GetLoaded() && tx.copySite().HasCopiesOn(vm, target.GetId())
 	if !isReady {
+		mark.ReachIf(!isHandedOver, "migrations: a switch is applied after its migration has ended or switched")
 		return false
 	}
 

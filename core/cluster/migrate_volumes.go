@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A volume moves with its VM, live or offline, unless another VM keeps it. The volume's record
@@ -156,6 +157,7 @@ func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume, own *logv1.Node) {
 
 	for _, c := range old.Copies {
 		if isOldCopy(c) {
+			mark.Reach("volumes: a moved volume is given up before its new host has confirmed it")
 			tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
 			tx.resumeCleanup(v, c.NodeId, own)
 		}

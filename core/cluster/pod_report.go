@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // observeContainers returns VMStatus.containers after an observation, and adds the events of the containers.
@@ -117,6 +118,7 @@ func boundedReport(reported *logv1.ContainerStatus) *logv1.ContainerStatus {
 func (tx *tx) recordFinishedContainers(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
 	// The snapshot is about to replace what these runs have written.
 	if vm.Restore != nil {
+		mark.ReachIf(len(observed.Containers) > 0, "pods: containers are reported during a revert")
 		return
 	}
 
@@ -127,7 +129,11 @@ func (tx *tx) recordFinishedContainers(node *logv1.Node, vm *logv1.VM, observed 
 
 	for i, order := range vm.ContainerOrders {
 		reported := record.Named(observed.Containers, order.Name)
-		if !reported.GetFinished() || reported.RunGeneration != order.RunGeneration || !isToRun(order) {
+		if !reported.GetFinished() || !isToRun(order) {
+			continue
+		}
+		if reported.RunGeneration != order.RunGeneration {
+			mark.Reach("pods: an earlier run of a container is reported as finished")
 			continue
 		}
 

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // allowedReadmit returns why a caller may not return as the node in op. The right Join is checked separately.
@@ -134,6 +135,7 @@ func (tx *tx) readmitInvited(op *logv1.ReadmitOp) *logv1.Response {
 func (tx *tx) mayKeepID(op *logv1.ReadmitOp) bool {
 	backupRevision := tx.meta.Restored - RestoreGap
 	if op.NodeId > backupRevision {
+		mark.Reach("restores: a machine returns that joined after the backup")
 		return true
 	}
 

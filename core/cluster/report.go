@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // hostReport applies a host's report. Reports from another epoch or a fenced one are ignored. So are
@@ -16,6 +17,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 
 	// After the fence, the host's VMs may have been released and placed elsewhere.
 	if old.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		mark.Reach("leases: the report of a host is applied after its fence")
 		return nil
 	}
 
@@ -99,6 +101,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 
 	// The VM may have left this host and returned. An observation of the earlier instance must not release the new one.
 	if placed.Epoch != node.Host.Epoch || !record.SameIncarnation(placed.Incarnation, observed.Incarnation) {
+		mark.Reach("vms: a host reports an earlier instance of a VM that has returned to it")
 		return
 	}
 
@@ -111,6 +114,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	isCurrent := observed.AssignmentRevision >= vm.AssignmentRevision
 	hasSnapshotResults := tx.observeSnapshots(node, vm, observed)
 	if observed.Removed {
+		mark.ReachIf(!isCurrent, "vms: a removal is acknowledged for an outdated assignment")
 		if isCurrent {
 			tx.releaseRemovedVM(node, vm)
 		}
@@ -152,6 +156,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	if startedOtherSpec {
 		tx.followStartedSpec(node, vm)
 	}
+	mark.ReachIf(observed.Finished && !isCurrent, "vms: the end of a run is reported for an outdated assignment")
 	if isCurrent {
 		if observed.Finished && !vm.Placement.Leaving {
 			tx.recordFinished(node, vm)
@@ -250,6 +255,7 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 // may forget an exit, so the VM is deallocated only after that order. The caller must store the modified n and vm.
 func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
 	if record.IsMigrating(vm) {
+		mark.Reach("migrations: the run of a VM ends while it moves")
 		tx.abortMigration(vm, n, text.WasStopped.With())
 	}
 

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A restore starts the cluster's next generation from a backup. Anything may have moved since the backup, so the
@@ -113,6 +114,7 @@ func (tx *tx) beginGeneration() {
 
 // newRecovery returns the steps after a restore of this state, which may itself be in the middle of a restore.
 func (s *State) newRecovery() *logv1.Recovery {
+	mark.ReachIf(s.AwaitsConfirmation(), "restores: a state is restored that is itself in the middle of a restore")
 	earlier := s.meta.Recovery
 	recovery := &logv1.Recovery{LacksReports: earlier.GetLacksReports() && s.HasSearchedVolumes()}
 
@@ -133,6 +135,7 @@ func (s *State) newRecovery() *logv1.Recovery {
 // resetVolume starts the search for a volume. A deletion continues instead, because nothing can have undone it.
 func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
 	if v.Deleting {
+		mark.Reach("restores: the state was saved during the deletion of a volume")
 		return
 	}
 
@@ -172,6 +175,7 @@ func (tx *tx) orphanTemporaryVolumes() {
 
 // resetVM takes a VM off its hosts, and ends all that was under way there. The copy vm is modified, and then stored or deleted.
 func (tx *tx) resetVM(vm *logv1.VM) {
+	mark.ReachIf(record.IsMigrating(vm), "restores: the state was saved while a VM moved")
 	for _, side := range sidesOf(vm) {
 		if side.p == nil {
 			continue
@@ -197,6 +201,7 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 
 	// A revert may have happened since, and must not happen twice. A clone may have nothing else to start from.
 	if !vm.Restore.GetClone() {
+		mark.ReachIf(vm.Restore != nil, "restores: the state was saved during a revert")
 		vm.Restore = nil
 	}
 

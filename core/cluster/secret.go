@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Secret returns the secret with a name, or nil.
@@ -39,6 +40,7 @@ func (s *State) SecretSite() access.SecretSite {
 func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 	vm := s.VMByUID(vmUID)
 	if !RunsOn(vm, node) {
+		mark.ReachIf(vm != nil, "secrets: a host asks for the secret of a VM that is not placed on it")
 		return false
 	}
 	isMember := s.Member(s.Node(node).GetKey()) != nil

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A session owns the temporary results of a client's multi-step operation, as its items:
@@ -43,6 +44,7 @@ func (s *State) checkSession(id uint64) *logv1.Response {
 	if session := s.Session(id); session != nil && !session.Ended {
 		return nil
 	}
+	mark.Reach("requests: an operation arrives after the end of its session")
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SessionEnded)
 }
 

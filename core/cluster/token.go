@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 const (
@@ -57,6 +58,7 @@ func (s *State) token(hash string) *logv1.Token {
 	// An expired token keeps its record until the leader collects it.
 	token, _ := s.idx.TokenByHash.Get(hash)
 	if token == nil || token.Deadline < s.meta.LoggedTime {
+		mark.ReachIf(token != nil, "access: an expired token is used before its collection")
 		return nil
 	}
 	return token

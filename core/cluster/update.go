@@ -13,6 +13,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // An update replaces a VM's whole spec, and keeps the old one in the history. The host builds the
@@ -129,6 +130,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 	// The earlier spec must get its data back, and no empty disk or directory in its place.
 	for _, disk := range vmspec.OwnDisks(next.Spec) {
 		if tx.ownVolume(vm, disk.Name) == nil {
+			mark.Reach("volumes: a rollback needs a disk that is gone")
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RollbackWithoutDisk, vm.Name, disk.Name)
 		}
 	}
@@ -218,6 +220,7 @@ func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 		return nil, noVM(name)
 	}
 	if vm.Restore != nil {
+		mark.Reach("snapshots: a VM is changed while it starts from a snapshot")
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMRestoring, name, vm.Restore.Name)
 	}
 	if vm.Deleting {
@@ -455,6 +458,7 @@ func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 	hasLocalPath := unsharedPath(vmspec.DataPaths(spec, nil), node) != ""
 	mustKeepHost := vmspec.WaitsForHost(spec) || hasLocalPath
 	if vm.Placement.Leaving && mustKeepHost {
+		mark.Reach("drains: a leaving VM gets a spec that ties it to its host")
 		return refuse(code, text.WaitWhileLeaving, vm.Name, node.Name)
 	}
 	return s.checkUpdateFits(vm, node, spec)
@@ -494,6 +498,7 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 	awaitsRestart := awaitsNewestSpec(old, old.Status.GetSpecGeneration())
 	hasNewRuns := bootspec.IsPod(old.Spec) // see rerunFinished
 	if awaitsRestart && (taken != "" || hasNewRuns) {
+		mark.Reach("vms: an update follows one whose restart is pending")
 		vm.RestartWhenBuilt = true
 		return nil
 	}
@@ -662,6 +667,7 @@ func (s *State) fallbackGeneration(vm *logv1.VM) *logv1.Generation {
 
 	for _, earlier := range slices.Backward(s.History(vm.Name)) {
 		if earlier.Runner == nil || !s.hasVolumesOf(vm, earlier.Spec) {
+			mark.ReachIf(earlier.Runner != nil, "nix: an earlier build can't start with the present volumes")
 			continue
 		}
 		if s.checkNoImageIsHidden(vm, earlier.Spec) == nil {

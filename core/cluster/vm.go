@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
@@ -250,7 +251,8 @@ func (tx *tx) deleteVMAs(principal string, op *logv1.DeleteVMOp) *logv1.Response
 	if vm == nil {
 		return noVM(op.Name)
 	}
-	if op.Uid != "" && op.Uid != vm.Uid { // the client means an earlier VM with this name
+	if op.Uid != "" && op.Uid != vm.Uid {
+		mark.Reach("vms: a deletion names an earlier VM with the same name")
 		return noVM(op.Name)
 	}
 
@@ -268,6 +270,7 @@ func (tx *tx) deleteVMAs(principal string, op *logv1.DeleteVMOp) *logv1.Response
 	vm.DeletedBy = principal
 	tx.markVMDeleting(vm, op)
 	if record.IsMigrating(vm) {
+		mark.Reach("migrations: a VM is deleted while it moves")
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
 
@@ -284,6 +287,7 @@ func (tx *tx) deleteVMAs(principal string, op *logv1.DeleteVMOp) *logv1.Response
 	// A fence has ended the instance, so there is no report to wait for.
 	node := copyNode(tx.Node(vm.Placement.NodeId))
 	if tx.isFencedFor(node, vm) {
+		mark.Reach("vms: a VM is deleted on a fenced host")
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.releasePlacement(vm, node, text.DeletedHostGone.With())
 		tx.putRecord(nodeKey(node.Id), node)
@@ -393,6 +397,7 @@ func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 
 	// A stop or restart ends the guest on both hosts of a migration.
 	if record.IsMigrating(vm) {
+		mark.Reach("migrations: a VM is stopped or restarted while it moves")
 		why := text.WasStopped
 		if op.Run {
 			why = text.WasRestarted
@@ -438,6 +443,7 @@ func (tx *tx) recordPowerOrder(vm *logv1.VM, op *logv1.PowerOp) {
 	if endsRun {
 		clearPause(vm)
 		if !vm.Restore.GetClone() {
+			mark.ReachIf(vm.Restore != nil, "snapshots: a VM is stopped or restarted during a revert")
 			vm.Restore = nil
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A VM snapshot is a record in the state, and files on one host:
@@ -349,6 +350,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	vm := tx.VMByUID(snapshot.VmUid)
 	isOrdered := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id
 	if isOrdered {
+		mark.Reach("snapshots: a snapshot is deleted while it is taken")
 		tx.putAssignment(copyVM(vm), node)
 	} else {
 		tx.putRecord(nodeKey(node.Id), node)
@@ -365,6 +367,7 @@ func (s *State) checkSnapshotUnused(snapshot *logv1.VMSnapshot) *logv1.Response 
 	if len(names) == 0 {
 		return nil
 	}
+	mark.Reach("snapshots: a user deletes a snapshot from which a VM starts")
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, snapshot.Name, record.DescribeNames(names))
 }
 
@@ -417,6 +420,7 @@ func (tx *tx) failMissingSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot) 
 	for _, old := range tx.vmsStartingFrom(snapshot.Uid) {
 		vm, isCancelled := tx.cancelRestore(old, node, text.RestoreFilesLost)
 		if isCancelled {
+			mark.Reach("snapshots: the files are lost during a revert")
 			node.Host.Revision = tx.index
 			tx.putAssignmentOn(vm, copyNode(node)) // the caller continues to change node
 		}
@@ -587,6 +591,7 @@ func (s *State) checkVMIsBesideSnapshot(vm *logv1.VM, snapshot *logv1.VMSnapshot
 	}
 
 	if record.HasOpenMigration(vm) {
+		mark.Reach("snapshots: a user reverts a VM that is moving")
 		return refuse(code, text.VMMoving, vm.Name)
 	}
 	if vm.Placement.Leaving {
@@ -638,6 +643,7 @@ func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, reportedIndex uint6
 	// A lower index is the report of an earlier restore.
 	restore := vm.Restore
 	if restore == nil || reportedIndex < restore.Index {
+		mark.ReachIf(restore != nil && reportedIndex != 0, "snapshots: an earlier revert is reported during a later one")
 		return
 	}
 

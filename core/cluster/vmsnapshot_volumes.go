@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A snapshot contains all volumes of its VM. That includes the read-only ones, because the guest's memory has parts of
@@ -80,11 +81,13 @@ func (s *State) checkRevertedVolumes(vm *logv1.VM, snapshot *logv1.VMSnapshot) *
 		// lost disk: a user who has given that disk up may still want it back from a snapshot.
 		isSuccessor := volume.GetOwner() == vm.Uid && volume.Status.GetMade()
 		if volume.GetUid() != saved.Uid && !isSuccessor {
+			mark.Reach("snapshots: a revert finds another volume under a saved name")
 			return refuse(code, text.SnapshotOfOtherVolume, saved.Disk, vm.Name, snapshot.Name)
 		}
 
 		user := s.describeUser(volume.Uid, isOtherUser)
 		if user != "" {
+			mark.Reach("snapshots: a revert would replace a volume that another VM uses")
 			return refuse(code, text.SnapshotVolumeInUse, user, volume.Name, snapshot.Name)
 		}
 	}

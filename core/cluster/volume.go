@@ -18,6 +18,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Each disk that a guest may write is a volume. A user creates it by name, or it belongs to a VM (disk.go). A volume
@@ -256,6 +257,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 	case isLost(old):
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, old.Name, old.Status.Message)
 	case record.IsVolumeMigrating(old):
+		mark.Reach("volumes: a user grows a volume that is moving")
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, old.Name)
 	}
 	if err := vmspec.ValidateVolume(old.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
@@ -291,7 +293,8 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 	if volume == nil {
 		return noVolume(op.Name)
 	}
-	if op.Uid != "" && op.Uid != volume.Uid { // the client means an earlier volume with this name
+	if op.Uid != "" && op.Uid != volume.Uid {
+		mark.Reach("volumes: a deletion names an earlier volume with the same name")
 		return noVolume(op.Name)
 	}
 
@@ -903,11 +906,13 @@ func hasGotRemovalOrder(hostCopy *logv1.VolumeCopy, revision uint64) bool {
 func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
 	// Until the host has got the order to delete the volume, it may still create the file.
 	if volume.Deleting {
+		mark.ReachIf(revision < volume.OrderRevision, "volumes: a deleted volume is absent before its host has the order")
 		return revision >= volume.OrderRevision
 	}
 
 	// The volume may have come to the host after the inventory.
 	if copies.IsStaleInventory(volume, revision) {
+		mark.ReachIf(volume.Status.GetMade(), "volumes: an outdated inventory lacks a volume that has data")
 		return false
 	}
 	return volume.Status.GetMade() && !isLost(volume)
@@ -1102,6 +1107,7 @@ func (tx *tx) announceStatus(old, volume *logv1.ClusterVolume) {
 	hasOtherPhase := status.Phase != old.Status.GetPhase()
 	switch {
 	case isFoundAgain && isPlainDisk(volume):
+		mark.Reach("volumes: a lost disk is found again")
 		owner := tx.VMByUID(volume.Owner)
 		tx.addEvent(vocab.EventDiskFound, owner.GetName(), volume.Node, text.DiskFound.With(volume.Disk))
 	case isNewlyMade && isWatched(volume):
@@ -1185,6 +1191,7 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		volume := tx.VolumeByUID(hold.Uid)
 		isDeletionRequested := vm.DeleteVolumes && !hold.ReadOnly
 		if isUnfilled(volume, vm) && !isDeletionRequested {
+			mark.Reach("snapshots: a clone is deleted before its volume is filled")
 			tx.dropUnfilled(volume)
 			continue
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // maxMirrors leaves room for the replacement of a copy, and for the target of a live move.
@@ -544,6 +545,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		if m == nil || isPossibleSource(v, c) {
 			continue
 		}
+		mark.ReachIf(s.isRetired(m) && !mayDeleteRetired, "copies: a retired mirror is needed again before its deletion")
 		if s.isRetired(m) && mayDeleteRetired {
 			e.giveUpMirror(c)
 			continue
@@ -559,7 +561,9 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 			continue
 		}
 
-		shouldRetire := hasEnough && !isChosen && !slices.Contains(needed, c.NodeId)
+		isNeeded := slices.Contains(needed, c.NodeId)
+		mark.ReachIf(hasEnough && !isChosen && isNeeded, "copies: a mirror stays while another volume of its VM catches up")
+		shouldRetire := hasEnough && !isChosen && !isNeeded
 		if m.Retiring != shouldRetire {
 			m.Retiring = shouldRetire
 			e.Reorder()
@@ -620,9 +624,11 @@ func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
 	m := c.Mirror
 	switch {
 	case len(m.Differences) > 0:
+		mark.Reach("copies: a mirror that differs is given up")
 		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKept)
 		e.forget(c.NodeId)
 	case m.Verification != nil && !e.site.hostResponds(c.NodeId):
+		mark.Reach("copies: a mirror is given up before its last verification")
 		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKeptUnverified)
 		e.forget(c.NodeId)
 	default:

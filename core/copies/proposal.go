@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -34,14 +35,19 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 		isOlderThanSession := change.Version < r.Epoch.GetIndex()
 		isOfSession := bytes.Equal(change.SessionKey, r.SessionKey)
 		stillApplies = !isOlderThanSession && !isOfSession
+		mark.ReachIf(isOlderThanSession && !isOfSession, "copies: an open from before the present session arrives")
 	case proposesDrop:
 		stillApplies = hasStayedInSync
+		mark.ReachIf(hasStayedInSync, "copies: a drop of an older version still applies")
+		mark.ReachIf(m.GetInSync() && !hasStayedInSync, "copies: a drop arrives after its mirror has joined again")
 	case proposesNewer:
 		stillApplies = hasStayedInSync && replica.CompareCheckpoints(change.Confirmed, r.Confirmed) > 0
 	case proposesVerified:
 		stillApplies = endsVerification(change, m)
+		mark.ReachIf(m.GetVerification() != nil && !stillApplies, "copies: the result of an earlier verification arrives during a later one")
 	}
 
+	mark.ReachIf(change.Kind == proposesAdd && m != nil && !m.InSync, "copies: an add of an older version is refused")
 	if stillApplies {
 		e.decide(change)
 	}
@@ -54,6 +60,7 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 	}
 	isOfSession := bytes.Equal(change.SessionKey, e.Volume.Replication.SessionKey)
 	if !isOfSession && change.Kind != proposesOpen {
+		mark.Reach("copies: a proposal names an outdated session")
 		return
 	}
 
@@ -165,6 +172,7 @@ func (e *Edit) markOutOfSync(c *logv1.VolumeCopy) {
 	m.InSync = false
 	clearVerification(m)
 	if m.Retiring && m.Fault != shrunk {
+		mark.ReachIf(unfinished != nil, "copies: a retiring mirror falls out of sync during its verification")
 		m.Verification = unfinished
 	}
 	e.Reorder()
@@ -177,9 +185,11 @@ func (e *Edit) noteNewer(c *logv1.VolumeCopy, confirmed *logv1.Checkpoint) {
 
 	switch {
 	case !c.Mirror.InSync: // each copy has writes that the other lacks, so only a user can choose
+		mark.Reach("copies: an out-of-sync mirror has writes that the writer lacks")
 		e.forget(c.NodeId)
 		e.addEvent(vocab.EventCopyOutdated, c.NodeId, text.CopyHasLostWrites)
 	case isPlausible: // the writer's host now reports its file as outdated, and a mirror is promoted
+		mark.Reach("copies: an in-sync mirror has writes that the writer lacks")
 		e.raiseConfirmed(confirmed)
 	default:
 		e.drop(c)

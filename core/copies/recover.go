@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // hasOutdatedWriter reports whether the writer's file is complete, but has gone back in time.
@@ -30,12 +31,14 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 	case m.GetCondition() == writerUnreadable && s.hasUsableWriter(v):
 		return refuse(text.RecoverUnreadable, v.Node)
 	case m.GetPartial() && !m.InSync:
+		mark.Reach("copies: a recovery names a partial copy")
 		return refuse(text.RecoverPartial)
 	case s.hasUsableWriter(v):
 		return refuse(text.RecoverNeedless, v.Node)
 	case isWriter && !hasOutdatedWriter(v):
 		return refuse(text.RecoverNeedless, v.Node)
 	case slices.ContainsFunc(InSyncHosts(v), isRespondingMirror):
+		mark.Reach("copies: a recovery is refused for an in-sync mirror that responds")
 		return refuse(text.RecoverHasInSyncCopy)
 	case !responds(from):
 		return refuse(text.RecoverFromSilent)
@@ -77,11 +80,13 @@ func (e *Edit) continueRecovery(isInUse bool) {
 	v := e.Volume
 	from := e.site.Node(v.Replication.RecoverFrom)
 	if from == nil || e.site.WhyNotRecoverable(v, from) != nil {
+		mark.Reach("copies: an ordered recovery becomes needless or impossible")
 		e.addEvent(vocab.EventRecoveryCancelled, v.Replication.RecoverFrom, text.RecoveryCancelled)
 		v.Replication.RecoverFrom = 0
 		return
 	}
 	if isInUse {
+		mark.Reach("copies: a recovery waits for an instance that may use the volume")
 		return
 	}
 
@@ -99,6 +104,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 	for _, c := range v.Copies {
 		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetMade() && !c.Mirror.Partial)
 		if isComplete && c.NodeId != chosen {
+			mark.Reach("copies: a recovery passes over another complete mirror")
 			newer = append(newer, c.NodeId)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -111,10 +112,12 @@ func (e *Edit) continueRepair(g Group) {
 	suppliesBlocks := source.GetFillsUnreadable() && source.AbsentSince == 0
 	hasSource := from == v.NodeId || staysInSync(source) || suppliesBlocks
 	if !hasSource || e.site.whyNotComparable(v) != nil {
+		mark.Reach("copies: a repair loses its source or its writer")
 		e.cancelRepair(text.CopiesHaveChanged.With())
 		return
 	}
 	if obstacle := g.repairObstacle(source); obstacle != nil {
+		mark.Reach("copies: a move, a reader or a pause interrupts a repair")
 		e.cancelRepair(obstacle.With(v.Name))
 		return
 	}

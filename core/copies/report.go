@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -110,6 +111,7 @@ func (e *Edit) noteHealed(healed []*logv1.CopyID) {
 func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
 	c := On(e.Volume, id.GetNodeId())
 	if c.GetMirror() == nil || c.Copy != id.GetCopy() {
+		mark.ReachIf(c.GetMirror() != nil, "copies: a session names an earlier mirror on the same host")
 		return nil
 	}
 	return c
@@ -134,6 +136,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 
 	// The file of the last in-sync copy may return, as with a directory that was not mounted.
 	hasVanished := r.Absent && m.Made && !e.isLastInSync(c)
+	mark.ReachIf(r.Absent && m.Made && !hasVanished, "copies: the file of the last in-sync mirror is absent")
 	if hasVanished {
 		e.remove(c)
 		e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyLost)
@@ -142,6 +145,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 
 	isArriving := !r.Absent && r.Arriving
 	if isArriving || IsOtherFile(c, r) {
+		mark.Reach("copies: another file is in the place of a mirror")
 		e.remove(c) // a host removes only the file with this id
 		e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyInTheWay)
 		return
@@ -196,9 +200,11 @@ func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	// Such a file must not become the writer, and no session may be running that could drop it.
 	switch {
 	case m.InSync && r.Fault == outdated:
+		mark.Reach("copies: an in-sync mirror has gone back in time")
 		e.markOutOfSync(c)
 		e.addEvent(vocab.EventCopyOutdated, c.NodeId, text.CopyOutdated)
 	case m.InSync && r.Fault == shrunk:
+		mark.Reach("copies: an in-sync mirror has shrunk")
 		e.drop(c)
 	}
 }

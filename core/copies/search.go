@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -106,6 +107,7 @@ func isLastWriter(v *logv1.ClusterVolume, file *logv1.FoundCopy) bool {
 		// A file can go back in time within its session, as with a snapshot of the host's disk.
 		isOfSession := record.SameIncarnation(label.GetConfirmed().GetEpoch(), own.Wrote)
 		if isOfSession && replica.CompareCheckpoints(label.GetConfirmed(), own.Checkpoint) > 0 {
+			mark.Reach("restores: a found file has gone back in time within its session")
 			return false
 		}
 	}
@@ -131,6 +133,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 		case file.Report.Label == nil && !file.Report.Arriving:
 			return text.SearchLacksLabel.With()
 		case file != newest && isRival(v, file, newest):
+			mark.Reach("restores: a search finds two rival writers")
 			return text.SearchFoundRivals.With()
 		}
 	}
@@ -144,6 +147,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 	for _, member := range label.Members {
 		isMember := func(file *logv1.FoundCopy) bool { return replica.SameCopy(idOf(file), member) }
 		if !slices.ContainsFunc(found, isMember) {
+			mark.Reach("restores: a search lacks a copy that may have succeeded the writer")
 			return text.SearchLacksMember.With()
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file decides when a new boot of a host may follow the previous one.
@@ -56,6 +57,7 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 	isOtherMachine := len(oldMachine) > 0 && len(machine) > 0
 	isClone := HasEvent(p.Node, vocab.EventHostCloned, boot)
 	if isOtherMachine && isClone {
+		mark.Reach("leases: a clone on another machine asks for the next epoch")
 		return text.CopyIsOutdated.With(p.Node.Name)
 	}
 
@@ -133,6 +135,7 @@ func NextShutdown(recorded, reported *logv1.Shutdown, index uint64) *logv1.Shutd
 	case reported.Complete && reported.Index == recorded.Index:
 		return reported
 	}
+	mark.ReachIf(reported.Complete && reported.Index != 0, "shutdowns: the completion of a cancelled shutdown arrives during a later one")
 	return recorded
 }
 
@@ -149,7 +152,7 @@ func ShutdownEvent(s *logv1.Shutdown) (kind vocab.EventType, message string) {
 
 // ForgetRefusal deletes the refused boot of a host and the marks of all refusals, so that the next one of any boot is recorded again.
 func ForgetRefusal(h *logv1.HostState) {
-	isRefusal := func(mark string) bool { return strings.HasPrefix(mark, string(vocab.EventHostRefused)+" ") }
+	isRefusal := func(entry string) bool { return strings.HasPrefix(entry, string(vocab.EventHostRefused)+" ") }
 	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, isRefusal)
 	h.RefusedBoot = ""
 	h.RefusedMachineIds = nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file decides when the keys that all servers share are replaced: the CA's key, and the secret in secrets.key.
@@ -56,11 +57,13 @@ func EvictedListener(a *logv1.Authority, node func(id uint64) *logv1.Node) *logv
 // creation, because a server that was evicted meanwhile may have them.
 func ReplaceKeys(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, index uint64) (*logv1.Authority, *logv1.Error) {
 	if keys.Revision != old.GetRevision() {
+		mark.Reach("secrets: new keys are older than an eviction or other keys")
 		return nil, text.FailedPrecondition("", text.KeysChanged)
 	}
 
 	// An evicted server in the Raft configuration would receive the entry with the new keys.
 	if EvictedListener(old, node) != nil {
+		mark.Reach("secrets: new keys arrive while an evicted server receives the log")
 		return nil, text.FailedPrecondition("", text.KeysChanged)
 	}
 
@@ -97,6 +100,7 @@ func UsesRetiredKey(a *logv1.Authority, encrypted []byte) bool {
 // CheckEncrypted returns why a value must not be stored.
 func CheckEncrypted(a *logv1.Authority, encrypted []byte) *logv1.Error {
 	if UsesRetiredKey(a, encrypted) {
+		mark.Reach("secrets: a value arrives that a retired key has encrypted")
 		return text.FailedPrecondition("", text.KeysChanged)
 	}
 	return nil

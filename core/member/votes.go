@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file decides which servers of a cluster vote.
@@ -176,6 +177,7 @@ func (g Group) Remove(n *logv1.Node) *logv1.Error {
 	isOnlyVoter := slices.Equal(g.Meta.Voters, []uint64{n.Id})
 	isLastThatMayVote := mayVote(n) && others.count(mayVote) == 0
 	if isOnlyVoter || isLastThatMayVote {
+		mark.Reach("votes: a user removes the last server that votes or may vote")
 		return text.FailedPrecondition("", text.OnlyVoter, n.Name)
 	}
 
@@ -262,6 +264,7 @@ func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
 	}
 	responding := remaining - others.count(isAbsentVoter)
 	if n.Server == voter && responding <= remaining/2 {
+		mark.Reach("votes: a demotion would leave no responding quorum")
 		absent := others.Servers[slices.IndexFunc(others.Servers, isAbsentVoter)]
 		return VoteEvent{}, text.FailedPrecondition("", text.DemoteLosesQuorum, n.Name, responding, remaining, absent.Name)
 	}

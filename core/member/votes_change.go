@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Place is the place of a server in the Raft configuration.
@@ -73,6 +74,7 @@ func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
 	// The only voter can't give up its vote before another server has one.
 	leaderKeepsVote := slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return s.Id == l.ID && mayVote(s) })
 	if !leaderKeepsVote {
+		mark.Reach("votes: the only voter leaves its vote to a standby server")
 		return true
 	}
 
@@ -98,8 +100,13 @@ func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
 	}
 
 	// The recorded absence may be outdated, so this leader must have observed the silence too.
+	if !l.IsSilent(n.Id) {
+		mark.Reach("votes: a voter is overdue only by its recorded absence")
+		return false
+	}
+
 	canReplace := func(s *logv1.Node) bool { return standsBy(s) && l.HasCaughtUp(s.Id) }
-	return l.IsSilent(n.Id) && slices.ContainsFunc(g.Servers, canReplace)
+	return slices.ContainsFunc(g.Servers, canReplace)
 }
 
 // mayGainVote reports whether the state permits a server to become a voter.

@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A domain has no record. It belongs to the service, or else to the VM, whose newest spec has it. Unlike a port, it stays
@@ -91,6 +92,7 @@ func (x *Index) CheckDomains(vm *logv1.VM) *logv1.Error {
 			name := claim.Domain.Name
 			other := cmp.Or(others[name], x.claimOfOtherVM(name, vm.Name))
 			if claim.conflictsWith(other) {
+				mark.Reach("domains: a second owner claims a domain")
 				return text.FailedPrecondition(field, text.DomainIsClaimed, name, other.Owner())
 			}
 			others[name] = claim

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A rank orders hosts as holders of an address, worst first.
@@ -238,6 +239,7 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 	// A host that is held back still serves the VMs from before the restore, and a new host can't reach them.
 	canKeep := holderRank > unfit
 	if canKeep && floating.Verified && s.IsHeldBack(holder) {
+		mark.Reach("networks: a floating address stays on a host from before a restore")
 		return HolderChange{}, false
 	}
 

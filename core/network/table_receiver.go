@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A TableReceiver turns the pages that reach a host into a sequence of changes without gaps. Each change leads to the
@@ -32,16 +33,20 @@ func (r *TableReceiver) Receive(p *logv1.NetworkPage) (more bool) {
 	cursor := r.cursor
 	if p.Table.Full {
 		if p.To.GetRemovals() <= cursor.GetRemovals() {
+			mark.ReachIf(p.To.GetRemovals() < cursor.GetRemovals(), "networks: an outdated full table arrives")
 			return false
 		}
+		mark.ReachIf(r.pending != nil, "networks: a full table replaces an incomplete change")
 		r.pending = nil
 	} else {
 		isOutdated := p.To.GetRemovals() < cursor.GetRemovals() || p.To.GetRows() <= cursor.GetRows()
 		if isOutdated {
+			mark.ReachIf(p.To.GetRows() > cursor.GetRows(), "networks: a page has newer rows but older removals")
 			return false
 		}
 		leavesGap := cursor == nil || p.From.GetRows() > cursor.Rows || p.From.GetRemovals() > cursor.Removals
 		if leavesGap {
+			mark.ReachIf(cursor != nil, "networks: a page would leave a gap")
 			return true
 		}
 	}

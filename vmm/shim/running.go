@@ -1,5 +1,9 @@
 package shim
 
+import (
+	"github.com/blixard/blixard/vmm/mark"
+)
+
 // This file has the life of a started VM: extensions of the page, requests of daemons, and the end of the
 // program. suspend.go has the end of the lease.
 
@@ -134,6 +138,7 @@ func (m *Machine) handleRebind(in Input) []Output {
 
 	// Another page may belong to a later epoch, in which a suspended VM must not continue.
 	if m.Phase != Running {
+		mark.Reach("leases: a rebind reaches a suspended instance")
 		return []Output{m.replyTo(in, ErrorLapsed+": the VM is suspended")}
 	}
 
@@ -189,6 +194,7 @@ func (m *Machine) handleRebindPage(now uint64, in Input) []Output {
 		earliest += FreezeMargin(in.Page.Lease)
 	}
 	if in.Page.Deadline <= earliest {
+		mark.Reach("leases: a rebind names a page that is about to expire")
 		return m.finishChange(now, ErrorLapsed+": the page's deadline has passed")
 	}
 

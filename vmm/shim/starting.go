@@ -1,5 +1,9 @@
 package shim
 
+import (
+	"github.com/blixard/blixard/vmm/mark"
+)
+
 // This file has the phases before Running: lock, load, read, arm, check, fork. A failure in any of
 // them ends the shim.
 
@@ -47,6 +51,7 @@ func (m *Machine) handleFirstPage(now uint64, in Input) []Output {
 		return m.refuseStart(now, ReasonPage, CodePage, why)
 	}
 	if now >= in.Page.Deadline {
+		mark.Reach("leases: a shim starts after its deadline")
 		return m.refuseStart(now, ReasonLapsed, CodeLapsed, "the page's deadline has passed")
 	}
 

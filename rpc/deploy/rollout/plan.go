@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // MaxReplicas limits the VMs of one service.
@@ -288,6 +289,7 @@ func (p *Plan) addExisting(g *Group, vm *blixardv1.VM) *Change {
 
 	// A user's later change ends the pending state.
 	if vm.Generation > record.Pending {
+		mark.ReachIf(record.Pending != 0, "deploys: a user has changed a VM of an unfinished deploy")
 		record = record.accepted()
 	}
 	c := &Change{
@@ -435,6 +437,7 @@ func (p *Plan) planReplica(g *Group, replica int) (c *Change, err error) {
 			return nil, err
 		}
 	} else if isDeleted(c.Before) {
+		mark.Reach("deploys: a VM of the project is still being deleted")
 		return nil, refuseDeleted(c)
 	}
 
@@ -730,6 +733,7 @@ func (p *Plan) nextRelease(deleted []*Change) Release {
 	release := Release{Owner: p.Options.Owner, Number: p.last.Number + 1, Deleted: len(deleted) > 0}
 	completesLast := slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.Pending && c.record.Number == p.last.Number })
 	if completesLast {
+		mark.Reach("deploys: a deploy completes an interrupted one")
 		release.Number = p.last.Number
 		release.Deleted = release.Deleted || p.last.Deleted
 	}

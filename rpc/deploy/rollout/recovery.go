@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // outputBytes is how much of the log of a failed VM a rollout reads.
@@ -15,6 +16,7 @@ const outputBytes = 16 << 10
 func (r *Rollout) fail(t task, err *Error) {
 	switch {
 	case t.overtakes != nil:
+		mark.Reach("deploys: a replica has gone down since the plan, and restarts first")
 		r.swapTurns(t.Change, t.overtakes)
 	case (t.verb == move || t.verb == awaitMoved) && !r.plan.OnlyGathers():
 		r.skipMove(t, err)
@@ -23,6 +25,7 @@ func (r *Rollout) fail(t task, err *Error) {
 	case r.Failure == nil:
 		r.beginRecovery(t, err)
 	case t.Change != nil:
+		mark.Reach("deploys: the recovery of a service fails")
 		r.abandonService(t, err)
 	}
 }
@@ -48,6 +51,7 @@ func (r *Rollout) swapTurns(a, b *Change) {
 
 // beginRecovery records the first failure, and replaces the remaining tasks.
 func (r *Rollout) beginRecovery(t task, err *Error) {
+	mark.ReachIf(r.committed, "deploys: a step fails after the commit")
 	r.Failure = err
 	r.failed = t.Change
 
@@ -80,6 +84,7 @@ func (r *Rollout) resumeDisplaced(s *schedule) {
 		switch {
 		case r.vms[c].submitted:
 		case isDisplaced && canStart && c != r.failed:
+			mark.Reach("pods: a deploy fails after it has deleted the earlier VM of a service")
 			s.addOne(c, submit)
 			r.report(c, "is still created, because its earlier VM is deleted.")
 		default:
@@ -171,6 +176,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	case from == nil || from.Generation == vm.seen.Generation:
 	// The VM has no earlier spec to return to.
 	case r.mayHaveWritten(c):
+		mark.Reach("deploys: a failed version may have changed data")
 		r.report(c, "was not rolled back, because the new version may have changed its data.")
 		r.offerRollback(c, from)
 	default:
@@ -217,6 +223,7 @@ func (r *Rollout) tryUnstage(c *Change, from *blixardv1.VMGeneration) []task {
 	// The VM may run the spec of an unfinished earlier deploy. Then only the update of this deploy is undone.
 	isOnlySubmitted := c.Update && vm.submitted && !vm.restarted
 	if isOnlySubmitted && started <= c.Before.Generation {
+		mark.Reach("deploys: a deploy fails on top of an unfinished one")
 		r.offerRollback(c, from)
 		earlier := RecordOf(c.Before.Annotations)
 		earlier.Pending = vm.changed.Generation + 1

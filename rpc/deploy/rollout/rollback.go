@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // isAddedReplica reports whether the release has added a VM to an older service. A rollback deletes such a VM.
@@ -26,6 +27,7 @@ func (p *Plan) planRollback() error {
 	hasLastRelease := func(c *Change) bool { return c.record.Number == p.last.Number }
 	for _, c := range p.Changes() {
 		if hasLastRelease(c) || c.record.Pending != 0 {
+			mark.ReachIf(c.record.Pending != 0, "deploys: a rollback finds an unfinished deploy")
 			if err := p.planRollbackOf(c); err != nil {
 				return err
 			}
@@ -35,6 +37,7 @@ func (p *Plan) planRollback() error {
 	// As in planRemovals, one VM must keep the release. An interrupted deploy may have stored it only on added replicas.
 	kept := reject(p.Changes(), (*Change).deletes)
 	if len(kept) > 0 && !slices.ContainsFunc(kept, hasLastRelease) {
+		mark.Reach("deploys: a rollback deletes all VMs that store the last release")
 		kept[0].record.Release = Release{Owner: p.last.Owner, Number: p.last.Number}
 	}
 

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // VolumeDeletionMs limits the wait for all deleted volumes. A host that is down deletes its files only when it returns.
@@ -392,6 +393,7 @@ func (r *Rollout) judgeStart(t task, vm *progress, res Result) (bool, *Error) {
 		return true, nil
 	}
 	if r.hasStartedTooEarly(t.VM(), vm) {
+		mark.Reach("deploys: a VM starts with its old spec after the plan")
 		r.insertRestart(t.VM())
 		return true, nil
 	}

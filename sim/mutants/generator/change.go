@@ -237,6 +237,10 @@ func (f *finder) addShown(kind string, shown, compiled edit) {
 }
 
 func (f *finder) visitNode(n ast.Node) bool {
+	if f.isMark(n) {
+		return false
+	}
+
 	switch n := n.(type) {
 	case *ast.IfStmt:
 		f.mutateCondition(n.Cond, nil)
@@ -271,6 +275,12 @@ func (f *finder) visitNode(n ast.Node) bool {
 		f.mutateLiteral(n)
 	}
 	return true
+}
+
+// isMark reports whether a node is a statement that calls package mark. No change of such a statement is a bug.
+func (f *finder) isMark(n ast.Node) bool {
+	_, isCall := n.(*ast.ExprStmt)
+	return isCall && strings.HasPrefix(f.source.textOf(n), "mark.Reach")
 }
 
 // mutateCases changes the conditions of a switch without a tag.
@@ -340,7 +350,7 @@ func (f *finder) negate(e ast.Expr) string {
 func (f *finder) removeStatements(list []ast.Stmt) {
 	for i, stmt := range list {
 		isLast := i == len(list)-1
-		if isRemovable(stmt, isLast) {
+		if isRemovable(stmt, isLast) && !f.isMark(stmt) {
 			disabled := "if false { " + f.source.textOf(stmt) + " }"
 			f.addShown(statement, f.source.replaceNode(stmt, ""), f.source.replaceNode(stmt, disabled))
 		}

@@ -27,10 +27,13 @@ func f(x, y int, p pair, s []int) (int, int) {
 		p.a++
 	}
 	g(x, y)
+	mark.ReachIf(x > 1 && p.a == y, "vms: a sample")
 	return x, y + 1
 }
 
 func g(int, int) {}
+
+var mark struct{ ReachIf func(bool, string) }
 `
 
 func parseSample(t *testing.T) (*packages.Package, *source) {
@@ -70,6 +73,15 @@ func TestFindChanges(t *testing.T) {
 	} {
 		if !slices.Contains(got, want) {
 			t.Errorf("missing: %s\ngot:\n%s", want, strings.Join(got, "\n"))
+		}
+	}
+}
+
+func TestMarksAreNotChanged(t *testing.T) {
+	p, s := parseSample(t)
+	for _, c := range findChanges(p, []*source{s}) {
+		if diff := c.diffLines(); strings.Contains(diff, "mark.") {
+			t.Errorf("a mark is changed:\n%s", diff)
 		}
 	}
 }

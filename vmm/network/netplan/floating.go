@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file decides when a host answers at the floating addresses that the cluster has assigned to it.
@@ -129,6 +130,7 @@ func (h *Holder) Tick(now int64, configured []netip.Addr) (actions []HolderActio
 		case c.held: // also without a lease, so that the address survives a failure of the servers
 			actions = append(actions, c.keep(hasLease)...)
 		case hasLease || c.unanswered >= h.patience():
+			mark.ReachIf(!hasLease, "networks: a host without a lease takes a floating address")
 			actions = append(actions, c.take()...)
 		}
 
@@ -159,6 +161,7 @@ func (h *Holder) Answer(now int64, address netip.Addr, mac string) []HolderActio
 	if h.hasLease(now) {
 		return nil
 	}
+	mark.ReachIf(c.held, "networks: a host without a lease yields a floating address")
 	return c.release()
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Table is a host's copy of the cluster's NetworkTable. Callers must not change the rows that they pass or get.
@@ -52,6 +53,7 @@ func NewTable(self uint64) *Table {
 
 // Apply stores a change of the rows, and updates the plan.
 func (t *Table) Apply(change *logv1.NetworkTable) {
+	mark.ReachIf(change.Full && t.revision != 0, "networks: a full table replaces the rows of a router")
 	t.revision = change.Revision
 	t.config = change.Config
 	t.Plan.BlockLAN = change.Config.GetBlockLan()

@@ -2,6 +2,7 @@ package replica
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Unconnected returns the mirrors that the caller should connect to.
@@ -62,8 +63,8 @@ func (w *Writer) adopt(l *link, mirrorLabel *logv1.CopyLabel) bool {
 	l.adopted = false
 	l.checkpoint = nil
 
-	// Flushes have relied on this mirror, and it has lost some of them.
 	if l.counted && w.hasOpened {
+		mark.Reach("copies: a mirror returns without writes on which flushes have relied")
 		l.drop()
 		return false
 	}
@@ -87,10 +88,12 @@ func (w *Writer) adopt(l *link, mirrorLabel *logv1.CopyLabel) bool {
 	isQuick := areLogsComplete && l.unknown.bytes() <= w.config.MaxReconciled
 	mayStayInSync := hasConfirmedWrites && isQuick
 	if l.counted && !mayStayInSync {
+		mark.ReachIf(!hasConfirmedWrites, "copies: a new session finds an in-sync mirror without confirmed writes")
 		l.drop()
 		return false
 	}
 
+	mark.ReachIf(l.counted && !l.unknown.isEmpty(), "copies: a new session reconciles the writes of an interrupted one")
 	l.adopted = true
 	l.mark = 0
 	if w.isOfSession(mirrorLabel) {
@@ -99,6 +102,7 @@ func (w *Writer) adopt(l *link, mirrorLabel *logv1.CopyLabel) bool {
 
 	// A mirror that has never been complete has nothing that is worth saving.
 	l.isInDoubt = !areLogsComplete && mirrorLabel.Checkpoint != nil
+	mark.ReachIf(l.isInDoubt, "copies: the logs don't show where a mirror with data may differ")
 	l.resetProgress(w.now)
 	return true
 }

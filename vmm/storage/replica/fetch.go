@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // fetch is the request for a range of whole blocks, which is passed to one mirror after the other.
@@ -129,6 +130,7 @@ func (w *Writer) endFetch(f *fetch, data []byte) {
 func (w *Writer) outdateFetches(offset, length uint64) {
 	for _, f := range w.fetches {
 		if overlaps(f.offset, f.length, offset, length) {
+			mark.Reach("copies: a guest writes a range while it is fetched")
 			f.isOutdated = true
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 const (
@@ -98,6 +99,7 @@ func (w *Writer) changeInSyncCopies() {
 		// Flushes must still wait for a copy whose Add may commit.
 		mayStillJoin := w.proposal != nil && SameCopy(w.proposal.Id, l.peer.Id)
 		isDropped := l.dropping && !l.peer.InSync
+		mark.ReachIf(isDropped && mayStillJoin, "copies: a mirror fails while its add may commit")
 		if isDropped && !mayStillJoin {
 			w.uncount(l)
 		}
@@ -110,6 +112,7 @@ func (w *Writer) changeInSyncCopies() {
 	// A writer whose file has shrunk must not drop a mirror, which may be the only good copy.
 	next := w.nextProposal()
 	if next == nil || w.endIfShrunk() != nil {
+		mark.ReachIf(next != nil, "copies: the file of a writer shrinks before a proposal")
 		return
 	}
 	if next.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD {

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // ErrFenced means that a newer session or stream has replaced the caller's.
@@ -49,6 +50,7 @@ func NewReceiver(config Config, file Mirror, label *logv1.CopyLabel) *Receiver {
 // Writer.Connected. The caller has verified that the connection is from the session with that epoch.
 func (r *Receiver) Accept(epoch *logv1.Incarnation, size uint64) (*Stream, *logv1.CopyLabel, error) {
 	if CompareEpochs(epoch, r.label.Epoch) < 0 {
+		mark.Reach("copies: an ended session connects to a mirror")
 		return nil, nil, ErrFenced
 	}
 	r.stream = nil // the previous stream ends, also if this one fails below
@@ -112,6 +114,7 @@ func (r *Receiver) grow(size uint64) error {
 func (s *Stream) Handle(m Message) (Ack, error) {
 	r := s.receiver
 	if r.stream != s {
+		mark.Reach("copies: a message arrives on a replaced stream")
 		return Ack{}, ErrFenced
 	}
 	ack, err := s.apply(m)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Effects are the outputs of a Writer. No method may call the Writer.
@@ -152,6 +153,7 @@ func (w *Writer) owns(o *logv1.ReplicationOrder) bool { return bytes.Equal(o.Get
 // checkRight returns why the session can't continue with a new order, or nil.
 func (w *Writer) checkRight(o *logv1.ReplicationOrder) error {
 	if w.isDeposedBy(o) {
+		mark.ReachIf(w.phase == open, "copies: an open session is deposed")
 		return ErrDeposed
 	}
 

@@ -20,6 +20,7 @@ type Result struct {
 	Simulated time.Duration     `json:"simulated"`
 	Faults    map[string]int    `json:"faults"`
 	Checks    map[string]int    `json:"checks"`
+	Excused   map[string]int    `json:"excused,omitempty"` // the uses of each exemption
 	Injected  []string          `json:"injected,omitempty"`
 	Failure   *world.Failure    `json:"failure,omitempty"`
 	Used      client.UsedFields `json:"used,omitempty"`
@@ -36,6 +37,7 @@ func (s *Simulation) Result() Result {
 		Simulated: time.Duration(s.Now),
 		Faults:    s.Counts,
 		Checks:    s.Checkers.Counts(),
+		Excused:   s.Excused,
 		Failure:   s.Failure,
 		Used:      s.Checkers.Used(),
 	}

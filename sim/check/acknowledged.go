@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 const neverLost = "acknowledged is never lost"
@@ -49,7 +50,7 @@ func (w *env) checkSnapshotsKept(state *cluster.State) {
 
 		mayBeDeleted := deletedUntil[op.Name] >= op.Call
 		isHostRemoved := state.Node(snapshot.NodeId).GetHost() == nil
-		if mayBeDeleted || isHostRemoved {
+		if mayBeDeleted || w.Excuses(exemption.SnapshotOfRemovedHost, isHostRemoved) {
 			continue
 		}
 

@@ -11,6 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // artifactsChecker checks the reference counts of artifacts, including references from earlier specs.
@@ -64,7 +65,7 @@ func (ck *artifactsChecker) checkReferences(w *env, state *cluster.State) {
 
 		idle := time.Duration(state.Meta().LoggedTime - a.UnusedSince)
 		hasExpired := IsCollectable(a) && idle >= ArtifactRetention()
-		mayGo := deletesImages || hasExpired
+		mayGo := hasExpired || w.Excuses(exemption.RunDeletesImages, deletesImages)
 		if needed[a.Digest] > 0 || !mayGo {
 			w.FailRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v",
 				state.Revision(), a.Digest, a.References, idle)

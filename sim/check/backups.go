@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client/backups"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // The promises about the schedule of backups.
@@ -218,10 +219,10 @@ func (ck *backupsChecker) checkReports(w *env, m *world.Machine, state *cluster.
 		// A backup is due after one period, and overdue after another one.
 		since := w.Now - 2*duty.period() - rounding
 		isNew := max(ck.configuredAt, ck.changedAt[duty.uid], ck.changedAt[duty.writer.GetUid()]) > since
-		if isNew || ck.countSince(state, duty.uid, since) > 0 || ck.hasCloseClocks(w) {
+		if isNew || ck.countSince(state, duty.uid, since) > 0 {
 			continue
 		}
-		if !slices.ContainsFunc(problems, duty.isMissing) {
+		if !slices.ContainsFunc(problems, duty.isMissing) && !w.Excuses(exemption.ClockWasAhead, ck.hasCloseClocks(w)) {
 			w.FailRun(BackupReported, "%s (%s, %s) has no backup since %v, and %s does not report that; its status is %v",
 				duty.name, duty.uid, duty.schedule, time.Duration(since), m.Name, state.BackupStatus(duty.uid))
 		}
@@ -247,7 +248,7 @@ func (ck *backupsChecker) checkHealed(w *env) {
 	defer ck.system.Stop()
 
 	healedAt := w.Now
-	for !w.IsOver() && !ck.hasCloseClocks(w) {
+	for !w.IsOver() && !w.Excuses(exemption.ClockWasAhead, ck.hasCloseClocks(w)) {
 		missing := ck.missingSince(w, healedAt)
 		if len(missing) == 0 {
 			ck.checkRate(w)

@@ -6,6 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client/backups"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -35,7 +36,7 @@ func (ck *backupsChecker) onPruned(w *env, e backups.Pruned) {
 
 	// Only clocks can tell which of two writers was later.
 	ck.readClocks(w)
-	if len(ck.wallOffsets) == 1 {
+	if !w.Excuses(exemption.PruningWithWrongClocks, len(ck.wallOffsets) > 1) {
 		checkOtherWriter(w, e)
 	}
 }

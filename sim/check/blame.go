@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -41,9 +42,9 @@ func (ck *blameChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) {
 		losses.checkEntry(w.before, e.Changes)
 
-		// Faults and stories repeat old suspicions.
+		// Stories repeat old suspicions as requests.
 		cmd, _ := w.requestOf(e.Changes)
-		if cmd == nil && w.Counts["Reproposal"] == 0 {
+		if cmd == nil {
 			w.checks["blame"] += ck.checkEntry(w.before)
 		}
 	})
@@ -83,7 +84,7 @@ func (ck *blameChecker) checkEntry(before newest.Records) (checks int) {
 		if !isNewlySuspect {
 			continue
 		}
-		if node.Host.Lapsed || node.Lost { // such a host is suspect without any silence
+		if node.Lost || ck.w.Excuses(exemption.HostWithoutGrants, node.Host.Lapsed) { // such a host is suspect without any silence
 			continue
 		}
 
@@ -93,15 +94,12 @@ func (ck *blameChecker) checkEntry(before newest.Records) (checks int) {
 	return checks
 }
 
-// checkSilence checks that the leader has had no Sync of a suspect host for three renewals, or for half of that
-// if another boot asks for its leases.
+// checkSilence checks that the leader has had no Sync of a suspect host for three renewals.
 func (ck *blameChecker) checkSilence(node *logv1.Node) {
 	latest := &ck.w.Newest
 	term := latest.Meta.AppliedTerm
 	required := 3 * uint64(ck.renewMs) * nanosPerMs
-	if ck.boots[blameLink{term: term, node: node.Id}] > 1 {
-		required /= 2
-	}
+	hasOtherBoot := ck.boots[blameLink{term: term, node: node.Id}] > 1
 
 	now := latest.Meta.LoggedTime
 	times := ck.received[blameLink{term: term, node: node.Id, boot: node.Host.BootId}]
@@ -109,7 +107,15 @@ func (ck *blameChecker) checkSilence(node *logv1.Node) {
 	if earlier == 0 {
 		return
 	}
-	if silence := now - times[earlier-1]; silence < required {
+
+	silence := now - times[earlier-1]
+	switch {
+	case silence >= required:
+	case hasOtherBoot && silence >= required/2:
+		ck.w.Excuse(exemption.SuspectBesideOtherBoot)
+	case ck.w.Counts["Reproposal"] > 0:
+		ck.w.Excuse(exemption.RepeatedSuspicion)
+	default:
 		ck.w.FailRun(NotBlamed, "index %d: %s is suspect %v after its Sync has reached the leader",
 			latest.Index, node.Name, time.Duration(silence))
 	}

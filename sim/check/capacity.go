@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -303,7 +304,7 @@ func (ck *capacityChecker) checkNode(w *env, latest *newest.State, id uint64) {
 
 	// The files that a restored cluster finds exist already, so they may exceed the disk.
 	addsToDisk := used.diskMiB > previousMiB+foundMiB(latest, id)
-	exceedsDisk := used.diskMiB > capacity.DiskMib && addsToDisk
+	exceedsDisk := used.diskMiB > capacity.DiskMib && !w.Excuses(exemption.FoundFileExceedsDisk, !addsToDisk)
 	if exceedsCPUs || exceedsMemory || exceedsDisk {
 		w.FailRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
 			latest.Index, node.Name, used.vcpus, used.memoryMiB, used.diskMiB,

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -164,7 +165,8 @@ func (w *env) checkWrite(name string) bool {
 		return false
 	}
 
-	isLate := time.Duration(op.Return-op.Call) > writeTimeLimit+w.lateMessageWindow()
+	delay := time.Duration(op.Return-op.Call) - writeTimeLimit
+	isLate := delay > 0 && !w.Excuses(exemption.LateMessages, delay <= w.lateMessageWindow())
 	if op.Unknown || op.Error != nil || isLate {
 		w.FailRun("writes succeed after healing", "%v after %v: %v\n%s", op, time.Duration(w.Now-op.Call), op.Error, w.DescribeNodes())
 	}

@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -110,13 +111,13 @@ func hasEndedPermanently(vm *logv1.VM) bool {
 
 // cannotStart reports whether a VM that should run is right to stay down until a user acts.
 func (w *env) cannotStart(state *cluster.State, vm *logv1.VM) bool {
-	if w.waitsForData(vm) || w.waitsForPort(state, vm) {
+	if w.Excuses(exemption.MissingDisk, w.waitsForData(vm)) || w.Excuses(exemption.PortOfOtherProgram, w.waitsForPort(state, vm)) {
 		return true
 	}
 
 	// The snapshot of a clone may have been deleted before the first start.
 	isFailedClone := vm.Restore.GetClone() && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED
-	return isFailedClone && state.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY
+	return isFailedClone && w.Excuses(exemption.CloneWithoutSnapshot, !isReadySnapshot(state.Snapshot(vm.Restore.Name)))
 }
 
 // waitsForPort reports whether a VM is right to stay down because of a taken port. The status must
@@ -196,7 +197,7 @@ func (w *env) runningMismatch(vm *logv1.VM) string {
 
 // guestMismatch describes what is wrong with the guest that a VM should have, or returns "".
 func (w *env) guestMismatch(vm *logv1.VM, host *world.Machine, guest *world.Guest) string {
-	if why := balloonMismatch(vm, guest); why != "" {
+	if why := w.balloonMismatch(vm, guest); why != "" {
 		return why
 	}
 

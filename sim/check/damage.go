@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/mirrors"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
@@ -207,6 +208,7 @@ func (ck *damageChecker) onFound(w *env, volume *logv1.ClusterVolume) {
 
 	for _, c := range w.filesOf(volume.Uid) {
 		if history := ck.historyOf(c); history.hasLostWrites() {
+			w.Excuse(exemption.RestoreBelievesLabels)
 			ck.historyOf(chosen).goBack(history.backTo)
 		}
 	}
@@ -347,11 +349,16 @@ func (ck *damageChecker) onOpening(w *env, e mirrors.Opening) {
 	ck.leaveTwinBehind(w, writer)
 
 	if writer.hasLostWrites() && e.Writer.Ledger.Lacks(e.Writer) != "" {
-		w.CountEvent("OpenedAfterRollback")
+		w.Excuse(exemption.RollbackWithoutWitness)
 		ck.findNewerCopies(w, e)
 		for sector, value := range e.Writer.Content() {
 			e.Writer.Ledger.Permit(sector, value)
 		}
+	}
+
+	// The ledger permits each rotten value.
+	if content := e.Writer.Content(); slices.ContainsFunc(content[:], blocks.IsRotten) {
+		w.Excuse(exemption.RottenBlock)
 	}
 
 	writer.damage = damage{}
@@ -411,24 +418,21 @@ func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
 	}
 }
 
-// isCold reports whether an overwritten sector is in the region that no guest writes, and that no user has changed.
-func (ck *damageChecker) isCold(e mirrors.Overwriting) bool {
-	return e.Sector < e.Target.Ledger.ColdSectors && !ck.volume(e.UID).hasColdWrites
-}
-
 // checkOldValueSaved checks that the value of a cold sector is saved before it is overwritten.
 func (ck *damageChecker) checkOldValueSaved(w *env, e mirrors.Overwriting) {
-	if !ck.isCold(e) {
+	// An unreadable sector has no value that could be saved.
+	hasColdValue := e.Sector < e.Target.Ledger.ColdSectors && !e.Target.IsUnreadable(e.Sector)
+	if !hasColdValue || e.Target.HasSaved(e.Sector, e.Old) {
 		return
 	}
 
-	// A mirror that is being filled has nothing to lose, and nothing can save an unreadable value.
 	isBeingFilled := e.Source != nil && ck.historyOf(e.Target).completeAt == 0
-	if isBeingFilled || e.Target.IsUnreadable(e.Sector) {
-		return
-	}
-
-	if !e.Target.HasSaved(e.Sector, e.Old) {
+	switch {
+	case isBeingFilled:
+		w.Excuse(exemption.NewCopySavesNothing)
+	case ck.volume(e.UID).hasColdWrites:
+		w.Excuse(exemption.ColdRegionWasWritten)
+	default:
 		w.FailRun(savesLoser, "volume %s: no guest writes sector %d. On %s it has %x, which is not saved, and gets %x",
 			e.Name, e.Sector, w.machineOf(e.UID, e.Target), e.Old, e.New)
 	}
@@ -442,9 +446,9 @@ func (ck *damageChecker) permitFillOfUnreadable(w *env, e mirrors.Overwriting) {
 		return
 	}
 
-	w.CountEvent("UnreadableFilled")
+	w.Excuse(exemption.AcceptedBlock)
 	e.Target.Ledger.Permit(e.Sector, e.New)
-	if ck.isCold(e) {
+	if e.Sector < e.Target.Ledger.ColdSectors {
 		ck.volume(e.UID).hasColdWrites = true
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -98,7 +99,7 @@ func (ck *delaysChecker) checkStart(w *env, daemon *world.Daemon, action vmm.Act
 
 		// To a daemon that was paused, a short run may have looked stable.
 		wasStable := time.Duration(dir.EndedAt-previous.at) >= StableRun
-		if wasStable || w.PausedSince(machine, previous.begun) {
+		if wasStable || w.Excuses(exemption.BackoffAfterPause, w.PausedSince(machine, previous.begun)) {
 			next.failures = 1
 		}
 

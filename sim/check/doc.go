@@ -24,6 +24,8 @@
 //
 // FailRun records the first failure and returns, so the code after it still runs.
 //
+// A checker that lets a broken promise pass names the reason from the list in package exemption.
+//
 // # Adding a checker
 //
 // Write its file, and add it to [New] and to [Names].

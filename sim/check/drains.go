@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -126,7 +127,10 @@ func (w *env) drainMismatch(state *cluster.State, vm *logv1.VM) string {
 		return "is still on its host, whose drain is reported as done"
 	case drain == nil && placement.Held:
 		return "is kept stopped on a host that is not drained"
-	case drain == nil, hasEnded, w.isBlockedByReplica(state, vm):
+	case drain == nil, hasEnded:
+		return ""
+	case w.isBlockedByReplica(state, vm):
+		w.Excuse(exemption.BrokenReplica)
 		return ""
 	case staysOnHost(vm):
 		if drain.StopLocal && shouldRun {

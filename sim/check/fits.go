@@ -8,6 +8,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // A horizon says which hosts count when a checker looks for one that fits a VM.
@@ -34,7 +35,8 @@ func (w *env) fitsNowhere(state *cluster.State, vm *logv1.VM, when horizon) bool
 		return true
 	}
 	if staysOnHost(vm) && w.waitsForData(vm) && vocab.ReasonOf(vm.GetStatus()) == vocab.DiskMissing {
-		return true // its owner is to decide
+		w.Excuse(exemption.MissingDisk)
+		return true
 	}
 
 	needs := needsOf(state, vm, when)

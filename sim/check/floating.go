@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/lan"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -118,7 +119,7 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 
 		// The holder in a backup may still have the address, until a user confirms that the old machines are off.
 		isOfBackup := isUnconfirmed(latest.Meta) && holder.GetHost().GetUnsearched()
-		if floating.UsedBy != "" || isOfBackup {
+		if floating.UsedBy != "" || w.Excuses(exemption.HolderOfOldCluster, isOfBackup) {
 			continue
 		}
 
@@ -196,6 +197,7 @@ func checkAddressLoss(w *env, step world.HolderStepped, held heldAddress, hasLea
 	// An address that a paused router has not renewed expires by itself, and is missing until the next tick.
 	release := netplan.HolderAction{Verb: netplan.Release, Address: held.address}
 	if !slices.Contains(step.Actions, release) && w.PausedSince(machine, held.since-int64(2*time.Second)) {
+		w.Excuse(exemption.HungHolder)
 		return
 	}
 	w.FailRun(addressIsKept, "%s has lost %s (lease: %v, answer: %v)", machine.Name, held.address, hasLease, wasAnswered)

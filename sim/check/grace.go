@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -12,10 +13,6 @@ import (
 
 // graceChecker checks that a host asks a guest to power off, and waits for the grace period of its
 // spec, before it kills the guest. A request can give another period to a guest that is older than the request.
-// These guests may be killed at once:
-//   - a guest that has not booted, or is no longer assigned to the host
-//   - a guest that is being moved, or that a snapshot replaces
-//   - a guest that is suspended, and can't continue
 type graceChecker struct{ shutdowns map[*world.Dir]*shutdown }
 
 // shutdown is the progress of one daemon in ending a guest.
@@ -54,12 +51,13 @@ func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action
 		return
 	}
 	progress.killed = true
-	if w.mayKillAtOnce(daemon.Machine, dir, action) {
+	if guest := dir.Guest; guest == nil || guest.Instance != action.Instance || guest.Dying {
 		return
 	}
 
 	w.checks["grace"]++
-	if progress.deadline == 0 || now < progress.deadline {
+	isEarly := progress.deadline == 0 || now < progress.deadline
+	if isEarly && !w.mayKillAtOnce(daemon.Machine, dir, action) {
 		w.FailRun("a guest gets its grace period", "%s kills %s at %v; its grace period ends at %v (0: it was not asked to power off)",
 			daemon.Machine.Name, dir.Guest.Instance, time.Duration(now), time.Duration(progress.deadline))
 	}
@@ -77,19 +75,17 @@ func gracePeriod(stop vmm.Action, dir *world.Dir) int64 {
 // mayKillAtOnce reports whether the target of a Kill has no claim to a grace period.
 func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Action) bool {
 	guest := dir.Guest
-	if guest == nil || guest.Instance != kill.Instance || guest.Dying || w.mayNotContinue(dir, kill) {
-		return true
-	}
-
-	// The daemon may not have seen yet that the guest is ready.
-	hasBooted := guest.Ready && machine.BootTime()-guest.ReadyAt > int64(time.Second)
-	if !hasBooted || w.PausedSince(machine, guest.ForkedAt) {
-		return true
-	}
-
 	assignment := kill.Assignment
 	isMoving := assignment.GetMigration() != nil || dir.HandedOver != 0 || guest.Incoming != 0
 	isAssigned := assignment.GetIncarnation().GetIndex() == guest.Instance.Index
-	isReplacedBySnapshot := assignment.GetRestore() != nil
-	return isMoving || !isAssigned || isReplacedBySnapshot
+
+	// The daemon may not have seen yet that the guest is ready.
+	hasBooted := guest.Ready && machine.BootTime()-guest.ReadyAt > int64(time.Second)
+
+	return w.mayNotContinue(dir, kill) ||
+		w.Excuses(exemption.KillDuringBoot, !hasBooted) ||
+		w.Excuses(exemption.KillDuringMove, isMoving) ||
+		w.Excuses(exemption.KillWithoutAssignment, !isAssigned) ||
+		w.Excuses(exemption.KillForRevert, assignment.GetRestore() != nil) ||
+		w.Excuses(exemption.KillAfterPause, w.PausedSince(machine, guest.ForkedAt))
 }

@@ -12,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/trace"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // checkHistories checks that the history of each VM name is linearizable. Every operation must
@@ -35,7 +36,7 @@ func (w *env) checkHistories() {
 		case porcupine.Illegal:
 			w.FailRun("histories are linearizable", "VM %s:\n%s", name, historyText(byName[name]))
 		case porcupine.Unknown:
-			w.CountEvent("HistoryTooHard")
+			w.Excuse(exemption.HistoryTooHard)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -57,7 +58,8 @@ func (ck *memoryChecker) checkVictim(w *env, victim *world.Guest) {
 		if size := fit.SizeOf(other.Dir.SizedBy); size.ReservedMiB == size.FullMiB {
 			continue
 		}
-		if excessMiB(other) > excessMiB(victim)+precisionMiB {
+		leadMiB := excessMiB(other) - excessMiB(victim)
+		if leadMiB > 0 && !w.Excuses(exemption.CloseMemoryScores, leadMiB <= precisionMiB) {
 			w.FailRun(reservationHolds, "%s is ended %d MiB above its reservation, and %s runs %d MiB above its own",
 				victim.Instance, excessMiB(victim), other.Instance, excessMiB(other))
 		}
@@ -103,7 +105,7 @@ func (ck *memoryChecker) checkGuest(w *env, guest *world.Guest, vm *logv1.VM) {
 }
 
 // balloonMismatch describes how a guest's memory differs from its spec or status, or returns "".
-func balloonMismatch(vm *logv1.VM, guest *world.Guest) string {
+func (w *env) balloonMismatch(vm *logv1.VM, guest *world.Guest) string {
 	status := vm.GetStatus()
 	if !guest.Dir.Balloon || vm.Paused {
 		return ""
@@ -114,8 +116,8 @@ func balloonMismatch(vm *logv1.VM, guest *world.Guest) string {
 			status.MemoryMib, status.BootedMemoryMib, guest.MemoryMiB, guest.BootMiB)
 	}
 
-	// A greedy guest does not give memory back.
-	if want := min(vm.Spec.MemoryMiB(), guest.BootMiB); !guest.Greedy && guest.MemoryMiB != want {
+	want := min(vm.Spec.MemoryMiB(), guest.BootMiB)
+	if guest.MemoryMiB != want && !w.Excuses(exemption.NoBalloonDriver, guest.Greedy) {
 		return fmt.Sprintf("has %d MiB, and should have %d", guest.MemoryMiB, want)
 	}
 	return ""

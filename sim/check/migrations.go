@@ -3,6 +3,7 @@ package check
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -121,8 +122,16 @@ func (ck *migrationsChecker) onEntry(w *env, latest *newest.State) {
 		w.checks["migrations"]++
 		w.EachGuest(func(guest *world.Guest) {
 			isHaltedOrIncoming := guest.Instance.UID == change.Old.Uid && !guest.MayRunCode()
-			isOnLostHost := w.clients.RemovedAsLost[guest.Machine.ID] // a removed host has no reservations to keep
-			if isHaltedOrIncoming && !isOnLostHost && !w.isSuspendedForGood(guest) && !ck.hasReservation(guest, change.New) {
+			if !isHaltedOrIncoming || ck.hasReservation(guest, change.New) {
+				return
+			}
+
+			switch {
+			case w.isSuspendedForGood(guest):
+				w.Excuse(exemption.FencedGuest)
+			case w.clients.RemovedAsLost[guest.Machine.ID]:
+				w.Excuse(exemption.HaltedGuestOnLostHost)
+			default:
 				w.FailRun("what is left of a VM is held", "index %d: %s is alive on %s, and nothing of %s is held there",
 					latest.Index, guest.Instance, guest.Machine.Name, change.Name)
 			}

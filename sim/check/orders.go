@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -74,6 +75,7 @@ const sessionLife = uint64(20 * time.Second)
 
 // ordersEntry is a log entry with the records before it. cmd and op are nil unless it has accepted a request.
 type ordersEntry struct {
+	w      *world.World
 	before newest.Records
 	after  *newest.State
 	cmd    *logv1.Command
@@ -82,7 +84,7 @@ type ordersEntry struct {
 
 // checkOrders checks the changes of the newest entry. cmd is the request that the entry has accepted, or nil.
 func checkOrders(w *world.World, before newest.Records, changes []cluster.Change, cmd *logv1.Command) {
-	e := ordersEntry{before: before, after: &w.Newest, cmd: cmd, op: newest.OpOf(cmd)}
+	e := ordersEntry{w: w, before: before, after: &w.Newest, cmd: cmd, op: newest.OpOf(cmd)}
 	for i, change := range changes {
 		old := before.Get(change.Key)
 		if old == nil || isChangedAgain(changes, i) {
@@ -198,7 +200,7 @@ func (e ordersEntry) wrongInSnapshot(old, now *logv1.VMSnapshot) string {
 
 	// A removed server keeps its record, without the host, until Raft has dropped it.
 	hasHostLeft := e.isLost(old.NodeId) || e.after.Nodes[old.NodeId].GetHost() == nil
-	if !isOrdered && !hasHostLeft {
+	if !isOrdered && !e.w.Excuses(exemption.SnapshotOfRemovedHost, hasHostLeft) {
 		return "the deletion"
 	}
 	return ""
@@ -283,6 +285,7 @@ func (e ordersEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) stri
 	isStopped := old.Run && !now.Run
 	switch {
 	case isStopped && e.hasLostData(old):
+		e.w.Excuse(exemption.StopWithLostHost)
 		return ""
 	case now.Run != old.Run, now.RunGeneration != old.RunGeneration:
 		return "the run"

@@ -7,18 +7,16 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // checkRestoredOrders compares the first records of a restored cluster with those from which its backup was written.
 func checkRestoredOrders(w *world.World, saved, restored newest.Records) {
 	for _, key := range saved.Keys() {
-		if endsWithRestore(saved, key) {
-			continue
-		}
 		want := ordersOf(saved.Get(key))
 		got := ordersOf(restored.Get(key))
-		if want != nil && !proto.Equal(want, got) {
+		if want != nil && !proto.Equal(want, got) && !w.Excuses(exemption.RestoreEndsWork, endsWithRestore(saved, key)) {
 			w.FailRun(RestoresOrders, "the backup has %q with %v, and the restored cluster %v", key, want, got)
 		}
 	}

@@ -1,12 +1,14 @@
 package check
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -41,7 +43,7 @@ func (ck *placedChecker) onEntry(w *env, latest *newest.State) {
 
 		for _, placement := range bothPlacements(change.New) {
 			isNew := placement != nil && placement.Incarnation.GetIndex() == latest.Index
-			if isNew && !isSourceOfStoppedVM(latest, change.New, placement) {
+			if isNew && !w.Excuses(exemption.SourceOfStoppedVM, isSourceOfStoppedVM(latest, change.New, placement)) {
 				ck.checkPlacement(w, latest, change.New, placement)
 			}
 		}
@@ -60,13 +62,13 @@ func (ck *placedChecker) checkPlacement(w *env, latest *newest.State, vm *logv1.
 	ck.checkPriority(w, latest, vm)
 
 	node := latest.Nodes[placement.NodeId]
-	if why := whyUnsuitable(node, vm, placement); why != "" {
+	if why := w.whyUnsuitable(node, vm, placement); why != "" {
 		w.FailRun("a VM is placed where it may be", "index %d: %s is placed on %s, which %s", latest.Index, vm.Name, node.GetName(), why)
 	}
 }
 
 // whyUnsuitable describes why a node must not get a new placement of a VM, or returns "".
-func whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Placement) string {
+func (w *env) whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Placement) string {
 	host := node.GetHost()
 	for _, key := range slices.Backward(slices.Sorted(maps.Keys(vm.Spec.Require))) {
 		if want := vm.Spec.Require[key]; host.GetFacts().GetLabels()[key] != want {
@@ -89,7 +91,7 @@ func whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Placement) s
 		return "has no epoch, or another one"
 	case !fit.HasFeatures(node, vm):
 		return "lacks the Nix, bridges, KVM or hypervisor for it"
-	case host.GetFacts().GetDiskShortage() != nil && !hasData:
+	case host.GetFacts().GetDiskShortage() != nil && !w.Excuses(exemption.DataOnFullHost, hasData):
 		return "has a nearly full disk"
 	}
 	return ""
@@ -98,7 +100,7 @@ func whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Placement) s
 // checkPriority checks that no waiting VM has a higher priority and no greater needs. Only process
 // VMs are compared, because every host can run them.
 func (ck *placedChecker) checkPriority(w *env, latest *newest.State, vm *logv1.VM) {
-	if vm.Spec.GetProcess() == nil || latest.Meta.GetPlaceMore() {
+	if vm.Spec.GetProcess() == nil {
 		return
 	}
 
@@ -111,6 +113,9 @@ func (ck *placedChecker) checkPriority(w *env, latest *newest.State, vm *logv1.V
 		needsMore := !fit.SizeOf(vm.Spec).Covers(fit.SizeOf(spec)) || len(spec.Require) > 0
 		if needsMore || w.awaitsRestore(waiting) || waitsForDisk(latest, waiting, vm.Placement.NodeId) {
 			continue
+		}
+		if w.Excuses(exemption.UnfinishedPass, latest.Meta.GetPlaceMore()) {
+			return
 		}
 		w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
 			latest.Index, vm.Name, vm.Spec.Priority, vm.Placement.Node, waiting.Name, spec.Priority)
@@ -145,37 +150,55 @@ func (ck *placedChecker) checkAllGuests(w *env) {
 // checkGuest checks that a guest is where its VM is placed. what is the verb for the alarm, such as "is started".
 func (ck *placedChecker) checkGuest(w *env, guest *world.Guest, what string) {
 	latest := &w.Newest
-	if w.isOutsideCluster(guest) {
+	if latest.VMs == nil {
 		return
 	}
 
 	w.checks["placed"]++
-	instance := guest.Instance
-	vm := latest.VMByUID(instance.UID)
-	placement := vm.GetPlacement()
+	vm := latest.VMByUID(guest.Instance.UID)
+	why := w.whyMisplaced(guest, vm)
+	excuse := w.exemptionOf(guest)
 	switch {
-	case vm == nil:
-		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and the state has no such VM",
-			latest.Index, instance, what, guest.Machine.Name)
-	case placement == nil:
-		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed nowhere",
-			latest.Index, instance, what, guest.Machine.Name, vm.Name)
-	case w.ByID(placement.NodeId) != guest.Machine || !isInstanceOf(instance, placement):
-		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed on node %d by entry %d",
-			latest.Index, instance, what, guest.Machine.Name, vm.Name, placement.NodeId, placement.Incarnation.GetIndex())
-	default:
-		w.checkRecordedLease(guest, placement)
+	case why != "" && excuse != nil:
+		w.Excuse(excuse)
+	case why != "":
+		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s", latest.Index, guest.Instance, what, guest.Machine.Name, why)
+	case excuse == nil:
+		w.checkRecordedLease(guest, vm.Placement)
 	}
 }
 
-// isOutsideCluster reports whether the newest state has no say about a guest. Such a guest still counts as an instance.
-//   - Its machine has not rejoined the restored cluster, or that has applied nothing yet.
-//   - The guest has survived its shim.
-//   - The guest has no lease, and an operator has wrongly confirmed that its machine is off.
-//   - The guest is suspended, and has had the fence for its lease.
-func (w *env) isOutsideCluster(g *world.Guest) bool {
-	if w.Newest.VMs == nil || g.Machine.IsOnInOldCluster() || g.Orphan || w.isSuspendedForGood(g) {
-		return true
+// whyMisplaced describes how a guest differs from the placement of its VM, which may be nil, or returns "".
+func (w *env) whyMisplaced(guest *world.Guest, vm *logv1.VM) string {
+	placement := vm.GetPlacement()
+	switch {
+	case vm == nil:
+		return "the state has no such VM"
+	case placement == nil:
+		return vm.Name + " is placed nowhere"
+	case w.ByID(placement.NodeId) != guest.Machine || !isInstanceOf(guest.Instance, placement):
+		return fmt.Sprintf("%s is placed on node %d by entry %d", vm.Name, placement.NodeId, placedAt(vm))
 	}
-	return w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE
+	return ""
+}
+
+// isOutsideCluster reports whether the newest state has no say about a guest, or a restored cluster has applied nothing yet.
+// Such a guest still counts as an instance. placedChecker counts its exemption for all checkers.
+func (w *env) isOutsideCluster(guest *world.Guest) bool {
+	return w.Newest.VMs == nil || w.exemptionOf(guest) != nil
+}
+
+// exemptionOf returns why a guest may exist without its placement, its addresses and its volumes, or nil.
+func (w *env) exemptionOf(guest *world.Guest) *exemption.Exemption {
+	switch {
+	case guest.Machine.IsOnInOldCluster():
+		return exemption.GuestOfOldCluster
+	case guest.Orphan:
+		return exemption.GuestWithoutShim
+	case w.isSuspendedForGood(guest):
+		return exemption.FencedGuest
+	case w.clients.WronglyOff[guest.Machine.ID] && guest.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE:
+		return exemption.WronglyConfirmedOff
+	}
+	return nil
 }

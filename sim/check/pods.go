@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -156,7 +157,7 @@ func (ck *podsChecker) checkStart(guest *world.Guest, c *world.Container, action
 	if c.Attempt != 0 {
 		return
 	}
-	if missed := unmetDependency(guest, c.Name, assignment); missed != nil {
+	if missed := ck.unmetDependency(guest, c.Name, assignment); missed != nil {
 		ck.FailRun(ContainerStartsInOrder, "%s starts %s/%s, and its dependency {%v} has %+v",
 			guest.Machine.Name, assignment.Name, c.Name, missed, guest.Container(missed.Name))
 	}
@@ -180,7 +181,7 @@ func containerIn(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
 }
 
 // unmetDependency returns a dependency of a container that has never had its condition in a guest, and has no excuse, or nil.
-func unmetDependency(guest *world.Guest, name string, assignment *logv1.Assignment) *blixardv1.Dependency {
+func (ck *podsChecker) unmetDependency(guest *world.Guest, name string, assignment *logv1.Assignment) *blixardv1.Dependency {
 	for _, dependency := range containerIn(guest.Dir.Pod.Spec, name).StartAfter {
 		other := guest.Container(dependency.Name)
 		order := newest.OrderOf(assignment, other.Name)
@@ -196,12 +197,12 @@ func unmetDependency(guest *world.Guest, name string, assignment *logv1.Assignme
 		isOutdated := assignment.RunGeneration != guest.Dir.RunGeneration || assignment.SpecGeneration != guest.Dir.SpecGeneration
 		isFinished := newest.IsFinished(order) || (isOutdated && order.GetFinishedRun() != 0)
 		wasMetEarlier := isFinished && isMetByExit(dependency, order.ExitCode)
-		if !wasMetEarlier && !hasMet(guest, dependency) {
+		if !wasMetEarlier && !ck.hasMet(guest, dependency) {
 			return dependency
 		}
 
 		if newest.IsFinished(order) && other.Attempt == 0 {
-			if inherited := unmetDependency(guest, other.Name, assignment); inherited != nil {
+			if inherited := ck.unmetDependency(guest, other.Name, assignment); inherited != nil {
 				return inherited
 			}
 		}
@@ -210,7 +211,7 @@ func unmetDependency(guest *world.Guest, name string, assignment *logv1.Assignme
 }
 
 // hasMet reports whether a dependency has had its condition in a guest, or has had some failure and may be given up.
-func hasMet(guest *world.Guest, dependency *blixardv1.Dependency) bool {
+func (ck *podsChecker) hasMet(guest *world.Guest, dependency *blixardv1.Dependency) bool {
 	other := guest.Container(dependency.Name)
 	age := time.Duration(guest.Machine.BootTime() - guest.ReadyAt)
 	hasFailed := other.Attempt > 1 || other.Exit != nil || other.FailedProbes > 0
@@ -220,6 +221,7 @@ func hasMet(guest *world.Guest, dependency *blixardv1.Dependency) bool {
 	case dependency.Condition == completed:
 		return other.HasSucceeded
 	case hasFailed && age >= longestWait:
+		ck.Excuse(exemption.ContainerDependencyTimesOut)
 		return true
 	case needsHealth(guest, dependency):
 		return other.WasHealthy

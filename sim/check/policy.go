@@ -6,6 +6,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -182,7 +183,8 @@ func (ck *policyChecker) onGuestStart(w *env, guest *world.Guest) {
 		return
 	}
 	if vm.GetSpecGeneration() > exit.generation+1 {
-		return // any of the specs in between may have decided
+		w.Excuse(exemption.SeveralNewSpecs)
+		return
 	}
 
 	// A fallback spec restarts under the policy of the unbuilt newer spec. The host may have received

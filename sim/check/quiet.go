@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -68,7 +69,8 @@ func (ck *quietChecker) describeWork(w *env, machine *world.Machine, out *core.O
 	for _, action := range out.Actions {
 		dir, hasDir := machine.Dirs.Get(action.Instance.UID)
 		if action.Verb == vmm.Rebind && hasDir && dir.Shim == nil {
-			continue // the lease of a guest that has survived its shim can't change, and the host keeps trying
+			w.Excuse(exemption.LeaseWithoutShim)
+			continue
 		}
 		if action.Verb != vmm.Extend && action.Verb != vmm.Probe {
 			return "orders " + action.Verb.String()

@@ -18,6 +18,7 @@ import (
 
 // recordsEntry is a log entry with the records before it.
 type recordsEntry struct {
+	w        *world.World
 	before   newest.Records
 	meta     *logv1.Meta              // after the entry
 	node     func(uint64) *logv1.Node // after the entry
@@ -53,6 +54,7 @@ func (w *env) subscribeRecords() {
 func (a *recordsAudit) onEntry(w *env, changes []cluster.Change) {
 	latest := &w.Newest
 	entry := &recordsEntry{
+		w:      w.World,
 		before: w.before,
 		meta:   latest.Meta,
 		node:   func(id uint64) *logv1.Node { return latest.Nodes[id] },

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // This file has the rules of the audit "records" for VMs.
@@ -190,7 +191,7 @@ func (e *recordsEntry) checkDisks(old, vm *logv1.VM) {
 		}
 
 		mayBeDropped := e.meta.EventFloor == e.meta.Applied // a small limit may drop the event at once
-		e.require("the replacement of a disk", mayBeDropped || slices.ContainsFunc(e.events, isEvent))
+		e.require("the replacement of a disk", slices.ContainsFunc(e.events, isEvent) || e.w.Excuses(exemption.DroppedEvent, mayBeDropped))
 		e.require("the replacement of a disk", vm.Restore == nil || vm.Restore.Index == e.meta.Applied)
 	}
 }

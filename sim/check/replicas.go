@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/mirrors"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/storage/replica"
@@ -166,7 +167,7 @@ func (ck *replicasChecker) checkFiles(w *env, volume *logv1.ClusterVolume) {
 // checkInSyncFile checks that an in-sync copy has all acknowledged writes, unless a fault has taken some or the whole file.
 func checkInSyncFile(w *env, volume *logv1.ClusterVolume, id *logv1.CopyID) {
 	file := w.fileOf(volume, id)
-	if file == nil || volume.Deleting || w.damage.mayLackWrites(file) {
+	if file == nil || volume.Deleting || w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(file)) {
 		return
 	}
 
@@ -203,9 +204,13 @@ func (ck *replicasChecker) checkRestores(w *env, volume *logv1.ClusterVolume, ho
 func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, machines []*world.Machine) {
 	// The backup is from just after the last recovery, because a subset may lack each file that has a trace of that.
 	searched := &logv1.ClusterVolume{Uid: volume.Uid, Epoch: ck.recovered[volume.Uid], Search: &logv1.VolumeSearch{}}
+	if searched.Epoch != nil {
+		w.Excuse(exemption.RecoveryWithoutTrace)
+	}
+
 	for _, machine := range machines {
 		file := machine.Volumes[volume.Uid]
-		if w.damage.hasGoneBack(file.Blocks) { // a restored cluster has only the labels, and this one may be old
+		if w.Excuses(exemption.RestoreBelievesLabels, w.damage.hasGoneBack(file.Blocks)) {
 			return
 		}
 		report := &logv1.VolumeReport{Uid: volume.Uid, Copy: file.Copy, Label: file.Label()}
@@ -217,7 +222,7 @@ func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, mac
 
 	host := w.ByID(copies.Newest(searched).NodeId)
 	chosen := host.Volumes[volume.Uid].Blocks
-	if lack := chosen.Ledger.Lacks(chosen); lack != "" && !w.damage.mayLackWrites(chosen) {
+	if lack := chosen.Ledger.Lacks(chosen); lack != "" && !w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(chosen)) {
 		w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", volume.Name, host.Name, searched.Search.Found, lack)
 	}
 }
@@ -354,6 +359,7 @@ func (w *env) checkKeepsTakeover(volume *logv1.ClusterVolume, retired uint64) {
 // onRecovery accepts the loss of all writes so far.
 func (ck *replicasChecker) onRecovery(w *env, old, volume *logv1.ClusterVolume) {
 	w.CountEvent("VolumeRecovered")
+	w.Excuse(exemption.RecoveredVolume)
 	w.damage.forgetHistory(w, volume.Uid)
 	ck.recovered[volume.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
 

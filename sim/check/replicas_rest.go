@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // isUsable reports whether a host is a member that does not stay broken.
@@ -54,7 +55,8 @@ func (w *env) copyMismatch(state *cluster.State, volume *logv1.ClusterVolume) st
 		return "is still replicated"
 	}
 	if file.Session == nil && isOpenOn(machine, volume) {
-		return "" // a reader has it open, or a guest that has started before it had copies
+		w.Excuse(exemption.OpenWithoutBlockServer)
+		return ""
 	}
 	return w.mirrorsMismatch(state, volume)
 }
@@ -106,7 +108,7 @@ func (w *env) hasHostForCopy(state *cluster.State, volume *logv1.ClusterVolume) 
 		if w.LiveHost(machine.ID) != machine || !w.isUsable(machine.ID) || !takesVMs(node) {
 			continue
 		}
-		if !canAddCopies(machine, node, group) {
+		if !w.canAddCopies(machine, node, group) {
 			continue
 		}
 		if writer == nil || couldTakeOver(state, machine, writer) {
@@ -117,10 +119,13 @@ func (w *env) hasHostForCopy(state *cluster.State, volume *logv1.ClusterVolume) 
 }
 
 // canAddCopies reports whether a host has the space for some volumes, and no file or record of any of them.
-func canAddCopies(machine *world.Machine, node *logv1.Node, volumes []*logv1.ClusterVolume) bool {
+func (w *env) canAddCopies(machine *world.Machine, node *logv1.Node, volumes []*logv1.ClusterVolume) bool {
 	mib := node.Host.Allocated.GetDiskMib()
 	for _, volume := range volumes {
-		if machine.Volumes[volume.Uid] != nil || copies.On(volume, machine.ID) != nil {
+		if volume.NodeId == machine.ID && machine.Volumes[volume.Uid] != nil {
+			return false
+		}
+		if copies.On(volume, machine.ID) != nil || w.Excuses(exemption.OrphanBlocksCopy, machine.Volumes[volume.Uid] != nil) {
 			return false
 		}
 		mib += fit.ReservedMiB(volume, volume.Spec.SizeMib)

@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -184,9 +185,11 @@ func (ck *restoresChecker) onSearchEnd(w *env, old, volume *logv1.ClusterVolume,
 // added a disk of that name too, its file stays orphaned.
 func onNewDisk(w *env, v *logv1.ClusterVolume) {
 	key := diskKey(v.Uid, v.Owner, v.Disk)
-	wasWrittenInLostCluster := w.volumes.newest[key].generation < w.Generation
+	last, isWritten := w.volumes.newest[key]
+	wasWrittenInLostCluster := isWritten && last.generation < w.Generation
 	isAdded := w.Backup.Volume(v.Name) == nil && !v.Replaced
 	if isAdded && wasWrittenInLostCluster {
+		w.Excuse(exemption.DiskAddedTwice)
 		delete(w.volumes.newest, key)
 	}
 }
@@ -235,6 +238,7 @@ func checkOffersNewest(w *env, volume *logv1.ClusterVolume) {
 
 // acceptChoice makes the content that an operator has chosen the newest of a volume.
 func acceptChoice(w *env, volume *logv1.ClusterVolume) {
+	w.Excuse(exemption.AcceptedDisk)
 	key := diskKey(volume.Uid, volume.Owner, volume.Disk)
 	delete(w.volumes.newest, key)
 	delete(w.volumes.replaced, key)

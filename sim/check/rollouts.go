@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // The promises about the changes of deploys.
@@ -146,7 +147,7 @@ func (ck *rolloutsChecker) checkOthers(w *world.World, vm *logv1.VM, cmd *logv1.
 		if !isRestarting || other.Uid == vm.Uid {
 			continue
 		}
-		if other.Deleting || ck.isSurplus(other) { // the deploy can't wait for such a replica
+		if other.Deleting || w.Excuses(exemption.SurplusReplica, ck.isSurplus(other)) { // the deploy can't wait for such a replica
 			continue
 		}
 

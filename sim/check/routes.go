@@ -13,6 +13,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
@@ -213,7 +214,7 @@ func (w *env) checkNotSeparated(latest *newest.State, vm *logv1.VM) {
 				missed = other.Name
 			}
 		}
-		if missed != "" && !areSeparated(latest, others) {
+		if missed != "" && !w.Excuses(exemption.SeparatedNetwork, areSeparated(latest, others)) {
 			w.FailRun(notSeparated, "index %d: %s is placed on %s, and can't reach %s in %s",
 				latest.Index, vm.Name, vm.Placement.Node, missed, attachment.Network)
 		}

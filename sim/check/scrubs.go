@@ -7,6 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/mirrors"
 )
 
@@ -96,12 +97,12 @@ func (ck *scrubsChecker) onChange(w *env, old, volume *logv1.ClusterVolume) {
 		if hasEnded && staysInSync {
 			ck.checkResult(w, volume, record, stillDiffering(scrubbed.toFind, differences))
 		}
-		scrubbed.follow(mirror, differences)
+		scrubbed.follow(w, mirror, differences)
 	}
 }
 
 // follow updates the model with the new record of the mirror, and the differences that its file has now.
-func (s *scrubbedMirror) follow(mirror *logv1.Mirror, differences []difference) {
+func (s *scrubbedMirror) follow(w *env, mirror *logv1.Mirror, differences []difference) {
 	if id := mirror.Verification.GetId(); id != s.verification {
 		s.verification = id
 		s.toFind = differencesWithin(mirror.Verification.GetExtents(), differences)
@@ -112,7 +113,7 @@ func (s *scrubbedMirror) follow(mirror *logv1.Mirror, differences []difference) 
 	}
 	// A mirror that fails can't be verified, and is replaced like any such copy.
 	hasFailed := mirror.Error != "" || isStalled(mirror)
-	if !mirror.Retiring || hasFailed {
+	if !mirror.Retiring || w.Excuses(exemption.FailingCopyIsNotVerified, hasFailed) {
 		s.toKeep = nil
 	}
 

@@ -11,6 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -335,48 +336,52 @@ func (ck *servicesChecker) checkSignal(attempt attemptInGuest, action vmm.Action
 	// Only the first signal counts.
 	orderedAt := stop.index
 	stop.index = 0
-	if orderedAt == 0 || !ck.mustBeWithdrawn(attempt, spec, action) {
+	if orderedAt == 0 || !ck.mayHaveHadClients(attempt, spec) {
 		return
 	}
 
 	ck.checks["services"]++
 	host := attempt.guest.Machine.Name
 	name := bootspec.JoinName(action.Assignment.Name, attempt.container)
-	if !stop.wasIdle {
+	if !stop.wasIdle && !ck.mayStopEarly(attempt, spec, action) {
 		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", host, name)
 	}
 	for _, other := range ck.Machines {
-		if ck.mustHaveApplied(other, orderedAt) && leadsTo(other, attempt) {
+		if ck.mustHaveApplied(other, orderedAt) && leadsTo(other, attempt) && !ck.mayStopEarly(attempt, spec, action) {
 			ck.FailRun(WithdrawnBeforeStop, "%s stops %s, and %s still leads connections to it", host, name, other.Name)
 		}
 	}
 }
 
-// mustBeWithdrawn reports whether a member that gets its stop signal may have had clients, and its host still had time to wait for them.
-func (ck *servicesChecker) mustBeWithdrawn(attempt attemptInGuest, spec *blixardv1.VMSpec, action vmm.Action) bool {
+// mayHaveHadClients reports whether a member that gets its stop signal was a working replica.
+func (ck *servicesChecker) mayHaveHadClients(attempt attemptInGuest, spec *blixardv1.VMSpec) bool {
 	if spec.GetService() == "" || len(spec.NetworkInterfaces()) == 0 {
 		return false
 	}
 
 	guest := attempt.guest
-	machine := guest.Machine
 	stop := ck.stops[attempt]
 	wasServing := stop.wasUp && !guest.Paused && guest.FailedProbes == 0
 	if c := guest.Container(attempt.container); c != nil {
 		wasServing = wasServing && c.Ready && !c.AskedToStop && c.FailedProbes == 0
 	}
-	wasHostDisturbed := ck.PausedSince(machine, guest.ForkedAt) || machine.ShutdownSince(guest.ForkedAt)
-	if !wasServing || wasHostDisturbed {
-		return false
-	}
+	return wasServing
+}
 
+// mayStopEarly reports whether a replica may get its stop signal before it is withdrawn.
+func (ck *servicesChecker) mayStopEarly(attempt attemptInGuest, spec *blixardv1.VMSpec, action vmm.Action) bool {
+	guest := attempt.guest
 	graceMs := spec.StopGraceMs()
 	if order := newest.OrderOf(action.Assignment, action.Container); order != nil && order.StopGraceMs != nil {
 		graceMs = order.GetStopGraceMs()
 	} else if _, isOrdered := newest.OrderedGrace(action.Assignment, action.Instance.Index, guest.Dir.RunGeneration); isOrdered {
 		graceMs = action.Assignment.PowerOrder.GetStopGraceMs()
 	}
-	return machine.BootTime()-stop.at < int64(graceMs)*nanosPerMs
+
+	machine := guest.Machine
+	isOverdue := machine.BootTime()-ck.stops[attempt].at >= int64(graceMs)*nanosPerMs
+	return ck.Excuses(exemption.WithdrawalTimesOut, isOverdue || machine.ShutdownSince(guest.ForkedAt)) ||
+		ck.Excuses(exemption.WithdrawalAfterPause, ck.PausedSince(machine, guest.ForkedAt))
 }
 
 // mustHaveApplied reports whether the cluster has to wait until the table of a machine has the entry with an index.

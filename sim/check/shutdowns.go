@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -100,7 +101,7 @@ func (ck *shutdownsChecker) onStep(w *env, daemon *world.Daemon, in core.Input, 
 func (s *nodeShutdown) checkIdleTime(w *env, machine *world.Machine) {
 	// The time counts from the first step of the shutdown, and again after a pause of the machine.
 	isFirstStep := s.idleAt == 0
-	if isFirstStep || w.PausedSince(machine, s.idleAt) {
+	if isFirstStep || w.Excuses(exemption.PausedDaemonIsLate, w.PausedSince(machine, s.idleAt)) {
 		s.idleAt = w.Now
 		return
 	}

@@ -11,6 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -46,7 +47,7 @@ func (w *env) statusMismatch(state *cluster.State, vm *logv1.VM) string {
 		return fmt.Sprintf("runs spec %d as %s with the assignment %d, and the status is %v",
 			dir.SpecGeneration, dir.Guest.Instance, vm.AssignmentRevision, status)
 	}
-	if dir.Shim == nil { // the lease of an orphan can't change
+	if w.Excuses(exemption.LeaseWithoutShim, dir.Shim == nil) {
 		return ""
 	}
 
@@ -184,7 +185,7 @@ func (w *env) mirrorHostsToPrepare(vm *logv1.VM) (hosts []uint64) {
 func (w *env) unusedPages(state *cluster.State, machine *world.Machine) (why []string) {
 	host := state.Node(machine.ID).GetHost()
 	hasOrphan := slices.ContainsFunc(machine.Guests, func(guest *world.Guest) bool { return guest.Dir.Shim == nil })
-	if host == nil || hasOrphan {
+	if host == nil {
 		return nil
 	}
 
@@ -197,7 +198,8 @@ func (w *env) unusedPages(state *cluster.State, machine *world.Machine) (why []s
 	for _, page := range world.SortedValues(machine.Pages) {
 		isCurrent := page.Host.Epoch == host.Epoch && page.Host.Generation == w.Generation && page.Host.ID == fmt.Sprint(machine.ID)
 		lengthMs := uint32(page.Lease / nanosPerMs)
-		if isCurrent && !slices.Contains(neededMs, lengthMs) {
+		isUnused := isCurrent && !slices.Contains(neededMs, lengthMs)
+		if isUnused && !w.Excuses(exemption.LeaseWithoutShim, hasOrphan) {
 			why = append(why, fmt.Sprintf("%s keeps a lease of %d ms that no VM needs", machine.Name, lengthMs))
 		}
 	}

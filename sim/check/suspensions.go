@@ -4,6 +4,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -183,7 +184,8 @@ func (w *env) mayNotContinue(dir *world.Dir, action vmm.Action) bool {
 
 	// The daemon may not have seen yet that a guest with a long lease has continued.
 	hasLongLease := dir.LooserLease().Class != logv1.LeaseClass_LEASE_CLASS_SHORT
-	return guest.IsFreezeOrdered || (hasLongLease && guest.WasSuspendedSince(w.Now-observationDelay))
+	hasJustContinued := hasLongLease && guest.WasSuspendedSince(w.Now-observationDelay)
+	return w.Excuses(exemption.KillAfterFence, guest.IsFreezeOrdered) || w.Excuses(exemption.KillJustAfterThaw, hasJustContinued)
 }
 
 // observationDelay is the time in which a daemon learns of a change of a shim, in nanoseconds.

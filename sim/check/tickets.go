@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // ticketsChecker is the part of the checker access for requests between nodes. A node gets the tickets that its
@@ -39,7 +40,7 @@ func (ck *ticketsChecker) subscribe(w *env) {
 	on(w, func(e world.TicketRejected) {
 		host := e.Host.Daemon.Node.Status()
 		hasCurrentLease := host.Granted && host.LeaderTime.Term <= e.Ticket.Term
-		if hasCurrentLease && !w.wasJustPaused(e.Leader) {
+		if hasCurrentLease && !w.Excuses(exemption.TicketAfterPause, w.wasJustPaused(e.Leader)) {
 			w.FailRun(ticketGiven, "%s has a lease, and rejects a new ticket of %s: %s", e.Host.Name, e.Holder.Name, e.Refusal.Message)
 		}
 	})
@@ -156,10 +157,11 @@ func mentionsObject(state *cluster.State, vm *logv1.VM, object string) bool {
 // showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
 func (w *env) showTicketLate(ticket *logv1.Ticket, use access.Use, host *world.Machine, generation uint64) {
 	w.RunLater(int64(ticketLimit), func() {
-		if host.Daemon == nil || w.wasJustPaused(host) || host.Generation != generation {
+		if host.Daemon == nil || host.Generation != generation {
 			return
 		}
-		if access.CheckTicket(ticket, use, host.Daemon.Node.Status().LeaderTime) == nil {
+		isAccepted := access.CheckTicket(ticket, use, host.Daemon.Node.Status().LeaderTime) == nil
+		if isAccepted && !w.Excuses(exemption.TicketAfterPause, w.wasJustPaused(host)) {
 			w.FailRun(ticketExpires, "%s accepts a ticket after %v", host.Name, ticketLimit)
 		}
 	})

@@ -220,7 +220,7 @@ func (w *env) tryCommand(fork *cluster.State, before newest.Records, op proto.Me
 
 	why := wrongAnswer(before, cmd, resp)
 	if why == "" {
-		why = wrongRecords(fork, before, last.Applied, cmd, resp)
+		why = w.wrongRecords(fork, before, last.Applied, cmd, resp)
 	}
 	if why != "" {
 		w.FailRun(AnswersTrials, "after index %d: %s %v: %s", last.Applied, client.OpName(cmd), op, why)
@@ -245,8 +245,8 @@ func wrongAnswer(before newest.Records, cmd *logv1.Command, resp *logv1.Response
 }
 
 // wrongRecords applies the audit "records" to what a trial has changed since an index, and describes a wrong field or returns "".
-func wrongRecords(fork *cluster.State, before newest.Records, since uint64, cmd *logv1.Command, resp *logv1.Response) string {
-	entry := &recordsEntry{before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
+func (w *env) wrongRecords(fork *cluster.State, before newest.Records, since uint64, cmd *logv1.Command, resp *logv1.Response) string {
+	entry := &recordsEntry{w: w.World, before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
 	if resp.Error == nil {
 		entry.accepted = cmd
 	}

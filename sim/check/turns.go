@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -119,7 +120,7 @@ func (ck *turnsChecker) onAction(e world.ActionOrdered) {
 		ck.lookAtDatabase()
 
 		waited := time.Duration(machine.BootTime() - current.builtAtHost)
-		if ck.mayStartAt < current.builtAt && waited < longestWait {
+		if ck.mayStartAt < current.builtAt && !ck.Excuses(exemption.DependencyTimesOut, waited >= longestWait) {
 			ck.FailRun(StartsInOrder, "%s starts %s after %v, and its database has {%v}",
 				machine.Name, assignment.Name, waited, ck.Newest.VMs[deployer.DB].Status)
 		}

@@ -3,6 +3,7 @@ package check
 import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -28,19 +29,19 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 	guest := dir.Guest
 	endsGuest := isOneOf(action.Verb, vmm.Stop, vmm.Kill) && guest.Instance == action.Instance
 	isUp := guest.Ready && !guest.Dying && dir.HandedOver == 0
-	if !endsGuest || !isUp || w.mayNotContinue(dir, action) {
-		return
-	}
-	if machine.ShutdownSince(guest.ForkedAt) || w.damage.hasDamagedDisk(guest) || !w.shouldKeepRunning(machine, dir) {
-		return
-	}
-	// A daemon that was paused may have missed that the guest became ready.
-	if w.PausedSince(machine, guest.ForkedAt) {
+	if !endsGuest || !isUp {
 		return
 	}
 
 	isUnhealthy := guest.FailedProbes > 0 && guest.FailedProbes >= guest.FailureThreshold
-	if !isUnhealthy {
+	if isUnhealthy || machine.ShutdownSince(guest.ForkedAt) || !w.shouldKeepRunning(machine, dir) {
+		return
+	}
+
+	isExcused := w.mayNotContinue(dir, action) ||
+		w.Excuses(exemption.KillForDamagedDisk, w.damage.hasDamagedDisk(guest)) ||
+		w.Excuses(exemption.KillAfterPause, w.PausedSince(machine, guest.ForkedAt))
+	if !isExcused {
 		w.FailRun("no VM is ended that should run",
 			"%s orders %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",
 			machine.Name, action.Verb, w.Newest.Names[dir.UID], guest.Instance, w.Newest.Index, guest.FailedProbes)

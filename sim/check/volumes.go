@@ -6,6 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/mirrors"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -204,13 +205,11 @@ func checkOpenOnce(w *env, guest *world.Guest, mount *logv1.VolumeConfig) {
 
 		file := other.Machine.Volumes[mount.Volume.Uid]
 		hasOtherCopy := other.Machine != guest.Machine && (file == nil || file.Blocks != nil)
-		if hasOtherCopy && w.isSuspendedForGood(other) {
-			return
-		}
+		isFenced := hasOtherCopy && w.isSuspendedForGood(other)
 
 		for _, theirs := range other.Mounts {
 			bothOnlyRead := theirs.ReadOnly && mount.ReadOnly
-			if theirs.Volume.Uid == mount.Volume.Uid && !bothOnlyRead {
+			if theirs.Volume.Uid == mount.Volume.Uid && !bothOnlyRead && !w.Excuses(exemption.FencedGuest, isFenced) {
 				w.FailRun(oneWriter, "%s (read-only: %t) and %s (read-only: %t) have volume %s open",
 					guest.Instance, mount.ReadOnly, other.Instance, theirs.ReadOnly, mount.Volume.Name)
 			}
@@ -225,9 +224,11 @@ func (ck *volumesChecker) checkData(w *env, machine *world.Machine, file *world.
 		return
 	}
 	if last.uid != file.UID && ck.gaveUp[last.uid] { // the owner has given up the volume that got the write
+		w.Excuse(exemption.GivenUpDisk)
 		return
 	}
 	if ck.isOldClone(machine, last) && file.Owner != "" {
+		w.Excuse(exemption.OldCloneOfHost)
 		return
 	}
 
@@ -280,6 +281,7 @@ func (ck *volumesChecker) onHandover(w *env, e world.VolumeHandedOver) {
 	// The stale disks of a clone move like any others.
 	last, isWritten := ck.newest[keyOfFile(file)]
 	if isWritten && file.Owner != "" && ck.isOldClone(e.Machine, last) {
+		w.Excuse(exemption.OldCloneOfHost)
 		ck.recordWrite(e.Machine, file, file.Data)
 	}
 }
@@ -302,10 +304,10 @@ func (ck *volumesChecker) onSession(w *env, m *world.Machine, file *world.Volume
 
 // onLastCopy checks that a replication ends with a copy that has every acknowledged write.
 func (ck *volumesChecker) onLastCopy(w *env, m *world.Machine, file *world.Volume) {
-	if !file.HasSessions || w.damage.mayLackWrites(file.Blocks) {
+	if !file.HasSessions {
 		return
 	}
-	if why := file.Blocks.Ledger.Lacks(file.Blocks); why != "" {
+	if why := file.Blocks.Ledger.Lacks(file.Blocks); why != "" && !w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(file.Blocks)) {
 		w.FailRun(newestBytes, "%s keeps the last copy of volume %s: %s", m.Name, file.Name, why)
 	}
 }
@@ -339,7 +341,9 @@ func (ck *volumesChecker) onRemoval(w *env, machine *world.Machine, file *world.
 		w.CountEvent("OldCopyRemoved")
 	case ck.superseded[file.UID]:
 		w.CountEvent("ReplacedDiskRemoved")
+		w.Excuse(exemption.ReplacedDisk)
 	case file.Owner != "" && dataOf(file) == 0: // no guest has run with the disk
+		w.Excuse(exemption.DiskThatNeverRan)
 	default:
 		w.FailRun(keepsBytes, "%s deletes volume %s (%s) without a request, a newer copy, or a successor that has run",
 			machine.Name, file.Name, file.UID)

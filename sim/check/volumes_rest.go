@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // lacksData reports whether a volume can't be used, and its status has the true reason.
@@ -63,7 +64,7 @@ func (w *env) volumeMismatches(state *cluster.State) (why []string) {
 			volume := state.VolumeByUID(file.UID)
 			isHere := func(c *logv1.VolumeCopy) bool { return c.NodeId == machine.ID }
 			isKnown := volume.GetNodeId() == machine.ID || slices.ContainsFunc(volume.GetCopies(), isHere)
-			if !isKnown && !w.mayBeOrphaned(file) {
+			if !isKnown && !w.Excuses(exemption.OrphanedFile, w.mayBeOrphaned(file)) {
 				why = append(why, fmt.Sprintf("%s has volume %s (%s), which the cluster does not know", machine.Name, file.Name, file.UID))
 			}
 		}
@@ -125,7 +126,6 @@ func (w *env) runsWithSuccessor(v *logv1.ClusterVolume) bool {
 
 // mayBeOrphaned reports whether a host is right to keep a file of which the cluster has no record.
 func (w *env) mayBeOrphaned(file *world.Volume) bool {
-	// "A host keeps a volume that the cluster has no record of" (docs/volumes.md).
 	isOfEarlierCluster := !strings.HasPrefix(file.UID, fmt.Sprint(w.Generation, "-"))
 	if isOfEarlierCluster || file.IsOfEarlierNode || w.volumes.gaveUp[file.UID] {
 		return true

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // client is one simulated user.
@@ -142,19 +143,22 @@ func isIDExpired(r *core.Reply) bool {
 }
 
 // checkExpired checks that an expired id has an old revision, or one of an earlier generation.
-// Clocks must not matter. The exception is a user who has sent a future revision, whose ids may
-// expire early. An id may also expire if too many answers have displaced one of its user.
+// Clocks must not matter.
 func (c *client) checkExpired() {
-	user := c.request.Command.GetPrincipal()
-	wasDisplaced := c.pool.answers.displaced[user] > c.revision
-	hasSentFuture := c.pool.ahead[user] != nil
-	if wasDisplaced || hasSentFuture {
+	w := c.w
+	age := w.Now - c.revisionTime.since
+	if c.revisionTime.generation != w.Generation || age >= minDedupeWindow {
 		return
 	}
 
-	age := c.w.Now - c.revisionTime.since
-	if c.revisionTime.generation == c.w.Generation && age < minDedupeWindow {
-		c.w.FailRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
+	user := c.request.Command.GetPrincipal()
+	switch {
+	case c.pool.answers.displaced[user] > c.revision:
+		w.Excuse(exemption.DisplacedAnswer)
+	case c.pool.ahead[user] != nil:
+		w.Excuse(exemption.FutureRequestID)
+	default:
+		w.FailRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
 			c.op, c.revision, time.Duration(age))
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/mirrors"
 )
 
@@ -23,7 +24,6 @@ func (w *env) expectNoBlame() {
 	isUnclosed := w.watchUnclosedVolumes()
 
 	world.Observe(w.World, func(e world.EntryApplied) {
-		// A copy may fall out of sync if the last writer has not closed its session (docs/copies.md).
 		mayDrop := slices.ContainsFunc(e.Changes, func(c cluster.Change) bool {
 			volume, _ := c.Record.(*logv1.ClusterVolume)
 			return isUnclosed[volume.GetUid()]
@@ -31,7 +31,7 @@ func (w *env) expectNoBlame() {
 
 		for _, change := range e.Changes {
 			event, _ := change.Record.(*logv1.Event)
-			isExcused := mayDrop && vocab.TypeOf(event) == vocab.EventCopyDropped
+			isExcused := vocab.TypeOf(event) == vocab.EventCopyDropped && w.Excuses(exemption.UnclosedSession, mayDrop)
 			if slices.Contains(blames, vocab.TypeOf(event)) && !isExcused {
 				w.FailRun(check.NotBlamed, "index %d: no machine has failed, and %s has the event %s", change.Index, event.Node, event.Type)
 			}

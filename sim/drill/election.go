@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -157,7 +158,7 @@ func (w *env) watchLeases(disturbed *world.Machine) *leaseWatch {
 	begun := w.Now
 	settings := w.Newest.Meta.Settings
 	note := func(m *world.Machine, leaseMs uint32, what string) {
-		if watch.first == "" && outlastsElection(settings, leaseMs) {
+		if watch.first == "" && !w.Excuses(exemption.TightLease, isTight(settings, leaseMs)) {
 			watch.first = fmt.Sprintf("%s: %s, %v", m.Name, what, time.Duration(w.Now-begun))
 		}
 	}
@@ -185,9 +186,9 @@ func (watch *leaseWatch) cutPower(w *env) {
 	watch.disturbed.PowerOff()
 }
 
-// outlastsElection reports whether a lease leaves as much time after a missed renewal as the default one.
-func outlastsElection(settings *logv1.Settings, leaseMs uint32) bool {
-	return toDuration(leaseMs)-toDuration(settings.RenewMs) >= defaultLease-defaultRenewal
+// isTight reports whether a lease leaves less time after a missed renewal than the default one.
+func isTight(settings *logv1.Settings, leaseMs uint32) bool {
+	return toDuration(leaseMs)-toDuration(settings.RenewMs) < defaultLease-defaultRenewal
 }
 
 // expectNoSuspension fails the run if the watch has seen a suspension, or a host still waits for its renewal.
@@ -200,7 +201,7 @@ func (watch *leaseWatch) expectNoSuspension(w *env, after string) {
 
 	settings := w.Newest.Meta.Settings
 	for _, m := range w.memberHosts() {
-		if m != watch.disturbed && w.leaseLeft(m) <= 0 && outlastsElection(settings, settings.LeaseMs) {
+		if m != watch.disturbed && w.leaseLeft(m) <= 0 && !w.Excuses(exemption.TightLease, isTight(settings, settings.LeaseMs)) {
 			watch.first = cmp.Or(watch.first, m.Name+": a lease was not renewed")
 		}
 	}
@@ -213,7 +214,7 @@ func (watch *leaseWatch) expectNoSuspension(w *env, after string) {
 	switch {
 	case watch.first == "":
 	case isSplit:
-		w.CountEvent("DrillSplitVoteSuspends")
+		w.Excuse(exemption.SplitVote)
 	default:
 		w.FailRun(suspendsNothing, "%s after %s\n%s", watch.first, after, w.DescribeNodes())
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -139,7 +140,9 @@ func drillRestart(w *env, r *rand.Rand) {
 		switch {
 		case keepsQuorum && !isOwn:
 			others = append(others, g)
-		case g.Dir.Lease.Class != logv1.LeaseClass_LEASE_CLASS_LONG:
+		case g.Dir.Lease.Class == logv1.LeaseClass_LEASE_CLASS_LONG:
+			w.Excuse(exemption.LongLeaseInRestart)
+		default:
 			undisturbed = append(undisturbed, g)
 		}
 	}
@@ -278,7 +281,9 @@ func (w *env) leaseLeft(m *world.Machine) time.Duration {
 // the leader and renew their leases. Whether the others were rightly suspended is left to a leaseWatch.
 func (w *env) awaitLeader(guests []*world.Guest) []*world.Guest {
 	w.expect("a quorum is enough", electionLimit, "the cluster has no leader", func() bool { return w.Leader() != nil })
-	return slices.DeleteFunc(guests, func(g *world.Guest) bool { return w.leaseLeft(g.Machine) < renewalTime || g.WasSuspendedSince(w.begun) })
+	return slices.DeleteFunc(guests, func(g *world.Guest) bool {
+		return w.Excuses(exemption.SlowElection, w.leaseLeft(g.Machine) < renewalTime || g.WasSuspendedSince(w.begun))
+	})
 }
 
 // failoverTime returns the longest real time from a host's last contact with the leader until its

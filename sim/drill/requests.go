@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // drillOrders stops, starts and restarts VMs. The host must confirm each order without waiting for
@@ -100,7 +101,8 @@ func (w *env) move(name string, verb client.Verb) {
 		return
 	}
 	if w.ByID(target.NodeId).HasTakenPort(op.VM.Spec) {
-		return // another program on the target has one of the VM's ports, so the move may fail
+		w.Excuse(exemption.PortOfOtherProgram)
+		return
 	}
 
 	w.expect(requestsSucceed, 2*time.Minute, fmt.Sprint("the move has not succeeded: ", op), func() bool {

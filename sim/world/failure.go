@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // Failure is a violated guarantee.
@@ -22,6 +23,18 @@ type Failure struct {
 
 // Panicked is the promise that a panic breaks.
 const Panicked = "nothing panics"
+
+// Excuse counts a use of an exemption: a promise is not met, and the run continues.
+func (w *World) Excuse(e *exemption.Exemption) { w.Excused[e.Name]++ }
+
+// Excuses returns applies, and counts a use of the exemption if that is true. The caller should first have found that
+// the promise is not met, so that the count shows whether the exemption is needed.
+func (w *World) Excuses(e *exemption.Exemption, applies bool) bool {
+	if applies {
+		w.Excuse(e)
+	}
+	return applies
+}
 
 // FailRun stops the world. Only the first failure counts: what follows may be its
 // consequence.

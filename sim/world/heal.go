@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // activeFault is an active fault, with the function that undoes it.
@@ -65,19 +66,32 @@ func (w *World) EndFaults(what string) {
 // RejoinStranded runs `cluster rejoin` on each healed host whose stored servers have all been removed and wiped.
 // A host accepts no other server by itself (docs/security.md).
 func (w *World) RejoinStranded() {
-	exists := func(s *logv1.Node) bool { return w.Newest.Nodes[s.Id] != nil || w.ByID(s.Id) != nil }
 	for _, m := range w.Machines {
-		n := w.Newest.Nodes[m.ID]
-		if n == nil || n.Lost || cluster.IsServer(n) || m.Server || m.Daemon == nil || m.Generation != w.Generation ||
-			slices.Contains(w.StillBroken, m) || slices.ContainsFunc(m.Daemon.Node.Status().Servers, exists) {
+		if !w.Excuses(exemption.StrandedHost, w.isStranded(m)) {
 			continue
 		}
+
 		m.StopDaemon(true)
-		if err := m.JoinCluster(n, w.ServerList()); err != nil {
+		if err := m.JoinCluster(w.Newest.Nodes[m.ID], w.ServerList()); err != nil {
 			w.FailRun("a node can rejoin", "%s: %v", m.Name, err)
 		}
 		w.CountEvent("StrandedRejoined")
 	}
+}
+
+// isStranded reports whether a machine is a healed host of the cluster, and none of its stored servers exists.
+func (w *World) isStranded(m *Machine) bool {
+	node := w.Newest.Nodes[m.ID]
+	isMember := node != nil && !node.Lost && m.Generation == w.Generation
+	if !isMember || cluster.IsServer(node) || m.Server {
+		return false
+	}
+	if m.Daemon == nil || slices.Contains(w.StillBroken, m) {
+		return false
+	}
+
+	exists := func(server *logv1.Node) bool { return w.Newest.Nodes[server.Id] != nil || w.ByID(server.Id) != nil }
+	return !slices.ContainsFunc(m.Daemon.Node.Status().Servers, exists)
 }
 
 // RecordPause records when a machine's pause ends, so that checkers excuse its delays. Pauses of

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/trace"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // A Request is one attempt of a client at one server.
@@ -115,9 +116,10 @@ func (w *World) handleReply(m *Machine, q *openRequest, r core.Reply) {
 // checkAnswered fails the run if a request is still open after its deadline, unless the daemon was
 // paused.
 func (d *Daemon) checkAnswered(id uint64) {
+	w := d.Machine.w
 	q := d.waiting[id]
-	if q == nil || d.Machine.w.PausedSince(d.Machine, q.accepted) {
+	if q == nil || w.Excuses(exemption.PausedDaemonIsLate, w.PausedSince(d.Machine, q.accepted)) {
 		return
 	}
-	d.Machine.w.FailRun("a request is answered in time", "%s did not answer request %d: %s", d.Machine.Name, id, trace.Describe(q.in))
+	w.FailRun("a request is answered in time", "%s did not answer request %d: %s", d.Machine.Name, id, trace.Describe(q.in))
 }

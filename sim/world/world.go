@@ -79,6 +79,9 @@ type World struct {
 	attempts uint64 // counts requests, for NextAttempt
 	names    int    // counts the results of UniqueName
 
+	// Excused has how often each exemption was used, by its name.
+	Excused map[string]int
+
 	Failure *Failure
 	stopped bool // the last event has run, so the remaining steps of a drill or story are not traced
 }
@@ -100,6 +103,7 @@ func New(cfg Config) *World {
 		activeFaults: map[*activeFault]uint64{}, unpaused: map[int]int64{}, importedVolumes: map[string]bool{}, VanishedVolumes: map[string]*Volume{},
 		Counts: map[string]int{}, nonces: map[uint64]uint64{}, SlowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
 	}
+	w.Excused = map[string]int{}
 	w.trace.Output = cfg.Log
 	w.streams = streams{entropy: w.Stream("entropy"), failpointRand: w.Stream("luck"), networkRand: w.Stream("network")}
 	w.Net = newNetwork()

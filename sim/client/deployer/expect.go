@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/sim/check/refusals"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // The promises that a user checks in its own deploy. The checker "rollouts" has those about the log.
@@ -146,8 +147,7 @@ func (d *Deploy) checkResult(view *cluster.State) {
 
 // checkUndone checks that a failed deploy has given no working replica of the web server the broken version.
 func (d *Deploy) checkUndone(view *cluster.State) {
-	isPaused := d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web)
-	if isPaused || d.recoveryFailed || d.Options.Rollback {
+	if d.Options.Rollback {
 		return
 	}
 
@@ -157,7 +157,16 @@ func (d *Deploy) checkUndone(view *cluster.State) {
 			continue
 		}
 		wasGood := change.Before != nil && versionOf(change.Before.Spec) != BrokenVersion && !change.Pending
-		if wasGood && versionOf(vm.Spec) == BrokenVersion {
+		if !wasGood || versionOf(vm.Spec) != BrokenVersion {
+			continue
+		}
+
+		switch {
+		case d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web):
+			d.user.w.Excuse(exemption.PausedDeploy)
+		case d.recoveryFailed:
+			d.user.w.Excuse(exemption.FailedRollback)
+		default:
 			d.user.w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.Session, vm.Name)
 		}
 	}
@@ -197,7 +206,7 @@ func (d *Deploy) wouldChange(again *rollout.Plan, view *cluster.State) bool {
 		if c.Create || c.Delete || c.Pending {
 			return true
 		}
-		return (c.Update || c.Adjust) && hasSameDefaults
+		return (c.Update || c.Adjust) && !d.user.w.Excuses(exemption.DefaultsFollowHosts, !hasSameDefaults)
 	})
 }
 
@@ -216,7 +225,7 @@ func (d *Deploy) checkVersions(view *cluster.State) {
 		found++
 
 		want := versions[service]
-		shouldHaveFailed := want == BrokenVersion && !d.leavesStopped(vm)
+		shouldHaveFailed := want == BrokenVersion && !w.Excuses(exemption.DeployOfStoppedVM, d.leavesStopped(vm))
 		if d.Options.Down || versionOf(vm.Spec) != want || shouldHaveFailed {
 			w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d",
 				d.Session, d.Source, vm.Name, versionOf(vm.Spec))
@@ -249,7 +258,7 @@ func (d *Deploy) checkGuest(view *cluster.State, vm *logv1.VM) {
 		isOld := slices.ContainsFunc(view.History(vm.Name), func(old *logv1.Generation) bool {
 			return old.SpecGeneration == guest.Dir.SpecGeneration && versionOf(old.Spec) != versionOf(vm.Spec)
 		})
-		if isOld && !d.leavesStopped(vm) {
+		if isOld && !w.Excuses(exemption.DeployOfStoppedVM, d.leavesStopped(vm)) {
 			w.FailRun(Complete, "the deploy %d has succeeded, and %s runs %s with the spec %d",
 				d.Session, guest.Machine.Name, vm.Name, guest.Dir.SpecGeneration)
 		}

@@ -1,0 +1,56 @@
+// Package exemption lists each case in which the simulator lets a broken promise pass.
+//
+// An exemption applies where a promise is not met, or is not checked, because of a circumstance such as a fault, a
+// restore, a limit or an operator's choice. The checker names the exemption at that place, and the run counts its uses:
+//
+//	if guest.MemoryMiB != want && !w.Excuses(exemption.NoBalloonDriver, guest.Greedy) {
+//
+// The precondition of a rule is not an exemption: a stopped VM need not run. Neither is the time that a message takes,
+// nor a refusal that package refusals permits because it does not predict the scheduler.
+//
+// # Adding an exemption
+//
+// An alarm is a bug in Blixard, unless a sentence of the specification allows the behaviour, and that sentence is older
+// than the alarm. Find its commit with 'git log -S', and add the exemption as [Specified]. The same holds for making an
+// exemption wider. Never write a sentence to end an alarm: the other two parts of the list may only shrink.
+//
+// The specification is the directory docs, without the pages about the tests themselves.
+package exemption
+
+import "slices"
+
+// An Exemption is one circumstance in which a promise need not hold. A [Debt] has no page, sentence or commits.
+type Exemption struct {
+	Name    string // that of its variable
+	Excuses string // what the checkers let pass
+	Basis   Basis
+
+	Page     string // relative to the directory docs
+	Sentence string // as the page has it, except for white space
+
+	// WrittenIn is the first commit with the sentence, or with an earlier wording of it.
+	WrittenIn string
+	// ExcusedIn is the first commit with the exemption. It is empty for those that are newer than this list.
+	ExcusedIn string
+}
+
+// A Basis is how well the specification supports an exemption.
+type Basis string
+
+// The parts of the list.
+const (
+	Specified     Basis = "specified"      // the sentence is older than the exemption
+	SpecifiedLate Basis = "specified late" // the sentence came with the exemption, or after it
+	Debt          Basis = "debt"           // no sentence allows the exemption
+)
+
+var all []*Exemption
+
+// All returns the exemptions in the order of the list.
+func All() []*Exemption { return slices.Clone(all) }
+
+func add(basis Basis, e Exemption) *Exemption {
+	e.Basis = basis
+	all = append(all, &e)
+	return &e
+}

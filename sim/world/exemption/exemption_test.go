@@ -1,0 +1,81 @@
+package exemption
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+const (
+	simDir  = "../.."
+	docsDir = "../../../docs"
+)
+
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(content)
+}
+
+func TestEachSentenceIsInTheSpecification(t *testing.T) {
+	for _, e := range All() {
+		if e.Basis == Debt {
+			continue
+		}
+		if e.Sentence == "" || e.WrittenIn == "" {
+			t.Errorf("%s needs a sentence, and the commit that has written it", e.Name)
+		}
+		if e.Page == "simulation.md" || e.Page == "torture.md" {
+			t.Errorf("%s quotes %s, which describes a test and not Blixard", e.Name, e.Page)
+		}
+
+		words := strings.Fields(readFile(t, filepath.Join(docsDir, e.Page)))
+		if !strings.Contains(strings.Join(words, " "), e.Sentence) {
+			t.Errorf("docs/%s lacks the sentence of %s: %s\nQuote its new wording, or delete the exemption with its rule.", e.Page, e.Name, e.Sentence)
+		}
+	}
+}
+
+func TestEachExemptionIsUsed(t *testing.T) {
+	useOutsideComment := regexp.MustCompile(`//.*|exemption\.(\w+)`)
+	isUsed := map[string]bool{}
+	err := filepath.WalkDir(simDir, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+		for _, match := range useOutsideComment.FindAllStringSubmatch(readFile(t, path), -1) {
+			isUsed[match[1]] = true
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, e := range All() {
+		if !isUsed[e.Name] {
+			t.Errorf("no checker uses exemption.%s, or two exemptions have that name", e.Name)
+		}
+		delete(isUsed, e.Name)
+	}
+}
+
+// Lower these numbers when you delete an exemption, and never raise them.
+func TestOnlySpecifiedExemptionsAreAdded(t *testing.T) {
+	counts := map[Basis]int{}
+	for _, e := range All() {
+		counts[e.Basis]++
+	}
+
+	for basis, want := range map[Basis]int{SpecifiedLate: 24, Debt: 33} {
+		if counts[basis] != want {
+			t.Errorf("%d exemptions have the basis %q, want %d", counts[basis], basis, want)
+		}
+	}
+}

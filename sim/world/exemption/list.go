@@ -1,0 +1,514 @@
+package exemption
+
+// These exemptions follow a sentence that the specification already had. A new exemption belongs here.
+var (
+	GuestOfOldCluster = add(Specified, Exemption{
+		Name:      "GuestOfOldCluster",
+		Excuses:   "A guest runs without a placement, on a machine that has not rejoined the restored cluster.",
+		Page:      "restore.md",
+		Sentence:  "A VM of the backup may still run on any machine of the old cluster, including one that joined later.",
+		WrittenIn: "12d1676e",
+		ExcusedIn: "ae734820",
+	})
+	FencedGuest = add(Specified, Exemption{
+		Name:      "FencedGuest",
+		Excuses:   "A suspended guest exists after its fence, without a placement or a reservation.",
+		Page:      "architecture.md",
+		Sentence:  "A suspended instance of a fenced epoch still holds memory and open files, but it never executes again.",
+		WrittenIn: "f9b6f9d9",
+		ExcusedIn: "e15946b2",
+	})
+	WronglyConfirmedOff = add(Specified, Exemption{
+		Name:      "WronglyConfirmedOff",
+		Excuses:   "A guest without a lease runs without a placement, after an operator has wrongly confirmed its machine as off.",
+		Page:      "architecture.md",
+		Sentence:  "Operators run `confirm-off` only for machines that are really off.",
+		WrittenIn: "524d6ba9",
+		ExcusedIn: "1e8b9783",
+	})
+	KillAfterFence = add(Specified, Exemption{
+		Name:      "KillAfterFence",
+		Excuses:   "A host kills a suspended guest that should run, without a grace period.",
+		Page:      "spec/leases.md",
+		Sentence:  "the host returns after its fence | The suspended instances are killed.",
+		WrittenIn: "f9b6f9d9",
+		ExcusedIn: "e15946b2",
+	})
+	StrandedHost = add(Specified, Exemption{
+		Name:      "StrandedHost",
+		Excuses:   "A healed host gets no lease until an operator rejoins it.",
+		Page:      "cluster.md",
+		Sentence:  "A host accepts only the servers that it has stored.",
+		WrittenIn: "d5f12b10",
+		ExcusedIn: "4707f7e5",
+	})
+	HostWithoutGrants = add(Specified, Exemption{
+		Name:      "HostWithoutGrants",
+		Excuses:   "A host whose lease has ended is suspect, although its Syncs arrive.",
+		Page:      "cluster.md",
+		Sentence:  "`Unreachable,NoLease` means that the host reaches the servers, but their answers don't reach it.",
+		WrittenIn: "5635ae82",
+		ExcusedIn: "965d66c5",
+	})
+	StopWithLostHost = add(Specified, Exemption{
+		Name:      "StopWithLostHost",
+		Excuses:   "A VM is stopped without a request, because the host with its data was removed as lost.",
+		Page:      "cluster.md",
+		Sentence:  "VMs with data stay stopped, because their disks are lost.",
+		WrittenIn: "1a659678",
+		ExcusedIn: "965d66c5",
+	})
+	DisplacedAnswer = add(Specified, Exemption{
+		Name:      "DisplacedAnswer",
+		Excuses:   "A request id expires early, because the cluster has too many answers.",
+		Page:      "requests.md",
+		Sentence:  "Above that number, the user with the most answers loses the oldest.",
+		WrittenIn: "51787123",
+		ExcusedIn: "8425e83a",
+	})
+	DroppedEvent = add(Specified, Exemption{
+		Name:      "DroppedEvent",
+		Excuses:   "The replacement of a disk has no event, because a limit has dropped the event at once.",
+		Page:      "spec/promises.md",
+		Sentence:  "The log and the events have a limited size.",
+		WrittenIn: "08c541dd",
+		ExcusedIn: "8a303a5a",
+	})
+	MissingDisk = add(Specified, Exemption{
+		Name:      "MissingDisk",
+		Excuses:   "A VM that should run stays down in a healed cluster, because a fault has taken its data.",
+		Page:      "spec/promises.md",
+		Sentence:  "A missing disk or volume is never replaced by an empty one without a request.",
+		WrittenIn: "b84e4a9e",
+		ExcusedIn: "331e709c",
+	})
+	DependencyTimesOut = add(Specified, Exemption{
+		Name:      "DependencyTimesOut",
+		Excuses:   "A VM starts before its dependency is healthy.",
+		Page:      "spec/dependencies.md",
+		Sentence:  "For all others, including an unhealthy one and one on a lost host, the VM waits up to 5 minutes.",
+		WrittenIn: "d661723b",
+		ExcusedIn: "cacad076",
+	})
+	HungHolder = add(Specified, Exemption{
+		Name:      "HungHolder",
+		Excuses:   "A paused host loses its floating address.",
+		Page:      "spec/networks.md",
+		Sentence:  "the holder hangs or sleeps | Its kernel removes the address after 10 s.",
+		WrittenIn: "c466768c",
+		ExcusedIn: "45a493fc",
+	})
+	HolderOfOldCluster = add(Specified, Exemption{
+		Name:      "HolderOfOldCluster",
+		Excuses:   "A restored cluster leaves a floating address on a host that is not ready.",
+		Page:      "spec/networks.md",
+		Sentence:  "The holder keeps the address until it rejoins or is confirmed to be off, because only old hosts reach the VMs that still run.",
+		WrittenIn: "c466768c",
+		ExcusedIn: "45a493fc",
+	})
+	OldCloneOfHost = add(Specified, Exemption{
+		Name:      "OldCloneOfHost",
+		Excuses:   "A guest finds older data on its own disk, on the clone of a host.",
+		Page:      "cluster.md",
+		Sentence:  "Never boot an old clone of a host: if the clone gets the leases, its VMs start with the old content of their disks.",
+		WrittenIn: "f186b4dc",
+		ExcusedIn: "79fd3269",
+	})
+	RecoveredVolume = add(Specified, Exemption{
+		Name:      "RecoveredVolume",
+		Excuses:   "A volume loses acknowledged writes by 'volume recover'.",
+		Page:      "copies.md",
+		Sentence:  "The writes that this copy lacks are lost, so the command asks first.",
+		WrittenIn: "098a3e4b",
+		ExcusedIn: "1df9c674",
+	})
+	RollbackWithoutWitness = add(Specified, Exemption{
+		Name:      "RollbackWithoutWitness",
+		Excuses:   "A guest starts on a copy that has gone back in time, while no in-sync copy is clearly newer.",
+		Page:      "spec/promises.md",
+		Sentence:  "**A copy that goes back by less than about 2 s of writes** looks like one that has lost its power, and is believed.",
+		WrittenIn: "09661612",
+		ExcusedIn: "a48e2315",
+	})
+	AcceptedBlock = add(Specified, Exemption{
+		Name:    "AcceptedBlock",
+		Excuses: "A guest finds an outdated block, which a user has accepted in place of an unreadable one.",
+		Page:    "spec/promises.md",
+		Sentence: "A mirror that lacks the block stays out of sync until the guest overwrites the block, or `volume repair --from HOST` accepts that " +
+			"mirror's outdated version of it.",
+		WrittenIn: "09661612",
+		ExcusedIn: "a48e2315",
+	})
+	NewCopySavesNothing = add(Specified, Exemption{
+		Name:      "NewCopySavesNothing",
+		Excuses:   "A mirror that is being filled overwrites a block without saving it.",
+		Page:      "spec/promises.md",
+		Sentence:  "**A new copy** gets the writer's version, also of a rotten block.",
+		WrittenIn: "09661612",
+		ExcusedIn: "a48e2315",
+	})
+	KillForDamagedDisk = add(Specified, Exemption{
+		Name:      "KillForDamagedDisk",
+		Excuses:   "A host ends a healthy guest whose file has shrunk or gone back in time.",
+		Page:      "spec/copies.md",
+		Sentence:  "A writer's VM starts on another copy, and the file stays as an orphaned disk.",
+		WrittenIn: "09661612",
+		ExcusedIn: "6e8fe4e3",
+	})
+	PausedDeploy = add(Specified, Exemption{
+		Name:      "PausedDeploy",
+		Excuses:   "A failed deploy leaves the broken version, as its source asks.",
+		Page:      "deploy.md",
+		Sentence:  "`failure_action: pause` | a failure of this service rolls no restarted VM back",
+		WrittenIn: "7ca2b91f",
+		ExcusedIn: "ee4368de",
+	})
+	FailedRollback = add(Specified, Exemption{
+		Name:      "FailedRollback",
+		Excuses:   "A failed deploy leaves the broken version, because the rollback of a replica has failed too.",
+		Page:      "deploy.md",
+		Sentence:  "If a replica does not come back, the others of its service stay as they are.",
+		WrittenIn: "7ca2b91f",
+		ExcusedIn: "d60a0a4a",
+	})
+	DeployOfStoppedVM = add(Specified, Exemption{
+		Name:      "DeployOfStoppedVM",
+		Excuses:   "A deploy succeeds although a stopped VM has not run the new version.",
+		Page:      "deploy.md",
+		Sentence:  "A VM that you have stopped stays stopped, and changes at its next start.",
+		WrittenIn: "7ca2b91f",
+		ExcusedIn: "64f62685",
+	})
+)
+
+// These exemptions got their sentence in the same commit or later, so the sentence may only describe what Blixard did.
+var (
+	GuestWithoutShim = add(SpecifiedLate, Exemption{
+		Name:      "GuestWithoutShim",
+		Excuses:   "A guest that has survived its shim runs without a placement.",
+		Page:      "cluster.md",
+		Sentence:  "A host that has neither cgroups nor PID namespaces for its VMs can't end the children of a program.",
+		WrittenIn: "d2a0561a",
+		ExcusedIn: "318ea4dc",
+	})
+	SplitVote = add(SpecifiedLate, Exemption{
+		Name:      "SplitVote",
+		Excuses:   "An election with a split vote suspends VMs.",
+		Page:      "spec/leases.md",
+		Sentence:  "The second election timeout may outlast the default lease, so VMs are suspended until their host has found the new leader.",
+		WrittenIn: "780451e3",
+		ExcusedIn: "780451e3",
+	})
+	SnapshotOfRemovedHost = add(SpecifiedLate, Exemption{
+		Name:      "SnapshotOfRemovedHost",
+		Excuses:   "A snapshot disappears without a request, because its host was removed.",
+		Page:      "snapshots.md",
+		Sentence:  "Snapshots are on the host of the VM, and are lost with it.",
+		WrittenIn: "abd45640",
+		ExcusedIn: "da0f6ecd",
+	})
+	SourceOfStoppedVM = add(SpecifiedLate, Exemption{
+		Name:      "SourceOfStoppedVM",
+		Excuses:   "A stopped VM is placed on any host that has its disks, so that they can move from there.",
+		Page:      "spec/disks.md",
+		Sentence:  "A stopped VM without a host moves from the host that has its disks, and stays on that host if the move fails.",
+		WrittenIn: "1e298955",
+		ExcusedIn: "1e298955",
+	})
+	BrokenReplica = add(SpecifiedLate, Exemption{
+		Name:      "BrokenReplica",
+		Excuses:   "A drain leaves a replica that could move.",
+		Page:      "networks.md",
+		Sentence:  "A broken replica blocks the restart of the healthy ones.",
+		WrittenIn: "f001ebad",
+		ExcusedIn: "f001ebad",
+	})
+	CloseMemoryScores = add(SpecifiedLate, Exemption{
+		Name:      "CloseMemoryScores",
+		Excuses:   "A full host restarts a VM although another one is slightly further above its reservation.",
+		Page:      "spec/memory.md",
+		Sentence:  "Of two VMs that are closer than that, it may end either.",
+		WrittenIn: "65c72480",
+		ExcusedIn: "90a50df2",
+	})
+	NoBalloonDriver = add(SpecifiedLate, Exemption{
+		Name:      "NoBalloonDriver",
+		Excuses:   "A guest keeps more memory than its spec has.",
+		Page:      "hypervisors.md",
+		Sentence:  "The guest needs the driver `virtio_balloon`.",
+		WrittenIn: "a8dd3aa1",
+		ExcusedIn: "a8dd3aa1",
+	})
+	ContainerDependencyTimesOut = add(SpecifiedLate, Exemption{
+		Name:      "ContainerDependencyTimesOut",
+		Excuses:   "A container starts before its dependency is healthy.",
+		Page:      "spec/pods.md",
+		Sentence:  "is unhealthy, has failed three times in a row, or has finished without the condition | wait up to 5 minutes in all",
+		WrittenIn: "6d48e2a2",
+		ExcusedIn: "284f93d3",
+	})
+	WithdrawalTimesOut = add(SpecifiedLate, Exemption{
+		Name:      "WithdrawalTimesOut",
+		Excuses:   "A replica gets its stop signal while it has or gets connections, after its grace period or during a shutdown.",
+		Page:      "networks.md",
+		Sentence:  "The first two steps together take at most another `stop_grace`, and 5 s during a shutdown of the host.",
+		WrittenIn: "3c9db267",
+		ExcusedIn: "3c9db267",
+	})
+	SeparatedNetwork = add(SpecifiedLate, Exemption{
+		Name:      "SeparatedNetwork",
+		Excuses:   "A VM is placed where it can't reach another VM of its network.",
+		Page:      "networks.md",
+		Sentence:  "If the network is separated already, the host must reach most of its VMs.",
+		WrittenIn: "48b84f35",
+		ExcusedIn: "48b84f35",
+	})
+	GivenUpDisk = add(SpecifiedLate, Exemption{
+		Name:      "GivenUpDisk",
+		Excuses:   "A guest finds an empty or older disk, because its owner has given the newer one up.",
+		Page:      "spec/promises.md",
+		Sentence:  "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
+		WrittenIn: "b84e4a9e",
+		ExcusedIn: "20d23782",
+	})
+	ReplacedDisk = add(SpecifiedLate, Exemption{
+		Name:      "ReplacedDisk",
+		Excuses:   "A host deletes a disk that no user has deleted, after on_host_loss has replaced it.",
+		Page:      "spec/disks.md",
+		Sentence:  "with `replace`, the VM has lost its host | is deleted when the guest has run with the new disk",
+		WrittenIn: "b84e4a9e",
+		ExcusedIn: "20d23782",
+	})
+	DiskThatNeverRan = add(SpecifiedLate, Exemption{
+		Name:      "DiskThatNeverRan",
+		Excuses:   "A host deletes a disk that no user has deleted, and with which no guest has run.",
+		Page:      "spec/disks.md",
+		Sentence:  "the host confirms that the VM has never run, and another host tries | is deleted",
+		WrittenIn: "f01cbcac",
+		ExcusedIn: "50e4d3aa",
+	})
+	OrphanedFile = add(SpecifiedLate, Exemption{
+		Name:      "OrphanedFile",
+		Excuses:   "A host of a healed cluster keeps a file without a record.",
+		Page:      "volumes.md",
+		Sentence:  "A host keeps a volume that the cluster has no record of, for example after a restore of the cluster from an older backup.",
+		WrittenIn: "24de1174",
+		ExcusedIn: "24de1174",
+	})
+	OrphanBlocksCopy = add(SpecifiedLate, Exemption{
+		Name:      "OrphanBlocksCopy",
+		Excuses:   "A volume lacks a copy, and a host with an orphaned file of it gets none.",
+		Page:      "copies.md",
+		Sentence:  "Those hosts get no new copy until you have attached or deleted the file",
+		WrittenIn: "b9b98c93",
+		ExcusedIn: "1df9c674",
+	})
+	RestoreBelievesLabels = add(SpecifiedLate, Exemption{
+		Name:      "RestoreBelievesLabels",
+		Excuses:   "A restored cluster chooses a copy without some writes, after a file has gone back in time with its label.",
+		Page:      "spec/promises.md",
+		Sentence:  "A restored cluster has only the labels as witnesses.",
+		WrittenIn: "a48e2315",
+		ExcusedIn: "a48e2315",
+	})
+	RottenBlock = add(SpecifiedLate, Exemption{
+		Name:      "RottenBlock",
+		Excuses:   "A guest finds a rotten block in place of an acknowledged write.",
+		Page:      "copies.md",
+		Sentence:  "If a disk returns wrong bytes without an error, the guest gets them.",
+		WrittenIn: "09661612",
+		ExcusedIn: "981a383d",
+	})
+	FailingCopyIsNotVerified = add(SpecifiedLate, Exemption{
+		Name:      "FailingCopyIsNotVerified",
+		Excuses:   "A retired mirror that fails is deleted, although it may differ.",
+		Page:      "spec/promises.md",
+		Sentence:  "An in-sync copy is verified before it is deleted, but an out-of-sync copy is not, and neither is one that keeps failing.",
+		WrittenIn: "a48e2315",
+		ExcusedIn: "a48e2315",
+	})
+	AcceptedDisk = add(SpecifiedLate, Exemption{
+		Name:      "AcceptedDisk",
+		Excuses:   "A guest finds older data or none, by the choice of an operator after a restore.",
+		Page:      "spec/promises.md",
+		Sentence:  "After a restore, a guest finds its newest bytes, unless an operator has accepted that very file, a backup or an empty disk.",
+		WrittenIn: "f01cbcac",
+		ExcusedIn: "50e4d3aa",
+	})
+	RecoveryWithoutTrace = add(SpecifiedLate, Exemption{
+		Name:      "RecoveryWithoutTrace",
+		Excuses:   "The choice of a restored cluster is not tried with a backup from before the last recovery of a volume.",
+		Page:      "copies.md",
+		Sentence:  "A restore knows of a `volume recover` only from the copies that were written afterwards.",
+		WrittenIn: "1be90070",
+		ExcusedIn: "1be90070",
+	})
+	FoundFileExceedsDisk = add(SpecifiedLate, Exemption{
+		Name:      "FoundFileExceedsDisk",
+		Excuses:   "A host has more disk space reserved than it has, and no entry except the end of a search has added to it.",
+		Page:      "spec/backup.md",
+		Sentence:  "A found file keeps its size, and is reserved even if that exceeds the host's disk.",
+		WrittenIn: "f01cbcac",
+		ExcusedIn: "73580ef7",
+	})
+	DiskAddedTwice = add(SpecifiedLate, Exemption{
+		Name:      "DiskAddedTwice",
+		Excuses:   "A disk that a user adds after a restore is empty, although the lost cluster has written one of that name.",
+		Page:      "restore.md",
+		Sentence:  "Whatever was created later is forgotten, and its disks and snapshots are [orphaned](disks.md#orphaned-disks).",
+		WrittenIn: "f01cbcac",
+		ExcusedIn: "50e4d3aa",
+	})
+	RestoreEndsWork = add(SpecifiedLate, Exemption{
+		Name:      "RestoreEndsWork",
+		Excuses:   "A restored cluster lacks a record that has only waited for the end of a VM, a session or a lost host.",
+		Page:      "spec/backup.md",
+		Sentence:  "The files of VMs that were being deleted, of replaced disks and of unfinished imports become orphaned.",
+		WrittenIn: "f01cbcac",
+		ExcusedIn: "50e4d3aa",
+	})
+	ClockWasAhead = add(SpecifiedLate, Exemption{
+		Name:      "ClockWasAhead",
+		Excuses:   "A due backup neither happens nor is reported, after two clocks have differed by less than an hour.",
+		Page:      "spec/backup.md",
+		Sentence:  "So a clock that was ahead delays a backup and its report by at most an hour.",
+		WrittenIn: "35cb5c48",
+		ExcusedIn: "2726cb24",
+	})
+)
+
+// No sentence allows these exemptions. Each hides a fault of Blixard, or is a gap in its checker.
+var (
+	KillDuringBoot = add(Debt, Exemption{
+		Name:    "KillDuringBoot",
+		Excuses: "A guest gets no grace period until a second after its boot.",
+	})
+	KillDuringMove = add(Debt, Exemption{
+		Name:    "KillDuringMove",
+		Excuses: "A guest gets no grace period while its VM has a move.",
+	})
+	KillWithoutAssignment = add(Debt, Exemption{
+		Name:    "KillWithoutAssignment",
+		Excuses: "A guest gets no grace period if its host has no assignment for it.",
+	})
+	KillForRevert = add(Debt, Exemption{
+		Name:    "KillForRevert",
+		Excuses: "A guest gets no grace period if a snapshot replaces it.",
+	})
+	KillJustAfterThaw = add(Debt, Exemption{
+		Name:    "KillJustAfterThaw",
+		Excuses: "A host with a new epoch kills a guest with a long lease that has continued in the last 100 ms.",
+	})
+	KillAfterPause = add(Debt, Exemption{
+		Name:    "KillAfterPause",
+		Excuses: "A host that was paused since the start of a guest ends it, without a reason or a grace period.",
+	})
+	BackoffAfterPause = add(Debt, Exemption{
+		Name:    "BackoffAfterPause",
+		Excuses: "A host that was paused forgets the earlier failures of a VM.",
+	})
+	WithdrawalAfterPause = add(Debt, Exemption{
+		Name:    "WithdrawalAfterPause",
+		Excuses: "A host that was paused since the start of a replica stops it before it is withdrawn.",
+	})
+	TicketAfterPause = add(Debt, Exemption{
+		Name:    "TicketAfterPause",
+		Excuses: "In the second after a pause, a leader issues an expired ticket, or a host accepts one.",
+	})
+	PausedDaemonIsLate = add(Debt, Exemption{
+		Name:    "PausedDaemonIsLate",
+		Excuses: "A paused daemon exceeds the time limit of a request or a shutdown.",
+	})
+	LeaseWithoutShim = add(Debt, Exemption{
+		Name:    "LeaseWithoutShim",
+		Excuses: "A guest that has survived its shim keeps an outdated lease, and its host keeps trying to change that.",
+	})
+	HaltedGuestOnLostHost = add(Debt, Exemption{
+		Name:    "HaltedGuestOnLostHost",
+		Excuses: "The halted or incoming guest of a move has no reservation, on a host that was removed as lost.",
+	})
+	TightLease = add(Debt, Exemption{
+		Name:    "TightLease",
+		Excuses: "An election suspends a VM whose lease leaves less time after a missed renewal than the default one.",
+	})
+	SlowElection = add(Debt, Exemption{
+		Name:    "SlowElection",
+		Excuses: "A drill no longer follows a guest that an election has suspended, or has left less than a second.",
+	})
+	LongLeaseInRestart = add(Debt, Exemption{
+		Name:    "LongLeaseInRestart",
+		Excuses: "The drill 'restart' does not follow the guests with a long lease through a planned restart.",
+	})
+	LateMessages = add(Debt, Exemption{
+		Name:    "LateMessages",
+		Excuses: "The first write after the healing takes over 30 s, while messages from before it may still arrive.",
+	})
+	SuspectBesideOtherBoot = add(Debt, Exemption{
+		Name:    "SuspectBesideOtherBoot",
+		Excuses: "A host is suspect after half of the three renewals, if another boot asks for its leases.",
+	})
+	RepeatedSuspicion = add(Debt, Exemption{
+		Name:    "RepeatedSuspicion",
+		Excuses: "A host that responds is suspect, in a run in which a fault has repeated a leader's proposal.",
+	})
+	FutureRequestID = add(Debt, Exemption{
+		Name:    "FutureRequestID",
+		Excuses: "A request id expires early, if its user has ever sent one with a future revision.",
+	})
+	HistoryTooHard = add(Debt, Exemption{
+		Name:    "HistoryTooHard",
+		Excuses: "A history passes if the search for a linearization takes over 30 s.",
+	})
+	DataOnFullHost = add(Debt, Exemption{
+		Name:    "DataOnFullHost",
+		Excuses: "A VM with disks, volumes or a snapshot is placed on a host with a nearly full disk.",
+	})
+	UnfinishedPass = add(Debt, Exemption{
+		Name:    "UnfinishedPass",
+		Excuses: "A VM overtakes one with a higher priority while a pass over the waiting VMs is under way.",
+	})
+	PortOfOtherProgram = add(Debt, Exemption{
+		Name:    "PortOfOtherProgram",
+		Excuses: "A VM stays down, or its move fails, because another program has its port.",
+	})
+	CloneWithoutSnapshot = add(Debt, Exemption{
+		Name:    "CloneWithoutSnapshot",
+		Excuses: "A clone stays down, because its snapshot was deleted before its first start.",
+	})
+	SeveralNewSpecs = add(Debt, Exemption{
+		Name:    "SeveralNewSpecs",
+		Excuses: "A restart is not compared with the policy if the VM has got two specs since its exit.",
+	})
+	RunDeletesImages = add(Debt, Exemption{
+		Name:    "RunDeletesImages",
+		Excuses: "Any unused file may be collected before its hour, in a run in which a user deletes an image.",
+	})
+	UnnoticedDamage = add(Debt, Exemption{
+		Name:    "UnnoticedDamage",
+		Excuses: "A copy that has shrunk or gone back in time counts as in sync for three more rounds of flushes.",
+	})
+	ColdRegionWasWritten = add(Debt, Exemption{
+		Name:    "ColdRegionWasWritten",
+		Excuses: "A block is overwritten without being saved, at any time after a revert or a repair has written its region.",
+	})
+	UnclosedSession = add(Debt, Exemption{
+		Name:    "UnclosedSession",
+		Excuses: "A mirror that responds falls out of sync, after a session that was not closed.",
+	})
+	OpenWithoutBlockServer = add(Debt, Exemption{
+		Name:    "OpenWithoutBlockServer",
+		Excuses: "Copies don't catch up while a reader has the volume open, or a guest that has started before it had copies.",
+	})
+	PruningWithWrongClocks = add(Debt, Exemption{
+		Name:    "PruningWithWrongClocks",
+		Excuses: "The pruning may miss or invent another writer, if any clock of the run was wrong.",
+	})
+	SurplusReplica = add(Debt, Exemption{
+		Name:    "SurplusReplica",
+		Excuses: "A deploy restarts a replica while a surplus one is still down from an earlier deploy.",
+	})
+	DefaultsFollowHosts = add(Debt, Exemption{
+		Name:    "DefaultsFollowHosts",
+		Excuses: "The repetition of a deploy updates VMs, if the number of hosts has changed.",
+	})
+)

@@ -1339,7 +1339,9 @@ type VMStats struct {
 	// The part of memory_bytes that the host keeps for the VM.
 	MemoryReservedBytes uint64 `protobuf:"varint,790,opt,name=memory_reserved_bytes,json=memoryReservedBytes,proto3" json:"memory_reserved_bytes,omitempty"`
 	// As in VMStatus.
-	MemoryExcess  *MemoryExcess `protobuf:"bytes,791,opt,name=memory_excess,json=memoryExcess,proto3" json:"memory_excess,omitempty"`
+	MemoryExcess *MemoryExcess `protobuf:"bytes,791,opt,name=memory_excess,json=memoryExcess,proto3" json:"memory_excess,omitempty"`
+	// As in the newest StatsSample of the VM; unset: it has none yet, or this is a container.
+	CpuMillis     *uint32 `protobuf:"varint,820,opt,name=cpu_millis,json=cpuMillis,proto3,oneof" json:"cpu_millis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1493,6 +1495,13 @@ func (x *VMStats) GetMemoryExcess() *MemoryExcess {
 	return nil
 }
 
+func (x *VMStats) GetCpuMillis() uint32 {
+	if x != nil && x.CpuMillis != nil {
+		return *x.CpuMillis
+	}
+	return 0
+}
+
 var File_blixard_v1_guest_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_guest_proto_rawDesc = "" +
@@ -1581,7 +1590,7 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"i\n" +
 	"\x13ListVMStatsResponse\x12%\n" +
 	"\x03vms\x18\x01 \x03(\v2\x13.blixard.v1.VMStatsR\x03vms\x12+\n" +
-	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"\xfa\x05\n" +
+	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"\xae\x06\n" +
 	"\aVMStats\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
@@ -1600,9 +1609,12 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x05vcpus\x18\x0e \x01(\rR\x05vcpus\x12!\n" +
 	"\fmemory_bytes\x18\x0f \x01(\x04R\vmemoryBytes\x123\n" +
 	"\x15memory_reserved_bytes\x18\x96\x06 \x01(\x04R\x13memoryReservedBytes\x12>\n" +
-	"\rmemory_excess\x18\x97\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcessB\x12\n" +
+	"\rmemory_excess\x18\x97\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcess\x12#\n" +
+	"\n" +
+	"cpu_millis\x18\xb4\x06 \x01(\rH\x02R\tcpuMillis\x88\x01\x01B\x12\n" +
 	"\x10_disk_read_bytesB\x15\n" +
-	"\x13_disk_written_bytes2\xc1\x04\n" +
+	"\x13_disk_written_bytesB\r\n" +
+	"\v_cpu_millis2\xc1\x04\n" +
 	"\fGuestService\x12C\n" +
 	"\x06ExecVM\x12\x19.blixard.v1.ExecVMRequest\x1a\x1a.blixard.v1.ExecVMResponse(\x010\x01\x12E\n" +
 	"\bSignalVM\x12\x1b.blixard.v1.SignalVMRequest\x1a\x1c.blixard.v1.SignalVMResponse\x12_\n" +

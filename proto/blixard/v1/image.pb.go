@@ -392,7 +392,10 @@ type ImageStatus struct {
 	// The number of specs that refer to the image.
 	UseCount uint32 `protobuf:"varint,2,opt,name=use_count,json=useCount,proto3" json:"use_count,omitempty"`
 	// The names of VMs that use the image, at most 100.
-	Vms           []string `protobuf:"bytes,3,rep,name=vms,proto3" json:"vms,omitempty"`
+	Vms []string `protobuf:"bytes,3,rep,name=vms,proto3" json:"vms,omitempty"`
+	// Blixard has stored the file for itself, as a part of a guest kernel or of the ingress. Lists for people leave it out.
+	// Only GetImage and ListImages set it.
+	Internal      bool `protobuf:"varint,4,opt,name=internal,proto3" json:"internal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -446,6 +449,13 @@ func (x *ImageStatus) GetVms() []string {
 		return x.Vms
 	}
 	return nil
+}
+
+func (x *ImageStatus) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
 }
 
 type GetImageRequest struct {
@@ -1729,11 +1739,12 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\rexposed_ports\x18) \x03(\tR\fexposedPorts\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"n\n" +
 	"\vImageStatus\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\tR\x05nodes\x12\x1b\n" +
 	"\tuse_count\x18\x02 \x01(\rR\buseCount\x12\x10\n" +
-	"\x03vms\x18\x03 \x03(\tR\x03vms\";\n" +
+	"\x03vms\x18\x03 \x03(\tR\x03vms\x12\x1a\n" +
+	"\binternal\x18\x04 \x01(\bR\binternal\";\n" +
 	"\x0fGetImageRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xe3\x01\n" +

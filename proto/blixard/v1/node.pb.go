@@ -2662,6 +2662,239 @@ func (x *ProfileNodeResponse) GetData() []byte {
 	return nil
 }
 
+type ReadStatsHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a node, for its whole machine. Set either node or vm.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The name of a VM, for its use of its present host. A VM without a host has no samples.
+	Vm string `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	// Only samples after this time; unset: all.
+	AfterTime     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=after_time,json=afterTime,proto3" json:"after_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadStatsHistoryRequest) Reset() {
+	*x = ReadStatsHistoryRequest{}
+	mi := &file_blixard_v1_node_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadStatsHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadStatsHistoryRequest) ProtoMessage() {}
+
+func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
+func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ReadStatsHistoryRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ReadStatsHistoryRequest) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *ReadStatsHistoryRequest) GetAfterTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AfterTime
+	}
+	return nil
+}
+
+// StatsHistory is kept in the memory of a node's daemon, so it begins again when that restarts.
+type StatsHistory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The oldest first, at most 360. A VM has none for the times at which it did not run.
+	Samples []*StatsSample `protobuf:"bytes,1,rep,name=samples,proto3" json:"samples,omitempty"`
+	// The usual time between two samples: 10 s.
+	Interval *durationpb.Duration `protobuf:"bytes,2,opt,name=interval,proto3" json:"interval,omitempty"`
+	// Only for a node: the CPUs and the memory of the machine, and the size of the file system with its data directory.
+	// NodeStatus.capacity is what it offers to VMs.
+	Machine       *NodeResources `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StatsHistory) Reset() {
+	*x = StatsHistory{}
+	mi := &file_blixard_v1_node_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StatsHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StatsHistory) ProtoMessage() {}
+
+func (x *StatsHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StatsHistory.ProtoReflect.Descriptor instead.
+func (*StatsHistory) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *StatsHistory) GetSamples() []*StatsSample {
+	if x != nil {
+		return x.Samples
+	}
+	return nil
+}
+
+func (x *StatsHistory) GetInterval() *durationpb.Duration {
+	if x != nil {
+		return x.Interval
+	}
+	return nil
+}
+
+func (x *StatsHistory) GetMachine() *NodeResources {
+	if x != nil {
+		return x.Machine
+	}
+	return nil
+}
+
+// StatsSample has the sizes at one time, and the average rates since the measurement before it.
+type StatsSample struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By the clock of the node.
+	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	// 1000 is one busy CPU.
+	CpuMillis uint32 `protobuf:"varint,2,opt,name=cpu_millis,json=cpuMillis,proto3" json:"cpu_millis,omitempty"`
+	// For a node: all memory that is not available to new programs. For a VM: as in VMStats.
+	MemoryUsedBytes uint64 `protobuf:"varint,3,opt,name=memory_used_bytes,json=memoryUsedBytes,proto3" json:"memory_used_bytes,omitempty"`
+	// Only for a node: the used part of StatsHistory.machine.disk_bytes.
+	DiskUsedBytes                 uint64 `protobuf:"varint,4,opt,name=disk_used_bytes,json=diskUsedBytes,proto3" json:"disk_used_bytes,omitempty"`
+	DiskReadBytesPerSecond        uint64 `protobuf:"varint,5,opt,name=disk_read_bytes_per_second,json=diskReadBytesPerSecond,proto3" json:"disk_read_bytes_per_second,omitempty"`
+	DiskWrittenBytesPerSecond     uint64 `protobuf:"varint,6,opt,name=disk_written_bytes_per_second,json=diskWrittenBytesPerSecond,proto3" json:"disk_written_bytes_per_second,omitempty"`
+	NetworkReceivedBytesPerSecond uint64 `protobuf:"varint,7,opt,name=network_received_bytes_per_second,json=networkReceivedBytesPerSecond,proto3" json:"network_received_bytes_per_second,omitempty"`
+	NetworkSentBytesPerSecond     uint64 `protobuf:"varint,8,opt,name=network_sent_bytes_per_second,json=networkSentBytesPerSecond,proto3" json:"network_sent_bytes_per_second,omitempty"`
+	unknownFields                 protoimpl.UnknownFields
+	sizeCache                     protoimpl.SizeCache
+}
+
+func (x *StatsSample) Reset() {
+	*x = StatsSample{}
+	mi := &file_blixard_v1_node_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StatsSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StatsSample) ProtoMessage() {}
+
+func (x *StatsSample) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StatsSample.ProtoReflect.Descriptor instead.
+func (*StatsSample) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *StatsSample) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *StatsSample) GetCpuMillis() uint32 {
+	if x != nil {
+		return x.CpuMillis
+	}
+	return 0
+}
+
+func (x *StatsSample) GetMemoryUsedBytes() uint64 {
+	if x != nil {
+		return x.MemoryUsedBytes
+	}
+	return 0
+}
+
+func (x *StatsSample) GetDiskUsedBytes() uint64 {
+	if x != nil {
+		return x.DiskUsedBytes
+	}
+	return 0
+}
+
+func (x *StatsSample) GetDiskReadBytesPerSecond() uint64 {
+	if x != nil {
+		return x.DiskReadBytesPerSecond
+	}
+	return 0
+}
+
+func (x *StatsSample) GetDiskWrittenBytesPerSecond() uint64 {
+	if x != nil {
+		return x.DiskWrittenBytesPerSecond
+	}
+	return 0
+}
+
+func (x *StatsSample) GetNetworkReceivedBytesPerSecond() uint64 {
+	if x != nil {
+		return x.NetworkReceivedBytesPerSecond
+	}
+	return 0
+}
+
+func (x *StatsSample) GetNetworkSentBytesPerSecond() uint64 {
+	if x != nil {
+		return x.NetworkSentBytesPerSecond
+	}
+	return 0
+}
+
 var File_blixard_v1_node_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_node_proto_rawDesc = "" +
@@ -2885,7 +3118,26 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x125\n" +
 	"\bduration\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bduration\")\n" +
 	"\x13ProfileNodeResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data*\xb6\x01\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"x\n" +
+	"\x17ReadStatsHistoryRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x0e\n" +
+	"\x02vm\x18\x02 \x01(\tR\x02vm\x129\n" +
+	"\n" +
+	"after_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tafterTime\"\xad\x01\n" +
+	"\fStatsHistory\x121\n" +
+	"\asamples\x18\x01 \x03(\v2\x17.blixard.v1.StatsSampleR\asamples\x125\n" +
+	"\binterval\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\binterval\x123\n" +
+	"\amachine\x18\x03 \x01(\v2\x19.blixard.v1.NodeResourcesR\amachine\"\xba\x03\n" +
+	"\vStatsSample\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1d\n" +
+	"\n" +
+	"cpu_millis\x18\x02 \x01(\rR\tcpuMillis\x12*\n" +
+	"\x11memory_used_bytes\x18\x03 \x01(\x04R\x0fmemoryUsedBytes\x12&\n" +
+	"\x0fdisk_used_bytes\x18\x04 \x01(\x04R\rdiskUsedBytes\x12:\n" +
+	"\x1adisk_read_bytes_per_second\x18\x05 \x01(\x04R\x16diskReadBytesPerSecond\x12@\n" +
+	"\x1ddisk_written_bytes_per_second\x18\x06 \x01(\x04R\x19diskWrittenBytesPerSecond\x12H\n" +
+	"!network_received_bytes_per_second\x18\a \x01(\x04R\x1dnetworkReceivedBytesPerSecond\x12@\n" +
+	"\x1dnetwork_sent_bytes_per_second\x18\b \x01(\x04R\x19networkSentBytesPerSecond*\xb6\x01\n" +
 	"\tNodePhase\x12\x1a\n" +
 	"\x16NODE_PHASE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12NODE_PHASE_JOINING\x10\x01\x12\x14\n" +
@@ -2916,7 +3168,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
 	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
 	"\x14LOSS_OUTCOME_STOPPED\x10\x06\x12\x1a\n" +
-	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\xb5\a\n" +
+	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\x8d\b\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -2933,7 +3185,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\vPromoteNode\x12\x1e.blixard.v1.PromoteNodeRequest\x1a\x10.blixard.v1.Node\x12=\n" +
 	"\n" +
 	"DemoteNode\x12\x1d.blixard.v1.DemoteNodeRequest\x1a\x10.blixard.v1.Node\x12P\n" +
-	"\vProfileNode\x12\x1e.blixard.v1.ProfileNodeRequest\x1a\x1f.blixard.v1.ProfileNodeResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\vProfileNode\x12\x1e.blixard.v1.ProfileNodeRequest\x1a\x1f.blixard.v1.ProfileNodeResponse0\x01\x12V\n" +
+	"\x10ReadStatsHistory\x12#.blixard.v1.ReadStatsHistoryRequest\x1a\x18.blixard.v1.StatsHistory\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_node_proto_rawDescOnce sync.Once
@@ -2948,7 +3201,7 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                     // 0: blixard.v1.NodePhase
 	(NetworkMode)(0),                   // 1: blixard.v1.NetworkMode
@@ -2984,21 +3237,24 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*ConfirmNodeOffRequest)(nil),      // 31: blixard.v1.ConfirmNodeOffRequest
 	(*ProfileNodeRequest)(nil),         // 32: blixard.v1.ProfileNodeRequest
 	(*ProfileNodeResponse)(nil),        // 33: blixard.v1.ProfileNodeResponse
-	nil,                                // 34: blixard.v1.Node.LabelsEntry
-	nil,                                // 35: blixard.v1.Node.AnnotationsEntry
-	nil,                                // 36: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                                // 37: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                                // 38: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),      // 39: google.protobuf.Timestamp
-	(*VMDevice)(nil),                   // 40: blixard.v1.VMDevice
-	(Hypervisor)(0),                    // 41: blixard.v1.Hypervisor
-	(*MemoryExcess)(nil),               // 42: blixard.v1.MemoryExcess
-	(*durationpb.Duration)(nil),        // 43: google.protobuf.Duration
+	(*ReadStatsHistoryRequest)(nil),    // 34: blixard.v1.ReadStatsHistoryRequest
+	(*StatsHistory)(nil),               // 35: blixard.v1.StatsHistory
+	(*StatsSample)(nil),                // 36: blixard.v1.StatsSample
+	nil,                                // 37: blixard.v1.Node.LabelsEntry
+	nil,                                // 38: blixard.v1.Node.AnnotationsEntry
+	nil,                                // 39: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                                // 40: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                                // 41: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),      // 42: google.protobuf.Timestamp
+	(*VMDevice)(nil),                   // 43: blixard.v1.VMDevice
+	(Hypervisor)(0),                    // 44: blixard.v1.Hypervisor
+	(*MemoryExcess)(nil),               // 45: blixard.v1.MemoryExcess
+	(*durationpb.Duration)(nil),        // 46: google.protobuf.Duration
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	34, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	35, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	39, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	37, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	38, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	42, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
 	5,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
 	7,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
 	6,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
@@ -3006,61 +3262,68 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	12, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
 	12, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
 	13, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	40, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	39, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	43, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	42, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
 	9,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
 	8,  // 14: blixard.v1.NodeStatus.narrow_paths:type_name -> blixard.v1.NarrowPath
-	39, // 15: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	42, // 15: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
 	11, // 16: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
 	10, // 17: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
 	2,  // 18: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	41, // 19: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	36, // 20: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	44, // 19: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	39, // 20: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
 	4,  // 21: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	37, // 22: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	38, // 23: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	40, // 22: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	41, // 23: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
 	11, // 24: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
 	10, // 25: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
 	28, // 26: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
 	29, // 27: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
 	30, // 28: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
-	42, // 29: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
+	45, // 29: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
 	3,  // 30: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
-	43, // 31: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
-	39, // 32: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	43, // 33: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
-	14, // 34: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	15, // 35: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	17, // 36: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	18, // 37: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	19, // 38: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	20, // 39: blixard.v1.NodeService.AcceptNodeAddresses:input_type -> blixard.v1.AcceptNodeAddressesRequest
-	21, // 40: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	24, // 41: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	26, // 42: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
-	31, // 43: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	22, // 44: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	23, // 45: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	32, // 46: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
-	4,  // 47: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	16, // 48: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 49: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 50: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 51: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 52: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
-	4,  // 53: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	25, // 54: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	27, // 55: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 56: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 57: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 58: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	33, // 59: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	47, // [47:60] is the sub-list for method output_type
-	34, // [34:47] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	46, // 31: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
+	42, // 32: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	46, // 33: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
+	42, // 34: blixard.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	36, // 35: blixard.v1.StatsHistory.samples:type_name -> blixard.v1.StatsSample
+	46, // 36: blixard.v1.StatsHistory.interval:type_name -> google.protobuf.Duration
+	12, // 37: blixard.v1.StatsHistory.machine:type_name -> blixard.v1.NodeResources
+	42, // 38: blixard.v1.StatsSample.time:type_name -> google.protobuf.Timestamp
+	14, // 39: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	15, // 40: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	17, // 41: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	18, // 42: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	19, // 43: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	20, // 44: blixard.v1.NodeService.AcceptNodeAddresses:input_type -> blixard.v1.AcceptNodeAddressesRequest
+	21, // 45: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	24, // 46: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	26, // 47: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	31, // 48: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	22, // 49: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	23, // 50: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	32, // 51: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
+	34, // 52: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
+	4,  // 53: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	16, // 54: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 55: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 56: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 57: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 58: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
+	4,  // 59: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	25, // 60: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	27, // 61: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 62: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 63: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 64: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	33, // 65: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	35, // 66: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
+	53, // [53:67] is the sub-list for method output_type
+	39, // [39:53] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }
@@ -3076,7 +3339,7 @@ func file_blixard_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   35,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

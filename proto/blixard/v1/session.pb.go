@@ -224,6 +224,114 @@ func (x *DeleteSessionRequest) GetId() uint64 {
 	return 0
 }
 
+type GetLockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As CreateSessionRequest.lock.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Return the local state of the server, which may be out of date.
+	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetLockRequest) Reset() {
+	*x = GetLockRequest{}
+	mi := &file_blixard_v1_session_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetLockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetLockRequest) ProtoMessage() {}
+
+func (x *GetLockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_session_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetLockRequest.ProtoReflect.Descriptor instead.
+func (*GetLockRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_session_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GetLockRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GetLockRequest) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+// Lock is a name that only one session has at a time.
+type Lock struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The user whose session has the lock; empty: the lock is free.
+	Owner         string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lock) Reset() {
+	*x = Lock{}
+	mi := &file_blixard_v1_session_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lock) ProtoMessage() {}
+
+func (x *Lock) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_session_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lock.ProtoReflect.Descriptor instead.
+func (*Lock) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_session_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Lock) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Lock) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 var File_blixard_v1_session_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_session_proto_rawDesc = "" +
@@ -243,11 +351,18 @@ const file_blixard_v1_session_proto_rawDesc = "" +
 	"\x14DeleteSessionRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\x04R\x02id2\xe6\x01\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\":\n" +
+	"\x0eGetLockRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"0\n" +
+	"\x04Lock\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner2\xa4\x02\n" +
 	"\x0eSessionService\x12F\n" +
 	"\rCreateSession\x12 .blixard.v1.CreateSessionRequest\x1a\x13.blixard.v1.Session\x12D\n" +
 	"\fRenewSession\x12\x1f.blixard.v1.RenewSessionRequest\x1a\x13.blixard.v1.Session\x12F\n" +
-	"\rDeleteSession\x12 .blixard.v1.DeleteSessionRequest\x1a\x13.blixard.v1.SessionB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\rDeleteSession\x12 .blixard.v1.DeleteSessionRequest\x1a\x13.blixard.v1.Session\x12<\n" +
+	"\aGetLock\x12\x1a.blixard.v1.GetLockRequest\x1a\x10.blixard.v1.Lock\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_session_proto_rawDescOnce sync.Once
@@ -261,22 +376,26 @@ func file_blixard_v1_session_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_session_proto_rawDescData
 }
 
-var file_blixard_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_blixard_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_blixard_v1_session_proto_goTypes = []any{
 	(*Session)(nil),              // 0: blixard.v1.Session
 	(*CreateSessionRequest)(nil), // 1: blixard.v1.CreateSessionRequest
 	(*RenewSessionRequest)(nil),  // 2: blixard.v1.RenewSessionRequest
 	(*DeleteSessionRequest)(nil), // 3: blixard.v1.DeleteSessionRequest
+	(*GetLockRequest)(nil),       // 4: blixard.v1.GetLockRequest
+	(*Lock)(nil),                 // 5: blixard.v1.Lock
 }
 var file_blixard_v1_session_proto_depIdxs = []int32{
 	1, // 0: blixard.v1.SessionService.CreateSession:input_type -> blixard.v1.CreateSessionRequest
 	2, // 1: blixard.v1.SessionService.RenewSession:input_type -> blixard.v1.RenewSessionRequest
 	3, // 2: blixard.v1.SessionService.DeleteSession:input_type -> blixard.v1.DeleteSessionRequest
-	0, // 3: blixard.v1.SessionService.CreateSession:output_type -> blixard.v1.Session
-	0, // 4: blixard.v1.SessionService.RenewSession:output_type -> blixard.v1.Session
-	0, // 5: blixard.v1.SessionService.DeleteSession:output_type -> blixard.v1.Session
-	3, // [3:6] is the sub-list for method output_type
-	0, // [0:3] is the sub-list for method input_type
+	4, // 3: blixard.v1.SessionService.GetLock:input_type -> blixard.v1.GetLockRequest
+	0, // 4: blixard.v1.SessionService.CreateSession:output_type -> blixard.v1.Session
+	0, // 5: blixard.v1.SessionService.RenewSession:output_type -> blixard.v1.Session
+	0, // 6: blixard.v1.SessionService.DeleteSession:output_type -> blixard.v1.Session
+	5, // 7: blixard.v1.SessionService.GetLock:output_type -> blixard.v1.Lock
+	4, // [4:8] is the sub-list for method output_type
+	0, // [0:4] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
@@ -293,7 +412,7 @@ func file_blixard_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_session_proto_rawDesc), len(file_blixard_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -387,7 +387,9 @@ type CreateSnapshotRequest struct {
 	// The name of the VM.
 	Vm string `protobuf:"bytes,5,opt,name=vm,proto3" json:"vm,omitempty"`
 	// Delete the snapshot with this session; 0: keep it.
-	Session       uint64 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`
+	Session uint64 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`
+	// Check the request and change nothing.
+	ValidateOnly  bool `protobuf:"varint,7,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,6 +464,13 @@ func (x *CreateSnapshotRequest) GetSession() uint64 {
 		return x.Session
 	}
 	return 0
+}
+
+func (x *CreateSnapshotRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
 }
 
 type GetSnapshotRequest struct {
@@ -1032,7 +1041,7 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\amachine\x18\b \x01(\tR\amachine\x12\x16\n" +
 	"\x06digest\x18\t \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
-	"disks_only\x18\x1e \x01(\bR\tdisksOnly\"\x8c\x03\n" +
+	"disks_only\x18\x1e \x01(\bR\tdisksOnly\"\xb1\x03\n" +
 	"\x15CreateSnapshotRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1040,7 +1049,8 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\x06labels\x18\x03 \x03(\v2-.blixard.v1.CreateSnapshotRequest.LabelsEntryR\x06labels\x12T\n" +
 	"\vannotations\x18\x04 \x03(\v22.blixard.v1.CreateSnapshotRequest.AnnotationsEntryR\vannotations\x12\x0e\n" +
 	"\x02vm\x18\x05 \x01(\tR\x02vm\x12\x18\n" +
-	"\asession\x18\x06 \x01(\x04R\asession\x1a9\n" +
+	"\asession\x18\x06 \x01(\x04R\asession\x12#\n" +
+	"\rvalidate_only\x18\a \x01(\bR\fvalidateOnly\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

@@ -711,7 +711,10 @@ type VMStatus struct {
 	// The suspensions after which the running instance has continued; unset: none. A present one has the reason Suspended.
 	Suspensions *VMSuspensions `protobuf:"bytes,31,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
 	// Set while the VM stays above its memory reservation.
-	MemoryExcess  *MemoryExcess `protobuf:"bytes,790,opt,name=memory_excess,json=memoryExcess,proto3" json:"memory_excess,omitempty"`
+	MemoryExcess *MemoryExcess `protobuf:"bytes,790,opt,name=memory_excess,json=memoryExcess,proto3" json:"memory_excess,omitempty"`
+	// The phase is RUNNING, but the guest still boots, its health check has no result yet, or it is a replica that
+	// does not listen yet. A guest with its own kernel and without a health check gives no such sign.
+	Starting      bool `protobuf:"varint,820,opt,name=starting,proto3" json:"starting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -989,6 +992,13 @@ func (x *VMStatus) GetMemoryExcess() *MemoryExcess {
 		return x.MemoryExcess
 	}
 	return nil
+}
+
+func (x *VMStatus) GetStarting() bool {
+	if x != nil {
+		return x.Starting
+	}
+	return false
 }
 
 // MemoryExcess describes a VM that has used more memory than its reservation for several minutes, as its host measures it.
@@ -4385,7 +4395,10 @@ type StreamVMLogsRequest struct {
 	Timestamps bool `protobuf:"varint,41,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
 	// Mark the standard error of a container image's program. Such output begins with the byte 0xFE, and
 	// ends with a newline or the byte 0xFF. The log of a program has U+FFFD in place of these two bytes.
-	MarkStderr    bool `protobuf:"varint,42,opt,name=mark_stderr,json=markStderr,proto3" json:"mark_stderr,omitempty"`
+	MarkStderr bool `protobuf:"varint,42,opt,name=mark_stderr,json=markStderr,proto3" json:"mark_stderr,omitempty"`
+	// Begin with the tails that servers keep of the console, the oldest first: those from the VM's last two former hosts, and
+	// that from its present host if that does not respond. tail_bytes applies to each. Ignored with build or position.
+	SavedTails    bool `protobuf:"varint,43,opt,name=saved_tails,json=savedTails,proto3" json:"saved_tails,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4469,13 +4482,22 @@ func (x *StreamVMLogsRequest) GetMarkStderr() bool {
 	return false
 }
 
+func (x *StreamVMLogsRequest) GetSavedTails() bool {
+	if x != nil {
+		return x.SavedTails
+	}
+	return false
+}
+
 type StreamVMLogsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty in a heartbeat.
 	Data []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	// Where the log continues after these data. Empty in a heartbeat. When a stream with follow
 	// ends with UNAVAILABLE, continue it with a request for the last position.
-	Position      string `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
+	Position string `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
+	// Set if data is one whole saved tail, which ends with a newline.
+	SavedTail     *SavedTail `protobuf:"bytes,3,opt,name=saved_tail,json=savedTail,proto3" json:"saved_tail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4524,6 +4546,77 @@ func (x *StreamVMLogsResponse) GetPosition() string {
 	return ""
 }
 
+func (x *StreamVMLogsResponse) GetSavedTail() *SavedTail {
+	if x != nil {
+		return x.SavedTail
+	}
+	return nil
+}
+
+// SavedTail describes the last 32 KiB of a console, as a host has sent them to a server. The newest lines may be missing.
+type SavedTail struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host on which the VM wrote the output.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// When the host last sent or confirmed the tail, by the clock of that server.
+	SaveTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=save_time,json=saveTime,proto3" json:"save_time,omitempty"`
+	// The VM has left that host since. Otherwise the host does not respond.
+	Former        bool `protobuf:"varint,3,opt,name=former,proto3" json:"former,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedTail) Reset() {
+	*x = SavedTail{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedTail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedTail) ProtoMessage() {}
+
+func (x *SavedTail) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedTail.ProtoReflect.Descriptor instead.
+func (*SavedTail) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *SavedTail) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SavedTail) GetSaveTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SaveTime
+	}
+	return nil
+}
+
+func (x *SavedTail) GetFormer() bool {
+	if x != nil {
+		return x.Former
+	}
+	return false
+}
+
 var File_blixard_v1_vm_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_vm_proto_rawDesc = "" +
@@ -4560,7 +4653,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xfc\v\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x99\f\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -4607,7 +4700,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"in_service\x18F \x01(\bR\tinService\x12;\n" +
 	"\vsuspensions\x18\x1f \x01(\v2\x19.blixard.v1.VMSuspensionsR\vsuspensions\x12>\n" +
-	"\rmemory_excess\x18\x96\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcessB\f\n" +
+	"\rmemory_excess\x18\x96\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcess\x12\x1b\n" +
+	"\bstarting\x18\xb4\x06 \x01(\bR\bstartingB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
 	"\r_memory_bytes\"\x8b\x01\n" +
@@ -4919,7 +5013,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0eno_host_reason\x18\x02 \x01(\tR\fnoHostReason\x12+\n" +
 	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\x12\x1c\n" +
 	"\tunchanged\x18\x04 \x01(\bR\tunchanged\x12*\n" +
-	"\x11blocked_by_copies\x18\x05 \x01(\bR\x0fblockedByCopies\"\xd3\x01\n" +
+	"\x11blocked_by_copies\x18\x05 \x01(\bR\x0fblockedByCopies\"\xf4\x01\n" +
 	"\x13StreamVMLogsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +
@@ -4931,10 +5025,18 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"timestamps\x18) \x01(\bR\n" +
 	"timestamps\x12\x1f\n" +
 	"\vmark_stderr\x18* \x01(\bR\n" +
-	"markStderr\"F\n" +
+	"markStderr\x12\x1f\n" +
+	"\vsaved_tails\x18+ \x01(\bR\n" +
+	"savedTails\"|\n" +
 	"\x14StreamVMLogsResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\tR\bposition*\x98\x01\n" +
+	"\bposition\x18\x02 \x01(\tR\bposition\x124\n" +
+	"\n" +
+	"saved_tail\x18\x03 \x01(\v2\x15.blixard.v1.SavedTailR\tsavedTail\"p\n" +
+	"\tSavedTail\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x127\n" +
+	"\tsave_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bsaveTime\x12\x16\n" +
+	"\x06former\x18\x03 \x01(\bR\x06former*\x98\x01\n" +
 	"\fDesiredState\x12\x1d\n" +
 	"\x19DESIRED_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15DESIRED_STATE_RUNNING\x10\x01\x12\x18\n" +
@@ -5027,7 +5129,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -5081,38 +5183,39 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VMOutcome)(nil),                 // 49: blixard.v1.VMOutcome
 	(*StreamVMLogsRequest)(nil),       // 50: blixard.v1.StreamVMLogsRequest
 	(*StreamVMLogsResponse)(nil),      // 51: blixard.v1.StreamVMLogsResponse
-	nil,                               // 52: blixard.v1.VM.LabelsEntry
-	nil,                               // 53: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 54: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 55: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 56: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 57: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 58: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 59: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 60: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 61: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 62: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 63: google.protobuf.Duration
-	(Protocol)(0),                     // 64: blixard.v1.Protocol
-	(*Replication)(nil),               // 65: blixard.v1.Replication
-	(*Error)(nil),                     // 66: blixard.v1.Error
-	(*CreateVolumeRequest)(nil),       // 67: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 68: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 69: blixard.v1.CreateSecretRequest
+	(*SavedTail)(nil),                 // 52: blixard.v1.SavedTail
+	nil,                               // 53: blixard.v1.VM.LabelsEntry
+	nil,                               // 54: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 55: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 56: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 57: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 58: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 59: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 60: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 61: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 62: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 63: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 64: google.protobuf.Duration
+	(Protocol)(0),                     // 65: blixard.v1.Protocol
+	(*Replication)(nil),               // 66: blixard.v1.Replication
+	(*Error)(nil),                     // 67: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 68: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 69: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 70: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	52, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	53, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	60, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	61, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	61, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	53, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	54, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	61, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	62, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	62, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	6,  // 7: blixard.v1.VM.containers:type_name -> blixard.v1.VM
 	3,  // 8: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
 	1,  // 9: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	60, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	62, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	61, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	63, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
 	11, // 12: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 13: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	7,  // 14: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
@@ -5125,98 +5228,100 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	13, // 21: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
 	10, // 22: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
 	9,  // 23: blixard.v1.VMStatus.memory_excess:type_name -> blixard.v1.MemoryExcess
-	63, // 24: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
-	63, // 25: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
-	60, // 26: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	64, // 27: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	65, // 28: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	65, // 29: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	64, // 24: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
+	64, // 25: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
+	61, // 26: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	65, // 27: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	66, // 28: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	66, // 29: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
 	4,  // 30: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	60, // 31: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	60, // 32: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	63, // 33: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	54, // 34: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	55, // 35: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	61, // 36: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	61, // 31: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	61, // 32: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	64, // 33: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	55, // 34: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	56, // 35: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	62, // 36: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
 	23, // 37: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
 	19, // 38: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
 	22, // 39: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
 	6,  // 40: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
-	66, // 41: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
-	56, // 42: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	67, // 41: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	57, // 42: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
 	6,  // 43: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	61, // 44: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	57, // 45: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	58, // 46: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	63, // 47: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	63, // 48: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	63, // 49: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	59, // 50: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	63, // 51: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	62, // 44: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	58, // 45: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	59, // 46: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	64, // 47: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	64, // 48: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	64, // 49: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	60, // 50: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	64, // 51: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
 	5,  // 52: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	63, // 53: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	64, // 53: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
 	41, // 54: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	61, // 55: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	60, // 56: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	62, // 55: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	61, // 56: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
 	17, // 57: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	61, // 58: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	62, // 58: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
 	44, // 59: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
 	46, // 60: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
 	19, // 61: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
 	27, // 62: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	67, // 63: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	68, // 64: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	69, // 65: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	68, // 63: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	69, // 64: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	70, // 65: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
 	28, // 66: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
 	49, // 67: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
 	36, // 68: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
 	48, // 69: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
-	66, // 70: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	19, // 71: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	20, // 72: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
-	24, // 73: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	25, // 74: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	27, // 75: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	28, // 76: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	29, // 77: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	30, // 78: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	31, // 79: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	32, // 80: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	33, // 81: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	34, // 82: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	35, // 83: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	36, // 84: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	37, // 85: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	38, // 86: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	39, // 87: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	42, // 88: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	45, // 89: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	50, // 90: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 91: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	21, // 92: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
-	6,  // 93: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	26, // 94: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 95: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 96: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 97: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 98: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 99: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 100: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 101: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 102: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 103: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 104: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 105: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 106: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	40, // 107: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	43, // 108: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	47, // 109: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	51, // 110: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	91, // [91:111] is the sub-list for method output_type
-	71, // [71:91] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	67, // 70: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	52, // 71: blixard.v1.StreamVMLogsResponse.saved_tail:type_name -> blixard.v1.SavedTail
+	61, // 72: blixard.v1.SavedTail.save_time:type_name -> google.protobuf.Timestamp
+	19, // 73: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	20, // 74: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	24, // 75: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	25, // 76: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	27, // 77: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	28, // 78: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	29, // 79: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	30, // 80: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	31, // 81: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	32, // 82: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	33, // 83: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	34, // 84: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	35, // 85: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	36, // 86: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	37, // 87: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	38, // 88: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	39, // 89: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	42, // 90: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	45, // 91: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	50, // 92: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 93: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	21, // 94: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,  // 95: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	26, // 96: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 97: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 98: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 99: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 100: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 101: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 102: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 103: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 104: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 105: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 106: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 107: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 108: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	40, // 109: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	43, // 110: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	47, // 111: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	51, // 112: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	93, // [93:113] is the sub-list for method output_type
+	73, // [73:93] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -5246,7 +5351,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   54,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -7,10 +7,11 @@
 package hostv1
 
 import (
-	v11 "github.com/blixard/blixard/proto/blixard/log/v1"
-	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	v1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	v11 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -176,6 +177,361 @@ func (x *ReadLogRequest) GetContainer() string {
 	return ""
 }
 
+type SaveTailsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Updates       []*TailUpdate          `protobuf:"bytes,1,rep,name=updates,proto3" json:"updates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SaveTailsRequest) Reset() {
+	*x = SaveTailsRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SaveTailsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SaveTailsRequest) ProtoMessage() {}
+
+func (x *SaveTailsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SaveTailsRequest.ProtoReflect.Descriptor instead.
+func (*SaveTailsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SaveTailsRequest) GetUpdates() []*TailUpdate {
+	if x != nil {
+		return x.Updates
+	}
+	return nil
+}
+
+// TailUpdate continues or replaces the tail of one log.
+type TailUpdate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	VmUid string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	// As in ReadLogRequest.
+	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
+	// The placement that has written the log.
+	Incarnation *v1.Incarnation `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// The position of the update that this one continues; empty: data replaces the tail.
+	After string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	// At most 64 KiB, with timestamps.
+	Data []byte `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
+	// As in Chunk.
+	Position      string `protobuf:"bytes,6,opt,name=position,proto3" json:"position,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TailUpdate) Reset() {
+	*x = TailUpdate{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TailUpdate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TailUpdate) ProtoMessage() {}
+
+func (x *TailUpdate) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TailUpdate.ProtoReflect.Descriptor instead.
+func (*TailUpdate) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *TailUpdate) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *TailUpdate) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
+}
+
+func (x *TailUpdate) GetIncarnation() *v1.Incarnation {
+	if x != nil {
+		return x.Incarnation
+	}
+	return nil
+}
+
+func (x *TailUpdate) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *TailUpdate) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *TailUpdate) GetPosition() string {
+	if x != nil {
+		return x.Position
+	}
+	return ""
+}
+
+type SaveTailsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For each update, whether the server has stored it.
+	Saved         []bool `protobuf:"varint,1,rep,packed,name=saved,proto3" json:"saved,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SaveTailsResponse) Reset() {
+	*x = SaveTailsResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SaveTailsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SaveTailsResponse) ProtoMessage() {}
+
+func (x *SaveTailsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SaveTailsResponse.ProtoReflect.Descriptor instead.
+func (*SaveTailsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SaveTailsResponse) GetSaved() []bool {
+	if x != nil {
+		return x.Saved
+	}
+	return nil
+}
+
+type ListTailsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VmUid         string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	Container     string                 `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTailsRequest) Reset() {
+	*x = ListTailsRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTailsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTailsRequest) ProtoMessage() {}
+
+func (x *ListTailsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTailsRequest.ProtoReflect.Descriptor instead.
+func (*ListTailsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ListTailsRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *ListTailsRequest) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
+}
+
+type ListTailsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tails         []*Tail                `protobuf:"bytes,1,rep,name=tails,proto3" json:"tails,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTailsResponse) Reset() {
+	*x = ListTailsResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTailsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTailsResponse) ProtoMessage() {}
+
+func (x *ListTailsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTailsResponse.ProtoReflect.Descriptor instead.
+func (*ListTailsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ListTailsResponse) GetTails() []*Tail {
+	if x != nil {
+		return x.Tails
+	}
+	return nil
+}
+
+// Tail is the end of the log that one placement of a VM has written.
+type Tail struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Incarnation *v1.Incarnation        `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// The name of the host.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// As in TailUpdate.
+	Data     []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	Position string `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
+	// The time of the last update, by the clock of the server.
+	SaveTime      *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=save_time,json=saveTime,proto3" json:"save_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tail) Reset() {
+	*x = Tail{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tail) ProtoMessage() {}
+
+func (x *Tail) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tail.ProtoReflect.Descriptor instead.
+func (*Tail) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Tail) GetIncarnation() *v1.Incarnation {
+	if x != nil {
+		return x.Incarnation
+	}
+	return nil
+}
+
+func (x *Tail) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Tail) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Tail) GetPosition() string {
+	if x != nil {
+		return x.Position
+	}
+	return ""
+}
+
+func (x *Tail) GetSaveTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SaveTime
+	}
+	return nil
+}
+
 type InspectDomainsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	VmUid string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
@@ -188,7 +544,7 @@ type InspectDomainsRequest struct {
 
 func (x *InspectDomainsRequest) Reset() {
 	*x = InspectDomainsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -200,7 +556,7 @@ func (x *InspectDomainsRequest) String() string {
 func (*InspectDomainsRequest) ProtoMessage() {}
 
 func (x *InspectDomainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[2]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -213,7 +569,7 @@ func (x *InspectDomainsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectDomainsRequest.ProtoReflect.Descriptor instead.
 func (*InspectDomainsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{2}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InspectDomainsRequest) GetVmUid() string {
@@ -238,15 +594,15 @@ func (x *InspectDomainsRequest) GetCached() bool {
 }
 
 type InspectDomainsResponse struct {
-	state         protoimpl.MessageState      `protogen:"open.v1"`
-	Statuses      map[string]*v1.DomainStatus `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Statuses      map[string]*v11.DomainStatus `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InspectDomainsResponse) Reset() {
 	*x = InspectDomainsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -258,7 +614,7 @@ func (x *InspectDomainsResponse) String() string {
 func (*InspectDomainsResponse) ProtoMessage() {}
 
 func (x *InspectDomainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -271,10 +627,10 @@ func (x *InspectDomainsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectDomainsResponse.ProtoReflect.Descriptor instead.
 func (*InspectDomainsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{3}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *InspectDomainsResponse) GetStatuses() map[string]*v1.DomainStatus {
+func (x *InspectDomainsResponse) GetStatuses() map[string]*v11.DomainStatus {
 	if x != nil {
 		return x.Statuses
 	}
@@ -290,7 +646,7 @@ type ReadDiskRequest struct {
 
 func (x *ReadDiskRequest) Reset() {
 	*x = ReadDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +658,7 @@ func (x *ReadDiskRequest) String() string {
 func (*ReadDiskRequest) ProtoMessage() {}
 
 func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +671,7 @@ func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskRequest.ProtoReflect.Descriptor instead.
 func (*ReadDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{4}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReadDiskRequest) GetVolumeUid() string {
@@ -327,14 +683,14 @@ func (x *ReadDiskRequest) GetVolumeUid() string {
 
 type ReadDiskResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          *v11.VolumeData        `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Data          *v1.VolumeData         `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadDiskResponse) Reset() {
 	*x = ReadDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -346,7 +702,7 @@ func (x *ReadDiskResponse) String() string {
 func (*ReadDiskResponse) ProtoMessage() {}
 
 func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -359,10 +715,10 @@ func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskResponse.ProtoReflect.Descriptor instead.
 func (*ReadDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *ReadDiskResponse) GetData() *v11.VolumeData {
+func (x *ReadDiskResponse) GetData() *v1.VolumeData {
 	if x != nil {
 		return x.Data
 	}
@@ -384,7 +740,7 @@ type WriteDiskRequest struct {
 
 func (x *WriteDiskRequest) Reset() {
 	*x = WriteDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -396,7 +752,7 @@ func (x *WriteDiskRequest) String() string {
 func (*WriteDiskRequest) ProtoMessage() {}
 
 func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -409,7 +765,7 @@ func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskRequest.ProtoReflect.Descriptor instead.
 func (*WriteDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WriteDiskRequest) GetPart() isWriteDiskRequest_Part {
@@ -428,7 +784,7 @@ func (x *WriteDiskRequest) GetVolumeUid() string {
 	return ""
 }
 
-func (x *WriteDiskRequest) GetData() *v11.VolumeData {
+func (x *WriteDiskRequest) GetData() *v1.VolumeData {
 	if x != nil {
 		if x, ok := x.Part.(*WriteDiskRequest_Data); ok {
 			return x.Data
@@ -455,7 +811,7 @@ type WriteDiskRequest_VolumeUid struct {
 }
 
 type WriteDiskRequest_Data struct {
-	Data *v11.VolumeData `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
+	Data *v1.VolumeData `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
 }
 
 type WriteDiskRequest_Commit struct {
@@ -477,7 +833,7 @@ type WriteDiskResponse struct {
 
 func (x *WriteDiskResponse) Reset() {
 	*x = WriteDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -489,7 +845,7 @@ func (x *WriteDiskResponse) String() string {
 func (*WriteDiskResponse) ProtoMessage() {}
 
 func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -502,7 +858,7 @@ func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskResponse.ProtoReflect.Descriptor instead.
 func (*WriteDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 type ListOrphanedDisksRequest struct {
@@ -513,7 +869,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -525,7 +881,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -538,19 +894,19 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 type ListOrphanedDisksResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Disks         []*v11.OrphanedDisk    `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
+	Disks         []*v1.OrphanedDisk     `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -562,7 +918,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -575,10 +931,10 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *ListOrphanedDisksResponse) GetDisks() []*v11.OrphanedDisk {
+func (x *ListOrphanedDisksResponse) GetDisks() []*v1.OrphanedDisk {
 	if x != nil {
 		return x.Disks
 	}
@@ -595,7 +951,7 @@ type AttachOrphanedDiskRequest struct {
 
 func (x *AttachOrphanedDiskRequest) Reset() {
 	*x = AttachOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +963,7 @@ func (x *AttachOrphanedDiskRequest) String() string {
 func (*AttachOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +976,7 @@ func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AttachOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AttachOrphanedDiskRequest) GetId() string {
@@ -645,7 +1001,7 @@ type AttachOrphanedDiskResponse struct {
 
 func (x *AttachOrphanedDiskResponse) Reset() {
 	*x = AttachOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -657,7 +1013,7 @@ func (x *AttachOrphanedDiskResponse) String() string {
 func (*AttachOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *AttachOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -670,7 +1026,7 @@ func (x *AttachOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*AttachOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 type DeleteOrphanedDiskRequest struct {
@@ -682,7 +1038,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +1050,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +1063,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -725,7 +1081,7 @@ type DeleteOrphanedDiskResponse struct {
 
 func (x *DeleteOrphanedDiskResponse) Reset() {
 	*x = DeleteOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -737,7 +1093,7 @@ func (x *DeleteOrphanedDiskResponse) String() string {
 func (*DeleteOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -750,7 +1106,7 @@ func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 type ReadMovingVolumeRequest struct {
@@ -764,7 +1120,7 @@ type ReadMovingVolumeRequest struct {
 
 func (x *ReadMovingVolumeRequest) Reset() {
 	*x = ReadMovingVolumeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -776,7 +1132,7 @@ func (x *ReadMovingVolumeRequest) String() string {
 func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
 func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -789,7 +1145,7 @@ func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReadMovingVolumeRequest) GetVmUid() string {
@@ -822,7 +1178,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +1190,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +1203,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -871,7 +1227,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -883,7 +1239,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -896,7 +1252,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -906,7 +1262,7 @@ func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
 	return nil
 }
 
-func (x *WriteArtifactRequest) GetArtifact() *v1.ImageRef {
+func (x *WriteArtifactRequest) GetArtifact() *v11.ImageRef {
 	if x != nil {
 		if x, ok := x.Part.(*WriteArtifactRequest_Artifact); ok {
 			return x.Artifact
@@ -929,7 +1285,7 @@ type isWriteArtifactRequest_Part interface {
 }
 
 type WriteArtifactRequest_Artifact struct {
-	Artifact *v1.ImageRef `protobuf:"bytes,1,opt,name=artifact,proto3,oneof"`
+	Artifact *v11.ImageRef `protobuf:"bytes,1,opt,name=artifact,proto3,oneof"`
 }
 
 type WriteArtifactRequest_Data struct {
@@ -948,7 +1304,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1316,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1329,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 type ReadClosureRequest struct {
@@ -985,7 +1341,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1353,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1366,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -1022,17 +1378,17 @@ func (x *ReadClosureRequest) GetStorePath() string {
 
 type EvaluateFlakeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Flake *v1.Flake              `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
+	Flake *v11.Flake             `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
 	// The nodes that have the flake, if it is packed.
-	Addresses     []string        `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	Selection     *v1.VMSelection `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
+	Addresses     []string         `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Selection     *v11.VMSelection `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1400,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,10 +1413,10 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *EvaluateFlakeRequest) GetFlake() *v1.Flake {
+func (x *EvaluateFlakeRequest) GetFlake() *v11.Flake {
 	if x != nil {
 		return x.Flake
 	}
@@ -1074,7 +1430,7 @@ func (x *EvaluateFlakeRequest) GetAddresses() []string {
 	return nil
 }
 
-func (x *EvaluateFlakeRequest) GetSelection() *v1.VMSelection {
+func (x *EvaluateFlakeRequest) GetSelection() *v11.VMSelection {
 	if x != nil {
 		return x.Selection
 	}
@@ -1084,14 +1440,14 @@ func (x *EvaluateFlakeRequest) GetSelection() *v1.VMSelection {
 type EvaluateFlakeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unset in a heartbeat.
-	Result        *v1.EvaluateFlakeResponse `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
+	Result        *v11.EvaluateFlakeResponse `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1103,7 +1459,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1116,10 +1472,10 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
-func (x *EvaluateFlakeResponse) GetResult() *v1.EvaluateFlakeResponse {
+func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
 	if x != nil {
 		return x.Result
 	}
@@ -1135,7 +1491,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1503,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1516,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -1180,7 +1536,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1192,7 +1548,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1205,7 +1561,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -1225,7 +1581,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1237,7 +1593,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1250,7 +1606,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -1276,7 +1632,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1644,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1657,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -1321,7 +1677,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1333,7 +1689,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1346,7 +1702,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -1373,7 +1729,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1741,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1754,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -1409,15 +1765,15 @@ func (x *MergeKeyringsResponse) GetSecrets() []string {
 }
 
 type ReadProfileRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Request       *v1.ProfileNodeRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Request       *v11.ProfileNodeRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1785,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,12 +1798,110 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *ReadProfileRequest) GetRequest() *v1.ProfileNodeRequest {
+func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
 	if x != nil {
 		return x.Request
+	}
+	return nil
+}
+
+type ReadStatsHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty: the machine.
+	VmUid string `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	// Only samples after this time; unset: all.
+	AfterTime     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=after_time,json=afterTime,proto3" json:"after_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadStatsHistoryRequest) Reset() {
+	*x = ReadStatsHistoryRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadStatsHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadStatsHistoryRequest) ProtoMessage() {}
+
+func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
+func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ReadStatsHistoryRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *ReadStatsHistoryRequest) GetAfterTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AfterTime
+	}
+	return nil
+}
+
+type ReadStatsHistoryResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	History       *v11.StatsHistory      `protobuf:"bytes,1,opt,name=history,proto3" json:"history,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadStatsHistoryResponse) Reset() {
+	*x = ReadStatsHistoryResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadStatsHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadStatsHistoryResponse) ProtoMessage() {}
+
+func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadStatsHistoryResponse.ProtoReflect.Descriptor instead.
+func (*ReadStatsHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *ReadStatsHistoryResponse) GetHistory() *v11.StatsHistory {
+	if x != nil {
+		return x.History
 	}
 	return nil
 }
@@ -1456,7 +1910,7 @@ var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xce\x01\n" +
@@ -1470,7 +1924,30 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"timestamps\x18\x06 \x01(\bR\n" +
 	"timestamps\x12\x1c\n" +
-	"\tcontainer\x18\a \x01(\tR\tcontainer\"\\\n" +
+	"\tcontainer\x18\a \x01(\tR\tcontainer\"I\n" +
+	"\x10SaveTailsRequest\x125\n" +
+	"\aupdates\x18\x01 \x03(\v2\x1b.blixard.host.v1.TailUpdateR\aupdates\"\xc6\x01\n" +
+	"\n" +
+	"TailUpdate\x12\x15\n" +
+	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x1c\n" +
+	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12=\n" +
+	"\vincarnation\x18\x03 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\tR\x05after\x12\x12\n" +
+	"\x04data\x18\x05 \x01(\fR\x04data\x12\x1a\n" +
+	"\bposition\x18\x06 \x01(\tR\bposition\")\n" +
+	"\x11SaveTailsResponse\x12\x14\n" +
+	"\x05saved\x18\x01 \x03(\bR\x05saved\"G\n" +
+	"\x10ListTailsRequest\x12\x15\n" +
+	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x1c\n" +
+	"\tcontainer\x18\x02 \x01(\tR\tcontainer\"@\n" +
+	"\x11ListTailsResponse\x12+\n" +
+	"\x05tails\x18\x01 \x03(\v2\x15.blixard.host.v1.TailR\x05tails\"\xc2\x01\n" +
+	"\x04Tail\x12=\n" +
+	"\vincarnation\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12\x1a\n" +
+	"\bposition\x18\x04 \x01(\tR\bposition\x127\n" +
+	"\tsave_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\bsaveTime\"\\\n" +
 	"\x15InspectDomainsRequest\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\x12\x16\n" +
@@ -1541,9 +2018,17 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x15MergeKeyringsResponse\x12\x18\n" +
 	"\asecrets\x18\x01 \x03(\tR\asecrets\"N\n" +
 	"\x12ReadProfileRequest\x128\n" +
-	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\xa6\f\n" +
+	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest\"k\n" +
+	"\x17ReadStatsHistoryRequest\x12\x15\n" +
+	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x129\n" +
+	"\n" +
+	"after_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tafterTime\"N\n" +
+	"\x18ReadStatsHistoryResponse\x122\n" +
+	"\ahistory\x18\x01 \x01(\v2\x18.blixard.v1.StatsHistoryR\ahistory2\xc1\x0e\n" +
 	"\vHostService\x12D\n" +
-	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12a\n" +
+	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
+	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
+	"\tListTails\x12!.blixard.host.v1.ListTailsRequest\x1a\".blixard.host.v1.ListTailsResponse\"\x03\x90\x02\x01\x12a\n" +
 	"\x0eInspectDomains\x12&.blixard.host.v1.InspectDomainsRequest\x1a'.blixard.host.v1.InspectDomainsResponse\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
 	"\fCaptureDisks\x12$.blixard.host.v1.CaptureDisksRequest\x1a%.blixard.host.v1.CaptureDisksResponse0\x01\x12T\n" +
@@ -1560,7 +2045,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"GetHostKey\x12\".blixard.host.v1.GetHostKeyRequest\x1a#.blixard.host.v1.GetHostKeyResponse\x12X\n" +
 	"\vGetVMSecret\x12#.blixard.host.v1.GetVMSecretRequest\x1a$.blixard.host.v1.GetVMSecretResponse\x12^\n" +
 	"\rMergeKeyrings\x12%.blixard.host.v1.MergeKeyringsRequest\x1a&.blixard.host.v1.MergeKeyringsResponse\x12L\n" +
-	"\vReadProfile\x12#.blixard.host.v1.ReadProfileRequest\x1a\x16.blixard.host.v1.Chunk0\x01B9Z7github.com/blixard/blixard/proto/blixard/host/v1;hostv1b\x06proto3"
+	"\vReadProfile\x12#.blixard.host.v1.ReadProfileRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12l\n" +
+	"\x10ReadStatsHistory\x12(.blixard.host.v1.ReadStatsHistoryRequest\x1a).blixard.host.v1.ReadStatsHistoryResponse\"\x03\x90\x02\x01B9Z7github.com/blixard/blixard/proto/blixard/host/v1;hostv1b\x06proto3"
 
 var (
 	file_blixard_host_v1_host_proto_rawDescOnce sync.Once
@@ -1574,98 +2060,122 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
-	(*InspectDomainsRequest)(nil),      // 2: blixard.host.v1.InspectDomainsRequest
-	(*InspectDomainsResponse)(nil),     // 3: blixard.host.v1.InspectDomainsResponse
-	(*ReadDiskRequest)(nil),            // 4: blixard.host.v1.ReadDiskRequest
-	(*ReadDiskResponse)(nil),           // 5: blixard.host.v1.ReadDiskResponse
-	(*WriteDiskRequest)(nil),           // 6: blixard.host.v1.WriteDiskRequest
-	(*WriteDiskResponse)(nil),          // 7: blixard.host.v1.WriteDiskResponse
-	(*ListOrphanedDisksRequest)(nil),   // 8: blixard.host.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil),  // 9: blixard.host.v1.ListOrphanedDisksResponse
-	(*AttachOrphanedDiskRequest)(nil),  // 10: blixard.host.v1.AttachOrphanedDiskRequest
-	(*AttachOrphanedDiskResponse)(nil), // 11: blixard.host.v1.AttachOrphanedDiskResponse
-	(*DeleteOrphanedDiskRequest)(nil),  // 12: blixard.host.v1.DeleteOrphanedDiskRequest
-	(*DeleteOrphanedDiskResponse)(nil), // 13: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ReadMovingVolumeRequest)(nil),    // 14: blixard.host.v1.ReadMovingVolumeRequest
-	(*ReadArtifactRequest)(nil),        // 15: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),       // 16: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),      // 17: blixard.host.v1.WriteArtifactResponse
-	(*ReadClosureRequest)(nil),         // 18: blixard.host.v1.ReadClosureRequest
-	(*EvaluateFlakeRequest)(nil),       // 19: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 20: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 21: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 22: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 23: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 24: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 25: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 26: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 27: blixard.host.v1.ReadProfileRequest
-	nil,                                // 28: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	(*v11.VolumeData)(nil),             // 29: blixard.log.v1.VolumeData
-	(*v11.OrphanedDisk)(nil),           // 30: blixard.log.v1.OrphanedDisk
-	(*v1.ImageRef)(nil),                // 31: blixard.v1.ImageRef
-	(*v1.Flake)(nil),                   // 32: blixard.v1.Flake
-	(*v1.VMSelection)(nil),             // 33: blixard.v1.VMSelection
-	(*v1.EvaluateFlakeResponse)(nil),   // 34: blixard.v1.EvaluateFlakeResponse
-	(*v1.ProfileNodeRequest)(nil),      // 35: blixard.v1.ProfileNodeRequest
-	(*v1.DomainStatus)(nil),            // 36: blixard.v1.DomainStatus
-	(*CaptureDisksRequest)(nil),        // 37: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 38: blixard.host.v1.CaptureDisksResponse
+	(*SaveTailsRequest)(nil),           // 2: blixard.host.v1.SaveTailsRequest
+	(*TailUpdate)(nil),                 // 3: blixard.host.v1.TailUpdate
+	(*SaveTailsResponse)(nil),          // 4: blixard.host.v1.SaveTailsResponse
+	(*ListTailsRequest)(nil),           // 5: blixard.host.v1.ListTailsRequest
+	(*ListTailsResponse)(nil),          // 6: blixard.host.v1.ListTailsResponse
+	(*Tail)(nil),                       // 7: blixard.host.v1.Tail
+	(*InspectDomainsRequest)(nil),      // 8: blixard.host.v1.InspectDomainsRequest
+	(*InspectDomainsResponse)(nil),     // 9: blixard.host.v1.InspectDomainsResponse
+	(*ReadDiskRequest)(nil),            // 10: blixard.host.v1.ReadDiskRequest
+	(*ReadDiskResponse)(nil),           // 11: blixard.host.v1.ReadDiskResponse
+	(*WriteDiskRequest)(nil),           // 12: blixard.host.v1.WriteDiskRequest
+	(*WriteDiskResponse)(nil),          // 13: blixard.host.v1.WriteDiskResponse
+	(*ListOrphanedDisksRequest)(nil),   // 14: blixard.host.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil),  // 15: blixard.host.v1.ListOrphanedDisksResponse
+	(*AttachOrphanedDiskRequest)(nil),  // 16: blixard.host.v1.AttachOrphanedDiskRequest
+	(*AttachOrphanedDiskResponse)(nil), // 17: blixard.host.v1.AttachOrphanedDiskResponse
+	(*DeleteOrphanedDiskRequest)(nil),  // 18: blixard.host.v1.DeleteOrphanedDiskRequest
+	(*DeleteOrphanedDiskResponse)(nil), // 19: blixard.host.v1.DeleteOrphanedDiskResponse
+	(*ReadMovingVolumeRequest)(nil),    // 20: blixard.host.v1.ReadMovingVolumeRequest
+	(*ReadArtifactRequest)(nil),        // 21: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 22: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 23: blixard.host.v1.WriteArtifactResponse
+	(*ReadClosureRequest)(nil),         // 24: blixard.host.v1.ReadClosureRequest
+	(*EvaluateFlakeRequest)(nil),       // 25: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 26: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 27: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 28: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 29: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 30: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 31: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 32: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 33: blixard.host.v1.ReadProfileRequest
+	(*ReadStatsHistoryRequest)(nil),    // 34: blixard.host.v1.ReadStatsHistoryRequest
+	(*ReadStatsHistoryResponse)(nil),   // 35: blixard.host.v1.ReadStatsHistoryResponse
+	nil,                                // 36: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	(*v1.Incarnation)(nil),             // 37: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 38: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 39: blixard.log.v1.VolumeData
+	(*v1.OrphanedDisk)(nil),            // 40: blixard.log.v1.OrphanedDisk
+	(*v11.ImageRef)(nil),               // 41: blixard.v1.ImageRef
+	(*v11.Flake)(nil),                  // 42: blixard.v1.Flake
+	(*v11.VMSelection)(nil),            // 43: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil),  // 44: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 45: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 46: blixard.v1.StatsHistory
+	(*v11.DomainStatus)(nil),           // 47: blixard.v1.DomainStatus
+	(*CaptureDisksRequest)(nil),        // 48: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 49: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
-	28, // 0: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	29, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	29, // 2: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	30, // 3: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	31, // 4: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	32, // 5: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
-	33, // 6: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	34, // 7: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	35, // 8: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	36, // 9: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
-	1,  // 10: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	2,  // 11: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
-	4,  // 12: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	37, // 13: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	6,  // 14: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	8,  // 15: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	10, // 16: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
-	12, // 17: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	14, // 18: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	15, // 19: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	16, // 20: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	18, // 21: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	19, // 22: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	21, // 23: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	23, // 24: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	25, // 25: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	27, // 26: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	0,  // 27: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	3,  // 28: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	5,  // 29: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	38, // 30: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	7,  // 31: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	9,  // 32: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	11, // 33: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
-	13, // 34: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	0,  // 35: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 36: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	17, // 37: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 38: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	20, // 39: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	22, // 40: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	24, // 41: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	26, // 42: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	0,  // 43: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	27, // [27:44] is the sub-list for method output_type
-	10, // [10:27] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
+	37, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
+	37, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	38, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	36, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	39, // 6: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	39, // 7: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	40, // 8: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	41, // 9: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	42, // 10: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
+	43, // 11: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	44, // 12: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	45, // 13: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	38, // 14: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	46, // 15: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	47, // 16: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	1,  // 17: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	2,  // 18: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
+	5,  // 19: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
+	8,  // 20: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
+	10, // 21: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	48, // 22: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	12, // 23: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	14, // 24: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	16, // 25: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
+	18, // 26: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	20, // 27: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	21, // 28: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	22, // 29: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	24, // 30: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	25, // 31: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	27, // 32: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	29, // 33: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	31, // 34: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	33, // 35: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	34, // 36: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 37: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 38: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 39: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 40: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 41: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	49, // 42: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	13, // 43: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	15, // 44: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	17, // 45: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
+	19, // 46: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	0,  // 47: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 48: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	23, // 49: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 50: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	26, // 51: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	28, // 52: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	30, // 53: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	32, // 54: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	0,  // 55: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	35, // 56: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	37, // [37:57] is the sub-list for method output_type
+	17, // [17:37] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -1674,12 +2184,12 @@ func file_blixard_host_v1_host_proto_init() {
 		return
 	}
 	file_blixard_host_v1_capture_proto_init()
-	file_blixard_host_v1_host_proto_msgTypes[6].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[12].OneofWrappers = []any{
 		(*WriteDiskRequest_VolumeUid)(nil),
 		(*WriteDiskRequest_Data)(nil),
 		(*WriteDiskRequest_Commit)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[16].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[22].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
@@ -1689,7 +2199,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

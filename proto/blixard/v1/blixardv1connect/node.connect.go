@@ -64,6 +64,9 @@ const (
 	NodeServiceDemoteNodeProcedure = "/blixard.v1.NodeService/DemoteNode"
 	// NodeServiceProfileNodeProcedure is the fully-qualified name of the NodeService's ProfileNode RPC.
 	NodeServiceProfileNodeProcedure = "/blixard.v1.NodeService/ProfileNode"
+	// NodeServiceReadStatsHistoryProcedure is the fully-qualified name of the NodeService's
+	// ReadStatsHistory RPC.
+	NodeServiceReadStatsHistoryProcedure = "/blixard.v1.NodeService/ReadStatsHistory"
 )
 
 // NodeServiceClient is a client for the blixard.v1.NodeService service.
@@ -101,6 +104,8 @@ type NodeServiceClient interface {
 	// ProfileNode streams a profile of a node's daemon, for 'go tool pprof'. Only admins may call it.
 	// FAILED_PRECONDITION: the node is recording another profile.
 	ProfileNode(context.Context, *v1.ProfileNodeRequest) (*connect.ServerStreamForClient[v1.ProfileNodeResponse], error)
+	// ReadStatsHistory returns what a node or a VM has used in the last hour. The error is UNAVAILABLE if the node does not respond.
+	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error)
 }
 
 // NewNodeServiceClient constructs a client for the blixard.v1.NodeService service. By default, it
@@ -196,6 +201,13 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(nodeServiceMethods.ByName("ProfileNode")),
 			connect.WithClientOptions(opts...),
 		),
+		readStatsHistory: connect.NewClient[v1.ReadStatsHistoryRequest, v1.StatsHistory](
+			httpClient,
+			baseURL+NodeServiceReadStatsHistoryProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("ReadStatsHistory")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -214,6 +226,7 @@ type nodeServiceClient struct {
 	promoteNode         *connect.Client[v1.PromoteNodeRequest, v1.Node]
 	demoteNode          *connect.Client[v1.DemoteNodeRequest, v1.Node]
 	profileNode         *connect.Client[v1.ProfileNodeRequest, v1.ProfileNodeResponse]
+	readStatsHistory    *connect.Client[v1.ReadStatsHistoryRequest, v1.StatsHistory]
 }
 
 // GetNode calls blixard.v1.NodeService.GetNode.
@@ -329,6 +342,15 @@ func (c *nodeServiceClient) ProfileNode(ctx context.Context, req *v1.ProfileNode
 	return c.profileNode.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// ReadStatsHistory calls blixard.v1.NodeService.ReadStatsHistory.
+func (c *nodeServiceClient) ReadStatsHistory(ctx context.Context, req *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error) {
+	response, err := c.readStatsHistory.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // NodeServiceHandler is an implementation of the blixard.v1.NodeService service.
 type NodeServiceHandler interface {
 	GetNode(context.Context, *v1.GetNodeRequest) (*v1.Node, error)
@@ -364,6 +386,8 @@ type NodeServiceHandler interface {
 	// ProfileNode streams a profile of a node's daemon, for 'go tool pprof'. Only admins may call it.
 	// FAILED_PRECONDITION: the node is recording another profile.
 	ProfileNode(context.Context, *v1.ProfileNodeRequest, *connect.ServerStream[v1.ProfileNodeResponse]) error
+	// ReadStatsHistory returns what a node or a VM has used in the last hour. The error is UNAVAILABLE if the node does not respond.
+	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error)
 }
 
 // NewNodeServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -455,6 +479,13 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(nodeServiceMethods.ByName("ProfileNode")),
 		connect.WithHandlerOptions(opts...),
 	)
+	nodeServiceReadStatsHistoryHandler := connect.NewUnaryHandlerSimple(
+		NodeServiceReadStatsHistoryProcedure,
+		svc.ReadStatsHistory,
+		connect.WithSchema(nodeServiceMethods.ByName("ReadStatsHistory")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.NodeService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case NodeServiceGetNodeProcedure:
@@ -483,6 +514,8 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServiceDemoteNodeHandler.ServeHTTP(w, r)
 		case NodeServiceProfileNodeProcedure:
 			nodeServiceProfileNodeHandler.ServeHTTP(w, r)
+		case NodeServiceReadStatsHistoryProcedure:
+			nodeServiceReadStatsHistoryHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -542,4 +575,8 @@ func (UnimplementedNodeServiceHandler) DemoteNode(context.Context, *v1.DemoteNod
 
 func (UnimplementedNodeServiceHandler) ProfileNode(context.Context, *v1.ProfileNodeRequest, *connect.ServerStream[v1.ProfileNodeResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ProfileNode is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ReadStatsHistory is not implemented"))
 }

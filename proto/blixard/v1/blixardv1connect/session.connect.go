@@ -42,6 +42,8 @@ const (
 	// SessionServiceDeleteSessionProcedure is the fully-qualified name of the SessionService's
 	// DeleteSession RPC.
 	SessionServiceDeleteSessionProcedure = "/blixard.v1.SessionService/DeleteSession"
+	// SessionServiceGetLockProcedure is the fully-qualified name of the SessionService's GetLock RPC.
+	SessionServiceGetLockProcedure = "/blixard.v1.SessionService/GetLock"
 )
 
 // SessionServiceClient is a client for the blixard.v1.SessionService service.
@@ -52,6 +54,8 @@ type SessionServiceClient interface {
 	RenewSession(context.Context, *v1.RenewSessionRequest) (*v1.Session, error)
 	// DeleteSession ends a session. A session that has already ended is not an error.
 	DeleteSession(context.Context, *v1.DeleteSessionRequest) (*v1.Session, error)
+	// GetLock returns who has a lock. A free lock is not an error.
+	GetLock(context.Context, *v1.GetLockRequest) (*v1.Lock, error)
 }
 
 // NewSessionServiceClient constructs a client for the blixard.v1.SessionService service. By
@@ -83,6 +87,13 @@ func NewSessionServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(sessionServiceMethods.ByName("DeleteSession")),
 			connect.WithClientOptions(opts...),
 		),
+		getLock: connect.NewClient[v1.GetLockRequest, v1.Lock](
+			httpClient,
+			baseURL+SessionServiceGetLockProcedure,
+			connect.WithSchema(sessionServiceMethods.ByName("GetLock")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -91,6 +102,7 @@ type sessionServiceClient struct {
 	createSession *connect.Client[v1.CreateSessionRequest, v1.Session]
 	renewSession  *connect.Client[v1.RenewSessionRequest, v1.Session]
 	deleteSession *connect.Client[v1.DeleteSessionRequest, v1.Session]
+	getLock       *connect.Client[v1.GetLockRequest, v1.Lock]
 }
 
 // CreateSession calls blixard.v1.SessionService.CreateSession.
@@ -120,6 +132,15 @@ func (c *sessionServiceClient) DeleteSession(ctx context.Context, req *v1.Delete
 	return nil, err
 }
 
+// GetLock calls blixard.v1.SessionService.GetLock.
+func (c *sessionServiceClient) GetLock(ctx context.Context, req *v1.GetLockRequest) (*v1.Lock, error) {
+	response, err := c.getLock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // SessionServiceHandler is an implementation of the blixard.v1.SessionService service.
 type SessionServiceHandler interface {
 	// CreateSession begins a session. The session ends 20 s after its last renewal.
@@ -128,6 +149,8 @@ type SessionServiceHandler interface {
 	RenewSession(context.Context, *v1.RenewSessionRequest) (*v1.Session, error)
 	// DeleteSession ends a session. A session that has already ended is not an error.
 	DeleteSession(context.Context, *v1.DeleteSessionRequest) (*v1.Session, error)
+	// GetLock returns who has a lock. A free lock is not an error.
+	GetLock(context.Context, *v1.GetLockRequest) (*v1.Lock, error)
 }
 
 // NewSessionServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -155,6 +178,13 @@ func NewSessionServiceHandler(svc SessionServiceHandler, opts ...connect.Handler
 		connect.WithSchema(sessionServiceMethods.ByName("DeleteSession")),
 		connect.WithHandlerOptions(opts...),
 	)
+	sessionServiceGetLockHandler := connect.NewUnaryHandlerSimple(
+		SessionServiceGetLockProcedure,
+		svc.GetLock,
+		connect.WithSchema(sessionServiceMethods.ByName("GetLock")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.SessionService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case SessionServiceCreateSessionProcedure:
@@ -163,6 +193,8 @@ func NewSessionServiceHandler(svc SessionServiceHandler, opts ...connect.Handler
 			sessionServiceRenewSessionHandler.ServeHTTP(w, r)
 		case SessionServiceDeleteSessionProcedure:
 			sessionServiceDeleteSessionHandler.ServeHTTP(w, r)
+		case SessionServiceGetLockProcedure:
+			sessionServiceGetLockHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -182,4 +214,8 @@ func (UnimplementedSessionServiceHandler) RenewSession(context.Context, *v1.Rene
 
 func (UnimplementedSessionServiceHandler) DeleteSession(context.Context, *v1.DeleteSessionRequest) (*v1.Session, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SessionService.DeleteSession is not implemented"))
+}
+
+func (UnimplementedSessionServiceHandler) GetLock(context.Context, *v1.GetLockRequest) (*v1.Lock, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SessionService.GetLock is not implemented"))
 }

@@ -35,6 +35,10 @@ const (
 const (
 	// HostServiceReadLogProcedure is the fully-qualified name of the HostService's ReadLog RPC.
 	HostServiceReadLogProcedure = "/blixard.host.v1.HostService/ReadLog"
+	// HostServiceSaveTailsProcedure is the fully-qualified name of the HostService's SaveTails RPC.
+	HostServiceSaveTailsProcedure = "/blixard.host.v1.HostService/SaveTails"
+	// HostServiceListTailsProcedure is the fully-qualified name of the HostService's ListTails RPC.
+	HostServiceListTailsProcedure = "/blixard.host.v1.HostService/ListTails"
 	// HostServiceInspectDomainsProcedure is the fully-qualified name of the HostService's
 	// InspectDomains RPC.
 	HostServiceInspectDomainsProcedure = "/blixard.host.v1.HostService/InspectDomains"
@@ -77,12 +81,19 @@ const (
 	HostServiceMergeKeyringsProcedure = "/blixard.host.v1.HostService/MergeKeyrings"
 	// HostServiceReadProfileProcedure is the fully-qualified name of the HostService's ReadProfile RPC.
 	HostServiceReadProfileProcedure = "/blixard.host.v1.HostService/ReadProfile"
+	// HostServiceReadStatsHistoryProcedure is the fully-qualified name of the HostService's
+	// ReadStatsHistory RPC.
+	HostServiceReadStatsHistoryProcedure = "/blixard.host.v1.HostService/ReadStatsHistory"
 )
 
 // HostServiceClient is a client for the blixard.host.v1.HostService service.
 type HostServiceClient interface {
 	// ReadLog streams the console log or the build log of a VM. The object is the VM's uid.
 	ReadLog(context.Context, *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
+	// SaveTails stores the ends of console logs in the memory of a server. A host may call it for its VMs.
+	SaveTails(context.Context, *v1.SaveTailsRequest) (*v1.SaveTailsResponse, error)
+	// ListTails returns the tails of one log that this server keeps.
+	ListTails(context.Context, *v1.ListTailsRequest) (*v1.ListTailsResponse, error)
 	// InspectDomains visits the ingress under some names. The object is the uid of its VM.
 	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
@@ -120,6 +131,8 @@ type HostServiceClient interface {
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
 	// ReadProfile streams a profile of the daemon.
 	ReadProfile(context.Context, *v1.ReadProfileRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
+	// ReadStatsHistory returns what the machine or one of its VMs has used in the last hour.
+	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.ReadStatsHistoryResponse, error)
 }
 
 // NewHostServiceClient constructs a client for the blixard.host.v1.HostService service. By default,
@@ -137,6 +150,19 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+HostServiceReadLogProcedure,
 			connect.WithSchema(hostServiceMethods.ByName("ReadLog")),
+			connect.WithClientOptions(opts...),
+		),
+		saveTails: connect.NewClient[v1.SaveTailsRequest, v1.SaveTailsResponse](
+			httpClient,
+			baseURL+HostServiceSaveTailsProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("SaveTails")),
+			connect.WithClientOptions(opts...),
+		),
+		listTails: connect.NewClient[v1.ListTailsRequest, v1.ListTailsResponse](
+			httpClient,
+			baseURL+HostServiceListTailsProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ListTails")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
 		inspectDomains: connect.NewClient[v1.InspectDomainsRequest, v1.InspectDomainsResponse](
@@ -236,12 +262,21 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("ReadProfile")),
 			connect.WithClientOptions(opts...),
 		),
+		readStatsHistory: connect.NewClient[v1.ReadStatsHistoryRequest, v1.ReadStatsHistoryResponse](
+			httpClient,
+			baseURL+HostServiceReadStatsHistoryProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ReadStatsHistory")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // hostServiceClient implements HostServiceClient.
 type hostServiceClient struct {
 	readLog            *connect.Client[v1.ReadLogRequest, v1.Chunk]
+	saveTails          *connect.Client[v1.SaveTailsRequest, v1.SaveTailsResponse]
+	listTails          *connect.Client[v1.ListTailsRequest, v1.ListTailsResponse]
 	inspectDomains     *connect.Client[v1.InspectDomainsRequest, v1.InspectDomainsResponse]
 	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
 	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
@@ -258,11 +293,30 @@ type hostServiceClient struct {
 	getVMSecret        *connect.Client[v1.GetVMSecretRequest, v1.GetVMSecretResponse]
 	mergeKeyrings      *connect.Client[v1.MergeKeyringsRequest, v1.MergeKeyringsResponse]
 	readProfile        *connect.Client[v1.ReadProfileRequest, v1.Chunk]
+	readStatsHistory   *connect.Client[v1.ReadStatsHistoryRequest, v1.ReadStatsHistoryResponse]
 }
 
 // ReadLog calls blixard.host.v1.HostService.ReadLog.
 func (c *hostServiceClient) ReadLog(ctx context.Context, req *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
 	return c.readLog.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// SaveTails calls blixard.host.v1.HostService.SaveTails.
+func (c *hostServiceClient) SaveTails(ctx context.Context, req *v1.SaveTailsRequest) (*v1.SaveTailsResponse, error) {
+	response, err := c.saveTails.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ListTails calls blixard.host.v1.HostService.ListTails.
+func (c *hostServiceClient) ListTails(ctx context.Context, req *v1.ListTailsRequest) (*v1.ListTailsResponse, error) {
+	response, err := c.listTails.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // InspectDomains calls blixard.host.v1.HostService.InspectDomains.
@@ -373,10 +427,23 @@ func (c *hostServiceClient) ReadProfile(ctx context.Context, req *v1.ReadProfile
 	return c.readProfile.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// ReadStatsHistory calls blixard.host.v1.HostService.ReadStatsHistory.
+func (c *hostServiceClient) ReadStatsHistory(ctx context.Context, req *v1.ReadStatsHistoryRequest) (*v1.ReadStatsHistoryResponse, error) {
+	response, err := c.readStatsHistory.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // HostServiceHandler is an implementation of the blixard.host.v1.HostService service.
 type HostServiceHandler interface {
 	// ReadLog streams the console log or the build log of a VM. The object is the VM's uid.
 	ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.Chunk]) error
+	// SaveTails stores the ends of console logs in the memory of a server. A host may call it for its VMs.
+	SaveTails(context.Context, *v1.SaveTailsRequest) (*v1.SaveTailsResponse, error)
+	// ListTails returns the tails of one log that this server keeps.
+	ListTails(context.Context, *v1.ListTailsRequest) (*v1.ListTailsResponse, error)
 	// InspectDomains visits the ingress under some names. The object is the uid of its VM.
 	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
@@ -414,6 +481,8 @@ type HostServiceHandler interface {
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
 	// ReadProfile streams a profile of the daemon.
 	ReadProfile(context.Context, *v1.ReadProfileRequest, *connect.ServerStream[v1.Chunk]) error
+	// ReadStatsHistory returns what the machine or one of its VMs has used in the last hour.
+	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.ReadStatsHistoryResponse, error)
 }
 
 // NewHostServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -427,6 +496,19 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceReadLogProcedure,
 		svc.ReadLog,
 		connect.WithSchema(hostServiceMethods.ByName("ReadLog")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceSaveTailsHandler := connect.NewUnaryHandlerSimple(
+		HostServiceSaveTailsProcedure,
+		svc.SaveTails,
+		connect.WithSchema(hostServiceMethods.ByName("SaveTails")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceListTailsHandler := connect.NewUnaryHandlerSimple(
+		HostServiceListTailsProcedure,
+		svc.ListTails,
+		connect.WithSchema(hostServiceMethods.ByName("ListTails")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceInspectDomainsHandler := connect.NewUnaryHandlerSimple(
@@ -526,10 +608,21 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("ReadProfile")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceReadStatsHistoryHandler := connect.NewUnaryHandlerSimple(
+		HostServiceReadStatsHistoryProcedure,
+		svc.ReadStatsHistory,
+		connect.WithSchema(hostServiceMethods.ByName("ReadStatsHistory")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.host.v1.HostService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case HostServiceReadLogProcedure:
 			hostServiceReadLogHandler.ServeHTTP(w, r)
+		case HostServiceSaveTailsProcedure:
+			hostServiceSaveTailsHandler.ServeHTTP(w, r)
+		case HostServiceListTailsProcedure:
+			hostServiceListTailsHandler.ServeHTTP(w, r)
 		case HostServiceInspectDomainsProcedure:
 			hostServiceInspectDomainsHandler.ServeHTTP(w, r)
 		case HostServiceReadDiskProcedure:
@@ -562,6 +655,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceMergeKeyringsHandler.ServeHTTP(w, r)
 		case HostServiceReadProfileProcedure:
 			hostServiceReadProfileHandler.ServeHTTP(w, r)
+		case HostServiceReadStatsHistoryProcedure:
+			hostServiceReadStatsHistoryHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -573,6 +668,14 @@ type UnimplementedHostServiceHandler struct{}
 
 func (UnimplementedHostServiceHandler) ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.Chunk]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadLog is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) SaveTails(context.Context, *v1.SaveTailsRequest) (*v1.SaveTailsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.SaveTails is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) ListTails(context.Context, *v1.ListTailsRequest) (*v1.ListTailsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ListTails is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error) {
@@ -637,4 +740,8 @@ func (UnimplementedHostServiceHandler) MergeKeyrings(context.Context, *v1.MergeK
 
 func (UnimplementedHostServiceHandler) ReadProfile(context.Context, *v1.ReadProfileRequest, *connect.ServerStream[v1.Chunk]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadProfile is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.ReadStatsHistoryResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadStatsHistory is not implemented"))
 }

@@ -21,6 +21,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"sync"
 	"time"
 )
@@ -248,7 +249,12 @@ func (c *Client) sendCommand(ctx context.Context, name string, arguments any, an
 		deadline = time.Now().Add(writeTimeout)
 	}
 	c.conn.SetWriteDeadline(deadline)
-	if _, err := c.conn.Write(append(line, '\n')); err != nil {
+	written, err := c.conn.Write(append(line, '\n'))
+	if written == 0 && errors.Is(err, os.ErrDeadlineExceeded) {
+		// A late query for stats must not end the commands of other callers, such as a migration.
+		return id, fmt.Errorf("QEMU does not respond: %w", context.DeadlineExceeded)
+	}
+	if err != nil {
 		_ = c.conn.Close() // an incomplete line would corrupt the next command
 		return id, fmt.Errorf("%w: %w", ErrClosed, err)
 	}

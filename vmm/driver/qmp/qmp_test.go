@@ -157,3 +157,20 @@ func TestWhatIsNoQMPIsRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestCommandAfterItsDeadlineKeepsTheConnection(t *testing.T) {
+	c, err := Dial(patient(t), fake(t, answers(map[string]string{"qmp_capabilities": ok, "system_powerdown": ok})), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+
+	late, cancel := context.WithTimeout(t.Context(), -time.Second)
+	defer cancel()
+	if err := c.Powerdown(late); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the late command: %v", err)
+	}
+	if err := c.Powerdown(patient(t)); err != nil {
+		t.Errorf("the next command: %v", err)
+	}
+}

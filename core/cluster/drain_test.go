@@ -87,7 +87,8 @@ func TestDrainMovesVMsByPriorityWithinItsLimit(t *testing.T) {
 	s := newScene(t, "ant")
 	s.addVM("pinned", statelessSpec(onlyOn("ant"), fields{"Priority": 9}))
 	s.addVM("old", statelessSpec())
-	placed := placedOnEmptiest("ant", s.addVM("young", statelessSpec()).Revision)
+	s.addVM("young", statelessSpec())
+	placed := placedOnEmptiest("ant")
 	s.runVM("web", statelessSpec(fields{"Priority": 5}))
 	s.addHost("bee")
 	moving := func(vm string) event { return event{"VMMoving", vm, "ant", text.VMDrained.With()} }
@@ -183,7 +184,7 @@ func TestDrainResumesWhenVMCanMigrate(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.addVM("web", statefulSpec())
 	s.accept(&logv1.DrainOp{Name: "ant"})
-	s.wantSummary("web", placedOnEmptiest("ant", s.index-1))
+	s.wantSummary("web", placedOnEmptiest("ant"))
 	s.observe("web", fields{"Phase": vmStarting})
 	s.observe("web")
 	s.wantEvents(event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})

@@ -304,17 +304,17 @@ func (s *State) explainHostChoice(vm *logv1.VM, node *logv1.Node) string {
 	migration := vm.Migration
 	isPlacedByMigration := migration.GetId() != 0 && migration.Id == entry
 	if isPlacedByMigration && !migration.Offline {
-		return fmt.Sprintf("the VM was moved from %s to %s while running (log entry %d)", migration.From, node.GetName(), entry)
+		return fmt.Sprintf("the VM was moved from %s to %s while running", migration.From, node.GetName())
 	}
 
 	if local := s.vmNeed(vm).Local; len(local) > 0 {
-		return fmt.Sprintf("the VM was placed on %s, which has its %s (log entry %d)", node.GetName(), local[0].What, entry)
+		return fmt.Sprintf("the VM was placed on %s, which has its %s", node.GetName(), local[0].What)
 	}
 	if service := record.DescribeNames(vmspec.Services(vm.Spec)); service != "" {
-		return fmt.Sprintf("the VM was placed on %s, the suitable host with the fewest replicas of %s, and then the most free resources (log entry %d)",
-			node.GetName(), service, entry)
+		return fmt.Sprintf("the VM was placed on %s, the suitable host with the fewest replicas of %s, and then the most free resources",
+			node.GetName(), service)
 	}
-	return fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources (log entry %d)", node.GetName(), entry)
+	return fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources", node.GetName())
 }
 
 // describeMissingData names the disk or volume without which a VM can't start, or returns "".

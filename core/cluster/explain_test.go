@@ -56,7 +56,7 @@ func TestDisksOnUnresponsiveHostRuleOutOthers(t *testing.T) {
 
 func TestSummaryNamesMostImportantCondition(t *testing.T) {
 	s := webScene(t, statelessSpec())
-	placed := placedOnEmptiest("ant", s.VM("web").Placement.Incarnation.Index)
+	placed := placedOnEmptiest("ant")
 	crash := &logv1.Failure{Attempt: 3, Reason: "Crashed", Message: "first\nsecond", Time: &timestamppb.Timestamp{Seconds: 60}}
 	const minute = "1970-01-01 00:01:00 UTC"
 	for _, c := range []struct {
@@ -94,10 +94,10 @@ func TestSummaryNamesDataThatDecidesTheHost(t *testing.T) {
 	what := s.vmNeed(s.addVM("web", specWithVolumes("store"))).Local[0].What
 	s.wantSummary("web", fmt.Sprintf("the VM waits for bee, which has its %s; 0 of 2 hosts are suitable now", what))
 	s.request(&logv1.CordonOp{Name: "bee", Cordoned: false})
-	s.wantSummary("web", fmt.Sprintf("the VM was placed on bee, which has its %s (log entry %d)", what, s.index))
+	s.wantSummary("web", fmt.Sprintf("the VM was placed on bee, which has its %s", what))
 }
 
 // placedOnEmptiest returns the usual beginning of the summary of a placed VM.
-func placedOnEmptiest(host string, index uint64) string {
-	return fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources (log entry %d)", host, index)
+func placedOnEmptiest(host string) string {
+	return fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources", host)
 }

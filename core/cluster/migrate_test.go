@@ -633,7 +633,7 @@ func TestLiveMigrationRecordsEachStep(t *testing.T) {
 	}
 	wantStep(fields{"State": preparing, "Other": target, "AssignmentRevision": id, "Message": text.TargetPrepares.With("bee")}, event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})
 	wantOrders(false)
-	s.wantSummary("web", placedOnEmptiest("ant", source.Incarnation.Index), fmt.Sprintf("the VM is being moved %s: %s", text.LiveFromTo.With("ant", "bee"), m.Message))
+	s.wantSummary("web", placedOnEmptiest("ant"), fmt.Sprintf("the VM is being moved %s: %s", text.LiveFromTo.With("ant", "bee"), m.Message))
 	wantEqual(t, len(slices.Collect(s.Migrating)), 1)
 
 	s.advanceTo(sending)
@@ -659,7 +659,7 @@ func TestLiveMigrationRecordsEachStep(t *testing.T) {
 
 	s.advanceTo(done)
 	wantStep(fields{"State": done, "Other": nil, "EndTime": s.wallTime(), "Message": ""}, event{"VMReleased", "web", "ant", text.HostDeletedIt.With()})
-	s.wantSummary("web", fmt.Sprintf("the VM was moved from ant to bee while running (log entry %d)", id))
+	s.wantSummary("web", "the VM was moved from ant to bee while running")
 }
 
 func TestSwitchNeedsBothReportsInCurrentEpochs(t *testing.T) {

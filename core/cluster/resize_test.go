@@ -35,7 +35,7 @@ func TestMemoryDescribesDifferenceFromSpec(t *testing.T) {
 
 func TestExplainNamesPendingResize(t *testing.T) {
 	base := webScene(t, statelessSpec())
-	placed := placedOnEmptiest("ant", base.VM("web").Placement.Incarnation.Index)
+	placed := placedOnEmptiest("ant")
 	memory := "the VM runs with 300 MiB of memory and without a balloon, so the new size of 512 MiB takes effect at the next start"
 	vcpus := "the number of vCPUs changes from 3 to 1 at the next start"
 	balloon := "memory: 200 of the 300 MiB that it was started with; the balloon holds the rest, which stays reserved until the next start"
@@ -61,7 +61,7 @@ func TestDefaultSizeIsNoResize(t *testing.T) {
 	spec := statelessSpec(fields{"Vcpus": 0, "MemoryBytes": 0})
 	s := webScene(t, spec)
 	s.accept(updateCmd("web", edited(spec, fields{"Priority": 2})))
-	s.wantSummary("web", placedOnEmptiest("ant", s.VM("web").Placement.Incarnation.Index))
+	s.wantSummary("web", placedOnEmptiest("ant"))
 }
 
 func TestOnlyResizedImageMigratesWithOlderSpec(t *testing.T) {

@@ -220,7 +220,7 @@ func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
 	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeftAfterFailure.With("ant")}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
 	s.wantNewDisk("data", "bee")
 	wantFields(t, s.VolumeByUID(disk), fields{"Deleting": true, "Node": "ant"})
-	placed := placedOnEmptiest("bee", s.index)
+	placed := placedOnEmptiest("bee")
 	before := fmt.Sprintf("the VM did not start on ant before (%s)", why)
 
 	s.now = retry - 1e9 - 1

@@ -30,6 +30,7 @@ package text
 import (
 	"bytes"
 	"fmt"
+	"strconv"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -247,6 +248,10 @@ func (t *Template) fillFormat(format string, args []string) string {
 
 	list := make([]any, len(args))
 	for i, a := range args {
+		// A quoted argument repeats the input of a user.
+		if isQuoted := strings.Contains(format, "%["+strconv.Itoa(i+1)+"]q"); !isQuoted {
+			a = withVolumeNames(a)
+		}
 		list[i] = a
 	}
 	return fmt.Sprintf(format, list...)

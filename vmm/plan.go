@@ -218,6 +218,8 @@ func (u *Unit) setRunningStatus(now int64) {
 		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pause.reason, vocab.Running), u.pause.message)
 	case u.isBootOverdue(now):
 		u.setStatus(logv1.Phase_PHASE_RUNNING, vocab.BootOverdue, "the guest has not reached its default target within 5 minutes")
+	case u.Seen.AwaitsAgent:
+		u.setStatus(logv1.Phase_PHASE_RUNNING, vocab.Booting, "the guest is booting")
 	default:
 		reason, message := describeBoot(u.Seen.Boot)
 		u.setStatus(logv1.Phase_PHASE_RUNNING, reason, message)

@@ -60,6 +60,30 @@ func (r *record) setBoot(report *logv1.BootReport) bool {
 	return true
 }
 
+// awaitAgent sets awaitsAgent until the agent responds, if a new guest boots a container image. A pod needs no such
+// report, because each of its containers has a status.
+func (v *vm) awaitAgent() {
+	isContainer := v.rec.Token != "" && v.pod == nil
+	hasBootedBefore := v.rec.Resumed || v.rec.Template != ""
+	if !isContainer || hasBootedBefore {
+		return
+	}
+
+	v.awaitsAgent = true
+	ctx := v.exited
+	report := func() {
+		if ctx.Err() == nil {
+			v.awaitsAgent = false
+			v.sendReport()
+		}
+	}
+	v.h.workers.Go(func() {
+		if v.h.agents.WaitUntilUp(ctx, v.paths.Run, func() bool { return true }) == nil {
+			v.q.push(report)
+		}
+	})
+}
+
 // bootWatcher has the newest report in the console of one attempt. Any goroutine may use it.
 type bootWatcher struct {
 	mu     sync.Mutex

@@ -159,6 +159,9 @@ func (v *vm) applyGuestState(state driver.State) {
 		return
 	}
 
+	if isNewGuest := !v.startedAt.IsZero(); isNewGuest {
+		v.awaitAgent()
+	}
 	v.reportBootTime()
 	wasPaused := v.paused
 	v.ready = true
@@ -201,6 +204,7 @@ func (v *vm) stopWatching() {
 		v.stopDelivery = nil
 	}
 
+	v.awaitsAgent = false
 	v.unfollowContainers()
 	v.setDiskStats(nil)
 	if v.session != nil {

@@ -62,6 +62,7 @@ func (v *vm) describeGuest(report *vmm.Report) {
 	report.Paused = report.Ready && v.paused
 	report.DiskFull = report.Paused && v.diskFull
 
+	report.AwaitsAgent = v.awaitsAgent
 	report.Pod = v.pod
 	report.FromTemplate = v.rec.Template != ""
 	report.BootMiB = v.rec.BootMiB

@@ -33,6 +33,7 @@ type requestLog struct {
 // frequentProcedures are logged at debug level: they don't change the cluster, and are called often.
 var frequentProcedures = map[string]bool{
 	blixardv1connect.GuestServiceWriteVMConsoleProcedure: true,
+	hostv1connect.HostServiceSaveTailsProcedure:          true,
 	hostv1connect.HostServiceMergeKeyringsProcedure:      true,
 }
 

@@ -61,7 +61,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	// The calls of other nodes.
 	members := hostapi.NewMemberService(store, changes, s.Gate, cfg.TLS)
 	mux.Handle(logv1connect.NewMemberServiceHandler(members, opts))
-	mux.Handle(hostapi.NewHandler(store, cfg.Host, s.Keys, base))
+	mux.Handle(hostapi.NewHandler(s.Hosts, s.Keys, base))
 	mux.Handle(gate.MigrationPath, hostapi.TransferHandler{Store: store, Migrations: cfg.Host.Migrations, Stopping: stopping, Log: cfg.Log})
 	mux.Handle(peer.Path, cfg.Peers)
 	mux.Handle("POST "+gate.RestoredPath, hostapi.ProofHandler(cfg.Membership.TakeProof))
@@ -112,7 +112,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes, s.Hosts), opts))
 	add(blixardv1connect.NewRestoreServiceHandler(restoreService, opts))
 	add(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
-	add(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
+	add(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(store, changes), opts))
 	add(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes), opts))
 	add(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, s.Keys, cfg.CheckVM), opts))
 	add(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))

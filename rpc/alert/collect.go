@@ -136,13 +136,14 @@ func isDown(vm *logv1.VM) bool {
 
 func ofCopies(view *cluster.State) (alerts []*blixardv1.Alert) {
 	for volume := range view.Volumes {
+		name := view.ShownVolumeName(volume)
 		replication := resource.Replication(view, volume)
 		if missing := resource.MissingCopies(volume, replication); missing > 0 {
 			alerts = append(alerts, &blixardv1.Alert{
 				Type:    copyMissing,
-				Subject: "volume/" + volume.Name,
-				Message: fmt.Sprintf("the volume %s lacks %d of its %d in-sync copies", volume.Name, missing, replication.WantedCopies),
-				Advice:  "'blixard volume get " + volume.Name + "' shows each copy",
+				Subject: "volume/" + name,
+				Message: fmt.Sprintf("the volume %s lacks %d of its %d in-sync copies", name, missing, replication.WantedCopies),
+				Advice:  "'blixard volume get " + name + "' shows each copy",
 			})
 		}
 
@@ -152,9 +153,9 @@ func ofCopies(view *cluster.State) (alerts []*blixardv1.Alert) {
 			}
 			alerts = append(alerts, &blixardv1.Alert{
 				Type:    copyDiffers,
-				Subject: "volume/" + volume.Name + "/" + mirror.Node,
-				Message: fmt.Sprintf("the copy of the volume %s on %s differs from the writer", volume.Name, mirror.Node),
-				Advice:  "check the disks of both hosts, and keep one version with 'blixard volume repair " + volume.Name + " --from HOST'",
+				Subject: "volume/" + name + "/" + mirror.Node,
+				Message: fmt.Sprintf("the copy of the volume %s on %s differs from the writer", name, mirror.Node),
+				Advice:  "check the disks of both hosts, and keep one version with 'blixard volume repair " + name + " --from HOST'",
 			})
 		}
 	}

@@ -46,6 +46,21 @@ func submitChange[T any](
 	return convert(resp), nil
 }
 
+// tryCommand applies a command of the caller to a fork of the state, and returns the unchanged state and the response.
+// The error is that with which the cluster would refuse the command.
+func (s editor) tryCommand(ctx context.Context, cmd *logv1.Command) (*cluster.State, *logv1.Response, error) {
+	caller := gate.CallerOf(ctx)
+	cmd.Principal = caller.Name
+	cmd.Credential = caller.Credential
+
+	view, err := s.store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return nil, nil, err
+	}
+	resp := view.Fork().Apply(view.Revision()+1, view.Meta().AppliedTerm, cmd)
+	return view, resp, apierr.From(resp.Error)
+}
+
 // namedRequest is a request that changes an existing resource.
 type namedRequest interface {
 	GetRequestId() string

@@ -381,7 +381,7 @@ func hostsOfVMs(view *cluster.State, names []string) (map[uint64][]string, error
 func completeStats(view *cluster.State, host *logv1.Node, reported []*blixardv1.VMStats, names []string) (list []*blixardv1.VMStats) {
 	for _, stats := range reported {
 		vm := view.VMByUID(stats.Uid)
-		if vm == nil {
+		if vm == nil || record.PlacementOn(vm, host.Id) == nil { // a host can report any uid
 			continue
 		}
 		container := vmspec.ContainerNamed(vm.Spec, stats.Name) // nil for a whole VM
@@ -407,6 +407,9 @@ func completeStats(view *cluster.State, host *logv1.Node, reported []*blixardv1.
 func (s guestService) statsOf(ctx context.Context, host *logv1.Node, containers []string) ([]*blixardv1.VMStats, error) {
 	if host.Id == s.store.Identity().ID {
 		return s.localStats(ctx, containers), nil
+	}
+	if s.hosts.IsSilent(host) {
+		return nil, errors.New("the host does not respond to the cluster")
 	}
 	r, err := s.hosts.Guest(host, allGuests).ListVMStats(ctx, &blixardv1.ListVMStatsRequest{Names: containers})
 	return r.GetVms(), err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Images stores uploads, container images and kernels on a server.
@@ -73,7 +75,24 @@ func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageReque
 func imageIn(view *cluster.State, artifact *logv1.ArtifactRecord) *blixardv1.Image {
 	image := resource.Image(artifact, nameIn(view))
 	image.Status.Vms = index.First(view.Usage().OfArtifact(artifact.Digest), maxImageUsers)
+	image.Status.Internal = isInternal(view, artifact, image.Status.Vms)
 	return image
+}
+
+// isInternal reports whether Blixard has created a file to run container images. users has names of VMs that use it.
+func isInternal(view *cluster.State, artifact *logv1.ArtifactRecord, users []string) bool {
+	if artifact.Name != "" || artifact.Container != nil {
+		return false
+	}
+	for _, kernel := range view.Kernels() {
+		parts := []string{kernel.Kernel.GetDigest(), kernel.Initrd.GetDigest(), kernel.Modules.GetDigest()}
+		if slices.Contains(parts, artifact.Digest) {
+			return true
+		}
+	}
+
+	// A VM keeps the parts of a kernel that the cluster has replaced.
+	return slices.ContainsFunc(users, func(name string) bool { return bootspec.HasPrograms(view.VM(name).GetSpec().GetBoot()) })
 }
 
 // minDigestPrefix is the length of an id in 'blixard images'.

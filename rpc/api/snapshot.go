@@ -40,6 +40,13 @@ func (s snapshotService) CreateSnapshot(ctx context.Context, req *blixardv1.Crea
 		Tags:    tagsOf(req.Labels, req.Annotations),
 		Op:      &logv1.Command_CreateSnapshot{CreateSnapshot: &logv1.CreateSnapshotOp{Name: req.Name, Vm: req.Vm}},
 	}
+	if req.ValidateOnly {
+		_, resp, err := s.tryCommand(ctx, cmd)
+		if err != nil {
+			return nil, err
+		}
+		return snapshotOf(resp), nil
+	}
 	return submitChange(ctx, s.changes, req, cmd, snapshotOf)
 }
 

@@ -39,12 +39,24 @@ func (s vmService) StreamVMLogs(
 		return err
 	}
 
+	if req.SavedTails && !req.Build && req.Position == "" {
+		isAll, err := s.sendSavedLog(ctx, req, stream)
+		switch {
+		case err != nil:
+			return err
+		case isAll && req.Follow:
+			return errLogPaused
+		case isAll:
+			return nil
+		}
+	}
+
 	reading, cancel := context.WithCancel(ctx)
 	log := &vmLog{service: s, request: req, ctx: reading, cancel: cancel}
 	idle := false // nothing was sent since the last beat
 	sendData := func(data []byte, position string) error {
 		idle = false
-		return send(log.convertMarks(data), position)
+		return send(convertMarks(data, log.hasMarks(), req.MarkStderr), position)
 	}
 	beat := func() error {
 		// The log of a former host is left only when it is idle, so that all of its data has been sent.
@@ -69,6 +81,9 @@ func (s vmService) StreamVMLogs(
 
 // errLogMoved makes the client repeat the call, to continue at another host.
 var errLogMoved = connect.NewError(connect.CodeUnavailable, errors.New("the VM has left the host of this log: repeat the call with the last position"))
+
+// errLogPaused makes the client repeat the call until the VM has a host that responds.
+var errLogPaused = connect.NewError(connect.CodeUnavailable, errors.New("no host can show the log now: repeat the call with the last position"))
 
 // endOfLogError returns nil if the VM whose console was removed is deleted. Otherwise the VM has left its
 // host, and has another console soon.
@@ -195,12 +210,11 @@ type vmLog struct {
 
 // convertMarks returns data with marks of standard error only if the client has asked for them. In a log without
 // marks, bytes that look like one are replaced, so that the client can't misread them.
-func (l *vmLog) convertMarks(data []byte) []byte {
-	hasMarks := l.hasMarks()
+func convertMarks(data []byte, hasMarks, wantsMarks bool) []byte {
 	switch {
-	case hasMarks && !l.request.MarkStderr:
+	case hasMarks && !wantsMarks:
 		return abi.ReplaceMarks(data, "")
-	case !hasMarks && l.request.MarkStderr:
+	case !hasMarks && wantsMarks:
 		return abi.ReplaceMarks(data, "\uFFFD")
 	}
 	return data

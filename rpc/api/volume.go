@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/index"
@@ -71,6 +72,9 @@ func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blix
 }
 
 func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRequest) (*blixardv1.Volume, error) {
+	if err := s.resolveDiskName(ctx, &req.Name, req.Stale); err != nil {
+		return nil, err
+	}
 	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}
@@ -84,6 +88,20 @@ func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRe
 		return nil, backend.NotFound(text.VolumeNotFound, req.Name)
 	}
 	return resource.Volume(view, v), nil
+}
+
+// resolveDiskName replaces a name of the form VM/DISK with that of the disk's volume.
+func (s volumeService) resolveDiskName(ctx context.Context, name *string, stale bool) error {
+	vmName, disk, isOwnDisk := strings.Cut(*name, "/")
+	if !isOwnDisk {
+		return nil
+	}
+	one, err := s.store.VM(ctx, vmName, stale)
+	if err != nil {
+		return err
+	}
+	*name = vmspec.OwnVolumeName(one.VM, disk)
+	return nil
 }
 
 // validateVolumeName returns an API error unless a request's name can refer to an existing volume. It also
@@ -145,6 +163,9 @@ const (
 )
 
 func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {
+	if err := s.resolveDiskName(ctx, &req.Name, backend.Linearizable); err != nil {
+		return nil, err
+	}
 	tags, fields, err := splitUpdate(req)
 	if err != nil {
 		return nil, err
@@ -236,6 +257,9 @@ func differingFields(a, b *blixardv1.VolumeSpec) (fields []string) {
 }
 
 func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.RecoverVolumeRequest) (*blixardv1.Volume, error) {
+	if err := s.resolveDiskName(ctx, &req.Name, backend.Linearizable); err != nil {
+		return nil, err
+	}
 	if err := validateCopyName(req.Name, req.Node); err != nil {
 		return nil, err
 	}
@@ -248,6 +272,9 @@ func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.Recover
 }
 
 func (s volumeService) VerifyVolume(ctx context.Context, req *blixardv1.VerifyVolumeRequest) (*blixardv1.Volume, error) {
+	if err := s.resolveDiskName(ctx, &req.Name, backend.Linearizable); err != nil {
+		return nil, err
+	}
 	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}
@@ -257,6 +284,9 @@ func (s volumeService) VerifyVolume(ctx context.Context, req *blixardv1.VerifyVo
 }
 
 func (s volumeService) RepairVolume(ctx context.Context, req *blixardv1.RepairVolumeRequest) (*blixardv1.Volume, error) {
+	if err := s.resolveDiskName(ctx, &req.Name, backend.Linearizable); err != nil {
+		return nil, err
+	}
 	if err := validateCopyName(req.Name, req.Node); err != nil {
 		return nil, err
 	}
@@ -288,25 +318,19 @@ type volumeRequest interface {
 
 // dryRun returns the error with which the cluster would refuse cmd, or else the unchanged volume.
 func (s volumeService) dryRun(ctx context.Context, req volumeRequest, cmd *logv1.Command) (*blixardv1.Volume, error) {
-	caller := gate.CallerOf(ctx)
-	cmd.Principal = caller.Name
-	cmd.Credential = caller.Credential
 	cmd.IfUid = req.GetUid()
 	cmd.IfRevision = req.GetRevision()
-
-	view, err := s.store.State(ctx, backend.Linearizable)
+	view, _, err := s.tryCommand(ctx, cmd)
 	if err != nil {
-		return nil, err
-	}
-
-	resp := view.Fork().Apply(view.Revision()+1, view.Meta().AppliedTerm, cmd)
-	if err := apierr.From(resp.Error); err != nil {
 		return nil, err
 	}
 	return resource.Volume(view, view.Volume(req.GetName())), nil
 }
 
 func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVolumeRequest) (*blixardv1.Volume, error) {
+	if err := s.resolveDiskName(ctx, &req.Name, backend.Linearizable); err != nil {
+		return nil, err
+	}
 	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}

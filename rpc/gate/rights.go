@@ -40,6 +40,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
 		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "GetIngress", "CheckFirewalls",
+		"ReadStatsHistory", "GetLock",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {
@@ -82,6 +83,7 @@ var pathRights = invertRights(map[access.Right][]string{
 		hostv1connect.HostServiceReadClosureProcedure,
 		hostv1connect.HostServiceReadMovingVolumeProcedure,
 		hostv1connect.HostServiceGetVMSecretProcedure,
+		hostv1connect.HostServiceSaveTailsProcedure,
 		MigrationPath,
 	},
 })

@@ -19,6 +19,8 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/rpc/tails"
 )
 
 // Client calls other nodes, with the key and the tickets of this one. A method that takes a
@@ -29,6 +31,7 @@ type Client struct {
 	tls    *mtls.TLS
 	local  Host
 	duplex http.RoundTripper
+	tails  keptTails
 }
 
 // NewClient returns the client of a node.
@@ -39,6 +42,7 @@ func NewClient(store backend.Store, g *gate.Gate, tls *mtls.TLS, local Host) *Cl
 		tls:    tls,
 		local:  local,
 		duplex: g.Transport(client.DuplexTransport(tls)),
+		tails:  keptTails{store: tails.NewStore(tailsBudget)},
 	}
 }
 
@@ -52,6 +56,9 @@ const (
 )
 
 func (c *Client) isSelf(n *logv1.Node) bool { return n.Id == c.store.Identity().ID }
+
+// IsSilent reports whether the state has another node as not responding, so that a call would probably time out.
+func (c *Client) IsSilent(n *logv1.Node) bool { return !c.isSelf(n) && resource.IsSilent(n) }
 
 func (c *Client) url(address string) string { return c.tls.Scheme() + "://" + address }
 

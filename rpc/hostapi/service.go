@@ -34,6 +34,7 @@ type Host struct {
 	Nix        Nix
 	Migrations Migrations
 	Ingress    Ingress
+	Stats      Stats
 }
 
 // service answers the calls for the logs, disks and artifacts on this host (HostService).
@@ -41,12 +42,13 @@ type service struct {
 	store backend.Store
 	host  Host
 	keys  *Keys
+	tails *keptTails
 }
 
-// NewHandler returns the path of HostService, and its handler. Only requests that have passed the
+// NewHandler returns the path of HostService, and its handler for the node of a client. Only requests that have passed the
 // gate may reach the handler.
-func NewHandler(store backend.Store, host Host, keys *Keys, opts ...connect.HandlerOption) (string, http.Handler) {
-	path, handler := hostv1connect.NewHostServiceHandler(service{store, host, keys}, opts...)
+func NewHandler(c *Client, keys *Keys, opts ...connect.HandlerOption) (string, http.Handler) {
+	path, handler := hostv1connect.NewHostServiceHandler(service{c.store, c.local, keys, &c.tails}, opts...)
 	return path, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := context.WithValue(r.Context(), controllerKey{}, http.NewResponseController(w))
 		handler.ServeHTTP(w, r.WithContext(ctx))

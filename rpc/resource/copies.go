@@ -293,7 +293,7 @@ func drainCopy(view *cluster.State, node *logv1.Node, volume *logv1.ClusterVolum
 		return nil
 	}
 
-	out := &blixardv1.DrainCopy{Volume: volume.Name, Node: node.Name}
+	out := &blixardv1.DrainCopy{Volume: view.ShownVolumeName(volume), Node: node.Name}
 	if !node.Drain.Done && replication.RestartVm == "" {
 		site := copies.Site{Node: view.Node}
 		out.Moving = site.IsBeingCopied(volume) || view.NeedsPlaceOp()

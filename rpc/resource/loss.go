@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -38,8 +39,8 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 		Survives:           forecast.Survives(),
 		Quorum:             forecast.Quorum,
 		CriticalServers:    forecast.Critical,
-		UnavailableVolumes: forecast.Unavailable,
-		DegradedVolumes:    forecast.Degraded,
+		UnavailableVolumes: Each(forecast.Unavailable, text.VolumeName),
+		DegradedVolumes:    Each(forecast.Degraded, text.VolumeName),
 		AbsentNodes:        absent,
 		NonFreezingNodes:   forecast.NonFreezing,
 		MemoryExcesses:     forecast.MemoryExcesses(),

@@ -78,9 +78,15 @@ func addHostStatus(status *blixardv1.NodeStatus, view *cluster.State, node *logv
 		}
 	}
 
-	if status.Phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || status.Phase == blixardv1.NodePhase_NODE_PHASE_LOST {
+	if IsSilent(node) {
 		status.UnreachableSince = host.SilentSince
 	}
+}
+
+// IsSilent reports whether a node is unreachable or lost.
+func IsSilent(n *logv1.Node) bool {
+	phase := nodePhase(n)
+	return phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || phase == blixardv1.NodePhase_NODE_PHASE_LOST
 }
 
 // nodeReason returns a one-word reason that refines the phase of a node.

@@ -45,7 +45,13 @@ func addContainers(out *blixardv1.VM, pod *logv1.VM, nodeName func(uint64) strin
 		}
 		if out.Status.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING {
 			addHealth(out.Status, container)
+			out.Status.Starting = out.Status.Starting || container.Status.Starting
 		}
+	}
+
+	// This includes a container that does not run yet.
+	if out.Status.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING && out.Status.Health == blixardv1.HealthState_HEALTH_STATE_UNKNOWN {
+		out.Status.Starting = true
 	}
 
 	isOutOfService := func(replica *logv1.VM) bool { return !network.InService(replica) }

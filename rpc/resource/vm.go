@@ -87,6 +87,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Finished:         record.HasFinished(vm),
 		Interfaces:       convertInterfaces(vm),
 		InService:        network.InService(vm),
+		Starting:         isStarting(status),
 		PortConflicts:    Each(vm.PortConflicts, portConflict),
 		Devices:          convertDevices(placement.GetDevices()),
 	}
@@ -100,6 +101,18 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	addExit(out, status)
 	addDisksAndVolumes(out, vm)
 	return out
+}
+
+// isStarting reports whether a hypervisor runs, and its guest is known not to be ready yet.
+func isStarting(status *logv1.VMStatus) bool {
+	if status.GetPhase() != logv1.Phase_PHASE_RUNNING {
+		return false
+	}
+
+	isBooting := vocab.ReasonOf(status) == vocab.Booting || status.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING
+	awaitsCheck := status.Health == logv1.HealthState_HEALTH_STATE_UNKNOWN
+	awaitsPort := status.Replica == logv1.ReplicaState_REPLICA_STATE_STARTING || status.Replica == logv1.ReplicaState_REPLICA_STATE_UNCHECKED
+	return isBooting || awaitsCheck || awaitsPort
 }
 
 // buildStatus converts the build of a VM with its failure and its prebuilds, and returns nil if the VM has none of them.

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/console"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -32,6 +35,48 @@ func (h *Host) Logs(ctx context.Context, name string, follow bool, tail uint64) 
 		return nil, fmt.Errorf("%w: the VM %s has not been started on this host", ErrNoLog, uid)
 	}
 	return reader, err
+}
+
+// LogSizes returns the size of each VM's console log by its uid. The size also changes with the log of each container.
+func (h *Host) LogSizes() map[string]int64 {
+	h.mu.Lock()
+	vms := slices.Collect(maps.Values(h.vms))
+	h.mu.Unlock()
+
+	sizes := make(map[string]int64, len(vms))
+	for _, v := range vms {
+		if info, err := os.Lstat(v.paths.Console); err == nil {
+			sizes[v.uid] = info.Size()
+		}
+	}
+	return sizes
+}
+
+// NewestOutput calls console.ReadNewest for each log of a VM, and also returns the VM's newest instance. The keys of both
+// maps are the names of containers, and "" for the VM itself.
+func (h *Host) NewestOutput(uid string, after map[string]string, limit int64) (shim.Instance, map[string]console.Newest, error) {
+	rec, err := readRecord(h.paths.stateOf(uid))
+	if err != nil {
+		return shim.Instance{}, nil, err
+	}
+	if rec == nil {
+		return shim.Instance{}, nil, ErrNoLog
+	}
+
+	path := h.paths.consolePath(uid)
+	names := []string{""}
+	if runsContainers := rec.Token != ""; runsContainers {
+		names = append(names, console.Containers(path)...)
+	}
+
+	logs := map[string]console.Newest{}
+	for _, name := range names {
+		logs[name], err = console.ReadNewest(console.PathOf(path, name), after[name], limit)
+		if err != nil {
+			return shim.Instance{}, nil, err
+		}
+	}
+	return rec.Instance, logs, nil
 }
 
 // markLogs begins an attempt in the log of the VM, and in those of its containers.

@@ -232,6 +232,7 @@ func (l localHost) Stats(context.Context) []*blixardv1.VMStats {
 			Uid:                  usage.UID,
 			Clock:                durationpb.New(sinceBoot()),
 			CpuTime:              durationpb.New(cpuTime),
+			CpuMillis:            l.history().cpuMillis(usage.UID),
 			MemoryUsedBytes:      usage.MemoryBytes,
 			StorageReadBytes:     usage.ReadBytes,
 			StorageWrittenBytes:  usage.WrittenBytes,
@@ -246,6 +247,18 @@ func (l localHost) Stats(context.Context) []*blixardv1.VMStats {
 		all = append(all, stats)
 	}
 	return all
+}
+
+func (l localHost) StatsHistory(uid string, after time.Time) *blixardv1.StatsHistory {
+	return l.history().read(uid, after)
+}
+
+// history returns the figures of the node, which are empty outside of a cluster.
+func (l localHost) history() *statsHistory {
+	if live := l.daemon.live.Load(); live != nil {
+		return &live.stats
+	}
+	return &statsHistory{}
 }
 
 func sinceBoot() time.Duration {

@@ -34,6 +34,7 @@ type liveNode struct {
 	host  *runner.Host // nil if the node is not a host
 	// builder is nil without Nix.
 	builder *nix.Builder
+	stats   statsHistory
 
 	stopTicks chan struct{}
 	stopOnce  sync.Once
@@ -162,10 +163,15 @@ func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Ident
 	replicator := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
 	live.working.Go(func() { replicator.Run(ctx) })
 	live.working.Go(func() { d.keepCertificate(ctx) })
+	live.working.Go(func() { d.recordStats(ctx, live) })
+	if live.host != nil {
+		live.working.Go(func() { d.server.Hosts.SendTails(ctx, id.ID, tailSource{live.host}) })
+	}
 	if !id.Server {
 		return
 	}
 
+	live.working.Go(func() { d.server.Hosts.SweepTails(ctx) })
 	live.working.Go(func() { d.server.Keys.Sync(ctx) })
 	live.working.Go(func() { d.takeBackups(ctx) })
 	live.working.Go(func() { d.server.Notifier.Run(ctx) })

@@ -27,7 +27,7 @@ func TestBackupHasOwnDiskWithCopies(t *testing.T) {
 		c.Must("vm", "stop", "web")
 		c.Must("backup", "restore", "-y", "web", "--name", state)
 		c.Must("vm", "start", state)
-		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 20<<30, "uid="+vm.GetUid()+" attempt=1"), "logs", state)
+		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 20<<30, "uid="+vm.GetUid()+" attempt=1"), "logs", "--no-saved", state)
 	}
 }
 

@@ -53,10 +53,10 @@ func TestBackupRestoreInPlace(t *testing.T) {
 	c.Must("deploy", dir)
 	c.enableBackups()
 	c.Must("restart", "db")
-	c.awaitOutput(`start 2\s*$`, "logs", "db")
+	c.awaitOutput(`start 2\s*$`, "logs", "--no-saved", "db")
 
 	c.mustPrint([]string{"vm db", "n1 replaced", "Restarted once the data are copied: db"}, "backup", "restore", "shop")
-	c.awaitOutput(`(?s)start 2.*start 2\s*$`, "logs", "db")
+	c.awaitOutput(`(?s)start 2.*start 2\s*$`, "logs", "--no-saved", "db")
 	c.AwaitOutput("db", "disk", "list", "--orphaned")
 	c.Must("deploy", dir, "--dry-run", "--exit-code")
 }
@@ -123,7 +123,7 @@ func TestFailedBackupRestoreChangesNothing(t *testing.T) {
 	expectOldData := func(starts int) {
 		t.Helper()
 		c.awaitNoLeftovers()
-		c.awaitOutput(fmt.Sprintf(`start %d\s*$`, starts), "logs", "db")
+		c.awaitOutput(fmt.Sprintf(`start %d\s*$`, starts), "logs", "--no-saved", "db")
 		c.expectOutput(`^$`, "disk", "list", "--orphaned", "-o", "name")
 		if vm, _ := c.VM("db"); !vm.Run || vm.Volumes[0].Uid != before.Volumes[0].Uid {
 			t.Fatalf("the VM is %v", vm)

@@ -209,7 +209,7 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 	mirror := r.awaitCopy()
 	c.Must("volume", "grow", "data", "--size", "48")
 	c.Must("--timeout", "120s", "vm", "start", "roamer")
-	c.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 48<<20, "uid="+r.vm.GetUid()+" attempt=1"), "logs", "roamer")
+	c.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 48<<20, "uid="+r.vm.GetUid()+" attempt=1"), "logs", "--no-saved", "roamer")
 	writer := c.HostOf("roamer")
 	r.awaitCounting(writer.Name)
 	r.awaitCopy()
@@ -228,10 +228,10 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 	program := fmt.Sprintf("trap 'echo stopping; until test -e %s; do sleep 0.1; done; exit' TERM; echo up; while :; do sleep 0.1; done", release)
 	c.Must("node", "label", mirror.Name, "slow=yes")
 	c.Must("vm", "create", "slow", "--require", "slow=yes", "--stop-timeout", "5m", "--process", "--", "/bin/sh", "-c", program)
-	c.AwaitOutput("up", "logs", "slow")
+	c.AwaitOutput("up", "logs", "--no-saved", "slow")
 	shutdown := c.Command(t.Context(), append([]string{"shutdown"}, mirror.Node.Command().Args[2:]...)...)
 	mirror.must(shutdown.Start())
-	c.AwaitOutput("stopping", "logs", "slow")
+	c.AwaitOutput("stopping", "logs", "--no-saved", "slow")
 	before := orPanic(os.ReadFile(filepath.Join(copyDirs(mirror)[0], blockserver.DiskFile)))
 	r.awaitCounting(writer.Name)
 	r.awaitCounting(writer.Name)
@@ -296,8 +296,8 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 	c.AwaitReady()
 	c.Must("--timeout", "120s", "vm", "clone", "moment", "twin")
 	c.Await("twin", 120*time.Second, "the clone has two copies", func(v *logv1.VM, _ string) bool { return len(v.GetCopyNodes()) == 1 })
-	c.AwaitOutput("disk data has counted to", "logs", "twin")
-	if logs := c.Must("logs", "twin"); strings.Contains(logs, "has counted to 0") {
+	c.AwaitOutput("disk data has counted to", "logs", "--no-saved", "twin")
+	if logs := c.Must("logs", "--no-saved", "twin"); strings.Contains(logs, "has counted to 0") {
 		t.Errorf("the clone has an empty disk: %v", logs)
 	}
 	c.Must("-y", "snapshot", "delete", "moment")
@@ -322,7 +322,7 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 		r.awaitCopy()
 	}
 	c.Must("--timeout", "120s", "vm", "restart", "roamer")
-	c.AwaitOutput(fmt.Sprintf("disk data of %d holds", 48<<20), "logs", "roamer")
+	c.AwaitOutput(fmt.Sprintf("disk data of %d holds", 48<<20), "logs", "--no-saved", "roamer")
 	r.awaitCounting(third.Name)
 	r.checkNoLostWrites()
 	r.checkClosedAndEqual(third, r.awaitCopy())

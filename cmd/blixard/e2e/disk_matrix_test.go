@@ -485,7 +485,7 @@ func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 		if v.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
 			continue
 		}
-		said := m.Run("logs", vm).out
+		said := m.Run("logs", "--no-saved", vm).out
 		up := regexp.MustCompile(fmt.Sprintf(`up name=\S+ uid=%s attempt=%d\r?\n`, v.GetUid(), v.GetStatus().GetAttempt())).FindAllStringIndex(said, -1)
 		if len(up) == 0 {
 			continue

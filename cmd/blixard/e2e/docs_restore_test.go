@@ -19,7 +19,7 @@ func createCounter(name string) []string {
 func (p *page) loseCluster() (n4 *docMachine) {
 	n1 := p.startCluster(3)
 	n1.createOn("n2", createCounter("db")...)
-	n1.AwaitOutput("start 1", "logs", "db")
+	n1.AwaitOutput("start 1", "logs", "--no-saved", "db")
 	n1.Must("token", "create", "revoked-later")
 	n1.Must("cluster", "backup", "last.backup")
 	for _, m := range p.machines {
@@ -67,7 +67,7 @@ var _ = documented("restore.md", "Restore", func(p *page) {
 	dialogue.expect("y\n", `(?s)restore is complete.*remove --lost n1`)
 	dialogue.expectExit("", 0)
 
-	n4.AwaitOutput("start 2", "logs", "db")
+	n4.AwaitOutput("start 2", "logs", "--no-saved", "db")
 	p.Run("remove --lost")
 })
 
@@ -82,5 +82,5 @@ var _ = documented("restore.md", "In a script", func(p *page) {
 	n4.AwaitOutput("accept-disks", "cluster", "status")
 
 	p.Run("accept-disks --all", "restore is complete")
-	n4.AwaitOutput("start 2", "logs", "db")
+	n4.AwaitOutput("start 2", "logs", "--no-saved", "db")
 })

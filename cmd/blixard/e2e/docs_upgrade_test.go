@@ -69,7 +69,7 @@ var _ = documented("upgrade.md", "Upgrade Blixard", func(p *page) {
 		}
 		return nil
 	})
-	if out := n1.Must("logs", "db"); strings.Contains(out, "start 2") {
+	if out := n1.Must("logs", "--no-saved", "db"); strings.Contains(out, "start 2") {
 		p.Errorf("the upgrade has restarted a VM:\n%s", out)
 	}
 })
@@ -138,10 +138,10 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 	p.Run("accept-disks", "restore is complete")
 	for _, host := range []string{"n1", "n2"} {
 		n1.AwaitRunning("on-"+host, host)
-		n1.AwaitOutput("start 2", "logs", "on-"+host)
+		n1.AwaitOutput("start 2", "logs", "--no-saved", "on-"+host)
 	}
 	n1.AwaitRunning("guest", "n3")
-	n1.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, note), "logs", "guest")
+	n1.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, note), "logs", "--no-saved", "guest")
 	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
 	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.Level), "cluster", "settings")
 	n1.expectOutput(`^guest\non-n1\non-n2\n$`, "vm", "list", "-o", "name")

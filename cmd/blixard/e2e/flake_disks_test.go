@@ -37,7 +37,7 @@ func (c *nixCluster) workFile(vm, name string) string {
 
 // numbersAfter returns the numbers that follow a phrase in the console of a VM.
 func (c *nixCluster) numbersAfter(vm, phrase string) (numbers []int) {
-	for _, match := range regexp.MustCompile(phrase+` (\d+)\s`).FindAllStringSubmatch(c.Must("logs", vm), -1) {
+	for _, match := range regexp.MustCompile(phrase+` (\d+)\s`).FindAllStringSubmatch(c.Must("logs", "--no-saved", vm), -1) {
 		numbers = append(numbers, orPanic(strconv.Atoi(match[1])))
 	}
 	return numbers

@@ -162,7 +162,7 @@ func runSocat(socket string) {
 func (c *nixCluster) awaitBoots(vm, name string, n int) {
 	c.t.Helper()
 	c.Eventually(120*time.Second, fmt.Sprintf("start %d of %s", n, name), func() error {
-		if r := c.Run("logs", vm); strings.Count(r.out, "blixard-guest: up name="+name+" ") < n {
+		if r := c.Run("logs", "--no-saved", vm); strings.Count(r.out, "blixard-guest: up name="+name+" ") < n {
 			return fmt.Errorf("it says %s", tailOf(r.String(), 500))
 		}
 		return nil
@@ -592,7 +592,7 @@ func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	if left := serving(); len(left) > 0 {
 		t.Errorf("left: %q", left)
 	}
-	if console := c.Must("logs", "web"); !strings.Contains(console, "power button, shutting down") {
+	if console := c.Must("logs", "--no-saved", "web"); !strings.Contains(console, "power button, shutting down") {
 		t.Errorf("it was not asked to power off\n%s", console)
 	}
 }

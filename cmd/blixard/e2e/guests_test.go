@@ -30,7 +30,7 @@ func pushGuest(c *Cluster) (create func(name string, more ...string) []string) {
 func (c *Cluster) awaitTick(name string, n int) {
 	c.t.Helper()
 	c.Eventually(bootTimeout, fmt.Sprintf("tick %d of %s", n, name), func() error {
-		r := c.Run("logs", name)
+		r := c.Run("logs", "--no-saved", name)
 		if got := strings.Count(r.out, "blixard-guest: tick"); got < n {
 			return fmt.Errorf("%d ticks: %s", got, tailOf(r.String(), 300))
 		}
@@ -39,7 +39,7 @@ func (c *Cluster) awaitTick(name string, n int) {
 }
 
 func (c *Cluster) tickCount(name string) int {
-	return strings.Count(c.Run("logs", name).out, "blixard-guest: tick")
+	return strings.Count(c.Run("logs", "--no-saved", name).out, "blixard-guest: tick")
 }
 
 func tailOf(s string, n int) string { return s[max(0, len(s)-n):] }
@@ -129,7 +129,7 @@ func TestBadGuestsReportTheirFailure(t *testing.T) {
 			v, _ := c.VM(name)
 			get := c.Run("vm", "get", name)
 			if v.GetStatus().GetPhase() != phase {
-				return fmt.Errorf("it is:\n%s\n%s", get.out, tailOf(c.Run("logs", name).out, 500))
+				return fmt.Errorf("it is:\n%s\n%s", get.out, tailOf(c.Run("logs", "--no-saved", name).out, 500))
 			}
 			for _, w := range words {
 				if !strings.Contains(get.out, w) {

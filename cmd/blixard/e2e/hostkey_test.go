@@ -43,7 +43,7 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	expectKey := func() *Node {
 		t.Helper()
 		c.awaitBoots("web", "web-one", 1)
-		if console := c.Must("logs", "web"); !strings.Contains(console, fmt.Sprintf("host key has the hash %x", sha256.Sum256(key.PrivateFile()))) {
+		if console := c.Must("logs", "--no-saved", "web"); !strings.Contains(console, fmt.Sprintf("host key has the hash %x", sha256.Sum256(key.PrivateFile()))) {
 			t.Fatalf("the guest has not read its key:\n%s", console)
 		}
 		return c.HostOf("web")

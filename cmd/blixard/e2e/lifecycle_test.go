@@ -318,7 +318,7 @@ func TestVMSurvivesDaemonRestart(t *testing.T) {
 	if v, _ := c.VM("web"); v.GetStatus().GetAttempt() != 1 {
 		t.Errorf("the VM was restarted: %v", v.GetStatus())
 	}
-	if out := c.Must("logs", "web"); !strings.Contains(out, "tick 1\n") {
+	if out := c.Must("logs", "--no-saved", "web"); !strings.Contains(out, "tick 1\n") {
 		t.Error("the console lost its beginning")
 	}
 	c.Must("vm", "stop", "web") // an adopted VM can be stopped
@@ -375,14 +375,14 @@ func TestRealVMStopsAndFailsOver(t *testing.T) {
 	c.Must("--timeout", "120s", "vm", "create", "-f", file)
 	os.RemoveAll(client)
 	c.Eventually(bootTimeout, "the guest is up", func() error {
-		if out := c.Must("logs", "web"); !strings.Contains(out, "blixard-guest: tick") {
+		if out := c.Must("logs", "--no-saved", "web"); !strings.Contains(out, "blixard-guest: tick") {
 			return fmt.Errorf("its console says %q", out)
 		}
 		return nil
 	})
 	begin := time.Now()
 	c.Must("vm", "stop", "web")
-	if out := c.Must("logs", "web"); !strings.Contains(out, "power button") {
+	if out := c.Must("logs", "--no-saved", "web"); !strings.Contains(out, "power button") {
 		t.Errorf("it was not asked to stop (%s): %s", time.Since(begin), out)
 	}
 	c.Must("--timeout", "120s", "vm", "start", "web")
@@ -392,7 +392,7 @@ func TestRealVMStopsAndFailsOver(t *testing.T) {
 		return node != lost.Name && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 	})
 	c.Eventually(bootTimeout, "the guest is up again", func() error {
-		if out := c.Must("logs", "web"); !strings.Contains(out, "blixard-guest: tick") {
+		if out := c.Must("logs", "--no-saved", "web"); !strings.Contains(out, "blixard-guest: tick") {
 			return fmt.Errorf("its console says %q", out)
 		}
 		return nil

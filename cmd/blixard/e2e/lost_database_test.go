@@ -86,7 +86,7 @@ func TestHostWithoutDatabaseEndsItsGuestBeforeItJoins(t *testing.T) {
 	c.AwaitOutput(volume, "disk", "list", "--orphaned")
 	c.Must("disk", "attach", writer.Name+"/"+volume, "old")
 	c.Must(create("second", "--volume", "old", "--cmdline", "blixard.count=old")...)
-	c.AwaitOutput("disk old has counted to", "logs", "second")
+	c.AwaitOutput("disk old has counted to", "logs", "--no-saved", "second")
 	c.mustEventually("-y", "node", "confirm-off", writer.Name+"-lost")
 	r.awaitCounting(mirror.Name)
 	if _, runsTwice := writer.RunningVMs()[r.vm.GetUid()]; runsTwice {
@@ -178,7 +178,7 @@ func startHostWithCounter(t *testing.T) (*Cluster, *Node) {
 	n := c.Add().Start().Await()
 	n.must(n.Node.Join(testContext(t), c.Node(1).Client(), blixardv1.NodeRole_NODE_ROLE_HOST))
 	c.Must(createCounter("db")...)
-	c.AwaitOutput("start 1", "logs", "db")
+	c.AwaitOutput("start 1", "logs", "--no-saved", "db")
 	return c, n
 }
 
@@ -243,7 +243,7 @@ func TestOrphanedDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
 	c.Must("volume", "create", "data", "--size", "16", "--copies", "2")
 	c.Must(create("roamer", "--volume", "plain", "--volume", "data", "--cmdline", roamCmdline)...)
 	host := c.HostOf("roamer")
-	c.AwaitOutput("has counted to", "logs", "roamer")
+	c.AwaitOutput("has counted to", "logs", "--no-saved", "roamer")
 
 	// The open files move to directories that no order names.
 	var left []string

@@ -52,10 +52,10 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	port := freePort(t)
 	c.Must(create("a", "--network", "lan")...)
 	c.Must(create("b", "--network", "default", "--network", "lan", "-p", fmt.Sprintf("127.0.0.1:%d:7", port), "--cmdline", "blixard.tick=1s blixard.dial="+subnet+".2:7")...)
-	reached := func() int { return strings.Count(c.Run("logs", "b").out, "reached "+subnet+".2:7") }
+	reached := func() int { return strings.Count(c.Run("logs", "--no-saved", "b").out, "reached "+subnet+".2:7") }
 	c.Eventually(bootTimeout, "b reaches a", func() error {
 		if reached() == 0 {
-			return fmt.Errorf("it says %s", tailOf(c.Run("logs", "b").out, 500))
+			return fmt.Errorf("it says %s", tailOf(c.Run("logs", "--no-saved", "b").out, 500))
 		}
 		return nil
 	})

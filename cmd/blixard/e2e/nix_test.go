@@ -191,7 +191,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	says := func(word string) {
 		t.Helper()
 		c.Eventually(20*time.Second, "the VM says "+word, func() error {
-			out := c.Must("logs", "web")
+			out := c.Must("logs", "--no-saved", "web")
 			if lines := strings.Fields(out); len(lines) == 0 || lines[len(lines)-1] != word {
 				return fmt.Errorf("it said %q", out)
 			}

@@ -61,7 +61,7 @@ func TestOverlayCommandsOfDocs(t *testing.T) {
 func (c *Cluster) awaitPostgres(name string) {
 	c.t.Helper()
 	c.Eventually(bootTimeout, "PostgreSQL is ready", func() error {
-		if r := c.Run("logs", name); !strings.Contains(r.out+r.err, "ready to accept connections") {
+		if r := c.Run("logs", "--no-saved", name); !strings.Contains(r.out+r.err, "ready to accept connections") {
 			time.Sleep(time.Second)
 			return fmt.Errorf("%v", r)
 		}

@@ -274,7 +274,7 @@ func serveEchoAt(machine *netnstest.Namespace, address string) {
 func (o *overlay) awaitLogLine(name, text string, timeout time.Duration) {
 	o.t.Helper()
 	o.Eventually(timeout, name+" logs "+text, func() error {
-		if log := o.Run("logs", name).out; !strings.Contains(log, text) {
+		if log := o.Run("logs", "--no-saved", name).out; !strings.Contains(log, text) {
 			return errors.New(tailOf(log, 100))
 		}
 		return nil

@@ -53,7 +53,7 @@ func TestOverlayNamesAndPublishedPorts(t *testing.T) {
 // holds returns how often a guest has had an answer on its one connection. See blixard.hold.
 func (o *overlay) holds(name string) int {
 	o.t.Helper()
-	log := o.Run("logs", name).out
+	log := o.Run("logs", "--no-saved", name).out
 	if strings.Contains(log, "error: hold") {
 		o.t.Fatalf("the connection of %s has ended:\n%s", name, tailOf(log, 500))
 	}
@@ -93,7 +93,7 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 		before := o.holds("web")
 		o.Eventually(bootTimeout, "the connection between the guests "+when, func() error {
 			if o.holds("web") < before+2 {
-				return fmt.Errorf("no answer: %s", tailOf(o.Run("logs", "web").out, 300))
+				return fmt.Errorf("no answer: %s", tailOf(o.Run("logs", "--no-saved", "web").out, 300))
 			}
 			return nil
 		})

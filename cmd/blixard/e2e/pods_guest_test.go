@@ -368,7 +368,7 @@ func TestPodRunsTwentyFourContainers(t *testing.T) {
 	c.createPod(startRegistry(t), containers)
 
 	begin := time.Now()
-	c.awaitOutput(fmt.Sprintf(`(?s)(\| serving.*){%d}`, count), "logs", "p")
+	c.awaitOutput(fmt.Sprintf(`(?s)(\| serving.*){%d}`, count), "logs", "--no-saved", "p")
 	t.Logf("%d containers serve after %s", count, time.Since(begin).Round(time.Second))
 	t.Log(c.Must("stats", "--no-stream", "-o", "json", "p"))
 

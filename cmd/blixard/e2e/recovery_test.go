@@ -33,7 +33,7 @@ func TestSheetRestoresClusterOnNewMachine(t *testing.T) {
 	c.Fails(0, []string{"archive", "web/data", "never used", "tokens: test"}, "cluster", "restore", "-y", sheet)
 	c.awaitRestored()
 	c.awaitTick("web", 1)
-	c.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+web.Uid+" attempt=1"), "logs", "web")
+	c.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+web.Uid+" attempt=1"), "logs", "--no-saved", "web")
 	c.checkVolumeContent("archive", archive)
 
 	c.Fails(failure.ExitConflict, []string{"needs no restore"}, "cluster", "restore", "-y", sheet)
@@ -111,14 +111,14 @@ func TestRestoredVMsStartAsHostsJoin(t *testing.T) {
 
 	c := startEmptyMachine(t)
 	c.Must("cluster", "restore", "-y", sheet)
-	c.AwaitOutput("<boot boot>", "logs", "first")
+	c.AwaitOutput("<boot boot>", "logs", "--no-saved", "first")
 	c.mustPrint([]string{"for a suitable host"}, "vm", "explain", "second")
 	c.mustPrint([]string{"still lack their data: 1"}, "cluster", "status")
 
 	c.tls = old.tls // the token is back
 	c.Add().Start().Join(c.Node(1))
 	c.awaitRestored()
-	c.AwaitOutput("<boot boot>", "logs", "second")
+	c.AwaitOutput("<boot boot>", "logs", "--no-saved", "second")
 	if host := c.HostOf("second").Name; host != "n2" {
 		t.Errorf("the second VM is on %s, want the new n2", host)
 	}
@@ -133,7 +133,7 @@ func TestEarlierBackupReplacesDamagedOneInRestoredCluster(t *testing.T) {
 	beforeDamage := time.Now().Format(time.RFC3339)
 
 	old.Must("vm", "restart", "web")
-	old.AwaitOutput("<boot boot>", "logs", "web")
+	old.AwaitOutput("<boot boot>", "logs", "--no-saved", "web")
 	web, _ := old.VM("web")
 	putFile(t, filepath.Join(old.writersFile(web.Volumes[0].Volume), "large"), string(randomMiB(2)))
 	time.Sleep(time.Second) // --at has whole seconds
@@ -146,7 +146,7 @@ func TestEarlierBackupReplacesDamagedOneInRestoredCluster(t *testing.T) {
 	c.AwaitOutput("backup restore vm/web --at", "vm", "explain", "web")
 	c.Must("backup", "restore", "-y", "vm/web", "--at", beforeDamage)
 	c.awaitRestored()
-	c.AwaitOutput("<boot boot>", "logs", "web")
+	c.AwaitOutput("<boot boot>", "logs", "--no-saved", "web")
 }
 
 // The only server is lost with its VM. A host has a newer disk than the backups.
@@ -159,7 +159,7 @@ func TestSheetFillsOnlyVolumesThatHaveNotSurvived(t *testing.T) {
 	old.createBootCounter("survivor")
 	_, sheet := old.enableBackups()
 	old.Must("vm", "restart", "survivor")
-	old.AwaitOutput("<boot boot>", "logs", "survivor")
+	old.AwaitOutput("<boot boot>", "logs", "--no-saved", "survivor")
 	old.Node(1).Lose()
 
 	c := startEmptyMachine(t)
@@ -169,8 +169,8 @@ func TestSheetFillsOnlyVolumesThatHaveNotSurvived(t *testing.T) {
 	c.Must(host.atSocket("cluster", "rejoin", c.Node(1).Address)...)
 	c.Fails(0, []string{"still has a disk of survivor/"}, "cluster", "restore", "-y", sheet)
 	c.Must("cluster", "accept-disks", "--all", "-y")
-	c.AwaitOutput("<boot boot boot>", "logs", "survivor")
-	c.AwaitOutput("<boot boot>", "logs", "lost")
+	c.AwaitOutput("<boot boot boot>", "logs", "--no-saved", "survivor")
+	c.AwaitOutput("<boot boot>", "logs", "--no-saved", "lost")
 }
 
 // createBootCounter creates a process that fills a host, and prints the word boot for each start that its disk has seen.
@@ -178,7 +178,7 @@ func (c *Cluster) createBootCounter(name string) {
 	c.t.Helper()
 	c.Must("vm", "create", name, "--memory", "3000", "--on-host-loss", "wait",
 		"--process", "--", "/bin/sh", "-c", `echo boot >>diary; echo "<"$(cat diary)">"; exec sleep 1000`)
-	c.AwaitOutput("<boot>", "logs", name)
+	c.AwaitOutput("<boot>", "logs", "--no-saved", name)
 }
 
 // deleteMachines kills all nodes, and deletes their data.

@@ -45,7 +45,7 @@ func TestRestoreOnNewMachineUsesWhatHostsHave(t *testing.T) {
 	n2.Must("cluster", "rejoin", n3.address)
 	n3.finishRestore()
 	n3.AwaitRunning("web", "n2")
-	n3.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+first+" attempt=1"), "logs", "web")
+	n3.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+first+" attempt=1"), "logs", "--no-saved", "web")
 	n3.AwaitRunning("old", "n2")
 	n3.enableBackups() // which requires the images
 

@@ -70,7 +70,7 @@ func (c *Cluster) startDiarist(host *Node, name string) []shim.Process {
 func (c *Cluster) awaitDiary(name, want string) {
 	c.t.Helper()
 	c.Eventually(time.Minute, name+" prints "+want, func() error {
-		if r := c.Run("logs", name); !strings.Contains(r.out, want) {
+		if r := c.Run("logs", "--no-saved", name); !strings.Contains(r.out, want) {
 			return errors.New(r.String() + c.Run("vm", "explain", name).out)
 		}
 		return nil

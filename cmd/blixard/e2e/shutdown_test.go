@@ -23,7 +23,7 @@ func createSaver(c *Cluster, name, file string) (awaitAttempt func(uint32)) {
 	program := fmt.Sprintf("trap 'sleep 0.3; echo saved >>%s; exit 0' TERM; echo up $BLIXARD_ATTEMPT; while :; do sleep 0.1; done", file)
 	c.Must("vm", "create", name, "--restart", "never", "--process", "--", "/bin/sh", "-c", program)
 	awaitAttempt = func(attempt uint32) {
-		c.AwaitOutput(fmt.Sprint("up ", attempt), "logs", name)
+		c.AwaitOutput(fmt.Sprint("up ", attempt), "logs", "--no-saved", name)
 		c.Await(name, time.Minute, "runs without a failure", func(vm *logv1.VM, _ string) bool {
 			st := vm.GetStatus()
 			return st.GetPhase() == logv1.Phase_PHASE_RUNNING && st.GetAttempt() == attempt && st.GetLastFailure() == nil

@@ -18,7 +18,7 @@ import (
 
 // lastTick returns the number of a guest's latest tick. Ticks restart at each boot.
 func (c *Cluster) lastTick(name string) (n int) {
-	if all := regexp.MustCompile(`tick (\d+)[^\n]*\n`).FindAllStringSubmatch(c.Run("logs", name).out, -1); len(all) > 0 {
+	if all := regexp.MustCompile(`tick (\d+)[^\n]*\n`).FindAllStringSubmatch(c.Run("logs", "--no-saved", name).out, -1); len(all) > 0 {
 		n, _ = strconv.Atoi(all[len(all)-1][1])
 	}
 	return n
@@ -50,7 +50,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	}
 	again := fmt.Sprintf("tick %d ", later-5)
 	c.Eventually(60*time.Second, "it counts again what it has counted since", func() error {
-		if n := strings.Count(c.Run("logs", "web").out, again); n != 2 {
+		if n := strings.Count(c.Run("logs", "--no-saved", "web").out, again); n != 2 {
 			return fmt.Errorf("%s is there %d times", again, n)
 		}
 		return nil
@@ -59,7 +59,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	if now.GetUid() != vm.GetUid() || now.GetRestore() != nil || now.GetStatus().GetAttempt() != 2 {
 		t.Errorf("%v", now)
 	}
-	if n := strings.Count(c.Must("logs", "web"), "up name="); n != 1 {
+	if n := strings.Count(c.Must("logs", "--no-saved", "web"), "up name="); n != 1 {
 		t.Errorf("it booted %d times", n)
 	}
 
@@ -74,7 +74,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 		t.Errorf("clone says:\n%s", out)
 	}
 	c.Await("clone", bootTimeout, "boots", func(*logv1.VM, string) bool {
-		return strings.Contains(c.Run("logs", "clone").out, "up name=clone")
+		return strings.Contains(c.Run("logs", "--no-saved", "clone").out, "up name=clone")
 	})
 	clone, _ := c.VM("clone")
 	if labels := clone.GetTags().GetLabels(); labels["app"] != "shop" {
@@ -101,7 +101,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	// A clone with memory continues from the snapshot.
 	c.Must("vm", "clone", "--memory", "first", "twin")
 	c.Await("twin", bootTimeout, "continues", func(*logv1.VM, string) bool { return c.lastTick("twin") > taken-5 })
-	if n := strings.Count(c.Must("logs", "twin"), "up name="); n != 0 {
+	if n := strings.Count(c.Must("logs", "--no-saved", "twin"), "up name="); n != 0 {
 		t.Error("the twin has booted")
 	}
 

@@ -30,7 +30,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	note := func(vm, words string) {
 		t.Helper()
 		c.Eventually(bootTimeout, words, func() error {
-			if r := c.Run("logs", vm); !strings.Contains(r.out, words) {
+			if r := c.Run("logs", "--no-saved", vm); !strings.Contains(r.out, words) {
 				return fmt.Errorf("%s", tailOf(r.String(), 400))
 			}
 			return nil

@@ -393,7 +393,7 @@ type ImageStatus struct {
 	UseCount uint32 `protobuf:"varint,2,opt,name=use_count,json=useCount,proto3" json:"use_count,omitempty"`
 	// The names of VMs that use the image, at most 100.
 	Vms []string `protobuf:"bytes,3,rep,name=vms,proto3" json:"vms,omitempty"`
-	// Blixard has stored the file for itself, as a part of a guest kernel or of the ingress. Lists for people leave it out.
+	// Blixard has created the file to run container images, such as a part of a guest kernel. Lists for people leave it out.
 	// Only GetImage and ListImages set it.
 	Internal      bool `protobuf:"varint,4,opt,name=internal,proto3" json:"internal,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -16,6 +17,19 @@ func PathOf(vmLog, container string) string {
 		return vmLog
 	}
 	return filepath.Join(filepath.Dir(vmLog), "container-"+strings.ReplaceAll(container, "/", "%")+".log") // no valid name has either
+}
+
+// Containers returns the names of the containers that have a log beside that of their VM.
+func Containers(vmLog string) (names []string) {
+	entries, _ := os.ReadDir(filepath.Dir(vmLog)) // a removed VM has none
+	for _, entry := range entries {
+		rest, hasPrefix := strings.CutPrefix(entry.Name(), "container-")
+		name, hasSuffix := strings.CutSuffix(rest, ".log")
+		if hasPrefix && hasSuffix {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // maxContainerName limits what a guest can make a PodWriter store, in bytes.

@@ -100,19 +100,9 @@ func (c *imageListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	kernels, err := s.API.Image.ListKernels(s.Context(), &blixardv1.ListKernelsRequest{Stale: c.Stale})
-	if err != nil {
-		return err
-	}
 
 	// The files of guest kernels are left to 'blixard kernel list'.
-	var kernelFiles []string
-	for _, kernel := range kernels.Kernels {
-		kernelFiles = append(kernelFiles, kernel.Kernel.GetDigest(), kernel.Initrd.GetDigest(), kernel.Modules.GetDigest())
-	}
-	all.Images = slices.DeleteFunc(all.Images, func(image *blixardv1.Image) bool {
-		return image.Name == "" && slices.Contains(kernelFiles, image.Uid)
-	})
+	all.Images = slices.DeleteFunc(all.Images, func(image *blixardv1.Image) bool { return image.Status.GetInternal() })
 	return s.Print(all, imageTable(all.GetImages()...))
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"math"
 	"slices"
@@ -43,6 +44,7 @@ type LogFlags struct {
 	Timestamps  bool   `short:"t" help:"Begin each line with its time."`
 	Since       string `placeholder:"TIME" help:"Only lines since a time such as 2026-01-02T13:23:37Z, or of the last 42m."`
 	Until       string `placeholder:"TIME" help:"Only lines before a time, or older than 42m."`
+	NoSaved     bool   `help:"Leave out the saved output from former hosts, and from a host that does not respond."`
 	NoLogPrefix bool   `help:"Do not begin the lines of several VMs with their names."`
 	NoColor     bool   `hidden:"" help:"The names have no colors."`
 }
@@ -113,6 +115,7 @@ func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer
 		TailBytes:  uint64(c.tailBytes),
 		Timestamps: !c.readsStoredBytes(),
 		MarkStderr: true,
+		SavedTails: !c.NoSaved,
 	}
 	out := &docker.LogWriter{
 		Stdout:     stdout,
@@ -123,36 +126,28 @@ func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer
 		LacksTimes: !req.Timestamps,
 	}
 
-	var log bytes.Buffer // a host keeps only some MiB of a log
-	err := copyLog(s.Context(), s, &log, req)
-	if hasNoLog := connect.CodeOf(err) == connect.CodeFailedPrecondition; hasNoLog {
-		if !c.Build && wasNeverStarted(s, name) {
-			return nil
-		}
-		if c.Follow { // the host waits for the first output
-			return c.follow(s, out, req)
-		}
-	}
-	if err != nil {
+	var log existingLog
+	err := readLog(s.Context(), s, req, log.add)
+	if err := log.print(out, c.tailLines); err != nil {
 		return err
 	}
 
-	lines := slices.Collect(bytes.Lines(log.Bytes()))
-	firstShown := max(len(lines)-c.tailLines, 0)
-	out.Skip(bytes.Join(lines[:firstShown], nil))
-	if _, err := out.Write(bytes.Join(lines[firstShown:], nil)); err != nil {
-		return err
-	}
-
-	if !c.Follow {
+	hasNoLog := connect.CodeOf(err) == connect.CodeFailedPrecondition
+	if hasNoLog && !c.Build && wasNeverStarted(s, name) {
 		return nil
 	}
-	return c.follow(s, out, req)
+
+	// The host waits for the first output, and a log that has begun continues when a host responds.
+	canContinue := err == nil || hasNoLog || req.Position != ""
+	if c.Follow && canContinue {
+		return c.follow(s, out, req)
+	}
+	return err
 }
 
 // follow prints new output from the position of a request. The cluster ends the stream when the build has
 // ended or the VM is deleted; the command ends it earlier at --until, or when the VM has ended.
-func (c *LogsCmd) follow(s *session.Session, out io.Writer, req *blixardv1.StreamVMLogsRequest) error {
+func (c *LogsCmd) follow(s *session.Session, out *docker.LogWriter, req *blixardv1.StreamVMLogsRequest) error {
 	following, stop := context.WithCancel(s.CommandContext())
 	defer stop()
 	if !c.until.IsZero() {
@@ -167,8 +162,12 @@ func (c *LogsCmd) follow(s *session.Session, out io.Writer, req *blixardv1.Strea
 		}()
 	}
 
+	write := func(chunk *blixardv1.StreamVMLogsResponse) error {
+		return printLogPart(out, chunk.Data, chunk.SavedTail)
+	}
 	err := s.FollowLogs(following, req, func(chunk *blixardv1.StreamVMLogsResponse) error {
-		return writeLogChunk(out, req, chunk)
+		req.Position = cmp.Or(chunk.Position, req.Position)
+		return write(chunk)
 	})
 	if interrupted := s.CommandContext().Err(); interrupted != nil {
 		return interrupted
@@ -178,7 +177,7 @@ func (c *LogsCmd) follow(s *session.Session, out io.Writer, req *blixardv1.Strea
 	}
 
 	// The command has ended the stream, so the last output may not have arrived.
-	err = copyLog(s.CommandContext(), s, out, req)
+	err = readLog(s.CommandContext(), s, req, write)
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		return nil
 	}
@@ -208,8 +207,8 @@ func wasNeverStarted(s *session.Session, name string) bool {
 	return docker.HasEnded(vm) && vm.Status.StartCount == 0
 }
 
-// copyLog writes the existing part of a log, and moves the position of the request to its end.
-func copyLog(ctx context.Context, s *session.Session, w io.Writer, req *blixardv1.StreamVMLogsRequest) error {
+// readLog passes the existing part of a log to take, and moves the position of the request to its end.
+func readLog(ctx context.Context, s *session.Session, req *blixardv1.StreamVMLogsRequest, take func(*blixardv1.StreamVMLogsResponse) error) error {
 	stream, err := s.API.VM.StreamVMLogs(ctx, req)
 	if err != nil {
 		return err
@@ -217,16 +216,65 @@ func copyLog(ctx context.Context, s *session.Session, w io.Writer, req *blixardv
 	defer stream.Close()
 
 	for stream.Receive() {
-		if err := writeLogChunk(w, req, stream.Msg()); err != nil {
+		req.Position = cmp.Or(stream.Msg().Position, req.Position)
+		if err := take(stream.Msg()); err != nil {
 			return err
 		}
 	}
 	return stream.Err()
 }
 
-// writeLogChunk writes a part of a log, and moves the position of the request behind it.
-func writeLogChunk(w io.Writer, req *blixardv1.StreamVMLogsRequest, chunk *blixardv1.StreamVMLogsResponse) error {
-	req.Position = cmp.Or(chunk.Position, req.Position)
-	_, err := w.Write(chunk.Data)
-	return err
+// existingLog collects a log, of which a host keeps only some MiB.
+type existingLog struct {
+	saved  []*blixardv1.StreamVMLogsResponse
+	onHost []byte
+}
+
+func (l *existingLog) add(chunk *blixardv1.StreamVMLogsResponse) error {
+	if chunk.SavedTail != nil {
+		l.saved = append(l.saved, chunk)
+	} else {
+		l.onHost = append(l.onHost, chunk.Data...)
+	}
+	return nil
+}
+
+// print prints the last lines of the log.
+func (l *existingLog) print(out *docker.LogWriter, lastLines int) error {
+	parts := append(slices.Clone(l.saved), &blixardv1.StreamVMLogsResponse{Data: l.onHost})
+	lines := make([][][]byte, len(parts))
+	total := 0
+	for i, part := range parts {
+		lines[i] = slices.Collect(bytes.Lines(part.Data))
+		total += len(lines[i])
+	}
+
+	toSkip := max(total-lastLines, 0)
+	for i, part := range parts {
+		firstShown := min(toSkip, len(lines[i]))
+		toSkip -= firstShown
+		out.Skip(bytes.Join(lines[i][:firstShown], nil))
+		if err := printLogPart(out, bytes.Join(lines[i][firstShown:], nil), part.SavedTail); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// printLogPart prints output, and after a saved tail a note about it. saved is nil for other output.
+func printLogPart(out *docker.LogWriter, data []byte, saved *blixardv1.SavedTail) error {
+	if _, err := out.Write(data); err != nil || saved == nil {
+		return err
+	}
+
+	savedAt := saved.SaveTime.AsTime()
+	clock := savedAt.Local().Format(time.DateTime)
+	isShown := len(data) > 0 && !savedAt.Before(out.Since)
+	switch {
+	case !saved.Former:
+		fmt.Fprintf(out.Stderr, "note: %s does not respond, so this is its output as saved at %s; the newest lines may be missing\n", saved.Node, clock)
+	case isShown:
+		fmt.Fprintf(out.Stderr, "note: the output above was written on %s, and saved at %s; its newest lines may be missing\n", saved.Node, clock)
+	}
+	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -78,7 +79,7 @@ func (c *LogsCmd) followProject(s *session.Session, vms []*blixardv1.VM, show fu
 	var followed sync.Map
 	for {
 		for _, vm := range vms {
-			if vm.Status.StartCount == 0 || vm.Status.Phase == blixardv1.VMPhase_VM_PHASE_UNREACHABLE {
+			if vm.Status.StartCount == 0 && docker.HasEnded(vm) { // show would not wait for its first start
 				continue
 			}
 			id := logID{uid: vm.Uid, name: vm.Name}

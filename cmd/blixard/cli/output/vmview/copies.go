@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -167,7 +168,7 @@ type replicated struct {
 func replicatedData(vm *blixardv1.VM) (list []replicated) {
 	for _, disk := range vm.GetStatus().GetDisks() {
 		if disk.Replication != nil {
-			list = append(list, replicated{Replication: disk.Replication, title: "disk " + disk.Name, volume: disk.Volume})
+			list = append(list, replicated{Replication: disk.Replication, title: "disk " + disk.Name, volume: text.VolumeName(disk.Volume)})
 		}
 	}
 	for _, held := range vm.GetStatus().GetVolumes() {

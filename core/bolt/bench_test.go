@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"go.etcd.io/bbolt"
 )
 
@@ -63,7 +64,7 @@ func benchWrite(b *testing.B, n int, state bool, tune func(*bbolt.Options), prep
 	opts.tune = tune
 	d, _ := mustOpen(b, benchPath(b), opts)
 	if prepare != nil {
-		if err := prepare(d.file); err != nil {
+		if err := prepare(d.file.(vfs.OSFile).File); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -88,8 +89,8 @@ func benchWrite(b *testing.B, n int, state bool, tune func(*bbolt.Options), prep
 		}
 	}
 	b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N*n), "us/entry")
-	info, _ := d.file.Stat()
-	b.ReportMetric(float64(info.Size()>>20), "MiB")
+	info, _ := d.file.Info()
+	b.ReportMetric(float64(info.Size>>20), "MiB")
 }
 
 // Opening a state of 10,000 records and a log of as many.

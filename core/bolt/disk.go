@@ -4,13 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"go.etcd.io/bbolt"
 )
 
@@ -18,7 +17,7 @@ import (
 type Disk struct {
 	path string
 	opts Options
-	file *os.File
+	file vfs.File
 	db   *bbolt.DB
 	// summaries describe the committed tables. Only the writing goroutine uses them, wal, values and db.
 	summaries summaries
@@ -75,10 +74,7 @@ func (d *Disk) Close() error {
 	d.mu.Unlock()
 	<-d.done
 
-	if d.wal.file != nil {
-		_ = d.wal.file.Close() // each write was synced
-	}
-
+	d.wal.close()
 	if errors.Is(d.failed, errPanic) {
 		releaseFile(d.file)
 		return d.failed
@@ -167,20 +163,20 @@ func (d *Disk) commitBatches(group []core.Batch) error {
 
 	// The log is full, or may not be used before a checkpoint, or does not exist yet.
 	if d.wal.file == nil {
-		d.wal, err = createWAL(d.path + walSuffix)
+		d.wal, err = createWAL(d.opts.Machine, d.path+walSuffix)
 		if err != nil { // without the log, writes are only slower
 			return d.checkpoint(ops, withoutWAL)
 		}
 	}
-	return d.checkpoint(ops, newCheckpointID())
+	return d.checkpoint(ops, d.newCheckpointID())
 }
 
 // withoutWAL is the id of a checkpoint that no write-ahead log follows.
 const withoutWAL = 0
 
 // newCheckpointID returns a random id. An odd one differs from withoutWAL, and from the id in unused sectors.
-func newCheckpointID() uint64 {
-	return rand.Uint64() | 1
+func (d *Disk) newCheckpointID() uint64 {
+	return d.opts.Machine.Random() | 1
 }
 
 // removeWAL moves the content of the write-ahead log into the database, which is then complete without it.
@@ -194,7 +190,7 @@ func (d *Disk) removeWAL() error {
 	if err := d.checkpoint(nil, withoutWAL); err != nil {
 		return fmt.Errorf("bolt: close %s: %w; %s", d.path, err, adviceFor(err))
 	}
-	return os.Remove(d.path + walSuffix)
+	return d.opts.Machine.FS.Remove(d.path + walSuffix)
 }
 
 // checkpoint writes the operations of the write-ahead log and more in one transaction. Later frames of the log have the id.
@@ -213,7 +209,7 @@ func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	if err := applyOps(tx, &changed, &d.values, d.wal.ops, more); err != nil {
 		return errors.Join(err, tx.Rollback())
 	}
-	if err := tx.Commit(); err != nil {
+	if err := d.opts.Machine.Commit(tx); err != nil {
 		return err
 	}
 

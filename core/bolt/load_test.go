@@ -25,8 +25,8 @@ func TestReaderAgreesWithBolt(t *testing.T) {
 			if err := <-w; err != nil {
 				t.Fatal(err)
 			}
-			info, _ := d.file.Stat()
-			image, found, err := loadImage(d.file, info.Size())
+			info, _ := d.file.Info()
+			image, found, err := loadImage(d.file, info.Size)
 			if err != nil {
 				t.Fatalf("seed %d, batch %d: %v", seed, seq, err)
 			}

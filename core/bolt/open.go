@@ -1,6 +1,7 @@
 package bolt
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -12,7 +13,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"go.etcd.io/bbolt"
 )
 
@@ -33,6 +34,9 @@ type Options struct {
 	// Reserve is disk space that the file holds for its next transactions, in bytes.
 	// The reserve is useless on file systems that write changes elsewhere, such as btrfs and ZFS.
 	Reserve int64
+
+	// Machine is nil, except in the simulator.
+	Machine *Machine
 
 	// tune changes bbolt's options, in benchmarks.
 	tune func(*bbolt.Options)
@@ -72,11 +76,12 @@ func Open(path string, opts Options) (*Disk, core.Image, error) {
 
 // openDisk is Open without the writing goroutine, and without the advice in errors.
 func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
-	if err := ensureDatabase(path); err != nil {
+	opts.Machine = cmp.Or(opts.Machine, realMachine)
+	if err := ensureDatabase(opts.Machine, path); err != nil {
 		return nil, core.Image{}, err
 	}
 
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	f, err := opts.Machine.FS.Open(path, 0)
 	if err != nil {
 		return nil, core.Image{}, err
 	}
@@ -89,19 +94,19 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 		return nil, core.Image{}, err
 	}
 
-	info, err := f.Stat()
+	info, err := f.Info()
 	if err != nil {
 		return nil, core.Image{}, err
 	}
-	if !info.Mode().IsRegular() {
-		return nil, core.Image{}, fmt.Errorf("the path is not a regular file (%s)", info.Mode())
+	if !info.IsRegular {
+		return nil, core.Image{}, errors.New("the path is not a regular file")
 	}
 
 	// The last process may have ended before its sync, and the node must not rely on content that a power cut can undo.
 	if err := f.Sync(); err != nil {
 		return nil, core.Image{}, err
 	}
-	image, found, err := loadImage(f, info.Size())
+	image, found, err := loadImage(f, info.Size)
 	if err != nil {
 		return nil, core.Image{}, err
 	}
@@ -109,7 +114,7 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	d := &Disk{path: path, opts: opts, file: f, summaries: found, done: make(chan struct{})}
 	image, err = d.attach(image)
 	if err != nil {
-		_ = d.wal.file.Close() // may be nil
+		d.wal.close()
 		return nil, core.Image{}, err
 	}
 
@@ -119,12 +124,12 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 }
 
 // ensureDatabase creates an empty database at path, unless a file exists there.
-func ensureDatabase(path string) error {
-	_, err := os.Stat(path)
+func ensureDatabase(machine *Machine, path string) error {
+	err := machine.FS.Find(path)
 	if !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if err := createDatabase(path); err != nil {
+	if err := createDatabase(machine, path); err != nil {
 		return fmt.Errorf("create the file: %w", err)
 	}
 	return nil
@@ -133,7 +138,7 @@ func ensureDatabase(path string) error {
 // attach opens the write-ahead log and bbolt. The result is the image of the last checkpoint with the log's operations.
 func (d *Disk) attach(checkpointed core.Image) (_ core.Image, err error) {
 	if id := d.summaries.checkpoint; id != withoutWAL {
-		d.wal, err = openWAL(d.path+walSuffix, id)
+		d.wal, err = openWAL(d.opts.Machine, d.path+walSuffix, id)
 		if err != nil {
 			return core.Image{}, err
 		}
@@ -151,12 +156,17 @@ func (d *Disk) attach(checkpointed core.Image) (_ core.Image, err error) {
 
 // openBolt hands the open, locked and checked file to bbolt. The lock belongs to
 // the open file, so bbolt gets it at once.
-func openBolt(f *os.File, opts Options) (db *bbolt.DB, err error) {
+func openBolt(f vfs.File, opts Options) (db *bbolt.DB, err error) {
 	defer recoverFault(&err)()
+	mappable, err := opts.Machine.Mappable(f)
+	if err != nil {
+		return nil, err
+	}
+
 	boltOpts := opts.bbolt()
-	boltOpts.OpenFile = func(string, int, os.FileMode) (*os.File, error) { return f, nil }
+	boltOpts.OpenFile = func(string, int, os.FileMode) (*os.File, error) { return mappable, nil }
 	boltOpts.Timeout = time.Second
-	return bbolt.Open(f.Name(), 0, boltOpts)
+	return bbolt.Open(mappable.Name(), 0, boltOpts)
 }
 
 // recoverFault converts a panic to an error. This includes faults of the mapped file, after a bad sector
@@ -175,7 +185,7 @@ func recoverFault(err *error) func() {
 var errPanic = errors.New("bbolt can't open the file")
 
 // lockFile takes the exclusive lock that bbolt also uses.
-func lockFile(f *os.File, wait time.Duration) error {
+func lockFile(f vfs.File, wait time.Duration) error {
 	if wait == 0 {
 		wait = time.Second
 	}
@@ -183,7 +193,7 @@ func lockFile(f *os.File, wait time.Duration) error {
 	const retryInterval = 20 * time.Millisecond
 	deadline := time.Now().Add(wait)
 	for {
-		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		err := f.TryLock()
 		switch {
 		case err == nil:
 			return nil
@@ -200,57 +210,56 @@ func lockFile(f *os.File, wait time.Duration) error {
 
 // releaseFile unlocks and closes a file. Closing alone would keep the lock while bbolt has the file
 // mapped.
-func releaseFile(f *os.File) {
-	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN)
+func releaseFile(f vfs.File) {
+	f.Unlock()
 	_ = f.Close() // the file was not used, or has failed already
 }
 
 // createDatabase makes an empty database beside path and links it there once it is
 // complete and durable. createDatabase never replaces a file: of two processes that create
 // at once, the second finds the file of the first.
-func createDatabase(path string) error {
-	dir := filepath.Dir(path)
-	f, err := os.CreateTemp(dir, filepath.Base(path)+".new-*")
+func createDatabase(machine *Machine, path string) error {
+	files := machine.FS
+	name := fmt.Sprintf("%s.new-%x", path, machine.Random())
+	f, err := files.Open(name, os.O_CREATE|os.O_EXCL)
 	if err != nil {
 		return err
 	}
-	name := f.Name()
-	defer func() { _ = os.Remove(name) }() // a leftover does no harm
-	_ = f.Close()                          // nothing was written
+	defer func() { _ = files.Remove(name) }() // a leftover does no harm
 
-	if err := formatDatabase(name); err != nil {
+	if err := formatDatabase(machine, f); err != nil {
 		return err
 	}
-	if err := os.Link(name, path); err != nil && !errors.Is(err, os.ErrExist) {
-		if _, statErr := os.Stat(path); statErr != nil {
+	if err := files.Link(name, path); err != nil && !errors.Is(err, os.ErrExist) {
+		if files.Find(path) != nil {
 			return err
 		}
 		return nil // another process has created the database, and may have removed our temporary file
 	}
 
 	// Other temporary files are from crashes, or from processes that have lost the race.
-	leftovers, _ := filepath.Glob(path + ".new-*")
-	for _, leftover := range leftovers {
-		_ = os.Remove(leftover)
+	for _, leftover := range files.Glob(path + ".new-*") {
+		_ = files.Remove(leftover)
 	}
-	return durable.SyncDir(dir)
+	return files.SyncDir(filepath.Dir(path))
 }
 
-// formatDatabase writes an empty database into an empty file.
-func formatDatabase(name string) (err error) {
+// formatDatabase writes an empty database into an empty file, and closes the file.
+func formatDatabase(machine *Machine, f vfs.File) (err error) {
 	defer recoverFault(&err)()
-	db, err := bbolt.Open(name, 0o600, Options{}.bbolt())
+	db, err := openBolt(f, Options{Machine: machine})
 	if err != nil {
 		return err
 	}
 
-	if err := db.Update(createBuckets); err != nil {
+	tx, err := db.Begin(true)
+	if err != nil {
 		return errors.Join(err, db.Close())
 	}
-	if err := db.Sync(); err != nil {
-		return errors.Join(err, db.Close())
+	if err := createBuckets(tx); err != nil {
+		return errors.Join(err, tx.Rollback(), db.Close())
 	}
-	return db.Close()
+	return errors.Join(machine.Commit(tx), db.Close())
 }
 
 // createBuckets creates the empty tables, and the bucket with the version and the summaries.

@@ -145,7 +145,7 @@ func isValidPageSize(size uint64) bool {
 	return isPowerOfTwo && minPageSize <= size && size <= maxPageSize
 }
 
-// readFull fills b from the file of bbolt. The end of the file is ErrCorrupt, and an I/O error is not.
+// readFull fills b from a file. The end of the file is ErrCorrupt, and an I/O error is not.
 func readFull(r io.ReaderAt, b []byte, offset int64) error {
 	n, err := r.ReadAt(b, offset)
 	if n == len(b) {

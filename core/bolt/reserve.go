@@ -25,21 +25,21 @@ func (d *Disk) reserveSpace() {
 		return
 	}
 
-	info, err := d.file.Stat()
+	info, err := d.file.Info()
 	if err != nil {
 		return
 	}
 	isRetryDue := d.reserveIsShort && time.Since(d.reserveTime) >= reserveAgain
-	if info.Size() == d.reservedAtSize && !isRetryDue {
+	if info.Size == d.reservedAtSize && !isRetryDue {
 		return
 	}
 
-	d.reservedAtSize = info.Size()
+	d.reservedAtSize = info.Size
 	d.reserveIsShort = false
 	d.reserveTime = time.Now()
 
 	for extra := d.opts.Reserve; extra >= leastReserve; extra /= 2 {
-		err := unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, info.Size()+extra)
+		err := unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, info.Size+extra)
 		isDiskFull := errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
 		if !isDiskFull {
 			return // the space is reserved, or the file system can't reserve any

@@ -8,13 +8,12 @@ import (
 	"hash/crc32"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // walSuffix is appended to the path of a database for that of its write-ahead log.
@@ -27,8 +26,7 @@ const (
 	sectorHeader  = 16
 	sectorPayload = sectorSize - sectorHeader
 	// blockSize is the unit of writes. A drive would have to read a physical block to change a part of it.
-	blockSize  = 4096
-	walSectors = walSize / sectorSize
+	blockSize = 4096
 )
 
 // The offsets in the header of a sector, after its checksum.
@@ -43,7 +41,7 @@ func sectorAt(content []byte, i int) []byte { return content[i*sectorSize:][:sec
 
 // wal is the write-ahead log: the operations after the last checkpoint, in frames. The package's comment has the format.
 type wal struct {
-	file *os.File // nil: each write is a checkpoint
+	file vfs.File // nil: each write is a checkpoint
 	// checkpoint is the id of the checkpoint that new frames follow. 0: the next write must be a checkpoint.
 	checkpoint uint64
 	next       int       // the first free sector
@@ -53,32 +51,32 @@ type wal struct {
 }
 
 // createWAL returns a log that is written completely, so that later syncs change no metadata and need no space.
-func createWAL(path string) (wal, error) {
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+func createWAL(machine *Machine, path string) (wal, error) {
+	f, err := machine.FS.Open(path, os.O_CREATE)
 	if err != nil {
 		return wal{}, err
 	}
-	discard := func(cause error) (wal, error) { return wal{}, errors.Join(cause, f.Close(), os.Remove(path)) }
+	discard := func(cause error) (wal, error) { return wal{}, errors.Join(cause, f.Close(), machine.FS.Remove(path)) }
 
 	// One large write would be cached as one folio, which each sync must scan.
-	w := wal{file: f, content: unusedSectors(walSectors)}
-	for block := range slices.Chunk(w.content, blockSize) {
-		if _, err := f.Write(block); err != nil {
+	w := wal{file: f, content: unusedSectors(machine.WALBytes / sectorSize)}
+	for at := 0; at < len(w.content); at += blockSize {
+		if _, err := f.WriteAt(w.content[at:at+blockSize], int64(at)); err != nil {
 			return discard(err)
 		}
 	}
 
-	if err := f.Truncate(walSize); err != nil { // the file may have existed
+	if err := f.Truncate(int64(len(w.content))); err != nil { // the file may have existed
 		return discard(err)
 	}
 	if err := f.Sync(); err != nil {
 		return discard(err)
 	}
-	if err := durable.SyncDir(filepath.Dir(path)); err != nil {
+	if err := machine.FS.SyncDir(filepath.Dir(path)); err != nil {
 		return discard(err)
 	}
 
-	w.setFlags(unix.O_DIRECT)
+	f.SetDirect(true) // a write and its sync are faster so
 	return w, nil
 }
 
@@ -90,8 +88,11 @@ func (w *wal) restart(checkpoint uint64) {
 	w.ops = w.ops[:0]
 }
 
-// setFlags sets the status flags of the file. O_DIRECT makes a write and its sync faster, and a filesystem may refuse it.
-func (w *wal) setFlags(flags int) { _, _ = unix.FcntlInt(w.file.Fd(), unix.F_SETFL, flags) }
+func (w *wal) close() {
+	if w.file != nil {
+		_ = w.file.Close() // each write was synced
+	}
+}
 
 // writeBlocks writes the blocks that have the bytes from start to end.
 func (w *wal) writeBlocks(start, end int) error {
@@ -100,7 +101,7 @@ func (w *wal) writeBlocks(start, end int) error {
 
 	_, err := w.file.WriteAt(w.content[start:end], int64(start))
 	if errors.Is(err, unix.EINVAL) { // O_DIRECT needs a larger alignment here
-		w.setFlags(0)
+		w.file.SetDirect(false)
 		_, err = w.file.WriteAt(w.content[start:end], int64(start))
 	}
 	return err
@@ -117,30 +118,49 @@ func unusedSectors(count int) []byte {
 }
 
 // openWAL returns the log that follows a checkpoint. The next write must be a checkpoint, because the last frame may be torn.
-func openWAL(path string, checkpoint uint64) (w wal, err error) {
-	w.content, err = os.ReadFile(path)
+// The caller closes the log, also after an error.
+func openWAL(machine *Machine, path string, checkpoint uint64) (w wal, err error) {
+	w.file, err = machine.FS.Open(path, 0)
 	if errors.Is(err, os.ErrNotExist) {
 		return w, corruptionError("the daemon was not stopped, and %s with its last changes is missing", path)
 	}
 	if err != nil {
 		return w, err
 	}
+
+	if err := w.file.Sync(); err != nil { // the last process may have ended before its sync
+		return w, err
+	}
+	w.content, err = readWhole(w.file, machine.WALBytes)
+	if err != nil {
+		return w, fmt.Errorf("%s: %w", path, err)
+	}
 	w.ops, err = readFrames(w.content, checkpoint)
 	if err != nil {
 		return w, fmt.Errorf("%s: %w", path, err)
 	}
 
-	w.file, err = os.OpenFile(path, os.O_RDWR, 0)
+	w.file.SetDirect(true)
+	return w, nil
+}
+
+// readWhole returns the content of a file that must have size bytes.
+func readWhole(f vfs.File, size int) ([]byte, error) {
+	info, err := f.Info()
 	if err != nil {
-		return w, err
+		return nil, err
 	}
-	w.setFlags(unix.O_DIRECT)
-	return w, w.file.Sync() // the last process may have ended before its sync
+	if info.Size != int64(size) {
+		return nil, corruptionError("the file has %d bytes, and not %d", info.Size, size)
+	}
+
+	content := make([]byte, size)
+	return content, readFull(f, content, 0)
 }
 
 // tryAppend writes ops as one durable frame, and reports whether it could. Otherwise they need a checkpoint.
 func (w *wal) tryAppend(ops []core.Op) (bool, error) {
-	free := walSectors - w.next
+	free := len(w.content)/sectorSize - w.next
 	w.payload = protowire.AppendVarint(w.payload[:0], uint64(len(ops)))
 	for _, op := range ops {
 		if len(w.payload)+len(op.Value) > free*sectorPayload {
@@ -160,7 +180,7 @@ func (w *wal) tryAppend(ops []core.Op) (bool, error) {
 	}
 	w.next += count
 	w.ops = append(w.ops, ops...)
-	return true, os.NewSyscallError("fdatasync", unix.Fdatasync(int(w.file.Fd())))
+	return true, w.file.Sync()
 }
 
 // fillSectors stores the payload as a frame of count sectors in content, from the first free sector on.
@@ -185,13 +205,9 @@ func sectorChecksum(position int, sector []byte) uint32 {
 
 // readFrames returns the operations of the complete frames that follow a checkpoint. Only the last frame may lack sectors.
 func readFrames(content []byte, checkpoint uint64) (ops []core.Op, err error) {
-	if len(content) != walSize {
-		return nil, corruptionError("the file has %d bytes, and not %d", len(content), walSize)
-	}
-
 	var payload []byte // of the sectors from first on
 	first := 0         // the sector after the last complete frame
-	for i := range walSectors {
+	for i := range len(content) / sectorSize {
 		sector := sectorAt(content, i)
 		if binary.BigEndian.Uint32(sector) != sectorChecksum(i, sector) {
 			return nil, corruptionError("sector %d does not match its checksum", i)

@@ -131,7 +131,7 @@ func TestDamagedWALIsRejected(t *testing.T) {
 
 func TestWALSurvivesRefusedDirectWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "wal")
-	w, err := createWAL(path)
+	w, err := createWAL(realMachine, path)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,16 +18,21 @@ import (
 
 // WriteFile creates or replaces the file at path. The umask applies to perm. A symlink at path is replaced, not followed.
 func WriteFile(path string, content []byte, perm fs.FileMode) error {
-	f, err := Create(path, perm)
+	return WriteFileIn(OS{}, path, content, perm)
+}
+
+// WriteFileIn is [WriteFile] for any tree.
+func WriteFileIn(tree Tree, path string, content []byte, perm fs.FileMode) error {
+	f, err := tree.Create(path, perm)
 	if err != nil {
 		return err
 	}
-	defer f.Close() // Commit syncs the file, so the close can't lose data
+	defer f.Close() // commit syncs the file, so the close can't lose data
 
 	if _, err := f.Write(content); err != nil {
 		return err
 	}
-	return f.Commit()
+	return commit(tree, f, path)
 }
 
 // WriteFileWithParents is [WriteFile], and first creates the missing directories of path with mode 0755.
@@ -70,20 +75,31 @@ const TempPrefix = ".new-"
 func tempName(path string) string { return filepath.Join(filepath.Dir(path), TempPrefix+rand.Text()) }
 
 // Commit syncs the file and gives it its name. An existing file with that name is replaced.
-func (f *File) Commit() error {
+func (f *File) Commit() error { return commit(OS{}, f, f.path) }
+
+func commit(tree Tree, f Draft, path string) error {
 	// Only a rename can replace a file, and a rename needs a name.
-	if f.temp == "" {
-		temp := tempName(f.path)
-		if err := linkNameless(f.File, temp); err != nil {
-			return &fs.PathError{Op: "create", Path: f.path, Err: err}
-		}
-		f.temp = temp
+	temp, err := f.TempName()
+	if err != nil {
+		return err
 	}
 
 	if err := f.Sync(); err != nil { // after the link, because btrfs skips a file without a name
 		return err
 	}
-	return Rename(f.temp, f.path)
+	return renameIn(tree, temp, path)
+}
+
+// TempName implements [Draft].
+func (f *File) TempName() (string, error) {
+	if f.temp == "" {
+		temp := tempName(f.path)
+		if err := linkNameless(f.File, temp); err != nil {
+			return "", &fs.PathError{Op: "create", Path: f.path, Err: err}
+		}
+		f.temp = temp
+	}
+	return f.temp, nil
 }
 
 // Name returns the path that Commit gives the file.
@@ -98,38 +114,42 @@ func (f *File) Close() error {
 }
 
 // Rename renames a file or directory, and syncs both parent directories. The content must already be synced.
-func Rename(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
+func Rename(from, to string) error { return renameIn(OS{}, from, to) }
+
+func renameIn(tree Tree, from, to string) error {
+	if err := tree.Rename(from, to); err != nil {
 		return err
 	}
 
-	if err := SyncDir(filepath.Dir(to)); err != nil {
+	if err := tree.SyncDir(filepath.Dir(to)); err != nil {
 		return err
 	}
 	if filepath.Dir(from) == filepath.Dir(to) {
 		return nil
 	}
-	return SyncDir(filepath.Dir(from))
+	return tree.SyncDir(filepath.Dir(from))
 }
 
 // MkdirAll is [os.MkdirAll], and also syncs the parent of each new directory.
-func MkdirAll(path string, perm fs.FileMode) error {
+func MkdirAll(path string, perm fs.FileMode) error { return MkdirAllIn(OS{}, path, perm) }
+
+// MkdirAllIn is [MkdirAll] for any tree.
+func MkdirAllIn(tree Tree, path string, perm fs.FileMode) error {
 	parent := filepath.Dir(filepath.Clean(path))
 	isRoot := parent == path
 
-	_, err := os.Stat(path)
-	isMissing := errors.Is(err, fs.ErrNotExist)
+	isMissing := errors.Is(tree.Find(path), fs.ErrNotExist)
 	if !isMissing || isRoot {
-		return os.MkdirAll(path, perm) // creates nothing, but reports a path that is not a directory
+		return tree.Mkdir(path, perm) // creates nothing, but reports a path that is not a directory
 	}
 
-	if err := MkdirAll(parent, perm); err != nil {
+	if err := MkdirAllIn(tree, parent, perm); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(path, perm); err != nil {
+	if err := tree.Mkdir(path, perm); err != nil {
 		return err
 	}
-	return SyncDir(parent)
+	return tree.SyncDir(parent)
 }
 
 // SyncFile makes a file durable that was changed in place, also by other processes. A symlink is an error.

@@ -37,7 +37,7 @@ var guardedSyncs = []guardedSync{
 	{dir: "vmm/guest/container", function: "stageImport", code: "syncVolume(volume)", test: "TestImportSurvivesPowerCut"},
 	{dir: "vmm/guest/container", function: "Import", code: "syncVolume(volume)", test: "TestImportSurvivesPowerCut"},
 
-	{dir: "core/bolt", function: "wal.tryAppend", code: "unix.Fdatasync(int(w.file.Fd()))", test: "TestReportedBatchesSurvivePowerCut"},
+	{dir: "core/bolt", function: "wal.tryAppend", code: "w.file.Sync()", test: "TestReportedBatchesSurvivePowerCut"},
 	{dir: "core/bolt", function: "createWAL", code: "f.Sync()", test: "TestReportedBatchesSurvivePowerCut"},
 	{
 		dir: "core/bolt", function: "Options.bbolt", code: "NoFreelistSync: true,", without: "NoFreelistSync: true, NoSync: true,",
@@ -46,12 +46,12 @@ var guardedSyncs = []guardedSync{
 	{dir: "core/bolt", function: "openDisk", code: "f.Sync()", test: "TestOpenedContentSurvivesPowerCut"},
 	{dir: "core/bolt", function: "openWAL", code: "w.file.Sync()", test: "TestOpenedContentSurvivesPowerCut"},
 
-	{dir: "vmm/durable", function: "File.Commit", code: "f.Sync()", test: "TestFileSurvivesPowerCut"},
-	{dir: "vmm/durable", function: "Rename", code: "SyncDir(filepath.Dir(to))", test: "TestFileSurvivesPowerCut"},
+	{dir: "vmm/durable", function: "commit", code: "f.Sync()", test: "TestFileSurvivesPowerCut"},
+	{dir: "vmm/durable", function: "renameIn", code: "tree.SyncDir(filepath.Dir(to))", test: "TestFileSurvivesPowerCut"},
 	{dir: "vmm/durable", function: "SyncFile", code: "syncPath(path, fileFlags)", test: "TestFileSurvivesPowerCut"},
 	{dir: "vmm/durable", function: "SyncTree", code: "SyncFile(path)", test: "TestFileSurvivesPowerCut"},
 	{dir: "vmm/durable", function: "SyncTree", code: "SyncDir(path)", test: "TestDirectorySurvivesPowerCut"},
-	{dir: "vmm/durable", function: "MkdirAll", code: "SyncDir(parent)", test: "TestDirectorySurvivesPowerCut"},
+	{dir: "vmm/durable", function: "MkdirAllIn", code: "tree.SyncDir(parent)", test: "TestDirectorySurvivesPowerCut"},
 
 	{dir: "vmm/storage", function: "Volumes.install", code: "durable.Rename(", without: "os.Rename(", test: "TestVolumeSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.growFile", code: "f.Sync()", test: "TestGrownQcow2VolumeSurvivesPowerCut"},

@@ -20,6 +20,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -98,8 +99,8 @@ func testCopies(t *testing.T, r rig) {
 func startMirror(t *testing.T, dir, sockets string) (*blockserver.Supervisor, *logv1.CopyPeer) {
 	port, listenErr := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	s, err := blockserver.NewSupervisor(blockserver.Config{Dir: sockets, Log: slog.New(slog.DiscardHandler), Changed: func() {}})
-	err = errors.Join(err, os.WriteFile(filepath.Join(dir, blockserver.DiskFile), nil, 0o600), blockserver.CreateLabel(dir, &logv1.CopyLabel{Partial: true}))
-	err = errors.Join(err, blockserver.CreateKey(dir))
+	err = errors.Join(err, os.WriteFile(filepath.Join(dir, blockserver.DiskFile), nil, 0o600), blockserver.CreateLabel(vfs.OS, dir, &logv1.CopyLabel{Partial: true}))
+	err = errors.Join(err, blockserver.CreateKey(vfs.OS, dir))
 	key, readErr := blockserver.ReadPublicKey(dir)
 	if err := errors.Join(listenErr, err, readErr); err != nil {
 		t.Fatal(err)

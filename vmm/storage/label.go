@@ -6,6 +6,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
@@ -26,7 +27,7 @@ func firstLabel(order *logv1.VolumeOrder) *logv1.CopyLabel {
 
 // ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.
 func (v *Volumes) ensureLabel(o *logv1.VolumeOrder) (*logv1.CopyLabel, error) {
-	if err := blockserver.CreateLabel(v.dirOf(o.Uid), firstLabel(o)); err != nil {
+	if err := blockserver.CreateLabel(vfs.OS, v.dirOf(o.Uid), firstLabel(o)); err != nil {
 		return nil, err
 	}
 	return blockserver.ReadLabel(v.dirOf(o.Uid))
@@ -55,12 +56,12 @@ func (v *Volumes) storeEpoch(order *logv1.VolumeOrder) error {
 	// The label is computed again, because a block server may have changed it before UpdateLabel has the lock.
 	// The key goes before the new label is stored, because after a crash only the old label shows that this order is
 	// the newer one.
-	return blockserver.UpdateLabel(dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+	return blockserver.UpdateLabel(vfs.OS, dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
 		next, err := replica.SoleLabel(label, order)
 		if err != nil {
 			return nil, err
 		}
-		return next, blockserver.RemoveKey(dir)
+		return next, blockserver.RemoveKey(vfs.OS, dir)
 	})
 }
 
@@ -75,7 +76,7 @@ func (v *Volumes) beginReplication(order *logv1.VolumeOrder) error {
 	if isSole && replica.CompareEpochs(label.Wrote, replica.VersionOf(order)) > 0 {
 		return replica.ErrStaleOrder
 	}
-	return blockserver.CreateKey(v.dirOf(order.Uid))
+	return blockserver.CreateKey(vfs.OS, v.dirOf(order.Uid))
 }
 
 // serverEndTimeout is how long a start waits for the last block server of a volume that has one copy again.

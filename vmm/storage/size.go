@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -118,7 +119,7 @@ func (v *Volumes) recordSize(order *logv1.VolumeOrder) error {
 }
 
 func (v *Volumes) storeSize(uid string, size int64) error {
-	return blockserver.UpdateLabel(v.dirOf(uid), func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+	return blockserver.UpdateLabel(vfs.OS, v.dirOf(uid), func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
 		label.SizeBytes = uint64(size)
 		return label, nil
 	})

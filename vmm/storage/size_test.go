@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
@@ -153,7 +154,7 @@ func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
 	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 1)
 	label := &logv1.CopyLabel{Session: &logv1.Incarnation{Index: 1}, SizeBytes: 8 << 20}
 	mustSucceed(t, os.Remove(filepath.Join(s.dirOf("1-1"), blockserver.LabelFile)))
-	if err := blockserver.CreateLabel(s.dirOf("1-1"), label); err != nil {
+	if err := blockserver.CreateLabel(vfs.OS, s.dirOf("1-1"), label); err != nil {
 		t.Fatal(err)
 	}
 

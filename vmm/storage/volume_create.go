@@ -9,6 +9,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -220,5 +221,5 @@ func writeMetadata(dir string, order *logv1.VolumeOrder) error {
 	if order.Replication == nil {
 		return nil
 	}
-	return blockserver.CreateKey(dir)
+	return blockserver.CreateKey(vfs.OS, dir)
 }

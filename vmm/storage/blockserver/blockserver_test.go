@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 	"github.com/blixard/blixard/vmm/storage/replica"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -367,7 +368,7 @@ func TestReceiverCanOpenNothing(t *testing.T) {
 
 func TestTornLabelKeepsThePreviousOne(t *testing.T) {
 	dir := t.TempDir()
-	check(t, CreateLabel(dir, &logv1.CopyLabel{}))
+	check(t, CreateLabel(vfs.OS, dir, &logv1.CopyLabel{}))
 	f, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR, 0)
 	check(t, err)
 	defer f.Close()
@@ -394,7 +395,7 @@ func TestRangeBeyondTheEndIsNotAHole(t *testing.T) {
 	check(t, err)
 	defer disk.Close()
 	check(t, disk.Truncate(8192))
-	file := &copyFile{disk: disk, fd: int(disk.Fd())}
+	file := &copyFile{disk: vfs.OSFile{File: disk}}
 
 	_, err = file.Read(4096, 4096)
 	check(t, err)

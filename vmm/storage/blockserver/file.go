@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -25,10 +27,9 @@ func diskError(err error) error {
 // copyFile gives package replica access to the data and the label of a copy, through the block server's open
 // descriptors.
 type copyFile struct {
-	disk, label *os.File
-	saved       *os.File // the archive of saved.go; nil if the daemon has failed to open it
+	disk, label vfs.File
+	saved       vfs.File // the archive of saved.go; nil if the daemon has failed to open it
 	savedBytes  int64    // its size after the last entry of this process
-	fd          int      // of disk, which is never closed
 	labelNumber uint64   // of the newest slot
 	stored      *logv1.CopyLabel
 	onLabel     func()        // follows the store of a label that is news for the cluster
@@ -40,26 +41,77 @@ func openCopy(files []*os.File, onLabel func()) (*copyFile, *logv1.CopyLabel, er
 	if len(files) < 2 {
 		return nil, nil, fmt.Errorf("the daemon has passed %d files instead of the disk and the label", len(files))
 	}
-	diskFile := files[0]
-	labelFile := files[1]
 
-	label, number, err := readSlots(labelFile)
-	if err != nil {
-		return nil, nil, diskError(err)
-	}
-
-	file := &copyFile{
-		disk:        diskFile,
-		label:       labelFile,
-		fd:          int(diskFile.Fd()),
-		labelNumber: number,
-		stored:      label,
-		onLabel:     onLabel,
-	}
+	passed := Files{Disk: vfs.OSFile{File: files[0]}, Label: vfs.OSFile{File: files[1]}}
 	if len(files) > 2 {
-		file.saved = files[2]
+		passed.Saved = vfs.OSFile{File: files[2]}
 	}
-	return file, label, nil
+	return passed.load(onLabel)
+}
+
+// Files are the open files of a copy, which the daemon passes to a block server.
+type Files struct {
+	Disk, Label vfs.File
+	Saved       vfs.File // the result of OpenSaved, or nil
+}
+
+// OpenFiles opens and locks the disk and the label in a directory. It returns ErrServed while a block server has the copy.
+// The lock of the disk keeps others from deleting or attaching it.
+func OpenFiles(fsys vfs.FS, dir string) (Files, error) {
+	disk, err := openLocked(fsys, filepath.Join(dir, DiskFile))
+	if err != nil {
+		return Files{}, err
+	}
+	label, err := openLocked(fsys, filepath.Join(dir, LabelFile))
+	if err != nil {
+		return Files{}, errors.Join(err, disk.Close())
+	}
+	return Files{Disk: disk, Label: label}, nil
+}
+
+func openLocked(fsys vfs.FS, path string) (vfs.File, error) {
+	f, err := fsys.Open(path, unix.O_NOFOLLOW)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := f.TryLock(); err != nil {
+		_ = f.Close() // nothing was written
+		if errors.Is(err, unix.EWOULDBLOCK) {
+			return nil, ErrServed
+		}
+		return nil, fmt.Errorf("lock %s: %w", path, err)
+	}
+	return f, nil
+}
+
+// Mirror returns the copy as a receiver has it, and its label. The disk may grow to maxSize bytes.
+func (files Files) Mirror(maxSize uint64) (replica.Mirror, *logv1.CopyLabel, error) {
+	file, label, err := files.load(func() {})
+	if err != nil {
+		return nil, nil, err
+	}
+	file.maxSize.Store(maxSize)
+	return mirrorFile{file}, label, nil
+}
+
+func (files Files) load(onLabel func()) (*copyFile, *logv1.CopyLabel, error) {
+	file := &copyFile{disk: files.Disk, label: files.Label, saved: files.Saved, onLabel: onLabel}
+	if err := file.loadLabel(); err != nil {
+		return nil, nil, err
+	}
+	return file, file.stored, nil
+}
+
+// loadLabel reads the label into f.stored.
+func (f *copyFile) loadLabel() error {
+	label, number, err := readSlots(f.label)
+	if err != nil {
+		return diskError(err)
+	}
+	f.stored = label
+	f.labelNumber = number
+	return nil
 }
 
 // Read returns a range of the disk, or nil if all of it is a hole.
@@ -74,8 +126,8 @@ func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
 }
 
 func (f *copyFile) isHole(offset, length uint64) bool {
-	nextData, err := unix.Seek(f.fd, int64(offset), unix.SEEK_DATA)
-	if err == unix.ENXIO {
+	nextData, err := f.disk.NextData(int64(offset))
+	if errors.Is(err, unix.ENXIO) {
 		// No data follow, but that is also so beyond the end of a file that has just shrunk.
 		size, err := f.Size()
 		return err == nil && size >= offset+length
@@ -91,7 +143,7 @@ func (f *copyFile) readAt(data []byte, offset uint64) error {
 
 // readCached reports whether it could fill data without waiting for the disk.
 func (f *copyFile) readCached(data []byte, offset uint64) bool {
-	n, err := unix.Preadv2(f.fd, [][]byte{data}, int64(offset), unix.RWF_NOWAIT)
+	n, err := unix.Preadv2(int(f.disk.Fd()), [][]byte{data}, int64(offset), unix.RWF_NOWAIT)
 	return err == nil && n == len(data)
 }
 
@@ -108,10 +160,10 @@ func (f *copyFile) Write(offset, length uint64, data []byte) error {
 
 // writeZeros punches a hole if it can, and otherwise writes the zeros.
 func (f *copyFile) writeZeros(offset, length uint64) error {
-	err := unix.Fallocate(f.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(offset), int64(length))
-	mustWrite := err == unix.EOPNOTSUPP || err == unix.EINTR
+	err := f.disk.PunchHole(int64(offset), int64(length))
+	mustWrite := errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINTR)
 	if !mustWrite {
-		return os.NewSyscallError("fallocate", err) // nil after a success
+		return err // nil after a success
 	}
 
 	const maxPiece = 1 << 20
@@ -131,24 +183,23 @@ func (f *copyFile) Sync() error { return syncFile(f.disk) }
 
 // syncFile makes a file durable. After a failure, Linux marks the unwritten pages as clean, and a later comparison
 // would take them for the content of the disk. So they are dropped.
-func syncFile(f *os.File) error {
+func syncFile(f vfs.File) error {
 	defer diskWatchdog.end(diskWatchdog.begin())
-	err := unix.Fdatasync(int(f.Fd()))
+	err := f.Sync()
 	if err != nil {
-		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // fails only for pipes
+		f.DropCache(0, 0)
 	}
-	return diskError(os.NewSyscallError("fdatasync", err))
+	return diskError(err)
 }
 
 func (f *copyFile) DropCache(offset, length uint64) {
 	defer diskWatchdog.end(diskWatchdog.begin())
-	_ = unix.Fadvise(f.fd, int64(offset), int64(length), unix.FADV_DONTNEED) // fails only for pipes
+	f.disk.DropCache(int64(offset), int64(length))
 }
 
 func (f *copyFile) Size() (uint64, error) {
-	var st unix.Stat_t
-	err := unix.Fstat(f.fd, &st)
-	return uint64(st.Size), diskError(err)
+	info, err := f.disk.Info()
+	return uint64(info.Size), diskError(err)
 }
 
 // Grow extends the disk to size bytes, unless it is as large. The limit comes from the cluster, because the writer is
@@ -208,11 +259,11 @@ var errDeleted = diskError(errors.New("the file of the copy was deleted"))
 type mirrorFile struct{ *copyFile }
 
 func (f mirrorFile) isDeleted() bool {
-	isUnlinked := func(fd int) bool {
-		var st unix.Stat_t
-		return unix.Fstat(fd, &st) == nil && st.Nlink == 0
+	isUnlinked := func(file vfs.File) bool {
+		info, err := file.Info()
+		return err == nil && info.IsDeleted
 	}
-	return isUnlinked(f.fd) || isUnlinked(int(f.label.Fd()))
+	return isUnlinked(f.disk) || isUnlinked(f.label)
 }
 
 func (f mirrorFile) Sync() error {
@@ -228,17 +279,14 @@ func (f mirrorFile) LoadLabel() (*logv1.CopyLabel, error) {
 		return nil, errDeleted
 	}
 
-	label, number, err := readSlots(f.label)
-	if err != nil {
-		return nil, diskError(err)
+	if err := f.loadLabel(); err != nil {
+		return nil, err
 	}
-	f.stored = label
-	f.labelNumber = number
-	return label, nil
+	return f.stored, nil
 }
 
 // releaseLocks lets the next block server have the copy. The disk stays open, because a guest may still read it.
 func (f *copyFile) releaseLocks() {
-	_ = unix.Flock(f.fd, unix.LOCK_UN) // the exit of the process releases it, too
-	_ = f.label.Close()                // StoreLabel has synced each write
+	f.disk.Unlock()
+	_ = f.label.Close() // StoreLabel has synced each write
 }

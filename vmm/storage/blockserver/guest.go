@@ -70,7 +70,7 @@ func (d *nbdDevice) replyWithPages(request nbd.Request, file *copyFile, scratch 
 	if !file.readCached(scratch[:1], lastByte) {
 		return false
 	}
-	if !d.pipe.fill(file.fd, request.Offset, scratch[:request.Length]) {
+	if !d.pipe.fill(int(file.disk.Fd()), request.Offset, scratch[:request.Length]) {
 		return false
 	}
 

@@ -13,11 +13,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
@@ -120,9 +120,9 @@ func EncodeLabel(label *logv1.CopyLabel) ([]byte, error) {
 }
 
 // CreateLabel gives the copy in a directory a label, unless it has one, even a damaged one.
-func CreateLabel(dir string, label *logv1.CopyLabel) error {
+func CreateLabel(fsys vfs.FS, dir string, label *logv1.CopyLabel) error {
 	path := filepath.Join(dir, LabelFile)
-	if hostfs.Exists(path) {
+	if fsys.Find(path) == nil {
 		return nil
 	}
 
@@ -130,30 +130,32 @@ func CreateLabel(dir string, label *logv1.CopyLabel) error {
 	if err != nil {
 		return err
 	}
-	return durable.WriteFile(path, content, 0o600)
+	return durable.WriteFileIn(fsys, path, content, 0o600)
 }
 
 // CreateKey makes the copy in a directory one of several, unless it is already.
-func CreateKey(dir string) error {
-	if IsReplicated(dir) {
+func CreateKey(fsys vfs.FS, dir string) error {
+	path := filepath.Join(dir, keyFile)
+	if fsys.Find(path) == nil {
 		return nil
 	}
 
 	seed := make([]byte, ed25519.SeedSize)
 	rand.Read(seed) // never fails
-	return durable.WriteFile(filepath.Join(dir, keyFile), seed, 0o600)
+	return durable.WriteFileIn(fsys, path, seed, 0o600)
 }
 
 // RemoveKey durably undoes CreateKey.
-func RemoveKey(dir string) error {
-	if !IsReplicated(dir) {
+func RemoveKey(fsys vfs.FS, dir string) error {
+	path := filepath.Join(dir, keyFile)
+	if fsys.Find(path) != nil {
 		return nil
 	}
 
-	if err := os.Remove(filepath.Join(dir, keyFile)); err != nil {
+	if err := fsys.Remove(path); err != nil {
 		return err
 	}
-	return durable.SyncDir(dir)
+	return fsys.SyncDir(dir)
 }
 
 // ErrServed means that a block server has a copy, so no other process may change its label.
@@ -161,33 +163,25 @@ var ErrServed = errors.New("the block server of the volume has not ended")
 
 // UpdateLabel durably replaces the label in a directory with the result of change, which gets a label that it may modify.
 // It returns ErrServed while a block server has the copy.
-func UpdateLabel(dir string, change func(*logv1.CopyLabel) (*logv1.CopyLabel, error)) error {
-	labelFile, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR|unix.O_NOFOLLOW, 0)
+func UpdateLabel(fsys vfs.FS, dir string, change func(*logv1.CopyLabel) (*logv1.CopyLabel, error)) error {
+	path := filepath.Join(dir, LabelFile)
+	labelFile, err := openLocked(fsys, path)
 	if err != nil {
 		return err
 	}
 	defer labelFile.Close() // the sync in StoreLabel reports the errors of the write
 
-	err = unix.Flock(int(labelFile.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		return ErrServed
-	}
-	if err != nil {
-		return fmt.Errorf("lock %s: %w", labelFile.Name(), err)
-	}
 	// Closing is not enough: a child that is being forked has a copy of the descriptor until its exec.
-	defer func() { _ = unix.Flock(int(labelFile.Fd()), unix.LOCK_UN) }()
+	defer labelFile.Unlock()
 
-	label, number, err := readSlots(labelFile)
-	if err != nil {
-		return fmt.Errorf("read %s: %w", labelFile.Name(), err)
+	file := &copyFile{label: labelFile, onLabel: func() {}}
+	if err := file.loadLabel(); err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
 	}
-	next, err := change(proto.CloneOf(label))
+	next, err := change(proto.CloneOf(file.stored))
 	if err != nil {
 		return err
 	}
-
-	file := &copyFile{label: labelFile, labelNumber: number, stored: label, onLabel: func() {}}
 	return file.StoreLabel(next)
 }
 
@@ -199,7 +193,7 @@ func MarkChanged(ctx context.Context, dir string, size uint64) error {
 	}
 
 	for {
-		err := UpdateLabel(dir, markChanged)
+		err := UpdateLabel(vfs.OS, dir, markChanged)
 		if !errors.Is(err, ErrServed) {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -133,10 +134,10 @@ func TestSavedRegionSurvivesPowerCut(t *testing.T) {
 	r := newPoweredRig(t)
 	saved := filepath.Join(r.disks[1].Dir, "saved.tar")
 	check(t, durable.WriteFile(saved, nil, 0o600))
-	archive, err := openSaved(saved)
+	archive, err := OpenSaved(vfs.OS, saved)
 	check(t, err)
 
-	check(t, (&copyFile{saved: archive, fd: int(archive.Fd())}).Save(4096, 5, []byte("loser")))
+	check(t, (&copyFile{saved: archive, disk: archive}).Save(4096, 5, []byte("loser")))
 	check(t, archive.Close())
 	r.powerCycle()
 

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 )
 
@@ -31,7 +32,7 @@ func openSource(opts options) (*os.File, error) {
 }
 
 func newProxy(process *process, source *os.File, size uint64, hypervisor device) *proxy {
-	p := &proxy{process: process, file: watchedFile{copyFile: &copyFile{disk: source, fd: int(source.Fd())}, size: size}}
+	p := &proxy{process: process, file: watchedFile{copyFile: &copyFile{disk: vfs.OSFile{File: source}}, size: size}}
 	p.changed.L = &p.mu
 	go func() { process.end(p.serveRequests(hypervisor)) }()
 	return p

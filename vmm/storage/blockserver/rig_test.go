@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
@@ -100,8 +101,8 @@ func newHost(t testing.TB, user *shim.User, label *logv1.CopyLabel) *host {
 	h := &host{t: t, dir: t.TempDir(), run: run, user: user}
 	check(t, os.WriteFile(h.disk(), nil, 0o600))
 	check(t, os.Truncate(h.disk(), sizeMiB<<20))
-	check(t, CreateLabel(h.dir, label))
-	check(t, CreateKey(h.dir))
+	check(t, CreateLabel(vfs.OS, h.dir, label))
+	check(t, CreateKey(vfs.OS, h.dir))
 	h.port, err = net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	h.restartDaemon()

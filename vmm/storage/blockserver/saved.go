@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 )
 
@@ -29,20 +30,20 @@ const (
 	maxEntry = tarBlock + nbd.MaxData
 )
 
-// openSaved opens the archive at a path, and creates it durably if it is missing.
-func openSaved(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
+// OpenSaved opens the archive at a path, and creates it durably if it is missing.
+func OpenSaved(fsys vfs.FS, path string) (vfs.File, error) {
+	f, err := fsys.Open(path, unix.O_NOFOLLOW)
 	if !errors.Is(err, os.ErrNotExist) {
 		return f, err
 	}
 
-	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	if err := durable.MkdirAllIn(fsys, filepath.Dir(path), 0o700); err != nil {
 		return nil, err
 	}
-	if err := durable.WriteFile(path, nil, 0o600); err != nil {
+	if err := durable.WriteFileIn(fsys, path, nil, 0o600); err != nil {
 		return nil, err
 	}
-	return os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
+	return fsys.Open(path, unix.O_NOFOLLOW)
 }
 
 // Save appends the old content of a range to the archive. Nil data are zeros. The entry is durable before the caller
@@ -81,21 +82,21 @@ func (f *copyFile) Save(offset, length uint64, data []byte) error {
 
 // endOfSaved returns the offset for the next entry. It removes half an entry, which would hide all later ones from tar.
 func (f *copyFile) endOfSaved() (int64, error) {
-	var stat unix.Stat_t
-	if err := unix.Fstat(int(f.saved.Fd()), &stat); err != nil {
+	info, err := f.saved.Info()
+	if err != nil {
 		return 0, err
 	}
 
 	// The size differs at the first call, after a failure, and after a user has emptied the archive.
-	if stat.Size == f.savedBytes {
-		return stat.Size, nil
+	if info.Size == f.savedBytes {
+		return info.Size, nil
 	}
 
-	end := completeLength(io.NewSectionReader(f.saved, 0, stat.Size))
+	end := completeLength(io.NewSectionReader(f.saved, 0, info.Size))
 
 	// A crash tears only the last entry. A longer rest is damage, after which a user may still find data.
-	if stat.Size-end > maxEntry {
-		return wholeBlocks(stat.Size), nil
+	if info.Size-end > maxEntry {
+		return wholeBlocks(info.Size), nil
 	}
 	return end, f.saved.Truncate(end)
 }

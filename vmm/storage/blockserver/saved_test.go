@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // readSaved returns the entries of an archive by the last part of their names.
@@ -39,10 +40,10 @@ func readSaved(t *testing.T, file string) map[string]string {
 
 func TestTarReadsSavedRegions(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "saved", "1-1.tar")
-	archive, err := openSaved(file)
+	archive, err := OpenSaved(vfs.OS, file)
 	check(t, err)
 	defer archive.Close()
-	f := &copyFile{saved: archive, fd: int(archive.Fd())}
+	f := &copyFile{saved: archive, disk: archive}
 
 	check(t, f.Save(0, 7, []byte("deleted")))
 	check(t, os.Truncate(file, 0)) // as 'disk delete' does
@@ -144,7 +145,7 @@ func TestMirrorThatIsPutBackUnderItsReceiverCatchesUp(t *testing.T) {
 func TestReceiverFollowsANewKey(t *testing.T) {
 	r := newRig(t, testUser())
 	check(t, os.Remove(filepath.Join(r.mirror.dir, keyFile)))
-	check(t, CreateKey(r.mirror.dir))
+	check(t, CreateKey(vfs.OS, r.mirror.dir))
 	r.with(func() {
 		r.order = proto.CloneOf(r.order)
 		r.order.Version++

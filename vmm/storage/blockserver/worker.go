@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 const (
@@ -431,26 +432,18 @@ var errRepeatBegin = errors.New("the begin command must be repeated")
 
 // sendCopy opens and locks the files of the copy, and sends them with a begin command.
 func (w *worker) sendCopy(conn *net.UnixConn) error {
-	var fds []int
-	for _, name := range []string{DiskFile, LabelFile} {
-		file, err := os.OpenFile(filepath.Join(w.want.Dir, name), os.O_RDWR|unix.O_NOFOLLOW, 0)
-		if err != nil {
-			return err
-		}
-		defer file.Close() // the process gets its own descriptors
-		fds = append(fds, int(file.Fd()))
+	files, err := OpenFiles(vfs.OS, w.want.Dir)
+	if errors.Is(err, ErrServed) {
+		return errRepeatBegin // the previous process is ending
+	}
+	if err != nil {
+		return err
 	}
 
-	// The process gets the locks with the descriptors. That of the disk keeps others from deleting or attaching it.
-	for _, fd := range fds {
-		err := unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB)
-		if err == unix.EWOULDBLOCK {
-			return errRepeatBegin // the previous process is ending
-		}
-		if err != nil {
-			return fmt.Errorf("lock the files in %s: %w", w.want.Dir, err)
-		}
-	}
+	// The process gets its own descriptors, and the locks with them.
+	defer files.Disk.Close()
+	defer files.Label.Close()
+	fds := []int{int(files.Disk.Fd()), int(files.Label.Fd())}
 
 	if archive := w.openArchive(); archive != nil {
 		defer archive.Close()
@@ -474,12 +467,12 @@ func (w *worker) sendCopy(conn *net.UnixConn) error {
 
 // openArchive returns the archive for saved regions, or nil. A failure is only logged, because a copy on a full disk
 // must start too.
-func (w *worker) openArchive() *os.File {
+func (w *worker) openArchive() vfs.File {
 	if w.want.Saved == "" {
 		return nil
 	}
 
-	archive, err := openSaved(w.want.Saved)
+	archive, err := OpenSaved(vfs.OS, w.want.Saved)
 	if err != nil {
 		w.s.cfg.Log.Warn("failed to open the archive for the saved regions of a copy", "volume", w.want.Volume, "err", err)
 		return nil

@@ -36,7 +36,7 @@
 // checked: free pages, the rest of a page, and the file after the high-water mark.
 //
 // The drive must write a 512-byte sector atomically, and keep all data that it has synced. The loss
-// of the last complete transactions is not detected.
+// of the last complete transactions is not detected. Package sim/files crashes this code at each operation.
 //
 // # File
 //

@@ -74,6 +74,9 @@ func Open(path string, opts Options) (*Disk, core.Image, error) {
 	return d, image, nil
 }
 
+// largestFolio is the most bytes that Linux caches as one unit, with pages of 4 KiB. It drops only whole units.
+const largestFolio = 2 << 20
+
 // openDisk is Open without the writing goroutine, and without the advice in errors.
 func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	opts.Machine = cmp.Or(opts.Machine, realMachine)
@@ -102,10 +105,16 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 		return nil, core.Image{}, errors.New("the path is not a regular file")
 	}
 
-	// The last process may have ended before its sync, and the node must not rely on content that a power cut can undo.
+	// The last process may have ended before its syncs, and the node must not rely on anything that a power cut can undo.
+	if err := opts.Machine.FS.SyncDir(filepath.Dir(path)); err != nil {
+		return nil, core.Image{}, err
+	}
 	if err := f.Sync(); err != nil {
 		return nil, core.Image{}, err
 	}
+
+	// After a failed sync, only the cache may have the newest meta page. The pages that it refers to were synced before it.
+	f.DropCache(0, largestFolio)
 	image, found, err := loadImage(f, info.Size)
 	if err != nil {
 		return nil, core.Image{}, err
@@ -217,7 +226,7 @@ func releaseFile(f vfs.File) {
 
 // createDatabase makes an empty database beside path and links it there once it is
 // complete and durable. createDatabase never replaces a file: of two processes that create
-// at once, the second finds the file of the first.
+// at once, the second finds the file of the first. The caller syncs the directory.
 func createDatabase(machine *Machine, path string) error {
 	files := machine.FS
 	name := fmt.Sprintf("%s.new-%x", path, machine.Random())
@@ -241,7 +250,7 @@ func createDatabase(machine *Machine, path string) error {
 	for _, leftover := range files.Glob(path + ".new-*") {
 		_ = files.Remove(leftover)
 	}
-	return files.SyncDir(filepath.Dir(path))
+	return nil
 }
 
 // formatDatabase writes an empty database into an empty file, and closes the file.

@@ -131,6 +131,8 @@ func openWAL(machine *Machine, path string, checkpoint uint64) (w wal, err error
 	if err := w.file.Sync(); err != nil { // the last process may have ended before its sync
 		return w, err
 	}
+	w.file.DropCache(0, 0) // after a failed sync, only the cache may have the last frame
+
 	w.content, err = readWhole(w.file, machine.WALBytes)
 	if err != nil {
 		return w, fmt.Errorf("%s: %w", path, err)

@@ -131,25 +131,23 @@ func renameIn(tree Tree, from, to string) error {
 }
 
 // MkdirAll is [os.MkdirAll], and also syncs the parent of each new directory.
-func MkdirAll(path string, perm fs.FileMode) error { return MkdirAllIn(OS{}, path, perm) }
-
-// MkdirAllIn is [MkdirAll] for any tree.
-func MkdirAllIn(tree Tree, path string, perm fs.FileMode) error {
+func MkdirAll(path string, perm fs.FileMode) error {
 	parent := filepath.Dir(filepath.Clean(path))
 	isRoot := parent == path
 
-	isMissing := errors.Is(tree.Find(path), fs.ErrNotExist)
+	_, err := os.Stat(path)
+	isMissing := errors.Is(err, fs.ErrNotExist)
 	if !isMissing || isRoot {
-		return tree.Mkdir(path, perm) // creates nothing, but reports a path that is not a directory
+		return os.MkdirAll(path, perm) // creates nothing, but reports a path that is not a directory
 	}
 
-	if err := MkdirAllIn(tree, parent, perm); err != nil {
+	if err := MkdirAll(parent, perm); err != nil {
 		return err
 	}
-	if err := tree.Mkdir(path, perm); err != nil {
+	if err := os.MkdirAll(path, perm); err != nil {
 		return err
 	}
-	return tree.SyncDir(parent)
+	return SyncDir(parent)
 }
 
 // SyncFile makes a file durable that was changed in place, also by other processes. A symlink is an error.

@@ -22,6 +22,12 @@ func (osFS) Open(path string, flags int) (File, error) {
 	return OSFile{f}, nil
 }
 
+func (osFS) Find(path string) error {
+	_, err := os.Stat(path)
+	return err
+}
+
+func (osFS) Mkdir(path string) error    { return os.MkdirAll(path, 0o700) }
 func (osFS) Link(from, to string) error { return os.Link(from, to) }
 func (osFS) Remove(path string) error   { return os.Remove(path) }
 

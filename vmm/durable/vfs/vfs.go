@@ -20,6 +20,10 @@ type FS interface {
 	durable.Tree
 	// Open opens a file for reading and writing, with further flags such as os.O_CREATE. A new file has the mode 0600.
 	Open(path string, flags int) (File, error)
+	// Find returns nil if a path exists, and otherwise the error of os.Stat.
+	Find(path string) error
+	// Mkdir creates a directory with the mode 0700 in an existing one, unless it exists.
+	Mkdir(path string) error
 	Link(from, to string) error
 	Remove(path string) error
 	// Glob returns the sorted paths that match a valid pattern of filepath.Match.

@@ -374,16 +374,17 @@ func TestTornLabelKeepsThePreviousOne(t *testing.T) {
 	defer f.Close()
 	file, _, err := openCopy([]*os.File{f, f}, func() {})
 	check(t, err)
-	for index := range uint64(3) {
+	for index := range uint64(4) {
 		check(t, file.StoreLabel(&logv1.CopyLabel{Epoch: &logv1.Incarnation{Index: index + 1}}))
 	}
-	for _, want := range []uint64{3, 2} {
+
+	// The slots are destroyed from the last to the first. One slot of a pair suffices.
+	for i, want := range []uint64{4, 4, 3, 3} {
 		if r, err := ReadLabel(dir); err != nil || r.Epoch.Index != want {
 			t.Fatalf("got %v (%v), want the epoch %d", r, err, want)
 		}
-		f.WriteAt([]byte("torn"), slotBytes+600)
+		f.WriteAt([]byte("torn"), int64(3-i)*slotBytes+600)
 	}
-	f.WriteAt([]byte("torn"), 600)
 	if _, err := ReadLabel(dir); !errors.Is(err, errLabelDamaged) {
 		t.Fatalf("a file without a valid slot gives %v", err)
 	}
@@ -424,11 +425,11 @@ func FuzzLabel(f *testing.F) {
 	f.Add(append(be.AppendUint16(make([]byte, 8), uint16(len(valid))), valid...))
 	f.Add(append(make([]byte, 8), 0xff, 0xff))
 	f.Fuzz(func(t *testing.T, content []byte) {
-		file := make([]byte, 2*slotBytes)
+		file := make([]byte, 2*pairBytes)
 		copy(file[4:slotBytes], content)
 		sealSlot(file[:slotBytes])
-		if label, _, err := readSlots(bytes.NewReader(file)); err == nil && proto.Size(replica.ForReport(label)) > 400 {
-			t.Fatalf("the daemon would report a label of %d bytes", proto.Size(label))
+		if found, err := readSlots(bytes.NewReader(file)); err == nil && proto.Size(replica.ForReport(found.label)) > 400 {
+			t.Fatalf("the daemon would report a label of %d bytes", proto.Size(found.label))
 		}
 	})
 }

@@ -29,7 +29,7 @@ func diskError(err error) error {
 type copyFile struct {
 	disk, label vfs.File
 	saved       vfs.File // the archive of saved.go; nil if the daemon has failed to open it
-	savedBytes  int64    // its size after the last entry of this process
+	savedBytes  int64    // its size after the last entry of this process; 0: unknown
 	labelNumber uint64   // of the newest slot
 	stored      *logv1.CopyLabel
 	onLabel     func()        // follows the store of a label that is news for the cluster
@@ -62,11 +62,24 @@ func OpenFiles(fsys vfs.FS, dir string) (Files, error) {
 	if err != nil {
 		return Files{}, err
 	}
-	label, err := openLocked(fsys, filepath.Join(dir, LabelFile))
+	label, err := openLabel(fsys, dir)
 	if err != nil {
 		return Files{}, errors.Join(err, disk.Close())
 	}
 	return Files{Disk: disk, Label: label}, nil
+}
+
+// openLabel opens and locks the label. A killed daemon may have created it or changed the key without a sync of the
+// directory, and the next daemon finds that work done.
+func openLabel(fsys vfs.FS, dir string) (vfs.File, error) {
+	label, err := openLocked(fsys, filepath.Join(dir, LabelFile))
+	if err != nil {
+		return nil, err
+	}
+	if err := fsys.SyncDir(dir); err != nil {
+		return nil, errors.Join(err, label.Close())
+	}
+	return label, nil
 }
 
 func openLocked(fsys vfs.FS, path string) (vfs.File, error) {
@@ -100,17 +113,39 @@ func (files Files) load(onLabel func()) (*copyFile, *logv1.CopyLabel, error) {
 	if err := file.loadLabel(); err != nil {
 		return nil, nil, err
 	}
+	file.dropLoggedRegions()
 	return file, file.stored, nil
 }
 
-// loadLabel reads the label into f.stored.
+// dropLoggedRegions does the work of syncFile for a process that was killed in a failing sync. The log has the regions
+// that it was writing, and is empty after a clean end.
+func (f *copyFile) dropLoggedRegions() {
+	log := f.stored.GetLog()
+	for region := range uint64(len(log.GetBitmap())) * 8 {
+		if log.Bitmap[region/8]&(1<<(region%8)) != 0 {
+			f.DropCache(region*log.RegionBytes, log.RegionBytes)
+		}
+	}
+}
+
+// loadLabel reads the label into f.stored, and makes it durable. Otherwise a region could change while only the
+// cache has its entry in the activity log, and the next store would overwrite the only durable label.
 func (f *copyFile) loadLabel() error {
-	label, number, err := readSlots(f.label)
+	defer diskWatchdog.end(diskWatchdog.begin())
+	if err := settleFile(f.label); err != nil {
+		return err
+	}
+	found, err := readSlots(f.label)
 	if err != nil {
 		return diskError(err)
 	}
-	f.stored = label
-	f.labelNumber = number
+	f.stored = found.label
+	f.labelNumber = found.number
+
+	// The label may lack its twin. And a later torn write could complete a torn slot, whose label is outdated by then.
+	if !found.isIntact {
+		return f.StoreLabel(found.label)
+	}
 	return nil
 }
 
@@ -192,6 +227,16 @@ func syncFile(f vfs.File) error {
 	return diskError(err)
 }
 
+// settleFile makes a file read as it would after a power cut. Its last writer may have ended before a sync, or in a
+// failing one.
+func settleFile(f vfs.File) error {
+	if err := syncFile(f); err != nil {
+		return err
+	}
+	f.DropCache(0, 0)
+	return nil
+}
+
 func (f *copyFile) DropCache(offset, length uint64) {
 	defer diskWatchdog.end(diskWatchdog.begin())
 	f.disk.DropCache(int64(offset), int64(length))
@@ -220,23 +265,23 @@ func (f *copyFile) Grow(size uint64) error {
 	return diskError(f.disk.Truncate(int64(size)))
 }
 
-// StoreLabel durably replaces the label. It overwrites the older slot, so a power cut during the write leaves the
+// StoreLabel durably replaces the label. It overwrites the older pair of slots, so a power cut during the write leaves the
 // previous label.
 func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
 	defer diskWatchdog.end(diskWatchdog.begin())
 
 	// A new label would hide that a user has put an earlier state of the files back.
-	_, numberOnDisk, err := readSlots(f.label)
-	if err == nil && numberOnDisk < f.labelNumber {
+	onDisk, err := readSlots(f.label)
+	if err == nil && onDisk.number < f.labelNumber {
 		return diskError(errors.New("the label has gone back in time"))
 	}
 
 	next := f.labelNumber + 1
-	slot, err := encodeSlot(next, label)
+	pair, err := encodePair(next, label)
 	if err != nil {
 		return diskError(err)
 	}
-	if _, err := f.label.WriteAt(slot, slotOffset(next)); err != nil {
+	if _, err := f.label.WriteAt(pair, pairOffset(next)); err != nil {
 		return diskError(err)
 	}
 	if err := syncFile(f.label); err != nil {

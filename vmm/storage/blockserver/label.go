@@ -1,6 +1,7 @@
 package blockserver
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -30,10 +31,13 @@ const (
 	keyFile   = "key" // the seed of an Ed25519 key
 )
 
-// The label file has two slots, which are written in turn. So a process with only a descriptor can replace the label
-// atomically, and needs no free space. A slot has a CRC-32 of the rest, a number, a length, and the label.
+// The label file has two pairs of slots, which are written in turn. So a process with only a descriptor can replace the
+// label atomically, and needs no free space. A slot has a CRC-32 of the rest, a number, a length, and the label.
+//
+// The slots of a pair are equal. Damage of a single slot would pass for a torn write, and bring the previous label back.
 const (
 	slotBytes = 4096
+	pairBytes = 2 * slotBytes
 
 	// The offsets in a slot, after the checksum.
 	slotNumberAt = 4
@@ -45,10 +49,10 @@ var be = binary.BigEndian
 
 var errLabelDamaged = errors.New("the label is damaged")
 
-// slotOffset returns where the label with a number belongs in the file.
-func slotOffset(number uint64) int64 { return int64(number%2) * slotBytes }
+// pairOffset returns where the label with a number belongs in the file.
+func pairOffset(number uint64) int64 { return int64(number%2) * pairBytes }
 
-func encodeSlot(number uint64, label *logv1.CopyLabel) ([]byte, error) {
+func encodePair(number uint64, label *logv1.CopyLabel) ([]byte, error) {
 	data, err := proto.Marshal(label)
 	if err != nil {
 		return nil, err
@@ -59,15 +63,14 @@ func encodeSlot(number uint64, label *logv1.CopyLabel) ([]byte, error) {
 	be.PutUint16(slot[slotLengthAt:], uint16(len(data)))
 	copy(slot[slotLabelAt:], data)
 	sealSlot(slot)
-	return slot, nil
+	return bytes.Repeat(slot, 2), nil
 }
 
 func slotChecksum(slot []byte) uint32 { return crc32.ChecksumIEEE(slot[slotNumberAt:]) }
 
 func sealSlot(slot []byte) { be.PutUint32(slot, slotChecksum(slot)) }
 
-// decodeSlot returns the number and the encoded label of a slot. isComplete is false after a torn write, and for a slot
-// that was never written.
+// decodeSlot returns the number and the encoded label of a slot. isComplete is false after a torn write or damage.
 func decodeSlot(slot []byte) (number uint64, data []byte, isComplete bool) {
 	end := slotLabelAt + int(be.Uint16(slot[slotLengthAt:]))
 	if be.Uint32(slot) != slotChecksum(slot) || end > slotBytes {
@@ -76,47 +79,61 @@ func decodeSlot(slot []byte) (number uint64, data []byte, isComplete bool) {
 	return be.Uint64(slot[slotNumberAt:]), slot[slotLabelAt:end], true
 }
 
-// readSlots returns the newest complete label of a file, and its number.
-func readSlots(file io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error) {
-	var content [2 * slotBytes]byte
-	_, err = file.ReadAt(content[:], 0)
+// slots is the content of a label file.
+type slots struct {
+	label    *logv1.CopyLabel // the newest complete one
+	number   uint64           // of that label
+	isIntact bool             // each slot is valid, and equal to its twin
+}
+
+func readSlots(file io.ReaderAt) (slots, error) {
+	var content [2 * pairBytes]byte
+	_, err := file.ReadAt(content[:], 0)
 	if errors.Is(err, io.EOF) {
-		return nil, 0, errLabelDamaged
+		return slots{}, errLabelDamaged
 	}
 	if err != nil {
-		return nil, 0, err
+		return slots{}, err
 	}
 
+	found := slots{isIntact: true}
 	var newest []byte
-	isFound := false
-	for _, offset := range []int64{0, slotBytes} {
-		slotNumber, data, isComplete := decodeSlot(content[offset : offset+slotBytes])
-		isValid := isComplete && slotOffset(slotNumber) == offset
-		if isValid && slotNumber >= number {
-			number = slotNumber
+	for offset := int64(0); offset < int64(len(content)); offset += slotBytes {
+		slot := content[offset:][:slotBytes]
+		pairStart := offset / pairBytes * pairBytes
+		number, data, isComplete := decodeSlot(slot)
+		isValid := isComplete && pairOffset(number) == pairStart
+
+		if !isValid || !bytes.HasPrefix(content[pairStart:], slot) {
+			found.isIntact = false
+		}
+		if isValid && number >= found.number {
+			found.number = number
 			newest = data
-			isFound = true
 		}
 	}
-	if !isFound {
-		return nil, 0, errLabelDamaged
+	if newest == nil {
+		return slots{}, errLabelDamaged
 	}
 
-	label, err = replica.DecodeLabel(newest)
+	found.label, err = replica.DecodeLabel(newest)
 	if err != nil {
-		return nil, 0, errLabelDamaged
+		return slots{}, errLabelDamaged
 	}
-	return label, number, nil
+	return found, nil
 }
 
 // EncodeLabel returns the content of a new label file.
 func EncodeLabel(label *logv1.CopyLabel) ([]byte, error) {
-	slot, err := encodeSlot(0, label)
-	if err != nil {
-		return nil, err
+	var content []byte
+	for number := range uint64(2) {
+		pair, err := encodePair(number, label)
+		if err != nil {
+			return nil, err
+		}
+		content = append(content, pair...)
 	}
-	emptySlot := make([]byte, slotBytes)
-	return append(slot, emptySlot...), nil
+	return content, nil
 }
 
 // CreateLabel gives the copy in a directory a label, unless it has one, even a damaged one.
@@ -164,8 +181,7 @@ var ErrServed = errors.New("the block server of the volume has not ended")
 // UpdateLabel durably replaces the label in a directory with the result of change, which gets a label that it may modify.
 // It returns ErrServed while a block server has the copy.
 func UpdateLabel(fsys vfs.FS, dir string, change func(*logv1.CopyLabel) (*logv1.CopyLabel, error)) error {
-	path := filepath.Join(dir, LabelFile)
-	labelFile, err := openLocked(fsys, path)
+	labelFile, err := openLabel(fsys, dir)
 	if err != nil {
 		return err
 	}
@@ -176,7 +192,7 @@ func UpdateLabel(fsys vfs.FS, dir string, change func(*logv1.CopyLabel) (*logv1.
 
 	file := &copyFile{label: labelFile, onLabel: func() {}}
 	if err := file.loadLabel(); err != nil {
-		return fmt.Errorf("read %s: %w", path, err)
+		return fmt.Errorf("read %s: %w", filepath.Join(dir, LabelFile), err)
 	}
 	next, err := change(proto.CloneOf(file.stored))
 	if err != nil {
@@ -215,12 +231,12 @@ func ReadLabel(dir string) (*logv1.CopyLabel, error) {
 	}
 	defer f.Close()
 
-	label, _, err := readSlots(f)
+	found, err := readSlots(f)
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w; if you delete the file, Blixard writes a new one, and treats the copy as outdated",
 			f.Name(), err)
 	}
-	return label, nil
+	return found.label, nil
 }
 
 // ReadPublicKey returns the key with which the copy in a directory accepts streams.

@@ -141,7 +141,9 @@ func TestSavedRegionSurvivesPowerCut(t *testing.T) {
 	check(t, archive.Close())
 	r.powerCycle()
 
-	if got := readSaved(t, saved); got["offset-4096-length-5"] != "loser" {
+	// The final name of the entry is not synced.
+	const name = "offset-4096-length-5"
+	if got := readSaved(t, saved); got[name] != "loser" && got[name+unconfirmedSuffix] != "loser" {
 		t.Errorf("the archive has %q", got)
 	}
 }

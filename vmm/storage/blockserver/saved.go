@@ -8,11 +8,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 )
@@ -23,27 +23,36 @@ import (
 //	20261230T071500Z/offset-1048576-length-65536         TIME/offset-BYTES-length-BYTES
 //	20261230T071500Z/offset-4194304-length-65536.zeros   an empty entry, for a range of zeros
 //
+// A name ends with ".unconfirmed" until its entry is synced, because tar has no checksum that would show torn data.
+// After a crash, a complete entry may keep that ending too.
+//
 // The archive has no end marker, which tar does not require. An empty file is an empty archive.
 
 const (
 	tarBlock = 512
 	maxEntry = tarBlock + nbd.MaxData
+
+	unconfirmedSuffix = ".unconfirmed"
+	// inEachName is a part of the name of each entry.
+	inEachName = "Z/offset-"
 )
 
-// OpenSaved opens the archive at a path, and creates it durably if it is missing.
+// OpenSaved opens the archive at a path, and durably creates it and its directory if they are missing.
 func OpenSaved(fsys vfs.FS, path string) (vfs.File, error) {
-	f, err := fsys.Open(path, unix.O_NOFOLLOW)
-	if !errors.Is(err, os.ErrNotExist) {
-		return f, err
+	dir := filepath.Dir(path)
+	if err := fsys.Mkdir(dir); err != nil {
+		return nil, err
+	}
+	f, err := fsys.Open(path, os.O_CREATE|unix.O_NOFOLLOW)
+	if err != nil {
+		return nil, err
 	}
 
-	if err := durable.MkdirAllIn(fsys, filepath.Dir(path), 0o700); err != nil {
-		return nil, err
+	// Existing names need the syncs too, because the daemon that has created them may have been killed.
+	if err := errors.Join(fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(dir))); err != nil {
+		return nil, errors.Join(err, f.Close())
 	}
-	if err := durable.WriteFileIn(fsys, path, nil, 0o600); err != nil {
-		return nil, err
-	}
-	return fsys.Open(path, unix.O_NOFOLLOW)
+	return f, nil
 }
 
 // Save appends the old content of a range to the archive. Nil data are zeros. The entry is durable before the caller
@@ -53,14 +62,10 @@ func (f *copyFile) Save(offset, length uint64, data []byte) error {
 	if f.saved == nil {
 		return diskError(errors.New("there is no file in which to save the version that would be overwritten"))
 	}
-	entry, err := encodeSaved(time.Now().UTC(), offset, length, data)
-	if err != nil {
-		return err
-	}
 
 	end, err := f.endOfSaved()
 	if err != nil {
-		return diskError(err)
+		return err
 	}
 
 	// Without a limit, a hostile writer could fill the disk of this host.
@@ -73,47 +78,120 @@ func (f *copyFile) Save(offset, length uint64, data []byte) error {
 			"'blixard disk list --orphaned' shows what to delete"))
 	}
 
+	now := time.Now().UTC()
+	name := fmt.Sprintf("%s/offset-%d-length-%d", now.Format("20060102T150405Z"), offset, length)
+	if data == nil {
+		name += ".zeros"
+	}
+	return f.writeEntry(end, tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600, ModTime: now}, data)
+}
+
+// writeEntry durably writes an entry at the end of the archive.
+func (f *copyFile) writeEntry(end int64, header tar.Header, data []byte) error {
+	confirmed, err := encodeHeader(header)
+	if err != nil {
+		return err
+	}
+	header.Name += unconfirmedSuffix
+	unconfirmed, err := encodeHeader(header)
+	if err != nil {
+		return err
+	}
+	padding := make([]byte, wholeBlocks(header.Size)-header.Size)
+	entry := slices.Concat(unconfirmed, data, padding)
+
+	f.savedBytes = 0 // a failure may leave a torn entry of the full length
 	if _, err := f.saved.WriteAt(entry, end); err != nil {
 		return diskError(err)
 	}
+	if err := syncFile(f.saved); err != nil {
+		return err
+	}
 	f.savedBytes = end + int64(len(entry))
-	return syncFile(f.saved)
+
+	_, _ = f.saved.WriteAt(confirmed, end) // the data are safe under either name
+	return nil
 }
 
 // endOfSaved returns the offset for the next entry. It removes half an entry, which would hide all later ones from tar.
 func (f *copyFile) endOfSaved() (int64, error) {
 	info, err := f.saved.Info()
 	if err != nil {
-		return 0, err
+		return 0, diskError(err)
 	}
 
-	// The size differs at the first call, after a failure, and after a user has emptied the archive.
-	if info.Size == f.savedBytes {
+	// The size is unknown at the first call and after a failure, and differs after a user has emptied the archive.
+	if f.savedBytes != 0 && info.Size == f.savedBytes {
 		return info.Size, nil
 	}
 
-	end := completeLength(io.NewSectionReader(f.saved, 0, info.Size))
-
-	// A crash tears only the last entry. A longer rest is damage, after which a user may still find data.
-	if info.Size-end > maxEntry {
-		return wholeBlocks(info.Size), nil
+	if err := settleFile(f.saved); err != nil {
+		return 0, err
 	}
-	return end, f.saved.Truncate(end)
+	end, err := lengthToKeep(io.NewSectionReader(f.saved, 0, info.Size))
+	if err != nil {
+		return 0, diskError(err)
+	}
+	if end >= info.Size {
+		return end, nil
+	}
+
+	// Without the sync, a power cut could mix the removed entry with the next one.
+	if err := f.saved.Truncate(end); err != nil {
+		return 0, diskError(err)
+	}
+	return end, syncFile(f.saved)
+}
+
+// lengthToKeep returns the length of an archive without a torn entry at its end. A damaged archive is kept whole,
+// because a user may still find data in it.
+func lengthToKeep(file *io.SectionReader) (int64, error) {
+	end, err := completeLength(file)
+	if err != nil {
+		return 0, err
+	}
+	if file.Size()-end > maxEntry {
+		return wholeBlocks(file.Size()), nil
+	}
+
+	rest, err := io.ReadAll(io.NewSectionReader(file, end, maxEntry))
+	if err != nil {
+		return 0, err
+	}
+	if isDamage(rest) {
+		return wholeBlocks(file.Size()), nil
+	}
+	return end, nil
+}
+
+// isDamage reports whether no crash explains the bytes after the complete entries. A crash tears only the last entry,
+// and leaves its header either valid or zero.
+func isDamage(rest []byte) bool {
+	if len(rest) < tarBlock {
+		return false
+	}
+	_, err := tar.NewReader(bytes.NewReader(rest[:tarBlock])).Next()
+	hasLaterEntry := bytes.Contains(rest[tarBlock:], []byte(inEachName))
+	return errors.Is(err, tar.ErrHeader) || hasLaterEntry
 }
 
 // completeLength returns the length of the complete entries at the start of an archive.
-func completeLength(file *io.SectionReader) (length int64) {
+func completeLength(file *io.SectionReader) (length int64, _ error) {
 	archive := tar.NewReader(file)
 	for {
 		header, err := archive.Next()
-		if err != nil {
-			return length
+		isEnd := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, tar.ErrHeader)
+		if isEnd {
+			return length, nil
+		}
+		if err != nil { // complete entries may follow a block that can't be read
+			return 0, err
 		}
 
 		start, _ := file.Seek(0, io.SeekCurrent) // never fails
 		end := start + wholeBlocks(header.Size)
 		if end > file.Size() {
-			return length
+			return length, nil
 		}
 		length = end
 	}
@@ -121,23 +199,9 @@ func completeLength(file *io.SectionReader) (length int64) {
 
 func wholeBlocks(bytes int64) int64 { return (bytes + tarBlock - 1) / tarBlock * tarBlock }
 
-func encodeSaved(now time.Time, offset, length uint64, data []byte) ([]byte, error) {
-	name := fmt.Sprintf("%s/offset-%d-length-%d", now.Format("20060102T150405Z"), offset, length)
-	if data == nil {
-		name += ".zeros"
-	}
-
-	var entry bytes.Buffer
-	archive := tar.NewWriter(&entry)
-	header := &tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600, ModTime: now}
-	if err := archive.WriteHeader(header); err != nil {
-		return nil, err
-	}
-	if _, err := archive.Write(data); err != nil {
-		return nil, err
-	}
-
-	// Flush pads the entry. Close would add an end marker.
-	err := archive.Flush()
-	return entry.Bytes(), err
+// encodeHeader returns one block, because the names of entries have less than 100 bytes.
+func encodeHeader(header tar.Header) ([]byte, error) {
+	var block bytes.Buffer
+	err := tar.NewWriter(&block).WriteHeader(&header)
+	return block.Bytes(), err
 }

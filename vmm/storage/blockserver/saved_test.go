@@ -62,6 +62,29 @@ func TestTarReadsSavedRegions(t *testing.T) {
 	}
 }
 
+func TestTarReadsPastDamagedHeader(t *testing.T) {
+	for name, header := range map[string][]byte{"wrong bytes": []byte("rot"), "zeros": make([]byte, tarBlock)} {
+		file := filepath.Join(t.TempDir(), "1-1.tar")
+		archive, err := OpenSaved(vfs.OS, file)
+		check(t, err)
+		defer archive.Close()
+		saveInNewProcess := func(text string) {
+			check(t, (&copyFile{saved: archive, disk: archive}).Save(0, uint64(len(text)), []byte(text)))
+		}
+
+		saveInNewProcess("first")
+		saveInNewProcess("second")
+		_, err = archive.WriteAt(header, 0)
+		check(t, err)
+		saveInNewProcess("third")
+
+		out, err := exec.Command("tar", "--ignore-zeros", "-xOf", file).Output() // tar also reports the damage
+		if string(out) != "secondthird" {
+			t.Errorf("%s: tar prints %q (%v)", name, out, err)
+		}
+	}
+}
+
 // verify lets a session verify the mirror, and returns the differences.
 func (r *rig) verify(resolution logv1.Resolution) (differences []*logv1.Extent) {
 	r.with(func() {

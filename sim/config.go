@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/files"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -95,6 +96,8 @@ type Mix struct {
 	fault.Schedule
 	record.Limits
 
+	// FileTrials, if set, replaces the cluster with trials of package sim/files. All other fields are then ignored.
+	FileTrials files.Subject
 	// Safety is the length of the phase with faults.
 	Safety time.Duration
 	// Disaster, if not 0, is the seed for a loss of all servers after that phase, followed by a restore.

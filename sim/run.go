@@ -69,6 +69,11 @@ func (s *Simulation) Run() {
 		}
 	}()
 
+	if subject := s.config.Mix.FileTrials; subject != "" {
+		s.runFileTrials(subject)
+		return
+	}
+
 	s.Found()
 	if s.IsOver() {
 		return

@@ -22,6 +22,7 @@ import (
 var profiles = map[string]func(seed uint64) Config{
 	"backups":      backupsProfile,
 	"base":         baseProfile,
+	"blockfiles":   BlockFilesProfile,
 	"calm":         calmProfile,
 	"containers":   containersProfile,
 	"returning":    returningProfile,
@@ -44,6 +45,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"memory":       memoryProfile,
 	"swarm":        Swarm,
 	"voting":       votingProfile,
+	"wal":          WALProfile,
 }
 
 const standardProfile = "swarm"

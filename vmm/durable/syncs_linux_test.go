@@ -31,8 +31,9 @@ type guardedSync struct {
 
 // guardedSyncs has the syncs that the promises about power cuts depend on.
 //
-// Some syncs of directories are missing, because ext4 has one journal, which a neighbouring sync commits too: those in
-// createDatabase and createWAL of core/bolt, in Volumes.install and RemoveKey, and that of the old parent in Rename.
+// Some syncs of directories are missing, because ext4 has one journal, which a neighbouring sync commits too: that in
+// Volumes.install, and that of the old parent in Rename. Package sim/files has a file system without such a journal,
+// and sim/mutants/files.go removes more syncs there.
 var guardedSyncs = []guardedSync{
 	{dir: "vmm/guest/container", function: "stageImport", code: "syncVolume(volume)", test: "TestImportSurvivesPowerCut"},
 	{dir: "vmm/guest/container", function: "Import", code: "syncVolume(volume)", test: "TestImportSurvivesPowerCut"},
@@ -43,15 +44,15 @@ var guardedSyncs = []guardedSync{
 		dir: "core/bolt", function: "Options.bbolt", code: "NoFreelistSync: true,", without: "NoFreelistSync: true, NoSync: true,",
 		test: "TestReportedBatchesSurvivePowerCut",
 	},
-	{dir: "core/bolt", function: "openDisk", code: "f.Sync()", test: "TestOpenedContentSurvivesPowerCut"},
-	{dir: "core/bolt", function: "openWAL", code: "w.file.Sync()", test: "TestOpenedContentSurvivesPowerCut"},
+	{dir: "core/bolt", function: "openDisk", code: "f.Sync()", testDir: "sim/files", test: "TestFilesSurviveCrashes/wal"},
+	{dir: "core/bolt", function: "openWAL", code: "w.file.Sync()", testDir: "sim/files", test: "TestFilesSurviveCrashes/wal"},
 
 	{dir: "vmm/durable", function: "commit", code: "f.Sync()", test: "TestFileSurvivesPowerCut"},
 	{dir: "vmm/durable", function: "renameIn", code: "tree.SyncDir(filepath.Dir(to))", test: "TestFileSurvivesPowerCut"},
 	{dir: "vmm/durable", function: "SyncFile", code: "syncPath(path, fileFlags)", test: "TestFileSurvivesPowerCut"},
 	{dir: "vmm/durable", function: "SyncTree", code: "SyncFile(path)", test: "TestFileSurvivesPowerCut"},
 	{dir: "vmm/durable", function: "SyncTree", code: "SyncDir(path)", test: "TestDirectorySurvivesPowerCut"},
-	{dir: "vmm/durable", function: "MkdirAllIn", code: "tree.SyncDir(parent)", test: "TestDirectorySurvivesPowerCut"},
+	{dir: "vmm/durable", function: "MkdirAll", code: "SyncDir(parent)", test: "TestDirectorySurvivesPowerCut"},
 
 	{dir: "vmm/storage", function: "Volumes.install", code: "durable.Rename(", without: "os.Rename(", test: "TestVolumeSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.growFile", code: "f.Sync()", test: "TestGrownQcow2VolumeSurvivesPowerCut"},
@@ -67,7 +68,7 @@ var guardedSyncs = []guardedSync{
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestClosedCopySurvivesPowerCut/writer"},
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestClosedCopySurvivesPowerCut/mirror"},
 	{dir: blockserver, function: "proxy.serveWriteOrFlush", code: "p.file.Sync()", test: "TestSyncThroughProxySurvivesPowerCut"},
-	{dir: blockserver, function: "copyFile.Save", code: "syncFile(f.saved)", test: "TestSavedRegionSurvivesPowerCut"},
+	{dir: blockserver, function: "copyFile.writeEntry", code: "syncFile(f.saved)", test: "TestSavedRegionSurvivesPowerCut"},
 	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestActivityLogSurvivesPowerCut/writer"},
 	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestActivityLogSurvivesPowerCut/mirror"},
 	{

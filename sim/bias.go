@@ -557,7 +557,7 @@ func Pods(c *Config) {
 	mix.Copies = chance.Pick(r, 0, 0, 1)
 	mix.BackupRestores = r.IntN(4) == 0
 	mix.Think = time.Duration(1+r.IntN(4)) * time.Second
-	mix.Safety = 3 * time.Minute
+	mix.Safety = 90 * time.Second
 
 	mix.ContainerFails = chance.Pick(r, 0.03, 0.1, 0.3)
 	mix.BuildSlow = 0.2 // the old instance of an update runs meanwhile
@@ -571,6 +571,7 @@ func Pods(c *Config) {
 	if mix.Copies == 0 && r.IntN(2) == 0 {
 		mix.Pods = 1
 		mix.Deployers = 1
+		mix.Safety = 3 * time.Minute
 		mix.Drill = chance.Pick(r, drill.Deploy, drill.Blackout)
 	}
 }
@@ -810,18 +811,4 @@ func (c *Config) useImageVMs() {
 	c.Mix.EarlyExit = 0
 	c.Mix.LateExit = 0
 	c.Mix.BootHangs = 0
-}
-
-// Domains has services that claim domains, and are updated and moved while hosts are lost.
-func Domains(c *Config) {
-	c.useImageVMs()
-	c.Servers = 3
-
-	mix := c.Mix
-	mix.Names = 12
-	mix.Domains = 0.9
-	mix.Think = time.Second
-	mix.Updates = 0.3
-	mix.Safety = 90 * time.Second
-	mix.Weights = map[string]int{"GuestSick": 2, "PowerLoss": 1, "Crash": 1, "Isolate": 1, "Drained": 1}
 }

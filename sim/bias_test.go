@@ -12,10 +12,8 @@ import (
 func TestEachLimitIsLoweredBySomeSeed(t *testing.T) {
 	lowered := map[string]bool{}
 	for seed := range uint64(100) {
-		config, err := sim.Profile("limited", seed)
-		if err != nil {
-			t.Fatal(err)
-		}
+		config := sim.Swarm(seed)
+		sim.SmallLimits(&config)
 
 		limits := reflect.ValueOf(config.Mix.Limits)
 		for _, field := range reflect.VisibleFields(limits.Type()) {

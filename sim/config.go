@@ -15,6 +15,8 @@ import (
 // Config describes a world. Unset fields mean production defaults and no faults.
 type Config struct {
 	Seed uint64
+	// Varied, if set, changes the later choices of the seed.
+	Varied world.Variation
 	// Servers are hosts too; Hosts are hosts only.
 	Servers, Hosts int
 	// Spares are machines outside the cluster at first. They alternate between host-only and server.
@@ -34,7 +36,7 @@ type Config struct {
 	// Patience, if set, overrides how long a healed world may take to converge. The shrinker shortens
 	// it.
 	Patience time.Duration
-	// Profile names the profile that produced this Config: see swarm.go.
+	// Profile names the profile that produced this Config: see profiles.go.
 	Profile string
 	// Mutant plants a bug by its name, in a build that carries them: see package
 	// sim/mutants.
@@ -68,6 +70,7 @@ func (c *Config) setDefaults() {
 func (c *Config) world() world.Config {
 	return world.Config{
 		Seed:          c.Seed,
+		Varied:        c.Varied,
 		Servers:       c.Servers,
 		Hosts:         c.Hosts,
 		Spares:        c.Spares,

@@ -24,6 +24,10 @@ type Result struct {
 	Injected  []string          `json:"injected,omitempty"`
 	Failure   *world.Failure    `json:"failure,omitempty"`
 	Used      client.UsedFields `json:"used,omitempty"`
+
+	Varied world.Variation `json:"varied,omitempty"`
+	// Marks has the time at which the run first reached each of its marks.
+	Marks map[string]time.Duration `json:"marks,omitempty"`
 }
 
 // Result returns the outcome so far.
@@ -40,6 +44,8 @@ func (s *Simulation) Result() Result {
 		Excused:   s.Excused,
 		Failure:   s.Failure,
 		Used:      s.Checkers.Used(),
+		Varied:    s.config.Varied,
+		Marks:     s.marks,
 	}
 	r.Hash, r.Events = s.Progress()
 	for _, step := range s.Faults.Steps {
@@ -54,13 +60,17 @@ func (r Result) Command() string {
 		return "" // a seed alone doesn't repeat a story or transcript
 	}
 
-	profile := ""
-	if r.Profile != standardProfile {
-		profile = " -profile=" + r.Profile
-	}
-
 	if r.Mutant != "" {
-		return fmt.Sprintf("go run ./cmd/blixard-sim run -seed=%d%s -mutant=%s", r.Seed, profile, r.Mutant)
+		return fmt.Sprintf("go run ./cmd/blixard-sim run %s -mutant=%s", r.Flags(), r.Mutant)
 	}
-	return fmt.Sprintf("go test ./sim -run TestSeeds -seed=%d%s -v", r.Seed, profile)
+	return fmt.Sprintf("go test ./sim -run TestSeeds %s -v", r.Flags())
+}
+
+// Flags returns the flags that select the world of a seed.
+func (r Result) Flags() string {
+	flags := fmt.Sprintf("-seed=%d -profile=%s", r.Seed, r.Profile)
+	if len(r.Varied) > 0 {
+		flags += " -varied=" + r.Varied.String()
+	}
+	return flags
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/mirrors"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A Simulation is a world with its clients, faults and checkers.
@@ -24,6 +25,7 @@ type Simulation struct {
 	Checkers *check.Checkers
 
 	config        Config
+	marks         map[string]time.Duration // as in Result
 	resumeDeploys func()
 	foundedAt     int64
 	lastUnready   uint64 // the node that isFormed last found not ready
@@ -38,18 +40,32 @@ func New(cfg Config) *Simulation {
 	mirrors.Attach(w)
 	clients := client.NewPool(w, &cfg.Mix.Workload)
 
-	return &Simulation{
+	s := &Simulation{
 		World:    w,
 		Clients:  clients,
 		Faults:   fault.NewInjector(w, clients, &cfg.Mix.Schedule, cfg.Script),
 		Checkers: check.New(w, clients, cfg.Patience),
 		config:   cfg,
+		marks:    map[string]time.Duration{},
+	}
+	mark.Observe(s.recordMark)
+	return s
+}
+
+func (s *Simulation) recordMark(name string) {
+	if s.Checkers.AreObserving() { // they call the product with requests that nobody has sent
+		return
+	}
+	if _, isKnown := s.marks[name]; !isKnown {
+		s.marks[name] = time.Duration(s.Now)
+		s.LogEvent(nil, "mark: "+name)
 	}
 }
 
 // Close restores the global state, so that another simulation can be created.
 func (s *Simulation) Close() {
 	s.World.Close()
+	mark.Observe(nil)
 	record.OverrideLimits(record.Limits{})
 }
 

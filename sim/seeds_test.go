@@ -17,18 +17,20 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/report"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
 var (
 	oneSeed = flag.Uint64("seed", 0, "run this seed only, and with -v print its trace hash")
-	seeds   = flag.Uint64("seeds", testtier.Count(12, 36), "how many seeds TestSeeds runs")
+	seeds   = flag.Uint64("seeds", testtier.Count(24, 60), "how many seeds TestSeeds runs")
 	first   = flag.Uint64("first", 1, "first seed")
 	profile = flag.String("profile", "",
-		"the kind of world: swarm, base, calm, exploring, or one with some faults only, as base:Isolate,Drop; empty: swarm, base and exploring")
+		"the kind of world, such as copies, or one with some faults only, as base:Isolate,Drop; empty: as in a soak")
 	until   = flag.String("until", "", "stop a seed after so many events (1234) or at a simulated time (12.5s), without the final checks")
 	events  = flag.Bool("events", false, "print each event")
 	planted = flag.String("mutant", "", "plant a bug for FuzzChoices, with -tags mutants")
+	varied  world.Variation
 )
 
 // TestMain collects garbage as blixard-sim does. With -seed, it runs only TestSeeds.
@@ -36,6 +38,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400)
 	}
+	flag.Var(&varied, "varied", "simulated times from which the seed makes other choices")
 	flag.Parse()
 	if run := flag.Lookup("test.run").Value; *oneSeed != 0 && run.String() == "" {
 		if err := run.Set("^TestSeeds$"); err != nil {
@@ -60,6 +63,7 @@ func configOf(t *testing.T, profile string, seed uint64) sim.Config {
 	if *events {
 		cfg.Log = os.Stdout
 	}
+	cfg.Varied = varied
 	return cfg
 }
 
@@ -101,11 +105,10 @@ func gitCommit() string {
 	return strings.TrimSpace(string(out))
 }
 
-// TestSeeds runs random seeds: most with the profile swarm, and some with base, exploring and
-// containers.
+// TestSeeds runs the first seeds of a soak.
 func TestSeeds(t *testing.T) {
 	if *oneSeed != 0 {
-		r := runSeed(t, cmp.Or(*profile, "swarm"), *oneSeed)
+		r := runSeed(t, *profile, *oneSeed)
 		t.Logf("trace hash: %016x", r.Hash)
 		t.Logf("%v simulated, %d events, faults %v, checks %v", r.Simulated, r.Events, r.Faults, r.Checks)
 		return
@@ -114,23 +117,14 @@ func TestSeeds(t *testing.T) {
 	if testing.Short() {
 		n = min(n, 3)
 	}
-	run := func(profile string, n uint64) {
-		for seed := *first; seed < *first+n; seed++ {
-			t.Run(fmt.Sprintf("%s/%d", profile, seed), func(t *testing.T) {
-				start := time.Now()
-				r := runSeed(t, profile, seed)
-				t.Logf("%v simulated in %v, %d events", r.Simulated, time.Since(start).Round(time.Millisecond), r.Events)
-			})
-		}
+	for seed := *first; seed < *first+n; seed++ {
+		name := cmp.Or(*profile, sim.DefaultProfile(seed))
+		t.Run(fmt.Sprintf("%s/%d", name, seed), func(t *testing.T) {
+			start := time.Now()
+			r := runSeed(t, name, seed)
+			t.Logf("%v simulated in %v, %d events", r.Simulated, time.Since(start).Round(time.Millisecond), r.Events)
+		})
 	}
-	if *profile != "" {
-		run(*profile, n)
-		return
-	}
-	run("swarm", n-n/4)
-	run("base", n/4)
-	run("exploring", n/6)
-	run("containers", n/12)
 }
 
 // TestSameSeedSameHash runs a seed in processes that differ in everything that

@@ -68,28 +68,28 @@ func TestSecondRunFindsDivergence(t *testing.T) {
 	if r := RunTwice(cfg); r.Failure != nil {
 		t.Fatalf("%s: %s", r.Failure.Promise, r.Failure.Text)
 	}
-	_, marks := Marks(cfg)
+	_, fingerprints := Fingerprints(cfg)
 	other := calmProfile(5)
 	other.Until = 5 * time.Second
 	other.Script = []fault.Step{{At: 3 * time.Second, Fault: fault.DiskSlow{Node: 2, Times: 9, For: time.Second}}}
-	_, marksToo := Marks(other)
-	r := runAgainst(other, marks)
+	_, fingerprintsToo := Fingerprints(other)
+	r := runAgainst(other, fingerprints)
 	if r.Failure == nil || r.Failure.Promise != repeatable || len(r.Failure.Last) == 0 {
 		t.Fatalf("two runs are taken for one: %+v", r.Failure)
 	}
-	event, text := FindDivergence(marks, marksToo)
+	event, text := FindDivergence(fingerprints, fingerprintsToo)
 	if r.Events != event+1 || text != r.Failure.Text {
 		t.Errorf("beside it, they part at event %d:\n%s\nafterwards at %d:\n%s", r.Events, r.Failure.Text, event, text)
 	}
-	if event, _ := FindDivergence(marks, marks[:len(marks)-3]); event != uint64(len(marks)-3) {
-		t.Errorf("a run that is shorter parts at %d of %d", event, len(marks)-3)
+	if event, _ := FindDivergence(fingerprints, fingerprints[:len(fingerprints)-3]); event != uint64(len(fingerprints)-3) {
+		t.Errorf("a run that is shorter parts at %d of %d", event, len(fingerprints)-3)
 	}
 	var b bytes.Buffer
-	if err := WriteMarks(&b, marks); err != nil {
+	if err := WriteFingerprints(&b, fingerprints); err != nil {
 		t.Fatal(err)
 	}
-	if back, err := ReadMarks(&b); err != nil || !slices.Equal(back, marks) {
-		t.Errorf("marks do not come back: %v", err)
+	if back, err := ReadFingerprints(&b); err != nil || !slices.Equal(back, fingerprints) {
+		t.Errorf("fingerprints do not come back: %v", err)
 	}
 }
 

@@ -1,11 +1,8 @@
 package sim
 
 import (
-	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/blixard/blixard/core/record"
@@ -17,67 +14,6 @@ import (
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/crashpoint"
 )
-
-// profiles has the functions that derive a Config from a seed, by name.
-var profiles = map[string]func(seed uint64) Config{
-	"backups":      backupsProfile,
-	"base":         baseProfile,
-	"blockfiles":   BlockFilesProfile,
-	"calm":         calmProfile,
-	"containers":   containersProfile,
-	"returning":    returningProfile,
-	"copies":       copiesProfile,
-	"dependencies": dependenciesProfile,
-	"deploys":      deploysProfile,
-	"disks":        disksProfile,
-	"domains":      domainsProfile,
-	"exploring":    exploringProfile,
-	"intruded":     intrudedProfile,
-	"large":        largeProfile,
-	"lean":         leanProfile,
-	"limited":      limitedProfile,
-	"migrating":    migratingProfile,
-	"pods":         podsProfile,
-	"relocating":   relocatingProfile,
-	"restoring":    restoringProfile,
-	"resuming":     resumingProfile,
-	"suspending":   suspendingProfile,
-	"memory":       memoryProfile,
-	"swarm":        Swarm,
-	"voting":       votingProfile,
-	"wal":          WALProfile,
-}
-
-const standardProfile = "swarm"
-
-// ProfileNames returns the names of all profiles, separated by commas.
-func ProfileNames() string { return strings.Join(slices.Sorted(maps.Keys(profiles)), ", ") }
-
-// Profile returns the Config of a seed. The name of the profile may be followed by the only faults
-// to enable: base:Isolate,Drop.
-func Profile(name string, seed uint64) (Config, error) {
-	kind, only, isRestricted := strings.Cut(name, ":")
-	draw := profiles[kind]
-	if draw == nil {
-		return Config{}, fmt.Errorf("the profile %q does not exist; use one of %s", kind, ProfileNames())
-	}
-
-	c := draw(seed)
-	c.Profile = name
-	if !isRestricted {
-		return c, nil
-	}
-
-	names := strings.Split(only, ",")
-	for _, name := range names {
-		if !slices.Contains(fault.Names, name) && !slices.Contains(world.FailpointNames, name) {
-			return Config{}, fmt.Errorf("there is no fault %q", name)
-		}
-	}
-
-	c.Mix.restrictTo(names)
-	return c, nil
-}
 
 // restrictTo disables all faults except the named ones.
 func (m *Mix) restrictTo(names []string) {
@@ -97,6 +33,14 @@ func (m *Mix) restrictTo(names []string) {
 // Swarm draws the cluster size, the settings and the fault rates from the seed. Most seeds
 // also get a bias.
 func Swarm(seed uint64) Config {
+	c := drawWorld(seed)
+	drawBias(&c)
+	drawHabits(&c)
+	return c
+}
+
+// drawWorld draws a swarm without a bias.
+func drawWorld(seed uint64) Config {
 	c := Config{Seed: seed, Profile: "swarm"}
 	r := chance.Stream(seed, "swarm")
 	c.Servers = chance.Pick(r, 1, 1, 1, 1, 1, 3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 7)
@@ -114,9 +58,13 @@ func Swarm(seed uint64) Config {
 	mix.Drill = chance.Pick(chance.Stream(seed, "drills"), drill.Names()...)
 
 	c.setDefaults()
-	drawBias(&c)
+	return c
+}
 
-	// These variations combine with any bias.
+// drawHabits draws what combines with any bias.
+func drawHabits(c *Config) {
+	seed := c.Seed
+	mix := c.Mix
 	habits := chance.Stream(seed, "habits")
 	mix.Accounts = true
 	mix.Frugal = habits.IntN(2) == 0
@@ -124,12 +72,12 @@ func Swarm(seed uint64) Config {
 	mix.NixShares = seed%50 == 0
 	mix.ScheduledBackups = chance.Stream(seed, "has backups").IntN(10) == 0
 	if habits.IntN(4) == 0 {
-		SmallLimits(&c)
+		SmallLimits(c)
 	}
 	if mix.hasDisaster() && habits.IntN(4) > 0 {
-		Resuming(&c)
+		Resuming(c)
 	}
-	return c
+	mix.Meddlers = chance.Pick(habits, 0, 0, 0, 1)
 }
 
 // drawSettings draws the settings of a swarm. 0 means the default of production.
@@ -259,205 +207,6 @@ func largeProfile(seed uint64) Config {
 
 	vmsPerHost := 10 + r.IntN(4)
 	c.scaleUp(c.Hosts * vmsPerHost)
-	return c
-}
-
-// migratingProfile is a swarm with constant live migrations. Two of three seeds add crashes and partitions.
-func migratingProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "migrating"
-	Migrations(&c)
-
-	mix := c.Mix
-	mix.Names = 12
-	mix.Disaster = 0
-	mix.VolumeFull = 0.05
-
-	r := chance.Stream(seed, "roaming")
-	if r.IntN(2) == 0 { // fewer crash points, so that more migrations get far
-		for _, name := range slices.Concat(crashpoint.BeforeHandover, crashpoint.FromHandover) {
-			if r.IntN(2) == 0 {
-				delete(mix.Points, name)
-			}
-		}
-	}
-	if r.IntN(2) == 0 { // so that the states of a move last
-		mix.Drop = 0.1
-		mix.Late = 0.1
-		mix.Lateness = 4 * time.Second
-	}
-	if r.IntN(3) > 0 {
-		mix.Weights = map[string]int{"Crash": 3, "PowerLoss": 1, "Isolate": 2, "OneWay": 2, "Freeze": 1, "Clog": 1}
-		mix.Every = time.Duration(3+r.IntN(8)) * time.Second
-		mix.Longest = 15 * time.Second
-	}
-	return c
-}
-
-// exploringProfile is a swarm in which most clients use all of the API.
-func exploringProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "exploring"
-	Exploring(&c)
-	return c
-}
-
-// containersProfile is a swarm in which most clients pull and run container images.
-func containersProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "containers"
-	Containers(&c)
-	return c
-}
-
-// podsProfile is a swarm in which most clients run pods.
-func podsProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "pods"
-	Pods(&c)
-	return c
-}
-
-// copiesProfile is a swarm in which most clients use disks with copies on other hosts.
-func copiesProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "copies"
-	Copies(&c)
-	return c
-}
-
-// returningProfile is a swarm in which containers, or VMs with copies, return from backups all the time.
-func returningProfile(seed uint64) Config {
-	c := copiesProfile(seed)
-	if seed%2 == 0 {
-		c = containersProfile(seed)
-	}
-	c.Profile = "returning"
-	c.Mix.BackupRestores = true
-	c.Mix.Think = max(c.Mix.Think, 4*time.Second) // faster users would start most VMs again before their restores
-	return c
-}
-
-// disksProfile is a swarm in which the disks under the copies of volumes misbehave.
-func disksProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "disks"
-	Disks(&c)
-	return c
-}
-
-// deploysProfile is a swarm in which users deploy a project.
-func deploysProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "deploys"
-	Deploys(&c)
-	return c
-}
-
-// dependenciesProfile is a swarm in which a deployed project loses its machines.
-func dependenciesProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "dependencies"
-	Dependencies(&c)
-	return c
-}
-
-// backupsProfile is a swarm with scheduled backups. An explorer adds VMs with schedules of their own.
-func backupsProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "backups"
-	ScheduledBackups(&c)
-	return c
-}
-
-// relocatingProfile returns a world in which servers are moved and copied all the time.
-func relocatingProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "relocating"
-	Relocating(&c)
-	return c
-}
-
-// votingProfile returns a world in which servers are promoted, demoted and replaced all the time.
-func votingProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "voting"
-	Voting(&c)
-	return c
-}
-
-// suspendingProfile is a swarm in which leases end all the time.
-func suspendingProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "suspending"
-	Suspending(&c)
-	return c
-}
-
-// memoryProfile is a swarm in which hosts run short of memory all the time.
-func memoryProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "memory"
-	Overcommitted(&c)
-	return c
-}
-
-// domainsProfile is a swarm in which most VMs have domains.
-func domainsProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "domains"
-	Domains(&c)
-	return c
-}
-
-// restoringProfile is a swarm that always loses all servers, and is restored from a backup.
-func restoringProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "restoring"
-	c.Mix.Disaster = 1 + seed%1000
-	return c
-}
-
-// resumingProfile is a swarm with a restore in the middle of each run.
-func resumingProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "resuming"
-	Resuming(&c)
-	return c
-}
-
-// leanProfile is a swarm in which all servers except one are only hosts. Without replication, the same time covers
-// more situations of VMs. A third of the seeds have a restore.
-func leanProfile(seed uint64) Config {
-	c := Swarm(seed)
-	if seed%3 == 0 {
-		c = restoringProfile(seed)
-	}
-	c.Profile = "lean"
-
-	formerServers := c.Servers - 1
-	c.Hosts = min(max(c.Hosts+formerServers, 2), 4)
-	c.Servers = 1
-	return c
-}
-
-// limitedProfile is a swarm with small limits.
-func limitedProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "limited"
-	SmallLimits(&c)
-	return c
-}
-
-// intrudedProfile returns a world in which traitors and intruders are active all the time.
-func intrudedProfile(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "intruded"
-	if chance.Stream(seed, "trespassers").IntN(3) == 0 {
-		Trespassers(&c)
-	} else {
-		Intruders(&c)
-	}
 	return c
 }
 

@@ -50,6 +50,9 @@ func (t Transcript) String() string {
 	writeLine("world", fieldtext.FromStruct(c, Config{Tick: standardTick}, leftOut...))
 	writeLine("settings", fieldtext.FromMessage(c.Settings, StandardSettings()))
 	writeLine("mix", fieldtext.FromStruct(*c.Mix, CalmMix()))
+	if len(c.Varied) > 0 {
+		writeLine("varied", []string{c.Varied.String()})
+	}
 	if t.Breaks != "" {
 		writeLine("breaks", []string{t.Breaks})
 	}
@@ -96,6 +99,8 @@ func (t *Transcript) parseLine(line string) error {
 		return fieldtext.SetMessage(t.Config.Settings, strings.Fields(rest))
 	case "mix":
 		return fieldtext.SetStruct(t.Config.Mix, strings.Fields(rest))
+	case "varied":
+		return t.Config.Varied.Set(rest)
 	case "breaks":
 		t.Breaks = rest
 		return nil
@@ -103,7 +108,7 @@ func (t *Transcript) parseLine(line string) error {
 
 	at, err := time.ParseDuration(first)
 	if err != nil {
-		return fmt.Errorf("want world, settings, mix, breaks, or a time and what happened: %w", err)
+		return fmt.Errorf("want world, settings, mix, varied, breaks, or a time and what happened: %w", err)
 	}
 	f, err := fault.Parse(rest)
 	if err != nil {

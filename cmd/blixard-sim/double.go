@@ -20,6 +20,9 @@ var (
 	secondEnv = []string{"GOMAXPROCS=3", "GOGC=30"}
 )
 
+// maxFailures ends a double run.
+const maxFailures = 20
+
 // doubleCommand runs each seed in two processes, optionally of different builds, and compares the
 // trace hashes. A failed check is reported as in a soak.
 func doubleCommand(args []string) int {
@@ -193,15 +196,15 @@ func findDivergence(which worldSelector, seed uint64, program string) string {
 	which.seed = seed
 	sides := [2]side{{self, firstEnv}, {cmp.Or(program, self), secondEnv}}
 
-	var marks [2][]world.Mark
+	var fingerprints [2][]world.Fingerprint
 	for i, s := range sides {
-		printed := s.output(which, "marks")
-		marks[i], err = sim.ReadMarks(bytes.NewReader(printed))
+		printed := s.output(which, "fingerprints")
+		fingerprints[i], err = sim.ReadFingerprints(bytes.NewReader(printed))
 		if err != nil {
 			return err.Error()
 		}
 	}
-	event, text := sim.FindDivergence(marks[0], marks[1])
+	event, text := sim.FindDivergence(fingerprints[0], fingerprints[1])
 	if event == 0 {
 		return "run again, it is one run: what makes the difference is chance; sim.Twice may meet it"
 	}
@@ -223,9 +226,9 @@ func lastLines(text []byte, count int) []byte {
 	return bytes.Join(lines[first:], newline)
 }
 
-// marksCommand prints the sim.Marks of a run, for findDivergence to compare.
-func marksCommand(args []string) int {
-	flags := flag.NewFlagSet("marks", flag.ContinueOnError)
+// fingerprintsCommand prints the sim.Fingerprints of a run, for findDivergence to compare.
+func fingerprintsCommand(args []string) int {
+	flags := flag.NewFlagSet("fingerprints", flag.ContinueOnError)
 	which := worldFlags(flags)
 	if flags.Parse(args) != nil {
 		return exitError
@@ -235,9 +238,9 @@ func marksCommand(args []string) int {
 		return reportError(err)
 	}
 
-	_, list := sim.Marks(cfg)
-	if err := sim.WriteMarks(os.Stdout, list); err != nil {
-		return reportError(fmt.Errorf("print the marks: %w", err))
+	_, list := sim.Fingerprints(cfg)
+	if err := sim.WriteFingerprints(os.Stdout, list); err != nil {
+		return reportError(fmt.Errorf("print the fingerprints: %w", err))
 	}
 	return exitOK
 }

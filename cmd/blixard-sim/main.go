@@ -77,8 +77,8 @@ func dispatchCommand(args []string) int {
 		return mutantCommand(args[1:])
 	case "double":
 		return doubleCommand(args[1:])
-	case "marks":
-		return marksCommand(args[1:])
+	case "fingerprints":
+		return fingerprintsCommand(args[1:])
 	case "worker":
 		return workerCommand(args[1:])
 	}
@@ -165,7 +165,7 @@ func runCommand(args []string) int {
 
 	wall := time.Since(start).Round(time.Millisecond)
 	fmt.Printf("seed %d: %v simulated in %v, %d events, %d steps\n", result.Seed, result.Simulated, wall, result.Events, result.Steps)
-	fmt.Printf("faults: %v\nchecks: %v\ntrace hash: %016x\n", result.Faults, result.Checks, result.Hash)
+	fmt.Printf("faults: %v\nchecks: %v\nexemptions: %v\ntrace hash: %016x\n", result.Faults, result.Checks, result.Excused, result.Hash)
 	if result.Failure != nil {
 		report.WriteFailure(result, os.Stdout, gitCommit())
 		return exitFailed

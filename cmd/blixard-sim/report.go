@@ -13,20 +13,24 @@ import (
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // soakTotals accumulates the results of a soak.
 type soakTotals struct {
 	profile     string
-	runs, twice int
+	runs, twice int // of seeds
+	variations  int
+	marks       markTotals
 	simulated   time.Duration
 	events      uint64
 	// These maps count by name: first the occurrences, then the runs with at least one.
 	faults, checks         map[string]int
 	faultsRuns, checksRuns map[string]int
+	excused, excusedRuns   map[string]int
 	used                   client.UsedFields
 	failed                 []sim.Result
-	// These fields count only the runs without a focused profile.
+	// These fields count only the runs with a general profile.
 	generalRuns                          int
 	generalFaultsRuns, generalChecksRuns map[string]int
 }
@@ -40,11 +44,14 @@ func newTotal() soakTotals {
 		checksRuns:        map[string]int{},
 		generalChecksRuns: map[string]int{},
 		used:              client.UsedFields{},
+		marks:             newMarkTotals(),
+		excused:           map[string]int{},
+		excusedRuns:       map[string]int{},
 	}
 }
 
 func (t *soakTotals) addResult(r sim.Result) {
-	t.runs++
+	t.marks.addResult(r)
 	t.simulated += r.Simulated
 	t.events += r.Events
 	maps.Copy(t.used, r.Used)
@@ -52,16 +59,36 @@ func (t *soakTotals) addResult(r sim.Result) {
 		t.failed = append(t.failed, r)
 	}
 
+	// A variation repeats a part of its seed, and would distort the shares.
+	if len(r.Varied) > 0 {
+		t.variations++
+		return
+	}
+
+	t.runs++
 	addCounts(t.faults, r.Faults)
 	addCounts(t.checks, r.Checks)
+	addCounts(t.excused, r.Excused)
+	countRun(t.excusedRuns, r.Excused)
 	countRun(t.faultsRuns, r.Faults)
 	countRun(t.checksRuns, r.Checks)
 
-	if !slices.Contains(focusedProfiles, r.Profile) {
+	if sim.IsGeneral(r.Profile) {
 		t.generalRuns++
 		countRun(t.generalFaultsRuns, r.Faults)
 		countRun(t.generalChecksRuns, r.Checks)
 	}
+}
+
+// describeAlarms returns the number of failures in seeds, and that in variations.
+func (t *soakTotals) describeAlarms() string {
+	inVariations := 0
+	for _, r := range t.failed {
+		if len(r.Varied) > 0 {
+			inVariations++
+		}
+	}
+	return fmt.Sprintf("Alarms: %d in %d seeds, and %d in %d variations.", len(t.failed)-inVariations, t.runs, inVariations, t.variations)
 }
 
 func addCounts(sums, counts map[string]int) {
@@ -86,8 +113,8 @@ func reachesOnePercent(part, all int) bool { return part > 0 && 100*part >= all 
 const enoughSeeds = 500
 
 // coverageGaps lists the faults and checkers that were never active. With enoughSeeds, it also lists
-// those active in less than 1% of the seeds, and unused fields. The focused profiles disable most faults, so
-// 1% of the general seeds also suffices.
+// those active in less than 1% of the seeds, and unused fields. The profiles with a subject disable most faults, so
+// 1% of the general seeds also suffices. With seedsForMarks, it lists each cold mark.
 //
 // The profile "migrating" instead requires each of check.MigrationProbes and migrationCheckers once.
 func (t *soakTotals) coverageGaps() []string {
@@ -103,6 +130,11 @@ func (t *soakTotals) coverageGaps() []string {
 		command := (&logv1.Command{}).ProtoReflect().Descriptor()
 		for _, field := range t.used.Missing(command) {
 			gaps = append(gaps, fmt.Sprintf("no client, host or leader has set %s", field))
+		}
+	}
+	if t.runs >= seedsForMarks {
+		for _, name := range t.marks.cold() {
+			gaps = append(gaps, fmt.Sprintf("no run and no story has reached the mark %q", name))
 		}
 	}
 	return gaps
@@ -161,7 +193,7 @@ func (t *soakTotals) writeMarkdown(out io.Writer, commit string, wall time.Durat
 	fmt.Fprintf(out, "Commit %s; %d seeds, %.1f hours simulated, %d events, in %v. %d of the seeds were run twice.\n",
 		commit, t.runs, t.simulated.Hours(), t.events, wall.Round(time.Second), t.twice)
 
-	fmt.Fprintf(out, "\n## Failures: %d\n\n", len(t.failed))
+	fmt.Fprintf(out, "\n## Failures\n\n%s\n\n", t.describeAlarms())
 	for _, r := range t.failed {
 		fmt.Fprintf(out, "- seed %d, profile %s: %s, at %v\n  `%s`\n",
 			r.Seed, r.Profile, r.Failure.Promise, r.Failure.At.Round(time.Millisecond), r.Command())
@@ -170,9 +202,16 @@ func (t *soakTotals) writeMarkdown(out io.Writer, commit string, wall time.Durat
 		fmt.Fprintf(out, "\nINCOMPLETE: %s.\n", strings.Join(missing, "; "))
 	}
 
+	t.marks.writeTable(out)
 	t.writeTable(out, "Faults", fault.Required(), t.faults, t.faultsRuns)
 	t.writeTable(out, "Rare situations that were reached", t.probeNames(), t.faults, t.faultsRuns)
 	t.writeTable(out, "Checks of each checker", check.Names, t.checks, t.checksRuns)
+
+	var exemptions []string
+	for _, e := range exemption.All() {
+		exemptions = append(exemptions, e.Name)
+	}
+	t.writeTable(out, "Uses of each exemption", exemptions, t.excused, t.excusedRuns)
 }
 
 func (t *soakTotals) writeTable(out io.Writer, title string, names []string, count, runs map[string]int) {

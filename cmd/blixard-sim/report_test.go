@@ -2,14 +2,17 @@ package main
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/marks"
 )
 
 // A soak reports faults and checkers that were never active. With enough seeds, it also reports
@@ -108,6 +111,39 @@ func TestFocusedSeedsDoNotMakeFaultRare(t *testing.T) {
 			hasGap := slices.ContainsFunc(totals.coverageGaps(), func(gap string) bool { return strings.HasPrefix(gap, "the fault Echo ") })
 			if hasGap != c.wantGap {
 				t.Errorf("the fault is reported as too rare: %t, want %t", hasGap, c.wantGap)
+			}
+		})
+	}
+}
+
+func TestLongSoakFailsForColdMark(t *testing.T) {
+	name := marks.All()[0]
+	reached := map[string]time.Duration{name: time.Minute}
+
+	for _, c := range []struct {
+		name    string
+		seeds   int
+		last    sim.Result
+		stories int
+		wantGap bool
+	}{
+		{name: "nothing reaches it", seeds: seedsForMarks, wantGap: true},
+		{name: "the soak is short", seeds: enoughSeeds},
+		{name: "a seed reaches it", seeds: seedsForMarks, last: sim.Result{Marks: reached}},
+		{name: "a variation reaches it", seeds: seedsForMarks, last: sim.Result{Marks: reached, Varied: []time.Duration{time.Second}}},
+		{name: "a story reaches it", seeds: seedsForMarks, stories: 1},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			totals := newTotal()
+			for range c.seeds {
+				totals.addResult(sim.Result{})
+			}
+			totals.addResult(c.last)
+			totals.marks.stories[name] = c.stories
+
+			hasGap := slices.ContainsFunc(totals.coverageGaps(), func(gap string) bool { return strings.HasSuffix(gap, strconv.Quote(name)) })
+			if hasGap != c.wantGap {
+				t.Errorf("the mark is reported as cold: %t, want %t", hasGap, c.wantGap)
 			}
 		})
 	}

@@ -14,9 +14,6 @@ import (
 	"github.com/blixard/blixard/sim/report"
 )
 
-// maxFailures ends a soak that continues after failures.
-const maxFailures = 20
-
 // endlessSeeds is more than a soak with a time limit can run.
 const endlessSeeds = 1 << 40
 
@@ -29,6 +26,7 @@ func soakCommand(args []string) int {
 	flags.Uint64Var(&which.seed, "first", 1, "first seed")
 	jobs := flags.Int("jobs", runtime.NumCPU(), "processes")
 	twice := flags.Uint64("twice", 20, "run every Nth seed twice, and compare the runs (0: none)")
+	steer := flags.Int("steer", 8, "after every Nth seed, vary a run that has reached a rare mark (0: never)")
 	out := flags.String("out", "", "shrink each failure, and write its transcript and its page to this directory")
 	reportFile := flags.String("report", "", "write a report to this file, with the counts of all faults and checks")
 	if flags.Parse(args) != nil {
@@ -36,18 +34,19 @@ func soakCommand(args []string) int {
 	}
 
 	workers := pool{which: *which, seeds: *seeds, jobs: *jobs, flags: []string{fmt.Sprintf("-twice=%d", *twice)}}
+	workers.flags = append(workers.flags, fmt.Sprintf("-steer=%d", *steer))
 	if *hours > 0 {
 		within := time.Duration(*hours * float64(time.Hour))
 		workers.seeds = endlessSeeds
 		workers.flags = append(workers.flags, "-within="+within.String())
 	}
-	failureLimit := 1
-	if *keepGoing || *hours > 0 {
-		failureLimit = maxFailures
-	}
 
 	start := time.Now()
-	totals, poolErr := runSoak(workers, *twice, failureLimit)
+	totals, poolErr := runSoak(workers, *twice, *keepGoing || *hours > 0)
+	if totals.runs >= enoughSeeds {
+		totals.marks.runStories()
+		fmt.Println(totals.marks)
+	}
 	if *reportFile != "" {
 		if err := writeReport(*reportFile, &totals, time.Since(start)); err != nil {
 			return reportError(err)
@@ -59,6 +58,7 @@ func soakCommand(args []string) int {
 		report.WriteFailure(totals.failed[0], os.Stdout, gitCommit())
 		if *out != "" {
 			which.seed = totals.failed[0].Seed
+			which.varied = totals.failed[0].Varied
 			if err := saveFailure(which, *out, *jobs); err != nil {
 				fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 			}
@@ -72,9 +72,9 @@ func soakCommand(args []string) int {
 	return printCoverage(&totals)
 }
 
-// runSoak runs the seeds of a pool until failureLimit of them have failed, and prints the progress. The workers run
-// each twice-th seed twice.
-func runSoak(workers pool, twice uint64, failureLimit int) (soakTotals, error) {
+// runSoak runs the seeds of a pool and prints the progress. Without keepGoing, the first failure ends it.
+// The workers run each twice-th seed twice.
+func runSoak(workers pool, twice uint64, keepGoing bool) (soakTotals, error) {
 	start := time.Now()
 	shown := start
 	totals := newTotal()
@@ -82,13 +82,13 @@ func runSoak(workers pool, twice uint64, failureLimit int) (soakTotals, error) {
 
 	err := workers.forEachResult(func(result sim.Result) bool {
 		totals.addResult(result)
-		if runsTwice(result.Seed, twice) {
+		if runsTwice(result.Seed, twice) && len(result.Varied) == 0 {
 			totals.twice++
 		}
 		if result.Failure != nil {
 			oneLine := strings.Join(strings.Fields(result.Failure.Text), " ")
 			fmt.Printf("BROKEN: seed %d, profile %s: %s\n", result.Seed, result.Profile, result.Failure.Promise)
-			fmt.Printf("  %.250s\n", oneLine)
+			fmt.Printf("  %s\n  %.250s\n", result.Flags(), oneLine)
 		}
 
 		// The lines become rarer as the soak gets longer.
@@ -97,11 +97,12 @@ func runSoak(workers pool, twice uint64, failureLimit int) (soakTotals, error) {
 			fmt.Printf("%d seeds, %v simulated in %v, %d failures\n",
 				totals.runs, totals.simulated.Round(time.Second), secondsSince(start), len(totals.failed))
 		}
-		return len(totals.failed) < failureLimit
+		return keepGoing || result.Failure == nil
 	})
 
 	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n",
 		totals.runs, totals.simulated.Round(time.Second), totals.events, secondsSince(start), totals.twice)
+	fmt.Println(totals.describeAlarms())
 	return totals, err
 }
 

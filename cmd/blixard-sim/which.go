@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"io"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/mutants"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // worldSelector holds the flags that select a world.
@@ -20,14 +20,15 @@ type worldSelector struct {
 	profile string
 	mutant  string
 	until   string
+	varied  world.Variation
 }
 
 func worldFlags(f *flag.FlagSet) *worldSelector {
 	w := &worldSelector{}
 	f.Uint64Var(&w.seed, "seed", 1, "seed")
 	f.StringVar(&w.profile, "profile", "",
-		"kind of world: "+sim.ProfileNames()+"; base:Isolate,Drop has only these faults "+
-			"(default: for a ninth of the seeds each of "+strings.Join(focusedProfiles, ", ")+"; for the others swarm or base)")
+		"kind of world: "+strings.Join(sim.ProfileNames(), ", ")+"; base:Isolate,Drop has only these faults (default: by the seed)")
+	f.Var(&w.varied, "varied", "simulated `times` from which the seed makes other choices")
 	f.StringVar(&w.mutant, "mutant", "", "name of a planted bug to activate")
 	f.StringVar(&w.until, "until", "", "stop after this number of events (1234) or at this simulated time (12.5s), without the final checks")
 	return w
@@ -35,7 +36,7 @@ func worldFlags(f *flag.FlagSet) *worldSelector {
 
 // toFlags returns the flags that select the same world in a child process.
 func (w worldSelector) toFlags() []string {
-	return []string{"-seed=" + fmt.Sprint(w.seed), "-profile=" + w.profile, "-mutant=" + w.mutant, "-until=" + w.until}
+	return []string{"-seed=" + fmt.Sprint(w.seed), "-profile=" + w.profile, "-mutant=" + w.mutant, "-until=" + w.until, "-varied=" + w.varied.String()}
 }
 
 // loadConfig returns the configuration of the transcript in files, or else that of the seed, limited by -until.
@@ -61,7 +62,9 @@ func (w worldSelector) loadConfig(files []string) (sim.Config, error) {
 func (w worldSelector) wholeConfig(files []string) (sim.Config, error) {
 	switch len(files) {
 	case 0:
-		return w.seedConfig()
+		cfg, err := w.seedConfig()
+		cfg.Varied = w.varied
+		return cfg, err
 	case 1:
 		transcript, err := readTranscript(files[0])
 		return transcript.Config, err
@@ -71,8 +74,7 @@ func (w worldSelector) wholeConfig(files []string) (sim.Config, error) {
 
 // seedConfig returns the configuration for a seed, with its profile and planted bug.
 func (w worldSelector) seedConfig() (sim.Config, error) {
-	profile := cmp.Or(w.profile, defaultProfile(w.seed))
-	cfg, err := sim.Profile(profile, w.seed)
+	cfg, err := sim.Profile(w.profile, w.seed)
 	if err != nil || w.mutant == "" {
 		return cfg, err
 	}

@@ -24,6 +24,8 @@ type env struct {
 	before newest.Records
 	// patience, if set, replaces convergenceLimit.
 	patience time.Duration
+	// observing is the number of checkers that are handling an event.
+	observing int
 
 	access      accessChecker
 	backups     backupsChecker
@@ -100,7 +102,16 @@ func (w *env) checkersInOrder() []checker {
 }
 
 // on subscribes to an event.
-func on[E world.Event](w *env, f func(E)) { world.Observe(w.World, f) }
+func on[E world.Event](w *env, f func(E)) {
+	world.Observe(w.World, func(e E) {
+		w.observing++
+		f(e)
+		w.observing--
+	})
+}
+
+// AreObserving reports whether a checker is handling an event.
+func (c *Checkers) AreObserving() bool { return c.w.observing > 0 }
 
 // onEntry subscribes to each log entry, for a checker that only reads the newest state.
 func (w *env) onEntry(f func(*env, *newest.State)) {

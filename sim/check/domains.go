@@ -85,10 +85,23 @@ func (ck *domainsChecker) checkTable(machine *world.Machine) {
 	}
 
 	for _, name := range ck.names {
-		if why := ck.siteMismatch(name, machine.Table.SiteOf(name)); why != "" {
+		if why := ck.siteMismatch(ck.domainFor(name), machine.Table.SiteOf(name)); why != "" {
 			ck.FailRun(OnlyHealthyReplicas, "index %d: on %s, %s %s", ck.Newest.Index, machine.Name, name, why)
 		}
 	}
+}
+
+// domainFor returns a host name if a VM has it, and otherwise the wildcard that covers it (docs/spec/ingress.md).
+func (ck *domainsChecker) domainFor(host string) string {
+	for _, member := range allMembers(&ck.Newest) {
+		for _, domain := range bootspec.Domains(member.Spec) {
+			if domain.Name == host {
+				return host
+			}
+		}
+	}
+	_, parent, _ := strings.Cut(host, ".")
+	return "*." + parent
 }
 
 // siteMismatch returns what is wrong with the site of a domain, or "".

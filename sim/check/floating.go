@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
@@ -73,9 +74,15 @@ func canHoldWithReplica(latest *newest.State, n *logv1.Node, floating *logv1.Flo
 	if n.Host.Shutdown != nil || n.Host.Network.GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT {
 		return false
 	}
-	return slices.ContainsFunc(allMembers(latest), func(vm *logv1.VM) bool {
-		return vm.Spec.Service == cmp.Or(floating.Service, bootspec.IngressService) && servesOn(vm, n.Id)
-	})
+
+	service := cmp.Or(floating.Service, bootspec.IngressService)
+	serves := func(member *logv1.VM) bool { return member.Spec.Service == service && servesOn(member, n.Id) }
+	for _, vm := range latest.VMs {
+		if vm.Placement.GetNodeId() == n.Id && slices.ContainsFunc(record.Members(vm), serves) {
+			return true
+		}
+	}
+	return false
 }
 
 // servesOn reports whether the state has a replica with an interface as healthy on a node.

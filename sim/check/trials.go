@@ -24,9 +24,13 @@ import (
 // entriesPerTrial is the average distance between two trials.
 const entriesPerTrial = 4
 
+// trialsPerStage is the number of trials at the first transition of each stage.
+const trialsPerStage = 4
+
 func (w *env) subscribeTrials() {
-	r := chance.Stream(w.Config.Seed, "trials")
+	r := w.Stream("trials")
 	var seen uint64
+	triedStages := map[string]int{}
 	on(w, func(e world.StateFollowed) {
 		index := e.State.Revision()
 		if e.Gap || index != w.Newest.Index || index == seen {
@@ -38,7 +42,35 @@ func (w *env) subscribeTrials() {
 		if r.IntN(entriesPerTrial+len(w.Newest.VMs)/20) == 0 {
 			w.runTrial(r, e.State)
 		}
+
+		// The first transitions of each stage get several trials, and later ones fewer.
+		for _, transition := range w.Newest.Transitions {
+			triedStages[transition.Stage]++
+			for range trialsPerStage / triedStages[transition.Stage] {
+				w.tryDuring(r, e.State, transition)
+			}
+		}
 	})
+}
+
+// tryDuring tries a request about a resource that takes part in a transition.
+func (w *env) tryDuring(r *rand.Rand, state *cluster.State, transition newest.Transition) {
+	w.checks["trials"]++
+
+	node := pickRecord(r, state.Nodes)
+	if ids := transition.Nodes(); len(ids) > 0 {
+		node = cmp.Or(state.Node(chance.Pick(r, ids...)), node)
+	}
+
+	ops := drawNodeOps(r, node.Name)
+	vms, volumes := w.Newest.Affected(transition)
+	if len(vms) > 0 {
+		ops = append(ops, drawVMOps(r, chance.Pick(r, vms...), node.Name)...)
+	}
+	if len(volumes) > 0 {
+		ops = append(ops, drawVolumeOps(r, chance.Pick(r, volumes...), node.Name)...)
+	}
+	w.tryCommand(state.Freeze(), w.before, chance.Pick(r, ops...))
 }
 
 // runTrial tries a random request on a copy of the newest state.
@@ -73,15 +105,11 @@ func drawOp(r *rand.Rand, state *cluster.State) proto.Message {
 
 	node := pickRecord(r, state.Nodes).Name
 	ops := []proto.Message{
-		&logv1.RemoveNodeOp{Name: node},
-		&logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(r), Off: toss(r)},
-		&logv1.CordonOp{Name: node, Cordoned: toss(r)},
-		&logv1.DrainOp{Name: node, StopLocal: toss(r), Parallel: r.Uint32N(3)},
-		&logv1.ConfirmOffOp{Name: node},
 		&logv1.CreateVMOp{NamePrefix: "trial-", Spec: client.PlainVM(), Stopped: toss(r)},
 		&logv1.CreateVolumeOp{Name: "trial", Spec: &logv1.VolumeSpec{SizeMib: drawSizeMiB(r)}, Host: chance.Pick(r, "", node), Written: toss(r)},
 		&logv1.PutSecretOp{Name: "trial", Encrypted: []byte(chance.Pick(r, "present", "retired"))},
 	}
+	ops = append(ops, drawNodeOps(r, node)...)
 
 	if secret := pickRecord(r, slices.Values(state.Secrets())); secret != nil {
 		ops = append(ops, &logv1.DeleteSecretOp{Name: secret.Name})
@@ -102,6 +130,16 @@ func drawOp(r *rand.Rand, state *cluster.State) proto.Message {
 		ops = append(ops, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_IMAGE, Name: artifact.Digest})
 	}
 	return chance.Pick(r, ops...)
+}
+
+func drawNodeOps(r *rand.Rand, node string) []proto.Message {
+	return []proto.Message{
+		&logv1.RemoveNodeOp{Name: node},
+		&logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(r), Off: toss(r)},
+		&logv1.CordonOp{Name: node, Cordoned: toss(r)},
+		&logv1.DrainOp{Name: node, StopLocal: toss(r), Parallel: r.Uint32N(3)},
+		&logv1.ConfirmOffOp{Name: node},
+	}
 }
 
 // drawVMOps returns operations on a VM. node is a possible target of a migration.

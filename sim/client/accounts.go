@@ -18,9 +18,7 @@ func keyOf(user string) string { return "key-of-" + user }
 
 // CreateAccounts invites the users of the workload as admins, and logs them in.
 func (p *Pool) CreateAccounts() {
-	workload := p.Workload
-	volumeClients := min(workload.Files, 1)
-	clients := workload.Clients + volumeClients + workload.Explorers + workload.Containers + workload.Copies + workload.Pods
+	clients := len(p.Workload.randomClients()) + p.Workload.Meddlers
 	users := []string{}
 	for i := range (clients + 1) / 2 {
 		users = append(users, fmt.Sprint("user", i+1))

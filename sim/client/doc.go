@@ -14,6 +14,8 @@
 //	workload.go     share a few VMs and volumes, and draw their specs (specs.go)
 //	explorer.go     use each operation and field of the log's schema
 //	containers.go   pull and run container images
+//	tenants.go      compete for ports, domains, secrets and volumes
+//	meddler.go      change what is in transition
 //	sessions.go     use sessions, and abandon some
 //	access.go       manage users, and try what they may not
 //

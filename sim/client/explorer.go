@@ -248,7 +248,7 @@ func (d fieldDrawer) editSpec(op *logv1.UpdateVMOp) {
 // IsExplored reports whether a VM belongs to explorers or to the clients with containers or copies, whose
 // operations have no sequential model.
 func IsExplored(name string) bool {
-	for _, prefix := range []string{generatedPrefix, "app-", copiedPrefix} {
+	for _, prefix := range []string{generatedPrefix, "app-", copiedPrefix, tenantPrefix} {
 		if strings.HasPrefix(name, prefix) {
 			return true
 		}

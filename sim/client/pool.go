@@ -170,24 +170,12 @@ func (p *Pool) recordClaimedLoss(op *Operation) {
 
 // Start starts the clients of the workload. They begin operations until the world is healed.
 func (p *Pool) Start() {
-	for range p.Workload.Clients {
-		p.startClient((*client).useVMs)
-	}
-	if p.Workload.Files > 0 {
-		p.startClient((*client).useVolumes)
-	}
 	p.startNamedClients()
-	for range p.Workload.Explorers {
-		p.startClient((*client).explore)
+	for _, next := range p.Workload.randomClients() {
+		p.startClient(next)
 	}
-	for range p.Workload.Containers {
-		p.startClient((*client).useContainers)
-	}
-	for range p.Workload.Copies {
-		p.startClient((*client).useCopies)
-	}
-	for range p.Workload.Pods {
-		p.startClient((*client).usePods)
+	for range p.Workload.Meddlers {
+		p.startMeddler()
 	}
 }
 

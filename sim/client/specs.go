@@ -13,7 +13,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // lastDigit returns the last digit of a name, which determines the kind of a VM.
@@ -156,7 +155,6 @@ func DrawSpec(r *rand.Rand, name string, leaseMs uint32, workload *Workload) *bl
 	drawDisks(spec, mark)
 	drawRouted(spec, name, mark)
 	drawService(spec, name, mark)
-	drawDomains(spec, mark, workload.Domains)
 	drawReservations(spec, mark, workload.Reservations)
 	if mark.salted(74).oneIn(6) {
 		spec.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
@@ -392,26 +390,6 @@ func drawService(s *blixardv1.VMSpec, name string, mark lot) {
 		if nic.GetNetwork() == vmspec.DefaultNetwork {
 			nic.Ports = append(nic.Ports, &blixardv1.PortForward{HostPort: 19_000, GuestPort: 80})
 		}
-	}
-}
-
-// drawDomains gives a share of the VMs on the default network a domain, or makes them the ingress. Some ask for
-// a domain that others want too.
-func drawDomains(s *blixardv1.VMSpec, mark lot, share float64) {
-	isRouted := func(nic *blixardv1.Interface) bool { return nic.GetNetwork() == vmspec.DefaultNetwork }
-	choice := mark.salted(81)
-	if float64(choice.below(100)) >= 100*share || !slices.ContainsFunc(s.NetworkInterfaces(), isRouted) {
-		return
-	}
-
-	project, _, _ := strings.Cut(s.Service, "/")
-	switch {
-	case project == "" && choice.from(16).oneIn(2):
-		s.Service = bootspec.IngressService
-	case project == "" || choice.from(20).oneIn(8):
-		s.Domains = []string{"wanted.example.org:80"}
-	default:
-		s.Domains = []string{project + ".example.org:80", "*." + project + ".example.org:8000"}
 	}
 }
 

@@ -30,6 +30,11 @@ type Workload struct {
 	Copies int
 	// Maintenance is the share of their operations that verify, repair or recover a volume.
 	Maintenance float64
+	// Tenants is the number of clients whose VMs compete for the Claims, which tenants.go lists. They need Files.
+	Tenants int
+	Claims  []string
+	// Meddlers is the number of clients that change what is in transition.
+	Meddlers int
 	// Deployers is the number of users who deploy one project: see package deployer. They need Files.
 	Deployers int
 	// ScheduledBackups adds an admin who enables backups, and the workers of the servers: see package backups.
@@ -62,8 +67,6 @@ type Workload struct {
 	Shares float64
 	// Reservations is the probability that a VM reserves only a part of its memory.
 	Reservations float64
-	// Domains is the probability that a VM on the default network has a domain, or is the ingress.
-	Domains float64
 	// NixShares lets the NixOS VMs read a directory of their host.
 	NixShares bool
 	// Templates is the probability that an eligible VM uses templates.
@@ -72,6 +75,26 @@ type Workload struct {
 	Volumes bool
 	// LargeSpecs gives some nixos VMs a large inline module.
 	LargeSpecs bool
+}
+
+// randomClients returns, for each client that acts at random times, the function that begins its next operation.
+func (w *Workload) randomClients() (clients []func(*client)) {
+	add := func(count int, next func(*client)) {
+		for range count {
+			clients = append(clients, next)
+		}
+	}
+
+	add(w.Clients, (*client).useVMs)
+	if w.Files > 0 && w.Tenants == 0 { // tenants have their own volumes
+		add(1, (*client).useVolumes)
+	}
+	add(w.Explorers, (*client).explore)
+	add(w.Containers, (*client).useContainers)
+	add(w.Copies, (*client).useCopies)
+	add(w.Pods, (*client).usePods)
+	add(w.Tenants, (*client).useClaims)
+	return clients
 }
 
 // drawFile returns one of the uploaded files. Without any, it returns a file that the cluster lacks.
@@ -88,6 +111,10 @@ func (c *client) scheduleNext() {
 			c.queued = c.queued[1:]
 			c.pool.Submit(next)
 		}
+		return
+	}
+
+	if c.next == nil { // a meddler waits for a transition
 		return
 	}
 
@@ -133,6 +160,11 @@ func (c *client) useVMs() {
 	if op.Verb == Create || op.Verb == Update {
 		op.Spec = c.drawSpecFor(op, name)
 	}
+	c.beginVerb(op)
+}
+
+// beginVerb begins an operation as a step of a transcript.
+func (c *client) beginVerb(op *Operation) {
 	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: op.Verb, Name: op.Name, Spec: op.Spec}})
 	c.beginOp(op, nil)
 }
@@ -216,8 +248,7 @@ func (c *client) useVolumes() {
 		name = fmt.Sprintf("%s:%d", name, sizeMiB)
 	}
 
-	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: verb, Name: name}})
-	c.beginOp(&Operation{Verb: verb, Name: name}, nil)
+	c.beginVerb(&Operation{Verb: verb, Name: name})
 }
 
 // afterThinking calls do after a random delay, if the safety phase still lasts.

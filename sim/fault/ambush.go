@@ -4,73 +4,85 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/blixard/blixard/core/record"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// ambushGap is the least time between two ambushes, so that the cluster still makes progress.
-const ambushGap = 8 * time.Second
+const (
+	// ambushGap is the shortest mean time between two ambushes, so that the cluster still makes progress.
+	ambushGap = 10 * time.Second
+	// ambushBurst is how many ambushes may follow each other at once, so that one can hit the recovery from another.
+	ambushBurst = 2
+)
 
-// startAmbushes lets faults strike a host, or the leader, while the order of a request is on its way between them.
+// startAmbushes lets faults and operators strike the machines that take part in a transition.
 func (in *Injector) startAmbushes() {
 	w := in.w
 	r := w.Stream("ambushes")
-	var notBefore int64
 
-	world.Observe(w.World, func(e client.OperationEnded) {
-		op := e.Operation
-		host := w.affectedHost(r, op)
-		if host == nil || op.Verb.IsRead() || w.Now < notBefore {
-			return
-		}
+	// The limit is a leaky bucket, which is full at first: a new cluster has only ordinary transitions.
+	const capacity = int64(ambushBurst * ambushGap)
+	emptyAt := w.Now + capacity
 
-		rate := in.schedule.Ambush
-		if op.Node != nil { // commands about nodes are rare
-			rate *= 5
+	w.AimAtTransitions(r, in.schedule.Ambush, func(transition newest.Transition) bool {
+		next := max(emptyAt, w.Now) + int64(ambushGap)
+		if next > w.Now+capacity {
+			return false
 		}
-		if chance.Occurs(r, rate) {
-			notBefore = w.Now + int64(ambushGap)
-			in.ambush(r, host)
-		}
+		emptyAt = next
+
+		f := drawAmbush(drawer{r, in.schedule, len(w.Machines)}, w.drawVictim(r, transition))
+		w.CountEvent("Ambush")
+		w.ScheduleFault(drawReactionTime(r), func() { in.runStep(f) })
+		return true
 	})
 }
 
-// affectedHost returns a machine that an operation concerns, or nil.
-func (w *target) affectedHost(r *rand.Rand, op *client.Operation) *world.Machine {
-	id := op.VM.GetPlacement().GetNodeId()
-	if volume := w.Newest.Volumes[subjectVolume(op)]; volume != nil { // the writer, or a host with a copy
-		id = volume.NodeId
-		if len(volume.Copies) > 0 && r.IntN(2) == 0 {
-			id = chance.Pick(r, volume.Copies...).NodeId
-		}
-	}
-	if op.Node != nil {
-		id = op.Node.Id
-	}
-	return w.ByID(id)
+// drawReactionTime returns a delay in nanoseconds: before the order reaches the host, before its report, or later.
+func drawReactionTime(r *rand.Rand) int64 {
+	mean := chance.Pick(r, 0, 20*time.Millisecond, 300*time.Millisecond)
+	return chance.Exponential(r, mean, 2*time.Second)
 }
 
-// ambush schedules a fault of a host or, in a third of the cases, of the leader.
-func (in *Injector) ambush(r *rand.Rand, host *world.Machine) {
-	leader := in.w.Leader()
-	if leader == nil {
-		leader = host
+// drawVictim returns a machine of the transition or, less often, the leader or any other machine.
+func (w *target) drawVictim(r *rand.Rand, transition newest.Transition) world.Number {
+	var victim *world.Machine
+	nodes := transition.Nodes()
+	switch draw := r.IntN(6); {
+	case draw == 0:
+		victim = w.Leader()
+	case draw > 1 && len(nodes) > 0:
+		victim = w.ByID(chance.Pick(r, nodes...))
 	}
-	node := chance.Pick(r, host, host, leader).Number()
 
-	length := drawer{Rand: r, schedule: in.schedule}.drawDuration()
-	f := chance.Pick[Fault](r, Crash{node, length}, PowerLoss{node, length}, Isolate{node, length}, Reboot{node, length})
-	delay := chance.Exponential(r, 20*time.Millisecond, time.Second)
-	in.w.ScheduleFault(delay, func() { in.runStep(f) })
+	if victim == nil {
+		victim = chance.Pick(r, w.Machines...)
+	}
+	return victim.Number()
 }
 
-// subjectVolume returns the name of the volume that an operation has changed, or "".
-func subjectVolume(op *client.Operation) string {
-	if kind, name := record.SubjectOf(op.Command); kind == logv1.Kind_KIND_VOLUME && op.Error == nil {
-		return name
+// drawAmbush draws a failure of a machine or, in a third of the cases, what an operator does to it.
+func drawAmbush(d drawer, node world.Number) Fault {
+	length := d.drawDuration()
+	if d.IntN(3) > 0 {
+		return chance.Pick[Fault](d.Rand,
+			Crash{node, length / 4},
+			PowerLoss{node, length},
+			Isolate{node, length},
+			Isolate{node, length},
+			Pause{node, length / 2},
+		)
 	}
-	return ""
+
+	return chance.Pick[Fault](d.Rand,
+		Reboot{node, length},
+		Restart{node, length / 3},
+		Drained{Node: node, Parallel: 1 + d.IntN(3), Local: d.IntN(2), For: length},
+		Haste{node, d.IntN(1000), length},
+		Evict{node, d.IntN(2), length},
+		Replace{node, length},
+		Demoted{node, length},
+		Confirmed{node},
+	)
 }

@@ -14,7 +14,7 @@ type Schedule struct {
 	Every time.Duration
 	// Longest is how long a fault lasts at most.
 	Longest time.Duration
-	// Ambush is the probability that a fault strikes just after a request has changed the orders of a host.
+	// Ambush is the probability that a fault strikes at a transition: see [world.World.AimAtTransitions].
 	Ambush float64
 	// Weights of the faults that are drawn, by name.
 	Weights map[string]int

@@ -139,7 +139,7 @@ func parseField(v reflect.Value, field string) error {
 
 // Required returns the faults and failpoints that must all occur in a soak.
 func Required() []string {
-	return slices.Concat(world.FailpointNames, []string{"Behind", "GuestThawed", "Lapse", "MachineHeard", "QuorumOnly", "StandbyVotes", "WriteError"},
+	return slices.Concat(world.FailpointNames, []string{"Ambush", "Meddling", "Behind", "GuestThawed", "Lapse", "MachineHeard", "QuorumOnly", "StandbyVotes", "WriteError"},
 		staleMessageNames, movedServerNames, Names)
 }
 

@@ -10,7 +10,8 @@ import (
 
 // Config describes the machines of a world, and how often their operations fail.
 type Config struct {
-	Seed uint64
+	Seed   uint64
+	Varied Variation
 	// Servers are hosts too; Hosts are hosts only. Spares are outside the cluster at first, and
 	// alternate between host-only and server.
 	Servers, Hosts, Spares int

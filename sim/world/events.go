@@ -37,7 +37,7 @@ func Emit[E Event](w *World, e E) {
 // The queue and the trace.
 type (
 	// EventBegun precedes each event of the queue. If an observer fails the run, the event is not handled.
-	EventBegun struct{ Mark Mark }
+	EventBegun struct{ Fingerprint Fingerprint }
 	// EventHandled follows each event of the queue. Machine is nil for an event of the whole world.
 	EventHandled struct{ Machine *Machine }
 	// LineLogged has a new line of the trace.

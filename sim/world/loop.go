@@ -76,6 +76,7 @@ func (w *World) runEvent(e queued) {
 		panic("sim: time goes back")
 	}
 	w.Now = e.at
+	w.varyStreams()
 	if e.m != nil && e.m.AsleepUntil > w.Now && e.kind < evArrive {
 		e.at = e.m.AsleepUntil
 		w.push(e)
@@ -86,7 +87,7 @@ func (w *World) runEvent(e queued) {
 	}
 	w.trace.Events++
 	w.hashEvent(&e)
-	Emit(w, EventBegun{w.markOf(&e)})
+	Emit(w, EventBegun{w.fingerprintOf(&e)})
 	if w.Failure != nil {
 		return
 	}

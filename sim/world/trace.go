@@ -6,8 +6,8 @@ import (
 	"github.com/blixard/blixard/sim/seed/trace"
 )
 
-// Mark identifies an event. Hash covers the effects of all earlier events, but not of this one.
-type Mark struct {
+// Fingerprint identifies an event. Hash covers the effects of all earlier events, but not of this one.
+type Fingerprint struct {
 	Hash uint64
 	At   int64
 	Kind uint8
@@ -15,16 +15,16 @@ type Mark struct {
 	N    uint32
 }
 
-// markOf returns the mark of the event that was just hashed.
-func (w *World) markOf(e *queued) Mark {
-	m := Mark{Hash: w.trace.Hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
+// fingerprintOf returns the fingerprint of the event that was just hashed.
+func (w *World) fingerprintOf(e *queued) Fingerprint {
+	m := Fingerprint{Hash: w.trace.Hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
 	if e.m != nil {
 		m.Who = uint8(e.m.Index)
 	}
 	return m
 }
 
-func (m Mark) String() string {
+func (m Fingerprint) String() string {
 	who := "the world"
 	if m.Who > 0 {
 		who = fmt.Sprintf("n%d", m.Who)

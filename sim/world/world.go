@@ -49,6 +49,8 @@ type World struct {
 	observers map[reflect.Type]any // []func(E), by the type E
 
 	streams
+	family   chance.Family // of all streams
+	varyAt   Variation     // the times of Config.Varied that are still to come
 	stepping *Machine
 
 	Machines      []*Machine
@@ -105,6 +107,8 @@ func New(cfg Config) *World {
 	}
 	w.Excused = map[string]int{}
 	w.trace.Output = cfg.Log
+	w.family.Seed = cfg.Seed
+	w.varyAt = cfg.Varied
 	w.streams = streams{entropy: w.Stream("entropy"), failpointRand: w.Stream("luck"), networkRand: w.Stream("network")}
 	w.Net = newNetwork()
 	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
@@ -125,7 +129,7 @@ func New(cfg Config) *World {
 }
 
 // Stream returns the random stream of the world's seed with a name.
-func (w *World) Stream(name string) *rand.Rand { return chance.Stream(w.Config.Seed, name) }
+func (w *World) Stream(name string) *rand.Rand { return w.family.Stream(name) }
 
 // Close restores the global state, so that another World can be created.
 func (w *World) Close() {

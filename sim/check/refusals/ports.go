@@ -127,6 +127,13 @@ func (p *prediction) port(vm *logv1.VM, spec *blixardv1.VMSpec, wanted ports) {
 	p.may(text.PortIsPublished, isTaken)
 	rule(text.PortIsPublished, isTaken && surelyPublishes)
 
+	// A conflict with the ingress has its own advice.
+	collidesWithIngress := func(other *logv1.VM, published ports) bool {
+		return other.Spec.Service == bootspec.IngressService && collides(other, published)
+	}
+	p.may(text.PortOfIngress, p.hasPublisher(collidesWithIngress))
+	p.may(text.PortBlocksIngress, isTaken && spec.Service == bootspec.IngressService)
+
 	rule(text.PortIsAllowed, p.isHostPortOfNetwork(wanted))
 	rule(text.PortAddressUnknown, !p.isAddressOfHosts(wanted.address))
 	rule(text.PortOfNode, p.anyNode(wanted.hasPortOf))

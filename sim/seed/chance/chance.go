@@ -10,15 +10,44 @@ import (
 )
 
 // Stream derives a named stream from a seed. An extra draw from one stream doesn't change the others.
-func Stream(seed uint64, name string) *rand.Rand {
-	// The name is hashed with 64-bit FNV-1a.
+func Stream(seed uint64, name string) *rand.Rand { return rand.New(rand.NewPCG(seed, hashName(name))) }
+
+// A Family is the streams of one seed, which can all be varied in the middle of a run.
+type Family struct {
+	Seed    uint64
+	members []member
+}
+
+type member struct {
+	source *rand.PCG
+	name   uint64
+}
+
+// Stream is like the function [Stream], with the present seed of the family.
+func (f *Family) Stream(name string) *rand.Rand {
+	hash := hashName(name)
+	source := rand.NewPCG(f.Seed, hash)
+	f.members = append(f.members, member{source, hash})
+	return rand.New(source)
+}
+
+// Vary derives a new seed from the present one and a salt, and restarts each stream with it.
+func (f *Family) Vary(salt uint64) {
+	f.Seed = Scramble(f.Seed + Scramble(salt))
+	for _, m := range f.members {
+		m.source.Seed(f.Seed, m.name)
+	}
+}
+
+// hashName is 64-bit FNV-1a, scrambled.
+func hashName(name string) uint64 {
 	const offsetBasis = 0xcbf29ce484222325
 	const prime = 0x100000001b3
 	hash := uint64(offsetBasis)
 	for i := range len(name) {
 		hash = (hash ^ uint64(name[i])) * prime
 	}
-	return rand.New(rand.NewPCG(seed, Scramble(hash)))
+	return Scramble(hash)
 }
 
 // Scramble is the finalizer of SplitMix64: every bit of x affects every bit of the result.

@@ -32,6 +32,7 @@ type State struct {
 	ChangedVolumes   []VolumeChange
 	ChangedNodes     []uint64
 	ChangedSnapshots []SnapshotChange
+	Transitions      []Transition
 
 	Snapshots map[string]*logv1.VMSnapshot // by name
 }
@@ -105,11 +106,13 @@ func (n *State) Apply(entry []cluster.Change) {
 	n.ChangedNodes = n.ChangedNodes[:0]
 	n.ChangedSnapshots = n.ChangedSnapshots[:0]
 	n.ChangedVolumes = n.ChangedVolumes[:0]
+	n.Transitions = n.Transitions[:0]
 	for i := range entry {
 		c := &entry[i]
 		if name, ok := c.VM(); ok {
 			vm, _ := c.Record.(*logv1.VM)
 			n.ChangedVMs = append(n.ChangedVMs, VMChange{name, n.VMs[name], vm})
+			n.addTransitions(Transition{VM: vm}, stagesOfVM(n.VMs[name]), stagesOfVM(vm))
 			n.setVM(name, vm)
 		}
 		if name, ok := c.Snapshot(); ok {
@@ -123,6 +126,7 @@ func (n *State) Apply(entry []cluster.Change) {
 		if name, ok := c.Volume(); ok {
 			v, _ := c.Record.(*logv1.ClusterVolume)
 			n.ChangedVolumes = append(n.ChangedVolumes, VolumeChange{name, n.Volumes[name], v})
+			n.addTransitions(Transition{Volume: v}, stagesOfVolume(n.Volumes[name]), stagesOfVolume(v))
 			if v != nil {
 				n.Volumes[name] = v
 			} else {
@@ -141,6 +145,7 @@ func (n *State) Apply(entry []cluster.Change) {
 		if id, ok := c.Node(); ok {
 			n.ChangedNodes = append(n.ChangedNodes, id)
 			if node, _ := c.Record.(*logv1.Node); node != nil {
+				n.addTransitions(Transition{Node: node}, stagesOfNode(n.Nodes[id]), stagesOfNode(node))
 				n.Nodes[id] = node
 			} else {
 				delete(n.Nodes, id)

@@ -1,0 +1,228 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world/crashpoint"
+)
+
+// A small world about one subject finds more in a second than a large one about all. But some bugs lie between two
+// subjects, so a few seeds of each profile keep the bias and the other clients of a swarm.
+
+// aboutServers returns the profile for a subject that chooses its number of servers.
+func aboutServers(subject func(*Config)) func(seed uint64) Config {
+	return func(seed uint64) Config {
+		r := chance.Stream(seed, "subject")
+		c := plainWorld(seed)
+		if r.IntN(6) == 0 {
+			c = Swarm(seed)
+		}
+
+		c.Mix.Meddlers = chance.Pick(r, 0, 1, 1)
+		c.Mix.Ambush = chance.Pick(r, 0, 0.1, 0.3)
+		subject(&c)
+		return c
+	}
+}
+
+// aboutHosts returns the profile for a subject that needs no election. Most of its seeds have one server, because each
+// further one repeats the work for each entry.
+func aboutHosts(subject func(*Config)) func(seed uint64) Config {
+	return func(seed uint64) Config {
+		c := aboutServers(subject)(seed)
+		if chance.Stream(seed, "one server").IntN(4) > 0 {
+			machines := min(max(c.Servers+c.Hosts, 3), 4)
+			c.Servers = 1
+			c.Hosts = machines - 1
+		}
+		return c
+	}
+}
+
+// plainWorld is a small, short swarm without a bias, a restore, or clients for special features.
+func plainWorld(seed uint64) Config {
+	c := drawWorld(seed)
+	c.Servers = min(c.Servers, 3)
+	c.Hosts = min(c.Hosts, 1)
+	QuickConvergence(&c)
+
+	mix := c.Mix
+	mix.Safety = time.Minute
+	mix.Disaster = 0
+	mix.Explorers = 0
+	mix.Sessions = false
+	mix.BackupRestores = false
+	mix.Intruders = false
+
+	drawHabits(&c)
+	mix.ScheduledBackups = false
+	return c
+}
+
+// consensus has many requests about two VMs, while servers lag, lose their lead, and get old messages.
+func consensus(c *Config) {
+	r := chance.Stream(c.Seed, "consensus")
+	c.Servers = chance.Pick(r, 2, 3, 3, 3, 4, 5)
+	c.Hosts = 0
+	c.KeepEntries = chance.Pick[uint64](r, 5, 20, 500)
+
+	mix := c.Mix
+	mix.Files = 0
+	mix.Names = 2
+	mix.Clients = 8
+	mix.Think = 50 * time.Millisecond
+	mix.Safety = 25 * time.Second
+
+	mix.Duplicate = chance.Pick(r, 0, 0.1, 0.3)
+	mix.Late = chance.Pick(r, 0, 0.05, 0.2)
+	mix.Lateness = chance.Pick(r, 100*time.Millisecond, time.Second, 5*time.Second)
+	mix.Every = 2 * time.Second
+	mix.Longest = 5 * time.Second
+	mix.Weights = map[string]int{"Isolate": 2, "OneWay": 2, "Clog": 2}
+	for _, name := range []string{"Crash", "PowerLoss", "Pause", "Split", "Bridge", "DiskSlow", "DiskStall", "DiskError", "Echo", "Reproposal"} {
+		mix.Weights[name] = r.IntN(3)
+	}
+}
+
+// intrusions has traitors and intruders, in half of the seeds beside projects.
+func intrusions(c *Config) {
+	if chance.Stream(c.Seed, "trespassers").IntN(2) == 0 {
+		Intruders(c)
+		return
+	}
+
+	Trespassers(c)
+	c.Servers = 1
+	c.Hosts = 2
+}
+
+// useTenants replaces the ordinary clients by tenants with these claims, whose hosts are lost now and then.
+func (c *Config) useTenants(claims ...string) {
+	c.useImageVMs()
+	c.Servers = 3
+	c.Hosts = min(c.Hosts, 1)
+
+	mix := c.Mix
+	mix.Clients = 0
+	mix.Names = 1
+	mix.Tenants = 2
+	mix.Claims = claims
+	mix.Think = chance.Pick(chance.Stream(c.Seed, "tenants"), 500*time.Millisecond, time.Second, 2*time.Second)
+	mix.Safety = 90 * time.Second
+
+	mix.Every = 10 * time.Second
+	mix.Longest = 20 * time.Second
+	mix.Weights = map[string]int{"PowerLoss": 2, "Crash": 2, "Isolate": 2, "Pause": 2, "GuestCrash": 2, "Drained": 1, "Reboot": 1}
+}
+
+// leaseChanges makes leases longer and shorter, by specs, settings and planned restarts, and cuts hosts off meanwhile.
+func leaseChanges(c *Config) {
+	c.useTenants("lease")
+	r := chance.Stream(c.Seed, "lease changes")
+	c.Servers = chance.Pick(r, 1, 2, 2, 3, 3, 4)
+	c.Hosts = max(3-c.Servers, r.IntN(2))
+	setLease(c.Settings, record.DefaultLeaseMs)
+	c.setDefaults()
+
+	mix := c.Mix
+	mix.Tenants = 1
+	mix.Ambush = 0.3
+	mix.Every = 6 * time.Second
+	mix.Weights = map[string]int{"Restart": 4, "Isolate": 3, "Settle": 2 * r.IntN(2), "Crash": 1, "Outage": 1, "ShimPause": 1, "Reboot": 1}
+	mix.Drill = chance.Pick(r, "restart", "restart", "planned", "outage", "failover", "election", "settings")
+}
+
+// networks has services whose ports and addresses change their owners, while routers miss updates.
+func networks(c *Config) {
+	c.useTenants("service", "port", "port", "network", "health")
+	c.Mix.Every = 5 * time.Second
+	for _, name := range []string{"Clog", "GuestSick", "RouterCrash", "BlockTunnel", "BlockPorts", "ClaimAddress", "Readdress"} {
+		c.Mix.Weights[name] = 1
+	}
+}
+
+// Domains has VMs and services that compete for domains, and are updated and moved while hosts are lost.
+func Domains(c *Config) {
+	c.useTenants("service", "domain", "domain", "health")
+	c.Mix.Weights["GuestSick"] = 4
+}
+
+// secrets has secrets that are replaced and deleted while VMs take them, give them up, and move.
+func secrets(c *Config) {
+	c.useTenants("secret")
+	c.Mix.Weights["Traitor"] = 2
+	c.Mix.Weights["Evict"] = 1
+}
+
+// volumes has named volumes that pass between writers and readers.
+func volumes(c *Config) {
+	c.useTenants("volume")
+	c.Mix.Weights["HostFull"] = 1
+	c.Mix.Weights["Replace"] = 1
+}
+
+// drains empties and reboots the hosts of replicas, some of which are unhealthy or can't move.
+func drains(c *Config) {
+	c.useTenants("service", "service", "health", "volume")
+
+	mix := c.Mix
+	mix.Tenants = 1
+	mix.Clients = 1
+	mix.Every = 4 * time.Second
+	mix.Weights = map[string]int{"Drained": 8, "Reboot": 3, "BrokenShutdown": 1, "Haste": 1, "GuestSick": 3, "GuestCrash": 3, "PowerLoss": 1}
+	mix.Drill = chance.Pick(chance.Stream(c.Seed, "drains"), "drain", "planned")
+}
+
+// memoryClaims is Overcommitted with a tenant who resizes and moves VMs.
+func memoryClaims(c *Config) {
+	Overcommitted(c)
+	c.Mix.Clients = 2
+	c.Mix.Names = 10
+	c.Mix.Tenants = 1
+	c.Mix.Claims = []string{"memory"}
+	c.Mix.MixedFeatures = c.Seed%2 == 0
+}
+
+// migrationsAmongFaults has constant live migrations. Two of three seeds add crashes and partitions.
+func migrationsAmongFaults(c *Config) {
+	Migrations(c)
+	mix := c.Mix
+	mix.Disaster = 0
+	mix.VolumeFull = 0.05
+	mix.Reservations = 0.3
+
+	r := chance.Stream(c.Seed, "roaming")
+	if r.IntN(2) == 0 { // fewer crash points, so that more migrations get far
+		for _, name := range slices.Concat(crashpoint.BeforeHandover, crashpoint.FromHandover) {
+			if r.IntN(2) == 0 {
+				delete(mix.Points, name)
+			}
+		}
+	}
+	if r.IntN(2) == 0 { // so that the states of a move last
+		mix.Drop = 0.1
+		mix.Late = 0.1
+		mix.Lateness = 4 * time.Second
+	}
+	if r.IntN(3) > 0 {
+		mix.Weights = map[string]int{"Crash": 3, "PowerLoss": 1, "Isolate": 2, "OneWay": 2, "Freeze": 1, "Clog": 1}
+		mix.Every = time.Duration(3+r.IntN(8)) * time.Second
+		mix.Longest = 15 * time.Second
+	}
+}
+
+// returning has containers, pods or VMs with copies return from backups all the time.
+func returning(c *Config) {
+	chance.Pick(chance.Stream(c.Seed, "returning"), Containers, Pods, Copies)(c)
+	c.Mix.BackupRestores = true
+	c.Mix.Think = max(c.Mix.Think, 4*time.Second) // faster users would start most VMs again before their restores
+}
+
+// restoredCluster loses all servers in the middle of the work on data.
+func restoredCluster(c *Config) {
+	chance.Pick(chance.Stream(c.Seed, "restored"), QuickConvergence, Copies, Containers, Migrations, volumes)(c)
+	Resuming(c)
+}

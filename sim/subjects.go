@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
 )
@@ -24,6 +25,9 @@ func aboutServers(subject func(*Config)) func(seed uint64) Config {
 		c.Mix.Meddlers = chance.Pick(r, 0, 1, 1)
 		c.Mix.Ambush = chance.Pick(r, 0, 0.1, 0.3)
 		subject(&c)
+
+		// One fault that the subject has not thought of.
+		c.Mix.Weights[chance.Pick(r, fault.Names...)] += 2
 		return c
 	}
 }

@@ -32,11 +32,40 @@ func (in *Injector) startAmbushes() {
 		}
 		emptyAt = next
 
-		f := drawAmbush(drawer{r, in.schedule, len(w.Machines)}, w.drawVictim(r, transition))
-		w.CountEvent("Ambush")
-		w.ScheduleFault(drawReactionTime(r), func() { in.runStep(f) })
+		in.ambush(drawer{r, in.schedule, len(w.Machines)}, transition)
 		return true
 	})
+}
+
+// ambush schedules a strike, a delay that makes the transition last, or both.
+func (in *Injector) ambush(d drawer, transition newest.Transition) {
+	w := in.w
+	w.CountEvent("Ambush")
+
+	delay := w.drawDelay(d, w.drawVictim(d.Rand, transition))
+	strike := w.drawStrike(d, w.drawVictim(d.Rand, transition), transition)
+
+	after := int64(0)
+	for _, f := range chance.Pick(d.Rand, []Fault{strike}, []Fault{strike}, []Fault{delay}, []Fault{delay, strike}) {
+		after += drawReactionTime(d.Rand)
+		w.ScheduleFault(after, func() { in.runStep(f) })
+	}
+}
+
+// drawDelay draws a fault that holds back the orders for a machine, its reports, or the leader's entries.
+func (w *target) drawDelay(d drawer, node world.Number) Fault {
+	leader := node
+	if m := w.Leader(); m != nil {
+		leader = m.Number()
+	}
+
+	length := d.drawBetween(500*time.Millisecond, 8*time.Second)
+	return chance.Pick[Fault](d.Rand,
+		Clog{leader, node, length},
+		Clog{node, leader, length},
+		DiskStall{leader, length},
+		Echo{Node: node, For: length, After: d.drawDuration()},
+	)
 }
 
 // drawReactionTime returns a delay in nanoseconds: before the order reaches the host, before its report, or later.
@@ -62,9 +91,13 @@ func (w *target) drawVictim(r *rand.Rand, transition newest.Transition) world.Nu
 	return victim.Number()
 }
 
-// drawAmbush draws a failure of a machine or, in a third of the cases, what an operator does to it.
-func drawAmbush(d drawer, node world.Number) Fault {
+// drawStrike draws a failure of the VM's processes or of a machine, or what an operator does to that machine.
+func (w *target) drawStrike(d drawer, node world.Number, transition newest.Transition) Fault {
 	length := d.drawDuration()
+	if vm, isThere := w.numberOfShim(node, transition.VM.GetUid()); isThere && d.IntN(3) == 0 {
+		return chance.Pick[Fault](d.Rand, GuestCrash{node, vm}, ShimKill{node, vm}, ShimPause{node, vm, length})
+	}
+
 	if d.IntN(3) > 0 {
 		return chance.Pick[Fault](d.Rand,
 			Crash{node, length / 4},

@@ -222,6 +222,21 @@ func (f GuestBootChange) inject(w *target) bool {
 
 // someShim returns the n-th running shim of a machine, modulo their number, or nil.
 func (w *target) someShim(node, n world.Number) *world.Shim {
+	live := w.shimsOn(node)
+	if len(live) == 0 {
+		return nil
+	}
+	return live[int(n)%len(live)]
+}
+
+// numberOfShim returns the number by which someShim finds the shim of a VM, and reports whether the machine has one.
+func (w *target) numberOfShim(node world.Number, uid string) (world.Number, bool) {
+	i := slices.IndexFunc(w.shimsOn(node), func(s *world.Shim) bool { return s.Dir.UID == uid })
+	return world.Number(i), i >= 0
+}
+
+// shimsOn returns the running shims of a machine, in the order of their uids.
+func (w *target) shimsOn(node world.Number) []*world.Shim {
 	m := w.MachineAt(node)
 	if m == nil {
 		return nil
@@ -234,9 +249,5 @@ func (w *target) someShim(node, n world.Number) *world.Shim {
 		}
 		return true
 	})
-
-	if len(live) == 0 {
-		return nil
-	}
-	return live[int(n)%len(live)]
+	return live
 }

@@ -134,6 +134,8 @@ func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 	c.want("volume get data -o json", `"state": +"COPY_STATE_READY"`)
 
 	own := regexp.MustCompile(`db\.root\.\S+`).FindString(c.want("disk list -o wide"))
+	c.want("volume get db/root", `n1 \(writer\), n2 +db`)
+	c.want("events", "copy of db/root", `!db\.root`)
 	c.want("volume get "+own, `n1 \(writer\), n2 +db`)
 	c.match(c.run(failure.ExitConflict, &trigger{}, "volume update --copies 1 "+own), "is a disk of the VM db")
 

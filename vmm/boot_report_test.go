@@ -1,0 +1,18 @@
+package vmm
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+func TestContainerIsBootingUntilItsAgentResponds(t *testing.T) {
+	r := adoptedRig(t)
+	r.report.AwaitsAgent = true
+	r.wantOrders()
+	r.wantStatus(running, vocab.Booting, "booting")
+
+	r.report.AwaitsAgent = false
+	r.wantOrders()
+	r.wantStatus(running, vocab.Running, "")
+}

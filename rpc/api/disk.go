@@ -97,7 +97,7 @@ func locateVolume(ctx context.Context, view *cluster.State, v *logv1.ClusterVolu
 	if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() {
 		return v.Uid, host, nil
 	}
-	return "", nil, apierr.FailedPrecondition("the volume "+v.Name+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")
+	return "", nil, apierr.FailedPrecondition("the volume "+view.ShownVolumeName(v)+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")
 }
 
 func (s diskService) WriteVolume(

@@ -341,6 +341,8 @@ func (s guestService) collectStats(ctx context.Context, view *cluster.State, nam
 	slices.SortFunc(out.Vms, func(a, b *blixardv1.VMStats) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Node, b.Node))
 	})
+	// A host can repeat a VM.
+	out.Vms = slices.CompactFunc(out.Vms, func(a, b *blixardv1.VMStats) bool { return a.Name == b.Name && a.Node == b.Node })
 	return out, nil
 }
 
@@ -411,7 +413,10 @@ func (s guestService) statsOf(ctx context.Context, host *logv1.Node, containers 
 	if s.hosts.IsSilent(host) {
 		return nil, errors.New("the host does not respond to the cluster")
 	}
-	r, err := s.hosts.Guest(host, allGuests).ListVMStats(ctx, &blixardv1.ListVMStatsRequest{Names: containers})
+
+	// This suffices for 10,000 VMs on one host. The list of a hostile host needs a hundred times its size in memory.
+	const maxBytes = 1 << 20
+	r, err := s.hosts.Guest(host, allGuests, connect.WithReadMaxBytes(maxBytes)).ListVMStats(ctx, &blixardv1.ListVMStatsRequest{Names: containers})
 	return r.GetVms(), err
 }
 

@@ -378,7 +378,15 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 	if record.NeedsHost(vm) {
 		addObstacleKeys(verdicts, view, vm)
 	}
-	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: verdicts}, nil
+	return &blixardv1.ExplainVMResponse{Summary: withDiskNames(out.GetSummary(), view, out.Vm), Verdicts: verdicts}, nil
+}
+
+// withDiskNames returns a text about a VM with VM/DISK in place of the volumes of its own disks.
+func withDiskNames(message string, view *cluster.State, vm *logv1.VM) string {
+	for _, volume := range view.OwnVolumes(vm) {
+		message = strings.ReplaceAll(message, volume.Name, view.ShownVolumeName(volume))
+	}
+	return message
 }
 
 // addObstacleKeys adds to each verdict what keeps an unplaced VM off that host.

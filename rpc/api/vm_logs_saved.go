@@ -3,6 +3,7 @@ package api
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -54,7 +55,10 @@ func (s vmService) sendSavedLog(
 
 func (s vmService) readSavedLog(ctx context.Context, req *blixardv1.StreamVMLogsRequest) (savedLog, error) {
 	vmName, container := bootspec.SplitName(req.Name)
-	one, err := s.findLogOwner(ctx, vmName, "")
+	one, err := s.store.VM(ctx, vmName, backend.Stale)
+	if isNotFound(err) {
+		return savedLog{}, nil // the VM may be newer than the local state, and then has no tails
+	}
 	if err != nil {
 		return savedLog{}, err
 	}
@@ -78,7 +82,7 @@ func (s vmService) readSavedLog(ctx context.Context, req *blixardv1.StreamVMLogs
 		saved.responses = append(saved.responses, response)
 	}
 
-	if hostErr != nil && present != nil {
+	if errors.Is(hostErr, errSilentHost) && present != nil {
 		// If the host returns, its log continues exactly after the tail.
 		response := tailResponse(req, one.VM, *present)
 		response.Position = logPosition{uid: one.VM.Uid, node: one.Node.GetId(), at: present.Position}.String()
@@ -90,10 +94,17 @@ func (s vmService) readSavedLog(ctx context.Context, req *blixardv1.StreamVMLogs
 	return saved, nil
 }
 
-// probeLog returns nil if the host of a VM can show the log with a name now.
+var errSilentHost = errors.New("the host does not respond")
+
+// probeLog returns nil if the host of a VM can show the log with a name now, errSilentHost, or another reason.
 func (s vmService) probeLog(ctx context.Context, one *cluster.One, name string) error {
+	const isBuild = false
+	if err := checkHasLog(one.VM, one.Node, isBuild); err != nil {
+		return err
+	}
+
 	patience := hostPatience
-	if one.Node != nil && s.hosts.IsSilent(one.Node) {
+	if s.hosts.IsSilent(one.Node) {
 		patience = silentHostPatience
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
@@ -102,6 +113,11 @@ func (s vmService) probeLog(ctx context.Context, one *cluster.One, name string) 
 	_, log, err := s.openLog(ctx, &blixardv1.StreamVMLogsRequest{Name: name, TailBytes: 1})
 	if err == nil {
 		_ = log.Close() // nothing was read
+		return nil
+	}
+	isUnavailable := apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_NO_QUORUM
+	if isUnavailable || ctx.Err() != nil {
+		return errSilentHost
 	}
 	return err
 }

@@ -63,15 +63,20 @@ func (c *Client) IsSilent(n *logv1.Node) bool { return !c.isSelf(n) && resource.
 func (c *Client) url(address string) string { return c.tls.Scheme() + "://" + address }
 
 // service returns the HostService at an address, for calls about an object or about noObject.
-func (c *Client) service(address, object string) hostv1connect.HostServiceClient {
+func (c *Client) service(address, object string, opts ...connect.ClientOption) hostv1connect.HostServiceClient {
 	httpClient := withHeader{client: c, name: gate.ObjectHeader, value: object}
-	return hostv1connect.NewHostServiceClient(httpClient, c.url(address), client.Plain(), connect.WithReadMaxBytes(maxResponse))
+	return hostv1connect.NewHostServiceClient(httpClient, c.url(address), callOptions(opts))
 }
 
 // Guest returns the GuestService of a host, for calls about the VM with a uid.
-func (c *Client) Guest(host *logv1.Node, uid string) blixardv1connect.GuestServiceClient {
+func (c *Client) Guest(host *logv1.Node, uid string, opts ...connect.ClientOption) blixardv1connect.GuestServiceClient {
 	httpClient := withHeader{client: c, name: gate.GuestHeader, value: uid}
-	return blixardv1connect.NewGuestServiceClient(httpClient, c.url(host.Address), client.Plain())
+	return blixardv1connect.NewGuestServiceClient(httpClient, c.url(host.Address), callOptions(opts))
+}
+
+// callOptions returns the options of each call to another node, which those in more override.
+func callOptions(more []connect.ClientOption) connect.ClientOption {
+	return connect.WithClientOptions(client.Plain(), connect.WithReadMaxBytes(maxResponse), connect.WithClientOptions(more...))
 }
 
 // withHeader is a connect.HTTPClient that adds a header to each request.

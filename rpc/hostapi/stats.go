@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"connectrpc.com/connect"
+
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -32,7 +34,8 @@ func (c *Client) ReadStatsHistory(ctx context.Context, node *logv1.Node, req *ho
 		return nil, callError(node, errors.New("it does not respond to the cluster"))
 	}
 
-	resp, err := c.service(node.Address, noObject).ReadStatsHistory(ctx, req)
+	const maxSampleBytes = 128
+	resp, err := c.service(node.Address, noObject, connect.WithReadMaxBytes(MaxSamples*maxSampleBytes)).ReadStatsHistory(ctx, req)
 	if err != nil {
 		return nil, callError(node, err)
 	}

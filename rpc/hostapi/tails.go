@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/tails"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file makes the calls for package tails, which has the model and the rules.
@@ -42,6 +43,12 @@ func (k *keptTails) list(uid, container string) []tails.Tail {
 	return k.store.List(uid, container)
 }
 
+func (k *keptTails) save(view *cluster.State, sender uint64, update tails.Update) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.store.Save(view, sender, update, time.Now().UnixNano())
+}
+
 func (s service) SaveTails(ctx context.Context, req *hostv1.SaveTailsRequest) (*hostv1.SaveTailsResponse, error) {
 	if !s.store.Identity().Server {
 		return nil, apierr.FailedPrecondition("only servers keep the output of other hosts", "")
@@ -56,11 +63,17 @@ func (s service) SaveTails(ctx context.Context, req *hostv1.SaveTailsRequest) (*
 
 	sender := gate.CallerOf(ctx).Node.GetId()
 	resp := &hostv1.SaveTailsResponse{}
-	s.tails.mu.Lock()
-	defer s.tails.mu.Unlock()
+	isSeen := map[string]bool{}
 	for _, u := range req.Updates {
+		// A small update costs a copy of its tail, so repeated ones would multiply the work of a call.
+		name := bootspec.JoinName(u.VmUid, u.Container)
+		if isSeen[name] {
+			return nil, apierr.Invalid("updates", fmt.Sprintf("the log %.100q has two updates", name), "send one for each log")
+		}
+		isSeen[name] = true
+
 		update := tails.Update{UID: u.VmUid, Container: u.Container, Incarnation: u.Incarnation, After: u.After, Data: u.Data, Position: u.Position}
-		resp.Saved = append(resp.Saved, s.tails.store.Save(view, sender, update, time.Now().UnixNano()))
+		resp.Saved = append(resp.Saved, s.tails.save(view, sender, update))
 	}
 	return resp, nil
 }

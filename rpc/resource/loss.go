@@ -139,5 +139,5 @@ func memoryText(sizeMiB uint64) string {
 
 // PlannedCopy converts the forecast for a copy on a drained host.
 func PlannedCopy(c rehearse.Copy) *blixardv1.DrainCopy {
-	return &blixardv1.DrainCopy{Volume: c.Volume, Node: c.From, Target: c.To, Moving: c.Leaves}
+	return &blixardv1.DrainCopy{Volume: text.VolumeName(c.Volume), Node: c.From, Target: c.To, Moving: c.Leaves}
 }

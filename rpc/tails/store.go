@@ -1,7 +1,6 @@
 package tails
 
 import (
-	"bytes"
 	"maps"
 	"slices"
 
@@ -76,19 +75,24 @@ func (s *Store) Save(state State, sender uint64, update Update, now int64) bool 
 		return false
 	}
 
-	data := update.Data
+	var data []byte
 	if update.After != "" {
 		if update.After != old.Position {
 			return false
 		}
-		data = slices.Concat(old.Data, data)
+		data = old.Data
+	}
+	if len(update.Data) > 0 {
+		data = Trim(slices.Concat(data, update.Data), s.limit)
 	}
 
+	// Starts that have failed without output must not displace the last words of a lost host.
+	kept = slices.DeleteFunc(kept, Tail.isEmpty)
 	kept = slices.Delete(kept, 0, max(len(kept)-formerPlacements, 0))
 	s.put(name, append(kept, Tail{
 		Incarnation: vm.Placement.Incarnation,
 		Node:        vm.Placement.Node,
-		Data:        bytes.Clone(Trim(data, s.limit)),
+		Data:        data,
 		Position:    update.Position,
 		SavedAt:     now,
 	}))
@@ -131,7 +135,7 @@ func (s *Store) halveLimit() {
 	for _, name := range slices.Sorted(maps.Keys(s.logs)) {
 		shortened := slices.Clone(s.logs[name])
 		for i, tail := range shortened {
-			shortened[i].Data = bytes.Clone(Trim(tail.Data, s.limit))
+			shortened[i].Data = Trim(tail.Data, s.limit)
 		}
 		s.put(name, shortened)
 	}

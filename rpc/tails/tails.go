@@ -48,6 +48,8 @@ type Tail struct {
 	SavedAt int64
 }
 
+func (t Tail) isEmpty() bool { return len(t.Data) == 0 }
+
 // Keepers returns the servers that may have the tails of a VM, the preferred one first. The order depends on the uid,
 // which spreads the VMs, and a new server displaces at most one keeper.
 func Keepers(uid string, servers []*logv1.Node) []*logv1.Node {
@@ -77,6 +79,7 @@ func Select(all []Tail, placed *logv1.Incarnation) (former []Tail, present *Tail
 			present = &tail
 		}
 	}
+	former = slices.DeleteFunc(former, Tail.isEmpty)
 	return former[max(len(former)-formerPlacements, 0):], present
 }
 
@@ -84,30 +87,35 @@ func compare(a, b *logv1.Incarnation) int {
 	return cmp.Or(cmp.Compare(a.GetGeneration(), b.GetGeneration()), cmp.Compare(a.GetIndex(), b.GetIndex()))
 }
 
-// Trim returns the last lines of data that have at most limit bytes of output, and twice that with their timestamps. If
-// the last line alone is longer, the result is its end.
+// Trim returns a copy of the last lines of data that have at most limit bytes of output, and twice that with their
+// timestamps. The first of them is shortened if it is the only one, or if a quarter of the limit would stay unused without it.
 func Trim(data []byte, limit int) []byte {
 	start := len(data)
 	output := 0
 	for start > 0 {
 		previous := bytes.LastIndexByte(data[:start-1], '\n') + 1
 		line := data[previous:start]
-		output += len(withoutStamp(line))
-
-		isCut := !hasStamp(line)
-		if isCut || output > limit || len(data)-previous > 2*limit {
-			break
+		text := withoutStamp(line)
+		room := min(limit-output, 2*limit-len(data[start:])-stampBytes)
+		if hasStamp(line) && len(text) <= room {
+			output += len(text)
+			start = previous
+			continue
 		}
-		start = previous
-	}
 
-	if start == len(data) {
-		lastLine := bytes.LastIndexByte(bytes.TrimSuffix(data, []byte("\n")), '\n') + 1
-		end := withoutStamp(data[lastLine:])
-		return end[max(len(end)-limit, 0):]
+		isOnlyLine := start == len(data)
+		switch {
+		case isOnlyLine && room < limit: // the limit is too small for a timestamp
+			return bytes.Clone(lastBytes(text, limit))
+		case isOnlyLine, min(len(text), room) > limit/4:
+			return slices.Concat(line[:len(line)-len(text)], lastBytes(text, room), data[start:])
+		}
+		break
 	}
-	return data[start:]
+	return bytes.Clone(data[start:])
 }
+
+func lastBytes(data []byte, count int) []byte { return data[max(len(data)-count, 0):] }
 
 // WithoutStamps returns a copy of data without the timestamps of its lines.
 func WithoutStamps(data []byte) (output []byte) {

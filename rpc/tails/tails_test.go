@@ -214,12 +214,16 @@ func TestStoreTakesOnlyThePresentHostAndKeepsItsBudget(t *testing.T) {
 	})
 }
 
-func TestLastTwoFormerPlacementsAreKept(t *testing.T) {
+func TestLastTwoFormerPlacementsWithOutputAreKept(t *testing.T) {
 	store := NewStore(plenty)
 	vms := state{}
 	for node := uint64(1); node <= 5; node++ {
+		output := lines(1, 10)
+		if node == 4 {
+			output = nil
+		}
 		vms.place("1-1", node, node)
-		store.Save(vms, node, Update{UID: "1-1", Incarnation: placedAt(node)}, 0)
+		store.Save(vms, node, Update{UID: "1-1", Incarnation: placedAt(node), Data: output}, 0)
 	}
 
 	kept := store.List("1-1", "")
@@ -227,7 +231,7 @@ func TestLastTwoFormerPlacementsAreKept(t *testing.T) {
 	if len(kept) != 3 || len(former) != 2 {
 		t.Fatal(kept, former)
 	}
-	if got := former[0].Node + former[1].Node + present.Node; got != "n3n4n5" {
+	if got := former[0].Node + former[1].Node + present.Node; got != "n2n3n5" {
 		t.Error(got)
 	}
 }
@@ -303,7 +307,8 @@ func TestTrimKeepsTheLastLines(t *testing.T) {
 		{"timestamps don't count", string(lines(3, 50)), string(lines(2, 50))},
 		{"timestamps have their own limit", string(lines(50, 1)), string(lines(6, 1))},
 		{"a cut line is dropped", "ut\n" + stamp + "open", stamp + "open"},
-		{"a long line keeps its end", string(lines(1, 500)), strings.Repeat("x", limit-1) + "\n"},
+		{"a long line keeps its end", string(lines(1, 500)), string(lines(1, limit))},
+		{"a short line does not wipe a long one", string(lines(1, 500)) + string(lines(1, 7)), string(lines(1, 93)) + string(lines(1, 7))},
 		{"nothing", "", ""},
 	} {
 		if got := string(Trim([]byte(c.data), limit)); got != c.want {

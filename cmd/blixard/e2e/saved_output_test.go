@@ -136,7 +136,6 @@ func TestSavedOutputAfterTheLossOfTheLeaderAndAMove(t *testing.T) {
 	c.Must("node", "drain", second.Name, "--yes")
 	c.awaitOutput(`^up\nup\nup\n$`, "logs", "web")
 	c.expectSaved(`^(web \| up\n){3}$`, second, "logs", "--project", "shop")
-	t.Log(c.Must("events"))
 
 	t.Log("a new VM of the same name has none of it")
 	c.Must("vm", "delete", "-y", "web")

@@ -28,7 +28,6 @@ func TestDaemonsKeepTheFiguresOfMachinesAndVMs(t *testing.T) {
 			if !slices.ContainsFunc(history.GetSamples(), isUsed) {
 				return fmt.Errorf("%v, %v", history, err)
 			}
-			t.Log(history)
 			return nil
 		})
 	}

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -17,7 +18,8 @@ type Newest struct {
 }
 
 // ReadNewest returns the output after a position. If that is more than limit bytes, or the position is not one of this
-// log, it returns the last limit bytes. Of the output that arrives meanwhile, it adds at most 4 KiB.
+// log, it returns the last limit bytes. It leaves out lines whose timestamps alone would exceed twice the limit.
+// Of the output that arrives meanwhile, it adds at most 4 KiB.
 func ReadNewest(path, after string, limit int64) (Newest, error) {
 	r, err := Open(context.Background(), path, false, 0)
 	if err != nil {
@@ -33,6 +35,7 @@ func ReadNewest(path, after string, limit int64) (Newest, error) {
 	if r.at < end-limit || r.at > end {
 		r.at = max(end-limit, 0)
 	}
+	r.skipToLastLines(end, 2*int(limit)/len(timeLayout)+2)
 	newest := Newest{Continues: r.Position() == after}
 
 	r.AddTimestamps()
@@ -53,4 +56,14 @@ func ReadNewest(path, after string, limit int64) (Newest, error) {
 	}
 	newest.Position = r.Position()
 	return newest, nil
+}
+
+// skipToLastLines moves the reader forward until at most count newlines are left before the offset end.
+func (r *Reader) skipToLastLines(end int64, count int) {
+	data := make([]byte, end-r.at)
+	_, _ = r.f.ReadAt(data, r.at) // the next Read returns the error
+	for range bytes.Count(data, []byte("\n")) - count {
+		_, data, _ = bytes.Cut(data, []byte("\n"))
+	}
+	r.at = end - int64(len(data))
 }

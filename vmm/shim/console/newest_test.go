@@ -22,6 +22,7 @@ func TestReadNewestContinuesOnlyWithoutAGap(t *testing.T) {
 		{"its rest", "one\ntwo\n", "o\n", true},
 		{"more than the limit", "one\ntwo\nthree\nfour\n", "ee\n@four\n", false},
 		{"a truncated log", "new\n", "@new\n", false},
+		{"a flood of newlines", "new\n\n\n\n\n\n", "@\n@\n", false},
 	} {
 		if err := os.WriteFile(path, []byte(step.log), 0o600); err != nil {
 			t.Fatal(err)

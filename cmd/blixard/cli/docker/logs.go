@@ -49,6 +49,9 @@ type LogWriter struct {
 	Timestamps     bool      // keep them
 	LacksTimes     bool      // the lines of the log have no timestamps, so all are shown
 
+	// ShownBytes counts the output that Write has passed on.
+	ShownBytes int
+
 	// The state of the current line of the log.
 	stamp    []byte // its first stampBytes; cleared to zeros if they are not a timestamp
 	shown    bool   // its time is between Since and Until
@@ -71,6 +74,7 @@ func (w *LogWriter) Skip(p []byte) { w.filter(p) }
 
 func (w *LogWriter) Write(p []byte) (int, error) {
 	for _, part := range w.filter(p) {
+		w.ShownBytes += len(part.data)
 		to := w.Stdout
 		if part.stderr {
 			to = w.Stderr

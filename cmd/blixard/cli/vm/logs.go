@@ -263,17 +263,16 @@ func (l *existingLog) print(out *docker.LogWriter, lastLines int) error {
 
 // printLogPart prints output, and after a saved tail a note about it. saved is nil for other output.
 func printLogPart(out *docker.LogWriter, data []byte, saved *blixardv1.SavedTail) error {
+	shownBefore := out.ShownBytes
 	if _, err := out.Write(data); err != nil || saved == nil {
 		return err
 	}
 
-	savedAt := saved.SaveTime.AsTime()
-	clock := savedAt.Local().Format(time.DateTime)
-	isShown := len(data) > 0 && !savedAt.Before(out.Since)
+	clock := saved.SaveTime.AsTime().Local().Format(time.DateTime)
 	switch {
 	case !saved.Former:
 		fmt.Fprintf(out.Stderr, "note: %s does not respond, so this is its output as saved at %s; the newest lines may be missing\n", saved.Node, clock)
-	case isShown:
+	case out.ShownBytes > shownBefore:
 		fmt.Fprintf(out.Stderr, "note: the output above was written on %s, and saved at %s; its newest lines may be missing\n", saved.Node, clock)
 	}
 	return nil

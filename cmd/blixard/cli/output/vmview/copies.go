@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // CopiesText returns the column COPIES, such as "n1 (writer), n2 (42%), n3". node is the host of a
@@ -166,9 +166,10 @@ type replicated struct {
 }
 
 func replicatedData(vm *blixardv1.VM) (list []replicated) {
+	owner, _ := bootspec.SplitName(vm.GetName())
 	for _, disk := range vm.GetStatus().GetDisks() {
 		if disk.Replication != nil {
-			list = append(list, replicated{Replication: disk.Replication, title: "disk " + disk.Name, volume: text.VolumeName(disk.Volume)})
+			list = append(list, replicated{Replication: disk.Replication, title: "disk " + disk.Name, volume: owner + "/" + disk.Name})
 		}
 	}
 	for _, held := range vm.GetStatus().GetVolumes() {

@@ -10,7 +10,7 @@ import (
 
 const (
 	// version of the format that this program writes, and the newest it reads.
-	version = 8
+	version = 9
 	// crcLen is the length of the checksum after every value.
 	crcLen = 4
 	// ownTable is the table byte in the checksums of our own bucket.

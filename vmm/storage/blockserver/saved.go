@@ -171,6 +171,9 @@ func isDamage(rest []byte) bool {
 		return false
 	}
 	_, err := tar.NewReader(bytes.NewReader(rest[:tarBlock])).Next()
+	if err == nil { // the rest is the data of a guest, which may look like anything
+		return false
+	}
 	hasLaterEntry := bytes.Contains(rest[tarBlock:], []byte(inEachName))
 	return errors.Is(err, tar.ErrHeader) || hasLaterEntry
 }

@@ -85,6 +85,22 @@ func TestTarReadsPastDamagedHeader(t *testing.T) {
 	}
 }
 
+func TestTornEntryThatLooksLikeAnArchiveHidesNoLaterEntry(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "1-1.tar")
+	archive, err := OpenSaved(vfs.OS, file)
+	check(t, err)
+	defer archive.Close()
+
+	ofGuest := append([]byte(inEachName), make([]byte, 8*tarBlock)...)
+	check(t, (&copyFile{saved: archive, disk: archive}).Save(0, uint64(len(ofGuest)), ofGuest))
+	check(t, archive.Truncate(2*tarBlock))
+	check(t, (&copyFile{saved: archive, disk: archive}).Save(0, 5, []byte("later")))
+
+	if out, err := exec.Command("tar", "-xOf", file).Output(); string(out) != "later" {
+		t.Errorf("tar prints %.20q (%v)", out, err)
+	}
+}
+
 // verify lets a session verify the mirror, and returns the differences.
 func (r *rig) verify(resolution logv1.Resolution) (differences []*logv1.Extent) {
 	r.with(func() {

@@ -76,6 +76,23 @@ func (p *process) watchDisk(w *watchdog) {
 	}
 }
 
+// reportHang runs an operation of the daemon on the disk of a copy, which the watchdog of the process can't see. The
+// copy counts as hung from the limit until the operation returns.
+func (w *worker) reportHang(limit time.Duration, operation func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- operation() }()
+
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(limit):
+	}
+
+	w.change(func() { w.status.IsHung = true })
+	defer w.change(func() { w.status.IsHung = false })
+	return <-done
+}
+
 func isFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
 // spaceRetry is the pause before a write that has found no space is repeated.

@@ -146,3 +146,18 @@ func TestHungWriteIsReported(t *testing.T) {
 	g.expect(nbd.OK, nil)
 	r.awaitFault(logv1.FileFault_FILE_FAULT_UNSPECIFIED)
 }
+
+func TestDiskThatHangsInDaemonIsReported(t *testing.T) {
+	changed := make(chan struct{}, 2)
+	w := &worker{s: &Supervisor{cfg: Config{Changed: func() { changed <- struct{}{} }}}}
+
+	wasHung := false
+	check(t, w.reportHang(0, func() error {
+		<-changed
+		wasHung = w.status.IsHung
+		return nil
+	}))
+	if !wasHung || w.status.IsHung {
+		t.Errorf("hung during the operation: %t, and after it: %t", wasHung, w.status.IsHung)
+	}
+}

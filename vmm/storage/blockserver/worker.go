@@ -417,7 +417,7 @@ func (w *worker) sendOrder(conn *net.UnixConn, order *logv1.VolumeOrder) error {
 
 // begin passes the copy to the process, or the reason why that is impossible. After false, the call must be repeated.
 func (w *worker) begin(conn *net.UnixConn) bool {
-	err := w.sendCopy(conn)
+	err := w.reportHang(hangTicks*watchdogTick, func() error { return w.sendCopy(conn) })
 	if errors.Is(err, errRepeatBegin) {
 		return false
 	}

@@ -62,7 +62,7 @@ func (s *State) IsFenceAwaited(node *logv1.Node, now uint64, silence int64) bool
 			}
 		}
 	}
-	return slices.ContainsFunc(vms, trial.placesWaiting) || trial.replacesCopy(node, volumes, silence)
+	return slices.ContainsFunc(vms, trial.placesWaiting) || s.replacesCopy(trial, node, volumes, silence)
 }
 
 // tryFence applies the short or the long fence of a host in a trial.
@@ -146,19 +146,34 @@ func (tx *tx) placesWaiting(before *logv1.VM) bool {
 	return tx.VMByUID(before.Uid).GetPlacement() != nil
 }
 
-// replacesCopy reports whether one of the volumes that had a file on a host gets a copy on a further host after its fence.
-func (tx *tx) replacesCopy(node *logv1.Node, volumes []*logv1.ClusterVolume, silence int64) bool {
+// replacesCopy reports whether a further host gets a copy in a trial that has fenced a host. volumes have a file on the fenced one.
+func (s *State) replacesCopy(trial *tx, node *logv1.Node, volumes []*logv1.ClusterVolume, silence int64) bool {
 	// The absence of a writer is counted only after its fence, when a mirror has been promoted.
-	absence := int64(tx.meta.Settings.GetCopyAbsenceMs()) * record.Millisecond
+	absence := int64(s.Settings().GetCopyAbsenceMs()) * record.Millisecond
 	if silence >= absence {
-		tx.meta.LoggedTime += uint64(absence)
-		tx.touchCopiesOn(node.Id)
-		tx.repairCopies()
+		trial.meta.LoggedTime += uint64(absence)
+		trial.touchCopiesOn(node.Id)
+		trial.repairCopies()
+
+		// All disks of a VM use the same hosts, so a disk without a file on the host may wait for it too.
+		volumes = s.withTheirGroups(volumes)
 	}
 
 	return slices.ContainsFunc(volumes, func(before *logv1.ClusterVolume) bool {
-		return slices.ContainsFunc(tx.Volume(before.Name).GetCopies(), func(c *logv1.VolumeCopy) bool {
+		return slices.ContainsFunc(trial.Volume(before.Name).GetCopies(), func(c *logv1.VolumeCopy) bool {
 			return c.NodeId != before.NodeId && copies.On(before, c.NodeId) == nil
 		})
 	})
+}
+
+// withTheirGroups returns some volumes, and those whose copies belong beside theirs. A volume may occur several times.
+func (s *State) withTheirGroups(volumes []*logv1.ClusterVolume) []*logv1.ClusterVolume {
+	all := slices.Clone(volumes)
+	for _, volume := range volumes {
+		if volume.Replication != nil {
+			group, _ := s.groupOf(volume)
+			all = append(all, group.Volumes...)
+		}
+	}
+	return all
 }

@@ -127,6 +127,23 @@ func TestAbsentMirrorAwaitsFenceWhenItIsToBeReplaced(t *testing.T) {
 	s.wantFenceAwaited("bee", absence, false)
 }
 
+// A lost volume can't get a new copy, and its mirror on the silent host makes that host the choice for the other disks of the VM.
+func TestMirrorOfLostVolumeAwaitsFenceWhenAnotherDiskLacksItsCopy(t *testing.T) {
+	s := copiesScene(t)
+	absence := int64(s.Settings().CopyAbsenceMs) * record.Millisecond
+	s.suspect("bee", true)
+	s.runHosts()
+	s.loseWriter("data")
+
+	root := logv1.Clone(s.diskOf("db", "root"))
+	root.Copies = nil
+	s.known.tampered = true
+	s.lastTx().putRecord(volumeKey(root.Name), root)
+
+	s.wantFenceAwaited("bee", absence/2, false)
+	s.wantFenceAwaited("bee", absence, true)
+}
+
 func TestAbsentWriterOfStoppedVMAwaitsFenceWhenItIsToBeReplaced(t *testing.T) {
 	s := copiesScene(t)
 	absence := int64(s.Settings().CopyAbsenceMs) * record.Millisecond

@@ -126,13 +126,20 @@ func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 		generation.Runner = saved.Runner
 	}
 	if r.op.Temporary {
-		vmspec.EditMembers(generation.Spec, r.renameVolumes)
-		vmspec.EditMembers(generation.WrittenSpec, r.renameVolumes)
+		vmspec.EditMembers(generation.Spec, r.separate)
+		vmspec.EditMembers(generation.WrittenSpec, r.separate)
 	}
 	return vm
 }
 
-func (r *backupRestore) renameVolumes(member bootspec.Member) {
+// separate gives the member of a duplicate its own volumes, and takes it out of the service of its original (docs/spec/backup.md).
+func (r *backupRestore) separate(member bootspec.Member) {
+	member.Spec.Service = ""
+	member.Spec.Domains = nil
+	for _, nic := range member.Spec.Interfaces {
+		nic.Ports = nil
+	}
+
 	for _, mount := range member.Spec.Volumes {
 		mount.Disk = vmspec.DiskOf(mount)
 		mount.Volume = r.volumeName(mount.Volume)

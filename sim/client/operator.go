@@ -77,11 +77,13 @@ func (o *Operator) freshName() string {
 
 // JoinAs adds the machine to the cluster under a name, and starts its daemon.
 func (o *Operator) JoinAs(name string) {
-	if o.workload.Intruders {
-		o.invite(func(invitation string) { o.joinWith(name, invitation) })
-	} else {
-		o.joinWith(name, "")
-	}
+	o.m.EndEarlierInstances(func() {
+		if o.workload.Intruders {
+			o.invite(func(invitation string) { o.joinWith(name, invitation) })
+		} else {
+			o.joinWith(name, "")
+		}
+	})
 }
 
 func (o *Operator) joinWith(name, invitation string) {

@@ -25,8 +25,16 @@ func (m *Machine) EndEarlierInstances(then func()) {
 		return
 	}
 
+	// A suspended guest may have outlived the data directory. The runner finds it in the directory RUN.
+	dirs := m.Dirs.Values()
+	for _, guest := range m.Guests {
+		if !slices.Contains(dirs, guest.Dir) {
+			dirs = append(dirs, guest.Dir)
+		}
+	}
+
 	hasProcess := false
-	for _, dir := range m.Dirs.Values() {
+	for _, dir := range dirs {
 		if dir.Shim != nil {
 			dir.Shim.Kill()
 		}

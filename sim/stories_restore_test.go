@@ -14,6 +14,7 @@ func TestRestoreStories(t *testing.T) {
 		"MoveAfterBackup":       MoveAfterBackup,
 		"DisksFromBackups":      DisksFromBackups,
 		"ForgottenMachine":      ForgottenMachine,
+		"NewerDiskIsDeleted":    NewerDiskIsDeleted,
 	} {
 		t.Run(name, func(t *testing.T) { story(newStory(t, RestoreConfig()).Story) })
 	}

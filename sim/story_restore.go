@@ -182,6 +182,28 @@ func DisksFromBackups(s *Story) {
 // EndsOldVMs is the promise of ForgottenMachine.
 const EndsOldVMs = "an old machine that responds after the confirmation ends its VMs"
 
+// NewerDiskIsDeleted is a story in which a drain gives a VM a new disk after the backup, and the VM is then deleted with
+// that disk. No label shows this, so the restored VM starts with its orphaned old disk.
+func NewerDiskIsDeleted(s *Story) {
+	s.MustDo(client.Create, "a", WaitVM())
+	_, host := s.AwaitRunning("a")
+	s.Wait(5 * time.Second)
+	s.TakeBackup()
+
+	replace := ReplaceVM()
+	replace.MemoryBytes *= 2 // the model of histories expects a new generation from each update
+	s.MustDo(client.Update, "a", replace)
+	s.mustSucceed(client.NewOperation(&logv1.DrainOp{Name: host.NodeName}))
+	s.Wait(time.Minute)
+	s.MustDo(client.Delete, "a", nil)
+	s.Wait(time.Minute)
+
+	s.Restore()
+	s.Rejoin(s.Machines[1])
+	s.ConfirmOldOff()
+	s.wantRunningOn("a", host)
+}
+
 // ForgottenMachine is a story in which the admin removes a host and confirms that it is off, although it still runs a VM.
 func ForgottenMachine(s *Story) {
 	s.Inject(fault.Settle{Long: 10 * time.Minute})

@@ -55,6 +55,11 @@ func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action
 		return
 	}
 
+	// The guest of such a hypervisor is at the other end of its move.
+	if dir.HandedOver != 0 || dir.Guest.Incoming != 0 {
+		return
+	}
+
 	w.checks["grace"]++
 	isEarly := progress.deadline == 0 || now < progress.deadline
 	if isEarly && !w.mayKillAtOnce(daemon.Machine, dir, action) {
@@ -76,7 +81,6 @@ func gracePeriod(stop vmm.Action, dir *world.Dir) int64 {
 func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Action) bool {
 	guest := dir.Guest
 	assignment := kill.Assignment
-	isMoving := assignment.GetMigration() != nil || dir.HandedOver != 0 || guest.Incoming != 0
 	isAssigned := assignment.GetIncarnation().GetIndex() == guest.Instance.Index
 
 	// The daemon may not have seen yet that the guest is ready.
@@ -84,7 +88,7 @@ func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Act
 
 	return w.mayNotContinue(dir, kill) ||
 		w.Excuses(exemption.KillDuringBoot, !hasBooted) ||
-		w.Excuses(exemption.KillDuringMove, isMoving) ||
+		w.Excuses(exemption.KillDuringMove, assignment.GetMigration() != nil) ||
 		w.Excuses(exemption.KillWithoutAssignment, !isAssigned) ||
 		w.Excuses(exemption.KillForRevert, assignment.GetRestore() != nil) ||
 		w.Excuses(exemption.KillAfterPause, w.PausedSince(machine, guest.ForkedAt))

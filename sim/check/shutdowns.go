@@ -184,7 +184,8 @@ func (w *env) checkEvacuation(latest *newest.State, vm *logv1.VM) {
 
 	switch {
 	case slices.ContainsFunc(vm.Volumes, mustBeLeft): // the VM leaves because of a volume, and needs no shutdown
-	case isStopped && !hasPlainDisk && slices.ContainsFunc(vm.Volumes, hasWriterElsewhere): // a stopped VM follows its volume
+	case isStopped && slices.ContainsFunc(vm.Volumes, hasWriterElsewhere):
+		w.Excuse(exemption.StoppedVMFollowsVolume)
 	case latest.Nodes[placement.NodeId].GetHost().GetShutdown() == nil:
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which does not shut down", latest.Index, vm.Name, placement.Node)
 	case staysOnHost(vm) || hasDataOnlyHere:

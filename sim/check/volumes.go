@@ -232,8 +232,17 @@ func (ck *volumesChecker) checkData(w *env, machine *world.Machine, file *world.
 		return
 	}
 
+	if w.Excuses(exemption.NewerDiskWasDeleted, last.uid != file.UID && ck.wasDeletedBeforeRestore(w, last)) {
+		return
+	}
 	w.FailRun(newestBytes, "%s uses volume %s (%s), which holds %x; %x had been written to %s on %s",
 		machine.Name, file.Name, file.UID, dataOf(file), last.data, last.uid, last.machine.Name)
+}
+
+// wasDeletedBeforeRestore reports whether a user of a lost cluster has deleted the volume of a write, and no file of it is left.
+func (ck *volumesChecker) wasDeletedBeforeRestore(w *env, write lastWrite) bool {
+	hasFile := func(m *world.Machine) bool { return m.Volumes[write.uid] != nil }
+	return write.generation < w.Generation && ck.deleted[write.uid] && !slices.ContainsFunc(w.Machines, hasFile)
 }
 
 // isOldClone reports whether a machine is a clone of the one that has got a write. A clone that gets the leases has the

@@ -60,6 +60,8 @@ func TestRegressionStories(t *testing.T) {
 		{name: "resizeMemory", story: resizeMemory, config: quickConvergence},
 		{name: "replacementJoinsFirst", story: replacementJoinsFirst, config: oneSpare},
 		{name: "deleteUnstartedClone", story: deleteUnstartedClone, config: twoHosts},
+		{name: "wipeUnderSuspendedGuest", story: wipeUnderSuspendedGuest, config: twoHosts},
+		{name: "moveVolumeOfStoppedReader", story: moveVolumeOfStoppedReader, config: twoHosts},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -553,5 +555,51 @@ func deleteUnstartedClone(s *sim.Story) {
 
 	requireAnswer(s, &logv1.DeleteVMOp{Name: "twin"}, "")
 	s.Wait(time.Minute)
+	s.CheckEnd()
+}
+
+// A fenced host still has a suspended guest when its data directory is deleted, and the machine joins as a new node.
+// The shim is too slow to notice the deletion before that.
+func wipeUnderSuspendedGuest(s *sim.Story) {
+	host := s.Another(s.Leader())
+	oldID := host.ID
+	s.UploadImage()
+	createOn(s, host, "a", sim.OpenVM())
+	s.Wait(10 * time.Second)
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(59 * time.Second)
+	if len(host.Guests) == 0 {
+		s.Fail(storyContinues, "the guest was not suspended")
+	}
+
+	s.ArmFailpointFor(host, "ShimSlow", time.Minute)
+	s.Inject(fault.Corrupt{Node: host.Number()})
+	s.Until("the machine has joined again", 5*time.Minute, func() bool { return host.IsMember && host.ID != oldID })
+	if len(host.Guests) > 0 {
+		s.Fail(storyContinues, "the new node has a guest of the old one")
+	}
+	s.Heal()
+	s.CheckEnd()
+}
+
+// Two stopped VMs read a volume with copies, and one takes it to another host. The other one still starts with its own disk.
+func moveVolumeOfStoppedReader(s *sim.Story) {
+	s.UploadImage()
+	mustSend(s, &logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 64, Copies: 2}})
+	reader := sim.VolumeVM()
+	reader.Volumes[0].ReadOnly = true
+	for _, name := range []string{"stays", "moves"} {
+		s.MustDo(client.Create, name, reader)
+		s.AwaitRunning(name)
+		s.MustDo(client.Stop, name, nil)
+		s.Wait(time.Minute)
+	}
+
+	s.MustDo(client.MigrateOffline, "moves", nil)
+	s.Until("the move is done", time.Minute, func() bool { return s.Migration("moves").State == logv1.MigrationState_MIGRATION_STATE_DONE })
+	s.Wait(10 * time.Second)
+
+	s.MustDo(client.Start, "stays", nil)
+	s.AwaitRunning("stays")
 	s.CheckEnd()
 }

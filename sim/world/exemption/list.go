@@ -179,6 +179,21 @@ var (
 		WrittenIn: "7ca2b91f",
 		ExcusedIn: "64f62685",
 	})
+	StoppedVMFollowsVolume = add(Specified, Exemption{
+		Name:      "StoppedVMFollowsVolume",
+		Excuses:   "A stopped VM loses its placement without a drain or a shutdown, because another VM has moved its replicated volume.",
+		Page:      "spec/disks.md",
+		Sentence:  "moves; the other VM follows as after a failover",
+		WrittenIn: "1e298955",
+	})
+	NewerDiskWasDeleted = add(Specified, Exemption{
+		Name:    "NewerDiskWasDeleted",
+		Excuses: "A restored VM finds a disk that it had given up after the backup, because a user has deleted the newer one.",
+		Page:    "restore.md",
+		Sentence: "After the confirmation, a volume or a VM's own disk is ready by itself if all old hosts have reported, " +
+			"and the labels of its files agree on the newest one.",
+		WrittenIn: "f01cbcac",
+	})
 )
 
 // These exemptions got their sentence in the same commit or later, so the sentence may only describe what Blixard did.

@@ -47,8 +47,7 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 		return nil, d.errNoNode()
 	}
 
-	live.loop.viewWasRead.Store(true)
-	if view := live.loop.view.Load(); stale && view != nil {
+	if view := live.loop.View(); stale && view != nil {
 		return view, nil
 	}
 
@@ -58,7 +57,7 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 
 func (d *daemon) Recent() *cluster.State {
 	if live := d.live.Load(); live != nil {
-		return live.loop.recent.Load()
+		return live.loop.Recent()
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func (c *clients) take(id uint64) chan core.Reply {
 }
 
 // callNode sends a request to the node, and waits for the reply.
-func (c *clients) callNode(ctx context.Context, l *loop, request core.Request) (core.Reply, error) {
+func (c *clients) callNode(ctx context.Context, l *nodeLoop, request core.Request) (core.Reply, error) {
 	var reply core.Reply
 	err := c.sendRequests(ctx, l, []core.Request{request}, func(_ int, r core.Reply) { reply = r })
 	if reply.Error != nil {
@@ -46,7 +46,7 @@ func (c *clients) callNode(ctx context.Context, l *loop, request core.Request) (
 }
 
 // sendRequests sends requests to the node together, and passes each reply to receive, with the position of its request.
-func (c *clients) sendRequests(ctx context.Context, l *loop, requests []core.Request, receive func(int, core.Reply)) error {
+func (c *clients) sendRequests(ctx context.Context, l *nodeLoop, requests []core.Request, receive func(int, core.Reply)) error {
 	// The requests get consecutive ids, so the id of a reply gives the position of its request.
 	count := uint64(len(requests))
 	firstID := c.lastID.Add(count) - count + 1
@@ -59,7 +59,7 @@ func (c *clients) sendRequests(ctx context.Context, l *loop, requests []core.Req
 	}
 
 	replies := c.expect(firstID, count)
-	l.inbox.put(inputs...)
+	l.inbox.Put(inputs...)
 
 	for range count {
 		select {

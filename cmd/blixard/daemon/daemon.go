@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
+	"github.com/blixard/blixard/core/loop"
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/hostapi"
@@ -212,7 +213,7 @@ func (d *daemon) startUp() ([]net.Listener, error) {
 }
 
 // resumeNode starts the node that the daemon has found on its disk, unless the node is superseded or behind.
-func (d *daemon) resumeNode(id core.Identity, image core.Image, in *inbox) error {
+func (d *daemon) resumeNode(id core.Identity, image core.Image, in *loop.Inbox) error {
 	if d.acceptsStoredName(id.Name) {
 		d.self.Name = id.Name
 	}

@@ -2,7 +2,7 @@
 //
 //	files in the data directory ─► Config ─► daemon ─► core.Node
 //	                                            │
-//	     inbox.go: inputs, one queue ◄──────────┤──────────► loop.go: outputs
+//	    core/loop: inputs, one queue ◄──────────┤──────────► outputs
 //	     from the API, peers, disk,             │            to peers, disk,
 //	     clock and VMs                       rpc.Server      clients and VMs
 //

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/loop"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -29,7 +30,7 @@ import (
 )
 
 // openHost opens the node's runner, which sends its observations to the inbox. builder is nil without Nix.
-func (d *daemon) openHost(id core.Identity, in *inbox, builder *nix.Builder) (*runner.Host, error) {
+func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder) (*runner.Host, error) {
 	devices, err := d.cfg.PCIDevices()
 	if err != nil {
 		return nil, err
@@ -37,7 +38,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, builder *nix.Builder) (*r
 
 	observe := func(observed vmm.Observed) {
 		observed = d.addRole(observed)
-		in.put(core.Observed(observed))
+		in.Put(core.Observed(observed))
 	}
 	openMigration := func(ctx context.Context, stream runner.MigrationStream) (migrate.Stream, error) {
 		return d.server.Hosts.OpenTransfer(ctx, hostapi.Transfer(stream))

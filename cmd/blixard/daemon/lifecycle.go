@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
+	"github.com/blixard/blixard/core/loop"
 )
 
 // The functions in this file start and replace the node of a daemon. Once the daemon serves requests, their callers
@@ -19,10 +20,10 @@ import (
 const diskReserve = 64 << 20
 
 // openDisk opens and locks the database. The results are its content, and the inbox for the node that will write to it.
-func (d *daemon) openDisk() (core.Image, *inbox, error) {
-	in := newInbox()
+func (d *daemon) openDisk() (core.Image, *loop.Inbox, error) {
+	in := loop.NewInbox()
 	disk, image, err := bolt.Open(filepath.Join(d.cfg.DataDir, DatabaseFile), bolt.Options{
-		Wrote:   func(w core.Wrote) { in.put(w) },
+		Wrote:   func(w core.Wrote) { in.Put(w) },
 		Failed:  d.reportFatal,
 		Took:    d.metrics.observeWrite,
 		Reserve: diskReserve,
@@ -65,7 +66,7 @@ func (d *daemon) closeDisk() error {
 }
 
 // reopenDisk is closeDisk followed by openDisk.
-func (d *daemon) reopenDisk() (core.Image, *inbox, error) {
+func (d *daemon) reopenDisk() (core.Image, *loop.Inbox, error) {
 	if err := d.closeDisk(); err != nil {
 		return core.Image{}, nil, err
 	}
@@ -73,7 +74,7 @@ func (d *daemon) reopenDisk() (core.Image, *inbox, error) {
 }
 
 // startNode starts the node. From then on, only that node writes to the disk.
-func (d *daemon) startNode(id core.Identity, image core.Image, in *inbox) error {
+func (d *daemon) startNode(id core.Identity, image core.Image, in *loop.Inbox) error {
 	live, err := newLiveNode(d, id, image, in)
 	if err != nil {
 		return err

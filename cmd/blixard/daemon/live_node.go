@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/loop"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm"
@@ -28,8 +29,8 @@ import (
 //	      clock ───Tick────┘
 type liveNode struct {
 	clients
-	loop  *loop
-	inbox *inbox
+	loop  *nodeLoop
+	inbox *loop.Inbox
 	log   *slog.Logger
 	host  *runner.Host // nil if the node is not a host
 	// builder is nil without Nix.
@@ -43,7 +44,7 @@ type liveNode struct {
 }
 
 // newLiveNode opens the node, and starts its loop, its ticks and its background work.
-func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liveNode, error) {
+func newLiveNode(d *daemon, id core.Identity, image core.Image, in *loop.Inbox) (*liveNode, error) {
 	node, err := d.openNode(id, image)
 	if err != nil {
 		return nil, err
@@ -64,7 +65,7 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 	shuttingDown := d.shutdown.isRequested()
 	if shuttingDown {
 		d.log.Warn("this machine is shutting down: no VM starts until the next boot, or 'blixard shutdown --cancel'")
-		in.put(core.Shutdown{})
+		in.Put(core.Shutdown{})
 	}
 
 	live := &liveNode{inbox: in, log: d.log, stopTicks: make(chan struct{})}
@@ -113,7 +114,7 @@ func (d *daemon) openNode(id core.Identity, image core.Image) (*core.Node, error
 		ServerAddresses:  d.cfg.Servers,
 		MachineAddresses: machineAddresses,
 	}
-	node, err := core.Open(cfg, image, readTime(bootClock{}))
+	node, err := core.Open(cfg, image, loop.ReadTime(bootClock{}))
 	if err != nil {
 		return nil, fmt.Errorf("the data directory %s: %w", d.cfg.DataDir, err)
 	}
@@ -122,7 +123,7 @@ func (d *daemon) openNode(id core.Identity, image core.Image) (*core.Node, error
 
 // startLoop sets the callbacks of a node's loop, and starts the loop and its ticks. ctx ends when the node stops.
 func (d *daemon) startLoop(ctx context.Context, live *liveNode, id core.Identity) {
-	live.loop.onStep = func(out core.Output) {
+	live.loop.OnStep = func(_ core.Input, out core.Output) {
 		d.metrics.observeStep(out)
 		if out.Network != nil {
 			live.host.ApplyNetworkTable(out.Network)
@@ -200,7 +201,7 @@ func (live *liveNode) stopNode() {
 	live.stopOnce.Do(func() {
 		live.cancel()
 		close(live.stopTicks)
-		live.inbox.close()
+		live.inbox.Close()
 	})
 	<-live.loop.done
 	live.working.Wait()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
+	"github.com/blixard/blixard/core/loop"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -122,13 +123,13 @@ func TestRecentStateLacksDeletedToken(t *testing.T) {
 // inboxClock counts the inputs that wait in an inbox while the time is read, and then ends the loop.
 type inboxClock struct {
 	bootClock
-	in      *inbox
+	in      *loop.Inbox
 	waiting int
 }
 
 func (c *inboxClock) Now() int64 {
-	c.waiting += len(c.in.queue)
-	c.in.close()
+	c.waiting += c.in.Len()
+	c.in.Close()
 	return 0
 }
 
@@ -136,10 +137,9 @@ func TestLoopReadsTheClockAfterTheInbox(t *testing.T) {
 	d, _ := startServer(t)
 	live := d.live.Load()
 	live.stopNode()
-	clock := &inboxClock{in: newInbox()}
-	clock.in.put(core.PeerLost{Peer: 99})
-	env := live.loop.env
-	env.Clock = clock
+	clock := &inboxClock{in: loop.NewInbox()}
+	clock.in.Put(core.PeerLost{Peer: 99})
+	env := core.Env{Clock: clock, Disk: d.disk, Network: d.peers, Clients: &live.clients}
 	newLoop(live.loop.node, env, clock.in).run()
 	if clock.waiting > 0 {
 		t.Error("an input has left the inbox after its time was read")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/loop"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -61,7 +62,7 @@ func (d *daemon) foundingBatch(founding core.Founding) (core.Batch, error) {
 	id.Generation = 1
 	id.ID = cluster.FirstID
 
-	batch, err := core.Found(id, founding, readTime(bootClock{}))
+	batch, err := core.Found(id, founding, loop.ReadTime(bootClock{}))
 	if refusal, ok := errors.AsType[core.Refusal](err); ok {
 		return core.Batch{}, &apierr.Refusal{Detail: refusal.Cause}
 	}

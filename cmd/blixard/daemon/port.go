@@ -356,7 +356,7 @@ func refuseFloating(advertise string, state *cluster.State) error {
 }
 
 // logWait logs each reason for which a server at a new address waits, until the wait or ctx ends.
-func (d *daemon) logWait(ctx context.Context, l *loop) {
+func (d *daemon) logWait(ctx context.Context, l *nodeLoop) {
 	const interval = 4 * time.Second // longer than a move usually takes
 	d.log.Info("this server has a new address, and asks the other servers to record it")
 

@@ -30,7 +30,7 @@ func (d *daemon) deliverInput(in core.Input) {
 	}
 
 	if live := d.live.Load(); live != nil {
-		live.inbox.put(in)
+		live.inbox.Put(in)
 	}
 }
 

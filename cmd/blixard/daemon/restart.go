@@ -30,7 +30,7 @@ func (d *daemon) announceRestart() {
 
 // awaitRestart sends core.Restart, and reports whether the node is ready before ctx or the node ends.
 func (live *liveNode) awaitRestart(ctx context.Context) bool {
-	live.inbox.put(core.Restart{})
+	live.inbox.Put(core.Restart{})
 
 	for !live.loop.status.Load().Restart.Ready {
 		select {

@@ -7,17 +7,18 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/loop"
 )
 
 func TestStoppingDaemonWaitsForLongerLeases(t *testing.T) {
-	for name, endWait := range map[string]func(*loop){
-		"the node is ready": func(l *loop) { l.status.Store(&core.Status{Restart: core.RestartStatus{Ready: true}}) },
-		"the node ends":     func(l *loop) { close(l.done) },
-		"a second signal":   func(*loop) { _ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM) },
+	for name, endWait := range map[string]func(*nodeLoop){
+		"the node is ready": func(l *nodeLoop) { l.status.Store(&core.Status{Restart: core.RestartStatus{Ready: true}}) },
+		"the node ends":     func(l *nodeLoop) { close(l.done) },
+		"a second signal":   func(*nodeLoop) { _ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			// The test plays the node.
-			live := &liveNode{inbox: newInbox(), loop: &loop{done: make(chan struct{})}}
+			live := &liveNode{inbox: loop.NewInbox(), loop: &nodeLoop{done: make(chan struct{})}}
 			live.loop.status.Store(&core.Status{})
 			d := &daemon{log: slog.New(slog.DiscardHandler)}
 			d.live.Store(live)
@@ -28,7 +29,7 @@ func TestStoppingDaemonWaitsForLongerLeases(t *testing.T) {
 				close(announced)
 			}()
 
-			if input := live.inbox.takeAll(nil)[0]; input != (core.Restart{}) {
+			if input := live.inbox.TakeAll(nil)[0]; input != (core.Restart{}) {
 				t.Fatalf("the node got %T", input)
 			}
 			select {

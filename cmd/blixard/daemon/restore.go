@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/loop"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/backend"
@@ -78,7 +79,7 @@ func (d *daemon) checkNoClusterResponds(ctx context.Context, backup *cluster.Sta
 
 // restoringBatch returns the identity and the first batch of the node that starts the next generation of a backup.
 func restoringBatch(id core.Identity, backup *cluster.State, localUser string) (core.Identity, core.Batch, error) {
-	now := readTime(bootClock{})
+	now := loop.ReadTime(bootClock{})
 	proof, err := gate.AuthorityOf(backup).ProveRestore(backup.Meta().ClusterId, backup.NextGeneration(now.Wall))
 	if err != nil {
 		return id, core.Batch{}, fmt.Errorf("sign with the CA of the backup: %w", err)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/loop"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/network/router"
@@ -70,11 +71,11 @@ func (f shutdownFiles) isRequested() bool {
 }
 
 // followShutdown passes each change of the marker to the node, until ctx ends.
-func (f shutdownFiles) followShutdown(ctx context.Context, in *inbox, requested bool) {
+func (f shutdownFiles) followShutdown(ctx context.Context, in *loop.Inbox, requested bool) {
 	for sleep(ctx, shutdownPoll) {
 		if f.isRequested() != requested {
 			requested = !requested
-			in.put(core.Shutdown{Cancel: !requested})
+			in.Put(core.Shutdown{Cancel: !requested})
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/loop"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/durable"
@@ -142,8 +143,8 @@ func (d *daemon) endNodeAndVMs(id core.Identity) error {
 // shutDownGuests returns when each guest has powered off, or has used up its grace period. It needs no node, so it
 // also works while the program is older than the database.
 func (d *daemon) shutDownGuests(id core.Identity) (err error) {
-	in := newInbox()
-	defer in.close()
+	in := loop.NewInbox()
+	defer in.Close()
 	stopTicks := make(chan struct{})
 	defer close(stopTicks)
 	go sendTicks(in, stopTicks)
@@ -166,7 +167,7 @@ func (d *daemon) shutDownGuests(id core.Identity) (err error) {
 		if d.closing.Load() {
 			return errors.New("the daemon is stopping")
 		}
-		for _, input := range in.takeAll(nil) {
+		for _, input := range in.TakeAll(nil) {
 			observed, _ := input.(core.Observed) // a tick has no observations
 			for _, action := range stopper.Step(clock.Now(), vmm.Observed(observed)) {
 				guests.host.Do(action)

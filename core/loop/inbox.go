@@ -1,4 +1,4 @@
-package daemon
+package loop
 
 import (
 	"sync"
@@ -6,12 +6,12 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// inbox is the queue of inputs for the loop.
+// Inbox is the queue of inputs for the loop.
 //
 // Messages and requests block while the queue is full, which applies back pressure to peers and
 // clients. Ticks and the results of the node's own orders (writes, observations of VMs) are always
 // accepted. No deadlock is possible, because the loop blocks on nothing except this inbox.
-type inbox struct {
+type Inbox struct {
 	mu         sync.Mutex
 	notEmpty   sync.Cond // also signaled on close
 	notFull    sync.Cond // also signaled on close
@@ -20,24 +20,25 @@ type inbox struct {
 	closed     bool
 }
 
-// inboxCapacity is the queue length at which messages and requests block.
-const inboxCapacity = 4096
+// InboxCapacity is the queue length at which messages and requests block.
+const InboxCapacity = 4096
 
-func newInbox() *inbox {
-	b := &inbox{}
+// NewInbox returns an empty inbox.
+func NewInbox() *Inbox {
+	b := &Inbox{}
 	b.notEmpty.L = &b.mu
 	b.notFull.L = &b.mu
 	return b
 }
 
-// put queues one or more inputs of one type, which the loop takes together. A closed inbox drops them.
-func (b *inbox) put(inputs ...core.Input) {
+// Put queues one or more inputs of one type, which the loop takes together. A closed inbox drops them.
+func (b *Inbox) Put(inputs ...core.Input) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	switch inputs[0].(type) {
 	case core.Receive, core.Request:
-		for len(b.queue) >= inboxCapacity && !b.closed {
+		for len(b.queue) >= InboxCapacity && !b.closed {
 			b.notFull.Wait()
 		}
 	case core.Tick:
@@ -54,9 +55,9 @@ func (b *inbox) put(inputs ...core.Input) {
 	b.notEmpty.Signal()
 }
 
-// takeAll waits for inputs and returns all of them in order, or nil once the inbox is closed. The caller
+// TakeAll waits for inputs and returns all of them in order, or nil once the inbox is closed. The caller
 // passes its previous result as spare, which becomes the buffer of the queue.
-func (b *inbox) takeAll(spare []core.Input) []core.Input {
+func (b *Inbox) TakeAll(spare []core.Input) []core.Input {
 	clear(spare)
 
 	b.mu.Lock()
@@ -75,11 +76,19 @@ func (b *inbox) takeAll(spare []core.Input) []core.Input {
 	return all
 }
 
-func (b *inbox) close() {
+// Close drops the queued inputs, and ends each wait.
+func (b *Inbox) Close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed = true
 	b.queue = nil
 	b.notEmpty.Broadcast()
 	b.notFull.Broadcast()
+}
+
+// Len returns the number of queued inputs.
+func (b *Inbox) Len() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.queue)
 }

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -87,6 +88,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 		names = append(names, strings.Trim(path, "/"))
 	}
 
+	sealer := cmp.Or[api.Sealer](cfg.Sealer, s.Keys)
 	clusterService := api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey, s.Keys)
 	restoreService := restore.Service{
 		Store:        store,
@@ -111,10 +113,10 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))
 	add(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes, s.Hosts), opts))
 	add(blixardv1connect.NewRestoreServiceHandler(restoreService, opts))
-	add(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
+	add(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, sealer), opts))
 	add(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(store, changes), opts))
 	add(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes), opts))
-	add(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, s.Keys, cfg.CheckVM), opts))
+	add(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, sealer, cfg.CheckVM), opts))
 	add(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))
 	add(blixardv1connect.NewWatchServiceHandler(api.NewWatchService(store), opts))
 

@@ -48,6 +48,11 @@ type Config struct {
 	OnRequest func(procedure string, err error, took time.Duration)
 	// OnStream, if set, is called when a stream begins. The returned function is called when the stream ends.
 	OnStream func(procedure string) (ended func(err error))
+	// Sealer, if set, encrypts the values of secrets in place of the keyring. Now, if set, is the clock of the callers'
+	// budgets. Only the simulator sets them.
+	Sealer api.Sealer
+	Now    func() time.Time
+
 	// Version is the version of the program.
 	Version string
 	// Log may be nil.
@@ -59,6 +64,8 @@ type Server struct {
 	*http.Server
 	// Gate decides about each request.
 	Gate *gate.Gate
+	// Routes serves the requests that Gate has admitted.
+	Routes http.Handler
 	// Hosts calls other nodes.
 	Hosts *hostapi.Client
 	// Keys manages the SSH host keys of VMs.
@@ -90,6 +97,9 @@ func NewServer(cfg Config) *Server {
 
 	store := backend.Store{Node: cfg.Node}
 	changes := gate.NewSubmitter(store, cfg.GrantShare)
+	if cfg.Now != nil {
+		changes.Now = cfg.Now
+	}
 	stopping, stop := context.WithCancel(context.Background())
 	s := &Server{Gate: gate.New(store, cfg.TLS, cfg.Log), stop: stop}
 	if cfg.TLS != nil {
@@ -104,8 +114,9 @@ func NewServer(cfg Config) *Server {
 	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 
+	s.Routes = s.routes(stopping, cfg, store, changes)
 	s.Server = &http.Server{
-		Handler:           s.Gate.Wrap(s.routes(stopping, cfg, store, changes)),
+		Handler:           s.Gate.Wrap(s.Routes),
 		Protocols:         new(http.Protocols),
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams},
 		ConnContext:       gate.ConnContext,

@@ -12,21 +12,28 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
-	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
+// Sealer encrypts the values of secrets. hostapi.Keys implements it.
+type Sealer interface {
+	// SealSecret encrypts a value. If the secret has that value, the result is the bytes of its record.
+	SealSecret(ctx context.Context, name string, value []byte) ([]byte, error)
+	// SecretDiffers reports whether a record certainly has another value.
+	SecretDiffers(stored *logv1.Secret, value []byte) bool
+}
+
 type secretService struct {
 	editor
-	keys *hostapi.Keys
+	keys Sealer
 }
 
 // NewSecretService returns SecretService of the public API.
-func NewSecretService(store backend.Store, changes *gate.Submitter, keys *hostapi.Keys) blixardv1connect.SecretServiceHandler {
+func NewSecretService(store backend.Store, changes *gate.Submitter, keys Sealer) blixardv1connect.SecretServiceHandler {
 	return secretService{editor{store, changes}, keys}
 }
 
-func createSecretCommand(ctx context.Context, keys *hostapi.Keys, req *blixardv1.CreateSecretRequest) (*logv1.Command, error) {
+func createSecretCommand(ctx context.Context, keys Sealer, req *blixardv1.CreateSecretRequest) (*logv1.Command, error) {
 	value := req.GetSpec().GetValue()
 	if err := apierr.From(vmspec.ValidateSecret(req.Name, len(value))); err != nil {
 		return nil, err

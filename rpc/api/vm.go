@@ -32,13 +32,13 @@ type SpecCheck func(context.Context, *blixardv1.VMSpec) error
 type vmService struct {
 	editor
 	hosts   *hostapi.Client
-	keys    *hostapi.Keys
+	keys    Sealer
 	checkVM SpecCheck
 }
 
 // NewVMService returns VMService of the public API. check may be nil.
 func NewVMService(
-	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, keys *hostapi.Keys, check SpecCheck,
+	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, keys Sealer, check SpecCheck,
 ) blixardv1connect.VMServiceHandler {
 	return vmService{editor{store, changes}, hosts, keys, check}
 }

@@ -40,7 +40,8 @@ type API struct {
 	Guest blixardv1connect.GuestServiceClient
 }
 
-func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
+// NewAPI returns the services at the URL base, without the retries and the failover of a [Client].
+func NewAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 	return API{
 		VM:       blixardv1connect.NewVMServiceClient(h, base, opts),
 		Node:     blixardv1connect.NewNodeServiceClient(h, base, opts),

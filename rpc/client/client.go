@@ -86,7 +86,7 @@ func Dial(servers []string, t *mtls.TLS) *Client {
 	c.http.DialContext = dialUnix(c.http.DialContext)
 	c.duplex.DialContext = c.http.DialContext
 
-	c.API = newAPI(&http.Client{Transport: c}, c.baseURL(), c.clientOptions())
+	c.API = NewAPI(&http.Client{Transport: c}, c.baseURL(), c.clientOptions())
 	return c
 }
 

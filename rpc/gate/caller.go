@@ -113,7 +113,7 @@ func identifyCaller(r *http.Request, self core.Identity) (Caller, error) {
 	caller.use = useOf(r)
 	caller.use.Holder = caller.Credential.Key
 	caller.use.Target = self.Key
-	caller.ticket = r.Header.Get(ticketHeader)
+	caller.ticket = r.Header.Get(TicketHeader)
 	caller.address = r.Host
 
 	scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " ")

@@ -1,9 +1,6 @@
 package gate
 
-const (
-	TicketHeader = ticketHeader
-	RecheckEvery = recheckEvery
-)
+const RecheckEvery = recheckEvery
 
 var (
 	MethodRights  = methodRights

@@ -22,6 +22,10 @@ const (
 
 // Gate decides about the requests that a node receives, and adds tickets to those that it sends.
 type Gate struct {
+	// SignTicket and VerifyTicket are those of package mtls. The simulator replaces them, because its keys are only names.
+	SignTicket   func(cluster string, generation uint64, ticket []byte) (string, error)
+	VerifyTicket func(signed, cluster string, generation uint64) (ticket []byte, signer string, ok bool)
+
 	store backend.Store
 	tls   *mtls.TLS
 	log   *slog.Logger
@@ -32,7 +36,7 @@ type Gate struct {
 
 // New returns the gate of a node.
 func New(store backend.Store, tls *mtls.TLS, log *slog.Logger) *Gate {
-	g := &Gate{store: store, tls: tls, log: log}
+	g := &Gate{SignTicket: tls.SignTicket, VerifyTicket: mtls.VerifyTicket, store: store, tls: tls, log: log}
 	g.http = &http.Client{Transport: g.Transport(client.Transport(tls)), CheckRedirect: refuseRedirect}
 	return g
 }
@@ -58,24 +62,13 @@ func (g *Gate) Wrap(next http.Handler) http.Handler {
 			return
 		}
 
-		caller, err := identifyCaller(r, g.store.Identity())
+		caller, err := g.Admit(r)
 		if err != nil {
 			g.Reject(w, r, err)
 			return
 		}
-
 		if path == peer.Path {
-			if err := g.admitPeer(r, caller); err != nil {
-				g.Reject(w, r, err)
-				return
-			}
 			next.ServeHTTP(w, r)
-			return
-		}
-
-		caller, err = g.authorize(r.Context(), caller, path)
-		if err != nil {
-			g.Reject(w, r, err)
 			return
 		}
 
@@ -83,6 +76,19 @@ func (g *Gate) Wrap(next http.Handler) http.Handler {
 		defer stop()
 		next.ServeHTTP(w, r.WithContext(ctx))
 	})
+}
+
+// Admit returns the caller of a request, or why the request is refused. Unlike Wrap, it decides only once.
+func (g *Gate) Admit(r *http.Request) (Caller, error) {
+	caller, err := identifyCaller(r, g.store.Identity())
+	if err != nil {
+		return caller, err
+	}
+
+	if r.URL.Path == peer.Path {
+		return caller, g.admitPeer(r, caller)
+	}
+	return g.authorize(r.Context(), caller, r.URL.Path)
 }
 
 // Reject responds with an error, and logs it if it is a denial.

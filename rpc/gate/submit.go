@@ -20,6 +20,9 @@ import (
 
 // Submitter puts the changes of callers into the log, within their quotas and budgets.
 type Submitter struct {
+	// Now is the clock by which the budgets refill.
+	Now func() time.Time
+
 	store   backend.Store
 	budgets budgets
 	grant   ShareGranter
@@ -27,7 +30,7 @@ type Submitter struct {
 
 // NewSubmitter returns the Submitter of a node.
 func NewSubmitter(store backend.Store, grant ShareGranter) *Submitter {
-	return &Submitter{store: store, grant: grant, budgets: budgets{spent: map[string]spending{}}}
+	return &Submitter{Now: time.Now, store: store, grant: grant, budgets: budgets{spent: map[string]spending{}}}
 }
 
 // Submit adds the request id and the caller in ctx to a command, and executes it. An empty id is
@@ -168,7 +171,7 @@ func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
 			return err
 		}
 	}
-	return s.budgets.spend(CallerOf(ctx).Principal, logv1.Size(cmd), time.Now())
+	return s.budgets.spend(CallerOf(ctx).Principal, logv1.Size(cmd), s.Now())
 }
 
 // AdmitImage returns why the caller may not add an image, which the server announces in its own name.

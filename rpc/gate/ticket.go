@@ -17,7 +17,6 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // cluster.State.AllowedUse decides about each request for the data of a VM between two nodes. A
@@ -27,7 +26,8 @@ import (
 //	   └───────────────────── request with the ticket ─────────────────────────► host
 
 const (
-	ticketHeader = "Blixard-Ticket"
+	// TicketHeader has the signed ticket of a request.
+	TicketHeader = "Blixard-Ticket"
 	// ObjectHeader names the object of a request that needs a ticket, because the gate reads no bodies.
 	ObjectHeader = "Blixard-Object"
 	// ticketTimeout bounds the wait for a ticket, which may include an election.
@@ -105,7 +105,7 @@ func (g *Gate) IssueTicket(ctx context.Context, callerKey string, req *logv1.Iss
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
-	signed, err := g.tls.SignTicket(status.Identity.ClusterID, status.Identity.Generation, logv1.Encode(ticket))
+	signed, err := g.SignTicket(status.Identity.ClusterID, status.Identity.Generation, logv1.Encode(ticket))
 	if err != nil {
 		return nil, err
 	}
@@ -186,7 +186,7 @@ func (g *Gate) WithTicket(r *http.Request) (*http.Request, error) {
 	}
 
 	out := r.Clone(context.WithValue(r.Context(), targetKey{}, issued.Ticket.GetTargetKey()))
-	out.Header.Set(ticketHeader, issued.Signed)
+	out.Header.Set(TicketHeader, issued.Signed)
 	return out, nil
 }
 
@@ -224,7 +224,7 @@ func (g *Gate) verifyTicket(ctx context.Context, caller Caller) (*logv1.Ticket, 
 
 	// The signature covers the cluster and its generation, so a ticket from before a restore is not valid.
 	status := g.store.Status()
-	encoded, signer, isSigned := mtls.VerifyTicket(caller.ticket, status.Identity.ClusterID, status.Identity.Generation)
+	encoded, signer, isSigned := g.VerifyTicket(caller.ticket, status.Identity.ClusterID, status.Identity.Generation)
 	if !isSigned {
 		return nil, errForgedTicket()
 	}

@@ -37,8 +37,8 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 	{
 		from:   "sim sim/*",
 		to:     "rpc rpc/*",
-		except: "rpc/resource rpc/deploy/rollout",
-		reason: "the simulator runs the code below the I/O line",
+		except: "rpc rpc/api rpc/apierr rpc/backend rpc/client rpc/deploy rpc/deploy/rollout rpc/gate rpc/mtls rpc/resource",
+		reason: "the simulator runs only the parts of the API that need no I/O",
 	},
 	{
 		from:   "cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim",

@@ -67,6 +67,7 @@ func drawHabits(c *Config) {
 	mix := c.Mix
 	habits := chance.Stream(seed, "habits")
 	mix.Accounts = true
+	mix.PublicAPI = drawPublicAPI(seed)
 	mix.Frugal = habits.IntN(2) == 0
 	mix.Ambush = chance.Pick(habits, 0, 0, 0, 0.1)
 	mix.NixShares = seed%50 == 0
@@ -175,6 +176,7 @@ func baseProfile(seed uint64) Config {
 			Sessions:    true,
 			Conditional: 20,
 			Accounts:    true,
+			PublicAPI:   drawPublicAPI(seed),
 		},
 		Schedule: fault.Schedule{Every: 6 * time.Second, Longest: 30 * time.Second, Weights: equalWeights},
 		Safety:   time.Minute,
@@ -255,6 +257,10 @@ func calmProfile(seed uint64) Config {
 	c.Mix.restrictTo(nil)
 	return c
 }
+
+// drawPublicAPI selects an eighth of the seeds, because such a run is about a sixth slower. The checker "api" makes
+// its own calls in each seed.
+func drawPublicAPI(seed uint64) bool { return chance.Stream(seed, "public API").IntN(8) == 0 }
 
 // drawRate is 0 in half of the seeds, and up to most in the others.
 func drawRate(r *rand.Rand, most float64) float64 {

@@ -46,7 +46,7 @@ type checker interface{ subscribe(*env) }
 
 // Names lists all checkers.
 var Names = []string{
-	"access", "acknowledged", "addresses", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
+	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
 	"damage", "delays", "devices", "domains", "drains", "drills", "durability", "effects", "events", "fences", "floating", "grace",
 	"histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
 	"migrations", "orders", "placed", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
@@ -88,7 +88,7 @@ func (w *env) checkersInOrder() []checker {
 	return []checker{
 		&w.suspensions, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
-		&w.requests, &hostKeysChecker{}, &w.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
+		&w.requests, &hostKeysChecker{}, &w.access, &apiChecker{}, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
 		&capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
 		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},

@@ -52,7 +52,7 @@ func (w *env) subscribeMessages() {
 // step follows a step, and describes a wrong message or returns "". rounds has the ids of all earlier rounds of reads.
 func (m *daemonModel) step(e *world.NodeStepped, rounds map[string]bool) string {
 	_, isTick := e.Input.(core.Tick)
-	now := e.Daemon.Machine.BootTime()
+	now := e.Daemon.StepTime()
 
 	for i := range e.Output.Messages {
 		msg := &e.Output.Messages[i]

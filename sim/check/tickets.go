@@ -2,6 +2,7 @@ package check
 
 import (
 	"bytes"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
+	"github.com/blixard/blixard/sim/world/frontend"
 )
 
 // ticketsChecker is the part of the checker access for requests between nodes. A node gets the tickets that its
@@ -30,7 +32,11 @@ const (
 )
 
 func (ck *ticketsChecker) subscribe(w *env) {
-	on(w, func(e world.TicketsRequested) { w.requestTickets(e.Leader) })
+	r := w.Stream("gates")
+	on(w, func(e world.TicketsRequested) {
+		w.requestTickets(e.Leader)
+		w.tryGates(r, e.Leader)
+	})
 	on(w, func(e world.UseDecided) {
 		w.checks["access"]++
 		if e.Refusal != nil && ordersUse(e.State, e.Use) {
@@ -207,4 +213,58 @@ func ordersUse(state *cluster.State, use access.Use) bool {
 		}
 	}
 	return false
+}
+
+// tryGates lets a host request the objects of all VMs at the leader, and show tickets to other hosts that are not valid.
+func (w *env) tryGates(r *rand.Rand, leader *world.Machine) {
+	server := leader.Daemon.Moment()
+	state := server.Current
+	traitor := pickRecord(r, state.Nodes)
+	if cluster.IsServer(traitor) {
+		return
+	}
+
+	for _, use := range possibleUses(state) {
+		use.Holder = traitor.Key
+		use.Target = leader.Sender.Key
+		if server.AdmitUse(use, "") == nil && !needsTicket(state, traitor.Id, use) {
+			w.FailRun(ticketNeeded, "the gate of %s gives %s %v of %q", leader.Name, traitor.Name, use.Purpose, use.Object)
+		}
+	}
+
+	for _, host := range w.Machines[:min(len(w.Machines), maxTicketMachines)] {
+		if !host.Server && host.Daemon != nil {
+			w.showWrongTickets(server, host, traitor.Key)
+		}
+	}
+}
+
+// showWrongTickets checks that a host rejects each misuse of a ticket that the leader has issued to itself.
+func (w *env) showWrongTickets(leader *frontend.Moment, host *world.Machine, traitorKey string) {
+	use := access.Use{Holder: leader.Self.Identity.Key, Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: "image"}
+	issued, err := leader.IssueTicket(use, host.Address())
+	if err != nil {
+		return
+	}
+
+	target := host.Daemon.Moment()
+	expectRejection := func(what string, use access.Use, ticket string) {
+		w.checks["access"]++
+		if target.AdmitUse(use, ticket) == nil {
+			w.FailRun(ticketNeeded, "%s admits a request with %s", host.Name, what)
+		}
+	}
+
+	// A host without a lease admits its servers without a ticket.
+	if target.Self.Granted {
+		expectRejection("no ticket", use, "")
+		expectRejection("the ticket for another object", access.Use{Holder: use.Holder, Purpose: use.Purpose, Object: "other"}, issued.Signed)
+	}
+
+	use.Holder = traitorKey
+	expectRejection("the ticket of another node", use, issued.Signed)
+
+	forged := logv1.Clone(issued.Ticket)
+	forged.Holder.Key = traitorKey
+	expectRejection("a ticket that a host has signed", use, frontend.Sign(traitorKey, host.Generation, logv1.Encode(forged)))
 }

@@ -332,7 +332,7 @@ func (ck *updatesChecker) replaceSpec(old *logv1.VM, restored int) {
 // hasUpdate reports whether an update has changed the fields that it names, and no others. Messages
 // and maps that it changes in part are not compared.
 func hasUpdate(before, after *blixardv1.VMSpec, op *logv1.UpdateVMOp) bool {
-	if !op.Merge {
+	if !op.Merge || slices.Contains(op.Fields, "*") {
 		return logv1.Equal(after, op.Spec)
 	}
 

@@ -67,11 +67,18 @@ func (c *client) addCredential(cmd *logv1.Command) {
 		return
 	}
 
-	user := staffUser
-	if c.random {
-		user = c.userName()
+	cmd.Credential = c.credential()
+}
+
+// credential returns the key of the client's account, or nil in a world without accounts.
+func (c *client) credential() *logv1.Credential {
+	switch {
+	case c.pool.accounts == nil:
+		return nil
+	case c.random:
+		return &logv1.Credential{Key: keyOf(c.userName())}
 	}
-	cmd.Credential = &logv1.Credential{Key: keyOf(user)}
+	return &logv1.Credential{Key: keyOf(staffUser)}
 }
 
 // changeRoles lowers the role of one working user after the other, each for some seconds.

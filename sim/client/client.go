@@ -238,6 +238,7 @@ func (c *client) newRequest(server *world.Machine) *world.Request {
 	return &world.Request{
 		Server: server,
 		Input:  c.request,
+		Call:   c.publicCall(),
 		Rand:   c.rand,
 		OnArrival: func() {
 			if cmd == c.request.Command { // also earlier attempts and late duplicates

@@ -9,7 +9,10 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/client/public"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/frontend"
 )
 
 // buildRequest returns the request of an operation. A command gets its condition and its request id.
@@ -255,4 +258,29 @@ func (c *client) beginCommand(cmd *logv1.Command) {
 	name := OpName(cmd)
 	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: Explore, Name: name, Command: cmd}})
 	c.beginOp(&Operation{Verb: Explore, Name: name, Command: cmd}, nil)
+}
+
+// publicCall returns the current request as a call of the public API. The result is nil for a request without a
+// credential, and for one that no call expresses completely.
+func (c *client) publicCall() *frontend.Call {
+	if !c.workload.PublicAPI {
+		return nil
+	}
+
+	if cmd := c.request.Command; cmd != nil {
+		call, isComplete := public.CallFor(cmd)
+		if !isComplete || cmd.Credential == nil {
+			return nil
+		}
+		return call
+	}
+
+	credential := c.credential()
+	switch {
+	case credential == nil:
+		return nil
+	case c.request.VM == "":
+		return &frontend.Call{Credential: credential, Request: &blixardv1.ListVMsRequest{}}
+	}
+	return &frontend.Call{Credential: credential, Request: &blixardv1.GetVMRequest{Name: c.request.VM, Stale: c.request.Stale}}
 }

@@ -4,6 +4,9 @@
 // another server with the same request id. After a few attempts it gives up, and the outcome stays
 // unknown. [Pool.History] records the start, end and result of each operation, for checkers.
 //
+// A client decides on a command of the log. With Workload.PublicAPI, it sends the call that stands for that command
+// (package public). A command that no call expresses goes directly to the node.
+//
 // Two clients share one principal. Request ids contain the last revision that the client received,
 // and never depend on its clock.
 //

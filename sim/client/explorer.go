@@ -175,8 +175,18 @@ var clientOps = func() (list []protoreflect.FieldDescriptor) {
 }()
 
 // explore begins the next operation of an explorer.
-func (c *client) explore() {
-	field := drawOpField(c.choice)
+func (c *client) explore() { c.beginCommand(c.drawCommand(drawOpField(c.choice))) }
+
+// CommandSource returns a function that draws commands as an explorer does, but with any operation of the log.
+// Such commands would ruin a run, so they are only for copies of the state.
+func (p *Pool) CommandSource(stream string) func() *logv1.Command {
+	scratch := &Pool{w: p.w, Workload: p.Workload}
+	c := scratch.namedClient(0, stream)
+	return func() *logv1.Command { return c.drawCommand(opFields().Get(c.choice.IntN(opFields().Len()))) }
+}
+
+// drawCommand draws a command with a field of Command.op.
+func (c *client) drawCommand(field protoreflect.FieldDescriptor) *logv1.Command {
 	cmd := &logv1.Command{}
 	d := fieldDrawer{Rand: c.choice, w: c.w, c: c, op: field.Name()}
 	d.fillMessage(cmd.ProtoReflect().Mutable(field).Message())
@@ -203,7 +213,7 @@ func (c *client) explore() {
 		d.fillMessage(cmd.Tags.ProtoReflect())
 	}
 	cmd.Project = drawProject(d.Rand, cmd)
-	c.beginCommand(cmd)
+	return cmd
 }
 
 // drawHostOfShares returns the id of a node, or 0 for a spec without shares. No client sets that field, and a server does only for shares.

@@ -45,6 +45,8 @@ type Workload struct {
 	BackupRestores bool
 	// Accounts gives each client a key. With Intruders, the roles of these users change while they work.
 	Accounts bool
+	// PublicAPI sends the requests of clients with Accounts through the real gate and handlers of their servers.
+	PublicAPI bool
 	// Intruders makes machines join with invitations, and adds users who exceed their rights.
 	Intruders bool
 

@@ -47,7 +47,6 @@ func drillBlackout(w *env, r *rand.Rand) {
 	}
 	w.checkers.AwaitConvergence(spreadsOnce, "a deploy")
 	if again, err := spreading.Plan(w.View()); err == nil && !w.IsOver() {
-		deployer.Rehearse(again, w.View())
 		if again.HasChanges() {
 			w.FailRun(spreadsOnce, "a repetition of the deploy would change the project\n%s", w.DescribeNodes())
 		}

@@ -37,6 +37,7 @@ var drills = map[string]func(*env, *rand.Rand){
 	Blackout: drillBlackout,
 	Deploy:   drillDeploy,
 	Laggard:  drillLaggard,
+	Overload: drillOverload,
 	Rot:      drillRot,
 }
 
@@ -75,7 +76,7 @@ const (
 
 // Names returns the names of the drills that suit any world, sorted.
 func Names() []string {
-	special := []string{Blackout, Deploy, Rot, BadBlock, Laggard}
+	special := []string{Blackout, Deploy, Rot, BadBlock, Laggard, Overload}
 	names := slices.Sorted(maps.Keys(drills))
 	return slices.DeleteFunc(names, func(name string) bool { return slices.Contains(special, name) })
 }
@@ -97,7 +98,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 	w.CountEvent("Drill" + strings.ToUpper(name[:1]) + name[1:])
 	w.TraceText(nil, "drill: "+name)
 
-	disturbsMachine := slices.Contains([]string{"election", "failover", "planned", "restart", "outage", Laggard, Blackout}, name)
+	disturbsMachine := slices.Contains([]string{"election", "failover", "planned", "restart", "outage", Laggard, Blackout, Overload}, name)
 	if !disturbsMachine {
 		w.expectNoBlame()
 	}

@@ -59,6 +59,8 @@ type Hardware struct {
 	TemplateIdle time.Duration
 	// HasColdSectors gives each replicated volume ColdSectors more at its start, which have data that no guest writes.
 	HasColdSectors bool
+	// WorkTime is the first value of Machine.WorkTime.
+	WorkTime time.Duration
 }
 
 // ColdSectors is one region of the activity log.

@@ -11,8 +11,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
-	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world/crashpoint"
+	"github.com/blixard/blixard/sim/world/frontend"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -26,8 +26,11 @@ type Daemon struct {
 	Paused   bool
 	held     []queued
 	tickHeld bool // held contains a tick
+	stepper
+	api *frontend.Server // nil until the first call
+
 	// For mutateTime: the time of the last step, and the end of the last pause.
-	steppedAt core.Time
+	steppedAt int64
 	resumedAt int64
 
 	actions        map[string]*actionQueue // the adapter's pending actions, by uid
@@ -92,6 +95,7 @@ func (m *Machine) StartDaemon() {
 	}
 	m.Daemon = d
 	d.Node = node
+	d.startLoop()
 	number := max(cfg.Seed, 1)
 	m.Disk.Starts = append(slices.Clip(m.Disk.Starts), number)
 	Emit(w, DaemonStarted{d, number})
@@ -122,7 +126,7 @@ func (m *Machine) StopDaemon(hangUp bool) {
 	m.Disk.LosePending()
 	m.Disk.Broken = false
 	for _, r := range SortedValues(d.waiting) {
-		m.w.sendResponse(r.request, nil)
+		r.answer(nil)
 	}
 	if hangUp {
 		m.w.hangUp(m)
@@ -164,68 +168,6 @@ func (d *Daemon) holdEvent(e queued) {
 	}
 	if len(d.held) < maxHeld || e.kind != evReceive {
 		d.held = append(d.held, e)
-	}
-}
-
-// stepNode passes one input to the node and executes its outputs, with crash points around each.
-func (d *Daemon) stepNode(in core.Input) {
-	w := d.Machine.w
-	m := d.Machine
-	w.stepping = m
-	out, err := d.Node.Step(d.mutateTime(m.coreTime()), in)
-	w.stepping = nil
-	w.Steps++
-	if errors.Is(err, core.ErrOutdated) {
-		Emit(w, ServerRefused{m, in.(core.Receive).Envelope.GetDirectory()})
-		m.StopDaemon(false)
-		m.RestartDaemon(int64(5 * time.Second))
-		return
-	}
-	if errors.Is(err, core.ErrBehind) {
-		m.StopDaemon(true)
-		m.retryOutdatedBinary()
-		return
-	}
-	if err != nil {
-		w.FailRun("a node stops only when its disk does", "%s: %s: %v", m.Name, trace.Describe(in), err)
-		m.StopDaemon(true)
-		return
-	}
-	Emit(w, NodeStepped{d, in, out})
-	if r, ok := in.(core.Receive); ok && r.Envelope.GetGrant().GetPromoted() {
-		d.RunLater(chance.Uniform(m.Rand, time.Millisecond, time.Second), d.becomeServer)
-	}
-	d.publishState(out.Applied)
-	if out.Write != nil && (m.crashesAt(crashpoint.Write.Before) || !d.writeBatch(*out.Write) || m.crashesAt(crashpoint.Write.After)) {
-		return
-	}
-	for i := range out.Messages {
-		if m.crashesAt(crashpoint.Send.Before) {
-			return
-		}
-		w.sendMessage(m, &out.Messages[i])
-		if m.crashesAt(crashpoint.Send.After) {
-			return
-		}
-	}
-	d.updateRouter(out)
-	for _, a := range out.Actions {
-		if m.crashesAt(crashpoint.Order.Before) {
-			return
-		}
-		d.dispatchAction(a)
-		if m.crashesAt(crashpoint.Order.After) {
-			return
-		}
-	}
-	for _, r := range out.Replies {
-		if m.crashesAt(crashpoint.Reply.Before) {
-			return
-		}
-		d.sendReply(r)
-		if m.crashesAt(crashpoint.Reply.After) {
-			return
-		}
 	}
 }
 

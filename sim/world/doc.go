@@ -13,7 +13,8 @@
 //	             │         └──────► Disk, Clock, lease pages, volumes, snapshots
 //	             └──► events ──► checkers, reports
 //
-// A [Daemon] executes the outputs of its node as vmm/runner would. The files call that part the adapter.
+// A [Daemon] runs the real loop and inbox (stepper.go), and the real gate and handlers (api.go, tickets.go).
+// It executes the outputs of its node as vmm/runner would. The files call that part the adapter.
 //
 // # Who may do what
 //

@@ -49,6 +49,9 @@ type Machine struct {
 	Busy           bool     // an operator is changing its membership
 	CloneOf        *Machine // the original, during a Clone fault
 
+	// WorkTime is how long the daemon takes for a unit of work: see workOf. With 0, a step takes no time.
+	WorkTime time.Duration
+
 	Daemon  *Daemon // nil: not running
 	lastPID uint64  // the last id of a daemon, shim or guest
 
@@ -102,6 +105,7 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 	}
 	m.Rand = w.Stream(m.Name + "/process")
 	m.entropy = w.Stream(m.Name + "/entropy")
+	m.WorkTime = w.Config.WorkTime
 	m.listenAddress = m.Name + ":7000"
 	m.setDisk(disk.New(w.Stream(m.Name + "/disk")))
 	m.Capacity = &logv1.Resources{Vcpus: 8, MemoryMib: 8192, DiskMib: 100 << 10}

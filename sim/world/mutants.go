@@ -34,7 +34,7 @@ func mutateOrder(list []*Machine) (any []*Machine) {
 }
 
 // mutateTime gives the inputs that have arrived during a pause the time before it, if ClockBeforeInbox is planted.
-func (d *Daemon) mutateTime(now core.Time) core.Time {
+func (d *Daemon) mutateTime(now int64) int64 {
 	if !mutant.On("ClockBeforeInbox") || d.resumedAt != d.Machine.w.Now {
 		d.steppedAt = now
 	}

@@ -16,7 +16,8 @@ import (
 // world sends no packets: checkers read the plan, which states whose packets a real host accepts.
 type router struct {
 	// Table is nil until the first change arrives.
-	Table *netplan.Table
+	Table      *netplan.Table
+	tableOwner uint64 // the node for which Table was created
 	// TunnelBlocked is set while a firewall drops the machine's WireGuard packets.
 	TunnelBlocked bool
 	// IsRenumbered is set once an operator has given the machine another address in LAN.
@@ -39,10 +40,11 @@ type TableApplied struct{ Machine *Machine }
 func (TableApplied) isEvent() {}
 
 // updateRouter passes the changes of the table and of the lease to the router.
-func (d *Daemon) updateRouter(out core.Output) {
+func (d *Daemon) updateRouter(out *core.Output) {
 	m := d.Machine
 	if out.Network != nil {
-		if out.Network.Full { // the machine may have become another node
+		if m.Table == nil || m.tableOwner != m.ID { // as in a real router, the table outlasts the daemon
+			m.tableOwner = m.ID
 			m.Table = netplan.NewTable(m.ID)
 		}
 		m.Table.Apply(out.Network)
@@ -57,7 +59,8 @@ func (d *Daemon) updateRouter(out core.Output) {
 	if out.Network != nil {
 		m.reportNetwork()
 		if m.Table.Plan.Services.Len() > 0 { // only replicas wait for it
-			d.RunLater(0, func() { d.sendObservation(core.Observed{Routed: out.Network.Revision}) })
+			routed := out.Network.Revision
+			d.RunLater(0, func() { d.sendObservation(core.Observed{Routed: routed}) })
 		}
 	}
 }

@@ -4,19 +4,21 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world/exemption"
+	"github.com/blixard/blixard/sim/world/frontend"
 )
 
 // A Request is one attempt of a client at one server.
 type Request struct {
 	Server *Machine
 	Input  core.Request
-	Rand   *rand.Rand // draws the delays of the request and of its response
+	// Call, if set, is Input as a call of the public API, which the real gate and handlers serve: see api.go.
+	Call *frontend.Call
+	Rand *rand.Rand // draws the delays of the request and of its response
 	// onArrival, if set, is called when a daemon receives the request.
 	OnArrival  func()
 	OnResponse func(Response)
@@ -66,7 +68,7 @@ func (w *World) sendResponse(a *Request, r *core.Reply) {
 
 // openRequest is an open client request at a server.
 type openRequest struct {
-	request  *Request
+	answer   func(*core.Reply) // gets nil if the daemon ends
 	in       core.Request
 	accepted int64
 }
@@ -75,19 +77,34 @@ type openRequest struct {
 // what a step may take.
 const maxReplyDelay = 2 * time.Second
 
-func (d *Daemon) acceptRequest(a *Request) {
+// acceptRequest passes a request to the daemon's API, or else directly to its node.
+func (d *Daemon) acceptRequest(request *Request) {
+	if request.Call != nil && d.Node.State() != nil {
+		d.serveCall(request)
+	} else {
+		d.bypassAPI(request)
+	}
+}
+
+func (d *Daemon) bypassAPI(request *Request) {
+	d.askNode(request.Input, func(reply *core.Reply) { d.Machine.w.sendResponse(request, reply) })
+}
+
+// askNode gives the node a request, and calls answer once: with the reply, or with nil if the daemon ends.
+func (d *Daemon) askNode(in core.Request, answer func(*core.Reply)) {
+	w := d.Machine.w
 	d.nextID++
-	in := a.Input
 	in.ID = d.nextID
 	if in.Command != nil {
-		in.Command = proto.CloneOf(in.Command)
+		in.Command = logv1.Clone(in.Command)
 	}
 	d.mutateRequest(&in)
-	Emit(d.Machine.w, RequestAccepted{in.Command})
-	d.waiting[in.ID] = &openRequest{request: a, in: in, accepted: d.Machine.w.Now}
+	Emit(w, RequestAccepted{in.Command})
+	d.waiting[in.ID] = &openRequest{answer: answer, in: in, accepted: w.Now}
+
 	// The node times by its own clock, which may be slow.
 	due := int64(float64(in.Timeout)*1.2) + int64(maxReplyDelay)
-	d.Machine.w.push(queued{at: d.Machine.w.Now + due, kind: evRequestEnd, m: d.Machine, owner: d.PID, n: in.ID})
+	w.push(queued{at: w.Now + due, kind: evRequestEnd, m: d.Machine, owner: d.PID, n: in.ID})
 	d.stepNode(in)
 }
 
@@ -110,7 +127,7 @@ func (w *World) handleReply(m *Machine, q *openRequest, r core.Reply) {
 	case r.One != nil && m.Daemon != nil: // read from the node's current state, unless the daemon has just crashed
 		m.hashState(m.Daemon.Node.State(), false)
 	}
-	w.sendResponse(q.request, &r)
+	q.answer(&r)
 }
 
 // checkAnswered fails the run if a request is still open after its deadline, unless the daemon was

@@ -7,42 +7,77 @@ import (
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// mayRequest reports whether a peer admits a request of this daemon, as in package rpc/gate. A server decides
-// from its own state, and confirms a refusal with a linearizable read. A host requires a ticket of the leader.
+// mayRequest reports whether the gate of a peer admits a request of this daemon.
 func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string) bool {
-	m := d.Machine
-	w := d.Machine.w
-	if peer == m {
+	if peer == d.Machine {
 		return true
 	}
-	u := access.Use{Holder: m.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
-	if peer.Server {
-		state := peer.Daemon.Node.State()
-		if l := w.Leader(); state != nil && state.AllowedUse(u) != nil && l != nil && !w.anyPaused(l.Daemon) && w.canTransfer(peer.Daemon, l.Daemon) {
-			state = l.Daemon.Node.State()
-		}
-		return state != nil && w.allowsUse(state, u, state.AllowedUse(u))
+
+	use := access.Use{Holder: d.Machine.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
+	if !peer.Server {
+		return d.mayRequestAtHost(peer, use)
 	}
-	host := peer.Daemon.Node.Status()
-	leader := w.Leader()
-	if m.Server && !host.Granted {
-		return true
+
+	// A server decides by its own state, and confirms a refusal with a linearizable read.
+	node := peer.Daemon.Moment()
+	node.Current = nil
+	if leader := peer.Daemon.reachableLeader(); leader != nil {
+		node.Current = leader.Daemon.Node.State()
 	}
-	if leader == nil || w.anyPaused(leader.Daemon) || !w.canTransfer(d, leader.Daemon) || leader.Generation != peer.Generation {
+	err := node.AdmitUse(use, "")
+	peer.w.publishDecision(node.Current, use, err)
+	return err == nil
+}
+
+// mayRequestAtHost asks the leader for a ticket, and shows it to a host.
+func (d *Daemon) mayRequestAtHost(host *Machine, use access.Use) bool {
+	w := host.w
+	target := host.Daemon.Moment()
+	leader := d.reachableLeader()
+	if leader == nil { // a host without a lease admits its servers without a ticket
+		return target.AdmitUse(use, "") == nil
+	}
+
+	issuer := leader.Daemon.Moment()
+	issued, err := issuer.IssueTicket(use, host.Address())
+	isAtRecordedAddress := issuer.Current.NodeAt(host.Address()).GetKey() == use.Target
+	if !isAtRecordedAddress { // the holder would refuse the connection
 		return false
 	}
-	state := leader.Daemon.Node.State()
-	ticket, refusal := state.IssueTicket(u, leader.Daemon.Node.Status().LeaderTime)
-	if !w.allowsUse(state, u, refusal) {
+	w.publishDecision(issuer.Current, use, err)
+	if err != nil {
 		return false
 	}
+
 	w.CountEvent("TicketShown")
-	if refusal = access.CheckTicket(ticket, u, host.LeaderTime); refusal != nil {
-		Emit(w, TicketRejected{m, peer, leader, ticket, refusal})
+	err = target.AdmitUse(use, issued.Signed)
+	hasSigner := slices.ContainsFunc(target.Self.Servers, func(server *logv1.Node) bool { return server.Key == leader.Sender.Key })
+	if refusal, _ := apierr.Refused(err); refusal != nil && hasSigner && leader.Generation == host.Generation {
+		Emit(w, TicketRejected{d.Machine, host, leader, issued.Ticket, refusal})
 	}
-	return refusal == nil
+	return err == nil
+}
+
+// reachableLeader returns the leader if it would answer this daemon now, and otherwise nil.
+func (d *Daemon) reachableLeader() *Machine {
+	w := d.Machine.w
+	leader := w.Leader()
+	if leader == nil || w.anyPaused(leader.Daemon) || !w.canTransfer(d, leader.Daemon) {
+		return nil
+	}
+	return leader
+}
+
+// publishDecision shows the checkers the answer of a gate, unless the gate has failed to decide.
+func (w *World) publishDecision(state *cluster.State, use access.Use, err error) {
+	hasDecided := err == nil || apierr.IsDenial(err)
+	if hasDecided && state != nil {
+		refusal, _ := apierr.Refused(err)
+		Emit(w, UseDecided{state, use, refusal})
+	}
 }
 
 // fetchImages requests the files of a spec from the nodes that have them, and returns an error text
@@ -62,12 +97,6 @@ func (d *Daemon) fetchImages(a *logv1.Assignment) (err string) {
 		}
 	}
 	return ""
-}
-
-// allowsUse publishes the decision of a state about a request, and reports whether the request is allowed.
-func (w *World) allowsUse(state *cluster.State, u access.Use, refusal *logv1.Error) bool {
-	Emit(w, UseDecided{state, u, refusal})
-	return refusal == nil
 }
 
 // canTransfer reports whether two daemons are running and connected in both directions.

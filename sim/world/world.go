@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/trace"
+	"github.com/blixard/blixard/sim/world/frontend"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -52,6 +53,9 @@ type World struct {
 	family   chance.Family // of all streams
 	varyAt   Variation     // the times of Config.Varied that are still to come
 	stepping *Machine
+
+	trialAPI  *frontend.Server // nil until the first use
+	openCalls map[*servedCall]bool
 
 	Machines      []*Machine
 	RunningGuests map[string][]*Guest // the guests of all machines that may run code or are suspended, by uid
@@ -106,6 +110,7 @@ func New(cfg Config) *World {
 		Counts: map[string]int{}, nonces: map[uint64]uint64{}, SlowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
 	}
 	w.Excused = map[string]int{}
+	w.openCalls = map[*servedCall]bool{}
 	w.trace.Output = cfg.Log
 	w.family.Seed = cfg.Seed
 	w.varyAt = cfg.Varied
@@ -133,6 +138,10 @@ func (w *World) Stream(name string) *rand.Rand { return w.family.Stream(name) }
 
 // Close restores the global state, so that another World can be created.
 func (w *World) Close() {
+	for served := range w.openCalls { // any order: the run is over
+		served.close()
+	}
+
 	if w.restoreEntropy != nil {
 		w.restoreEntropy()
 		w.restoreEntropy = nil

@@ -1,7 +1,7 @@
 // Package deployer has the simulated users of 'blixard deploy'.
 //
-// A user runs package rpc/deploy/rollout itself. Only the transport differs from rpc/deploy: requests become commands
-// here, a read takes the leader's state, and no image is prefetched.
+// A user runs deploy.Plan and package rpc/deploy/rollout, with the real handlers of the API. Only deploy.Execute is
+// replaced, because it sleeps. A read takes the leader's state, and no image is prefetched.
 package deployer
 
 import (
@@ -56,6 +56,7 @@ type Deploy struct {
 	renewedAt      int64
 	stepBeganAt    int64
 	recoveryFailed bool
+	lastWait       lastWait
 }
 
 // User runs one deploy at a time.
@@ -219,7 +220,6 @@ func (d *Deploy) startRollout(view *cluster.State) {
 
 	w := d.user.w
 	w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
-	Rehearse(plan, view)
 	if pod := refusedPod(plan); pod != nil {
 		w.TraceText(nil, fmt.Sprintf("deploy: %s is refused: %q", pod.Name, pod.Outcome.Refusal.GetMessage()+pod.Outcome.NoHostReason))
 		d.LacksRoom = lacksRoom(pod.Outcome)
@@ -276,9 +276,9 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 	case *blixardv1.GetVolumeRequest:
 		d.next(rollout.Result{TimedOut: view.Volume(req.Name) != nil})
 	case *blixardv1.GetVMRequest:
-		d.next(getVM(view, req.Name))
+		d.next(d.getVM(view, req.Name))
 	case *blixardv1.WaitVMRequest:
-		res := observe(view, req)
+		res := d.waitVM(view, req)
 		if d.user.w.Now-d.stepBeganAt > waitLimit {
 			res.Err = errors.New("timed out")
 		}
@@ -321,7 +321,11 @@ func (d *Deploy) createAll(view *cluster.State, requests []*blixardv1.CreateVMRe
 
 // change sends a request under the lock, unless the deploy is killed at this point.
 func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollout.Result)) {
-	op := operationOf(req)
+	op, err := d.operationOf(view, req)
+	if err != nil {
+		then(rollout.Result{Err: err})
+		return
+	}
 	op.Command.IfSession = d.Session
 
 	d.changes++

@@ -1,0 +1,167 @@
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/sim/client/public"
+	"github.com/blixard/blixard/sim/world/frontend"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// derivedFields are the public fields that are not a plain copy of their namesake in a record.
+var derivedFields = map[string]bool{
+	"VMStatus.phase": true, "VMStatus.reason": true, "VMStatus.exit_code": true, "VMStatus.last_failure": true, "VMStatus.boot": true,
+	"VMStatus.health": true, "VolumeSpec.copies": true, "NodeSpec.demoted": true, "Node.labels": true,
+}
+
+// fieldsWithVariables differ from their records for a caller that may not read variables.
+var fieldsWithVariables = []string{"VM.effective_spec", "SnapshotSpec.vm_spec", "ContainerConfig.env"}
+
+// A comparison finds the first difference between a resource in an answer and its record.
+type comparison struct {
+	state          *cluster.State // that the handler has read last; may be nil
+	hidesVariables bool
+	difference     string
+}
+
+// wrongResource describes how a resource in the answer to a call differs from its record, or returns "".
+func wrongResource(call *frontend.Call, shown, stored proto.Message) string {
+	c := &comparison{state: call.Handler.State, hidesVariables: hidesVariables(principalOf(call).Role, stored)}
+	if container := call.Meant.GetPower().GetContainer(); container != "" {
+		expectField(c, "name", shown.(*blixardv1.VM).Name, stored.(*logv1.VM).Name+"/"+container)
+		return c.difference
+	}
+
+	c.namesakes(shown, stored)
+	if tagged, ok := stored.(listedRecord); ok {
+		c.namesakes(shown, tagged.GetTags())
+	}
+
+	switch shown := shown.(type) {
+	case *blixardv1.VM:
+		c.vm(shown, stored.(*logv1.VM))
+	case *blixardv1.Volume:
+		c.volume(shown, stored.(*logv1.ClusterVolume))
+	case *blixardv1.Node:
+		c.node(shown, stored.(*logv1.Node))
+	case *blixardv1.Snapshot:
+		c.namesakes(shown.Spec, stored)
+		c.namesakes(shown.Status, stored)
+	case *blixardv1.Image:
+		c.namesakes(shown.Spec, stored)
+		c.namesakes(shown.Status, stored)
+	case *blixardv1.Address:
+		expectField(c, "node", shown.Status.GetNode(), c.state.Node(stored.(*logv1.FloatingAddress).NodeId).GetName())
+	case *blixardv1.Secret:
+		expectField(c, "the value", string(shown.Spec.GetValue()), "")
+	case *blixardv1.Token:
+		expectField(c, "the presence of the secret", shown.Secret != "", call.Meant.GetCreateToken() != nil)
+	}
+	return c.difference
+}
+
+func expectField[T comparable](c *comparison, field string, got, want T) {
+	if got != want && c.difference == "" {
+		c.difference = fmt.Sprintf("%s is %v, want %v", field, got, want)
+	}
+}
+
+// namesakes compares the fields that both messages have. Records have codes in place of sentences, so messages are left out.
+func (c *comparison) namesakes(shown, stored proto.Message) {
+	c.difference = cmp.Or(c.difference, public.Difference(shown, stored, func(field string) bool {
+		isHidden := c.hidesVariables && slices.Contains(fieldsWithVariables, field)
+		return isHidden || derivedFields[field] || strings.HasSuffix(field, "message")
+	}))
+}
+
+func (c *comparison) vm(shown *blixardv1.VM, vm *logv1.VM) {
+	if !c.hidesVariables {
+		expectField(c, "the equality of spec with the written one", logv1.Equal(shown.Spec, record.WrittenSpec(vm)), true)
+	}
+
+	desired := blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	switch {
+	case vm.Deleting:
+		desired = blixardv1.DesiredState_DESIRED_STATE_DELETED
+	case vm.Run && vm.Paused:
+		desired = blixardv1.DesiredState_DESIRED_STATE_PAUSED
+	case vm.Run:
+		desired = blixardv1.DesiredState_DESIRED_STATE_RUNNING
+	}
+	expectField(c, "desired_state", shown.DesiredState, desired)
+
+	status := shown.Status
+	expectField(c, "node", status.Node, vm.Placement.GetNode())
+	c.namesakes(status.Migration, vm.Migration)
+	for i, nic := range status.Interfaces {
+		c.namesakes(nic, vm.Attachments[i])
+	}
+	if !bootspec.IsPod(vm.Spec) { // the health of a pod is that of its containers
+		expectField(c, "health", status.Health.String(), vm.Status.GetHealth().String())
+	}
+	if status.ExitCode != nil {
+		expectField(c, "exit_code", *status.ExitCode, vm.Status.GetExitCode())
+	}
+	if vm.Placement != nil && vm.Status.GetAssignmentRevision() < vm.AssignmentRevision {
+		expectField(c, "that observed_revision has the last order", status.ObservedRevision >= vm.AssignmentRevision, false)
+	}
+
+	// A clean exit is not shown as a failure. A stale read also shows what the server's own host has suspended.
+	phase := vm.Status.GetPhase()
+	restarts := phase == logv1.Phase_PHASE_FAILED && vm.Status.ExitCode == 0 && status.Phase == blixardv1.VMPhase_VM_PHASE_PENDING
+	isSuspended := status.Phase == blixardv1.VMPhase_VM_PHASE_UNREACHABLE && status.Reason == string(vocab.Suspended)
+	if !restarts && !isSuspended {
+		expectField(c, "phase", status.Phase.String(), "VM_"+phase.String())
+	}
+}
+
+func (c *comparison) volume(shown *blixardv1.Volume, volume *logv1.ClusterVolume) {
+	expectField(c, "copies", shown.Spec.Copies, max(volume.Spec.GetCopies(), 1))
+	expectField(c, "node", shown.Status.Node, volume.Node)
+	if volume.Replication == nil || volume.Node == "" {
+		return
+	}
+
+	var got, want []string
+	for _, shownCopy := range shown.Status.Replication.GetCopies() {
+		if shownCopy.InSync || shownCopy.State == blixardv1.CopyState_COPY_STATE_READY {
+			got = append(got, shownCopy.Node)
+		}
+	}
+	if volume.Status.GetMade() && volume.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST {
+		want = append(want, volume.Node)
+	}
+	for _, stored := range volume.Copies {
+		if stored.Mirror.GetInSync() {
+			want = append(want, c.state.Node(stored.NodeId).GetName())
+		}
+	}
+	expectField(c, "the list of in-sync copies", fmt.Sprint(got), fmt.Sprint(want))
+}
+
+func (c *comparison) node(shown *blixardv1.Node, node *logv1.Node) {
+	status := shown.Status
+	c.namesakes(shown.Spec, node)
+	c.namesakes(status, node)
+	c.namesakes(status.Capacity, node.Host.GetFacts().GetCapacity())
+	expectField(c, "labels", fmt.Sprint(shown.Labels), fmt.Sprint(labelsOf(node)))
+	expectField(c, "voter", status.Voter, node.Server == logv1.ServerState_SERVER_STATE_VOTER)
+	expectField(c, "vm_count", status.VmCount, node.Host.GetInstances())
+
+	responds := node.Absence == nil
+	if host := node.Host; host != nil {
+		responds = host.Epoch != 0 && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && !host.Suspect
+	}
+	isReady := responds && !node.Lost && node.Server != logv1.ServerState_SERVER_STATE_LEAVING
+	expectField(c, "that the node is ready", status.Phase == blixardv1.NodePhase_NODE_PHASE_READY, isReady)
+}

@@ -1,0 +1,172 @@
+package check
+
+import (
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/frontend"
+)
+
+// methodRoles has the lowest role for a method (docs/security.md). Any other read needs a viewer, and any other change an admin.
+var methodRoles = func() map[protoreflect.Name]logv1.Role {
+	lists := map[logv1.Role]string{
+		logv1.Role_ROLE_NONE:   "CheckAccess GetAuthority GetRevision",
+		logv1.Role_ROLE_VIEWER: "StreamVMLogs Watch EnsureHostKey",
+		logv1.Role_ROLE_OPERATOR: `StartVM StopVM RestartVM PauseVM ResumeVM MigrateVM CancelVMMigration
+			CordonNode UncordonNode DrainNode CreateSession RenewSession DeleteSession StartBackups`,
+		logv1.Role_ROLE_EDITOR: `CreateVM BatchCreateVMs UpdateVM DeleteVM RollbackVM PlanVMs CreateSecret DeleteSecret
+			UploadImage NameImage DownloadImage PullImage ImportImage PrefetchImage DeleteImage
+			CreateSnapshot UpdateSnapshot DeleteSnapshot RestoreSnapshot CloneSnapshot
+			CreateVolume UpdateVolume RecoverVolume VerifyVolume RepairVolume DeleteVolume
+			ReadDisk WriteVolume AttachOrphanedDisk DeleteOrphanedDisk
+			ExecVM SignalVM ListVMProcesses CopyToVM CopyFromVM WriteVMConsole`,
+		adminRole: "ListTokens ListUsers BackupCluster GetRestore PlanRecovery",
+	}
+
+	roles := map[protoreflect.Name]logv1.Role{}
+	for role, names := range lists { // any order: each method is in one list
+		for name := range strings.FieldsSeq(names) {
+			roles[protoreflect.Name(name)] = role
+		}
+	}
+	return roles
+}()
+
+// principalOf returns the caller of a call whose gate has read a state. The checker "access" covers how a state finds it.
+func principalOf(call *frontend.Call) cluster.Principal {
+	return call.Gate.State.Principal(call.Credential)
+}
+
+// mayCall reports whether the state that the gate has read allows a call.
+func mayCall(call *frontend.Call) bool {
+	caller := principalOf(call)
+	switch call.Request.(type) {
+	case *blixardv1.LoginRequest:
+		return call.Gate.State.Allowed(call.Credential, access.Login) == nil
+	case *blixardv1.GetClusterRequest: // its handler checks a local caller
+		if call.IsLocal {
+			return true
+		}
+	case *blixardv1.CreateClusterRequest, *blixardv1.JoinClusterRequest, *blixardv1.RejoinClusterRequest,
+		*blixardv1.RestoreClusterRequest, *blixardv1.PlanRecoveryRequest, *blixardv1.RecoverClusterRequest,
+		*blixardv1.BackupClusterRequest, *blixardv1.SetUserRoleRequest:
+		if call.IsLocal && call.Credential.Owner { // needs no role, because the machine has the data anyway
+			return true
+		}
+	case *blixardv1.ListImagesRequest:
+		if caller.Node != nil {
+			return true
+		}
+	case *blixardv1.ListNodesRequest, *blixardv1.CheckFirewallsRequest:
+		if strings.HasPrefix(caller.Name, "local/") {
+			return true
+		}
+	}
+
+	method := frontend.MethodOf(call.Request)
+	if role, isListed := methodRoles[method.Name()]; isListed {
+		return caller.Role >= role
+	}
+	if method.IsRead() {
+		return caller.Role >= logv1.Role_ROLE_VIEWER
+	}
+	return caller.Role == adminRole
+}
+
+// checkAdmission checks that the gate admits a call exactly if its caller has the role.
+func (ck *apiChecker) checkAdmission(call *frontend.Call) {
+	isAnonymous := call.Credential.Key == "" && call.Credential.Token == ""
+	missesRevocations := call.Status.Removed && !call.Status.Leading
+	_, isRecovery := call.Request.(*blixardv1.SetUserRoleRequest)
+	canDecide := !isAnonymous && !call.Gate.HasFailed && call.Gate.State != nil
+
+	switch {
+	case !canDecide, missesRevocations && !isRecovery:
+		if call.IsAdmitted {
+			ck.fail(OnlyMembers, call, "the gate admits a caller that it can't verify")
+		}
+	case call.IsAdmitted:
+		if !mayCall(call) {
+			ck.fail(WithinRights, call, fmt.Sprint("the gate admits a caller with ", principalOf(call).Role))
+		}
+	case mayCall(call):
+		ck.fail(RightsGranted, call, fmt.Sprint("the gate refuses a caller with ", principalOf(call).Role))
+	case !call.Gate.IsLinearizable:
+		ck.fail(RightsGranted, call, "the gate refuses a caller by a state that may lack its role")
+	}
+}
+
+// checkRecentRights checks that the copy of the state by which a gate decides has each revocation that its server has applied.
+func (ck *apiChecker) checkRecentRights(server *world.Machine, state *cluster.State) {
+	recent := server.Daemon.Loop.Recent()
+	if recent == nil {
+		return
+	}
+
+	check := func(credential *logv1.Credential) {
+		if was := recent.Principal(credential); was.Role > state.Principal(credential).Role {
+			ck.FailRun(WithinRights, "at revision %d, the gate of %s still gives %s %v", state.Revision(), server.Name, was.Name, was.Role)
+		}
+	}
+	for _, user := range recent.Users() {
+		check(&logv1.Credential{Key: user.Key})
+	}
+	for node := range recent.Servers {
+		check(&logv1.Credential{Key: node.Key})
+	}
+	for _, token := range recent.Tokens() {
+		if token.Deadline > state.Meta().LoggedTime {
+			check(&logv1.Credential{Token: token.Hash})
+		}
+	}
+}
+
+// hidesVariables reports whether a role must not read the variables of a resource (docs/secrets.md).
+func hidesVariables(role logv1.Role, resource any) bool {
+	if member, ok := resource.(interface{ GetProject() string }); ok && member.GetProject() != "" {
+		return role < adminRole
+	}
+	return role < logv1.Role_ROLE_EDITOR
+}
+
+// findLeak describes a variable in an answer that its caller may not read, or returns "".
+func findLeak(call *frontend.Call) string {
+	role := principalOf(call).Role
+	if call.Answer == nil || role == adminRole {
+		return ""
+	}
+
+	_, isOfVM := call.Answer.(*blixardv1.ListVMGenerationsResponse)
+	return findVariable(call.Answer.ProtoReflect(), role, isOfVM && hidesVariables(role, call.Handler.One.VM))
+}
+
+func findVariable(message protoreflect.Message, role logv1.Role, isHidden bool) (leak string) {
+	isHidden = isHidden || hidesVariables(role, message.Interface())
+	if holder, ok := message.Interface().(interface{ GetEnv() map[string]string }); ok && isHidden {
+		for _, value := range world.SortedValues(holder.GetEnv()) {
+			if value != "(hidden)" {
+				return fmt.Sprintf("%v reads the value %q", role, value)
+			}
+		}
+	}
+
+	for field, value := range message.Range { // any order: max chooses
+		switch {
+		case field.Message() == nil || field.IsMap():
+		case field.IsList():
+			for i := range value.List().Len() {
+				leak = max(leak, findVariable(value.List().Get(i).Message(), role, isHidden))
+			}
+		default:
+			leak = max(leak, findVariable(value.Message(), role, isHidden))
+		}
+	}
+	return leak
+}

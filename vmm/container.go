@@ -6,6 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // container is the manager's state of one container in one instance of a pod.
@@ -114,6 +115,7 @@ func (k *container) expireTimers(now int64) {
 	}
 	k.turn.isOverdue = k.turn.patientUntil != 0 && !k.unit.waitsUntil(now, k.turn.patientUntil)
 	if k.sent.verb == StartContainer && !k.unit.waitsUntil(now, k.sent.expiresAt) {
+		mark.Reach("pods: the agent does not carry out a start in time")
 		k.sent = sentOrder{}
 	}
 }
@@ -206,6 +208,7 @@ func (k *container) recordExit(now int64, isPoweringOff bool) {
 	isVictim := isPoweringOff && !exit.isSuccess()
 	isRequested := k.seen.AskedToStop && !k.health.mustRestart
 	if isRequested || isVictim {
+		mark.ReachIf(!isRequested, "pods: a container fails while its VM powers off")
 		k.resetBackoff()
 		return
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A container waits for its start_after before its first start in a guest, and after it was stopped or has finished. As
@@ -31,6 +32,7 @@ const crashLoop = 3
 func (k *container) awaited() *blixardv1.Dependency {
 	// A PID namespace exists only while its first process runs, so each start needs the owner.
 	if owner := k.unit.containerNamed(k.started.Container.PidOf); owner != nil && !owner.keepsRunning() {
+		mark.Reach("pods: a container waits for the owner of its processes")
 		return &blixardv1.Dependency{Name: owner.name}
 	}
 
@@ -44,6 +46,7 @@ func (k *container) awaited() *blixardv1.Dependency {
 		for _, dependency := range dependents[i].started.Container.StartAfter {
 			other := k.unit.containerNamed(dependency.Name)
 			if k.waitsFor(other, dependency) {
+				mark.ReachIf(i > 0, "pods: a container waits for the dependency of a finished job")
 				return dependency
 			}
 			if other.hasFinishedBeforeBoot() && !slices.Contains(dependents, other) {
@@ -65,6 +68,7 @@ func (k *container) waitsFor(other *container, dependency *blixardv1.Dependency)
 
 	switch {
 	case other.order().Stopped: // the user wants the pod to run without it
+		mark.ReachIf(needsSuccess && other.seen.Attempt != 0, "pods: a required job is stopped before its success")
 		return needsSuccess && other.seen.Attempt != 0
 	case needsSuccess, !other.isFailing():
 		return true

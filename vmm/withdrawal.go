@@ -1,6 +1,8 @@
 package vmm
 
-import "github.com/blixard/blixard/vmm/mark"
+import (
+	"github.com/blixard/blixard/vmm/mark"
+)
 
 // This file withdraws replicas before they stop: see service.go.
 
@@ -60,6 +62,7 @@ func (m *member) planWithdrawal(now int64, c Context, limit int64) (_ *Action, w
 
 	// The number of connections means nothing while other hosts may add to it, and a frozen guest can't tell it.
 	if r.confirmedAt == 0 || u.isSuspended() {
+		mark.ReachIf(r.confirmedAt != 0, "services: a withdrawn replica is suspended")
 		return nil, true
 	}
 	return m.planInspect(now, c), true

@@ -12,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Only admins may change a VM that reaches its host. This file has the changes that arrive at such a VM
@@ -200,6 +201,7 @@ func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 func memberOversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 	for _, mount := range spec.GetVolumes() {
 		if !mount.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, mount.GetVolume()) {
+			mark.Reach("access: a spec writes the volume of a VM that reaches its host")
 			return true
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A request requires the right Deploy if it uses, changes or takes something of a project:
@@ -82,6 +83,7 @@ func ProjectOfVM(s Records, vm *logv1.VM) string {
 	for _, spec := range possibleSpecs(s, vm) {
 		for _, claim := range index.ClaimsOf(vm.Name, spec) {
 			if project := ownerOf(s, claim); project != "" {
+				mark.Reach("access: a VM without a project uses what belongs to one")
 				return project
 			}
 		}
@@ -100,6 +102,7 @@ func projectInName(s Records, name, separators string) string {
 	for i := range min(len(name), vmspec.MaxName) {
 		isSeparator := strings.IndexByte(separators, name[i]) >= 0
 		if isSeparator && s.HasProject(name[:i]) {
+			mark.Reach("access: a name is reserved for a project")
 			return name[:i]
 		}
 	}

@@ -32,7 +32,7 @@ func wantIndexesFollow[M proto.Message](t *testing.T, key string, check func(bef
 		for _, to := range versions {
 			s := store(New(), 20, from)
 			check(s.Freeze(), store(s, 30, to))
-			wantValues(t, s.dumpIndexes(), loadRecords(t, s.Encode().Records).dumpIndexes()...)
+			wantValues(t, s.DescribeIndexes(), loadRecords(t, s.Encode().Records).DescribeIndexes()...)
 		}
 	}
 }

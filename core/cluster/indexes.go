@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"reflect"
 
 	"github.com/blixard/blixard/core/sorted"
@@ -68,3 +69,28 @@ func (x *indexes) copyTo(dst *indexes) {
 type sortedIndex[K string | uint64, V any] struct{ sorted.Map[K, V] }
 
 func (x *sortedIndex[K, V]) copyTo(dst any) { dst.(*sortedIndex[K, V]).Map = *x.Copy() }
+
+func (x *sortedIndex[K, V]) String() string { return fmt.Sprintf("%q %v", any(x.Keys()), x.Values()) }
+
+// DescribeIndexes returns a line for each index or sum, which begins with its name. States with equal records must have
+// equal lines. It is for tests and the simulator, and its cost grows with the state.
+func (s *State) DescribeIndexes() []string {
+	lines := []string{
+		fmt.Sprint("Hosts ", s.hostCount, s.networkModes),
+		fmt.Sprint("EventBytes ", s.eventBytes),
+		fmt.Sprint("ResourceBytes ", s.resourceBytes),
+		fmt.Sprint("Tombstones ", s.tombstoneCount),
+		fmt.Sprint("Answers ", s.answerCount),
+		"Addresses " + s.addresses.String(),
+		"Offers " + s.hosts.String(),
+		"Usage " + s.usage.String(),
+		"Catalog " + s.catalog.String(),
+		"Holders " + s.holders.String(),
+	}
+
+	all := reflect.ValueOf(&s.idx).Elem()
+	for i := range all.NumField() {
+		lines = append(lines, fmt.Sprint(all.Type().Field(i).Name, " ", all.Field(i).Addr().Interface()))
+	}
+	return lines
+}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"path/filepath"
-	"reflect"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -419,28 +418,14 @@ func (s *scene) checkIndexes() string {
 	if err != nil {
 		return err.Error()
 	}
-	is := s.dumpIndexes()
-	want := fresh.dumpIndexes()
+	is := s.DescribeIndexes()
+	want := fresh.DescribeIndexes()
 	for i := range is {
 		if is[i] != want[i] {
 			return fmt.Sprintf("an index is %q, and loaded %q", is[i], want[i])
 		}
 	}
 	return ""
-}
-
-func (s *State) dumpIndexes() []string {
-	list := []string{fmt.Sprintf("%d hosts, %d bytes of events, %d removed, %d bytes of resources, %d answers", s.hostCount, s.eventBytes, s.tombstoneCount, s.resourceBytes, s.answerCount)}
-	list = append(list, s.addresses.String(), s.hosts.String(), s.usage.String(), s.catalog.String(), s.holders.String())
-	all := reflect.ValueOf(&s.idx).Elem()
-	for i := range all.NumField() {
-		list = append(list, all.Type().Field(i).Name+" "+all.Field(i).Addr().Interface().(fmt.Stringer).String())
-	}
-	return list
-}
-
-func (x *sortedIndex[K, V]) String() string {
-	return fmt.Sprintf("%q %v", any(x.Keys()), x.Values())
 }
 
 // checkQueries compares the results of Explain and DrainMoves with the state.

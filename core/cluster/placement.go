@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // milliPerVCPU converts vCPUs to the scheduler's unit.
@@ -289,6 +290,7 @@ func hostsOpenTo(vm *logv1.VM, hosts iter.Seq[*schedule.Host], avoided ...uint64
 	return func(yield func(*schedule.Host) bool) {
 		for host := range hosts {
 			if host.ID == standby || slices.Contains(avoided, host.ID) {
+				mark.ReachIf(host.ID == standby, "placement: a host still has the other end of a move")
 				continue
 			}
 			if !yield(host) {
@@ -314,6 +316,7 @@ func (tx *tx) endOffline(vm *logv1.VM, node *logv1.Node) {
 
 	switch {
 	case node == nil:
+		mark.Reach("placement: a VM is stopped between the hosts of an offline move")
 		migration.State = logv1.MigrationState_MIGRATION_STATE_FAILED
 		migration.Message = text.StoppedMeanwhile.With()
 	case migration.Wanted != 0 && migration.Wanted != node.Id:
@@ -668,6 +671,7 @@ func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need 
 
 	need := tx.vmNeed(vm)
 	isRuledOut := slices.ContainsFunc(unmet, func(other schedule.Need) bool { return need.AtLeast(&other) })
+	mark.ReachIf(isRuledOut, "placement: a waiting VM needs at least as much as one that has found no host")
 	fits := false
 	if !isRuledOut {
 		_, _, fits = tx.chooseHost(vm, need)

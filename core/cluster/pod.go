@@ -10,6 +10,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A pod has an order for each container of its newest spec. The orders outlast instances, so a failover starts no
@@ -51,6 +52,7 @@ func restoredOrders(vm *logv1.VM, saved []*logv1.ContainerOrder) (orders []*logv
 		was := record.Named(saved, present.Name)
 		order := &logv1.ContainerOrder{Name: present.Name, RunGeneration: present.RunGeneration + 1, Stopped: was.GetStopped()}
 		if record.IsRunFinished(was) {
+			mark.Reach("pods: a backup with a finished job is restored")
 			order.FinishedRun = order.RunGeneration
 			order.ExitCode = was.ExitCode
 		}
@@ -131,6 +133,7 @@ func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (orders []*logv1.Conta
 		case order.Name == pidOwner && op.Run: // its processes are visible only while it runs
 			orders[i] = tx.orderAfterPower(record.Member(vm, order.Name), order, &logv1.PowerOp{Run: true})
 		case op.Run && !vm.Run && isToRun(order): // the VM starts for the named container alone
+			mark.Reach("pods: a stopped pod starts for one container")
 			orders[i] = stopOrder(order, nil)
 		}
 	}

@@ -49,7 +49,7 @@ func TestEveryKindOfRecordIsLoaded(t *testing.T) {
 	slices.Reverse(records)
 	loaded := loadRecords(t, records)
 	wantProto(t, loaded.Meta(), s.Meta())
-	wantValues(t, loaded.dumpIndexes(), s.dumpIndexes()...)
+	wantValues(t, loaded.DescribeIndexes(), s.DescribeIndexes()...)
 	for key, r := range s.records.Scan {
 		wantProto(t, getRecord[proto.Message](loaded, key), r.msg)
 	}

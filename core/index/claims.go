@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file lists all that a spec refers to, and indexes the claims of the projects for package access.
@@ -186,6 +187,7 @@ func (x *Usage) countClaims(vm *logv1.VM, delta int) {
 func (x *Usage) Claimant(claim Claim) (project string) {
 	x.counts.Ascend(claim.key(claim.first)+"\x00", func(key string, _ int) bool {
 		if thing, owner, _ := strings.Cut(key, "\x00"); thing <= claim.key(claim.last) {
+			mark.ReachIf(claim.first < claim.last && thing != claim.key(claim.first), "access: a range of ports reaches into those of a project")
 			project = owner
 		}
 		return false

@@ -93,6 +93,7 @@ func (x *Index) CheckDomains(vm *logv1.VM) *logv1.Error {
 			other := cmp.Or(others[name], x.claimOfOtherVM(name, vm.Name))
 			if claim.conflictsWith(other) {
 				mark.Reach("domains: a second owner claims a domain")
+				mark.ReachIf(claim.Service == "" && other.Service == "", "domains: two VMs without a service claim one domain")
 				return text.FailedPrecondition(field, text.DomainIsClaimed, name, other.Owner())
 			}
 			others[name] = claim

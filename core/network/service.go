@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // This file makes the cluster's decisions about replicas: the VMs that have one VMSpec.service.
@@ -33,6 +34,7 @@ func ObserveReplica(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaStat
 	isUnchecked := starting <= o.Replica && o.Replica <= fallback && o.Health != logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	isSameStart := o.Attempt == old.GetAttempt() && o.SpecGeneration == old.GetSpecGeneration()
 	if isUnchecked && isSameStart {
+		mark.ReachIf(o.Replica < old.GetReplica(), "services: a new daemon has not checked a healthy replica yet")
 		return max(o.Replica, old.GetReplica())
 	}
 	return o.Replica
@@ -84,11 +86,11 @@ func hasRestartPending(vm *logv1.VM) bool {
 		return true
 	}
 
-	mark := vm.RestartMark
-	if mark.GetIncarnation() != vm.Placement.Incarnation.GetIndex() {
+	restart := vm.RestartMark
+	if restart.GetIncarnation() != vm.Placement.Incarnation.GetIndex() {
 		return false
 	}
-	return status.Attempt <= mark.GetAttempt() || status.AssignmentRevision < mark.GetRevision()
+	return status.Attempt <= restart.GetAttempt() || status.AssignmentRevision < restart.GetRevision()
 }
 
 // CheckServiceJoin returns an error if only an admin may add a VM to the service of some replicas. The VM would get a share of

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // A drain stops a healthy replica only while all other replicas that should run are in service. A replica is out of
@@ -24,6 +25,7 @@ func AwaitedReplica(vm *logv1.VM, others []*logv1.VM) *logv1.VM {
 			continue
 		}
 		if IsBroken(other) {
+			mark.Reach("services: a broken replica blocks a drain")
 			return other
 		}
 		if awaited == nil {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -36,6 +37,8 @@ type Deploy struct {
 	Options rollout.Options
 	// The command is killed, or its machine sleeps, before the change with this number; 0: never.
 	KillAt, StallAt int
+	// Stops is a VM that the user stops before the plan, or "".
+	Stops string
 	// AfterHealing lets the command run outside of the phase with faults. Any other is killed at the end of that phase.
 	AfterHealing bool
 	// Session is the id of the session that holds the lock of the deploy.
@@ -51,6 +54,7 @@ type Deploy struct {
 	then           func()
 	plan           *rollout.Plan
 	rollout        *rollout.Rollout
+	conduct        conduct
 	changes        int
 	hosts          int // the number of hosts at the time of the plan
 	renewedAt      int64
@@ -64,13 +68,19 @@ type User struct {
 	w        *world.World
 	begin    func(*client.Operation, func(*client.Operation))
 	revision uint64 // of the last answer
+	// planned has the deploys of all users since the last restore of the cluster, the newest last.
+	planned []*Deploy
 }
 
 // NewUser returns the user with a number.
 func NewUser(w *world.World, pool *client.Pool, number int) *User {
 	world.Observe(w, func(e world.GuestStarted) { breakGuest(w, e.Guest) })
 	u := &User{w: w, begin: pool.NewCaller(number, fmt.Sprint("deployer", number))}
-	world.Observe(w, func(world.ClusterLost) { u.revision = 0 })
+	world.Observe(w, func(world.ClusterLost) {
+		u.revision = 0
+		u.planned = nil
+	})
+	world.Observe(w, func(e Planned) { u.planned = append(u.planned, e.Deploy) })
 	return u
 }
 
@@ -100,11 +110,11 @@ type randomUser struct {
 }
 
 func (u *randomUser) scheduleDeploy() {
-	d := u.drawDeploy()
-	d.then = u.scheduleDeploy
 
 	u.w.RunLater(chance.Exponential(u.rand, 3*time.Second, 20*time.Second), func() {
 		if u.w.Phase == world.Safety {
+			d := u.drawDeploy()
+			d.then = u.scheduleDeploy
 			u.Begin(d)
 		} else {
 			*u.idle = append(*u.idle, u)
@@ -113,12 +123,25 @@ func (u *randomUser) scheduleDeploy() {
 }
 
 func (u *randomUser) drawDeploy() *Deploy {
-	const mayBreak = true
 	r := u.rand
+	mayBreak := r.IntN(3) > 0
+	other := DrawSource(r, mayBreak)
+	other.Sharing = DrawSharing(r, u.workload)
+
 	isFirst := u.source.Replicas == 0
-	if isFirst || r.IntN(3) > 0 { // otherwise the user repeats the command
-		u.source = DrawSource(r, mayBreak)
-		u.source.Sharing = DrawSharing(r, u.workload)
+	switch draw := r.IntN(4); {
+	case isFirst, draw == 0:
+		u.source = other
+	case draw == 1: // the user repeats the command
+	default:
+		u.source = u.lastGoodSource(other).edited(r, other)
+		u.source.Sharing = other.Sharing
+		u.source.Skipped = chance.Pick(r, "", "", "", "", Nix, Cache)
+	}
+
+	stops := ""
+	if r.IntN(10) == 0 {
+		stops = chance.Pick(r, Nix, Cache+"-1")
 	}
 
 	kind := r.IntN(12)
@@ -126,6 +149,7 @@ func (u *randomUser) drawDeploy() *Deploy {
 		Source:  u.source,
 		KillAt:  r.IntN(40),
 		StallAt: r.IntN(60),
+		Stops:   stops,
 		Options: rollout.Options{
 			Down:       kind == 0,
 			Rollback:   kind == 1 || kind == 2,
@@ -135,6 +159,19 @@ func (u *randomUser) drawDeploy() *Deploy {
 		},
 	}
 }
+
+// lastGoodSource returns the source of the last successful deploy, or else the fallback.
+func (u *User) lastGoodSource(fallback Source) Source {
+	for _, d := range slices.Backward(u.planned) {
+		if d.hasSucceeded() && d.usesSource() {
+			return d.Source
+		}
+	}
+	return fallback
+}
+
+func (d *Deploy) hasSucceeded() bool { return d.Finished && d.Failure == nil }
+func (d *Deploy) usesSource() bool   { return !d.Options.Down && !d.Options.Rollback }
 
 // Begin starts a deploy. The deploy ends at once if another one has the lock.
 func (u *User) Begin(d *Deploy) {
@@ -149,7 +186,7 @@ func (u *User) Begin(d *Deploy) {
 		}
 		d.Session = op.Revision
 		d.renewedAt = u.w.Now
-		d.read(func(view *cluster.State) { d.provide(missingImages(view)) })
+		d.read(func(view *cluster.State) { d.provide(d.preparations(view)) })
 	})
 }
 
@@ -200,6 +237,16 @@ func (d *Deploy) read(then func(*cluster.State)) {
 	}
 }
 
+func (d *Deploy) preparations(view *cluster.State) []*client.Operation {
+	ops := missingImages(view)
+	if view.VM(d.Stops) != nil {
+		stop := client.NewOperation(&logv1.PowerOp{Name: d.Stops})
+		stop.Command.IfSession = d.Session // a late stop would disturb another deploy
+		ops = append(ops, stop)
+	}
+	return ops
+}
+
 // provide sends the operations that the project needs in advance, and then starts the rollout.
 func (d *Deploy) provide(ops []*client.Operation) {
 	if len(ops) == 0 {
@@ -228,6 +275,7 @@ func (d *Deploy) startRollout(view *cluster.State) {
 	}
 
 	d.hosts = view.HostCount()
+	d.conduct = conduct{before: view, restartedAt: map[string]int64{}}
 	world.Emit(w, Planned{Deploy: d})
 	d.rollout = rollout.New(plan)
 	d.next(rollout.Result{})
@@ -342,6 +390,7 @@ func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollou
 		d.user.w.CountEvent("DeployMoves")
 	}
 	d.checkRequest(view, op.Command)
+	d.checkConduct(view, op.Command)
 	d.user.w.RunLater(delay, func() {
 		d.send(op, func(op *client.Operation) { then(resultOf(op)) })
 	})

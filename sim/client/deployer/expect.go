@@ -76,9 +76,10 @@ func (d *Deploy) refusalRules(view *cluster.State) []refusalRule {
 	isAnyVMDeleting := slices.ContainsFunc(vms, (*logv1.VM).GetDeleting)
 	isDeleting := func(volume string) bool { return view.Volume(volume).GetDeleting() }
 	isDataDeleting := isDeleting(projectName) || slices.ContainsFunc(sharingServices, isDeleting)
+	isCacheDeleting := isDeleting(cacheVolume(1)) || isDeleting(cacheVolume(2))
 	return []refusalRule{
 		{obstacle: rollout.VMIsDeleting, may: isAnyVMDeleting, must: db.GetDeleting() || firstWeb.GetDeleting()},
-		{obstacle: rollout.VolumeIsDeleting, may: isDataDeleting || isAnyVMDeleting, must: isDataDeleting},
+		{obstacle: rollout.VolumeIsDeleting, may: isDataDeleting || isCacheDeleting || isAnyVMDeleting, must: isDataDeleting},
 		{obstacle: rollout.DependencyIsDown, may: isDBDown, must: isDBDown && firstWeb == nil},
 	}
 }
@@ -133,6 +134,7 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	if view.Session(d.Session) == nil {
 		return
 	}
+	d.checkOutcome(view)
 	if d.Failure != nil {
 		d.checkUndone(view)
 		return
@@ -162,7 +164,7 @@ func (d *Deploy) checkUndone(view *cluster.State) {
 		}
 
 		switch {
-		case d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web):
+		case d.isPaused():
 			d.user.w.Excuse(exemption.PausedDeploy)
 		case d.recoveryFailed:
 			d.user.w.Excuse(exemption.FailedRollback)
@@ -213,18 +215,15 @@ func (d *Deploy) wouldChange(again *rollout.Plan, view *cluster.State) bool {
 // checkVersions checks that a successful deploy has left exactly the VMs of its source, in their versions.
 func (d *Deploy) checkVersions(view *cluster.State) {
 	w := d.user.w
-	versions := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}
-	mayLeaveNix := d.Nix == 0 && !d.Options.Prune && !d.Options.Down
-
 	found := 0
 	for _, vm := range projectVMs(view) {
 		service := ServiceOf(vm)
-		if hasSharingService(vm) || (service == Nix && mayLeaveNix) {
+		if hasSharingService(vm) || d.leavesAlone(service) {
 			continue
 		}
 		found++
 
-		want := versions[service]
+		want, _ := d.wanted(service)
 		shouldHaveFailed := want == BrokenVersion && !w.Excuses(exemption.DeployOfStoppedVM, d.leavesStopped(vm))
 		if d.Options.Down || versionOf(vm.Spec) != want || shouldHaveFailed {
 			w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d",
@@ -239,10 +238,11 @@ func (d *Deploy) checkVersions(view *cluster.State) {
 }
 
 // vmCount returns the number of VMs that the source describes.
-func (s Source) vmCount() int {
-	count := 1 + int(s.Replicas) // the database and the web server
-	if s.Nix != 0 {
-		count++
+func (s Source) vmCount() (count int) {
+	for _, service := range []string{Web, DB, Nix, Cache} {
+		if _, replicas := s.wanted(service); service != s.Skipped {
+			count += replicas
+		}
 	}
 	return count
 }

@@ -3,6 +3,7 @@ package deployer
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,6 +24,7 @@ const (
 	Web         = "app-web"
 	DB          = "app-db"
 	Nix         = "app-nix"
+	Cache       = "app-cache"
 	// BrokenVersion fails all health checks. Lower versions work.
 	BrokenVersion = 4
 )
@@ -39,6 +41,11 @@ type Source struct {
 	// An update of the database then restarts the web server.
 	Entangled bool
 	Sharing   Sharing
+	// Caches is the number of replicas of a service with the version Cache. Each has a volume of its own.
+	Caches uint32
+	Cache  int
+	// Skipped is Nix or Cache for a deploy with --skip, or "".
+	Skipped string
 }
 
 // DrawSource returns a random source, whose services work unless mayBreak is set.
@@ -54,6 +61,8 @@ func DrawSource(r *rand.Rand, mayBreak bool) Source {
 		DB:        chance.Pick(r, 0, 0, 0, 1, newest),
 		Nix:       r.IntN(newest + 1),
 		Entangled: r.IntN(3) == 0,
+		Caches:    chance.Pick[uint32](r, 0, 1, 1, 2),
+		Cache:     chance.Pick(r, 0, 0, 1, newest),
 		Update: rollout.UpdateConfig{
 			StartFirst:  r.IntN(4) == 0,
 			NoRollback:  r.IntN(8) == 0,
@@ -135,7 +144,55 @@ func (s Source) project() *rollout.Project {
 	if s.Sharing != (Sharing{}) {
 		s.addSharingServices(project)
 	}
+	if s.Caches > 0 {
+		s.addCache(project)
+	}
+
+	if s.Skipped != "" {
+		project.Skipped = []string{s.Skipped}
+		project.Services = slices.DeleteFunc(project.Services, func(service *rollout.Service) bool { return service.Name == s.Skipped })
+	}
 	return project
+}
+
+func (s Source) addCache(project *rollout.Project) {
+	cache := &rollout.Service{Name: Cache, Spec: newSpec(s.Cache), Replicas: &s.Caches, Update: s.Update}
+	cache.Spec.Volumes = []*blixardv1.VolumeMount{{Volume: Cache, MountPoint: "/cache"}}
+	project.Services = append(project.Services, cache)
+
+	volume := &blixardv1.CreateVolumeRequest{Name: Cache, Spec: &blixardv1.VolumeSpec{SizeBytes: 64 * blixardv1.MiB}}
+	project.Volumes = append(project.Volumes, rollout.Resource[*blixardv1.CreateVolumeRequest]{Create: volume, PerReplica: true})
+}
+
+// wanted returns the version of a service, and its number of replicas.
+func (s Source) wanted(service string) (version, replicas int) {
+	switch service {
+	case Web:
+		return s.Web, int(s.Replicas)
+	case Cache:
+		return s.Cache, int(s.Caches)
+	case Nix:
+		return s.Nix, min(s.Nix, 1)
+	}
+	return s.DB, 1
+}
+
+// edited returns the source with the change of one service that another source has.
+func (s Source) edited(r *rand.Rand, other Source) Source {
+	s.Update = other.Update
+	switch r.IntN(5) {
+	case 0:
+		s.DB = other.DB
+	case 1:
+		s.Nix = other.Nix
+	case 2:
+		s.Cache = other.Cache
+		s.Caches = s.Caches%2 + 1
+	default:
+		s.Web = other.Web
+		s.Replicas = other.Replicas
+	}
+	return s
 }
 
 // entangle adds what Source.Entangled describes.
@@ -191,7 +248,7 @@ func missingImages(view *cluster.State) (ops []*client.Operation) {
 func ServiceOf(vm *logv1.VM) string {
 	const replicaSuffix = "-1234" // the characters of -1 to -4
 	switch name := strings.TrimRight(vm.GetName(), replicaSuffix); name {
-	case Web, DB, Nix:
+	case Web, DB, Nix, Cache:
 		return name
 	}
 	return ""

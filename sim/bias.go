@@ -644,7 +644,7 @@ func Copies(c *Config) {
 	mix.CopyFails = chance.Pick(r, 0, 0.003, 0.02, 0.04)
 	mix.Every = time.Duration(3+r.IntN(10)) * time.Second
 	mix.Longest = chance.Pick(r, 5*time.Second, time.Minute)
-	mix.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
+	mix.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2, "Stranded": 3}
 	optionalFaults := []string{
 		"Partial", "OneWay", "Clog", "Pause", "Freeze", "ShimKill", "GuestCrash", "Suspend", "Reboot", "HostFull", "Settle",
 		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained", "HostHung", "GuestDiskFull", "Outage", "Unanswered", "Restart",

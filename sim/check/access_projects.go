@@ -90,6 +90,7 @@ func (t *trespass) addCommand(cmd *logv1.Command) {
 	case *logv1.UpdateVMOp: // a mask may leave parts of the spec out, and a VM keeps what it has
 		vm := t.VM(name)
 		t.must(vm != nil && !op.Merge && t.usesOwned(op.Spec))
+		t.must(vm != nil && !op.Merge && t.isTaken(name, op.Spec) && !t.isTaken(name, vm.Spec))
 		t.may(t.isTaken(name, op.Spec) || t.mayShareUpload(op.Spec))
 		changesNames := len(op.Spec.GetInterfaces()) > 0 || op.Spec.GetService() != ""
 		t.may(op.Merge && changesNames && t.anySpec(isAnySpec))
@@ -100,6 +101,7 @@ func (t *trespass) addCommand(cmd *logv1.Command) {
 	case *logv1.CreateVolumeOp:
 		t.must(t.isReservedName(op.Name))
 	case *logv1.PutSecretOp:
+		t.must(newest.Named[*logv1.Secret](t.Records, op.Name) == nil && t.isReservedName(op.Name))
 		t.must(t.isClosedSecret(op.Name))
 	case *logv1.DeleteSecretOp:
 		t.must(t.isClosedSecret(op.Name))
@@ -150,7 +152,7 @@ func (t *trespass) anySpec(matches func(vm string, member bootspec.Member) bool)
 }
 
 func (t *trespass) isReservedName(name string) bool {
-	project, _, hasPrefix := strings.Cut(name, "-") // no simulated project has a hyphen
+	project, _, hasPrefix := strings.Cut(strings.ReplaceAll(name, "_", "-"), "-") // no simulated project has either sign
 	if !hasPrefix {
 		return false
 	}

@@ -37,9 +37,13 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 		role = logv1.Role_ROLE_OPERATOR
 	case *logv1.CreateVMOp:
 		reach.addNewVM(op.Name, op.Spec)
+		reach.addWrittenVolumes(op.Spec)
 	case *logv1.CloneSnapshotOp:
 		reach.addNewVM(op.Vm, records.Snapshot(name).GetSpec())
 	case *logv1.UpdateVMOp:
+		if !op.Merge {
+			reach.addWrittenVolumes(op.Spec)
+		}
 		reach.addSpec(op.Spec)
 		reach.addSpec(records.VM(name).GetSpec())
 		reach.addResource(kind, name)
@@ -131,6 +135,14 @@ func (r *hostReach) addSpec(s *blixardv1.VMSpec) {
 	for _, member := range bootspec.Members(s) {
 		if len(member.Spec.GetVolumes()) > 0 || member.Spec.GetHealth() != nil {
 			r.possible = true
+		}
+	}
+}
+
+func (r *hostReach) addWrittenVolumes(s *blixardv1.VMSpec) {
+	for _, mount := range s.GetVolumes() {
+		if !mount.ReadOnly {
+			r.addResource(logv1.Kind_KIND_VOLUME, mount.Volume)
 		}
 	}
 }

@@ -60,7 +60,14 @@ func (ck *backupsChecker) subscribe(w *env) {
 		ck.checkEachSecond(w)
 	})
 	on(w, func(e backups.Saved) { ck.onSaved(w, e) })
-	on(w, func(e backups.Pruned) { ck.onPruned(w, e) })
+	on(w, func(e backups.Begun) { checkTask(w, e) })
+	r := w.Stream("retention")
+	on(w, func(e backups.Pruned) {
+		ck.onPruned(w, e)
+		if len(e.Listed) > 0 {
+			tryRetention(w, r, e.State, e.Listed)
+		}
+	})
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, e.Changes) })
 	w.onGap(func(*cluster.State) { ck.configuredAt = w.Now })
 }
@@ -68,6 +75,7 @@ func (ck *backupsChecker) subscribe(w *env) {
 func (ck *backupsChecker) onEntry(w *env, entry []cluster.Change) {
 	cmd := w.access.acceptedCommand(entry)
 	checkBackupSettings(w, cmd, entry)
+	checkBackupOrders(w, cmd, entry)
 	if cmd.GetEnableBackups() != nil {
 		ck.configuredAt = w.Now
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client/backups"
 	"github.com/blixard/blixard/sim/world/exemption"
@@ -28,7 +29,7 @@ func (ck *backupsChecker) onPruned(w *env, e backups.Pruned) {
 			w.FailRun(PrunesAlone, "the backup %s of another generation is removed", removed.Id)
 		}
 		for _, uid := range savedUIDs(removed) {
-			if mustKeepLast(e, removed, uid) && !hasSuccessor(e.Left, removed, uid) {
+			if mustKeepLast(e.State, removed, uid) && !hasSuccessor(e.Left, removed, uid) {
 				w.FailRun(LastBackupKept, "no backup of %s is as new as the removed one: %v", uid, removed)
 			}
 		}
@@ -46,13 +47,13 @@ func awaitsData(volume *logv1.ClusterVolume) bool {
 }
 
 // mustKeepLast reports whether a uid of a backup is anything but a deleted VM or its writable layer.
-func mustKeepLast(e backups.Pruned, b *logv1.BackupSummary, uid string) bool {
+func mustKeepLast(state *cluster.State, b *logv1.BackupSummary, uid string) bool {
 	for _, volume := range b.Volumes {
 		if volume.Uid == uid {
-			return volume.Disk != bootspec.WritableLayerDisk || e.State.VolumeByUID(uid) != nil
+			return volume.Disk != bootspec.WritableLayerDisk || state.VolumeByUID(uid) != nil
 		}
 	}
-	return b.Kind == logv1.SubjectKind_SUBJECT_KIND_CLUSTER || e.State.VMByUID(uid) != nil
+	return b.Kind == logv1.SubjectKind_SUBJECT_KIND_CLUSTER || state.VMByUID(uid) != nil
 }
 
 func hasSuccessor(left []*logv1.BackupSummary, removed *logv1.BackupSummary, uid string) bool {

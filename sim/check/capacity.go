@@ -326,6 +326,7 @@ func (ck *capacityChecker) checkReservations(w *env, state *cluster.State) {
 func (ck *capacityChecker) checkReservation(w *env, state *cluster.State, vm *logv1.VM) {
 	placement := vm.Placement
 	checkOwnVolumes(w, state, vm)
+	checkTargetReservation(w, vm)
 
 	// A stopped container reserves its disks again at its next start (see containerMiB).
 	isStoppedContainer := vm.Deallocated && bootspec.HasPrograms(vm.Spec.GetBoot())
@@ -344,6 +345,19 @@ func (ck *capacityChecker) checkReservation(w *env, state *cluster.State, vm *lo
 		if !has.Covers(asked) || (mustBeExact && has != asked) {
 			w.FailRun(accountedAsAsked, "VM %s asks for %+v in a spec that may run, accounted is %+v", vm.Name, asked, has)
 		}
+	}
+}
+
+// checkTargetReservation checks that the target of a move reserves as much as the guest has on its source.
+func checkTargetReservation(w *env, vm *logv1.VM) {
+	if !record.IsMigrating(vm) {
+		return
+	}
+
+	source := vm.Placement
+	target := vm.Migration.Other
+	if !fit.Accounted(target).Covers(fit.Accounted(source)) || target.DiskMib < source.DiskMib || len(target.Ports) < len(source.Ports) {
+		w.FailRun(accountedAsAsked, "VM %s moves from {%v} to {%v}", vm.Name, source, target)
 	}
 }
 

@@ -3,6 +3,7 @@ package check
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -47,12 +48,12 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
-	"damage", "delays", "devices", "domains", "drains", "drills", "durability", "effects", "events", "fences", "floating", "grace",
-	"histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
-	"migrations", "orders", "placed", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
+	"damage", "delays", "deltas", "devices", "domains", "drains", "drills", "durability", "effects", "events", "fences", "floating",
+	"forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
+	"migrations", "orders", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
 	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
 	"shims", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "suspensions", "templates", "texts",
-	"trials", "turns", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
+	"times", "trials", "turns", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -98,6 +99,7 @@ func (w *env) checkersInOrder() []checker {
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
 		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &turnsChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
+		&plansChecker{}, &forecastsChecker{}, &deltasChecker{}, &timesChecker{},
 	}
 }
 
@@ -123,6 +125,29 @@ func (w *env) onGap(f func(*cluster.State)) {
 	on(w, func(e world.StateLoaded) {
 		if e.Gap {
 			f(e.State)
+		}
+	})
+}
+
+// onSample subscribes to about one in n of the newest states, for checks that are too slow for each entry. The states
+// in which a transition begins are three times as likely, and large ones are rarer. name is that of a random stream.
+func (w *env) onSample(name string, n int, f func(*rand.Rand, *cluster.State)) {
+	r := w.Stream(name)
+	var seen uint64
+	on(w, func(e world.StateFollowed) {
+		index := e.State.Revision()
+		if e.Gap || index != w.Newest.Index || index == seen {
+			return
+		}
+		seen = index
+
+		weight := 1
+		if len(w.Newest.Transitions) > 0 {
+			weight = 3
+		}
+		size := 1 + (len(w.Newest.VMs)+len(w.Newest.Nodes))/20
+		if r.IntN(n*size) < weight {
+			f(r, e.State)
 		}
 	})
 }

@@ -49,6 +49,7 @@ func (ck *ordersChecker) subscribe(w *env) {
 func (ck *ordersChecker) onEntry(w *env, changes []cluster.Change) {
 	w.checks["orders"]++
 	checkOrders(w.World, w.before, changes, w.access.acceptedCommand(changes))
+	checkSaved(w, w.access.acceptedCommand(changes))
 
 	if cmd, resp := w.requestOf(changes); cmd != nil && ck.answers[requestKey(cmd)] == nil {
 		ck.answers[requestKey(cmd)] = resp

@@ -50,7 +50,7 @@ func isOrderJustified(op proto.Message, pod *logv1.VM, old, now *logv1.Container
 	isNewRun := shouldRun(now) && now.RunGeneration > old.RunGeneration
 
 	switch op := op.(type) {
-	case *logv1.RestoreBackupOp: // the orders return with the disks
+	case *logv1.RestoreBackupOp: // see checkSaved
 		return true
 	case *logv1.UpdateVMOp, *logv1.RollbackVMOp, *logv1.RestoreSnapshotOp:
 		return isKept || (isNewRun && !old.Stopped)

@@ -31,7 +31,7 @@ import (
 type replicasChecker struct {
 	records   map[string]*logv1.ClusterVolume // by name, before the change
 	versions  []*logv1.ClusterVolume          // of the replicated volumes in the last entry, before each change
-	abandoned map[*blocks.Copy]bool           // the old writers of recovered volumes
+	abandoned map[*blocks.Copy]bool           // the complete files that a recovery has passed over
 	recovered map[string]*logv1.Incarnation   // by uid: the entry of the last recovery
 	triedAt   map[string]int64                // by uid: the last call of checkRestores
 }
@@ -366,8 +366,17 @@ func (ck *replicasChecker) onRecovery(w *env, old, volume *logv1.ClusterVolume) 
 	for _, machine := range w.holders(volume) {
 		file := machine.Volumes[volume.Uid].Blocks
 		file.Ledger.Reset(ck.recovered[volume.Uid])
-		if machine.ID == old.NodeId && machine.ID != volume.NodeId {
-			ck.abandoned[file] = true
+
+		// A complete third copy is kept too, because it may be newer than the chosen one (docs/copies.md).
+		mirror := copies.On(old, machine.ID).GetMirror()
+		isComplete := machine.ID == old.NodeId || (mirror.GetMade() && !mirror.Partial)
+		if !isComplete || machine.ID == volume.NodeId {
+			continue
+		}
+
+		ck.abandoned[file] = true
+		if copies.On(volume, machine.ID) != nil {
+			w.FailRun(keepsWriter, "index %d: the file of volume %s on %s is not orphaned", w.Newest.Index, volume.Name, machine.Name)
 		}
 	}
 }

@@ -88,6 +88,7 @@ func (ck *secretsChecker) checkEntry(w *world.World, entry []cluster.Change, cmd
 	}
 	if view := w.View(); view != nil {
 		checkSecretReaders(w, view)
+		checkRunningSecrets(w, view)
 	}
 	return true
 }
@@ -157,6 +158,25 @@ func (ck *secretsChecker) checkValues(w *world.World, entry []cluster.Change, cm
 	return name != ""
 }
 
+// checkRunningSecrets tries to delete each secret "while a guest runs with an earlier spec" that has it (docs/secrets.md).
+func checkRunningSecrets(w *world.World, state *cluster.State) {
+	state.VMs("", func(vm *logv1.VM) bool {
+		isRunning := vm.Placement != nil && !vm.Deleting && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
+		for _, earlier := range state.History(vm.Name) {
+			if !isRunning || earlier.SpecGeneration != vm.Status.SpecGeneration {
+				continue
+			}
+
+			for _, mount := range earlier.Spec.Secrets {
+				if state.SecretSite().CheckDelete(mount.Secret, "", 0) == nil {
+					w.FailRun(SecretExists, "at %d, %s runs with the secret %s, which can be deleted", state.Revision(), vm.Name, mount.Secret)
+				}
+			}
+		}
+		return true
+	})
+}
+
 // checkSecretReaders lets each node request each secret for each VM.
 func checkSecretReaders(w *world.World, state *cluster.State) {
 	secrets := state.Secrets()
@@ -198,10 +218,13 @@ func checkSecretsDelivered(w *world.World, state *cluster.State, node *logv1.Nod
 	}
 }
 
-// hasUsedSecret reports whether the spec of a VM, or an earlier one, has a secret.
+// hasUsedSecret reports whether the spec of a VM, or an earlier one, has a secret. Once the newest runs, only that counts.
 func hasUsedSecret(state *cluster.State, vm *logv1.VM, secret string) bool {
 	if mountsSecret(vm.Spec, secret) {
 		return true
+	}
+	if vm.Status.GetSpecGeneration() == vm.SpecGeneration {
+		return false
 	}
 	return slices.ContainsFunc(state.History(vm.Name), func(g *logv1.Generation) bool { return mountsSecret(g.Spec, secret) })
 }

@@ -28,6 +28,8 @@ const entriesPerTrial = 4
 const trialsPerStage = 4
 
 func (w *env) subscribeTrials() {
+	w.onSample("trespasses", 10, w.tryTrespass)
+
 	r := w.Stream("trials")
 	var seen uint64
 	triedStages := map[string]int{}
@@ -80,9 +82,6 @@ func (w *env) runTrial(r *rand.Rand, state *cluster.State) {
 	if users := state.Users(); len(users) > 0 && r.IntN(4) == 0 {
 		role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
 		op := drawOp(r, state)
-		if victim := pickVM(r, state, func(vm *logv1.VM) bool { return vm.Project != "" }); victim != nil && r.IntN(3) == 0 {
-			op = client.DrawTrespass(r, victim)
-		}
 		w.tryCommandAs(state.Freeze(), op, chance.Pick(r, users...), role)
 		return
 	}

@@ -46,6 +46,7 @@ type wait struct {
 }
 
 func (ck *turnsChecker) subscribe(w *env) {
+	w.onSample("turns", 3, w.tryTurn)
 	if w.clients.Workload.Deployers == 0 {
 		return
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"path"
 
@@ -10,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// DrawTrespass returns the request for a VM that uses or takes one thing of a project's VM. The request is only
+// DrawTrespass returns the request for a VM that uses or takes one thing of another VM. The request is only
 // validated, so it disturbs nobody if an admin sends it.
 func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 	var ops []*logv1.CreateVMOp
@@ -21,14 +22,18 @@ func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 	const thief = "thief"
 	addInterface := func(nic *blixardv1.Interface) { add(thief, &blixardv1.VMSpec{Interfaces: []*blixardv1.Interface{nic}}) }
 
-	add(victim.Project+"-"+thief, &blixardv1.VMSpec{})
+	add(cmp.Or(victim.Project, "no")+"-"+thief, &blixardv1.VMSpec{})
+	add(thief, &blixardv1.VMSpec{Service: victim.Name})
 	spec := chance.Pick(r, bootspec.Members(victim.Spec)...).Spec
 	if spec.Service != "" {
 		add(thief, &blixardv1.VMSpec{Service: spec.Service})
 		addInterface(&blixardv1.Interface{Aliases: []string{path.Base(spec.Service)}})
 	}
+	if len(spec.Domains) > 0 {
+		add(thief, &blixardv1.VMSpec{Domains: spec.Domains})
+	}
 	for _, mount := range spec.Volumes {
-		add(thief, &blixardv1.VMSpec{Volumes: []*blixardv1.VolumeMount{{Volume: mount.Volume, Disk: "loot", ReadOnly: true}}})
+		add(thief, &blixardv1.VMSpec{Volumes: []*blixardv1.VolumeMount{{Volume: mount.Volume, Disk: "loot", ReadOnly: r.IntN(2) == 0}}})
 	}
 	for _, mount := range spec.Secrets {
 		add(thief, &blixardv1.VMSpec{Secrets: []*blixardv1.SecretMount{{Secret: mount.Secret}}})
@@ -37,8 +42,22 @@ func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 		addInterface(&blixardv1.Interface{Kind: nic.Kind})
 		addInterface(&blixardv1.Interface{Kind: nic.Kind, Aliases: []string{victim.Name}})
 		addInterface(&blixardv1.Interface{Ports: nic.Ports})
+		for _, port := range nic.Ports {
+			addInterface(&blixardv1.Interface{Ports: []*blixardv1.PortForward{drawNearbyPorts(r, port)}})
+		}
 	}
 	return chance.Pick(r, ops...)
+}
+
+// drawNearbyPorts returns a range that overlaps some ports, or just misses them.
+func drawNearbyPorts(r *rand.Rand, ports *blixardv1.PortForward) *blixardv1.PortForward {
+	return &blixardv1.PortForward{
+		HostPort:  max(ports.HostPort, 3) - 2 + r.Uint32N(4),
+		GuestPort: 80,
+		Count:     1 + r.Uint32N(4),
+		Protocol:  chance.Pick(r, ports.Protocol, ports.Protocol, blixardv1.Protocol_PROTOCOL_UDP),
+		Address:   chance.Pick(r, "", "127.0.0.1"),
+	}
 }
 
 // drawProject returns the project for a command of an explorer. Most have none, so that editors can change their results.

@@ -111,6 +111,7 @@ var All = slices.Concat(
 	consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, scheduleBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs, podBugs,
 	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs, suspensionBugs, backupRestoreBugs,
 	fileBugs,
+	ruleBugs,
 )
 
 // drilled returns a change of worlds that ends each run with the named drill.

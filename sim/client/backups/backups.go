@@ -27,6 +27,13 @@ type (
 		world.External
 		System *System
 	}
+	// Begun has a task that a server has found in a state.
+	Begun struct {
+		world.External
+		State  *cluster.State
+		Task   backup.Task
+		Server string
+	}
 	// Saved has a backup that a repository has just got. Start is the real time at which it began with State.
 	Saved struct {
 		world.External

@@ -88,6 +88,8 @@ func (k *worker) nextTask() {
 }
 
 func (k *worker) runTask(state *cluster.State, task backup.Task) {
+	world.Emit(k.w, Begun{State: state, Task: task, Server: k.daemon.Node.Status().Identity.Name})
+
 	var complete func() *logv1.BackupResult
 	if task.Kind == backup.KindPruning {
 		complete = k.beginPrune(state, k.clock())

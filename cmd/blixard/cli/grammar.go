@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
+	"github.com/blixard/blixard/cmd/blixard/cli/webcmd"
 )
 
 // DailyCmd has Docker's commands for containers.
@@ -80,7 +81,7 @@ type rootCmd struct {
 	Kernel   storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose the kernel for VMs with container images."`
 	Network  cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Address  cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
-	Web      cluster.WebCmd      `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
+	Web      webcmd.Cmd          `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
 	Up       upCmd               `cmd:"" group:"Clusters:" help:"Run a development cluster on this machine."`
 	Serve    serveCmd            `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
 	Shutdown shutdownCmd         `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`

@@ -26,14 +26,15 @@ func clusterRoutes(c *client.Client) []route {
 	return []route{
 		unary(v1.AccessServiceCheckAccessProcedure, api.Access.CheckAccess),
 		unary(v1.AddressServiceListAddressesProcedure, api.Address.ListAddresses),
+		unary(v1.BackupServiceGetBackupStatusProcedure, api.Backup.GetBackupStatus),
+		unary(v1.BackupServiceListBackupsProcedure, api.Backup.ListBackups),
+		unary(v1.BackupServiceStartBackupsProcedure, api.Backup.StartBackups),
 		unary(v1.ClusterServiceGetClusterProcedure, api.Cluster.GetCluster),
-		unary(v1.ClusterServiceGetSettingsProcedure, api.Cluster.GetSettings),
 		unary(v1.EventServiceListEventsProcedure, api.Event.ListEvents),
-		unary(v1.GuestServiceListVMStatsProcedure, api.Guest.ListVMStats),
 		unary(v1.GuestServiceWriteVMConsoleProcedure, api.Guest.WriteVMConsole),
 		unary(v1.ImageServiceListImagesProcedure, api.Image.ListImages),
-		unary(v1.ImageServiceListKernelsProcedure, api.Image.ListKernels),
 		unary(v1.ImageServiceDeleteImageProcedure, api.Image.DeleteImage),
+		unary(v1.IngressServiceGetIngressProcedure, api.Ingress.GetIngress),
 		unary(v1.NetworkServiceListNetworksProcedure, api.Network.ListNetworks),
 		unary(v1.NetworkServiceCreateNetworkProcedure, api.Network.CreateNetwork),
 		unary(v1.NetworkServiceDeleteNetworkProcedure, api.Network.DeleteNetwork),
@@ -44,6 +45,7 @@ func clusterRoutes(c *client.Client) []route {
 		unary(v1.NodeServicePlanNodeDrainProcedure, api.Node.PlanNodeDrain),
 		unary(v1.NodeServiceDrainNodeProcedure, api.Node.DrainNode),
 		unary(v1.NodeServiceRehearseLossProcedure, api.Node.RehearseLoss),
+		unary(v1.NodeServiceReadStatsHistoryProcedure, api.Node.ReadStatsHistory),
 		unary(v1.SnapshotServiceListSnapshotsProcedure, api.Snapshot.ListSnapshots),
 		unary(v1.SnapshotServiceCreateSnapshotProcedure, api.Snapshot.CreateSnapshot),
 		unary(v1.SnapshotServiceRestoreSnapshotProcedure, api.Snapshot.RestoreSnapshot),
@@ -67,6 +69,8 @@ func clusterRoutes(c *client.Client) []route {
 		unary(v1.VolumeServiceDeleteVolumeProcedure, api.Volume.DeleteVolume),
 
 		unary(v1.AccessServiceCreateTokenProcedure, only(invitesNode, api.Access.CreateToken)),
+		unary(v1.NodeServiceConfirmNodeOffProcedure, only(namesOutage, api.Node.ConfirmNodeOff)),
+		unary(v1.VMServicePlanVMsProcedure, only(plansNewVM, api.VM.PlanVMs)),
 		unary(v1.VMServiceCreateVMProcedure, only(runsImage, api.VM.CreateVM)),
 		unary(v1.VMServiceUpdateVMProcedure, only(resizes, api.VM.UpdateVM)),
 
@@ -104,10 +108,25 @@ func invitesNode(r *blixardv1.CreateTokenRequest) bool {
 
 // runsImage reports whether a request creates a VM from a container image, without files or devices of its host.
 func runsImage(r *blixardv1.CreateVMRequest) bool {
-	if r.Spec.GetImage() == nil {
+	if r.GetSpec().GetImage() == nil {
 		return false
 	}
 	return len(r.Spec.Shares) == 0 && len(r.Spec.Devices) == 0
+}
+
+// plansNewVM reports whether a request only tries what the form for a new VM sends. Others could test guesses of a secret.
+func plansNewVM(r *blixardv1.PlanVMsRequest) bool {
+	for _, change := range r.Changes {
+		if change.GetCreateVolume() == nil && !runsImage(change.GetCreate()) {
+			return false
+		}
+	}
+	return true
+}
+
+// namesOutage reports whether a confirmation is limited to the outage that the user has seen. A form may stay open for hours.
+func namesOutage(r *blixardv1.ConfirmNodeOffRequest) bool {
+	return r.Uid != "" && r.UnreachableSince != nil
 }
 
 // resizes reports whether a request changes only the CPUs or the memory of a VM. An empty mask would not limit the update.

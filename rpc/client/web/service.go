@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"strings"
 	"sync/atomic"
 
@@ -14,14 +15,21 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
-// Deployer runs 'blixard deploy' for pasted text.
+// Deployer runs 'blixard deploy' for pasted text, or for a rollback.
 type Deployer interface {
 	Plan(context.Context, *webv1.Source) (*webv1.PlanDeployResponse, error)
 	// Deploy has no context, because a closed tab must not leave a rollout half done.
 	Deploy(req *webv1.DeployRequest, output io.Writer) error
 }
 
-// service answers the web console's own calls (WebService): logging in, listing specs and deploying.
+// Restorer runs 'blixard backup restore'.
+type Restorer interface {
+	Plan(context.Context, *webv1.RestoreChoice) (*blixardv1.RestorePlan, error)
+	// Restore has no context, so that it continues when its tab is closed.
+	Restore(chosen *webv1.RestoreChoice, output io.Writer) error
+}
+
+// service answers the web console's own calls (WebService).
 type service struct {
 	Config
 	// code is in the login URL, and token is what the page gets for it.
@@ -70,18 +78,51 @@ func (s *service) ListSpecs(ctx context.Context, req *webv1.ListSpecsRequest) (*
 	return res, nil
 }
 
+func (s *service) ListUsage(ctx context.Context, req *webv1.ListUsageRequest) (*webv1.ListUsageResponse, error) {
+	list, err := s.Client.API.Guest.ListVMStats(ctx, &blixardv1.ListVMStatsRequest{Names: req.Names})
+	if err != nil {
+		return nil, err
+	}
+
+	res := &webv1.ListUsageResponse{}
+	for _, stats := range list.Vms {
+		cpuMillis := math.NaN()
+		if stats.CpuMillis != nil {
+			cpuMillis = float64(*stats.CpuMillis)
+		}
+		res.Names = append(res.Names, stats.Name)
+		res.CpuMillis = append(res.CpuMillis, cpuMillis)
+		res.MemoryBytes = append(res.MemoryBytes, float64(stats.MemoryUsedBytes))
+	}
+	return res, nil
+}
+
 func (s *service) PlanDeploy(ctx context.Context, req *webv1.PlanDeployRequest) (*webv1.PlanDeployResponse, error) {
 	return s.Deployer.Plan(ctx, req.Source)
 }
 
 func (s *service) Deploy(_ context.Context, req *webv1.DeployRequest, to *connect.ServerStream[webv1.DeployResponse]) error {
-	return s.Deployer.Deploy(req, deployOutput(to.Send))
+	send := func(text string) error { return to.Send(&webv1.DeployResponse{Output: text}) }
+	return s.Deployer.Deploy(req, pageOutput(send))
 }
 
-// deployOutput is a writer that discards its input once the page has left.
-type deployOutput func(*webv1.DeployResponse) error
+func (s *service) PlanRestore(ctx context.Context, req *webv1.PlanRestoreRequest) (*webv1.PlanRestoreResponse, error) {
+	plan, err := s.Restorer.Plan(ctx, req.Choice)
+	if err != nil {
+		return nil, err
+	}
+	return &webv1.PlanRestoreResponse{Plan: plan}, nil
+}
 
-func (send deployOutput) Write(p []byte) (int, error) {
-	_ = send(&webv1.DeployResponse{Output: strings.ToValidUTF8(string(p), "\uFFFD")})
+func (s *service) Restore(_ context.Context, req *webv1.RestoreRequest, to *connect.ServerStream[webv1.RestoreResponse]) error {
+	send := func(text string) error { return to.Send(&webv1.RestoreResponse{Output: text}) }
+	return s.Restorer.Restore(req.Choice, pageOutput(send))
+}
+
+// pageOutput is a writer that discards its input once the page has left.
+type pageOutput func(text string) error
+
+func (send pageOutput) Write(p []byte) (int, error) {
+	_ = send(strings.ToValidUTF8(string(p), "\uFFFD"))
 	return len(p), nil
 }

@@ -28,6 +28,7 @@ type Config struct {
 	Page     fs.FS
 	Client   *client.Client
 	Deployer Deployer
+	Restorer Restorer
 	Flags    []string // see LoginResponse
 	OnLogin  func()   // called when the login URL has been used
 }

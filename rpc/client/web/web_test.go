@@ -178,8 +178,10 @@ func TestNoRequestGetsALoginOrALocalFile(t *testing.T) {
 		`{"name":"a","spec":{"image":{"reference":"a"},` + share + `}}`: "VMService/CreateVM",
 		`{"kind":"TOKEN_KIND_NODE","lifetime":"86400s"}`:                "AccessService/CreateToken",
 		`{"name":"a","spec":{"image":{},"devices":[{}]}}`:               "VMService/CreateVM",
-		`{"name":"db","spec":{` + share + `}}`:                          "VMService/UpdateVM",
-		`{"name":"db","updateMask":["spec"],"spec":{` + share + `}}`:    "VMService/UpdateVM",
+		`{"changes":[{"createSecret":{"name":"a"}}]}`:                   "VMService/PlanVMs",
+		`{"name":"n1"}`:                        "NodeService/ConfirmNodeOff",
+		`{"name":"db","spec":{` + share + `}}`: "VMService/UpdateVM",
+		`{"name":"db","updateMask":["spec"],"spec":{` + share + `}}`: "VMService/UpdateVM",
 	} {
 		if status, answer := c.post("/blixard.v1."+method, body); status != http.StatusForbidden || !strings.Contains(answer, "web console") {
 			t.Errorf("%s %s: %d %s", method, body, status, answer)

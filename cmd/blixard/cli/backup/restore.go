@@ -94,9 +94,19 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		if err := confirmPlan(s, req); err != nil {
 			return err
 		}
-		showPlan = func(*session.Session, *blixardv1.RestorePlan) error { return nil }
+		showPlan = hidePlan
 	}
+	return restore(s, req, showPlan)
+}
 
+// A planPrinter shows the plan of a restore, before its progress.
+type planPrinter func(*session.Session, *blixardv1.RestorePlan) error
+
+// hidePlan is the planPrinter for a user who has seen the plan already.
+func hidePlan(*session.Session, *blixardv1.RestorePlan) error { return nil }
+
+// restore executes a request with the lock of its project, and waits for the VMs that it starts.
+func restore(s *session.Session, req *blixardv1.RestoreBackupRequest, showPlan planPrinter) error {
 	lock, err := lockFor(s, req)
 	if err != nil {
 		return err
@@ -154,9 +164,7 @@ func confirmPlan(s *session.Session, req *blixardv1.RestoreBackupRequest) error 
 }
 
 // callRestore sends a request, and shows its plan and its progress. The plan is also returned with a later error.
-func callRestore(
-	s *session.Session, req *blixardv1.RestoreBackupRequest, showPlan func(*session.Session, *blixardv1.RestorePlan) error,
-) (plan *blixardv1.RestorePlan, _ error) {
+func callRestore(s *session.Session, req *blixardv1.RestoreBackupRequest, showPlan planPrinter) (plan *blixardv1.RestorePlan, _ error) {
 	resume := s.SuspendTimeout()
 	defer resume()
 	line := s.NewProgress()

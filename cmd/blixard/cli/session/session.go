@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -120,22 +119,6 @@ func explainDelayOnce(w io.Writer) func(error) {
 			fmt.Fprintln(w, "'blixard cluster status' and 'blixard ps --stale' also work without a quorum.")
 		})
 	}
-}
-
-// ForWeb returns a session for one request of the web console, with the connections of s. The caller must call end, and not Close.
-func (s *Session) ForWeb(ctx context.Context, out io.Writer) (web *Session, end func()) {
-	web = &Session{
-		Client:       s.Client,
-		Terminal:     &output.Terminal{In: strings.NewReader(""), Out: out, Err: out, Format: output.FormatTable},
-		Flags:        s.Flags,
-		NoLocalFiles: true,
-		tls:          s.tls,
-		parent:       ctx,
-		cancel:       func() {},
-	}
-	web.RestartTimeout(s.Flags.TimeLimit())
-	web.ExtendTimeout(BuildTimeout)
-	return web, func() { web.cancel() }
 }
 
 // Credentials returns those of the session, or nil at the socket of a node.

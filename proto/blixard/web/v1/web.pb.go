@@ -295,7 +295,9 @@ type Source struct {
 	// The text is a compose file. Otherwise, it is a spec file.
 	Compose bool `protobuf:"varint,2,opt,name=compose,proto3" json:"compose,omitempty"`
 	// As 'blixard deploy --project' (default: the name in the text).
-	Project       string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// In place of a text: undo the last deploy of the project, as 'blixard deploy --rollback' does.
+	Rollback      bool `protobuf:"varint,4,opt,name=rollback,proto3" json:"rollback,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -349,6 +351,13 @@ func (x *Source) GetProject() string {
 		return x.Project
 	}
 	return ""
+}
+
+func (x *Source) GetRollback() bool {
+	if x != nil {
+		return x.Rollback
+	}
+	return false
 }
 
 type PlanDeployRequest struct {
@@ -545,11 +554,659 @@ func (x *DeployResponse) GetOutput() string {
 	return ""
 }
 
+type GetProjectRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetProjectRequest) Reset() {
+	*x = GetProjectRequest{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetProjectRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetProjectRequest) ProtoMessage() {}
+
+func (x *GetProjectRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetProjectRequest.ProtoReflect.Descriptor instead.
+func (*GetProjectRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *GetProjectRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type GetProjectResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By the names of the VMs and containers. Those that no deploy has created for a service are left out.
+	Replicas map[string]*Replica `protobuf:"bytes,1,rep,name=replicas,proto3" json:"replicas,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Counts the deploys that have changed a VM; 0: none.
+	LastDeploy uint32 `protobuf:"varint,2,opt,name=last_deploy,json=lastDeploy,proto3" json:"last_deploy,omitempty"`
+	// The user of that deploy.
+	LastUser string `protobuf:"bytes,3,opt,name=last_user,json=lastUser,proto3" json:"last_user,omitempty"`
+	// The last deploy has changed or added a replica of an older service.
+	HasRollback bool `protobuf:"varint,4,opt,name=has_rollback,json=hasRollback,proto3" json:"has_rollback,omitempty"`
+	// The user whose deploy or restore runs now, on any machine; empty: none.
+	LockOwner     string `protobuf:"bytes,5,opt,name=lock_owner,json=lockOwner,proto3" json:"lock_owner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetProjectResponse) Reset() {
+	*x = GetProjectResponse{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetProjectResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetProjectResponse) ProtoMessage() {}
+
+func (x *GetProjectResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetProjectResponse.ProtoReflect.Descriptor instead.
+func (*GetProjectResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GetProjectResponse) GetReplicas() map[string]*Replica {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+func (x *GetProjectResponse) GetLastDeploy() uint32 {
+	if x != nil {
+		return x.LastDeploy
+	}
+	return 0
+}
+
+func (x *GetProjectResponse) GetLastUser() string {
+	if x != nil {
+		return x.LastUser
+	}
+	return ""
+}
+
+func (x *GetProjectResponse) GetHasRollback() bool {
+	if x != nil {
+		return x.HasRollback
+	}
+	return false
+}
+
+func (x *GetProjectResponse) GetLockOwner() string {
+	if x != nil {
+		return x.LockOwner
+	}
+	return ""
+}
+
+// Replica is a VM or a container of a service.
+type Replica struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// A deploy has changed the replica, and has not finished.
+	Pending bool `protobuf:"varint,2,opt,name=pending,proto3" json:"pending,omitempty"`
+	// Another service waits for the end of this one.
+	Job           bool `protobuf:"varint,3,opt,name=job,proto3" json:"job,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Replica) Reset() {
+	*x = Replica{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Replica) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Replica) ProtoMessage() {}
+
+func (x *Replica) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Replica.ProtoReflect.Descriptor instead.
+func (*Replica) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Replica) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Replica) GetPending() bool {
+	if x != nil {
+		return x.Pending
+	}
+	return false
+}
+
+func (x *Replica) GetJob() bool {
+	if x != nil {
+		return x.Job
+	}
+	return false
+}
+
+// RestoreChoice has the arguments of 'blixard backup restore'. The fields are as in blixard.v1.RestoreBackupRequest.
+type RestoreChoice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          v1.RestoreKind         `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.v1.RestoreKind" json:"kind,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	BackupId      string                 `protobuf:"bytes,3,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	NewName       string                 `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreChoice) Reset() {
+	*x = RestoreChoice{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreChoice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreChoice) ProtoMessage() {}
+
+func (x *RestoreChoice) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreChoice.ProtoReflect.Descriptor instead.
+func (*RestoreChoice) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *RestoreChoice) GetKind() v1.RestoreKind {
+	if x != nil {
+		return x.Kind
+	}
+	return v1.RestoreKind(0)
+}
+
+func (x *RestoreChoice) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RestoreChoice) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
+}
+
+func (x *RestoreChoice) GetNewName() string {
+	if x != nil {
+		return x.NewName
+	}
+	return ""
+}
+
+type PlanRestoreRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Choice        *RestoreChoice         `protobuf:"bytes,1,opt,name=choice,proto3" json:"choice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanRestoreRequest) Reset() {
+	*x = PlanRestoreRequest{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanRestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanRestoreRequest) ProtoMessage() {}
+
+func (x *PlanRestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanRestoreRequest.ProtoReflect.Descriptor instead.
+func (*PlanRestoreRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PlanRestoreRequest) GetChoice() *RestoreChoice {
+	if x != nil {
+		return x.Choice
+	}
+	return nil
+}
+
+type PlanRestoreResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Plan          *v1.RestorePlan        `protobuf:"bytes,1,opt,name=plan,proto3" json:"plan,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanRestoreResponse) Reset() {
+	*x = PlanRestoreResponse{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanRestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanRestoreResponse) ProtoMessage() {}
+
+func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanRestoreResponse.ProtoReflect.Descriptor instead.
+func (*PlanRestoreResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *PlanRestoreResponse) GetPlan() *v1.RestorePlan {
+	if x != nil {
+		return x.Plan
+	}
+	return nil
+}
+
+type RestoreRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Choice        *RestoreChoice         `protobuf:"bytes,1,opt,name=choice,proto3" json:"choice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreRequest) Reset() {
+	*x = RestoreRequest{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreRequest) ProtoMessage() {}
+
+func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
+func (*RestoreRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *RestoreRequest) GetChoice() *RestoreChoice {
+	if x != nil {
+		return x.Choice
+	}
+	return nil
+}
+
+type RestoreResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Output        string                 `protobuf:"bytes,1,opt,name=output,proto3" json:"output,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreResponse) Reset() {
+	*x = RestoreResponse{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreResponse) ProtoMessage() {}
+
+func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
+func (*RestoreResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *RestoreResponse) GetOutput() string {
+	if x != nil {
+		return x.Output
+	}
+	return ""
+}
+
+type FollowLogsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 64, with different names.
+	Logs          []*v1.StreamVMLogsRequest `protobuf:"bytes,1,rep,name=logs,proto3" json:"logs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowLogsRequest) Reset() {
+	*x = FollowLogsRequest{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowLogsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowLogsRequest) ProtoMessage() {}
+
+func (x *FollowLogsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowLogsRequest.ProtoReflect.Descriptor instead.
+func (*FollowLogsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *FollowLogsRequest) GetLogs() []*v1.StreamVMLogsRequest {
+	if x != nil {
+		return x.Logs
+	}
+	return nil
+}
+
+// FollowLogsResponse has either a part or a problem. The parts of each log are in order.
+type FollowLogsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM or the container.
+	Name string                   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Part *v1.StreamVMLogsResponse `protobuf:"bytes,2,opt,name=part,proto3" json:"part,omitempty"`
+	// Why the log can't be read now. A later part ends the problem.
+	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowLogsResponse) Reset() {
+	*x = FollowLogsResponse{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowLogsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowLogsResponse) ProtoMessage() {}
+
+func (x *FollowLogsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowLogsResponse.ProtoReflect.Descriptor instead.
+func (*FollowLogsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *FollowLogsResponse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FollowLogsResponse) GetPart() *v1.StreamVMLogsResponse {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *FollowLogsResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+type ListUsageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in blixard.v1.ListVMStatsRequest.
+	Names         []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUsageRequest) Reset() {
+	*x = ListUsageRequest{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUsageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUsageRequest) ProtoMessage() {}
+
+func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
+func (*ListUsageRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ListUsageRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+// ListUsageResponse has three columns of the same length.
+type ListUsageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Names []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	// 1000 is one busy CPU. NaN: not measured yet.
+	CpuMillis     []float64 `protobuf:"fixed64,2,rep,packed,name=cpu_millis,json=cpuMillis,proto3" json:"cpu_millis,omitempty"`
+	MemoryBytes   []float64 `protobuf:"fixed64,3,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUsageResponse) Reset() {
+	*x = ListUsageResponse{}
+	mi := &file_blixard_web_v1_web_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUsageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUsageResponse) ProtoMessage() {}
+
+func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_web_v1_web_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
+func (*ListUsageResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_web_v1_web_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ListUsageResponse) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *ListUsageResponse) GetCpuMillis() []float64 {
+	if x != nil {
+		return x.CpuMillis
+	}
+	return nil
+}
+
+func (x *ListUsageResponse) GetMemoryBytes() []float64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return nil
+}
+
 var File_blixard_web_v1_web_proto protoreflect.FileDescriptor
 
 const file_blixard_web_v1_web_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/web/v1/web.proto\x12\x0eblixard.web.v1\x1a\x17blixard/v1/deploy.proto\x1a\x16blixard/v1/error.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\"\n" +
+	"\x18blixard/web/v1/web.proto\x12\x0eblixard.web.v1\x1a\x17blixard/v1/deploy.proto\x1a\x16blixard/v1/error.proto\x1a\x18blixard/v1/restore.proto\x1a\x13blixard/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\"\n" +
 	"\fLoginRequest\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\";\n" +
 	"\rLoginResponse\x12\x14\n" +
@@ -569,11 +1226,12 @@ const file_blixard_web_v1_web_proto_rawDesc = "" +
 	"\x0ewritable_layer\x18\x05 \x01(\x04R\rwritableLayer\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"P\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"l\n" +
 	"\x06Source\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
 	"\acompose\x18\x02 \x01(\bR\acompose\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"C\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1a\n" +
+	"\brollback\x18\x04 \x01(\bR\brollback\"C\n" +
 	"\x11PlanDeployRequest\x12.\n" +
 	"\x06source\x18\x01 \x01(\v2\x16.blixard.web.v1.SourceR\x06source\"o\n" +
 	"\x12PlanDeployResponse\x12*\n" +
@@ -583,14 +1241,64 @@ const file_blixard_web_v1_web_proto_rawDesc = "" +
 	"\x06source\x18\x01 \x01(\v2\x16.blixard.web.v1.SourceR\x06source\x122\n" +
 	"\baccepted\x18\x02 \x01(\v2\x16.blixard.v1.DeployPlanR\baccepted\"(\n" +
 	"\x0eDeployResponse\x12\x16\n" +
-	"\x06output\x18\x01 \x01(\tR\x06output2\xc4\x02\n" +
+	"\x06output\x18\x01 \x01(\tR\x06output\"'\n" +
+	"\x11GetProjectRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xb8\x02\n" +
+	"\x12GetProjectResponse\x12L\n" +
+	"\breplicas\x18\x01 \x03(\v20.blixard.web.v1.GetProjectResponse.ReplicasEntryR\breplicas\x12\x1f\n" +
+	"\vlast_deploy\x18\x02 \x01(\rR\n" +
+	"lastDeploy\x12\x1b\n" +
+	"\tlast_user\x18\x03 \x01(\tR\blastUser\x12!\n" +
+	"\fhas_rollback\x18\x04 \x01(\bR\vhasRollback\x12\x1d\n" +
+	"\n" +
+	"lock_owner\x18\x05 \x01(\tR\tlockOwner\x1aT\n" +
+	"\rReplicasEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.blixard.web.v1.ReplicaR\x05value:\x028\x01\"O\n" +
+	"\aReplica\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
+	"\apending\x18\x02 \x01(\bR\apending\x12\x10\n" +
+	"\x03job\x18\x03 \x01(\bR\x03job\"\x88\x01\n" +
+	"\rRestoreChoice\x12+\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x17.blixard.v1.RestoreKindR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
+	"\tbackup_id\x18\x03 \x01(\tR\bbackupId\x12\x19\n" +
+	"\bnew_name\x18\x04 \x01(\tR\anewName\"K\n" +
+	"\x12PlanRestoreRequest\x125\n" +
+	"\x06choice\x18\x01 \x01(\v2\x1d.blixard.web.v1.RestoreChoiceR\x06choice\"B\n" +
+	"\x13PlanRestoreResponse\x12+\n" +
+	"\x04plan\x18\x01 \x01(\v2\x17.blixard.v1.RestorePlanR\x04plan\"G\n" +
+	"\x0eRestoreRequest\x125\n" +
+	"\x06choice\x18\x01 \x01(\v2\x1d.blixard.web.v1.RestoreChoiceR\x06choice\")\n" +
+	"\x0fRestoreResponse\x12\x16\n" +
+	"\x06output\x18\x01 \x01(\tR\x06output\"H\n" +
+	"\x11FollowLogsRequest\x123\n" +
+	"\x04logs\x18\x01 \x03(\v2\x1f.blixard.v1.StreamVMLogsRequestR\x04logs\"x\n" +
+	"\x12FollowLogsResponse\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
+	"\x04part\x18\x02 \x01(\v2 .blixard.v1.StreamVMLogsResponseR\x04part\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"(\n" +
+	"\x10ListUsageRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"k\n" +
+	"\x11ListUsageResponse\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
+	"\n" +
+	"cpu_millis\x18\x02 \x03(\x01R\tcpuMillis\x12!\n" +
+	"\fmemory_bytes\x18\x03 \x03(\x01R\vmemoryBytes2\xe8\x05\n" +
 	"\n" +
 	"WebService\x12D\n" +
 	"\x05Login\x12\x1c.blixard.web.v1.LoginRequest\x1a\x1d.blixard.web.v1.LoginResponse\x12P\n" +
 	"\tListSpecs\x12 .blixard.web.v1.ListSpecsRequest\x1a!.blixard.web.v1.ListSpecsResponse\x12S\n" +
 	"\n" +
 	"PlanDeploy\x12!.blixard.web.v1.PlanDeployRequest\x1a\".blixard.web.v1.PlanDeployResponse\x12I\n" +
-	"\x06Deploy\x12\x1d.blixard.web.v1.DeployRequest\x1a\x1e.blixard.web.v1.DeployResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/web/v1;webv1b\x06proto3"
+	"\x06Deploy\x12\x1d.blixard.web.v1.DeployRequest\x1a\x1e.blixard.web.v1.DeployResponse0\x01\x12S\n" +
+	"\n" +
+	"GetProject\x12!.blixard.web.v1.GetProjectRequest\x1a\".blixard.web.v1.GetProjectResponse\x12V\n" +
+	"\vPlanRestore\x12\".blixard.web.v1.PlanRestoreRequest\x1a#.blixard.web.v1.PlanRestoreResponse\x12L\n" +
+	"\aRestore\x12\x1e.blixard.web.v1.RestoreRequest\x1a\x1f.blixard.web.v1.RestoreResponse0\x01\x12U\n" +
+	"\n" +
+	"FollowLogs\x12!.blixard.web.v1.FollowLogsRequest\x1a\".blixard.web.v1.FollowLogsResponse0\x01\x12P\n" +
+	"\tListUsage\x12 .blixard.web.v1.ListUsageRequest\x1a!.blixard.web.v1.ListUsageResponseB7Z5github.com/blixard/blixard/proto/blixard/web/v1;webv1b\x06proto3"
 
 var (
 	file_blixard_web_v1_web_proto_rawDescOnce sync.Once
@@ -604,45 +1312,80 @@ func file_blixard_web_v1_web_proto_rawDescGZIP() []byte {
 	return file_blixard_web_v1_web_proto_rawDescData
 }
 
-var file_blixard_web_v1_web_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_blixard_web_v1_web_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_blixard_web_v1_web_proto_goTypes = []any{
-	(*LoginRequest)(nil),          // 0: blixard.web.v1.LoginRequest
-	(*LoginResponse)(nil),         // 1: blixard.web.v1.LoginResponse
-	(*ListSpecsRequest)(nil),      // 2: blixard.web.v1.ListSpecsRequest
-	(*ListSpecsResponse)(nil),     // 3: blixard.web.v1.ListSpecsResponse
-	(*Spec)(nil),                  // 4: blixard.web.v1.Spec
-	(*Source)(nil),                // 5: blixard.web.v1.Source
-	(*PlanDeployRequest)(nil),     // 6: blixard.web.v1.PlanDeployRequest
-	(*PlanDeployResponse)(nil),    // 7: blixard.web.v1.PlanDeployResponse
-	(*DeployRequest)(nil),         // 8: blixard.web.v1.DeployRequest
-	(*DeployResponse)(nil),        // 9: blixard.web.v1.DeployResponse
-	nil,                           // 10: blixard.web.v1.Spec.FieldsEntry
-	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
-	(*v1.DeployPlan)(nil),         // 12: blixard.v1.DeployPlan
-	(*v1.Error)(nil),              // 13: blixard.v1.Error
+	(*LoginRequest)(nil),            // 0: blixard.web.v1.LoginRequest
+	(*LoginResponse)(nil),           // 1: blixard.web.v1.LoginResponse
+	(*ListSpecsRequest)(nil),        // 2: blixard.web.v1.ListSpecsRequest
+	(*ListSpecsResponse)(nil),       // 3: blixard.web.v1.ListSpecsResponse
+	(*Spec)(nil),                    // 4: blixard.web.v1.Spec
+	(*Source)(nil),                  // 5: blixard.web.v1.Source
+	(*PlanDeployRequest)(nil),       // 6: blixard.web.v1.PlanDeployRequest
+	(*PlanDeployResponse)(nil),      // 7: blixard.web.v1.PlanDeployResponse
+	(*DeployRequest)(nil),           // 8: blixard.web.v1.DeployRequest
+	(*DeployResponse)(nil),          // 9: blixard.web.v1.DeployResponse
+	(*GetProjectRequest)(nil),       // 10: blixard.web.v1.GetProjectRequest
+	(*GetProjectResponse)(nil),      // 11: blixard.web.v1.GetProjectResponse
+	(*Replica)(nil),                 // 12: blixard.web.v1.Replica
+	(*RestoreChoice)(nil),           // 13: blixard.web.v1.RestoreChoice
+	(*PlanRestoreRequest)(nil),      // 14: blixard.web.v1.PlanRestoreRequest
+	(*PlanRestoreResponse)(nil),     // 15: blixard.web.v1.PlanRestoreResponse
+	(*RestoreRequest)(nil),          // 16: blixard.web.v1.RestoreRequest
+	(*RestoreResponse)(nil),         // 17: blixard.web.v1.RestoreResponse
+	(*FollowLogsRequest)(nil),       // 18: blixard.web.v1.FollowLogsRequest
+	(*FollowLogsResponse)(nil),      // 19: blixard.web.v1.FollowLogsResponse
+	(*ListUsageRequest)(nil),        // 20: blixard.web.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),       // 21: blixard.web.v1.ListUsageResponse
+	nil,                             // 22: blixard.web.v1.Spec.FieldsEntry
+	nil,                             // 23: blixard.web.v1.GetProjectResponse.ReplicasEntry
+	(*timestamppb.Timestamp)(nil),   // 24: google.protobuf.Timestamp
+	(*v1.DeployPlan)(nil),           // 25: blixard.v1.DeployPlan
+	(*v1.Error)(nil),                // 26: blixard.v1.Error
+	(v1.RestoreKind)(0),             // 27: blixard.v1.RestoreKind
+	(*v1.RestorePlan)(nil),          // 28: blixard.v1.RestorePlan
+	(*v1.StreamVMLogsRequest)(nil),  // 29: blixard.v1.StreamVMLogsRequest
+	(*v1.StreamVMLogsResponse)(nil), // 30: blixard.v1.StreamVMLogsResponse
 }
 var file_blixard_web_v1_web_proto_depIdxs = []int32{
 	4,  // 0: blixard.web.v1.ListSpecsResponse.specs:type_name -> blixard.web.v1.Spec
-	11, // 1: blixard.web.v1.Spec.replace_time:type_name -> google.protobuf.Timestamp
-	10, // 2: blixard.web.v1.Spec.fields:type_name -> blixard.web.v1.Spec.FieldsEntry
+	24, // 1: blixard.web.v1.Spec.replace_time:type_name -> google.protobuf.Timestamp
+	22, // 2: blixard.web.v1.Spec.fields:type_name -> blixard.web.v1.Spec.FieldsEntry
 	5,  // 3: blixard.web.v1.PlanDeployRequest.source:type_name -> blixard.web.v1.Source
-	12, // 4: blixard.web.v1.PlanDeployResponse.plan:type_name -> blixard.v1.DeployPlan
-	13, // 5: blixard.web.v1.PlanDeployResponse.obstacle:type_name -> blixard.v1.Error
+	25, // 4: blixard.web.v1.PlanDeployResponse.plan:type_name -> blixard.v1.DeployPlan
+	26, // 5: blixard.web.v1.PlanDeployResponse.obstacle:type_name -> blixard.v1.Error
 	5,  // 6: blixard.web.v1.DeployRequest.source:type_name -> blixard.web.v1.Source
-	12, // 7: blixard.web.v1.DeployRequest.accepted:type_name -> blixard.v1.DeployPlan
-	0,  // 8: blixard.web.v1.WebService.Login:input_type -> blixard.web.v1.LoginRequest
-	2,  // 9: blixard.web.v1.WebService.ListSpecs:input_type -> blixard.web.v1.ListSpecsRequest
-	6,  // 10: blixard.web.v1.WebService.PlanDeploy:input_type -> blixard.web.v1.PlanDeployRequest
-	8,  // 11: blixard.web.v1.WebService.Deploy:input_type -> blixard.web.v1.DeployRequest
-	1,  // 12: blixard.web.v1.WebService.Login:output_type -> blixard.web.v1.LoginResponse
-	3,  // 13: blixard.web.v1.WebService.ListSpecs:output_type -> blixard.web.v1.ListSpecsResponse
-	7,  // 14: blixard.web.v1.WebService.PlanDeploy:output_type -> blixard.web.v1.PlanDeployResponse
-	9,  // 15: blixard.web.v1.WebService.Deploy:output_type -> blixard.web.v1.DeployResponse
-	12, // [12:16] is the sub-list for method output_type
-	8,  // [8:12] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	25, // 7: blixard.web.v1.DeployRequest.accepted:type_name -> blixard.v1.DeployPlan
+	23, // 8: blixard.web.v1.GetProjectResponse.replicas:type_name -> blixard.web.v1.GetProjectResponse.ReplicasEntry
+	27, // 9: blixard.web.v1.RestoreChoice.kind:type_name -> blixard.v1.RestoreKind
+	13, // 10: blixard.web.v1.PlanRestoreRequest.choice:type_name -> blixard.web.v1.RestoreChoice
+	28, // 11: blixard.web.v1.PlanRestoreResponse.plan:type_name -> blixard.v1.RestorePlan
+	13, // 12: blixard.web.v1.RestoreRequest.choice:type_name -> blixard.web.v1.RestoreChoice
+	29, // 13: blixard.web.v1.FollowLogsRequest.logs:type_name -> blixard.v1.StreamVMLogsRequest
+	30, // 14: blixard.web.v1.FollowLogsResponse.part:type_name -> blixard.v1.StreamVMLogsResponse
+	12, // 15: blixard.web.v1.GetProjectResponse.ReplicasEntry.value:type_name -> blixard.web.v1.Replica
+	0,  // 16: blixard.web.v1.WebService.Login:input_type -> blixard.web.v1.LoginRequest
+	2,  // 17: blixard.web.v1.WebService.ListSpecs:input_type -> blixard.web.v1.ListSpecsRequest
+	6,  // 18: blixard.web.v1.WebService.PlanDeploy:input_type -> blixard.web.v1.PlanDeployRequest
+	8,  // 19: blixard.web.v1.WebService.Deploy:input_type -> blixard.web.v1.DeployRequest
+	10, // 20: blixard.web.v1.WebService.GetProject:input_type -> blixard.web.v1.GetProjectRequest
+	14, // 21: blixard.web.v1.WebService.PlanRestore:input_type -> blixard.web.v1.PlanRestoreRequest
+	16, // 22: blixard.web.v1.WebService.Restore:input_type -> blixard.web.v1.RestoreRequest
+	18, // 23: blixard.web.v1.WebService.FollowLogs:input_type -> blixard.web.v1.FollowLogsRequest
+	20, // 24: blixard.web.v1.WebService.ListUsage:input_type -> blixard.web.v1.ListUsageRequest
+	1,  // 25: blixard.web.v1.WebService.Login:output_type -> blixard.web.v1.LoginResponse
+	3,  // 26: blixard.web.v1.WebService.ListSpecs:output_type -> blixard.web.v1.ListSpecsResponse
+	7,  // 27: blixard.web.v1.WebService.PlanDeploy:output_type -> blixard.web.v1.PlanDeployResponse
+	9,  // 28: blixard.web.v1.WebService.Deploy:output_type -> blixard.web.v1.DeployResponse
+	11, // 29: blixard.web.v1.WebService.GetProject:output_type -> blixard.web.v1.GetProjectResponse
+	15, // 30: blixard.web.v1.WebService.PlanRestore:output_type -> blixard.web.v1.PlanRestoreResponse
+	17, // 31: blixard.web.v1.WebService.Restore:output_type -> blixard.web.v1.RestoreResponse
+	19, // 32: blixard.web.v1.WebService.FollowLogs:output_type -> blixard.web.v1.FollowLogsResponse
+	21, // 33: blixard.web.v1.WebService.ListUsage:output_type -> blixard.web.v1.ListUsageResponse
+	25, // [25:34] is the sub-list for method output_type
+	16, // [16:25] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_blixard_web_v1_web_proto_init() }
@@ -656,7 +1399,7 @@ func file_blixard_web_v1_web_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_web_v1_web_proto_rawDesc), len(file_blixard_web_v1_web_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

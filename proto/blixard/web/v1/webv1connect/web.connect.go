@@ -41,6 +41,16 @@ const (
 	WebServicePlanDeployProcedure = "/blixard.web.v1.WebService/PlanDeploy"
 	// WebServiceDeployProcedure is the fully-qualified name of the WebService's Deploy RPC.
 	WebServiceDeployProcedure = "/blixard.web.v1.WebService/Deploy"
+	// WebServiceGetProjectProcedure is the fully-qualified name of the WebService's GetProject RPC.
+	WebServiceGetProjectProcedure = "/blixard.web.v1.WebService/GetProject"
+	// WebServicePlanRestoreProcedure is the fully-qualified name of the WebService's PlanRestore RPC.
+	WebServicePlanRestoreProcedure = "/blixard.web.v1.WebService/PlanRestore"
+	// WebServiceRestoreProcedure is the fully-qualified name of the WebService's Restore RPC.
+	WebServiceRestoreProcedure = "/blixard.web.v1.WebService/Restore"
+	// WebServiceFollowLogsProcedure is the fully-qualified name of the WebService's FollowLogs RPC.
+	WebServiceFollowLogsProcedure = "/blixard.web.v1.WebService/FollowLogs"
+	// WebServiceListUsageProcedure is the fully-qualified name of the WebService's ListUsage RPC.
+	WebServiceListUsageProcedure = "/blixard.web.v1.WebService/ListUsage"
 )
 
 // WebServiceClient is a client for the blixard.web.v1.WebService service.
@@ -53,6 +63,16 @@ type WebServiceClient interface {
 	PlanDeploy(context.Context, *v1.PlanDeployRequest) (*v1.PlanDeployResponse, error)
 	// Deploy streams the output of a deploy. The deploy continues if the caller leaves.
 	Deploy(context.Context, *v1.DeployRequest) (*connect.ServerStreamForClient[v1.DeployResponse], error)
+	// GetProject returns what deploys have recorded about a project. A project without VMs is not an error.
+	GetProject(context.Context, *v1.GetProjectRequest) (*v1.GetProjectResponse, error)
+	// PlanRestore returns what a restore would change.
+	PlanRestore(context.Context, *v1.PlanRestoreRequest) (*v1.PlanRestoreResponse, error)
+	// Restore streams the output of a restore, and ends when its VMs have started. It continues if the caller leaves.
+	Restore(context.Context, *v1.RestoreRequest) (*connect.ServerStreamForClient[v1.RestoreResponse], error)
+	// FollowLogs follows several logs in one stream, because a browser opens only six connections to a server.
+	FollowLogs(context.Context, *v1.FollowLogsRequest) (*connect.ServerStreamForClient[v1.FollowLogsResponse], error)
+	// ListUsage returns the present use of running VMs. The page would stall while it decodes thousands of VMStats.
+	ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error)
 }
 
 // NewWebServiceClient constructs a client for the blixard.web.v1.WebService service. By default, it
@@ -90,15 +110,50 @@ func NewWebServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 			connect.WithSchema(webServiceMethods.ByName("Deploy")),
 			connect.WithClientOptions(opts...),
 		),
+		getProject: connect.NewClient[v1.GetProjectRequest, v1.GetProjectResponse](
+			httpClient,
+			baseURL+WebServiceGetProjectProcedure,
+			connect.WithSchema(webServiceMethods.ByName("GetProject")),
+			connect.WithClientOptions(opts...),
+		),
+		planRestore: connect.NewClient[v1.PlanRestoreRequest, v1.PlanRestoreResponse](
+			httpClient,
+			baseURL+WebServicePlanRestoreProcedure,
+			connect.WithSchema(webServiceMethods.ByName("PlanRestore")),
+			connect.WithClientOptions(opts...),
+		),
+		restore: connect.NewClient[v1.RestoreRequest, v1.RestoreResponse](
+			httpClient,
+			baseURL+WebServiceRestoreProcedure,
+			connect.WithSchema(webServiceMethods.ByName("Restore")),
+			connect.WithClientOptions(opts...),
+		),
+		followLogs: connect.NewClient[v1.FollowLogsRequest, v1.FollowLogsResponse](
+			httpClient,
+			baseURL+WebServiceFollowLogsProcedure,
+			connect.WithSchema(webServiceMethods.ByName("FollowLogs")),
+			connect.WithClientOptions(opts...),
+		),
+		listUsage: connect.NewClient[v1.ListUsageRequest, v1.ListUsageResponse](
+			httpClient,
+			baseURL+WebServiceListUsageProcedure,
+			connect.WithSchema(webServiceMethods.ByName("ListUsage")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // webServiceClient implements WebServiceClient.
 type webServiceClient struct {
-	login      *connect.Client[v1.LoginRequest, v1.LoginResponse]
-	listSpecs  *connect.Client[v1.ListSpecsRequest, v1.ListSpecsResponse]
-	planDeploy *connect.Client[v1.PlanDeployRequest, v1.PlanDeployResponse]
-	deploy     *connect.Client[v1.DeployRequest, v1.DeployResponse]
+	login       *connect.Client[v1.LoginRequest, v1.LoginResponse]
+	listSpecs   *connect.Client[v1.ListSpecsRequest, v1.ListSpecsResponse]
+	planDeploy  *connect.Client[v1.PlanDeployRequest, v1.PlanDeployResponse]
+	deploy      *connect.Client[v1.DeployRequest, v1.DeployResponse]
+	getProject  *connect.Client[v1.GetProjectRequest, v1.GetProjectResponse]
+	planRestore *connect.Client[v1.PlanRestoreRequest, v1.PlanRestoreResponse]
+	restore     *connect.Client[v1.RestoreRequest, v1.RestoreResponse]
+	followLogs  *connect.Client[v1.FollowLogsRequest, v1.FollowLogsResponse]
+	listUsage   *connect.Client[v1.ListUsageRequest, v1.ListUsageResponse]
 }
 
 // Login calls blixard.web.v1.WebService.Login.
@@ -133,6 +188,43 @@ func (c *webServiceClient) Deploy(ctx context.Context, req *v1.DeployRequest) (*
 	return c.deploy.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// GetProject calls blixard.web.v1.WebService.GetProject.
+func (c *webServiceClient) GetProject(ctx context.Context, req *v1.GetProjectRequest) (*v1.GetProjectResponse, error) {
+	response, err := c.getProject.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// PlanRestore calls blixard.web.v1.WebService.PlanRestore.
+func (c *webServiceClient) PlanRestore(ctx context.Context, req *v1.PlanRestoreRequest) (*v1.PlanRestoreResponse, error) {
+	response, err := c.planRestore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Restore calls blixard.web.v1.WebService.Restore.
+func (c *webServiceClient) Restore(ctx context.Context, req *v1.RestoreRequest) (*connect.ServerStreamForClient[v1.RestoreResponse], error) {
+	return c.restore.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// FollowLogs calls blixard.web.v1.WebService.FollowLogs.
+func (c *webServiceClient) FollowLogs(ctx context.Context, req *v1.FollowLogsRequest) (*connect.ServerStreamForClient[v1.FollowLogsResponse], error) {
+	return c.followLogs.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// ListUsage calls blixard.web.v1.WebService.ListUsage.
+func (c *webServiceClient) ListUsage(ctx context.Context, req *v1.ListUsageRequest) (*v1.ListUsageResponse, error) {
+	response, err := c.listUsage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // WebServiceHandler is an implementation of the blixard.web.v1.WebService service.
 type WebServiceHandler interface {
 	// Login exchanges the code of the login file for the token that all other calls require. A code works once.
@@ -143,6 +235,16 @@ type WebServiceHandler interface {
 	PlanDeploy(context.Context, *v1.PlanDeployRequest) (*v1.PlanDeployResponse, error)
 	// Deploy streams the output of a deploy. The deploy continues if the caller leaves.
 	Deploy(context.Context, *v1.DeployRequest, *connect.ServerStream[v1.DeployResponse]) error
+	// GetProject returns what deploys have recorded about a project. A project without VMs is not an error.
+	GetProject(context.Context, *v1.GetProjectRequest) (*v1.GetProjectResponse, error)
+	// PlanRestore returns what a restore would change.
+	PlanRestore(context.Context, *v1.PlanRestoreRequest) (*v1.PlanRestoreResponse, error)
+	// Restore streams the output of a restore, and ends when its VMs have started. It continues if the caller leaves.
+	Restore(context.Context, *v1.RestoreRequest, *connect.ServerStream[v1.RestoreResponse]) error
+	// FollowLogs follows several logs in one stream, because a browser opens only six connections to a server.
+	FollowLogs(context.Context, *v1.FollowLogsRequest, *connect.ServerStream[v1.FollowLogsResponse]) error
+	// ListUsage returns the present use of running VMs. The page would stall while it decodes thousands of VMStats.
+	ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error)
 }
 
 // NewWebServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -176,6 +278,36 @@ func NewWebServiceHandler(svc WebServiceHandler, opts ...connect.HandlerOption) 
 		connect.WithSchema(webServiceMethods.ByName("Deploy")),
 		connect.WithHandlerOptions(opts...),
 	)
+	webServiceGetProjectHandler := connect.NewUnaryHandlerSimple(
+		WebServiceGetProjectProcedure,
+		svc.GetProject,
+		connect.WithSchema(webServiceMethods.ByName("GetProject")),
+		connect.WithHandlerOptions(opts...),
+	)
+	webServicePlanRestoreHandler := connect.NewUnaryHandlerSimple(
+		WebServicePlanRestoreProcedure,
+		svc.PlanRestore,
+		connect.WithSchema(webServiceMethods.ByName("PlanRestore")),
+		connect.WithHandlerOptions(opts...),
+	)
+	webServiceRestoreHandler := connect.NewServerStreamHandlerSimple(
+		WebServiceRestoreProcedure,
+		svc.Restore,
+		connect.WithSchema(webServiceMethods.ByName("Restore")),
+		connect.WithHandlerOptions(opts...),
+	)
+	webServiceFollowLogsHandler := connect.NewServerStreamHandlerSimple(
+		WebServiceFollowLogsProcedure,
+		svc.FollowLogs,
+		connect.WithSchema(webServiceMethods.ByName("FollowLogs")),
+		connect.WithHandlerOptions(opts...),
+	)
+	webServiceListUsageHandler := connect.NewUnaryHandlerSimple(
+		WebServiceListUsageProcedure,
+		svc.ListUsage,
+		connect.WithSchema(webServiceMethods.ByName("ListUsage")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.web.v1.WebService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case WebServiceLoginProcedure:
@@ -186,6 +318,16 @@ func NewWebServiceHandler(svc WebServiceHandler, opts ...connect.HandlerOption) 
 			webServicePlanDeployHandler.ServeHTTP(w, r)
 		case WebServiceDeployProcedure:
 			webServiceDeployHandler.ServeHTTP(w, r)
+		case WebServiceGetProjectProcedure:
+			webServiceGetProjectHandler.ServeHTTP(w, r)
+		case WebServicePlanRestoreProcedure:
+			webServicePlanRestoreHandler.ServeHTTP(w, r)
+		case WebServiceRestoreProcedure:
+			webServiceRestoreHandler.ServeHTTP(w, r)
+		case WebServiceFollowLogsProcedure:
+			webServiceFollowLogsHandler.ServeHTTP(w, r)
+		case WebServiceListUsageProcedure:
+			webServiceListUsageHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -209,4 +351,24 @@ func (UnimplementedWebServiceHandler) PlanDeploy(context.Context, *v1.PlanDeploy
 
 func (UnimplementedWebServiceHandler) Deploy(context.Context, *v1.DeployRequest, *connect.ServerStream[v1.DeployResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.web.v1.WebService.Deploy is not implemented"))
+}
+
+func (UnimplementedWebServiceHandler) GetProject(context.Context, *v1.GetProjectRequest) (*v1.GetProjectResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.web.v1.WebService.GetProject is not implemented"))
+}
+
+func (UnimplementedWebServiceHandler) PlanRestore(context.Context, *v1.PlanRestoreRequest) (*v1.PlanRestoreResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.web.v1.WebService.PlanRestore is not implemented"))
+}
+
+func (UnimplementedWebServiceHandler) Restore(context.Context, *v1.RestoreRequest, *connect.ServerStream[v1.RestoreResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.web.v1.WebService.Restore is not implemented"))
+}
+
+func (UnimplementedWebServiceHandler) FollowLogs(context.Context, *v1.FollowLogsRequest, *connect.ServerStream[v1.FollowLogsResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.web.v1.WebService.FollowLogs is not implemented"))
+}
+
+func (UnimplementedWebServiceHandler) ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.web.v1.WebService.ListUsage is not implemented"))
 }

@@ -1,4 +1,6 @@
-package cluster
+// Package webcmd has the command 'blixard web'. It gives the server of package rpc/client/web a port, a login file, and
+// the code of the commands that the page can run.
+package webcmd
 
 import (
 	"context"
@@ -9,19 +11,21 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client/web"
 )
 
-// WebCmd is 'blixard web'.
-type WebCmd struct {
+// Cmd is 'blixard web'.
+type Cmd struct {
 	Port uint16 `placeholder:"PORT" help:"Port on 127.0.0.1 (default: a free one)."`
 	Open bool   `negatable:"" default:"true" help:"Open the login file with the program in BROWSER, or with the default browser."`
 }
 
-func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {
+func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {
 	page, ok := web.EmbeddedPage()
 	if !ok {
 		return &failure.Failure{
@@ -41,14 +45,14 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 	if err != nil {
 		return err
 	}
-	if _, err := getCluster(s); err != nil {
+	if _, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true}); err != nil {
 		return err
 	}
 	return c.serve(ctx, s, config)
 }
 
 // serve completes config, lets one browser log in, and serves the console until ctx ends.
-func (c *WebCmd) serve(ctx context.Context, s *session.Session, config web.Config) error {
+func (c *Cmd) serve(ctx context.Context, s *session.Session, config web.Config) error {
 	listener, err := net.Listen("tcp4", fmt.Sprint("127.0.0.1:", c.Port))
 	if err != nil {
 		return &failure.Failure{
@@ -62,7 +66,8 @@ func (c *WebCmd) serve(ctx context.Context, s *session.Session, config web.Confi
 
 	var login loginFile // is written below, because it needs the URL
 	config.Client = s.Client
-	config.Deployer = deploy.PastedDeployer{Session: s}
+	config.Deployer = deploy.WebDeployer{Session: s}
+	config.Restorer = backup.WebRestorer{Session: s}
 	config.Address = strings.TrimSuffix(listener.Addr().String(), ":80") // as browsers write it
 	config.OnLogin = func() {
 		login.remove()
@@ -88,7 +93,7 @@ func (c *WebCmd) serve(ctx context.Context, s *session.Session, config web.Confi
 	return serveConsole(ctx, listener, handler)
 }
 
-// serveConsole returns when ctx has ended, and the deploys have released their locks.
+// serveConsole returns when ctx has ended, and the deploys and restores have released their locks.
 func serveConsole(ctx context.Context, listener net.Listener, handler http.Handler) error {
 	server := &http.Server{
 		Handler:           handler,

@@ -6,6 +6,7 @@ await (await import("./api/login")).logIn();
 await import("./api/client");
 (await import("./state/cluster")).followCluster();
 (await import("./state/status")).followStatus();
+(await import("./state/nodes")).followNodes();
 const { App } = await import("./frame/App");
 
 render(<App />, document.body);

@@ -95,6 +95,8 @@ test("each role is offered only what it may do", async ({ page, web, cluster }) 
     for (const path of [
       "",
       "nodes",
+      "projects",
+      "backups",
       "volumes",
       "images",
       "networks",
@@ -110,7 +112,8 @@ test("each role is offered only what it may do", async ({ page, web, cluster }) 
         .getByRole("main")
         .getByRole("button")
         .or(page.getByRole("link", { name: /^(New VM|Shell|Console)$/ }));
-      for (const text of await controls.filter({ hasNotText: /^(Copy|Show more)/ }).allInnerTexts()) found.add(text);
+      for (const text of await controls.filter({ hasNotText: /^(Copy|Show more|Tiles|Table|$)/ }).allInnerTexts())
+        found.add(text);
     }
     return [...found].sort().join(", ");
   }

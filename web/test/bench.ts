@@ -48,6 +48,9 @@ test("100 hosts with 5,000 VMs, of which 100 change each second", async ({ page,
     await measure("end the search", () => go("/").then(() => tiles(vmCount)));
     await page.screenshot({ path: info.outputPath("large.png") });
     await measure("events", () => go("/events").then(() => sleep(5000)));
+    await measure("table", () => go("/?view=table").then(() => sleep(10_000)));
+    await measure("sort by CPU", () => go("/?view=table&sort=-CPU+used").then(() => sleep(10_000)));
+    await expect(page.locator("tbody tr").first()).toContainText("100%");
     await expect(page.getByText("Live", { exact: true })).toBeVisible();
   } finally {
     await server.stop();

@@ -18,7 +18,7 @@ test("a VM passes through all verbs of its life", async ({ page, web, cluster })
   await web.act("Restart job");
   await expect(page.locator("dl")).toContainText("Starts on this host3");
   const host = await cluster.hostOf("job");
-  await web.act("Move job", { "Stop the VM, and start it on the target": true, "Type job to confirm": "job" });
+  await web.act("Move job", { "Stop the VM, and start it on the target": true });
   await expect(page.locator("dl").getByRole("link")).not.toHaveText(host);
   await expect(web.state).toHaveText("Running");
 
@@ -46,16 +46,33 @@ test("a VM passes through all verbs of its life", async ({ page, web, cluster })
   await expect(page.getByText("The cluster has no VM with this name.")).toBeVisible();
 });
 
-test("a form does not change a newer VM with the same name", async ({ page, web, cluster }) => {
+test("an action that the cluster would refuse is not offered, or is refused as its form opens", async ({
+  page,
+  web,
+  cluster,
+}) => {
   await cluster.createIdle("job");
   await web.go("vms/job/snapshots");
-  await expect(page.locator(".command code")).toHaveText("blixard snapshot list job");
-  await web.button("Take snapshot of job").click();
-  await cluster.run("vm delete job");
-  await cluster.createIdle("job");
-  await web.fill({ Name: "late" });
-  await web.button("Take snapshot").click();
-  await expect(page.getByRole("alert")).toContainText("another VM has its name now");
+  await expect(page.getByText("A snapshot of the VM job is not possible")).toBeVisible();
+  await expect(web.button("Take snapshot of job")).toBeHidden();
+
+  await web.button("Move job").click();
+  await expect(web.dialog.getByRole("alert")).toContainText("can't be moved");
+  await expect(web.button("Move")).toBeDisabled();
+  await web.audit();
+  await web.button("Cancel").click();
+
+  await web.button("Resize job").click();
+  await web.fill({ "Memory in MiB": "1000000" });
+  await expect(web.dialog.getByRole("alert")).toContainText("can't run the new spec");
+  await web.button("Cancel").click();
+
+  await test.step("the command of a heading is behind a button", async () => {
+    await expect(page.locator(".command")).toBeHidden();
+    await web.button("Command line for Snapshots").click();
+    await expect(page.locator(".command code:visible")).toHaveText("blixard snapshot list job");
+    await web.audit();
+  });
 });
 
 test("a stop and a rollback ask for the name if they cost data", async ({ page, web, cluster }) => {
@@ -97,7 +114,7 @@ test("a rebuild gives a NixOS VM a new generation", async ({ page, web, cluster 
 test("a log shows only the last version of a line", async ({ page, web, cluster }) => {
   await cluster.run(`vm create job --process -- /bin/sh -c 'printf "half\\rfull\\r\\ndone\\n"; sleep infinity'`);
   await web.go("vms/job/logs");
-  await expect(page.getByRole("log")).toContainText(/^full\ndone/m);
+  await expect(page.getByRole("log")).toContainText(/^\S+ full\n\S+ done/m);
 });
 
 test("the lists change nodes, volumes, images and networks", async ({ page, web, cluster }) => {
@@ -130,7 +147,7 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   const image = await serveImage();
   await web.act("Pull an image", { Image: image });
   await expect(web.row("Images", image)).toContainText("Container image");
-  await expect(web.row("Images", /guest kernel \d/i)).toHaveCount(3);
+  await expect(web.row("Images", "File")).toHaveCount(0);
   await web.audit();
   await web.act(`Delete ${image}`, { [`Type ${image} to confirm`]: image });
   await expect(web.row("Images", image)).toBeHidden();
@@ -144,7 +161,7 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   await cluster.createIdle("late");
   await expect(web.row("Events", "late").first()).toBeVisible();
   await page.reload();
-  for (const place of [web.row("Events", "NodeCordoned"), page.getByRole("banner")])
+  for (const place of [web.row("Events", "Node cordoned"), page.getByRole("banner")])
     await expect(place).toContainText(/(root|user \d+) on n\d/);
   await web.audit();
 });
@@ -208,6 +225,28 @@ test("a missing quorum and a lost connection are shown", async ({ page, web, clu
 
 test.describe("one machine", () => {
   test.use({ nodeCount: 1 });
+
+  test("the table of VMs is sorted by their real use", async ({ page, web, cluster }) => {
+    await cluster.createIdle("vm-2", "--memory 1GiB");
+    const fillsMemory = `/bin/bash -c 'printf -v text %40000000s; sleep infinity; exit'`;
+    await cluster.run(`vm create vm-10 --memory 256MiB --process -- ${fillsMemory}`);
+    await web.button("Table").click();
+
+    const names = page.getByRole("table", { name: "VMs" }).locator("td:first-child");
+    await expect(names).toHaveText(["vm-2", "vm-10"]);
+    await expect(web.row("VMs", "vm-10")).toContainText(/\d%[\d.]+ MiB/);
+    await web.button("Memory used").click();
+    await expect(names).toHaveText(["vm-10", "vm-2"]);
+    await web.audit();
+
+    await page.setViewportSize({ width: 375, height: 800 });
+    await web.button("Size").click();
+    await expect(names).toHaveText(["vm-2", "vm-10"]);
+    await web.button("Size").click();
+    await expect(names).toHaveText(["vm-10", "vm-2"]);
+    await web.field("Search VMs").fill("vm-2");
+    await expect(names).toHaveText(["vm-2"]);
+  });
 
   test("gets neither a warning nor a move", async ({ page, web, cluster }) => {
     await cluster.createIdle("job");

@@ -2,7 +2,6 @@ import { existsSync, writeFileSync } from "node:fs";
 import { expect, test } from "./harness";
 import type { WebConsole } from "./harness/console";
 import { programPath, shell } from "./harness/program";
-import { serveImage } from "./harness/registry";
 
 async function plan(web: WebConsole, text: string) {
   await web.go("create/file");
@@ -11,19 +10,6 @@ async function plan(web: WebConsole, text: string) {
 }
 
 const spec = "name: job\nprocess: {argv: [/bin/sleep, infinity]}\n";
-
-test("the form for an image leads to a file if the image has no command", async ({ page, web }) => {
-  await web.go("create");
-  await web.fill({ Image: await serveImage(), Name: "box" });
-  await web.button("Create VM").click();
-  await expect(page.getByRole("alert")).toContainText(/^the image .* has no default command.*paste a file/);
-  await web.audit();
-  const markOf = (label: string) =>
-    page.locator("label", { hasText: label }).evaluate((e) => getComputedStyle(e, "::after").content);
-  expect(await markOf("Published port")).toBe("none");
-  await page.getByRole("link", { name: "paste a file" }).click();
-  expect(await markOf("Project")).toContain("required");
-});
 
 test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => {
   await cluster.createIdle("other");
@@ -37,7 +23,7 @@ test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => 
   await web.audit();
   await web.button("Deploy").click();
   await page.getByRole("link", { name: "Show the project" }).click();
-  await expect(page.locator(".tile b")).toHaveText([/job/]);
+  await expect(web.row("Services", "Running")).toHaveText([/job/]);
 
   await test.step("an outdated plan is refused", async () => {
     await plan(web, `${spec}memory: 64MiB`);

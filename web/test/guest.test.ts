@@ -6,14 +6,14 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
 
   await test.step("create a VM", async () => {
     await page.getByRole("link", { name: "New VM" }).click();
-    await web.fill({ Image: "debian:12", Name: "box", "Memory in MiB": "128", "Published port": "28642:80" });
+    await web.fill({ Image: "debian:12", Name: "box", "Memory in MiB": "128", "Published ports": "28642:80" });
     await expect(page.locator(".command")).toContainText(
-      "blixard run -dit --restart=always --name box -m 128m -p 28642:80 debian:12",
+      "blixard run -dit --restart=always --name box -m 128m --cpus 1 -p 28642:80 debian:12",
     );
     await web.audit();
     await web.button("Create VM").click();
     await expect(web.state).toHaveText("Running");
-    await expect(web.row("Published ports", "28642")).toBeVisible();
+    await expect(web.row("Domains and ports", "28642")).toBeVisible();
     await expect(web.row("Addresses", "default")).toContainText(/\d+\.\d+\.\d+\.\d+/);
     await expect(web.row("Disks", "writer")).toContainText("in sync");
     for (const name of ["CPU", "Memory", "Disk", "Network"])
@@ -73,7 +73,7 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
 
     cluster.kill(host);
     const timer = web.host(host).getByRole("timer");
-    await expect(timer).toHaveText(/Lease ends in \d+ s/);
+    await expect(timer).toHaveText(/Failover in \d+ s/);
     await expect(timer).not.toHaveText(await timer.innerText());
     await expect(web.host(host)).toHaveClass(/absent/);
     await expect(web.tile("box", host)).toHaveAccessibleName(/Suspended/);
@@ -165,6 +165,16 @@ test("snapshots are taken, restored, cloned and deleted", async ({ page, web, cl
       await web.audit(); // also lets the screen render
       await expect(web.screen).toHaveText("");
     }
+  });
+
+  await test.step("a form does not change a newer VM with the same name", async () => {
+    await web.go("vms/twin/snapshots");
+    await web.button("Take snapshot of twin").click();
+    await cluster.run("rm -f twin");
+    await cluster.createIdle("twin");
+    await web.fill({ Name: "late" });
+    await web.button("Take snapshot").click();
+    await expect(page.getByRole("alert")).toContainText("another VM has its name now");
   });
 });
 

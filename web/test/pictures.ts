@@ -74,9 +74,20 @@ test("pictures", async ({ page, web, cluster }) => {
     await web.go(`vms/dev/${tab}`);
     await shoot(`vm-${tab}`);
   }
-  for (const view of ["", "volumes", "images", "networks", "events", "create", "nodes"]) {
+  for (const view of [
+    "",
+    "volumes",
+    "images",
+    "networks",
+    "events",
+    "create",
+    "backups",
+    "?view=table",
+    "nodes/n1",
+    "nodes",
+  ]) {
     await web.go(view);
-    await shoot(view || "cluster");
+    await shoot(view.replace(/\W/g, "") || "cluster");
   }
   await web.button("Drain n1").click();
   await shoot("drain");

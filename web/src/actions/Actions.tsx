@@ -1,7 +1,7 @@
 import { signal } from "@preact/signals";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import { hasRole, outage } from "../state/status";
-import type { Action } from "./action";
+import { titleOf, type Action } from "./action";
 import { ActionForm } from "./ActionForm";
 
 const chosen = signal<Action>();
@@ -16,7 +16,7 @@ export function Actions({ of }: { of: (Action | false)[] }) {
         <button
           key={action.verb}
           class={action.destroys && "danger"}
-          aria-label={`${action.verb} ${action.object}`}
+          aria-label={titleOf(action)}
           aria-haspopup="dialog"
           disabled={!!outage.value}
           onClick={() => (chosen.value = action)}
@@ -39,9 +39,7 @@ function Dialog({ action }: { action: Action }) {
   }, []);
   return (
     <dialog ref={dialog} aria-labelledby="action-title" onClose={() => (chosen.value = undefined)}>
-      <h2 id="action-title">
-        {action.verb} {action.object}
-      </h2>
+      <h2 id="action-title">{titleOf(action)}</h2>
       <ActionForm action={action} close={() => dialog.current?.close()} />
     </dialog>
   );

@@ -5,11 +5,12 @@ import { useQuery } from "../state/query";
 import { bytes } from "../text/format";
 import { action } from "./action";
 
+/** Returns the images of users, without the parts of Blixard itself. */
 export const useImages = () =>
   useQuery((options) =>
     allPages(
       (pageToken) => api.image.listImages({ pageToken }, options),
-      (page) => page.images,
+      (page) => page.images.filter((image) => !image.status?.internal),
     ),
   );
 
@@ -29,7 +30,7 @@ export const pullImage = action({
   effect: "The cluster gets a container image from its registry. A private image requires the command line.",
   fields: { image: { label: "Image", required: true, placeholder: "nginx:1.29" } },
   command: ({ image }) => ["image", "pull", image || "IMAGE"],
-  run: ({ image }, progress) => pull(image, PullPolicy.ALWAYS, progress),
+  run: ({ image }, { progress }) => pull(image, PullPolicy.ALWAYS, progress),
 });
 
 export function imageActions(image: Image) {

@@ -1,8 +1,19 @@
 import { Role } from "@api/access";
 import type { Network } from "@api/network";
-import { api } from "../api/client";
+import { allPages, api } from "../api/client";
+import { useQuery } from "../state/query";
 import { flag } from "../text/shell";
 import { action, identity } from "./action";
+
+export const useNetworks = () =>
+  useQuery((options) =>
+    allPages(
+      (pageToken) => api.network.listNetworks({ pageToken }, options),
+      (page) => page.networks,
+    ),
+  );
+
+export const canDelete = (network: Network) => network.name !== "default" && !network.status?.usedAddresses;
 
 export const createNetwork = action({
   verb: "Create",
@@ -29,7 +40,7 @@ export const deleteNetwork = (network: Network) =>
     verb: "Delete",
     object: network.name,
     role: Role.ADMIN,
-    effect: "The network is deleted, unless a VM has one of its addresses.",
+    effect: "The network is deleted. No VM uses it.",
     destroys: network.name,
     command: () => ["network", "delete", network.name],
     run: () => api.network.deleteNetwork(identity(network)),

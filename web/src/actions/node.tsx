@@ -1,9 +1,11 @@
 import { NodeRole, Role, TokenKind } from "@api/access";
 import type { Node } from "@api/node";
 import { api } from "../api/client";
-import { DrainPlan } from "../lists/Drain";
+import { outlookOf, startsByItself, strandedOn } from "../incident/outlook";
+import { canConfirmOff, isAbsent } from "../model/node";
 import { hostOf, leavesDisks } from "../model/vm";
-import { vms } from "../state/cluster";
+import { Moves } from "../node/Drain";
+import { byName, vms } from "../state/cluster";
 import { time } from "../text/format";
 import { flag, quote } from "../text/shell";
 import { Copyable } from "../ui/Command";
@@ -19,7 +21,9 @@ export function nodeActions(node: Node) {
       command: () => ["node", verb.toLowerCase(), node.name],
       run: () => call(identity(node)),
     });
+
   if (!node.status?.host) return [];
+  if (isAbsent(node)) return [canConfirmOff(node) && confirmOff(node)];
   if (node.spec?.drain)
     return [simple("Uncordon", api.node.uncordonNode, "The drain ends. VMs that have moved stay where they are.")];
   return [
@@ -35,7 +39,7 @@ const drain = (node: Node) =>
     verb: "Drain",
     object: node.name,
     role: Role.OPERATOR,
-    effect: "The VMs move to other hosts, two at a time. The host gets no new VMs until you restore it.",
+    effect: "The VMs move to other hosts, two at a time. The host gets no new VMs until you uncordon it.",
     fields: { stop: { label: "Stop the VMs that can't move", type: "checkbox" } },
     risk() {
       const names = vms.value
@@ -44,10 +48,41 @@ const drain = (node: Node) =>
         .join(", ");
       return names && `The disks of these VMs are orphaned, unless the VMs move while running: ${names}.`;
     },
-    preview: ({ stop }) => <DrainPlan name={node.name} stopLocal={!!stop} />,
+    plan: ({ stop }, options) => api.node.planNodeDrain({ names: [node.name], stopLocal: !!stop }, options),
+    preview: (plan) => <Moves {...plan} />,
     command: ({ stop }) => ["node", "drain", node.name, ...flag("--stop-local", !!stop)],
     run: ({ stop }) => api.node.drainNode({ ...identity(node), stopLocal: !!stop }),
   });
+
+export const confirmOff = (node: Node) =>
+  action({
+    verb: "Confirm that it is off",
+    object: node.name,
+    title: `Confirm that it is off: ${node.name}`,
+    role: Role.ADMIN,
+    effect:
+      `Blixard can't tell a machine that is off from one that is only cut off. You confirm that ${node.name} is off, ` +
+      `or has rebooted since ${time(node.status?.unreachableSince)}. ${describeRelease(node)}`,
+    risk: () =>
+      "If the machine still runs, its VMs can run twice, and the data that one of the two writes are lost. " +
+      "Check its power yourself, or switch it off. A failed ping is not enough.",
+    command: () => ["node", "confirm-off", node.name],
+    run: () => api.node.confirmNodeOff({ ...identity(node), unreachableSince: node.status?.unreachableSince }),
+  });
+
+/** Returns which VMs a confirmation helps. */
+function describeRelease(node: Node) {
+  const down = strandedOn(node, vms.value);
+  if (down.some((vm) => outlookOf(vm) === "unknown")) return "The VMs that can run elsewhere then start at once.";
+
+  const released = down.filter((vm) => startsByItself(vm) || outlookOf(vm) === "needsConfirmation");
+  if (!released.length) return "This starts no VM now. It only ends other waits, such as that of a deletion.";
+
+  const names = released
+    .toSorted(byName)
+    .map((vm) => (outlookOf(vm) === "restartsEmpty" ? `${vm.name} (with empty disks)` : vm.name));
+  return `These VMs then start elsewhere at once: ${names.join(", ")}.`;
+}
 
 const nodeRoles: Record<string, NodeRole> = { server: NodeRole.SERVER, standby: NodeRole.STANDBY, host: NodeRole.HOST };
 

@@ -1,7 +1,7 @@
 import { SnapshotPhase, type Snapshot } from "@api/snapshot";
 import type { VM } from "@api/vm";
 import { api, requireSameVM } from "../api/client";
-import { editorOf } from "../model/vm";
+import { canMove, editorOf, hostOf, isUnreachable } from "../model/vm";
 import { action, identity } from "./action";
 
 export const takeSnapshot = (vm: VM) =>
@@ -41,6 +41,9 @@ export function snapshotActions(vm: VM, snapshot: Snapshot) {
     command: () => ["snapshot", "delete", snapshot.name],
     run: () => api.snapshot.deleteSnapshot(identity(snapshot)),
   });
+
   const isReady = snapshot.status?.phase === SnapshotPhase.READY;
-  return [isReady && clone, isReady && snapshot.spec?.vmUid === vm.uid && restore, remove];
+  const isBesideItsVM = snapshot.spec?.vmUid === vm.uid && snapshot.status?.node === hostOf(vm);
+  const isSettled = canMove(vm) && !isUnreachable(vm);
+  return [isReady && clone, isReady && isBesideItsVM && isSettled && restore, remove];
 }

@@ -1,7 +1,23 @@
 import { Role } from "@api/access";
 import { DesiredState, type VM } from "@api/vm";
 import { api } from "../api/client";
-import { canCancelMove, canMove, editorOf, hostOf, isNixOS, isRunning, memoryOf } from "../model/vm";
+import { takesVMs } from "../model/node";
+import {
+  canCancelMove,
+  canChange,
+  canMove,
+  editorOf,
+  hasGuest,
+  hostOf,
+  isContainer,
+  isMoving,
+  isNixOS,
+  isPod,
+  isRunning,
+  isUnreachable,
+  memoryOf,
+  shouldRun,
+} from "../model/vm";
 import { nodes } from "../state/cluster";
 import { vmURL } from "../state/route";
 import { MiB } from "../text/format";
@@ -13,19 +29,30 @@ const restartField: Field = { label: "Restart the VM now", type: "checkbox" };
 /** Returns the actions that fit the state of a VM. */
 export function vmActions(vm: VM) {
   if (vm.desiredState === DesiredState.DELETED) return [];
-  const hasEnded = vm.desiredState === DesiredState.STOPPED || !!vm.status?.finished;
+
+  // A stop or a deletion also keeps the VM from starting elsewhere. All else needs its host.
+  if (isUnreachable(vm)) return isContainer(vm) ? [] : [shouldRun(vm) && stop(vm), remove(vm)];
+
+  const powerActions = shouldRun(vm)
+    ? [
+        stop(vm),
+        !!hostOf(vm) &&
+          power(vm, "Restart", api.vm.restartVM, "It shuts down, and starts on the same host with its newest spec."),
+      ]
+    : [power(vm, "Start", api.vm.startVM, "It starts with its newest spec.")];
+  if (isContainer(vm)) return powerActions;
+  if (isMoving(vm)) return [shouldRun(vm) && stop(vm), canCancelMove(vm) && cancelMove(vm), remove(vm)];
+
   const isPaused = vm.desiredState === DesiredState.PAUSED;
+  const canPause = isRunning(vm) && vm.desiredState === DesiredState.RUNNING;
+  const hasSomethingToMove = shouldRun(vm) ? !!hostOf(vm) : !!vm.status?.disks.length;
   return [
-    hasEnded && power(vm, "Start", api.vm.startVM, "The VM starts with its newest spec."),
-    !hasEnded && stop(vm),
-    !hasEnded &&
-      power(vm, "Restart", api.vm.restartVM, "The VM shuts down, and starts on the same host with its newest spec."),
-    isRunning(vm) && !isPaused && power(vm, "Pause", api.vm.pauseVM, "The guest stops running, and keeps its memory."),
+    ...powerActions,
+    canPause && power(vm, "Pause", api.vm.pauseVM, "The guest stops running, and keeps its memory."),
     isPaused && power(vm, "Resume", api.vm.resumeVM, "The guest continues where it was paused."),
-    canMove(vm) && otherHosts(vm).length > 0 && move(vm),
-    canCancelMove(vm) && cancelMove(vm),
-    resize(vm),
-    isNixOS(vm) && rebuild(vm),
+    hasSomethingToMove && canMove(vm) && otherHosts(vm).length > 0 && move(vm),
+    canChange(vm) && !isPod(vm) && resize(vm),
+    canChange(vm) && isNixOS(vm) && rebuild(vm),
     remove(vm),
   ];
 }
@@ -45,7 +72,9 @@ function stop(vm: VM): Action {
     verb: "Stop",
     object: vm.name,
     role: Role.OPERATOR,
-    effect: "The VM shuts down. Its disks are kept.",
+    effect: isContainer(vm)
+      ? "The container stops. The others of its pod continue."
+      : "The VM shuts down. Its disks are kept.",
     fields: { kill: { label: "Kill the VM, without time to shut down", type: "checkbox" } },
     command: ({ kill }) => (kill ? ["kill", vm.name] : ["vm", "stop", vm.name]),
     run: ({ kill }) => api.vm.stopVM({ ...identity(vm), stopGrace: kill ? {} : undefined }),
@@ -61,7 +90,7 @@ function stop(vm: VM): Action {
 }
 
 const otherHosts = (vm: VM) =>
-  nodes.value.filter((node) => node.status?.host && node.name !== hostOf(vm)).map((node) => node.name);
+  nodes.value.filter((node) => takesVMs(node) && node.name !== hostOf(vm)).map((node) => node.name);
 
 const move = (vm: VM) =>
   action({
@@ -75,9 +104,15 @@ const move = (vm: VM) =>
         placeholder: "The host with the most free resources",
         options: otherHosts(vm),
       },
-      offline: { label: "Stop the VM, and start it on the target", type: "checkbox" },
+      offline: {
+        label: "Stop the VM, and start it on the target",
+        type: "checkbox",
+        initial: hasGuest(vm) ? "" : "on",
+      },
     },
     command: ({ to, offline }) => ["vm", "move", vm.name, ...flag("--to", to), ...flag("--offline", !!offline)],
+    plan: ({ to, offline }, options) =>
+      api.vm.migrateVM({ ...identity(vm), node: to, offline: !!offline, validateOnly: true }, options),
     run: ({ to, offline }) => api.vm.migrateVM({ ...identity(vm), node: to, offline: !!offline }),
   });
 
@@ -92,6 +127,13 @@ const cancelMove = (vm: VM) =>
   });
 
 function resize(vm: VM) {
+  const requestFor = ({ memory, cpus, restart }: Record<"memory" | "cpus" | "restart", string>) => ({
+    ...identity(vm),
+    spec: { memoryBytes: BigInt(memory) * MiB, vcpus: Number(cpus) },
+    updateMask: ["spec.memory_bytes", "spec.vcpus"],
+    restart: !!restart,
+  });
+
   return action({
     verb: "Resize",
     object: vm.name,
@@ -112,13 +154,8 @@ function resize(vm: VM) {
       cpus,
       ...flag("--now", !!restart),
     ],
-    run: ({ memory, cpus, restart }) =>
-      api.vm.updateVM({
-        ...identity(vm),
-        spec: { memoryBytes: BigInt(memory) * MiB, vcpus: Number(cpus) },
-        updateMask: ["spec.memory_bytes", "spec.vcpus"],
-        restart: !!restart,
-      }),
+    plan: (values, options) => api.vm.updateVM({ ...requestFor(values), validateOnly: true }, options),
+    run: (values) => api.vm.updateVM(requestFor(values)),
   });
 }
 

@@ -1,9 +1,20 @@
 import { Role } from "@api/access";
-import type { Volume } from "@api/volume";
-import { api } from "../api/client";
+import { VolumePhase, type Volume } from "@api/volume";
+import type { CallOptions } from "@connectrpc/connect";
+import { allPages, api } from "../api/client";
+import { useQuery } from "../state/query";
 import { GiB } from "../text/format";
+import { flag } from "../text/shell";
 import { action, identity } from "./action";
 import { editorOfUsers } from "./users";
+
+export const listVolumes = (options: CallOptions) =>
+  allPages(
+    (pageToken) => api.volume.listVolumes({ pageToken }, options),
+    (page) => page.volumes,
+  );
+
+export const useVolumes = () => useQuery(listVolumes);
 
 export const createVolume = action({
   verb: "Create",
@@ -13,9 +24,16 @@ export const createVolume = action({
   fields: {
     name: { label: "Name", required: true },
     size: { label: "Size in GiB", type: "number", initial: "10" },
-    copies: { label: "Copies", type: "number", initial: "1" },
+    copies: { label: "Copies", placeholder: "1", options: ["2", "3"] },
   },
-  command: ({ name, size, copies }) => ["volume", "create", name || "NAME", "--size", `${size}GiB`, "--copies", copies],
+  command: ({ name, size, copies }) => [
+    "volume",
+    "create",
+    name || "NAME",
+    "--size",
+    `${size}GiB`,
+    ...flag("--copies", copies),
+  ],
   run: ({ name, size, copies }) =>
     api.volume.createVolume({ name, spec: { sizeBytes: BigInt(size) * GiB, copies: Number(copies) } }),
 });
@@ -23,13 +41,17 @@ export const createVolume = action({
 export const usersOf = (volume: Volume) => volume.status?.users.map((user) => user.vm) ?? [];
 
 export function volumeActions(volume: Volume) {
+  const phase = volume.status?.phase;
+  if (phase === VolumePhase.DELETING) return [];
+
+  const nextSize = Number((volume.spec?.sizeBytes ?? 0n) / GiB) + 1;
   const common = { object: volume.name, role: volume.project ? Role.ADMIN : editorOfUsers(usersOf(volume)) };
   const grow = action({
     ...common,
     verb: "Grow",
     effect: "A running VM sees the new size at its next start. A volume never becomes smaller.",
     fields: {
-      size: { label: "Size in GiB", type: "number", initial: String((volume.spec?.sizeBytes ?? 0n) / GiB + 1n) },
+      size: { label: "Size in GiB", type: "number", min: nextSize, initial: String(nextSize) },
     },
     command: ({ size }) => ["volume", "grow", volume.name, "--size", `${size}GiB`],
     run: ({ size }) => api.volume.updateVolume({ ...identity(volume), spec: { sizeBytes: BigInt(size) * GiB } }),
@@ -42,5 +64,6 @@ export function volumeActions(volume: Volume) {
     command: () => ["volume", "delete", volume.name],
     run: () => api.volume.deleteVolume(identity(volume)),
   });
-  return [grow, !usersOf(volume).length && remove];
+
+  return [phase !== VolumePhase.LOST && grow, !usersOf(volume).length && remove];
 }

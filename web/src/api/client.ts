@@ -1,9 +1,11 @@
 import { AccessService } from "@api/access";
 import { AddressService } from "@api/address";
+import { BackupService } from "@api/backup";
 import { ClusterService } from "@api/cluster";
 import { EventService } from "@api/event";
 import { GuestService } from "@api/guest";
 import { ImageService } from "@api/image";
+import { IngressService } from "@api/ingress";
 import { NetworkService } from "@api/network";
 import { NodeService } from "@api/node";
 import { SnapshotService } from "@api/snapshot";
@@ -32,10 +34,12 @@ const transport = createConnectTransport({ baseUrl: "/", useBinaryFormat: true, 
 export const api = {
   access: createClient(AccessService, transport),
   address: createClient(AddressService, transport),
+  backup: createClient(BackupService, transport),
   cluster: createClient(ClusterService, transport),
   event: createClient(EventService, transport),
   guest: createClient(GuestService, transport),
   image: createClient(ImageService, transport),
+  ingress: createClient(IngressService, transport),
   network: createClient(NetworkService, transport),
   node: createClient(NodeService, transport),
   snapshot: createClient(SnapshotService, transport),

@@ -4,7 +4,7 @@ import { repeat } from "./repeat";
 
 /** Passes the end of a VM's log to write, and then all new output, until the result is called. */
 export function followLog(
-  request: { name: string; tailBytes: bigint; build?: boolean },
+  request: { name: string; tailBytes: bigint },
   write: (data: Uint8Array) => Promise<unknown>,
   report: (problem?: Problem) => void,
 ) {

@@ -4,11 +4,19 @@ import { Code, ConnectError } from "@connectrpc/connect";
 export interface Problem {
   message: string;
   advice?: string;
-  field?: string;
+}
+
+/** A problem that the page has found itself, or in the answer to a call. */
+export class Refusal extends Error {
+  constructor(readonly problem: Problem) {
+    super(problem.message);
+  }
 }
 
 /** Returns an error in the words of the cluster. */
 export function problemOf(thrown: unknown): Problem {
+  if (thrown instanceof Refusal) return thrown.problem;
+
   const error = ConnectError.from(thrown);
   if (error.cause instanceof TypeError) {
     return { message: "The command 'blixard web' does not respond", advice: "run 'blixard web' again" };

@@ -1,9 +1,9 @@
 import type { VM } from "@api/vm";
 import { computed } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
-import { hostOf, sourceOf, vmState, vmStates } from "../model/vm";
+import { cached, hostOf, sourceOf, vmState, vmStates } from "../model/vm";
 import { nodes, vms } from "../state/cluster";
-import { param } from "../state/route";
+import { param, setParam } from "../state/route";
 import { labelTexts, number } from "../text/format";
 import { Badge } from "../ui/Badge";
 import { Choice, Search } from "../ui/Params";
@@ -11,12 +11,6 @@ import type { Filter } from "./picture";
 
 /** The search finds the values that don't fit into a menu. */
 const maxOptions = 200;
-
-/** Computes a value once for each version of a VM. */
-function cached<T>(compute: (vm: VM) => T) {
-  const values = new WeakMap<VM, T>();
-  return (vm: VM) => values.get(vm) ?? values.set(vm, compute(vm)).get(vm)!;
-}
 
 const labelsOf = cached((vm) => labelTexts(vm.labels));
 const searchTextOf = cached((vm) => {
@@ -59,17 +53,33 @@ export function Filters() {
   );
   return (
     <div class="filters" role="search">
+      <ViewSwitch />
       <Search label="Search VMs" />
       <Choice name="project" label="Project" none="All projects" options={projects} />
       <Choice name="label" label="Label" none="All labels" options={labels} />
       <Choice name="state" label="State" none="All states" options={stateCounts.value.map((state) => state.text)} />
       <Choice name="host" label="Host" none="All hosts" options={names} />
-      {names.length > 1 && (
+      {names.length > 1 && !showsTable() && (
         <label class="what-if">
           What if you lose
           <Choice name="lose" label="What if you lose" none="no node" options={names} />
         </label>
       )}
+    </div>
+  );
+}
+
+export const showsTable = () => param("view") === "table";
+
+function ViewSwitch() {
+  return (
+    <div class="switch" role="group" aria-label="View">
+      <button aria-pressed={!showsTable()} onClick={() => setParam("view", "")}>
+        Tiles
+      </button>
+      <button aria-pressed={showsTable()} onClick={() => setParam("view", "table")}>
+        Table
+      </button>
     </div>
   );
 }

@@ -1,6 +1,7 @@
 import { LossOutcome, type Loss, type LossVM } from "@api/node";
+import { volumeTitle } from "../model/volume";
 import { setParam } from "../state/route";
-import { capitalize, count, seconds } from "../text/format";
+import { capitalize, count, duration, seconds } from "../text/format";
 import { Badge } from "../ui/Badge";
 import { hostLink, vmLink } from "../ui/links";
 import { Section } from "../ui/Section";
@@ -36,8 +37,8 @@ export function ForecastSummary({ loss }: { loss: Loss }) {
 export function ForecastTable({ loss }: { loss: Loss }) {
   const lists = {
     "Floating addresses": loss.addresses.map(({ address, target }) => `${address} on ${target || "no host"}`),
-    "Unavailable volumes": loss.unavailableVolumes,
-    "With fewer copies": loss.degradedVolumes,
+    "Unavailable volumes": loss.unavailableVolumes.map(volumeTitle),
+    "With fewer copies": loss.degradedVolumes.map(volumeTitle),
     "Then required for the quorum": loss.criticalServers,
     "Can't freeze, so they kill VMs and have longer leases": loss.nonFreezingNodes,
     "Assumed to stay away": loss.absentNodes,
@@ -53,7 +54,7 @@ export function ForecastTable({ loss }: { loss: Loss }) {
           VM: (fate) => vmLink(fate.vm),
           Outcome: (fate) => <Badge {...outcomeOf(fate)} />,
           "New host": (fate) => hostLink(fate.target),
-          After: (fate) => fate.delay && `${Math.ceil(seconds(fate.delay))} s`,
+          After: (fate) => fate.delay && duration(seconds(fate.delay)),
           Reason: (fate) => (getsNewDisks(fate) ? newDisksReason : capitalize(fate.message)),
         }}
       />

@@ -1,14 +1,16 @@
-import { NodePhase, type Node } from "@api/node";
-import { timestampMs } from "@bufbuild/protobuf/wkt";
+import type { Node } from "@api/node";
 import { Component } from "preact";
+import { restartTime, silentSince, startsByItself, strandedOn } from "../incident/outlook";
 import { isAbsent, nodeRole, nodeState } from "../model/node";
+import { Reserved } from "../node/Reserved";
 import { now } from "../state/clock";
-import { outage, settings } from "../state/status";
-import { bytes, count, seconds, time } from "../text/format";
+import { outage } from "../state/status";
+import { count, duration, time } from "../text/format";
 import { Badge } from "../ui/Badge";
+import { hostLink } from "../ui/links";
 import { Meter } from "../ui/Meter";
 import { inTurn } from "./pace";
-import { isSameBox, type Box } from "./picture";
+import { isSameBox, type Box, type Tile } from "./picture";
 import { Tiles } from "./Tiles";
 
 interface Props {
@@ -40,7 +42,7 @@ export class HostBox extends Component<Props, { isShown: boolean }> {
     return (
       <div class={assumedLost || (node && isAbsent(node)) ? "host absent" : "host"} role="group" aria-label={name}>
         <div class="host-title">
-          <h2>{name}</h2>
+          <h2>{hostLink(box.name) || name}</h2>
           {node && <span class="muted">{nodeRole(node, leader)}</span>}
           {assumedLost ? (
             <Badge tone="idle" text="Assumed lost" />
@@ -48,44 +50,31 @@ export class HostBox extends Component<Props, { isShown: boolean }> {
             node && !outage.value && <Badge {...nodeState(node)} />
           )}
         </div>
-        {node && (isAbsent(node) ? <Lease node={node} /> : node.status?.host && <Memory box={box} />)}
+        {node && <Load node={node} tiles={tiles} />}
         {tiles.length ? <Tiles tiles={tiles} compact={compact} /> : <p class="no-tiles">No VMs</p>}
       </div>
     );
   }
 }
 
-function Memory({ box: { node, tiles, reserved } }: { box: Box }) {
-  const capacity = Number(node?.status?.capacity?.memoryBytes ?? 0);
-  return (
-    <div class="gauge">
-      <span>{count(tiles.length, "VM")}</span>
-      <span title="The memory of the VMs that are not stopped, with their kernels and agents">
-        {bytes(reserved)} of {bytes(capacity)} reserved
-      </span>
-      <Meter value={reserved} max={capacity} />
-    </div>
-  );
+function Load({ node, tiles }: { node: Node; tiles: Tile[] }) {
+  if (isAbsent(node)) return <Countdown node={node} tiles={tiles} />;
+  if (!node.status?.host) return null;
+
+  const suffix = tiles.some((tile) => tile.predicted) ? " reserved now" : " reserved";
+  return <Reserved node={node.name} resource="memoryBytes" label={count(tiles.length, "VM")} suffix={suffix} />;
 }
 
-/** The least lease of the VMs on a host that can't freeze, in seconds. */
-const cautiousLease = 15;
+/** The time until the first VMs of an absent host start elsewhere. It is an estimate, by the clock of the browser. */
+function Countdown({ node, tiles }: { node: Node; tiles: Tile[] }) {
+  const vms = tiles.map((tile) => tile.vm);
+  const times = strandedOn(node, vms)
+    .filter(startsByItself)
+    .map((vm) => restartTime(node, vm));
+  const first = Math.min(...times);
 
-/** Returns how long after the last contact with a host its VMs may start elsewhere, in seconds. */
-function windowOf(freezes: boolean) {
-  const { replaceTime, lease, clockDriftPercent = 0 } = settings.value ?? {};
-  const extraLease = freezes ? 0 : Math.max(0, cautiousLease - seconds(lease));
-  return seconds(replaceTime) + (extraLease * (100 + clockDriftPercent)) / (100 - clockDriftPercent);
-}
-
-/** The time until the VMs of an absent host may start elsewhere. It is an estimate, by the clock of the browser. */
-function Lease({ node: { status } }: { node: Node }) {
-  const since = status?.unreachableSince;
-  const total = windowOf(!!status?.freezes);
-  const left = since ? Math.min(total, total - (now.value - timestampMs(since)) / 1000) : 0;
-
-  // A host is not fenced as long as nothing waits for that.
-  if (left <= 0 || !status?.host || status.phase === NodePhase.LOST || outage.value) {
+  if (!times.length || first <= now.value || outage.value) {
+    const since = node.status?.unreachableSince;
     return (
       <div class="gauge">
         No response {since && `since ${time(since)}`}
@@ -93,11 +82,12 @@ function Lease({ node: { status } }: { node: Node }) {
       </div>
     );
   }
+
   return (
     <div class="gauge lease warn">
       <span>No response</span>
-      <strong role="timer">{`Lease ends in ${Math.ceil(left)} s`}</strong>
-      <Meter value={left} max={total} />
+      <strong role="timer">{`Failover in ${duration((first - now.value) / 1000)}`}</strong>
+      <Meter value={first - now.value} max={first - silentSince(node)} />
     </div>
   );
 }

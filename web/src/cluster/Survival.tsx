@@ -1,11 +1,13 @@
 import { isRunning, leavesDisks } from "../model/vm";
 import { nodes, vms } from "../state/cluster";
+import { absentNodes } from "../state/nodes";
 import { outage, status } from "../state/status";
 import { count } from "../text/format";
 import { Prose } from "../ui/Prose";
 
 /** One line about the losses that the cluster survives now. */
 export function Survival() {
+  if (absentNodes.value.length && !outage.value) return null; // the present loss has its own banner
   if (nodes.value.length === 1)
     return (
       <p class="note idle">

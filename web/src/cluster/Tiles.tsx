@@ -1,5 +1,5 @@
 import { Component } from "preact";
-import { memoryOf } from "../model/vm";
+import { isPod, memoryOf } from "../model/vm";
 import { byName } from "../state/cluster";
 import { vmURL } from "../state/route";
 import { bytes } from "../text/format";
@@ -52,6 +52,7 @@ class TileLink extends Component<Props> {
 
   render({ tile: { vm, state, units, predicted }, compact, isTabStop }: Props) {
     const memory = bytes(memoryOf(vm));
+    const content = isPod(vm) ? `Pod of ${vm.containers.length}` : memory;
     const label = `${vm.name}, ${state.text}, ${memory}`;
     return (
       <a
@@ -66,7 +67,7 @@ class TileLink extends Component<Props> {
         {!compact && (
           <>
             <b>{vm.name}</b>
-            <small>{state.tone === "good" ? memory : state.text}</small>
+            <small>{state.tone === "good" ? content : state.text}</small>
           </>
         )}
       </a>

@@ -17,8 +17,6 @@ export interface Box {
   name: string;
   node?: Node;
   tiles: Tile[];
-  /** The memory of all VMs that need it, including those that the filter hides. */
-  reserved: number;
   /** The forecast is about the loss of this node. */
   assumedLost: boolean;
 }
@@ -41,19 +39,12 @@ const outcomes: Record<LossOutcome, State> = {
 
 export const outcomeOf = (fate: LossVM) => outcomes[fate.outcome] ?? outcomes[LossOutcome.UNSPECIFIED];
 
-/** Returns the memory that a host keeps for a VM. A host without the controller does not overcommit. */
-function reservedOn(node: Node | undefined, { effectiveSpec }: VM) {
-  const overcommits = node?.status?.cgroupControllers.includes("memory");
-  return Number((overcommits && effectiveSpec?.memoryReservationBytes) || effectiveSpec?.memoryBytes || 0);
-}
-
 /** Returns the picture of the cluster now, or after a loss. */
 export function arrange(nodes: Node[], vms: VM[], filter?: Filter, loss?: Loss): Box[] {
   const newBox = (name: string, node?: Node): Box => ({
     name,
     node,
     tiles: [],
-    reserved: 0,
     assumedLost: !!loss?.nodes.includes(name),
   });
   const unplaced = newBox("");
@@ -64,7 +55,6 @@ export function arrange(nodes: Node[], vms: VM[], filter?: Filter, loss?: Loss):
     const fate = fates.get(vm.name);
     const box = boxes.get(fate?.target || hostOf(vm)) ?? unplaced;
     const state = fate ? outcomeOf(fate) : vmState(vm);
-    if (state.text !== "Stopped") box.reserved += reservedOn(box.node, vm);
     if (!filter || filter.matches(vm)) box.tiles.push({ vm, state, units: memoryOf(vm) / unit, predicted: !!fate });
   }
   return [...boxes.values(), unplaced].filter(
@@ -82,7 +72,6 @@ export const isSameTile = (a: Tile, b?: Tile) => a.vm === b?.vm && a.state === b
 
 export const isSameBox = (a: Box, b: Box) =>
   a.node === b.node &&
-  a.reserved === b.reserved &&
   a.assumedLost === b.assumedLost &&
   a.tiles.length === b.tiles.length &&
   a.tiles.every((tile, i) => isSameTile(tile, b.tiles[i]));

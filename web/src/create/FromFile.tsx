@@ -1,10 +1,11 @@
 import type { PlanDeployResponse } from "@api/web";
 import { signal } from "@preact/signals";
 import { useState } from "preact/hooks";
+import type { Reporter } from "../actions/action";
 import { Input } from "../actions/Input";
 import { useTask } from "../actions/task";
 import { api } from "../api/client";
-import { clusterURL } from "../state/route";
+import { projectURL } from "../state/route";
 import { flag } from "../text/shell";
 import { ProblemNote } from "../ui/Answer";
 import { Command } from "../ui/Command";
@@ -23,9 +24,8 @@ const isCompose = (text: string) =>
   /^["']?(services|include)["']?\s*:/m.test(text) || /^\s*\{[^]*"services"\s*:/.test(text);
 
 export function FromFile() {
-  const [{ proposal, output, deployed }, setStage] = useState<{
+  const [{ proposal, deployed }, setStage] = useState<{
     proposal?: PlanDeployResponse;
-    output?: string;
     deployed?: string;
   }>({});
   const task = useTask();
@@ -43,12 +43,10 @@ export function FromFile() {
     task.run("Planning…", async () => setStage({ proposal: await api.web.planDeploy({ source }) }));
   }
 
-  async function deploy() {
-    let output = "";
-    setStage({ output });
-    for await (const part of api.web.deploy({ source, accepted: proposal?.plan }))
-      setStage({ output: (output += part.output) });
-    setStage({ output, deployed: proposal?.plan?.project });
+  async function deploy(report: Reporter) {
+    setStage({});
+    await report.follow(api.web.deploy({ source, accepted: proposal?.plan }));
+    setStage({ deployed: proposal?.plan?.project });
   }
 
   return (
@@ -89,10 +87,10 @@ export function FromFile() {
         {proposal?.plan && (
           <Plan plan={proposal.plan} obstacle={proposal.obstacle} onAccept={() => task.run("Deploying…", deploy)} />
         )}
-        {output && <Log label="Output of the deploy" text={output} />}
+        {task.output && <Log label="Output of the deploy" text={task.output} />}
         {deployed && (
           <p class="note good">
-            The deploy is complete. <a href={clusterURL({ project: deployed })}>Show the project</a>
+            The deploy is complete. <a href={projectURL(deployed)}>Show the project</a>
           </p>
         )}
         <ProblemNote problem={task.problem} />

@@ -18,20 +18,7 @@ export function Plan({ plan, obstacle, onAccept }: { plan: DeployPlan; obstacle?
   const asksName = plan.warnings.length > 0;
   return (
     <Section title={`Plan for ${plan.project}`}>
-      <Table
-        label="Plan"
-        rows={plan.items}
-        wide="Effect"
-        columns={{
-          Name: (item) => item.name,
-          Kind: (item) => item.kind,
-          Change: (item) => <Badge text={item.state} tone={tones[item.state] ?? "idle"} />,
-          Effect: (item) => [...item.differences, item.effect].map((line) => <p>{plain(line)}</p>),
-        }}
-      />
-      {plan.notes.map((note) => (
-        <p class="muted">{plain(note)}</p>
-      ))}
+      <PlanItems plan={plan} />
       {plan.warnings.map((warning) => (
         <p class="note warn">{plain(warning)}</p>
       ))}
@@ -52,5 +39,26 @@ export function Plan({ plan, obstacle, onAccept }: { plan: DeployPlan; obstacle?
         </>
       )}
     </Section>
+  );
+}
+
+export function PlanItems({ plan }: { plan: DeployPlan }) {
+  return (
+    <>
+      <Table
+        label="Plan"
+        rows={plan.items}
+        wide="Effect"
+        columns={{
+          Name: (item) => item.name,
+          Kind: (item) => item.kind,
+          Change: (item) => <Badge text={item.state} tone={tones[item.state] ?? "idle"} />,
+          Effect: (item) => [...item.differences, item.effect].map((line) => <p>{plain(line)}</p>),
+        }}
+      />
+      {plan.notes.map((note) => (
+        <p class="muted">{plain(note)}</p>
+      ))}
+    </>
   );
 }

@@ -2,13 +2,17 @@ import { computed } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import { ActionDialog } from "../actions/Actions";
 import { chosenContext, login } from "../api/login";
+import { Backups } from "../backup/Backups";
 import { Cluster } from "../cluster/Cluster";
 import { Create } from "../create/Create";
 import { Events } from "../lists/Events";
 import { Images } from "../lists/Images";
 import { Networks } from "../lists/Networks";
-import { Nodes } from "../lists/Nodes";
 import { Volumes } from "../lists/Volumes";
+import { NodePage } from "../node/NodePage";
+import { Nodes } from "../node/Nodes";
+import { ProjectPage } from "../project/ProjectPage";
+import { Projects } from "../project/Projects";
 import { currentAt, watchState } from "../state/cluster";
 import { path } from "../state/route";
 import { outage } from "../state/status";
@@ -22,19 +26,20 @@ const isLoaded = computed(() => !!currentAt.value);
 const isOutdated = computed(() => !!outage.value || watchState.value !== "live");
 
 export function App() {
-  const [view = "", name = "", tab = ""] = path.value.split("/");
-  const title = view === "vms" ? name : view === "create" ? "New VM" : capitalize(view || "cluster");
+  // Of the characters that names can have, only the slash of VM/CONTAINER is encoded.
+  const [view = "", name = "", tab = ""] = path.value.split("/").map((part) => part.replace("%2F", "/"));
+  const title = view === "create" ? "New VM" : name || capitalize(view || "cluster");
   const main = useRef<HTMLElement>(null);
   useEffect(() => {
     document.title = [title, chosenContext(), "Blixard"].filter(Boolean).join(" · ");
     main.current?.focus({ preventScroll: true }); // screen readers begin at the new view
     scrollTo(0, 0);
-  }, [title]);
+  }, [view, title]);
 
   if (!login.value) return <LoggedOut />;
   return (
     <>
-      <Header view={view} />
+      <Header view={view} isList={!!view && !name} />
       <main ref={main} tabIndex={-1} class={isOutdated.value ? "outdated" : undefined}>
         {isLoaded.value ? (
           <View view={view} name={name} tab={tab} />
@@ -59,7 +64,11 @@ function View({ view, name, tab }: { view: string; name: string; tab: string }) 
     case "create":
       return <Create tab={name} />;
     case "nodes":
-      return <Nodes />;
+      return name ? <NodePage key={name} name={name} /> : <Nodes />;
+    case "projects":
+      return name ? <ProjectPage key={name} name={name} /> : <Projects />;
+    case "backups":
+      return <Backups />;
     case "volumes":
       return <Volumes />;
     case "images":

@@ -1,6 +1,7 @@
 import { Role } from "@api/access";
 import { lateProblem } from "../actions/task";
 import { chosenContext } from "../api/login";
+import { IncidentLine } from "../incident/Incidents";
 import { currentAt, watchState } from "../state/cluster";
 import { hasRole, outage, user } from "../state/status";
 import { capitalize, clockTime, enumText, userText } from "../text/format";
@@ -10,9 +11,9 @@ import { Prose } from "../ui/Prose";
 import { Tabs } from "../ui/Tabs";
 import { otherTheme, switchTheme } from "./theme";
 
-const views = ["", "nodes", "volumes", "images", "networks", "events"];
+const views = ["", "projects", "nodes", "volumes", "backups", "images", "networks", "events"];
 
-export function Header({ view }: { view: string }) {
+export function Header({ view, isList }: { view: string; isList: boolean }) {
   return (
     <header>
       <div class="bar">
@@ -47,6 +48,7 @@ export function Header({ view }: { view: string }) {
           ))}
       </div>
       <Outage />
+      {isList && <IncidentLine />}
       {lateProblem.value && (
         <div class="late">
           <ProblemNote problem={lateProblem.value} />

@@ -2,7 +2,7 @@ import type { Event } from "@api/event";
 import type { Tone } from "../model/vm";
 import { events, nodes } from "../state/cluster";
 import { param } from "../state/route";
-import { time, userText } from "../text/format";
+import { codeText, time, userText } from "../text/format";
 import { flag } from "../text/shell";
 import { Badge } from "../ui/Badge";
 import { hostLink, vmLink } from "../ui/links";
@@ -11,10 +11,13 @@ import { Page } from "../ui/Section";
 import { Table } from "../ui/Table";
 
 export function Events() {
-  const [node, search] = [param("node"), param("q").toLowerCase()];
+  const node = param("node");
+  const search = param("q").toLowerCase();
   const matches = (e: Event) =>
     (!node || e.node === node) &&
-    `${e.type} ${e.vm} ${e.node} ${e.message} ${e.principal} ${userText(e.principal)}`.toLowerCase().includes(search);
+    `${e.type} ${titleOf(e)} ${e.vm} ${e.node} ${e.message} ${e.principal} ${userText(e.principal)}`
+      .toLowerCase()
+      .includes(search);
   return (
     <Page title="Events" command={["events", "--follow", ...flag("--node", node)]}>
       <div class="filters" role="search">
@@ -25,6 +28,17 @@ export function Events() {
     </Page>
   );
 }
+
+/** The events whose types are terms of the protocol. */
+const titles = new Map([
+  ["HostEpoch", "Host started"],
+  ["HostSuspect", "Host unreachable"],
+  ["HostHeard", "Host responds"],
+  ["HostFenced", "Host lost"],
+  ["VMReleased", "VM left host"],
+]);
+
+const titleOf = ({ type }: Event) => titles.get(type) ?? codeText(type);
 
 function toneOf({ type }: Event): Tone {
   if (/Fail|Lost|Fenced|Unhealthy|Crash|Missing|GivenUp/.test(type)) return "bad";
@@ -44,7 +58,7 @@ export function EventTable({ events, ofOneVM }: { events: Event[]; ofOneVM?: boo
       wide="Message"
       columns={{
         Time: (e) => <span class="muted">{time(e.time)}</span>,
-        Event: (e) => <Badge tone={toneOf(e)} text={e.type} />,
+        Event: (e) => <Badge tone={toneOf(e)} text={titleOf(e)} />,
         VM: (e) => (ofOneVM ? "" : vmLink(e.vm)),
         Node: (e) => hostLink(e.node),
         Message: (e) => e.message,

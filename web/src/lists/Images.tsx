@@ -1,9 +1,7 @@
-import type { GuestKernel, Image } from "@api/image";
+import type { Image } from "@api/image";
 import { Actions } from "../actions/Actions";
 import { imageActions, namesOf, pullImage, useImages } from "../actions/image";
-import { api } from "../api/client";
 import { vms } from "../state/cluster";
-import { useQuery } from "../state/query";
 import { bytes, count, time } from "../text/format";
 import { plain } from "../text/plain";
 import { Answer } from "../ui/Answer";
@@ -14,26 +12,20 @@ import { Table } from "../ui/Table";
 const title = (image: Image) => namesOf(image).join(", ");
 const namedFirst = (a: Image, b: Image) => Number(!title(a)) - Number(!title(b)) || title(a).localeCompare(title(b));
 
-/** Describes an image without a name by its part in a guest kernel, or in the first VM that uses it. */
-function purposeOf({ uid, status }: Image, kernels: GuestKernel[]) {
-  for (const { version, kernel, initrd, modules } of kernels) {
-    if (kernel?.digest === uid) return `Guest kernel ${version}`;
-    if (initrd?.digest === uid) return `Initrd of guest kernel ${version}`;
-    if (modules?.digest === uid) return `Modules of guest kernel ${version}`;
-  }
+/** Describes an image without a name by its part in the first VM that uses it. */
+function purposeOf({ uid, status }: Image) {
   const source = vms.peek().find((vm) => vm.name === status?.vms[0])?.effectiveSpec?.source;
   const boot = source?.case === "boot" ? source.value : undefined;
   if (boot?.kernel?.digest === uid) return "Guest kernel";
   if (boot?.initrd?.digest === uid) return "Guest initrd";
   const disk = boot?.disks.find((disk) => disk.source?.digest === uid);
   if (disk) return `Guest disk “${disk.name}”`;
-  if (status?.vms.length) return "Part of a spec";
+  if (status?.vms.length) return "Uploaded files";
   return status?.useCount ? "Used by the cluster" : "Not used";
 }
 
 export function Images() {
   const query = useImages();
-  const kernels = useQuery((options) => api.image.listKernels({}, options)).data?.kernels ?? [];
   return (
     <Page title="Images" command={["image", "list"]} tools={<Actions of={[pullImage]} />}>
       <Answer to={query}>
@@ -45,7 +37,7 @@ export function Images() {
             empty="No images. A new VM pulls its image by itself."
             wide="Used by"
             columns={{
-              Name: (image) => title(image) || <span class="muted">{plain(purposeOf(image, kernels))}</span>,
+              Name: (image) => title(image) || <span class="muted">{plain(purposeOf(image))}</span>,
               Kind: (image) => (image.spec?.container ? "Container image" : "File"),
               Digest: (image) => <code>{image.uid.slice(0, 12)}</code>,
               Size: (image) => bytes(image.spec?.sizeBytes),

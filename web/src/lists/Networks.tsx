@@ -1,7 +1,7 @@
 import { AddressPhase } from "@api/address";
 import { Actions } from "../actions/Actions";
-import { createNetwork, deleteNetwork } from "../actions/network";
-import { allPages, api } from "../api/client";
+import { canDelete, createNetwork, deleteNetwork, useNetworks } from "../actions/network";
+import { api } from "../api/client";
 import { useQuery } from "../state/query";
 import { enumText, number } from "../text/format";
 import { Answer } from "../ui/Answer";
@@ -10,12 +10,7 @@ import { Page, Section } from "../ui/Section";
 import { Table } from "../ui/Table";
 
 export function Networks() {
-  const query = useQuery((options) =>
-    allPages(
-      (pageToken) => api.network.listNetworks({ pageToken }, options),
-      (page) => page.networks,
-    ),
-  );
+  const query = useNetworks();
   return (
     <>
       <Page title="Networks" command={["network", "list"]} tools={<Actions of={[createNetwork]} />}>
@@ -33,7 +28,7 @@ export function Networks() {
                 "Addresses in use": ({ status }) =>
                   `${number(status?.usedAddresses)} of ${number(status?.addressCount)}`,
               }}
-              actions={(network) => <Actions of={[network.name !== "default" && deleteNetwork(network)]} />}
+              actions={(network) => <Actions of={[canDelete(network) && deleteNetwork(network)]} />}
             />
           )}
         </Answer>

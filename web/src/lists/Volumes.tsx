@@ -1,10 +1,10 @@
 import { CopyState, VolumePhase, type Replication, type Volume, type VolumeCopy } from "@api/volume";
 import { Actions } from "../actions/Actions";
-import { createVolume, usersOf, volumeActions } from "../actions/volume";
-import { allPages, api } from "../api/client";
+import { createVolume, usersOf, useVolumes, volumeActions } from "../actions/volume";
+import { useBackupStatus } from "../backup/Backups";
 import type { State, Tone } from "../model/vm";
-import { useQuery } from "../state/query";
-import { bytes, enumText } from "../text/format";
+import { volumeTitle } from "../model/volume";
+import { ago, bytes, enumText } from "../text/format";
 import { Answer } from "../ui/Answer";
 import { Badge } from "../ui/Badge";
 import { vmLinks } from "../ui/links";
@@ -12,12 +12,15 @@ import { Page } from "../ui/Section";
 import { Table } from "../ui/Table";
 
 export function Volumes() {
-  const query = useQuery((options) =>
-    allPages(
-      (pageToken) => api.volume.listVolumes({ pageToken }, options),
-      (page) => page.volumes,
-    ),
-  );
+  const query = useVolumes();
+  const subjects = useBackupStatus().data?.subjects ?? [];
+  const lastBackups = new Map(subjects.flatMap(({ volumes, saved }) => volumes.map((name) => [name, saved] as const)));
+
+  function lastBackupOf(volume: Volume) {
+    const saved = lastBackups.get(volume.name);
+    return <a href="#/backups">{saved ? ago(saved.startTime) : "none"}</a>;
+  }
+
   return (
     <Page title="Volumes" command={["volume", "list"]} tools={<Actions of={[createVolume]} />}>
       <Answer to={query}>
@@ -29,11 +32,12 @@ export function Volumes() {
             empty="No volumes. A volume is a disk that exists independently of any VM."
             wide="Notes"
             columns={{
-              Name: (volume) => volume.name,
+              Name: (volume) => volumeTitle(volume.name),
               State: (volume) => <Badge {...volumeState(volume)} />,
               Size: (volume) => bytes(volume.spec?.sizeBytes),
               Copies: (volume) => <Copies {...volume.status} />,
               "Used by": (volume) => vmLinks(usersOf(volume)),
+              "Last good backup": lastBackupOf,
               Notes: (volume) => volume.status?.message,
             }}
             actions={(volume) => <Actions of={volumeActions(volume)} />}

@@ -1,9 +1,12 @@
 import { Role } from "@api/access";
 import { OnHostLoss } from "@api/spec";
-import { HealthState, MigrationState, VMPhase, type VM } from "@api/vm";
+import { BootState, DesiredState, HealthState, MigrationState, VMPhase, type VM } from "@api/vm";
+import { bytes, count } from "../text/format";
+import { plain } from "../text/plain";
 
 /** The colour of a state. */
-export type Tone = "good" | "busy" | "warn" | "bad" | "idle";
+export type Tone = (typeof tonesByUrgency)[number];
+export const tonesByUrgency = ["bad", "warn", "busy", "good", "idle"] as const;
 
 export interface State {
   text: string;
@@ -23,21 +26,81 @@ const phases = new Map<VMPhase, State>([
   [VMPhase.VM_PHASE_FAILED, { text: "Failed", tone: "bad" }],
 ]);
 const moving: State = { text: "Moving", tone: "busy" };
+const booting: State = { text: "Booting", tone: "busy" };
+const notReady: State = { text: "Not ready", tone: "busy" };
+const bootFailed: State = { text: "Boot failed", tone: "bad" };
+const degraded: State = { text: "Degraded", tone: "warn" };
 const unhealthy: State = { text: "Unhealthy", tone: "bad" };
 const suspended: State = { text: "Suspended", tone: "warn" };
 const unknown: State = { text: "Unknown", tone: "warn" };
 
-export const vmStates = [...phases.values(), moving, unhealthy, suspended, unknown];
+export const vmStates = [
+  ...phases.values(),
+  moving,
+  booting,
+  notReady,
+  bootFailed,
+  degraded,
+  unhealthy,
+  suspended,
+  unknown,
+];
 
 /** Returns one of vmStates. */
 export function vmState(vm: VM): State {
   if (vm.status?.reason === "Suspended") return suspended;
-  if (isMoving(vm) && vm.status?.phase !== VMPhase.VM_PHASE_UNREACHABLE) return moving;
-  if (isRunning(vm) && vm.status?.health === HealthState.UNHEALTHY) return unhealthy;
-  return phases.get(vm.status?.phase ?? 0) ?? unknown;
+  if (isMoving(vm) && !isUnreachable(vm)) return moving;
+
+  const ofGuest = isRunning(vm) ? guestState(vm) : undefined;
+  return ofGuest ?? phases.get(vm.status?.phase ?? 0) ?? unknown;
+}
+
+/** Returns why a VM whose hypervisor runs is not green. */
+function guestState({ status }: VM) {
+  if (status?.boot?.state === BootState.FAILED) return bootFailed;
+  if (status?.health === HealthState.UNHEALTHY) return unhealthy;
+  if (status?.starting) return status.reason.startsWith("Boot") ? booting : notReady;
+  if (status?.boot?.failedUnits.length) return degraded;
+  return undefined;
+}
+
+/** Returns the result of the health check of a running VM. */
+export function healthOf(vm: VM) {
+  if (!isRunning(vm)) return "";
+  switch (vm.status?.health) {
+    case HealthState.HEALTHY:
+      return "Healthy";
+    case HealthState.UNHEALTHY:
+      return "Unhealthy";
+    case HealthState.UNKNOWN:
+      return "No result yet";
+    default:
+      return "No check";
+  }
+}
+
+/** Computes a value once for each version of a VM. */
+export function cached<T>(compute: (vm: VM) => T) {
+  const values = new WeakMap<VM, T>();
+  return (vm: VM) => values.get(vm) ?? values.set(vm, compute(vm)).get(vm)!;
 }
 
 export const isRunning = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_RUNNING;
+export const isUp = (vm: VM) => isRunning(vm) && !guestState(vm);
+export const hasGuest = (vm: VM) => isRunning(vm) || vm.status?.phase === VMPhase.VM_PHASE_PAUSED;
+export const hasFailed = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_FAILED;
+export const isUnreachable = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_UNREACHABLE;
+
+/** Reports whether a VM was neither stopped nor deleted, and has not ended permanently. */
+export const shouldRun = (vm: VM) =>
+  [DesiredState.RUNNING, DesiredState.PAUSED].includes(vm.desiredState) && !vm.status?.finished;
+
+export const isPod = (vm: VM) => vm.containers.length > 0;
+export const isContainer = (vm: VM) => vm.name.includes("/");
+/** Returns the name of a VM, or that of the pod of a container. */
+export const vmNameOf = (vm: VM) => vm.name.replace(/\/.*/, "");
+/** Returns the containers of a pod, or else the VM itself. */
+export const membersOf = (vm: VM) => (isPod(vm) ? vm.containers : [vm]);
 
 const { UNSPECIFIED, PREPARING, SENDING, HANDED_OVER, LEAVING, DONE, FAILED } = MigrationState;
 const moveState = (vm: VM) => vm.status?.migration?.state ?? UNSPECIFIED;
@@ -47,11 +110,21 @@ export const isMoving = (vm: VM) => [PREPARING, SENDING, HANDED_OVER, LEAVING].i
 export const canMove = (vm: VM) => [UNSPECIFIED, DONE, FAILED].includes(moveState(vm));
 export const canCancelMove = (vm: VM) =>
   isMoving(vm) && moveState(vm) !== (vm.status?.migration?.offline ? LEAVING : HANDED_OVER);
+/** Reports whether the cluster accepts another spec now. */
+export const canChange = (vm: VM) =>
+  vm.desiredState !== DesiredState.DELETED && !isMoving(vm) && !vm.status?.restoreSnapshot;
 
 export const isNixOS = (vm: VM) => vm.spec?.source.case === "nixos" || vm.spec?.source.case === "flake";
 export const hostOf = (vm: VM) => vm.status?.node ?? "";
 /** Returns the memory that the user has asked for. The host reserves more for the kernel of a container image. */
 export const memoryOf = (vm: VM) => Number(vm.spec?.memoryBytes || vm.effectiveSpec?.memoryBytes || 0);
+
+/** Returns the vCPUs and the memory. A container may have no limit of its own for either. */
+export function sizeOf(vm: VM) {
+  const vcpus = vm.effectiveSpec?.vcpus;
+  const limits = [vcpus && count(vcpus, "vCPU"), memoryOf(vm) && bytes(memoryOf(vm))];
+  return limits.filter(Boolean).join(", ");
+}
 
 /** Reports whether a VM gets new disks when it starts on another host. */
 export const leavesDisks = (vm: VM) =>
@@ -62,11 +135,13 @@ export function sourceOf({ spec }: VM) {
   const source = spec?.source;
   switch (source?.case) {
     case "image":
-      return source.value.reference;
+      return plain(source.value.reference);
+    case "pod":
+      return `Pod of ${source.value.containers.map((container) => container.name).join(", ")}`;
     case "process":
-      return source.value.argv.join(" ");
+      return plain(source.value.argv.join(" "));
     case "flake":
-      return source.value.from.case === "ref" ? source.value.from.value : "NixOS flake";
+      return source.value.from.case === "ref" ? plain(source.value.from.value) : "NixOS flake";
     case "nixos":
       return "NixOS";
     default:
@@ -77,6 +152,8 @@ export function sourceOf({ spec }: VM) {
 /** Returns the role that may change or enter a VM. One in a project or with access to its host needs an admin. */
 export function editorOf(vm: VM) {
   if (vm.project) return Role.ADMIN;
-  const { source, shares, devices } = vm.spec ?? {};
-  return source?.case === "process" || isNixOS(vm) || shares?.length || devices?.length ? Role.ADMIN : Role.EDITOR;
+
+  const runsOnHost = vm.spec?.source.case === "process" || isNixOS(vm);
+  const usesHost = [vm, ...vm.containers].some(({ spec }) => spec?.shares.length || spec?.devices.length);
+  return runsOnHost || usesHost ? Role.ADMIN : Role.EDITOR;
 }

@@ -21,6 +21,13 @@ export const watchState = signal<"connecting" | "live" | "lost">("connecting");
 /** When the lists were last known to be current. */
 export const currentAt = signal<Date>();
 
+/** Returns the VM with a name, or the container with the name VM/CONTAINER. */
+export function findVM(name: string) {
+  const [vmName, container] = name.split("/");
+  const vm = vms.value.find((vm) => vm.name === vmName);
+  return container ? vm?.containers.find((member) => member.name === name) : vm;
+}
+
 const emptyCopy = () => ({ vms: new Map<string, VM>(), nodes: new Map<string, Node>(), events: [] as Event[] });
 let copy = emptyCopy();
 let revision = 0n;

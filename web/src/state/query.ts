@@ -11,24 +11,42 @@ export interface Query<T> {
 }
 
 /** Without a limit, the older answer would stay for as long as the command retries a call. */
-const timeoutMs = 12_000;
+export const timeoutMs = 12_000;
 
 const refreshes = signal(0);
 
 /** Repeats all queries at once, after a change. */
 export const refreshQueries = () => refreshes.value++;
 
-/** Repeats a call every 2 s. The key must change with the request. */
-export function useQuery<T>(call: (options: CallOptions) => Promise<T>, key = ""): Query<T> {
+/** Repeats a call after each pause. The key must change with the request. */
+export function useQuery<T>(call: (options: CallOptions) => Promise<T>, key = "", pauseMs = 2000): Query<T> {
   const [result, setResult] = useState<Query<T> & { key: string }>({ key });
   useEffect(
     () =>
       repeat(
-        2000,
+        pauseMs,
         async (signal) => setResult({ key, data: await call({ signal, timeoutMs }) }),
         (error) => setResult({ key, problem: problemOf(error) }),
       ),
     [key, refreshes.value],
   );
+  return result.key === key ? result : {};
+}
+
+/** Makes a call once for each key. This is for calls that are slow, or that the cluster writes to its log. */
+export function useAnswer<T>(call: (options: CallOptions) => Promise<T>, key = ""): Query<T> {
+  const [result, setResult] = useState<Query<T> & { key: string }>({ key });
+  useEffect(() => {
+    const controller = new AbortController();
+    function finish(answer: Query<T>) {
+      if (!controller.signal.aborted) setResult({ key, ...answer });
+    }
+
+    call({ signal: controller.signal }).then(
+      (data) => finish({ data }),
+      (error) => finish({ problem: problemOf(error) }),
+    );
+    return () => controller.abort();
+  }, [key]);
   return result.key === key ? result : {};
 }

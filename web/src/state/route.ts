@@ -20,3 +20,5 @@ export function setParam(name: string, value: string) {
 export const createFromFileURL = "#/create/file";
 export const vmURL = (name: string, tab = "") => `#/vms/${encodeURIComponent(name)}${tab && "/"}${tab}`;
 export const clusterURL = (params: Record<string, string>) => `#/?${new URLSearchParams(params)}`;
+export const nodeURL = (name: string) => `#/nodes/${encodeURIComponent(name)}`;
+export const projectURL = (name: string) => `#/projects/${encodeURIComponent(name)}`;

@@ -1,6 +1,6 @@
-// What can't be watched: the quorum, the settings and the role of the user.
+// What can't be watched: the quorum and the role of the user.
 import { Role, type CheckAccessResponse } from "@api/access";
-import type { ClusterStatus, Settings } from "@api/cluster";
+import type { ClusterStatus } from "@api/cluster";
 import { computed, signal } from "@preact/signals";
 import { api } from "../api/client";
 import { problemOf, type Problem } from "../api/problem";
@@ -8,7 +8,6 @@ import { repeat } from "../api/repeat";
 import { watchState } from "./cluster";
 
 export const status = signal<ClusterStatus>();
-export const settings = signal<Settings>();
 export const user = signal<CheckAccessResponse>();
 const statusProblem = signal<Problem>();
 
@@ -32,10 +31,9 @@ export function followStatus() {
     status.value = (await api.cluster.getCluster({ rehearse: true }, { signal, timeoutMs: 12_000 })).status;
     statusProblem.value = undefined;
   }
-  async function readRules(signal: AbortSignal) {
+  async function readUser(signal: AbortSignal) {
     user.value = await api.access.checkAccess({ verb: "view" }, { signal });
-    settings.value = await api.cluster.getSettings({}, { signal });
   }
   repeat(2000, readStatus, (error) => (statusProblem.value = problemOf(error)));
-  repeat(5000, readRules, () => {}); // readStatus reports the same outage
+  repeat(5000, readUser, () => {}); // readStatus reports the same outage
 }

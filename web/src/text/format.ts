@@ -25,24 +25,67 @@ export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.
 export const enumText = (names: Record<number, string>, value = 0) =>
   value ? capitalize((names[value] ?? "unknown").toLowerCase().replaceAll("_", " ")) : "";
 
+/** Returns "VM crash loop" for the word VMCrashLoop, which is meant for programs. */
+export const codeText = (code: string) => code.replace(/(?<=.)[A-Z](?=[a-z])/g, (letter) => ` ${letter.toLowerCase()}`);
+
+/** Returns the first line of a message, with a full stop. */
+export const sentence = (message: string) => message && message.replace(/[.:]?(\n[^]*)?$/, ".");
+
+export const anyOf = (names: string[]) => new Intl.ListFormat("en", { type: "disjunction" }).format(names);
+
+/** As in 'blixard stats', 100% is one busy CPU. */
+export const cpuPercent = (millis: number) => `${Math.round(millis / 10)}%`;
+
 const timeFormat = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
 const dayFormat = new Intl.DateTimeFormat(undefined, { dateStyle: "medium" });
 
 export const clockTime = (ms: number | Date) => timeFormat.format(ms);
 
 /** Returns the local time, with the day unless that is today. */
-export function time(timestamp?: Timestamp) {
+export function localTime(ms: number) {
+  const isToday = new Date(ms).toDateString() === new Date().toDateString();
+  return isToday ? clockTime(ms) : `${dayFormat.format(ms)}, ${clockTime(ms)}`;
+}
+
+export const time = (timestamp?: Timestamp) => (timestamp ? localTime(timestampMs(timestamp)) : "");
+
+/** Returns a text such as "yesterday, 03:00:12". */
+export function dayAndTime(timestamp?: Timestamp) {
   if (!timestamp) return "";
+
+  const yesterday = new Date();
+  yesterday.setDate(yesterday.getDate() - 1);
+  const names = new Map([
+    [dayFormat.format(), "today"],
+    [dayFormat.format(yesterday), "yesterday"],
+  ]);
+
   const ms = timestampMs(timestamp);
   const day = dayFormat.format(ms);
-  return day === dayFormat.format() ? clockTime(ms) : `${day}, ${clockTime(ms)}`;
+  return `${names.get(day) ?? day}, ${clockTime(ms)}`;
 }
+
+/** Returns a number of seconds in the largest unit of which it has two. */
+export function duration(seconds: number) {
+  if (seconds < 120) return `${Math.max(0, Math.ceil(seconds))} s`;
+  if (seconds < 2 * 3600) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 48 * 3600) return `${Math.round(seconds / 3600)} h`;
+  return `${Math.round(seconds / 86_400)} days`;
+}
+
+export const ago = (timestamp?: Timestamp) =>
+  timestamp ? `${duration((Date.now() - timestampMs(timestamp)) / 1000)} ago` : "";
 
 export const labelTexts = (labels: Record<string, string>) =>
   Object.entries(labels)
     .map(([key, value]) => `${key}=${value}`)
     .sort();
 
-/** Returns "root on n1" for the user local/n1/0 of a node's socket. Other names stay as they are. */
-export const userText = (principal: string) =>
-  principal.replace(/^local\/([^/]+)\/(\d+)$/, (_, node, uid) => `${uid === "0" ? "root" : `user ${uid}`} on ${node}`);
+/** Returns "root on n1" for the user local/n1/0 of a node's socket. Names of people stay as they are. */
+export function userText(principal: string) {
+  if (principal.startsWith("key/")) return "an invitation"; // a machine or a user that has no name yet
+
+  const [, node, uid] = principal.match(/^local\/([^/]+)\/(\d+)$/) ?? [];
+  if (!node) return principal;
+  return uid === "0" ? `root on ${node}` : `user ${uid} on ${node}`;
+}

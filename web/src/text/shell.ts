@@ -13,3 +13,14 @@ export function flag(name: string, value?: string | boolean) {
   if (!value) return [];
   return value === true ? [name] : [name, value];
 }
+
+/** Splits a line at its spaces, with the quotes and backslashes of a shell. The result is undefined if a quote has no end. */
+export function splitWords(line: string) {
+  const piece = /'([^']*)'|"((?:\\.|[^"\\])*)"|\\(.)|[^\s'"\\]/g;
+  const word = new RegExp(`(?:${piece.source})+`, "g");
+  if (line.replace(word, "").trim()) return undefined;
+
+  const unquote = (text: string, single?: string, double?: string, escaped?: string) =>
+    single ?? double?.replace(/\\(["\\$`])/g, "$1") ?? escaped ?? text;
+  return (line.match(word) ?? []).map((text) => text.replace(piece, unquote));
+}

@@ -8,7 +8,7 @@ export function ProblemNote({ problem }: { problem?: Problem }) {
   if (!problem) return null;
   return (
     <div class="note bad" role="alert">
-      <p>{plain(problem.field ? `${problem.field}: ${problem.message}` : problem.message)}</p>
+      <p>{plain(problem.message)}</p>
       {problem.advice && <p class="muted">Next: {plain(problem.advice)}</p>}
     </div>
   );

@@ -6,3 +6,14 @@ export function Meter({ value, max }: { value: number; max: number }) {
     </span>
   );
 }
+
+/** A figure above its bar. */
+export function Gauge({ label, text, value, max }: { label?: string; text: string; value: number; max: number }) {
+  return (
+    <div class="gauge">
+      {label && <span>{label}</span>}
+      <span>{text}</span>
+      <Meter value={value} max={max} />
+    </div>
+  );
+}

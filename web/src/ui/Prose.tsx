@@ -1,10 +1,15 @@
-import { nodes } from "../state/cluster";
+import { nodes, vms } from "../state/cluster";
 import { capitalize } from "../text/format";
 import { plain } from "../text/plain";
 
+function startsWithName(text: string) {
+  const [first = ""] = text.split(/[ ,:]/, 1);
+  const hasThatName = ({ name }: { name: string }) => name === first;
+  return /[\d_/]/.test(first) || nodes.peek().some(hasThatName) || vms.peek().some(hasThatName);
+}
+
 /** Sentences of the cluster, with their quoted commands as code. */
 export function Prose({ text }: { text: string }) {
-  const startsWithName = nodes.peek().some(({ name }) => text.startsWith(`${name} `) || text.startsWith(`${name},`));
-  const parts = plain(startsWithName ? text : capitalize(text)).split(/'(blixard [^']+)'/);
+  const parts = plain(startsWithName(text) ? text : capitalize(text)).split(/'(blixard [^']+)'/);
   return <>{parts.map((part, i) => (i % 2 ? <code class="inline">{part}</code> : part))}</>;
 }

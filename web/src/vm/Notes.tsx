@@ -1,10 +1,20 @@
 import { HealthState, MigrationState, type VM } from "@api/vm";
-import { isMoving, isRunning, vmState, type Tone } from "../model/vm";
-import { bytes } from "../text/format";
+import { AbsentNode } from "../incident/AbsentNode";
+import { nextStepFor } from "../incident/Incidents";
+import { findsNoHost } from "../incident/outlook";
+import { hasFailed, hostOf, isMoving, isRunning, isUp, vmNameOf, vmState, type Tone } from "../model/vm";
+import { findVM } from "../state/cluster";
+import { absentNodes } from "../state/nodes";
+import { outage } from "../state/status";
+import { bytes, sentence } from "../text/format";
+import { plain } from "../text/plain";
 import { Prose } from "../ui/Prose";
 
 /** All that is unusual about a VM. */
 export function Notes({ vm }: { vm: VM }) {
+  const absentHost = absentNodes.value.find((node) => node.name === hostOf(vm));
+  if (absentHost && !outage.value) return <AbsentNode node={absentHost} vms={[findVM(vmNameOf(vm)) ?? vm]} />;
+
   const notes = [...notesOf(vm)].map(
     ([tone, text]) =>
       text && (
@@ -13,14 +23,35 @@ export function Notes({ vm }: { vm: VM }) {
         </li>
       ),
   );
-  return <ul class="remarks">{notes.filter(Boolean)}</ul>;
+  return (
+    <>
+      {isStuck(vm) && (
+        <p class="note bad">
+          <strong>
+            <Prose text={sentence(vm.status?.message ?? "")} />
+          </strong>{" "}
+          {nextStepFor(vm)}
+          <MoreLines of={vm.status?.message ?? ""} />
+        </p>
+      )}
+      <ul class="remarks">{notes.filter(Boolean)}</ul>
+    </>
+  );
+}
+
+const isStuck = (vm: VM) => hasFailed(vm) || findsNoHost(vm);
+
+/** The lines of a message after its first, such as the error of a hypervisor. */
+function MoreLines({ of }: { of: string }) {
+  const lines = of.split("\n").slice(1);
+  return lines.length ? <code>{plain(`\n${lines.join("\n")}`)}</code> : null;
 }
 
 function* notesOf(vm: VM): Generator<[Tone, string | undefined]> {
   const { status } = vm;
   if (!status) return;
   const { migration: move, boot } = status;
-  if (!isRunning(vm)) yield [vmState(vm).tone, status.message];
+  if (!isUp(vm) && !isStuck(vm)) yield [vmState(vm).tone, status.message];
   if (status.health === HealthState.UNHEALTHY) yield ["bad", status.healthMessage];
   if (boot?.failedUnits.length) yield ["warn", `Failed units: ${boot.failedUnits.join(", ")}`];
   if (move && isMoving(vm))

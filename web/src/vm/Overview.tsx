@@ -1,25 +1,48 @@
-import { Hypervisor, Protocol, RestartPolicy } from "@api/spec";
-import { HealthState, type VM, type VMInterface } from "@api/vm";
+import { Hypervisor, RestartPolicy } from "@api/spec";
+import type { VM } from "@api/vm";
 import { api } from "../api/client";
 import { Copies } from "../lists/Volumes";
-import { hostOf, memoryOf, sourceOf } from "../model/vm";
+import { Logs } from "../logs/Logs";
+import {
+  hasGuest,
+  healthOf,
+  hostOf,
+  isContainer,
+  isPod,
+  isUp,
+  membersOf,
+  memoryOf,
+  sizeOf,
+  sourceOf,
+} from "../model/vm";
+import { volumeTitle } from "../model/volume";
 import { useQuery } from "../state/query";
-import { clusterURL } from "../state/route";
-import { bytes, count, enumText, labelTexts, seconds, time } from "../text/format";
-import { plain } from "../text/plain";
+import { clusterURL, vmURL } from "../state/route";
+import { bytes, count, enumText, labelTexts, seconds, sentence, time } from "../text/format";
 import { Answer } from "../ui/Answer";
+import { Facts } from "../ui/Facts";
 import { hostLink } from "../ui/links";
 import { Section } from "../ui/Section";
 import { Table } from "../ui/Table";
-import { Graphs } from "./Graphs";
-import type { Sample } from "./samples";
+import { Graphs, useHistory } from "../usage/Graphs";
+import { Endpoints } from "./Endpoints";
+import { VMTable } from "./VMTable";
 
-export function Overview({ vm, samples }: { vm: VM; samples: Sample[] }) {
+export function Overview({ vm }: { vm: VM }) {
+  const hasGraphs = hasGuest(vm) && !isContainer(vm);
   return (
     <>
-      <Section title="Usage" command={["stats", vm.name]}>
-        <Graphs samples={samples} />
-      </Section>
+      {isPod(vm) && (
+        <Section title="Containers">
+          <VMTable label="Containers" vms={vm.containers} onOneHost />
+        </Section>
+      )}
+      {!(hasGraphs && isUp(vm)) && (
+        <Section title="Last output" tools={<a href={vmURL(vm.name, "logs")}>All output</a>}>
+          <Logs vms={[vm]} maxLines={15} />
+        </Section>
+      )}
+      {hasGraphs && <Usage name={vm.name} />}
       <div class="columns">
         <Section title="Details" command={["vm", "get", vm.name]}>
           <Details vm={vm} />
@@ -28,8 +51,8 @@ export function Overview({ vm, samples }: { vm: VM; samples: Sample[] }) {
           <Section title="Addresses">
             <Addresses vm={vm} />
           </Section>
-          <Section title="Published ports">
-            <Ports vm={vm} />
+          <Section title="Domains and ports">
+            <Endpoints vms={[vm]} />
           </Section>
           <Section title="Disks and their copies">
             <Disks name={vm.name} />
@@ -40,71 +63,49 @@ export function Overview({ vm, samples }: { vm: VM; samples: Sample[] }) {
   );
 }
 
+function Usage({ name }: { name: string }) {
+  return (
+    <Section title="The last hour" command={["stats", name]}>
+      <Graphs of={useHistory({ vm: name })} />
+    </Section>
+  );
+}
+
 function Details({ vm }: { vm: VM }) {
   const { status, effectiveSpec: spec } = vm;
-  const { project } = vm;
   const labels = labelTexts(vm.labels).map((label) => <a href={clusterURL({ label })}>{label}</a>);
   const failure = status?.lastFailure;
   const suspensions = status?.suspensions;
   const kernelMemory = Number(spec?.memoryBytes ?? 0) - memoryOf(vm);
+
   const details = {
-    Runs: plain(sourceOf(vm)),
+    Runs: sourceOf(vm),
     Host: hostLink(hostOf(vm)),
-    Size: `${count(spec?.vcpus ?? 0, "vCPU")}, ${bytes(memoryOf(vm))}${kernelMemory > 0 ? `, plus ${bytes(kernelMemory)} for its kernel and agent` : ""}`,
+    Size: kernelMemory > 0 ? `${sizeOf(vm)}, plus ${bytes(kernelMemory)} for its kernel and agent` : sizeOf(vm),
     Hypervisor: enumText(Hypervisor, status?.hypervisor).toLowerCase(),
-    Health: enumText(HealthState, status?.health),
+    Health: healthOf(vm),
     "Restart policy": enumText(RestartPolicy, spec?.restartPolicy || RestartPolicy.ALWAYS).toLowerCase(),
     "Starts on this host": status?.startCount,
-    "Last failure": failure && plain(`${time(failure.time)}: ${failure.message}`),
+    "Last failure": failure && `${time(failure.time)}: ${sentence(failure.message)}`,
     Suspended:
       suspensions && `${count(suspensions.count, "time")}, for at most ${seconds(suspensions.longest).toFixed(1)} s`,
-    Project: project && <a href={clusterURL({ project })}>{plain(project)}</a>,
     Labels: labels.length > 0 && <span class="words">{labels}</span>,
     Created: time(vm.createTime),
-    UID: vm.uid,
   };
-  return (
-    <dl class="panel">
-      {Object.entries(details).map(
-        ([term, value]) =>
-          !!value && (
-            <>
-              <dt>{term}</dt>
-              <dd>{value}</dd>
-            </>
-          ),
-      )}
-    </dl>
-  );
+  return <Facts of={details} />;
 }
 
 function Addresses({ vm }: { vm: VM }) {
   return (
-    <Table<VMInterface>
+    <Table
       label="Addresses"
-      rows={vm.status?.interfaces ?? []}
+      rows={membersOf(vm).flatMap(({ name, status }) => status?.interfaces.map((i) => ({ ...i, name })) ?? [])}
       columns={{
+        Container: (i) => (isPod(vm) ? i.name.split("/")[1] : ""),
         Network: (i) => i.network || "NAT",
         IPv4: (i) => i.address,
         IPv6: (i) => i.address6,
-        ...(vm.spec?.service && { Service: (i) => i.serviceAddress }),
-      }}
-    />
-  );
-}
-
-function Ports({ vm: { effectiveSpec: spec } }: { vm: VM }) {
-  const ofFlake = spec?.source.case === "flake" ? spec.source.value.config : undefined;
-  const range = (first: number, count: number) => (count > 1 ? `${first}-${first + count - 1}` : first);
-  return (
-    <Table
-      label="Published ports"
-      rows={[...(spec?.interfaces ?? []), ofFlake].flatMap((owner) => owner?.ports ?? [])}
-      columns={{
-        "Host address": (port) => port.address || "all",
-        "Host port": (port) => range(port.hostPort, port.count),
-        "Guest port": (port) => range(port.guestPort, port.count),
-        Protocol: (port) => (port.protocol === Protocol.UDP ? "UDP" : "TCP"),
+        Service: (i) => (vm.spec?.service ? i.serviceAddress : ""),
       }}
     />
   );
@@ -119,8 +120,8 @@ function Disks({ name }: { name: string }) {
         <Table
           label="Disks"
           rows={[
-            ...disks,
-            ...volumes.map(({ volume, replication }) => ({ name: `volume ${volume}`, node, replication })),
+            ...disks.map((disk) => ({ ...disk, name: disk.name === "writable-layer" ? "Writable layer" : disk.name })),
+            ...volumes.map(({ volume, replication }) => ({ name: `Volume ${volumeTitle(volume)}`, node, replication })),
           ]}
           columns={{ Disk: (disk) => disk.name, Copies: (disk) => <Copies {...disk} /> }}
         />

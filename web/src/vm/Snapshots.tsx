@@ -3,12 +3,14 @@ import type { VM } from "@api/vm";
 import { Actions } from "../actions/Actions";
 import { snapshotActions, takeSnapshot } from "../actions/snapshot";
 import { allPages, api } from "../api/client";
-import type { Tone } from "../model/vm";
-import { useQuery } from "../state/query";
-import { bytes, enumText, time } from "../text/format";
+import { canMove, editorOf, vmState, type Tone } from "../model/vm";
+import { useAnswer, useQuery } from "../state/query";
+import { hasRole } from "../state/status";
+import { bytes, enumText, sentence, time } from "../text/format";
 import { Answer } from "../ui/Answer";
 import { Badge } from "../ui/Badge";
 import { hostLink } from "../ui/links";
+import { Prose } from "../ui/Prose";
 import { Section } from "../ui/Section";
 import { Table } from "../ui/Table";
 
@@ -21,8 +23,25 @@ export function Snapshots({ vm }: { vm: VM }) {
       (page) => page.snapshots,
     ),
   );
+  const check = useAnswer(
+    async (options) => {
+      if (!hasRole(editorOf(vm))) return undefined;
+      return api.snapshot.createSnapshot({ vm: vm.name, name: `check-${Date.now()}`, validateOnly: true }, options);
+    },
+    `${vmState(vm).text} ${canMove(vm)} ${vm.generation} ${hasRole(editorOf(vm))}`,
+  );
+
   return (
-    <Section title="Snapshots" command={["snapshot", "list", vm.name]} tools={<Actions of={[takeSnapshot(vm)]} />}>
+    <Section
+      title="Snapshots"
+      command={["snapshot", "list", vm.name]}
+      tools={<Actions of={[!!check.data && takeSnapshot(vm)]} />}
+    >
+      {check.problem && (
+        <p class="note idle">
+          <Prose text={sentence(check.problem.message)} />
+        </p>
+      )}
       <Answer to={query}>
         {(snapshots) => (
           <Table

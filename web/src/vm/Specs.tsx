@@ -3,6 +3,7 @@ import type { Spec } from "@api/web";
 import { Actions } from "../actions/Actions";
 import { rollBack } from "../actions/vm";
 import { api } from "../api/client";
+import { canChange } from "../model/vm";
 import { useQuery } from "../state/query";
 import { time } from "../text/format";
 import { plain } from "../text/plain";
@@ -43,7 +44,9 @@ function Generation({ vm, spec, previous, newest }: { vm: VM; spec: Spec; previo
           <span class="muted">{time(spec.generation === 1 ? vm.createTime : previous?.replaceTime)}</span>
           {spec.generation === vm.status?.generation && <Badge tone="good" text="Last started" />}
         </div>
-        <Actions of={[spec.generation < vm.generation && rollBack(vm, spec.generation, changesWritableLayer)]} />
+        <Actions
+          of={[spec.generation < vm.generation && canChange(vm) && rollBack(vm, spec.generation, changesWritableLayer)]}
+        />
       </div>
       {previous && <Differences from={previous} to={spec} />}
     </div>

@@ -1,8 +1,11 @@
 import { mkdtempSync, readdirSync, readFileSync, readlinkSync, rmSync, writeFileSync } from "node:fs";
 import { homedir, tmpdir } from "node:os";
+import { basename, dirname } from "node:path";
+import { fileURLToPath } from "node:url";
 import { shell, start, type Env } from "./program";
 
 const cache = process.env.BLIXARD_CACHE ?? `${process.env.XDG_CACHE_HOME ?? `${homedir()}/.cache`}/blixard`;
+const guestPath = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /** A cluster of 'blixard up', with the nodes n1, n2 and so on. */
 export class Cluster {
@@ -47,21 +50,36 @@ export class Cluster {
   }
 
   /** Imports the files from scripts/setup as the image debian:12. */
-  async importDebian() {
-    const layer = `${cache}/images/debian.tar`;
-    const digest = (await shell(`sha256sum '${layer}'`)).slice(0, 64);
-    const config = { Cmd: ["bash"], Env: ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"] };
-    const write = (name: string, value: object) => writeFileSync(`${this.dir}/${name}`, JSON.stringify(value));
-    write("config.json", {
-      architecture: "amd64",
-      os: "linux",
-      config,
-      rootfs: { type: "layers", diff_ids: [`sha256:${digest}`] },
+  importDebian() {
+    return this.importImage("debian:12", [`${cache}/images/debian.tar`], { Cmd: ["bash"], Env: [`PATH=${guestPath}`] });
+  }
+
+  /** Imports Debian's PostgreSQL as postgres:17, with an entry point that takes the steps of the official one. */
+  async importPostgres() {
+    const testdata = fileURLToPath(new URL("../../../cmd/blixard/e2e/testdata", import.meta.url));
+    const entryLayer = `${this.dir}/entry.tar`;
+    await shell(`tar -cf '${entryLayer}' --mode=755 -C '${testdata}' postgres-entrypoint.sh`);
+
+    const data = "/var/lib/postgresql/data";
+    await this.importImage("postgres:17", [`${cache}/images/postgres.tar`, entryLayer], {
+      Entrypoint: ["/postgres-entrypoint.sh"],
+      Cmd: ["postgres"],
+      Env: [`PATH=/usr/lib/postgresql/15/bin:${guestPath}`, `PGDATA=${data}`],
+      Volumes: { [data]: {} },
     });
-    write("manifest.json", [{ Config: "config.json", RepoTags: ["debian:12"], Layers: ["debian.tar"] }]);
-    await this.run(
-      `image import - < <(tar -c -C '${this.dir}' manifest.json config.json -C '${cache}/images' debian.tar)`,
-    );
+  }
+
+  private async importImage(reference: string, layers: string[], config: object) {
+    const digests = await Promise.all(layers.map((layer) => shell(`sha256sum '${layer}'`)));
+    const rootfs = { type: "layers", diff_ids: digests.map((line) => `sha256:${line.slice(0, 64)}`) };
+    const write = (name: string, value: object) => writeFileSync(`${this.dir}/${name}`, JSON.stringify(value));
+    write("config.json", { architecture: "amd64", os: "linux", config, rootfs });
+    write("manifest.json", [
+      { Config: "config.json", RepoTags: [reference], Layers: layers.map((layer) => basename(layer)) },
+    ]);
+
+    const files = layers.map((layer) => `-C '${dirname(layer)}' '${basename(layer)}'`).join(" ");
+    await this.run(`image import - < <(tar -c -C '${this.dir}' manifest.json config.json ${files})`);
   }
 
   /** Kills the daemon and the VMs of a node: the processes that use its own run directory. */

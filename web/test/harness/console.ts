@@ -1,10 +1,14 @@
 import { AxeBuilder } from "@axe-core/playwright";
-import { expect, type Page } from "@playwright/test";
+import { expect, test, type Page } from "@playwright/test";
 import { shell, startWeb, type Env } from "./program";
+
+/** Lines with names and numbers that mean something only inside Blixard, such as db.layer.1-173. */
+const innerName = /.*([a-z]\.\d+-\d+\b|log entry|\bepoch\b).*/gi;
 
 /** 'blixard web' in a browser, as a user operates it. */
 export class WebConsole {
   server!: Awaited<ReturnType<typeof startWeb>>;
+  private auditCount = 0;
 
   constructor(readonly page: Page) {}
 
@@ -23,6 +27,7 @@ export class WebConsole {
   }
 
   button = (name: string) => this.page.getByRole("button", { name, exact: true });
+  link = (name: string) => this.page.getByRole("link", { name, exact: true });
   field = (label: string) => this.page.getByLabel(label, { exact: true });
   host = (name: string) => this.page.getByRole("group", { name, exact: true });
   tile = (vm: string, host?: string) =>
@@ -32,6 +37,19 @@ export class WebConsole {
 
   get state() {
     return this.page.getByRole("status", { name: "State" });
+  }
+
+  get log() {
+    return this.page.getByRole("log", { name: "Output", exact: true });
+  }
+
+  get dialog() {
+    return this.page.getByRole("dialog");
+  }
+
+  /** The buttons of all actions that the view offers. */
+  get actions() {
+    return this.page.locator(".actions button");
   }
 
   get screen() {
@@ -51,7 +69,7 @@ export class WebConsole {
 
   /** Presses the button of an action, and submits its form. */
   async act(button: string, values: Record<string, string | true> = {}) {
-    const dialog = this.page.getByRole("dialog");
+    const { dialog } = this;
     await this.button(button).click();
     await this.fill(values);
     await this.expectValidCommands();
@@ -69,11 +87,16 @@ export class WebConsole {
     }
   }
 
-  /** Checks the view with axe in both themes, of which the dark one is in a narrow window. */
+  /** Checks the view with axe in both themes and on phones, and leaves a picture of each look in test-results. */
   async audit() {
     await this.expectValidCommands();
+    const text = await this.page.locator("body").innerText();
+    expect.soft(text.match(innerName), this.page.url()).toBeNull();
+
+    this.auditCount++;
     for (const [colorScheme, width] of [
       ["dark", 360],
+      ["light", 375],
       ["light", 1280],
     ] as const) {
       await this.page.emulateMedia({ colorScheme });
@@ -91,6 +114,10 @@ export class WebConsole {
       expect
         .soft(await this.page.evaluate(() => document.documentElement.scrollWidth), this.page.url())
         .toBeLessThanOrEqual(width);
+
+      const path = test.info().outputPath(`${this.auditCount}-${colorScheme}-${width}.png`);
+      await this.page.screenshot({ path, fullPage: !(await this.dialog.count()) });
+
       const cutOff = await this.page
         .locator(".table")
         .evaluateAll((tables) => tables.filter((t) => t.scrollWidth > t.clientWidth).map((t) => t.ariaLabel));

@@ -1,8 +1,9 @@
 // A stand-in for the API of a large cluster.
 import { AccessService, Role } from "@api/access";
 import { ClusterService } from "@api/cluster";
-import { NodePhase } from "@api/node";
-import { VMPhase, VMSchema } from "@api/vm";
+import { GuestService } from "@api/guest";
+import { NodePhase, NodeService } from "@api/node";
+import { DesiredState, VMPhase, VMSchema } from "@api/vm";
 import { WatchService } from "@api/watch";
 import { create } from "@bufbuild/protobuf";
 import { timestampNow } from "@bufbuild/protobuf/wkt";
@@ -21,7 +22,14 @@ const times = <T>(length: number, make: (i: number) => T) => Array.from({ length
 const node = (i: number) => ({
   name: `host-${i}`,
   uid: `${i}`,
-  status: { phase: NodePhase.READY, host: true, server: i < 5, voter: i < 5, capacity: { memoryBytes: 64n * GiB } },
+  status: {
+    phase: NodePhase.READY,
+    host: true,
+    server: i < 5,
+    voter: i < 5,
+    capacity: { memoryBytes: 64n * GiB },
+    allocated: { memoryBytes: 38n * GiB },
+  },
 });
 
 function vm(i: number, phase = VMPhase.VM_PHASE_RUNNING, host = i) {
@@ -39,6 +47,7 @@ function vm(i: number, phase = VMPhase.VM_PHASE_RUNNING, host = i) {
     uid: `${i}`,
     createTime: timestampNow(),
     labels: { app: `app-${i % 40}`, team: `team-${i % 7}` },
+    desiredState: DesiredState.RUNNING,
     project: `project-${i % 30}`,
     spec: { memoryBytes, source: { case: "image", value: { reference: "nginx:1.29" } } },
     effectiveSpec: { memoryBytes, vcpus: 1, source: { case: "boot", value: boot } },
@@ -50,6 +59,12 @@ function vm(i: number, phase = VMPhase.VM_PHASE_RUNNING, host = i) {
     },
   });
 }
+
+const stats = (i: number) => ({
+  name: `vm-${i}`,
+  cpuMillis: Math.floor(1000 * Math.random()),
+  memoryUsedBytes: BigInt(100 + (i % 400)) * MiB,
+});
 
 /** Sends ten steps a second. In each, five VMs begin to start, one of them on another host, and five earlier ones run. */
 async function* watch() {
@@ -86,7 +101,9 @@ export async function startLargeCluster() {
       router
         .service(WatchService, { watch })
         .service(AccessService, { checkAccess: () => ({ principal: "ann", role: Role.ADMIN }) })
-        .service(ClusterService, { getCluster: () => ({ status }), getSettings: () => ({}) }),
+        .service(ClusterService, { getCluster: () => ({ status }) })
+        .service(NodeService, { listNodes: () => ({ nodes: status.nodes }) })
+        .service(GuestService, { listVMStats: () => ({ vms: times(vmCount, stats) }) }),
   });
   const server = createServer(handler).listen(`${dir}/api`);
   await once(server, "listening");

@@ -8,14 +8,6 @@ import { Badge } from "../ui/Badge";
 import { Section } from "../ui/Section";
 import { Table } from "../ui/Table";
 
-export function DrainPlan({ name, stopLocal }: { name: string; stopLocal: boolean }) {
-  const query = useQuery(
-    (options) => api.node.planNodeDrain({ names: [name], stopLocal }, options),
-    `${name} ${stopLocal}`,
-  );
-  return <Answer to={query}>{(plan) => <Moves {...plan} />}</Answer>;
-}
-
 export function DrainProgress({ name }: { name: string }) {
   const query = useQuery(async (options) => (await api.node.getNode({ name }, options)).status?.drain, name);
   return (
@@ -38,7 +30,7 @@ const steps: Record<number, State> = {
   [DrainStep.STOPPED]: { text: "Stopped here", tone: "idle" },
 };
 
-function Moves({ moves, copies }: { moves: DrainMove[]; copies: DrainCopy[] }) {
+export function Moves({ moves, copies }: { moves: DrainMove[]; copies: DrainCopy[] }) {
   return (
     <>
       <Table

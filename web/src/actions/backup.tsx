@@ -1,0 +1,99 @@
+import { Role } from "@api/access";
+import type { Backup } from "@api/backup";
+import { RestoreKind, type RestoreItem, type RestorePlan } from "@api/restore";
+import { api } from "../api/client";
+import { Refusal } from "../api/problem";
+import { contentsOf, isSameContent, nounOf, type Content } from "../model/backup";
+import { volumeTitle } from "../model/volume";
+import { ago, dayAndTime } from "../text/format";
+import { flag } from "../text/shell";
+import { Prose } from "../ui/Prose";
+import { action } from "./action";
+
+/** Saves a project, or else everything. */
+export const backUp = (project?: string) =>
+  action({
+    verb: "Back up now",
+    object: project ?? "everything",
+    title: `Back up now: ${project ?? "everything"}`,
+    role: Role.OPERATOR,
+    effect: "The backups begin at once, and the VMs continue to run. The list shows the progress.",
+    command: () => ["backup", "run", ...(project ? [project] : [])],
+    run: () => api.backup.startBackups({ names: project ? [project] : [] }),
+  });
+
+const optionFor = (backup: Backup) => ({ value: backup.id, text: `${dayAndTime(backup.time)} (${ago(backup.time)})` });
+
+export function restore(content: Content) {
+  const { kind, name } = content;
+  const noun = nounOf(content);
+
+  return action<"backupId" | "newName", RestorePlan | undefined>({
+    verb: "Restore",
+    object: `the ${noun} ${name}`,
+    name,
+    role: Role.ADMIN,
+    effect:
+      kind === RestoreKind.VM
+        ? "The VM gets the spec, the image, the disks and the volumes of a backup."
+        : "The volume gets the data of a backup. The VMs that use it keep their specs and images.",
+
+    async loadFields(options) {
+      const { backups, damage } = await api.backup.listBackups({ name }, options);
+      const usable = backups.filter((backup) => contentsOf(backup).some((other) => isSameContent(other, content)));
+      if (!usable.length) throw new Refusal({ message: damage || `the ${noun} ${name} has no backup yet` });
+
+      return {
+        backupId: {
+          label: "Backup",
+          required: true,
+          placeholder: "Choose a time",
+          options: usable.toReversed().map(optionFor),
+          hint: damage ? `The list may lack backups: ${damage}` : "After a mistake, choose one from before it.",
+        },
+        newName: { label: "New name", hint: `Optional: restore beside the present ${noun}.` },
+      };
+    },
+    command: ({ backupId, newName }) => [
+      "backup",
+      "restore",
+      `${noun.toLowerCase()}/${name}`,
+      ...flag("--at", backupId.slice(0, 8)),
+      ...flag("--name", newName),
+    ],
+
+    plan: async (values, options) => (await api.web.planRestore({ choice: { kind, name, ...values } }, options)).plan,
+    preview: (plan) => plan && <Steps plan={plan} />,
+    risk: (_, plan) =>
+      plan?.items.some((item) => item.replaces)
+        ? "All changes since this backup disappear. The present data stay on their hosts as orphaned disks, until you delete them."
+        : "",
+
+    async run(values, report) {
+      await report.follow(api.web.restore({ choice: { kind, name, ...values } }));
+      return <p class="note good">The restore is complete.</p>;
+    },
+  });
+}
+
+function describeItem(item: RestoreItem) {
+  const title = item.kind === RestoreKind.VM ? item.name : volumeTitle(item.name);
+  const change = item.replaces ? "returns to" : "is created from";
+  return `The ${nounOf(item)} ${title} ${change} the backup of ${dayAndTime(item.backupTime)}.`;
+}
+
+function Steps({ plan }: { plan: RestorePlan }) {
+  const steps = plan.items.map(describeItem);
+  if (plan.restartedVms.length) steps.push(`Restarted once the data are copied: ${plan.restartedVms.join(", ")}.`);
+  if (plan.networks.length) steps.push(`New networks: ${plan.networks.join(", ")}.`);
+
+  return (
+    <ul class="steps" aria-label="Plan">
+      {[...steps, ...plan.notes].map((step) => (
+        <li>
+          <Prose text={step} />
+        </li>
+      ))}
+    </ul>
+  );
+}

@@ -1,0 +1,174 @@
+import { BackupKind, type BackupStatus, type BackupSubject } from "@api/backup";
+import { RestoreKind } from "@api/restore";
+import { useState } from "preact/hooks";
+import { Actions } from "../actions/Actions";
+import { backUp, restore } from "../actions/backup";
+import { api } from "../api/client";
+import { backupState, contentsOf, nounOf, type Content } from "../model/backup";
+import { hostOf, isUnreachable } from "../model/vm";
+import { volumeTitle } from "../model/volume";
+import { findVM } from "../state/cluster";
+import { useAnswer, useQuery } from "../state/query";
+import { ago, capitalize, time } from "../text/format";
+import { plain } from "../text/plain";
+import { Answer, ProblemNote } from "../ui/Answer";
+import { Badge } from "../ui/Badge";
+import { vmLink } from "../ui/links";
+import { Prose } from "../ui/Prose";
+import { Page, Section } from "../ui/Section";
+import { Table } from "../ui/Table";
+
+export const useBackupStatus = () => useQuery((options) => api.backup.getBackupStatus({}, options));
+
+const keyOf = ({ kind, name }: Content) => `${kind} ${name}`;
+
+export function Backups() {
+  const query = useBackupStatus();
+  return (
+    <>
+      <Page title="Backups" command={["backup", "status"]} tools={<Actions of={[!!query.data?.enabled && backUp()]} />}>
+        <Answer to={query}>
+          {(status) => (
+            <>
+              <Summary status={status} />
+              <BackupTable status={status} />
+            </>
+          )}
+        </Answer>
+      </Page>
+      {query.data?.settings && <OtherBackups status={query.data} />}
+    </>
+  );
+}
+
+function Summary({ status }: { status: BackupStatus }) {
+  if (!status.settings) return null;
+
+  const { target, server, timeZone } = status.settings;
+  const cluster = status.subjects.find((subject) => subject.kind === BackupKind.CLUSTER);
+  const warnings = [...status.uncovered.map((gap) => `Not covered: ${gap}`), status.pruningWarning].filter(Boolean);
+  return (
+    <>
+      <p class="muted">
+        The backups are in <code>{plain(target)}</code>
+        {server && ` on ${server}`}. {status.enabled && cluster && `They are made ${cluster.schedule} (${timeZone}). `}
+        {cluster?.saved && `The state of the cluster was saved ${ago(cluster.saved.startTime)}.`}
+      </p>
+      {status.alerts.map((alert) => (
+        <ProblemNote problem={alert} />
+      ))}
+      <ul class="remarks">
+        {warnings.map((warning) => (
+          <li class="warn">
+            <Prose text={`${warning}.`} />
+          </li>
+        ))}
+      </ul>
+    </>
+  );
+}
+
+/** The last good backup of each volume and VM, or of those that includes accepts. */
+export function BackupTable({
+  status,
+  includes = () => true,
+}: {
+  status: BackupStatus;
+  includes?: (content: Content) => boolean;
+}) {
+  const rows = status.subjects
+    .flatMap((subject) => contentsOf(subject).map((content) => ({ ...content, subject })))
+    .filter(includes);
+  const isVolume = (content: Content) => content.kind === RestoreKind.VOLUME;
+
+  return (
+    <>
+      {!status.enabled && (
+        <p class="note warn">
+          <Prose text="Backups are off. An admin turns them on with 'blixard backup enable'." />
+        </p>
+      )}
+      {status.settings && (
+        <Table
+          label="Backups"
+          rows={rows.toSorted((a, b) => Number(isVolume(b)) - Number(isVolume(a)))}
+          keyOf={keyOf}
+          empty="Nothing is backed up."
+          wide="Notes"
+          columns={{
+            Name: (row) => (isVolume(row) ? volumeTitle(row.name) : vmLink(row.name)),
+            Kind: (row) => (isVolume(row) ? describeVolume(row.subject) : "Whole VM"),
+            State: ({ subject }) => <Badge {...backupState(subject)} />,
+            "Last good backup": ({ subject: { saved } }) =>
+              saved && `${time(saved.startTime)} (${ago(saved.startTime)})`,
+            Next: ({ subject }) => time(subject.dueTime),
+            Notes: ({ subject }) =>
+              whyNoRestore(subject) || capitalize((subject.failed ?? subject.saved)?.message ?? ""),
+          }}
+          actions={(row) => <Actions of={[!!row.subject.saved && !whyNoRestore(row.subject) && restore(row)]} />}
+        />
+      )}
+    </>
+  );
+}
+
+const describeVolume = ({ kind, name }: BackupSubject) => (kind === BackupKind.VM ? `Volume of ${name}` : "Volume");
+
+function whyNoRestore({ kind, name }: BackupSubject) {
+  const vm = kind === BackupKind.VM && findVM(name);
+  if (!vm || !isUnreachable(vm)) return "";
+  return `No restore while ${name} is on ${hostOf(vm)}, which does not respond.`;
+}
+
+/** The repository is only read on demand, because that can take minutes. */
+function OtherBackups({ status }: { status: BackupStatus }) {
+  const [isWanted, setWanted] = useState(false);
+  return (
+    <Section title="Deleted volumes and VMs" command={["backup", "list"]}>
+      {isWanted ? (
+        <OtherContents status={status} />
+      ) : (
+        <p class="empty">
+          Backups also remain of what was deleted, or is no longer saved.{" "}
+          <button class="quiet" onClick={() => setWanted(true)}>
+            Show them
+          </button>
+        </p>
+      )}
+    </Section>
+  );
+}
+
+function OtherContents({ status }: { status: BackupStatus }) {
+  const answer = useAnswer((options) => api.backup.listBackups({}, options));
+
+  // The oldest backup comes first, so the newest one stays in the map.
+  const all = answer.data?.backups.flatMap((backup) => contentsOf(backup).map((content) => ({ ...content, backup })));
+  const newest = new Map(all?.map((row) => [keyOf(row), row]));
+
+  // A subject without a backup may have the name of a deleted one, whose backups remain.
+  const saved = status.subjects.filter((subject) => subject.saved);
+  for (const content of saved.flatMap(contentsOf)) newest.delete(keyOf(content));
+
+  return (
+    <Answer to={answer}>
+      {({ damage }) => (
+        <>
+          {damage && <ProblemNote problem={{ message: `The list may lack backups: ${damage}` }} />}
+          <Table
+            label="Deleted volumes and VMs"
+            rows={[...newest.values()]}
+            keyOf={keyOf}
+            columns={{
+              Name: (row) => row.name,
+              Kind: (row) => capitalize(nounOf(row)),
+              Project: (row) => row.backup.project,
+              "Last backup": (row) => time(row.backup.time),
+            }}
+            actions={(row) => <Actions of={[restore(row)]} />}
+          />
+        </>
+      )}
+    </Answer>
+  );
+}

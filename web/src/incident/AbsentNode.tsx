@@ -1,0 +1,165 @@
+import { Role } from "@api/access";
+import type { Node } from "@api/node";
+import type { VM } from "@api/vm";
+import { Actions } from "../actions/Actions";
+import { confirmOff } from "../actions/node";
+import { canConfirmOff, describeAbsence, isRemoved, lacksLease } from "../model/node";
+import { hostOf } from "../model/vm";
+import { now } from "../state/clock";
+import { fates, presentLoss } from "../state/nodes";
+import { hasRole } from "../state/status";
+import { anyOf, clockTime, duration, sentence } from "../text/format";
+import { VMNames } from "../ui/links";
+import { Prose } from "../ui/Prose";
+import { movedFrom, outlookOf, restartTime, silentSince, startsByItself, strandedOn } from "./outlook";
+
+interface Props {
+  node: Node;
+  vms: VM[];
+}
+
+/** What has happened to those of some VMs that an absent node had, what Blixard will do, and what waits for a person. */
+export function AbsentNode({ node, vms }: Props) {
+  const down = strandedOn(node, vms);
+  const isKnown = down.every((vm) => outlookOf(vm) !== "unknown");
+  const waiting = down.filter((vm) => !startsByItself(vm));
+
+  return (
+    <section class={down.length ? "incident bad" : "incident warn"} aria-label={`Outage of ${node.name}`}>
+      <div class="title-row">
+        <h2>{describeAbsence(node)}</h2>
+        <Actions of={[canConfirmOff(node) && vms.some((vm) => hostOf(vm) === node.name) && confirmOff(node)]} />
+      </div>
+      <dl>
+        <dt>What has happened</dt>
+        <dd>
+          <Effects node={node} vms={vms} />
+        </dd>
+        <dt>What Blixard will do</dt>
+        <dd>{isKnown ? <Restarts node={node} vms={down} /> : "There is no forecast yet."}</dd>
+        <dt>What waits for you</dt>
+        <dd>
+          {isKnown && <Tasks node={node} vms={waiting} />}
+          <Repair node={node} />
+        </dd>
+      </dl>
+    </section>
+  );
+}
+
+function Effects({ node, vms }: Props) {
+  const down = strandedOn(node, vms);
+  const moved = movedFrom(node, vms);
+  return (
+    <>
+      {down.length > 0 && (
+        <p>
+          <VMNames vms={down} /> {down.length === 1 ? "is" : "are"} on {node.name}, and can't be reached.
+        </p>
+      )}
+      {moved.length > 0 && (
+        <p>
+          Blixard has moved <VMNames vms={moved} /> to {moved.length === 1 ? hostOf(moved[0]!) : "other hosts"}.
+        </p>
+      )}
+      {!down.length && <p>No started VM waits for {node.name}.</p>}
+    </>
+  );
+}
+
+function Restarts({ node, vms }: Props) {
+  const restarting = vms.filter(startsByItself);
+  if (!restarting.length) return <p>Wait for {node.name}, and use it again as soon as it responds.</p>;
+
+  // Some VMs have a lease of seconds, and others one of an hour.
+  const minutesOf = (vm: VM) => Math.round((restartTime(node, vm) - silentSince(node)) / 60_000);
+  const groups = Map.groupBy(restarting, (vm) => `${outlookOf(vm)} ${minutesOf(vm)}`);
+  return (
+    <>
+      {[...groups.values()].map((group) => {
+        const first = group[0]!;
+        const targets = new Set(group.map((vm) => fates.value.get(vm.name)?.target));
+        return (
+          <p>
+            Start <VMNames vms={group} /> on {targets.size === 1 ? [...targets] : "other hosts"}
+            {outlookOf(first) === "restartsEmpty" && " with new, empty disks"} <When at={restartTime(node, first)} />
+          </p>
+        );
+      })}
+    </>
+  );
+}
+
+function When({ at }: { at: number }) {
+  const secondsLeft = (at - now.value) / 1000;
+  if (secondsLeft <= 0) {
+    return <>soon. Blixard waits a little longer after an election, or while the machine still answers other hosts.</>;
+  }
+  return (
+    <>
+      in <strong>{duration(secondsLeft)}</strong> at the earliest ({clockTime(at)}). The wait ensures that no VM runs
+      twice.
+    </>
+  );
+}
+
+/** The steps for the VMs that don't start by themselves, with one paragraph for each reason. */
+function Tasks({ node, vms }: Props) {
+  const groups = Map.groupBy(vms, (vm) => taskFor(node, vm));
+  return (
+    <>
+      {[...groups].map(([task, group]) => (
+        <p>
+          <VMNames vms={group} />: <Prose text={task} />
+        </p>
+      ))}
+    </>
+  );
+}
+
+/** Replaces the clauses of a rehearsal that name flags and fields, which don't help after the loss. */
+const plainReasons = new Map([
+  ["Policy", "the spec makes it wait for its host"],
+  ["OnlyDirectory", "its files are only there"],
+  ["Share", "it uses a directory of that host"],
+]);
+
+function taskFor({ name }: Node, vm: VM) {
+  const fate = fates.value.get(vm.name);
+  const reason = plainReasons.get(fate?.reason ?? "") ?? fate?.message;
+
+  switch (outlookOf(vm)) {
+    case "needsConfirmation": {
+      const step = hasRole(Role.ADMIN) ? "confirm that here" : "ask an admin to confirm that";
+      return `Another host has all the data, but does not take over by itself. Check that the machine of ${name} is off, and ${step}.`;
+    }
+    case "needsRoom":
+      return "No other host fits. Stop other VMs, or add a machine.";
+    default:
+      return (
+        `Only ${name} can run this, because ${reason}. If the machine is lost permanently, ` +
+        `run 'blixard cluster remove --lost ${name}', and restore a backup.`
+      );
+  }
+}
+
+/** The step that ends the absence itself. */
+function Repair({ node }: { node: Node }) {
+  if (lacksLease(node) || isRemoved(node)) {
+    return (
+      <p>
+        <Prose text={sentence(node.status?.message ?? "")} />
+      </p>
+    );
+  }
+
+  const critical = presentLoss.value?.criticalServers ?? [];
+  return (
+    <p>
+      Bring {node.name} back: check its power, its network and its daemon.
+      {node.status?.voter &&
+        critical.length > 0 &&
+        ` Until then, the loss of ${anyOf(critical)} would stop the cluster.`}
+    </p>
+  );
+}

@@ -1,0 +1,28 @@
+import { BackupKind, type Backup, type BackupSubject } from "@api/backup";
+import { RestoreKind } from "@api/restore";
+import type { State } from "./vm";
+
+/** A volume or a VM, which a backup can bring back. */
+export interface Content {
+  kind: RestoreKind;
+  name: string;
+}
+
+export const nounOf = ({ kind }: Content) => (kind === RestoreKind.VM ? "VM" : "volume");
+
+export const isSameContent = (a: Content, b: Content) => a.kind === b.kind && a.name === b.name;
+
+/** Returns the volumes of a backup, and then its VM. The own disks of a VM come back with that VM. */
+export function contentsOf({ kind, name, volumes }: Backup | BackupSubject): Content[] {
+  const isOwnDisk = (volume: string) => volume.includes("/");
+  const contents = volumes.filter((volume) => !isOwnDisk(volume)).map((name) => ({ kind: RestoreKind.VOLUME, name }));
+  if (kind === BackupKind.VM) contents.push({ kind: RestoreKind.VM, name });
+  return contents;
+}
+
+export function backupState({ running, requested, failed, saved }: BackupSubject): State {
+  if (running) return { text: "Saving", tone: "busy" };
+  if (requested) return { text: "Waiting", tone: "busy" };
+  if (failed) return { text: "Failed", tone: "bad" };
+  return saved ? { text: "Saved", tone: "good" } : { text: "No backup yet", tone: "warn" };
+}

@@ -12,43 +12,47 @@ import (
 
 // recordBootMemory records the memory that an instance starts with.
 func (d *Dir) recordBootMemory(a vmm.Action) {
-	d.SizedBy = a.Assignment.GetSpec()
-	d.bootMiB = a.Assignment.GetSpec().MemoryMiB()
-	d.Balloon = a.Assignment.GetSpec().GetBoot() != nil
+	spec := a.Assignment.GetSpec()
+	d.SizedBy = spec
+	d.bootMiB = spec.MemoryMiB()
+	d.Balloon = spec.GetBoot() != nil
 	d.memoryMiB = d.bootMiB
+
+	// Loaded memory brings its own balloon, whose size the host has not measured yet.
 	if a.Verb == vmm.Receive || a.Restore.GetMemory() {
 		d.memoryMiB = 0
 	}
 }
 
+// balloonVM asks a guest to shrink or grow to the memory of its spec.
 func (d *Daemon) balloonVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
-	if dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance {
+	guest := dir.liveGuest(a.Instance)
+	if guest == nil {
 		d.finishAction(a.Instance.UID, a.ID, "")
 		return
 	}
-	g := dir.Guest
-	if dir.HandedOver != 0 || g.Incoming != 0 || g.Outgoing != nil {
+	if guest.belongsElsewhere() || guest.Outgoing != nil {
 		d.finishAction(a.Instance.UID, a.ID, "the VM is not here")
 		return
 	}
 	if d.apiHangs(a) {
 		return
 	}
-	want := min(a.Assignment.GetSpec().MemoryMiB(), g.BootMiB)
-	err := ""
-	if !g.Greedy && !g.Paused {
-		g.MemoryMiB = want
+
+	wantedMiB := min(a.Assignment.GetSpec().MemoryMiB(), guest.BootMiB)
+	if !guest.Greedy && !guest.Paused {
+		guest.MemoryMiB = wantedMiB
 	}
-	if g.MemoryMiB != want {
-		err = "the guest does not give it"
-	}
-	m.w.TraceText(m, fmt.Sprintf("VM %s has %d of %d MiB", a.Instance, g.MemoryMiB, g.BootMiB))
+
+	m.w.TraceText(m, fmt.Sprintf("VM %s has %d of %d MiB", a.Instance, guest.MemoryMiB, guest.BootMiB))
 	m.w.CountEvent("Balloon")
-	dir.memoryMiB = g.MemoryMiB
+	dir.memoryMiB = guest.MemoryMiB
 	m.NotifyChange(dir)
-	if err == "" {
-		err = m.maybeLoseReply()
+
+	if guest.MemoryMiB != wantedMiB {
+		d.finishAction(a.Instance.UID, a.ID, "the guest does not give it")
+		return
 	}
-	d.finishAction(a.Instance.UID, a.ID, err)
+	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
 }

@@ -27,20 +27,28 @@ func (g *Guest) expectBootReport() {
 // FinishBootLater has the guest reach its default target within 20 s, unless it reports something else
 // first. A guest that is paused, suspended or moved at that time hangs in its boot.
 func (g *Guest) FinishBootLater() {
-	if booting := g.Boot; booting != nil {
-		g.Machine.w.RunLater(int64(chance.Scramble(g.Memory)%uint64(20*time.Second)), func() {
-			if g.Boot == booting {
-				g.ReportBoot(&logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTED})
-			}
-		})
+	booting := g.Boot
+	if booting == nil {
+		return
 	}
+
+	after := int64(chance.Scramble(g.Memory) % uint64(20*time.Second))
+	g.Machine.w.RunLater(after, func() {
+		if g.Boot == booting {
+			g.ReportBoot(&logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTED})
+		}
+	})
 }
 
 // ReportBoot has a NixOS guest write a report to its console, and reports whether the guest runs and can do that.
 func (g *Guest) ReportBoot(r *logv1.BootReport) bool {
-	if g.Boot == nil || !g.Machine.On || g.Dir.Guest != g || !g.Ready || g.Dying || g.Paused || !g.Executes() {
+	isNixOS := g.Boot != nil
+	exists := g.Machine.On && g.isAlive()
+	isRunning := g.Ready && !g.Paused && g.Executes()
+	if !isNixOS || !exists || !isRunning {
 		return false
 	}
+
 	g.Boot = r
 	g.recordedBoot = r
 	Emit(g.Machine.w, BootReported{g})

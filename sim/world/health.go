@@ -20,20 +20,36 @@ type probe struct {
 
 func (d *Daemon) startProbe(a vmm.Action) {
 	m := d.Machine
-	w := d.Machine.w
+	w := m.w
 	if a.Inspect {
 		deadline := w.Now + inspectTimeout
 		d.RunLater(chance.Uniform(m.Rand, 0, 100*time.Millisecond), func() { d.inspectGuest(a, deadline) })
 		return
 	}
+
 	timeout := time.Duration(float64(a.Health.TimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, timeout/2)
-	dir, ok := m.Dirs.Get(a.Instance.UID)
-	fails := !ok || dir.Guest == nil || dir.Guest.failsProbe(a.Container)
+	guest := m.guestOf(a.Instance.UID)
+	fails := guest == nil || guest.failsProbe(a.Container)
 	if fails {
 		after = int64(timeout)
 	}
-	w.push(queued{at: w.Now + after, kind: evProbed, m: m, owner: d.PID, ref: probe{a, w.Now, w.Now + int64(timeout), fails}})
+
+	begun := probe{
+		action:   a,
+		at:       w.Now,
+		deadline: w.Now + int64(timeout),
+		fails:    fails,
+	}
+	d.scheduleAt(w.Now+after, queued{kind: evProbed, ref: begun})
+}
+
+// guestOf returns the guest of a VM on this machine, or nil.
+func (m *Machine) guestOf(uid string) *Guest {
+	if dir, ok := m.Dirs.Get(uid); ok {
+		return dir.Guest
+	}
+	return nil
 }
 
 // failsProbe reports whether a probe that begins now fails. member is a container, or "" for the whole guest.
@@ -56,7 +72,12 @@ func (g *Guest) MemberListens(member string) bool {
 
 // Listens reports whether the program of a guest has opened its port, which takes up to 3 s.
 func (g *Guest) Listens() bool {
-	return g.Ready && (g.MigratedIn || g.Machine.BootTime()-g.ReadyAt >= g.ForkedAt%4*int64(time.Second))
+	if !g.Ready {
+		return false
+	}
+
+	delay := (g.ForkedAt % 4) * int64(time.Second) // differs between guests, without a random draw
+	return g.MigratedIn || g.Machine.BootTime()-g.ReadyAt >= delay
 }
 
 // inspectTimeout is how long the adapter waits for the agent of a guest.
@@ -65,10 +86,7 @@ const inspectTimeout = int64(5 * time.Second)
 // inspectGuest reports the sockets of a guest. A suspended guest answers only if it continues before the deadline.
 func (d *Daemon) inspectGuest(a vmm.Action, deadline int64) {
 	done := vmm.Done{Action: a.ID, UID: a.Instance.UID}
-	var guest *Guest
-	if dir, ok := d.Machine.Dirs.Get(done.UID); ok {
-		guest = dir.Guest
-	}
+	guest := d.Machine.guestOf(done.UID)
 
 	isFrozen := guest != nil && guest.Suspended
 	switch {
@@ -87,58 +105,62 @@ func (d *Daemon) inspectGuest(a vmm.Action, deadline int64) {
 // process, and reports Unknown. A longer pause goes unnoticed, like a suspend that stops the clock
 // of its timers.
 func (d *Daemon) finishProbe(p probe) {
-	m := d.Machine
-	w := d.Machine.w
-	late := w.Now - p.deadline
-	done := vmm.Done{Action: p.action.ID, UID: p.action.Instance.UID}
-	dir, ok := m.Dirs.Get(p.action.Instance.UID)
-	if ok && dir.Guest != nil && dir.Guest.Suspended && late < 0 { // the answer may still come in time
-		w.push(queued{at: p.deadline, kind: evProbed, m: m, owner: d.PID, ref: p})
+	const longestNoticedPause = int64(time.Second) * 5 / 4 // on the fastest clock
+
+	lateBy := d.Machine.w.Now - p.deadline
+	guest := d.Machine.guestOf(p.action.Instance.UID)
+	isFrozen := guest != nil && guest.Suspended
+	if isFrozen && lateBy < 0 { // the answer may still come in time
+		d.scheduleAt(p.deadline, queued{kind: evProbed, ref: p})
 		return
 	}
 
+	done := vmm.Done{Action: p.action.ID, UID: p.action.Instance.UID}
+	isSilent := guest == nil || guest.Unhealthy || guest.Paused
 	switch {
-	case late > 0:
-		// on the fastest clock
+	case lateBy > 0:
 		done.Err = "no answer in time"
-		done.Unknown = late <= int64(time.Second)*5/4
-	case p.fails || !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.Paused || dir.Guest.Suspended:
+		done.Unknown = lateBy <= longestNoticedPause
+	case p.fails, isSilent, isFrozen:
 		done.Err = "no answer in time"
 	}
 
 	// A probe counts against a suspended guest only if it would have failed anyway.
-	if ok && dir.Guest != nil && (p.fails || !dir.Guest.WasSuspendedSince(p.at)) {
-		dir.Guest.countProbe(p.action, done)
+	if guest != nil && (p.fails || !guest.WasSuspendedSince(p.at)) {
+		guest.countProbe(p.action, done)
 	}
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})
 }
 
 // countProbe records the result of a probe for its member.
-func (g *Guest) countProbe(a vmm.Action, d vmm.Done) {
-	c := g.Container(a.Container)
-	if c == nil {
-		g.countResult(a.Health, d, g.Machine.BootTime()-g.ReadyAt)
+func (g *Guest) countProbe(a vmm.Action, done vmm.Done) {
+	container := g.Container(a.Container)
+	if container == nil {
+		g.countResult(a.Health, done, g.Machine.BootTime()-g.ReadyAt)
 		return
 	}
 
-	c.countResult(a.Health, d, int64(float64(g.Machine.w.Now-c.readyAt)*g.Machine.Clock.Rate))
-	c.WasHealthy = c.WasHealthy || c.answered
+	age := int64(float64(g.Machine.w.Now-container.readyAt) * g.Machine.Clock.Rate) // by the clock of the host
+	container.countResult(a.Health, done, age)
+	container.WasHealthy = container.WasHealthy || container.answered
 }
 
 // countResult records the result of a probe of a member that has been ready for age. Failures during the start period count only after a
 // first success. Failures that the host may have caused never count.
-func (g *guestHealth) countResult(h *blixardv1.Health, d vmm.Done, age int64) {
+func (g *guestHealth) countResult(health *blixardv1.Health, done vmm.Done, age int64) {
 	const late = int64(time.Second) // the daemon may get the result this much later
-	g.FailureThreshold = h.GetUnhealthyThreshold()
-	if h.GetCommand() != nil {
+	g.FailureThreshold = health.GetUnhealthyThreshold()
+	if health.GetCommand() != nil {
 		g.FailureThreshold = math.MaxUint32 // a command only reports
 	}
+
+	startPeriod := int64(health.StartPeriodMs()) * int64(time.Millisecond)
+	isStarting := !g.answered && age+late < startPeriod
 	switch {
-	case d.Err == "":
+	case done.Err == "":
 		g.FailedProbes = 0
 		g.answered = true
-	case d.Unknown, !g.answered && age+late < int64(h.StartPeriodMs())*int64(time.Millisecond):
-	default:
+	case !done.Unknown && !isStarting:
 		g.FailedProbes++
 	}
 }

@@ -37,58 +37,73 @@ type actionQueue struct {
 	abandonedBy uint64
 }
 
+// isExecuting reports whether the action with this id is in progress. The queue may be nil.
+func (q *actionQueue) isExecuting(id uint64) bool {
+	if q == nil || !q.busy {
+		return false
+	}
+	return len(q.queue) > 0 && q.queue[0].ID == id
+}
+
+// scheduleAt schedules an event that is dropped if the daemon ends before it.
+func (d *Daemon) scheduleAt(at int64, event queued) {
+	event.at = at
+	event.m = d.Machine
+	event.owner = d.PID
+	d.Machine.w.push(event)
+}
+
+// dispatchAction begins an action of the node, or puts it into the queue of its VM.
 func (d *Daemon) dispatchAction(a vmm.Action) {
-	w := d.Machine.w
 	m := d.Machine
+	w := m.w
 	w.trace.AddUint(uint64(a.Verb)<<32 ^ a.ID)
 	w.trace.AddString(a.Instance.UID)
-	if a.Verb != vmm.Extend && a.Verb != vmm.Prepare && a.Verb != vmm.Keep {
+	isRoutine := a.Verb == vmm.Extend || a.Verb == vmm.Prepare || a.Verb == vmm.Keep
+	if !isRoutine {
 		w.LogEvent(m, a)
 	}
 	Emit(w, ActionOrdered{d, a})
-	if a.Verb == vmm.Extend {
+
+	switch a.Verb {
+	case vmm.Extend:
+		// An extension never overtakes an earlier one.
 		d.extendedAt = max(d.extendedAt, w.Now+chance.Uniform(m.Rand, 0, 2*time.Millisecond))
-		w.push(queued{at: d.extendedAt, kind: evExtend, m: m, owner: d.PID, ref: a})
-		return
-	}
-	if a.Verb == vmm.Knock {
+		d.scheduleAt(d.extendedAt, queued{kind: evExtend, ref: a})
+	case vmm.Knock:
 		d.startKnock(a)
-		return
-	}
-	if a.Verb == vmm.Prepare {
+	case vmm.Prepare:
 		d.setPrebuilds(a)
-		return
-	}
-	if a.Verb == vmm.Keep {
+	case vmm.Keep:
 		d.setVolumeOrders(a)
-		return
-	}
-	if a.Verb == vmm.KeepSnapshots {
+	case vmm.KeepSnapshots:
 		d.keepSnapshots(a)
-		return
-	}
-	if a.Verb == vmm.Probe {
+	case vmm.Probe:
 		d.startProbe(a)
-		return
-	}
-	if a.Verb == vmm.Abandon {
+	case vmm.Abandon:
 		d.startAbandon(a)
-		return
-	}
-	if a.Verb == vmm.Build {
+	case vmm.Build:
 		d.startBuild(a)
-		return
+	default:
+		d.enqueueAction(a)
 	}
-	if a.Verb == vmm.Kill || a.Verb == vmm.Remove || a.Verb == vmm.Stop {
-		d.cancelSaves(a.Instance.UID)
+}
+
+// enqueueAction appends an action to the queue of its VM. One that ends the VM first cancels the VM's long work.
+func (d *Daemon) enqueueAction(a vmm.Action) {
+	uid := a.Instance.UID
+	switch a.Verb {
+	case vmm.Stop:
+		d.cancelSaves(uid)
+	case vmm.Kill, vmm.Remove:
+		d.cancelSaves(uid)
+		d.endBuild(uid, "cancelled")
+		d.cancelStart(d.queueOf(uid))
 	}
-	if a.Verb == vmm.Kill || a.Verb == vmm.Remove {
-		d.endBuild(a.Instance.UID, "cancelled")
-		d.cancelStart(d.queueOf(a.Instance.UID))
-	}
-	o := d.queueOf(a.Instance.UID)
-	o.queue = append(o.queue, a)
-	d.scheduleAction(o)
+
+	actions := d.queueOf(uid)
+	actions.queue = append(actions.queue, a)
+	d.scheduleAction(actions)
 }
 
 func (d *Daemon) queueOf(uid string) *actionQueue {
@@ -99,58 +114,65 @@ func (d *Daemon) queueOf(uid string) *actionQueue {
 }
 
 // scheduleAction schedules the oldest action of a VM, unless one is in progress.
-func (d *Daemon) scheduleAction(o *actionQueue) {
-	if o.busy || len(o.queue) == 0 {
+func (d *Daemon) scheduleAction(actions *actionQueue) {
+	if actions.busy || len(actions.queue) == 0 {
 		return
 	}
-	o.busy = true
-	o.begunAt = d.Machine.w.Now
+
 	m := d.Machine
-	w := d.Machine.w
+	w := m.w
+	actions.busy = true
+	actions.begunAt = w.Now
+
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, 10*time.Millisecond)
-	if o.queue[0].Verb == vmm.Remove {
+	if actions.queue[0].Verb == vmm.Remove {
 		slow, _ := w.DrawFailpoint("RemoveSlow", m.Place(), w.Rates.EndFails, time.Second, 10*time.Second)
 		after += int64(slow)
 	}
-	w.push(queued{at: w.Now + after, kind: evAction, m: m, owner: d.PID, ref: o})
+	d.scheduleAt(w.Now+after, queued{kind: evAction, ref: actions})
 }
 
 // finishAction reports the current action of a VM as done, if it has this id, and schedules the next
 // one.
 func (d *Daemon) finishAction(uid string, id uint64, err string) {
-	o := d.actions[uid]
-	if o == nil || !o.busy || len(o.queue) == 0 || o.queue[0].ID != id {
+	actions := d.actions[uid]
+	if !actions.isExecuting(id) {
 		return
 	}
-	a := o.queue[0]
-	o.queue = o.queue[1:]
-	o.busy = false
-	o.killing = false
-	d.reportDone(a, err)
-	d.scheduleAction(o)
+
+	finished := actions.queue[0]
+	actions.queue = actions.queue[1:]
+	actions.busy = false
+	actions.killing = false
+
+	d.reportDone(finished, err)
+	d.scheduleAction(actions)
 }
 
 // startBuild begins a Build outside the VM's queue, and cancels the previous one.
 func (d *Daemon) startBuild(a vmm.Action) {
 	m := d.Machine
-	w := d.Machine.w
+	w := m.w
 	if m.crashesAt(crashpoint.Action[vmm.Build].Before) {
 		return
 	}
 	defer m.crashesAt(crashpoint.Action[vmm.Build].After)
+
 	d.endBuild(a.Instance.UID, "a newer one was ordered")
 	d.builds[a.Instance.UID] = a
 	if nixBuilt(a.Assignment) || isOfflineTarget(a.Assignment) {
 		d.ensureBuildDir(a)
 	}
+
 	if nixBuilt(a.Assignment) || copiesFromPeer(a.Assignment) {
 		after, err := d.drawBuildResult(a.Assignment)
-		w.push(queued{at: w.Now + after, kind: evBuilt, m: m, owner: d.PID, ref: buildResult{a, err}})
+		d.scheduleAt(w.Now+after, queued{kind: evBuilt, ref: buildResult{a, err}})
 		return
 	}
+
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, time.Second)
 	slow, _ := w.DrawFailpoint("BuildSlow", m.Place(), w.Rates.BuildSlow, 0, 40*time.Second)
-	w.push(queued{at: w.Now + after + int64(slow), kind: evBuilt, m: m, owner: d.PID, ref: buildResult{a, ""}})
+	d.scheduleAt(w.Now+after+int64(slow), queued{kind: evBuilt, ref: buildResult{a, ""}})
 }
 
 // buildResult is a Build with the error that Nix will return, if any.
@@ -167,61 +189,65 @@ func (d *Daemon) endBuild(uid, err string) {
 }
 
 // finishBuild completes a Build, unless it was cancelled.
-func (d *Daemon) finishBuild(b buildResult) {
-	a := b.action
-	if d.builds[a.Instance.UID].ID != a.ID {
+func (d *Daemon) finishBuild(result buildResult) {
+	w := d.Machine.w
+	a := result.action
+	uid := a.Instance.UID
+	if d.builds[uid].ID != a.ID {
 		return
 	}
+
 	if err := d.fetchImages(a.Assignment); err != "" {
-		d.endBuild(a.Instance.UID, err)
+		d.endBuild(uid, err)
 		return
 	}
-	if b.err != "" {
-		Emit(d.Machine.w, BuildFailed{d, a})
+
+	if result.err != "" {
+		Emit(w, BuildFailed{d, a})
 	}
 	if nixBuilt(a.Assignment) {
-		d.finishNixBuild(a, b.err)
+		d.finishNixBuild(a, result.err)
 		return
 	}
-	if _, fails := d.Machine.w.DrawFailpoint("BuildFails", d.Machine.Place(), d.Machine.w.Rates.BuildFails, 0, 0); fails {
-		d.endBuild(a.Instance.UID, "the build failed: out of luck")
+
+	if _, fails := w.DrawFailpoint("BuildFails", d.Machine.Place(), w.Rates.BuildFails, 0, 0); fails {
+		d.endBuild(uid, "the build failed: out of luck")
 		return
 	}
-	d.endBuild(a.Instance.UID, d.fillVolumes(a))
+	d.endBuild(uid, d.fillVolumes(a))
 }
 
 // runNextAction executes the oldest action of a VM, between its crash points.
-func (d *Daemon) runNextAction(o *actionQueue) {
-	if d.waitForThaw(o) {
+func (d *Daemon) runNextAction(actions *actionQueue) {
+	if d.waitForThaw(actions) {
 		return
 	}
 
-	a := o.queue[0]
-	p := crashpoint.Action[a.Verb]
-	if d.Machine.crashesAt(p.Before) {
+	a := actions.queue[0]
+	point := crashpoint.Action[a.Verb]
+	if d.Machine.crashesAt(point.Before) {
 		return
 	}
-	d.executeAction(o, a)
-	d.Machine.crashesAt(p.After)
+	d.executeAction(actions, a)
+	d.Machine.crashesAt(point.After)
 }
 
-func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
+// executeAction carries out an action of a VM's queue. The function for each verb calls finishAction, at once or later.
+// Its dir is nil if the VM has no directory here.
+func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 	m := d.Machine
-	w := d.Machine.w
 	dir, _ := m.Dirs.Get(a.Instance.UID)
 	switch a.Verb {
 	case vmm.Stop, vmm.Kill, vmm.Pause, vmm.Resume:
-		if why := dir.checkInstance(a); why != "" {
-			d.finishAction(o.uid, a.ID, why)
+		if err := dir.checkInstance(a); err != "" {
+			d.finishAction(actions.uid, a.ID, err)
 			return
 		}
 	}
-	if a.Verb == vmm.Stop || a.Verb == vmm.Kill {
-		dir.recordShutdown(a)
-	}
+
 	switch a.Verb {
 	case vmm.Start:
-		d.buildAndStart(o, a, dir)
+		d.buildAndStart(actions, a, dir)
 	case vmm.Receive:
 		d.startVM(a, dir)
 	case vmm.TakeOver:
@@ -231,33 +257,8 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 	case vmm.Unsend:
 		d.unsendVM(a, dir)
 	case vmm.Stop:
-		if dir != nil && dir.HasProcess() {
-			Emit(m.w, StopBegun{d, a})
-		}
-		if dir != nil && dir.Guest != nil && (dir.HandedOver != 0 || dir.Guest.Incoming != 0) {
-			dir.KillProcesses() // the guest must not run, not even to shut down
-			d.finishAction(o.uid, a.ID, "")
-			return
-		}
-		if dir != nil && dir.Guest != nil && d.apiHangs(a) {
-			return
-		}
-		if dir != nil {
-			dir.endSend()
-		}
-		if dir != nil && dir.Guest != nil && dir.Guest.Paused {
-			dir.Guest.Resume()
-			m.NotifyChange(dir)
-		}
-		if dir != nil && dir.zombie != nil { // the host can't know yet that the guest has ended by itself
-			dir.AskedToStop = dir.zombie.Instance
-		}
-		if dir != nil && dir.Guest != nil && dir.Shim != nil && !dir.Guest.ignoresShutdown {
-			dir.AskedToStop = dir.Guest.Instance
-			dir.Guest.stopContainers()
-			dir.Guest.exitIn(chance.Uniform(m.Rand, 50*time.Millisecond, 4*time.Second))
-		}
-		d.finishAction(o.uid, a.ID, "")
+		dir.recordShutdown(a)
+		d.stopVM(a, dir)
 	case vmm.Pause, vmm.Resume:
 		d.pauseVM(a, dir)
 	case vmm.StartContainer, vmm.StopContainer:
@@ -265,117 +266,202 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 	case vmm.Balloon:
 		d.balloonVM(a, dir)
 	case vmm.Snapshot:
-		d.takeSnapshot(o, a, dir)
+		d.takeSnapshot(actions, a, dir)
 	case vmm.Kill:
-		d.killVM(o, a, dir)
+		dir.recordShutdown(a)
+		d.killVM(actions, a, dir)
 	case vmm.Rebind:
 		d.rebindLease(a, dir)
 	case vmm.Remove:
-		switch _, fails := w.DrawFailpoint("RemoveFails", m.Place(), w.Rates.EndFails, 0, 0); {
-		case fails:
-			d.finishAction(o.uid, a.ID, "device or resource busy")
-		case dir == nil:
-			d.finishAction(o.uid, a.ID, "")
-		case dir.HasProcess():
-			d.finishAction(o.uid, a.ID, "something of the VM is alive")
-		case !dir.hasIncarnation(a.Instance):
-			d.finishAction(o.uid, a.ID, "what is here is "+dir.start.Instance.String())
-		case mutant.On("RemoveLies"):
-			d.finishAction(o.uid, a.ID, "")
-		default:
-			m.Dirs.Delete(o.uid)
-			Emit(w, DirRemoved{m, dir})
-			m.Nix.SetRoots(o.uid)
-			w.TraceText(m, "files of VM "+o.uid+" are removed")
-			d.finishAction(o.uid, a.ID, m.maybeLoseReply())
-			m.NotifyChange(dir)
-		}
+		d.removeVM(a, dir)
 	default:
-		w.FailRun("the adapter knows every verb", "%s: %v", m.Name, a.Verb)
+		m.w.FailRun("the adapter knows every verb", "%s: %v", m.Name, a.Verb)
 	}
 }
 
+// stopVM asks a guest to shut down. The action does not wait for its end.
+func (d *Daemon) stopVM(a vmm.Action, dir *Dir) {
+	if dir == nil || !dir.HasProcess() {
+		d.finishAction(a.Instance.UID, a.ID, "")
+		return
+	}
+	Emit(d.Machine.w, StopBegun{d, a})
+
+	switch guest := dir.Guest; {
+	case dir.zombie != nil: // the host can't know yet that the guest has ended by itself
+		dir.AskedToStop = dir.zombie.Instance
+	case guest == nil:
+	case guest.belongsElsewhere():
+		dir.KillProcesses() // the guest must not run, not even to shut down
+	default:
+		if d.apiHangs(a) {
+			return
+		}
+		guest.pressPowerButton()
+	}
+	d.finishAction(a.Instance.UID, a.ID, "")
+}
+
+// pressPowerButton lets a guest run, so that it can react, and schedules its exit if it does.
+func (g *Guest) pressPowerButton() {
+	dir := g.Dir
+	dir.endSend()
+	if g.Paused {
+		g.Resume()
+		g.Machine.NotifyChange(dir)
+	}
+
+	if dir.Shim != nil && !g.ignoresShutdown {
+		dir.AskedToStop = g.Instance
+		g.stopContainers()
+		g.exitIn(chance.Uniform(g.Machine.Rand, 50*time.Millisecond, 4*time.Second))
+	}
+}
+
+// removeVM deletes the directory of a VM that has no process.
+func (d *Daemon) removeVM(a vmm.Action, dir *Dir) {
+	m := d.Machine
+	w := m.w
+	uid := a.Instance.UID
+
+	_, fails := w.DrawFailpoint("RemoveFails", m.Place(), w.Rates.EndFails, 0, 0)
+	switch {
+	case fails:
+		d.finishAction(uid, a.ID, "device or resource busy")
+	case dir == nil:
+		d.finishAction(uid, a.ID, "")
+	case dir.HasProcess():
+		d.finishAction(uid, a.ID, "something of the VM is alive")
+	case !dir.hasIncarnation(a.Instance):
+		d.finishAction(uid, a.ID, "what is here is "+dir.start.Instance.String())
+	case mutant.On("RemoveLies"):
+		d.finishAction(uid, a.ID, "")
+	default:
+		m.Dirs.Delete(uid)
+		Emit(w, DirRemoved{m, dir})
+		m.Nix.SetRoots(uid)
+		w.TraceText(m, "files of VM "+uid+" are removed")
+
+		d.finishAction(uid, a.ID, m.maybeLoseReply())
+		m.NotifyChange(dir)
+	}
+}
+
+// startVM executes a Start or a Receive up to the spawn of the shim, which then finishes the action: see reportStart.
 func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
-	if a.ID < d.queueOf(a.Instance.UID).abandonedBy {
-		d.finishAction(a.Instance.UID, a.ID, "the VM has left this host during its start")
+	uid := a.Instance.UID
+	if proceeds, err := d.checkStart(a, dir); !proceeds {
+		d.finishAction(uid, a.ID, err)
 		return
 	}
-	if dir != nil && dir.HasProcess() {
-		err := ""
-		if dir.start.Instance != a.Instance || dir.Shim == nil {
-			err = "something of instance " + dir.start.Instance.String() + " is alive"
-		}
-		d.finishAction(a.Instance.UID, a.ID, err)
-		return
-	}
-	if dir != nil && !dir.hasIncarnation(a.Instance) {
-		d.finishAction(a.Instance.UID, a.ID, "the files of "+dir.start.Instance.String()+" must be removed first")
-		return
-	}
-	if m.DiskNearlyFull && !m.hasOwnDisk(a.Assignment) {
-		d.finishAction(a.Instance.UID, a.ID, "no space left on device")
-		return
-	}
+
 	if dir == nil {
 		dir = newDir(a.Instance)
 		dir.Incoming = a.Verb == vmm.Receive // the real record has it from the start
-		m.Dirs.Set(dir.UID, dir)
+		m.Dirs.Set(uid, dir)
 	}
+
 	dir.shares = a.Assignment.GetSpec().AttachedShares()
 	if len(dir.shares) > 0 && !m.CanServeShares(dir.shares) {
-		d.finishAction(a.Instance.UID, a.ID, "nothing here can share such a folder")
+		d.finishAction(uid, a.ID, "nothing here can share such a folder")
 		return
 	}
+
 	m.skipFinishedRestore(&a, dir)
 	if a.Restore == nil && d.failForMissingDisks(a, dir) {
 		return
 	}
+
 	if nixBuilt(a.Assignment) {
 		d.rootBootRunner(dir, a.Assignment)
 	}
-	dir.Lease = leaseOf(a)
-	dir.nextLease = nil
-	dir.pendingMs = 0
-	dir.Exit = nil
-	dir.state = nil
-	dir.suspension = shim.Suspension{}
-	dir.announcedAt = 0
-	dir.Reason = ""
-	dir.RunGeneration = a.Assignment.GetRunGeneration()
-	dir.Policy = a.Assignment.GetSpec().GetRestartPolicy()
-	dir.bootID = m.BootID
-	dir.StopGraceMs = a.Assignment.GetSpec().StopGraceMs()
-	dir.shutdown = false
-	dir.Restarts = a.Restarts
-	dir.nets = a.Assignment.GetInterfaces()
-	dir.devices = a.Assignment.GetDevices()
-	dir.Incoming = a.Verb == vmm.Receive
-	dir.incomingState = 0
-	dir.HandedOver = 0
-	dir.mounts = a.Assignment.GetVolumes()
-	dir.startFailure = nil
-	dir.lastBoot = nil
-	dir.TemplateStart = TemplateStart{}
-	dir.recordBootMemory(a)
-	dir.recordPod(a.Assignment)
-	dir.SpecGeneration = a.Assignment.GetSpecGeneration()
-	dir.forks = a.Assignment.GetSpec().GetProcess() != nil
-	dir.start = &shim.Start{
-		Version: shim.StartVersion, Instance: a.Instance, Host: a.Host, Page: dir.Lease.Page, Argv: []string{"/bin/vm"},
-	}
-	m.setFreezer(dir.start, a.Assignment.GetSpec())
-	if err := dir.start.Validate(); err != nil {
-		m.w.FailRun("an order to start is valid", "%s: %v: %v", m.Name, a.Instance, err)
-	}
+	dir.forgetAttempt()
+	m.recordAttempt(dir, a)
+
+	// From here on, a failure is the exit of the new attempt.
 	if reason, err := d.acquireResources(dir, a); err != "" {
 		dir.startFailure = &vmm.Exit{Code: 1, Reason: reason, Message: err}
-		d.finishAction(a.Instance.UID, a.ID, err)
+		d.finishAction(uid, a.ID, err)
 		return
 	}
+
 	d.planTemplateStart(dir, a)
 	m.spawnShim(dir, d.PID, a.ID)
 	m.NotifyChange(dir)
+}
+
+// checkStart reports whether a start goes ahead. If not, err is its result: "" if the instance is alive already.
+func (d *Daemon) checkStart(a vmm.Action, dir *Dir) (proceeds bool, err string) {
+	m := d.Machine
+	isAlive := dir != nil && dir.HasProcess()
+	switch {
+	case a.ID < d.queueOf(a.Instance.UID).abandonedBy:
+		return false, "the VM has left this host during its start"
+	case isAlive && dir.start.Instance == a.Instance && dir.Shim != nil:
+		return false, ""
+	case isAlive:
+		return false, "something of instance " + dir.start.Instance.String() + " is alive"
+	case dir != nil && !dir.hasIncarnation(a.Instance):
+		return false, "the files of " + dir.start.Instance.String() + " must be removed first"
+	case m.DiskNearlyFull && !m.hasOwnDisk(a.Assignment):
+		return false, "no space left on device"
+	}
+	return true, ""
+}
+
+// forgetAttempt clears what the previous attempt has left in the directory.
+func (d *Dir) forgetAttempt() {
+	// Its shim and its lease.
+	d.state = nil
+	d.suspension = shim.Suspension{}
+	d.announcedAt = 0
+	d.nextLease = nil
+	d.pendingMs = 0
+
+	// How it has begun.
+	d.TemplateStart = TemplateStart{}
+	d.incomingState = 0
+	d.startFailure = nil
+	d.lastBoot = nil
+
+	// How it has ended.
+	d.Exit = nil
+	d.Reason = ""
+	d.shutdown = false
+	d.HandedOver = 0
+}
+
+// recordAttempt writes what a later daemon must know about a new attempt, and the order for its shim.
+func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
+	spec := a.Assignment.GetSpec()
+	dir.bootID = m.BootID
+	dir.Lease = leaseOf(a)
+	dir.Incoming = a.Verb == vmm.Receive
+	dir.Restarts = a.Restarts
+	dir.RunGeneration = a.Assignment.GetRunGeneration()
+	dir.SpecGeneration = a.Assignment.GetSpecGeneration()
+	dir.Policy = spec.GetRestartPolicy()
+	dir.StopGraceMs = spec.StopGraceMs()
+	dir.forks = spec.GetProcess() != nil
+
+	dir.nets = a.Assignment.GetInterfaces()
+	dir.devices = a.Assignment.GetDevices()
+	dir.mounts = a.Assignment.GetVolumes()
+	dir.recordBootMemory(a)
+	dir.recordPod(a.Assignment)
+
+	dir.start = &shim.Start{
+		Version:  shim.StartVersion,
+		Instance: a.Instance,
+		Host:     a.Host,
+		Page:     dir.Lease.Page,
+		Argv:     []string{"/bin/vm"},
+	}
+	m.setFreezer(dir.start, spec)
+	if err := dir.start.Validate(); err != nil {
+		m.w.FailRun("an order to start is valid", "%s: %v: %v", m.Name, a.Instance, err)
+	}
 }
 
 // failForMissingDisks fails a Start before its attempt is recorded, and returns true, if an own disk has vanished.
@@ -422,10 +508,12 @@ func (d *Dir) checkInstance(a vmm.Action) string {
 // pauseVM executes Pause or Resume.
 func (d *Daemon) pauseVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
-	if dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance {
+	guest := dir.liveGuest(a.Instance)
+	if guest == nil {
 		d.finishAction(a.Instance.UID, a.ID, "")
 		return
 	}
+
 	if _, fails := m.w.DrawFailpoint("PauseFails", m.Place(), m.w.Rates.PauseFails, 0, 0); fails {
 		d.finishAction(a.Instance.UID, a.ID, "the hypervisor refused")
 		return
@@ -433,23 +521,26 @@ func (d *Daemon) pauseVM(a vmm.Action, dir *Dir) {
 	if d.apiHangs(a) {
 		return
 	}
+
 	if dir.HandedOver != 0 && mutant.On("HandedOverContinues") {
 		dir.HandedOver = 0
-		dir.Guest.resumeHalted()
+		guest.resumeHalted()
 		m.NotifyChange(dir)
 		d.finishAction(a.Instance.UID, a.ID, "")
 		return
 	}
-	if dir.HandedOver != 0 || dir.Guest.Incoming != 0 {
+	if guest.belongsElsewhere() {
 		d.finishAction(a.Instance.UID, a.ID, "the VM has no right to run here")
 		return
 	}
+
 	dir.endSend()
-	if g := dir.Guest; a.Verb == vmm.Pause {
-		g.Pause()
+	if a.Verb == vmm.Pause {
+		guest.Pause()
 	} else {
-		g.Resume()
+		guest.Resume()
 	}
+
 	m.w.TraceText(m, fmt.Sprintf("VM %s: %v", a.Instance, a.Verb))
 	m.NotifyChange(dir)
 	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
@@ -460,7 +551,7 @@ func (d *Daemon) apiHangs(a vmm.Action) bool {
 	w := d.Machine.w
 	after, hangs := w.DrawFailpoint("ApiHangs", d.Machine.Place(), w.Rates.APIHangs, time.Second, 20*time.Second)
 	if hangs {
-		w.push(queued{at: w.Now + int64(after), kind: evTimeout, m: d.Machine, owner: d.PID, n: a.ID, ref: d.actions[a.Instance.UID]})
+		d.scheduleTimeout(a, after)
 	}
 	return hangs
 }
@@ -476,31 +567,41 @@ func (m *Machine) maybeLoseReply() string {
 // killTimeout is how long the real adapter waits for the processes of a killed VM.
 const killTimeout = 8 * time.Second
 
-func (d *Daemon) killVM(o *actionQueue, a vmm.Action, dir *Dir) {
+// killVM kills a VM, through its shim if that can respond. observeVM finishes the action when no process is left.
+func (d *Daemon) killVM(actions *actionQueue, a vmm.Action, dir *Dir) {
+	w := d.Machine.w
 	if dir == nil || !dir.HasProcess() {
-		d.finishAction(o.uid, a.ID, "")
+		d.finishAction(actions.uid, a.ID, "")
 		return
 	}
 	if mutant.On("KillLies") && dir.Guest != nil {
-		d.finishAction(o.uid, a.ID, "")
+		d.finishAction(actions.uid, a.ID, "")
 		return
 	}
-	o.killing = true
-	d.RunLater(int64(killTimeout), func() { d.finishAction(o.uid, a.ID, "the VM has not ended after SIGKILL") })
-	if _, fails := d.Machine.w.DrawFailpoint("KillFails", d.Machine.Place(), d.Machine.w.Rates.EndFails, 0, 0); fails {
+
+	actions.killing = true
+	d.RunLater(int64(killTimeout), func() { d.finishAction(actions.uid, a.ID, "the VM has not ended after SIGKILL") })
+	if _, fails := w.DrawFailpoint("KillFails", d.Machine.Place(), w.Rates.EndFails, 0, 0); fails {
 		return // for example, the daemon has no file descriptors left
 	}
-	s := dir.Shim
-	if s != nil && !s.Paused && s.HasStartedVM() {
-		d.nextConn++
-		s.queueInput(shim.Input{Kind: shim.Asked, Conn: d.nextConn, Request: shim.Request{
-			V: 1, ID: a.ID, Type: shim.MsgKill, Signal: 9,
-		}})
-		// If the shim doesn't respond in time, handleTimeout kills the processes directly.
-		d.Machine.w.push(queued{at: d.Machine.w.Now + int64(2*time.Second), kind: evTimeout, m: d.Machine, owner: d.PID, n: a.ID, ref: o})
+
+	shimResponds := dir.Shim != nil && !dir.Shim.Paused && dir.Shim.HasStartedVM()
+	if !shimResponds {
+		dir.KillProcesses()
 		return
 	}
-	dir.KillProcesses()
+
+	request := shim.Request{
+		V:      1,
+		ID:     a.ID,
+		Type:   shim.MsgKill,
+		Signal: sigkill,
+	}
+	d.nextConn++
+	dir.Shim.queueInput(shim.Input{Kind: shim.Asked, Conn: d.nextConn, Request: request})
+
+	// If the shim doesn't respond in time, handleTimeout kills the processes directly.
+	d.scheduleTimeout(a, 2*time.Second)
 }
 
 // KillProcesses sends SIGKILL to the shim and the guest.
@@ -513,18 +614,24 @@ func (d *Dir) KillProcesses() {
 	}
 }
 
+// scheduleTimeout schedules handleTimeout for an action in progress.
+func (d *Daemon) scheduleTimeout(a vmm.Action, after time.Duration) {
+	d.scheduleAt(d.Machine.w.Now+int64(after), queued{kind: evTimeout, n: a.ID, ref: d.actions[a.Instance.UID]})
+}
+
 // handleTimeout fails an action that got no response. For a Kill, it kills the processes directly.
-func (d *Daemon) handleTimeout(o *actionQueue, id uint64) {
-	if !o.busy || len(o.queue) == 0 || o.queue[0].ID != id {
+func (d *Daemon) handleTimeout(actions *actionQueue, id uint64) {
+	if !actions.isExecuting(id) {
 		return
 	}
-	if o.killing {
-		if dir, ok := d.Machine.Dirs.Get(o.uid); ok {
+
+	if actions.killing {
+		if dir, ok := d.Machine.Dirs.Get(actions.uid); ok {
 			dir.KillProcesses()
 		}
 		return
 	}
-	d.finishAction(o.uid, id, "no answer")
+	d.finishAction(actions.uid, id, "no answer")
 }
 
 // HasStartedVM reports whether a shim supervises a VM that runs or is suspended.

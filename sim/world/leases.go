@@ -32,11 +32,18 @@ type Lease struct {
 
 // leaseOf returns the lease that an action's assignment requires.
 func leaseOf(a vmm.Action) Lease {
-	as := a.Assignment
-	if as.GetLease() <= logv1.LeaseClass_LEASE_CLASS_NONE {
+	class := a.Assignment.GetLease()
+	if class <= logv1.LeaseClass_LEASE_CLASS_NONE {
 		return Lease{Class: logv1.LeaseClass_LEASE_CLASS_NONE}
 	}
-	return Lease{as.GetLease(), as.GetLeaseMs(), a.Host.Epoch, pagePath(a.Host, as.GetLeaseMs())}
+
+	ms := a.Assignment.GetLeaseMs()
+	return Lease{
+		Class: class,
+		Ms:    ms,
+		epoch: a.Host.Epoch,
+		Page:  pagePath(a.Host, ms),
+	}
 }
 
 func pagePath(h shim.Host, ms uint32) string {
@@ -63,24 +70,32 @@ func (d *Daemon) rebindLease(a vmm.Action, dir *Dir) {
 		d.finishAction(a.Instance.UID, a.ID, "another instance is alive: "+dir.start.Instance.String())
 		return
 	}
+
+	// Several requests may be open, so remember the loosest class and the longest lease among them.
 	next := leaseOf(a)
 	if dir.nextLease == nil || next.Class <= dir.nextLease.Class {
 		dir.nextLease = &next
 	}
 	dir.pendingMs = max(dir.pendingMs, next.Ms)
+
 	d.askShim(dir, a, next, shim.Request{Type: shim.MsgRebind, Page: next.Page})
-	d.Machine.w.push(queued{
-		at: d.Machine.w.Now + int64(3*time.Second), kind: evTimeout, m: d.Machine, owner: d.PID, n: a.ID, ref: d.actions[a.Instance.UID],
-	})
+	d.scheduleTimeout(a, 3*time.Second)
 }
 
 // askShim sends a request to a shim on behalf of an action.
-func (d *Daemon) askShim(dir *Dir, a vmm.Action, next Lease, r shim.Request) {
+func (d *Daemon) askShim(dir *Dir, a vmm.Action, next Lease, request shim.Request) {
 	d.nextConn++
-	d.conns[d.nextConn] = &shimRequest{uid: dir.UID, action: a, shim: dir.Shim.pid, next: next, request: r.Type}
-	r.V = 1
-	r.ID = a.ID
-	dir.Shim.queueInput(shim.Input{Kind: shim.Asked, Conn: d.nextConn, Request: r})
+	d.conns[d.nextConn] = &shimRequest{
+		uid:     dir.UID,
+		action:  a,
+		shim:    dir.Shim.pid,
+		next:    next,
+		request: request.Type,
+	}
+
+	request.V = 1
+	request.ID = a.ID
+	dir.Shim.queueInput(shim.Input{Kind: shim.Asked, Conn: d.nextConn, Request: request})
 }
 
 // shimReply handles a shim's response, if the daemon that asked is still running.
@@ -89,50 +104,57 @@ func (m *Machine) shimReply(s *Shim, out shim.Output) {
 	if d == nil {
 		return
 	}
-	q := d.conns[out.Conn]
-	if q == nil || q.shim != s.pid || q.action.ID != out.ID {
+
+	asked := d.conns[out.Conn]
+	if asked == nil || asked.shim != s.pid || asked.action.ID != out.ID {
 		return
 	}
 	delete(d.conns, out.Conn)
-	dir := s.Dir
-	o := d.actions[q.uid]
-	if o == nil || !o.busy || len(o.queue) == 0 || o.queue[0].ID != out.ID {
+	if !d.actions[asked.uid].isExecuting(out.ID) {
 		return // the action has timed out
 	}
+
+	dir := s.Dir
 	m.NotifyChange(dir)
 	switch {
-	case q.request == shim.MsgStatus:
+	case asked.request == shim.MsgStatus:
 		dir.resolveLease(s.Logic.State())
 		dir.nextLease = nil
 		dir.pendingMs = 0
-		d.finishAction(q.uid, out.ID, q.refusal)
+		d.finishAction(asked.uid, out.ID, asked.refusal)
 	case out.Error == "":
-		dir.Lease = q.next
+		dir.Lease = asked.next
 		dir.nextLease = nil
 		dir.pendingMs = 0
-		d.finishAction(q.uid, out.ID, "")
+		d.finishAction(asked.uid, out.ID, "")
 	case strings.HasPrefix(out.Error, shim.ErrorPhase):
-		d.finishAction(q.uid, out.ID, out.Error)
+		d.finishAction(asked.uid, out.ID, out.Error)
 	default:
 		// A shim handles requests in order, so its status shows the result of all earlier ones.
-		d.askShim(dir, q.action, q.next, shim.Request{Type: shim.MsgStatus})
+		d.askShim(dir, asked.action, asked.next, shim.Request{Type: shim.MsgStatus})
 		d.conns[d.nextConn].refusal = out.Error
 	}
 }
 
 // resolveLease records the lease that the shim reports as being in effect.
-func (d *Dir) resolveLease(st shim.State) {
-	if d.nextLease != nil && d.nextLease.Page == st.Page {
+func (d *Dir) resolveLease(state shim.State) {
+	if d.nextLease != nil && d.nextLease.Page == state.Page {
 		d.Lease = *d.nextLease
 		d.nextLease = nil
 	}
-	if d.Lease.Page == st.Page {
+	if d.Lease.Page == state.Page {
 		return
 	}
+
 	// The page is unknown, so assume the least strict class.
 	d.Lease = Lease{Class: logv1.LeaseClass_LEASE_CLASS_NONE}
-	if st.Page != "" {
-		d.Lease = Lease{logv1.LeaseClass_LEASE_CLASS_LONG, PageMs(st.Page), st.Host.Epoch, st.Page}
+	if state.Page != "" {
+		d.Lease = Lease{
+			Class: logv1.LeaseClass_LEASE_CLASS_LONG,
+			Ms:    PageMs(state.Page),
+			epoch: state.Host.Epoch,
+			Page:  state.Page,
+		}
 	}
 }
 
@@ -146,51 +168,69 @@ func PageMs(path string) uint32 {
 	return uint32(ns / 1e6)
 }
 
-// extendLeases writes the lease pages. As in package lease, a page remembers a deadline that has passed before its extension.
+// extendLeases deletes the unused lease pages, and writes the others.
 func (d *Daemon) extendLeases(a vmm.Action) {
-	if d.Machine.crashesAt(crashpoint.Extend.Before) {
+	m := d.Machine
+	if m.crashesAt(crashpoint.Extend.Before) {
 		return
 	}
-	defer d.Machine.crashesAt(crashpoint.Extend.After)
-	m := d.Machine
-	now := uint64(d.Machine.BootTime())
+	defer m.crashesAt(crashpoint.Extend.After)
+
+	now := uint64(m.BootTime())
 	for _, ms := range a.Unused {
-		Emit(m.w, PageDeleting{m, pagePath(a.Host, ms)})
-		delete(m.Pages, pagePath(a.Host, ms))
+		path := pagePath(a.Host, ms)
+		Emit(m.w, PageDeleting{m, path})
+		delete(m.Pages, path)
 	}
+
 	if mutant.On("OldEpochExtended") {
 		m.extendEarlierEpochs(a)
 	}
-	for _, l := range a.Leases {
-		path := pagePath(a.Host, l.Length)
-		p := m.Pages[path]
-		if p == nil {
-			p = &shim.Page{Host: a.Host, Lease: uint64(l.Length) * 1e6, Deadline: uint64(l.Deadline)}
-			m.Pages[path] = p
-			Emit(m.w, PageWritten{m, p, 0})
-			continue
-		}
-
-		old := p.Deadline
-		p.Deadline = max(old, uint64(l.Deadline))
-		if old <= now && p.Deadline > old {
-			p.LapsedAt = old
-			m.w.CountEvent("LapsedExtend")
-		}
-		Emit(m.w, PageWritten{m, p, old})
+	for _, lease := range a.Leases {
+		m.writePage(a.Host, lease, now)
 	}
 }
 
+// writePage creates or extends a lease page. As in package lease, a page remembers a deadline that has passed before its
+// extension.
+func (m *Machine) writePage(host shim.Host, lease vmm.Lease, now uint64) {
+	path := pagePath(host, lease.Length)
+	page := m.Pages[path]
+	if page == nil {
+		page = &shim.Page{
+			Host:     host,
+			Lease:    uint64(lease.Length) * 1e6,
+			Deadline: uint64(lease.Deadline),
+		}
+		m.Pages[path] = page
+		Emit(m.w, PageWritten{m, page, 0})
+		return
+	}
+
+	oldDeadline := page.Deadline
+	page.Deadline = max(oldDeadline, uint64(lease.Deadline))
+	if oldDeadline <= now && page.Deadline > oldDeadline {
+		page.LapsedAt = oldDeadline
+		m.w.CountEvent("LapsedExtend")
+	}
+	Emit(m.w, PageWritten{m, page, oldDeadline})
+}
+
 // hasLapsed reports whether the end of its lease explains why a shim has ended without a record.
-func (m *Machine) hasLapsed(d *Dir) bool {
-	if d.state == nil {
+func (m *Machine) hasLapsed(dir *Dir) bool {
+	if dir.state == nil {
 		return false
 	}
-	if d.suspension.Since != 0 {
+	if dir.suspension.Since != 0 {
 		return true
 	}
 
+	page := m.Pages[dir.state.Page]
+	if page == nil {
+		return false
+	}
+
 	// A lapse that the shim has survived explains nothing.
-	p := m.Pages[d.state.Page]
-	return p != nil && (p.Deadline <= uint64(m.BootTime()) || p.LapsedAt > max(d.state.Started, d.announcedAt))
+	lastSignOfLife := max(dir.state.Started, dir.announcedAt)
+	return page.Deadline <= uint64(m.BootTime()) || page.LapsedAt > lastSignOfLife
 }

@@ -62,7 +62,11 @@ func (g *Guest) sampleMemory() {
 }
 
 func (m *Machine) measureMemory() vmm.HostMemory {
-	memory := vmm.HostMemory{MachineMiB: m.MemoryMiB(), CapacityMiB: m.Capacity.MemoryMib, OthersMiB: m.OthersMiB}
+	memory := vmm.HostMemory{
+		MachineMiB:  m.MemoryMiB(),
+		CapacityMiB: m.Capacity.MemoryMib,
+		OthersMiB:   m.OthersMiB,
+	}
 	for _, guest := range m.Guests {
 		memory.ReservedMiB += bootspec.ReservedMiB(guest.Dir.SizedBy)
 		if bootspec.GrowthMiB(guest.Dir.SizedBy) == 0 {
@@ -72,6 +76,7 @@ func (m *Machine) measureMemory() vmm.HostMemory {
 	return memory
 }
 
+// enforceMemoryLimit kills the guest with the highest OOM score, until the others fit.
 func (m *Machine) enforceMemoryLimit() {
 	memory := m.measureMemory()
 	score := func(g *Guest) int {
@@ -86,7 +91,7 @@ func (m *Machine) enforceMemoryLimit() {
 			Emit(m.w, GuestDisplaced{victim})
 			victim.Dir.Reason = vocab.Displaced
 		}
-		victim.TerminateWith(shim.Status{Signal: 9})
+		victim.TerminateWith(shim.Status{Signal: sigkill})
 		memory = m.measureMemory()
 	}
 }

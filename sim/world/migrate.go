@@ -38,7 +38,7 @@ type Transfer struct {
 	failed    string
 	complete  bool // the target has everything; the guest is halted
 	left      int  // remaining pieces of memory
-	disks     int  // remaining pieces of the disks, which go first; -1: no disks
+	disks     int  // remaining pieces of the disks, which go first, or noDisks
 }
 
 // The number of pieces in which memory and disks are sent.
@@ -47,9 +47,15 @@ const (
 	diskPieces = 2
 )
 
+// noDisks is Transfer.disks for a guest without writable volumes.
+const noDisks = -1
+
 // MayRunCode reports whether a guest is neither incoming, halted for a migration, nor waiting for a
 // template. It may still be suspended: see Executes.
 func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsTemplate }
+
+// belongsElsewhere reports whether a guest has been handed over, or has not been taken over yet.
+func (g *Guest) belongsElsewhere() bool { return g.Dir.HandedOver != 0 || g.Incoming != 0 }
 
 // haltForMigration stops a guest until resumeHalted.
 func (g *Guest) haltForMigration() {
@@ -67,7 +73,8 @@ func (g *Guest) resumeHalted() {
 	}
 	w := g.Machine.w
 	g.Halted = false
-	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
+	w.addRunning(g)
+
 	w.TraceText(g.Machine, fmt.Sprintf("VM %s continues", g.Instance))
 	Emit(w, GuestResumed{g})
 	g.runOverdue()
@@ -84,8 +91,9 @@ func (g *Guest) runOverdue() {
 // startListening makes a new hypervisor wait for an incoming migration.
 func (g *Guest) startListening() {
 	m := g.Machine
-	w := g.Machine.w
+	w := m.w
 	g.Incoming = vmm.Opening
+
 	if early, ok := w.DrawFailpoint("EarlyExit", m.Place(), w.Rates.EarlyExit, 0, 2*time.Second); ok {
 		g.exitIn(int64(early))
 		return
@@ -98,7 +106,7 @@ func (g *Guest) startListening() {
 
 func (g *Guest) finishOpening() {
 	switch {
-	case g.Dir.Guest != g || g.Dying || g.Incoming != vmm.Opening:
+	case !g.isAlive() || g.Incoming != vmm.Opening:
 	case g.Suspended:
 		g.Machine.w.RunLater(frozenPoll, g.finishOpening)
 	default:
@@ -121,218 +129,286 @@ func (g *Guest) mirrorDisks(data uint64) {
 // sendVM begins to send a guest.
 func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
+	uid := a.Instance.UID
 	order := a.Assignment.GetMigration()
-	switch {
-	case order.GetOffline():
-		d.finishAction(a.Instance.UID, a.ID, d.handOverVolumes(a))
-		return
-	case dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance || !dir.Guest.Ready:
-		d.finishAction(a.Instance.UID, a.ID, "the VM does not run")
-		return
-	case dir.HandedOver != 0:
-		d.finishAction(a.Instance.UID, a.ID, "")
+	if order.GetOffline() {
+		d.finishAction(uid, a.ID, d.handOverVolumes(a))
 		return
 	}
-	g := dir.Guest
-	if s := g.Outgoing; s != nil && s.id == order.Id && s.failed == "" {
-		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+
+	guest := dir.liveGuest(a.Instance)
+	if guest == nil || !guest.Ready {
+		d.finishAction(uid, a.ID, "the VM does not run")
 		return
 	}
+
+	// A repeated Send changes nothing.
+	if dir.HandedOver != 0 {
+		d.finishAction(uid, a.ID, "")
+		return
+	}
+	isUnderWay := guest.Outgoing != nil && guest.Outgoing.id == order.Id && guest.Outgoing.failed == ""
+	if isUnderWay {
+		d.finishAction(uid, a.ID, m.maybeLoseReply())
+		return
+	}
+
 	if order.PeerAddress == "" {
-		d.finishAction(a.Instance.UID, a.ID, "the target has no address")
+		d.finishAction(uid, a.ID, "the target has no address")
 		return
 	}
 	if d.apiHangs(a) {
 		return
 	}
 	if err := d.labelVolumes(a.Assignment); err != "" {
-		d.finishAction(a.Instance.UID, a.ID, err)
+		d.finishAction(uid, a.ID, err)
 		return
 	}
 
-	g.Outgoing = &Transfer{id: order.Id, daemonPID: d.PID, peer: m.w.ByID(order.PeerNodeId), left: pieces, disks: -1}
-	if len(g.WritableVolumes()) > 0 {
-		g.Outgoing.disks = diskPieces
-	}
-	m.w.TraceText(m, fmt.Sprintf("VM %s is sent to node %d, migration %d", a.Instance, order.PeerNodeId, order.Id))
-	g.schedulePiece(g.Outgoing)
+	d.openStream(guest, order.Id, order.PeerNodeId)
 	m.NotifyChange(dir)
-	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+	d.finishAction(uid, a.ID, m.maybeLoseReply())
+}
+
+// openStream gives a guest its outgoing transfer, and schedules the first piece.
+func (d *Daemon) openStream(guest *Guest, migration, targetNode uint64) {
+	m := d.Machine
+	guest.Outgoing = &Transfer{
+		id:        migration,
+		daemonPID: d.PID,
+		peer:      m.w.ByID(targetNode),
+		left:      pieces,
+		disks:     noDisks,
+	}
+	if len(guest.WritableVolumes()) > 0 {
+		guest.Outgoing.disks = diskPieces
+	}
+
+	m.w.TraceText(m, fmt.Sprintf("VM %s is sent to node %d, migration %d", guest.Instance, targetNode, migration))
+	guest.schedulePiece(guest.Outgoing)
 }
 
 // schedulePiece schedules the next transferPiece.
-func (g *Guest) schedulePiece(s *Transfer) {
+func (g *Guest) schedulePiece(stream *Transfer) {
 	m := g.Machine
-	w := g.Machine.w
+	w := m.w
 	after := chance.Uniform(m.Rand, 10*time.Millisecond, 400*time.Millisecond)
 	if slow, ok := w.DrawFailpoint("StreamSlow", m.Place(), w.Rates.StreamSlow, time.Second, 2*time.Minute); ok {
 		after = int64(slow)
 	}
-	w.RunLater(after, func() { g.transferPiece(s) })
+	w.RunLater(after, func() { g.transferPiece(stream) })
 }
 
 // findReceiver returns the guest on the target that listens for this migration, or nil.
-func (s *Transfer) findReceiver(uid string) *Guest {
-	if s.peer == nil || s.peer.Daemon == nil {
+func (t *Transfer) findReceiver(uid string) *Guest {
+	if t.peer == nil || t.peer.Daemon == nil {
 		return nil
 	}
-	d, ok := s.peer.Dirs.Get(uid)
-	if !ok || d.Guest == nil || d.Guest.Dying || d.Guest.Incoming != vmm.Listening || d.Guest.Instance.Index != s.id {
+
+	dir, ok := t.peer.Dirs.Get(uid)
+	if !ok || dir.Guest == nil || dir.Guest.Dying {
 		return nil
 	}
-	return d.Guest
+
+	listensForIt := dir.Guest.Incoming == vmm.Listening && dir.Guest.Instance.Index == t.id
+	if !listensForIt {
+		return nil
+	}
+	return dir.Guest
 }
 
-func (g *Guest) transferPiece(s *Transfer) {
+// transferPiece sends the next piece of a guest, unless the stream has to wait or fails.
+func (g *Guest) transferPiece(stream *Transfer) {
 	m := g.Machine
-	w := g.Machine.w
-	if g.Dir.Guest != g || g.Outgoing != s || s.failed != "" || s.complete || g.Dying {
+	isOpen := g.Outgoing == stream && stream.failed == "" && !stream.complete
+	if !g.isAlive() || !isOpen {
 		return
 	}
-	to := s.findReceiver(g.Instance.UID)
-	if g.Suspended || (to != nil && to.Suspended) {
-		w.RunLater(frozenPoll, func() { g.transferPiece(s) })
+
+	// A piece needs both hypervisors and both daemons.
+	receiver := stream.findReceiver(g.Instance.UID)
+	isFrozen := g.Suspended || (receiver != nil && receiver.Suspended)
+	if isFrozen {
+		m.w.RunLater(frozenPoll, func() { g.transferPiece(stream) })
 		return
 	}
-	if d := m.Daemon; d != nil && d.PID == s.daemonPID && to != nil &&
-		(d.Paused || to.Machine.Daemon.Paused || m.AsleepUntil > w.Now || to.Machine.AsleepUntil > w.Now) {
-		w.RunLater(int64(time.Second), func() { g.transferPiece(s) }) // a paused daemon relays nothing
+	hasBothDaemons := m.runsDaemon(stream.daemonPID) && receiver != nil
+	if hasBothDaemons && (m.Daemon.standsStill() || receiver.Machine.Daemon.standsStill()) {
+		m.w.RunLater(int64(time.Second), func() { g.transferPiece(stream) })
 		return
 	}
-	why := ""
+
+	if why := g.drawStreamError(stream, receiver); why != "" {
+		g.failStream(stream, receiver, why)
+		return
+	}
+
+	// A hypervisor accepts only the first stream that reaches it.
+	if receiver.transfer == nil {
+		receiver.transfer = stream
+	}
+	if receiver.transfer != stream {
+		g.failStream(stream, nil, "another stream is there")
+		return
+	}
+
+	if stream.disks > 0 {
+		g.sendDiskPiece(stream, receiver)
+	} else {
+		g.sendMemoryPiece(stream, receiver)
+	}
+}
+
+// drawStreamError returns why the next piece fails, or "". The receiver is nil if none listens.
+func (g *Guest) drawStreamError(stream *Transfer, receiver *Guest) string {
+	m := g.Machine
+	w := m.w
 	_, breaks := w.DrawFailpoint("StreamBreaks", m.Place(), w.Rates.StreamBreaks, 0, 0)
-	full := false
-	if s.disks == 1 && to != nil {
-		_, full = w.DrawFailpoint("MirrorFull", to.Machine.Place(), w.Rates.VolumeFull, 0, 0)
+	isFull := false
+	if stream.disks == 1 && receiver != nil {
+		_, isFull = w.DrawFailpoint("MirrorFull", receiver.Machine.Place(), w.Rates.VolumeFull, 0, 0)
 	}
+
+	hasTicket := func() bool {
+		object := access.MigrationObject(g.Instance.UID, stream.id)
+		return m.Daemon.mayRequest(receiver.Machine, logv1.Purpose_PURPOSE_MIGRATION, object)
+	}
+
 	switch {
-	case m.Daemon == nil || m.Daemon.PID != s.daemonPID:
-		why = "the daemon that it went through has died"
-	case to == nil:
-		why = "nobody takes it there"
-	case breaks, !w.Net.IsConnected(m.Index, to.Machine.Index):
-		why = "the stream broke"
-	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, access.MigrationObject(g.Instance.UID, s.id)):
-		why = "this host has no ticket"
-	case full:
-		why = "the disk does not fit there"
-	case to.Runner != g.Runner:
-		why = "there is another build of it there"
+	case !m.runsDaemon(stream.daemonPID):
+		return "the daemon that it went through has died"
+	case receiver == nil:
+		return "nobody takes it there"
+	case breaks, !w.Net.IsConnected(m.Index, receiver.Machine.Index):
+		return "the stream broke"
+	case receiver.transfer == nil && !hasTicket(): // only the first piece needs one
+		return "this host has no ticket"
+	case isFull:
+		return "the disk does not fit there"
+	case receiver.Runner != g.Runner:
+		return "there is another build of it there"
 	}
-	if why != "" {
-		g.failStream(s, to, why)
+	return ""
+}
+
+func (g *Guest) sendDiskPiece(stream *Transfer, receiver *Guest) {
+	stream.disks--
+	if stream.disks == 0 { // the mirror is in sync
+		g.Machine.w.CountEvent("MirrorReady")
+		receiver.mirrorDisks(g.CurrentData())
+	}
+
+	g.Machine.NotifyChange(g.Dir)
+	g.schedulePiece(stream)
+}
+
+func (g *Guest) sendMemoryPiece(stream *Transfer, receiver *Guest) {
+	// A hypervisor flushes its disks before the last piece.
+	if stream.left == 1 && g.Machine.w.Replicator.IsWaiting(g) {
+		g.schedulePiece(stream)
 		return
 	}
-	if to.transfer == nil {
-		to.transfer = s
-	}
-	if to.transfer != s {
-		g.failStream(s, nil, "another stream is there")
+
+	stream.left--
+	if stream.left <= 0 {
+		g.completeTransfer(stream, receiver)
 		return
 	}
-	if s.disks > 0 {
-		s.disks--
-		if s.disks == 0 { // the mirror is in sync
-			w.CountEvent("MirrorReady")
-			to.mirrorDisks(g.CurrentData())
-		}
-		m.NotifyChange(g.Dir)
-		g.schedulePiece(s)
-		return
+
+	if stream.left == 1 {
+		g.haltForMigration() // the last piece is sent while the guest is halted
 	}
-	if s.left == 1 && w.Replicator.IsWaiting(g) { // a hypervisor flushes its disks before the last piece
-		g.schedulePiece(s)
-		return
-	}
-	s.left--
-	if s.left > 0 {
-		if s.left == 1 {
-			g.haltForMigration() // the last piece is sent while the guest is halted
-		}
-		m.NotifyChange(g.Dir)
-		g.schedulePiece(s)
-		return
-	}
-	g.completeTransfer(s, to)
+	g.Machine.NotifyChange(g.Dir)
+	g.schedulePiece(stream)
 }
 
 // failStream resumes the guest on the source, and makes the receiver exit.
-func (g *Guest) failStream(s *Transfer, to *Guest, why string) {
-	s.failed = why
+func (g *Guest) failStream(stream *Transfer, receiver *Guest, why string) {
+	stream.failed = why
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is not sent: %s", g.Instance, why))
 	g.resumeHalted()
-	if to == nil {
-		to = s.findReceiver(g.Instance.UID)
+
+	if receiver == nil {
+		receiver = stream.findReceiver(g.Instance.UID)
 	}
-	if to != nil && to.transfer == s {
-		to.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
+	if receiver != nil && receiver.transfer == stream {
+		receiver.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
 	}
 	g.Machine.NotifyChange(g.Dir)
 }
 
 // completeTransfer loads the guest on the target. The source's hypervisor and adapter may still miss
 // that the transfer has succeeded.
-func (g *Guest) completeTransfer(s *Transfer, to *Guest) {
+func (g *Guest) completeTransfer(stream *Transfer, receiver *Guest) {
 	m := g.Machine
-	w := g.Machine.w
-	to.Incoming = vmm.Loaded
-	to.Memory = g.Memory
-	to.Unhealthy = g.Unhealthy
-	to.IllUntil = g.IllUntil
-	to.ignoresShutdown = g.ignoresShutdown
-	to.Dir.incomingState = vmm.Loaded
-	to.MemoryMiB = g.MemoryMiB
-	to.Greedy = g.Greedy
-	to.Boot = g.Boot
-	to.loadContainers(g.Containers)
-	Emit(w, BootReported{to})
-	if s.disks == 0 && !mutant.On("MirrorUnsettled") { // flush the mirrors
-		to.mirrorDisks(g.CurrentData())
+	w := m.w
+	receiver.Incoming = vmm.Loaded
+	receiver.Dir.incomingState = vmm.Loaded
+	receiver.copyMemoryOf(g)
+	Emit(w, BootReported{receiver})
+
+	if stream.disks == 0 && !mutant.On("MirrorUnsettled") { // flush the mirrors
+		receiver.mirrorDisks(g.CurrentData())
 	}
-	for _, v := range to.WritableVolumes() {
+	for _, v := range receiver.WritableVolumes() {
 		if !mutant.On("MirrorUnsynced") {
 			v.SyncData()
 		}
 	}
-	to.Machine.NotifyChange(to.Dir)
-	w.TraceText(to.Machine, fmt.Sprintf("VM %s is loaded", to.Instance))
+	receiver.Machine.NotifyChange(receiver.Dir)
+	w.TraceText(receiver.Machine, fmt.Sprintf("VM %s is loaded", receiver.Instance))
+
 	if _, breaks := w.DrawFailpoint("LastPieceLost", m.Place(), w.Rates.StreamEnds, 0, 0); breaks {
-		s.failed = "the stream broke at its end"
+		stream.failed = "the stream broke at its end"
 		g.resumeHalted()
 		m.NotifyChange(g.Dir)
 		return
 	}
-	s.complete = true
-	w.RunLater(chance.Uniform(m.Rand, time.Millisecond, 50*time.Millisecond), func() { g.finishSend(s) })
+
+	stream.complete = true
+	w.RunLater(chance.Uniform(m.Rand, time.Millisecond, 50*time.Millisecond), func() { g.finishSend(stream) })
+}
+
+// copyMemoryOf gives an incoming guest all the state that lives in the memory of its source.
+func (g *Guest) copyMemoryOf(source *Guest) {
+	g.Memory = source.Memory
+	g.MemoryMiB = source.MemoryMiB
+	g.Unhealthy = source.Unhealthy
+	g.IllUntil = source.IllUntil
+	g.ignoresShutdown = source.ignoresShutdown
+	g.Greedy = source.Greedy
+	g.Boot = source.Boot
+	g.loadContainers(source.Containers)
 }
 
 // finishSend makes the source's adapter record the handover.
-func (g *Guest) finishSend(s *Transfer) {
+func (g *Guest) finishSend(stream *Transfer) {
 	m := g.Machine
-	if g.Dir.Guest != g || g.Outgoing != s || g.Dying || m.Daemon == nil || m.Daemon.PID != s.daemonPID {
+	if !g.isAlive() || g.Outgoing != stream || !m.runsDaemon(stream.daemonPID) {
 		return // the next daemon does it in adoptMigration
 	}
 	if m.Daemon.Paused || g.Suspended {
-		m.w.RunLater(int64(100*time.Millisecond), func() { g.finishSend(s) })
+		m.w.RunLater(int64(100*time.Millisecond), func() { g.finishSend(stream) })
 		return
 	}
+
 	if m.crashesAt(crashpoint.HandOver.Before) {
 		return
 	}
-	g.handOver(s)
+	g.handOver(stream)
 	if m.crashesAt(crashpoint.HandOver.After) {
 		return
 	}
 	m.NotifyChange(g.Dir)
 }
 
-func (g *Guest) handOver(s *Transfer) {
+func (g *Guest) handOver(stream *Transfer) {
 	g.flushDisks()
 	g.Outgoing = nil
-	g.Machine.recordHandover(g.Dir, g.Mounts, s.id)
+	g.Machine.recordHandover(g.Dir, g.Mounts, stream.id)
 
 	Emit(g.Machine.w, GuestHandedOver{g})
-	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, s.id))
+	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, stream.id))
 	Emit(g.Machine.w, RootsChanged{g.Machine})
 }
 
@@ -342,10 +418,11 @@ func (d *Dir) endSend() {
 	if g == nil || g.Outgoing == nil {
 		return
 	}
-	s := g.Outgoing
+
+	stream := g.Outgoing
 	g.Outgoing = nil
-	if to := s.findReceiver(d.UID); to != nil && to.transfer == s {
-		to.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
+	if receiver := stream.findReceiver(d.UID); receiver != nil && receiver.transfer == stream {
+		receiver.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
 	}
 	g.resumeHalted()
 }
@@ -368,47 +445,57 @@ func (d *Daemon) unsendVM(a vmm.Action, dir *Dir) {
 // takeOverVM records the takeover of a loaded guest, and then resumes it.
 func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
-	if dir != nil && dir.start.Instance == a.Instance && !dir.HasProcess() { // only its volumes are here
-		if err := d.labelVolumes(a.Assignment); err != "" {
-			d.finishAction(a.Instance.UID, a.ID, err)
-			return
-		}
-		dir.Incoming = false
-		m.NotifyChange(dir)
-		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+	uid := a.Instance.UID
+	hasOnlyVolumes := dir != nil && dir.start.Instance == a.Instance && !dir.HasProcess()
+	if hasOnlyVolumes {
+		d.finishAction(uid, a.ID, d.takeOverVolumes(a, dir))
 		return
 	}
-	if dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance {
-		d.finishAction(a.Instance.UID, a.ID, "the VM is not there")
-		return
-	}
-	g := dir.Guest
+
+	guest := dir.liveGuest(a.Instance)
 	switch {
-	case g.Incoming == 0:
-		d.finishAction(a.Instance.UID, a.ID, "")
+	case guest == nil:
+		d.finishAction(uid, a.ID, "the VM is not there")
 		return
-	case g.Incoming != vmm.Loaded:
-		d.finishAction(a.Instance.UID, a.ID, "the guest is not here")
+	case guest.Incoming == 0: // it has been taken over already
+		d.finishAction(uid, a.ID, "")
+		return
+	case guest.Incoming != vmm.Loaded:
+		d.finishAction(uid, a.ID, "the guest is not here")
 		return
 	}
+
 	if d.apiHangs(a) {
 		return
 	}
 	if err := d.labelVolumes(a.Assignment); err != "" {
-		d.finishAction(a.Instance.UID, a.ID, err)
+		d.finishAction(uid, a.ID, err)
 		return
 	}
 
-	g.recordedBoot = cmp.Or(a.Assignment.GetArrivingBoot(), g.recordedBoot)
-	g.recordTakeover()
+	guest.recordedBoot = cmp.Or(a.Assignment.GetArrivingBoot(), guest.recordedBoot)
+	guest.recordTakeover()
 	if m.crashesAt(crashpoint.InTakeOver) {
 		return
 	}
-	g.Paused = false
+
+	guest.Paused = false
 	m.NotifyChange(dir)
-	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+	d.finishAction(uid, a.ID, m.maybeLoseReply())
 }
 
+// takeOverVolumes carries out the TakeOver of a VM without a process, or returns an error text.
+func (d *Daemon) takeOverVolumes(a vmm.Action, dir *Dir) string {
+	if err := d.labelVolumes(a.Assignment); err != "" {
+		return err
+	}
+
+	dir.Incoming = false
+	d.Machine.NotifyChange(dir)
+	return d.Machine.maybeLoseReply()
+}
+
+// recordTakeover makes a loaded guest this host's own, and leaves it paused.
 func (g *Guest) recordTakeover() {
 	w := g.Machine.w
 	g.Incoming = 0
@@ -417,10 +504,12 @@ func (g *Guest) recordTakeover() {
 	g.pausedAt = w.Now
 	g.Dir.Incoming = false
 	g.ReadyAt = g.Machine.BootTime()
-	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
+	w.addRunning(g)
+
 	w.TraceText(g.Machine, fmt.Sprintf("VM %s is taken over", g.Instance))
 	Emit(w, GuestStarted{g})
 	Emit(w, GuestTakenOver{g})
+
 	if late, ok := w.DrawFailpoint("LateExit", g.Machine.Place(), w.Rates.LateExit, 0, 30*time.Second); ok {
 		g.exitIn(int64(late))
 	}
@@ -432,8 +521,9 @@ func (d *Dir) adoptMigration() {
 	if g == nil || g.Outgoing == nil || g.Dying {
 		return
 	}
-	if s := g.Outgoing; s.complete && s.failed == "" {
-		g.handOver(s)
+
+	if stream := g.Outgoing; stream.complete && stream.failed == "" {
+		g.handOver(stream)
 		return
 	}
 	d.endSend()

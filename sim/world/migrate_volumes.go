@@ -26,15 +26,15 @@ func (d *Daemon) fillVolumes(a vmm.Action) string {
 		return d.pullVolumes(a)
 	}
 
-	for _, c := range a.Assignment.GetVolumes() {
-		o := c.Volume
-		if o.TakeOver == "" || o.Arriving || d.Machine.Volumes[o.Uid] != nil {
+	for _, config := range a.Assignment.GetVolumes() {
+		order := config.Volume
+		if order.TakeOver == "" || order.Arriving || d.Machine.Volumes[order.Uid] != nil {
 			continue
 		}
 		if d.Machine.transferFails() {
 			return errTransfer
 		}
-		d.createOwnDisk(o)
+		d.createOwnDisk(order)
 		d.ReportVolumes()
 	}
 	return ""
@@ -57,11 +57,11 @@ func (d *Daemon) pullVolumes(a vmm.Action) string {
 		return ""
 	}
 
-	for _, c := range a.Assignment.Volumes {
-		if !c.Volume.Arriving {
+	for _, config := range a.Assignment.Volumes {
+		if !config.Volume.Arriving {
 			continue
 		}
-		if err := d.pullVolume(a.Assignment, c.Volume); err != "" {
+		if err := d.pullVolume(a.Assignment, config.Volume); err != "" {
 			return err
 		}
 	}
@@ -71,42 +71,42 @@ func (d *Daemon) pullVolumes(a vmm.Action) string {
 	return ""
 }
 
-func (d *Daemon) pullVolume(a *logv1.Assignment, o *logv1.VolumeOrder) string {
+func (d *Daemon) pullVolume(assignment *logv1.Assignment, order *logv1.VolumeOrder) string {
 	m := d.Machine
 	w := m.w
-	peer := w.ByID(a.Migration.PeerNodeId)
+	peer := w.ByID(assignment.Migration.PeerNodeId)
 	isUp := peer != nil && peer.Daemon != nil && !peer.Daemon.Paused
 	if !isUp || !w.Net.IsConnected(peer.Index, m.Index) {
 		return "the VM's host does not respond"
 	}
-	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, access.MigrationObject(a.Uid, a.Migration.Id)) {
+	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, access.MigrationObject(assignment.Uid, assignment.Migration.Id)) {
 		return "this host has no ticket"
 	}
-	if dir, ok := peer.Dirs.Get(a.Uid); !ok || dir.HandedOver != a.Migration.Id {
+	if dir, ok := peer.Dirs.Get(assignment.Uid); !ok || dir.HandedOver != assignment.Migration.Id {
 		return "the VM is not stopped for the move"
 	}
 
-	source := peer.Volumes[o.Uid]
+	source := peer.Volumes[order.Uid]
 	switch {
-	case source == nil && peer.Daemon.hasExisted(o):
+	case source == nil && peer.Daemon.hasExisted(order):
 		return errVanished
 	case source == nil: // no start has created the disk
 		return ""
 	case m.transferFails():
 		return errTransfer
 	}
-	if err := m.createArriving(o); err != "" {
+	if err := m.createArriving(order); err != "" {
 		return err
 	}
 
-	file := m.Volumes[o.Uid]
+	file := m.Volumes[order.Uid]
 	file.Data = source.Data
 	if !mutant.On("PulledVolumeUnsynced") {
 		file.SyncData()
 	}
 	d.ReportVolumes()
 
-	if o.Owner == "" {
+	if order.Owner == "" {
 		w.CountEvent("VolumeCopied")
 	} else {
 		w.CountEvent("DisksCopied")
@@ -123,15 +123,15 @@ func (d *Daemon) handOverVolumes(a vmm.Action) string {
 		return "the VM is not stopped for the move"
 	}
 
-	for _, c := range a.Assignment.Volumes {
-		o := d.newestOrder(c.Volume)
-		isAbsent := m.Volumes[o.Uid] == nil
+	for _, config := range a.Assignment.Volumes {
+		order := d.newestOrder(config.Volume)
+		isAbsent := m.Volumes[order.Uid] == nil
 		switch {
-		case isAbsent && d.hasExisted(o):
+		case isAbsent && d.hasExisted(order):
 			return errVanished
-		case isAbsent && o.TakeOver != "", d.Importing[o.Uid]:
+		case isAbsent && order.TakeOver != "", d.Importing[order.Uid]:
 			return errNotArrived
-		case m.OpenedBy(o.Uid, "", true) != "":
+		case m.OpenedBy(order.Uid, "", true) != "":
 			return "another VM writes the volume"
 		}
 	}
@@ -147,8 +147,8 @@ func (d *Daemon) handOverVolumes(a vmm.Action) string {
 // recordHandover records durably that a VM has left with its volumes.
 func (m *Machine) recordHandover(dir *Dir, volumes []*logv1.VolumeConfig, migration uint64) {
 	dir.HandedOver = migration
-	for _, c := range volumes {
-		if file := m.Volumes[c.Volume.Uid]; file != nil && file.Blocks == nil {
+	for _, config := range volumes {
+		if file := m.Volumes[config.Volume.Uid]; file != nil && file.Blocks == nil {
 			Emit(m.w, VolumeHandedOver{m, file, migration})
 		}
 	}
@@ -160,8 +160,8 @@ func (d *Daemon) labelVolumes(a *logv1.Assignment) string {
 		defer d.ReportVolumes()
 	}
 
-	for _, c := range a.GetVolumes() {
-		if err := d.Machine.confirmCopy(d.newestOrder(c.Volume)); err != "" {
+	for _, config := range a.GetVolumes() {
+		if err := d.Machine.confirmCopy(d.newestOrder(config.Volume)); err != "" {
 			return err
 		}
 	}
@@ -169,22 +169,22 @@ func (d *Daemon) labelVolumes(a *logv1.Assignment) string {
 }
 
 // createArriving creates the file for a volume of an incoming VM, or returns an error text.
-func (m *Machine) createArriving(o *logv1.VolumeOrder) string {
-	listed := m.Daemon.listedOrder(o.Uid)
-	isExpected := listed.GetArriving() && listed.Copy == o.Copy && !listed.Remove
-	if m.Daemon.volumeOrders.Revision >= o.Copy && !isExpected {
+func (m *Machine) createArriving(order *logv1.VolumeOrder) string {
+	listed := m.Daemon.listedOrder(order.Uid)
+	isExpected := listed.GetArriving() && listed.Copy == order.Copy && !listed.Remove
+	if m.Daemon.volumeOrders.Revision >= order.Copy && !isExpected {
 		return "the volume is not expected here any more"
 	}
-	if file := m.Volumes[o.Uid]; file != nil && !file.Arriving {
+	if file := m.Volumes[order.Uid]; file != nil && !file.Arriving {
 		return "this host has one of that uid already"
 	}
 	if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
 		return "no space for a disk of the VM"
 	}
 
-	file := NewVolume(o)
+	file := NewVolume(order)
 	file.Arriving = !mutant.On("CopyUnmarked")
-	m.Volumes[o.Uid] = file
-	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", o.Name, o.Uid, o.Copy))
+	m.Volumes[order.Uid] = file
+	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", order.Name, order.Uid, order.Copy))
 	return ""
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -40,47 +41,67 @@ func (m *Machine) NixCollect() {
 	Emit(m.w, RootsChanged{m})
 }
 
+// hasBuilt reports whether the store has the runner that a directory records for an assignment. dir may be nil.
+func (m *Machine) hasBuilt(dir *Dir, a *logv1.Assignment) bool {
+	return dir != nil && m.Nix.Paths[dir.Nix.ForGeneration(a.SpecGeneration)]
+}
+
+// nixFailures are the ways in which a build fails, in the order of their draws.
+var nixFailures = []struct{ failpoint, err string }{
+	{"BuildFails", "error: attribute 'luck' missing"},
+	{"NixKilled", "nix was killed"},
+	{"NixFull", "there is no room on the disk"},
+	{"NixHangs", "the build took longer than it may"},
+}
+
 // drawBuildResult draws the duration and error of a build. A runner that is local or can be copied
 // never fails.
 func (d *Daemon) drawBuildResult(a *logv1.Assignment) (after int64, err string) {
 	m := d.Machine
-	w := d.Machine.w
+	w := m.w
 	if copiesFromPeer(a) {
 		return chance.Uniform(m.Rand, 10*time.Millisecond, 10*time.Second), ""
 	}
-	if dir, _ := m.Dirs.Get(a.Uid); dir != nil && m.Nix.Paths[dir.Nix.ForGeneration(a.SpecGeneration)] {
+	if dir, _ := m.Dirs.Get(a.Uid); m.hasBuilt(dir, a) {
 		return chance.Uniform(m.Rand, 100*time.Microsecond, 5*time.Millisecond), ""
 	}
 	if d.isRunnerAvailable(a.GetRunner(), a.GetRunnerAddresses()) {
 		return chance.Uniform(m.Rand, 10*time.Millisecond, 5*time.Second), ""
 	}
+
 	after = chance.Uniform(m.Rand, time.Second, 20*time.Second)
 	slow, _ := w.DrawFailpoint("BuildSlow", m.Place(), w.Rates.BuildSlow, 0, 40*time.Second)
 	after += int64(slow)
-	for _, f := range []struct{ name, err string }{
-		{"BuildFails", "error: attribute 'luck' missing"},
-		{"NixKilled", "nix was killed"},
-		{"NixFull", "there is no room on the disk"},
-		{"NixHangs", "the build took longer than it may"},
-	} {
-		if _, fails := w.DrawFailpoint(f.name, m.Place(), w.Rates.BuildFails, 0, 0); fails {
-			if f.name == "NixHangs" {
+
+	for _, failure := range nixFailures {
+		if _, fails := w.DrawFailpoint(failure.failpoint, m.Place(), w.Rates.BuildFails, 0, 0); fails {
+			if failure.failpoint == "NixHangs" {
 				after = int64(nixTimeout)
 			}
-			return after, f.err
+			return after, failure.err
 		}
 	}
 	return after, ""
 }
 
 // isRunnerAvailable reports whether a runner is in the local store or on a reachable host.
-func (d *Daemon) isRunnerAvailable(r *logv1.Runner, addresses []string) bool {
-	if r == nil || d.Machine.Nix.Paths[r.StorePath] {
-		return r != nil
+func (d *Daemon) isRunnerAvailable(runner *logv1.Runner, addresses []string) bool {
+	if runner == nil {
+		return false
 	}
-	for _, m := range d.Machine.w.Machines {
-		if m != d.Machine && m.Daemon != nil && !m.Daemon.Paused && m.Nix.Paths[r.StorePath] && slices.Contains(addresses, m.Address()) &&
-			d.Machine.w.canTransfer(d, m.Daemon) && d.mayRequest(m, logv1.Purpose_PURPOSE_BUILD, r.StorePath) {
+	if d.Machine.Nix.Paths[runner.StorePath] {
+		return true
+	}
+
+	w := d.Machine.w
+	for _, peer := range w.Machines {
+		isUp := peer.Daemon != nil && !peer.Daemon.Paused
+		if peer == d.Machine || !isUp {
+			continue
+		}
+
+		isSource := peer.Nix.Paths[runner.StorePath] && slices.Contains(addresses, peer.Address())
+		if isSource && w.canTransfer(d, peer.Daemon) && d.mayRequest(peer, logv1.Purpose_PURPOSE_BUILD, runner.StorePath) {
 			return true
 		}
 	}
@@ -94,7 +115,7 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	dir, _ := m.Dirs.Get(a.Uid)
 	path := ""
 	switch {
-	case dir != nil && m.Nix.Paths[dir.Nix.ForGeneration(a.SpecGeneration)]:
+	case m.hasBuilt(dir, a):
 		path = dir.Nix.ForGeneration(a.SpecGeneration)
 	case d.isRunnerAvailable(a.Runner, a.RunnerAddresses):
 		path = a.Runner.StorePath
@@ -102,16 +123,27 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 		path = StorePath(a.Uid, a.Spec)
 		m.w.CountEvent("Evaluated")
 	}
+
 	m.Nix.Paths[path] = true
-	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, Hypervisor: a.Spec.GetHypervisor()}
-	for _, share := range a.Spec.NixosShares() {
-		r.HostShares = append(r.HostShares, share.Source)
+	return describeRunner(path, a.Spec)
+}
+
+// describeRunner returns what a host reports about the runner of a spec.
+func describeRunner(path string, spec *blixardv1.VMSpec) *logv1.Runner {
+	runner := &logv1.Runner{
+		StorePath:    path,
+		ClosureBytes: 1 << 20,
+		Hypervisor:   spec.GetHypervisor(),
 	}
-	if r.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
-		r.Stays = "the runner does not support live migration"
-		r.NeedsKvm = r.Hypervisor != 0
+	for _, share := range spec.NixosShares() {
+		runner.HostShares = append(runner.HostShares, share.Source)
 	}
-	return r
+
+	if runner.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+		runner.Stays = "the runner does not support live migration"
+		runner.NeedsKvm = runner.Hypervisor != 0
+	}
+	return runner
 }
 
 // ensureBuildDir creates the directory of a VM that was never started here, as a real build does.
@@ -119,6 +151,7 @@ func (d *Daemon) ensureBuildDir(a vmm.Action) {
 	if _, ok := d.Machine.Dirs.Get(a.Instance.UID); ok {
 		return
 	}
+
 	dir := newDir(a.Instance)
 	dir.start.Instance.Attempt = 0
 	d.Machine.Dirs.Set(dir.UID, dir)
@@ -129,10 +162,12 @@ func (d *Daemon) ensureBuildDir(a vmm.Action) {
 func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	m := d.Machine
 	if err != "" {
-		m.Nix.Paths[StorePath(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // garbage
+		garbage := fmt.Sprintf("%s-%d", StorePath(a.Assignment.Uid, a.Assignment.Spec), a.ID)
+		m.Nix.Paths[garbage] = true
 		d.endBuild(a.Instance.UID, err)
 		return
 	}
+
 	dir, ok := m.Dirs.Get(a.Instance.UID)
 	if !ok || !dir.hasIncarnation(a.Instance) {
 		d.endBuild(a.Instance.UID, "the directory is gone")
@@ -142,52 +177,58 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 		d.endBuild(a.Instance.UID, err)
 		return
 	}
-	r := d.obtainRunner(a.Assignment)
-	dir.Nix = dir.Nix.WithBuilt(r.StorePath, a.Assignment.GetSpecGeneration())
+
+	runner := d.obtainRunner(a.Assignment)
+	dir.Nix = dir.Nix.WithBuilt(runner.StorePath, a.Assignment.GetSpecGeneration())
 	m.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
-	if _, now := m.w.DrawFailpoint("NixCollects", m.Place(), m.w.Rates.NixCollects, 0, 0); now {
+	if _, collects := m.w.DrawFailpoint("NixCollects", m.Place(), m.w.Rates.NixCollects, 0, 0); collects {
 		m.NixCollect()
 	}
+
 	delete(d.builds, a.Instance.UID)
-	d.sendObservation(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Runner: r}}})
+	d.sendObservation(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Runner: runner}}})
 }
 
 // buildAndStart executes a Start. A fallback spec had no Build, so its runner may have to be built or
 // copied first. Later actions of the VM wait for that, but Kill and Remove cancel it.
-func (d *Daemon) buildAndStart(o *actionQueue, a vmm.Action, dir *Dir) {
-	if !nixBuilt(a.Assignment) || (dir != nil && (dir.HasProcess() || d.Machine.Nix.Paths[dir.Nix.ForGeneration(a.Assignment.SpecGeneration)])) {
+func (d *Daemon) buildAndStart(actions *actionQueue, a vmm.Action, dir *Dir) {
+	isAlive := dir != nil && dir.HasProcess()
+	needsBuild := nixBuilt(a.Assignment) && !isAlive && !d.Machine.hasBuilt(dir, a.Assignment)
+	if !needsBuild {
 		d.startVM(a, dir)
 		return
 	}
+
 	d.Machine.w.CountEvent("StartBuilds")
 	after, err := d.drawBuildResult(a.Assignment)
-	o.building = a.ID
+	actions.building = a.ID
 	d.RunLater(after, func() {
-		if o.building != a.ID {
+		if actions.building != a.ID { // cancelStart has failed the action
 			return
 		}
-		o.building = 0
+		actions.building = 0
 		if err != "" {
-			d.finishAction(o.uid, a.ID, err)
+			d.finishAction(actions.uid, a.ID, err)
 			return
 		}
-		dir, _ := d.Machine.Dirs.Get(o.uid)
+
+		dir, _ := d.Machine.Dirs.Get(actions.uid)
 		d.startVM(a, dir)
 	})
 }
 
 // cancelStart fails a Start that is still building.
-func (d *Daemon) cancelStart(o *actionQueue) {
-	if o.building != 0 {
+func (d *Daemon) cancelStart(actions *actionQueue) {
+	if actions.building != 0 {
 		d.Machine.w.CountEvent("StartCancelled")
-		d.finishAction(o.uid, o.building, errCanceled)
-		o.building = 0
+		d.finishAction(actions.uid, actions.building, errCanceled)
+		actions.building = 0
 	}
 
 	// The runner also cancels the load of a template, and kills the guest. Only a frozen one would not end its load anyway.
-	dir, ok := d.Machine.Dirs.Get(o.uid)
-	if ok && dir.Guest != nil && dir.Guest.awaitsTemplate && dir.Guest.Suspended {
-		dir.KillProcesses()
+	guest := d.Machine.guestOf(actions.uid)
+	if guest != nil && guest.awaitsTemplate && guest.Suspended {
+		guest.Dir.KillProcesses()
 	}
 }
 
@@ -212,27 +253,35 @@ func (m *Machine) rootSnapshotRunner(s *Snapshot) {
 // setPrebuilds replaces the list of runners to keep ready, drops outdated roots, and schedules
 // fetchPrebuilds.
 func (d *Daemon) setPrebuilds(a vmm.Action) {
+	m := d.Machine
 	d.preparing = a
-	wanted := map[string]bool{}
+
+	type root struct{ uid, path string }
+	wanted := map[root]bool{}
 	for _, p := range a.Preparations {
-		wanted[PrebuildPrefix+p.Uid+p.Runner.GetStorePath()] = true
+		wanted[root{p.Uid, p.Runner.GetStorePath()}] = true
 	}
-	for _, who := range slices.Sorted(maps.Keys(d.Machine.Nix.Roots)) {
-		if len(who) > len(PrebuildPrefix) && who[:len(PrebuildPrefix)] == PrebuildPrefix && !wanted[who+d.Machine.Nix.Roots[who][0]] {
-			d.Machine.Nix.SetRoots(who)
+
+	for _, owner := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
+		uid, isPrebuild := strings.CutPrefix(owner, PrebuildPrefix)
+		if isPrebuild && !wanted[root{uid, m.Nix.Roots[owner][0]}] {
+			m.Nix.SetRoots(owner)
 		}
 	}
-	d.prepareLater(chance.Uniform(d.Machine.Rand, time.Millisecond, 5*time.Second))
+
+	d.prepareLater(chance.Uniform(m.Rand, time.Millisecond, 5*time.Second))
 }
 
 func (d *Daemon) prepareLater(after int64) {
-	d.Machine.w.push(queued{at: d.Machine.w.Now + after, kind: evPrepare, m: d.Machine, owner: d.PID, n: d.preparing.ID})
+	d.scheduleAt(d.Machine.w.Now+after, queued{kind: evPrepare, n: d.preparing.ID})
 }
 
+// fetchPrebuilds copies and reports the available runners of the newest Prepare, and tries the others again later.
 func (d *Daemon) fetchPrebuilds(order uint64) {
 	if order != d.preparing.ID {
 		return
 	}
+
 	ready := []*logv1.Prepared{}
 	missing := false
 	for _, p := range d.preparing.Preparations {
@@ -240,11 +289,13 @@ func (d *Daemon) fetchPrebuilds(order uint64) {
 			missing = true
 			continue
 		}
+
 		d.Machine.Nix.Paths[p.Runner.StorePath] = true
 		d.Machine.Nix.SetRoots(PrebuildPrefix+p.Uid, p.Runner.StorePath)
 		ready = append(ready, &logv1.Prepared{Uid: p.Uid, StorePath: p.Runner.StorePath})
 		d.Machine.w.CountEvent("Prepared")
 	}
+
 	d.sendObservation(core.Observed{Prepared: ready})
 	if missing {
 		d.prepareLater(int64(30 * time.Second))

@@ -33,8 +33,12 @@ func StorePath(uid string, spec *blixardv1.VMSpec) string {
 	}
 
 	b := logv1.Encode(&blixardv1.VMSpec{
-		Source: spec.Source, Vcpus: spec.Vcpus, MemoryBytes: spec.MemoryBytes, Hypervisor: spec.Hypervisor,
-		Interfaces: spec.NixosInterfaces(), Shares: spec.NixosShares(),
+		Source:      spec.Source,
+		Vcpus:       spec.Vcpus,
+		MemoryBytes: spec.MemoryBytes,
+		Hypervisor:  spec.Hypervisor,
+		Interfaces:  spec.NixosInterfaces(),
+		Shares:      spec.NixosShares(),
 	})
 	sum := sha256.Sum256(append(b, uid...))
 	return "/nix/store/" + hex.EncodeToString(sum[:8])
@@ -57,6 +61,7 @@ func (s *NixStore) Unrooted() (list []string) {
 			kept[p] = true
 		}
 	}
+
 	for _, p := range slices.Sorted(maps.Keys(s.Paths)) {
 		if !kept[p] {
 			list = append(list, p)

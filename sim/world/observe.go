@@ -12,20 +12,31 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
+// sendObservation passes an observation to the node after a short delay. Observations keep their order.
 func (d *Daemon) sendObservation(o core.Observed) {
 	w := d.Machine.w
 	d.ObservedAt = max(d.ObservedAt+1, w.Now+chance.Uniform(d.Machine.Rand, 0, 5*time.Millisecond))
-	w.push(queued{at: d.ObservedAt, kind: evObserved, m: d.Machine, owner: d.PID, ref: o})
+	d.scheduleAt(d.ObservedAt, queued{kind: evObserved, ref: o})
 }
 
 // reportDone reports the end of an action. The VM's new state may arrive in the same observation or
 // in a later one, so every other action includes it. A failed start always does.
 func (d *Daemon) reportDone(a vmm.Action, err string) {
-	o := core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Err: err, Image: d.image, Missing: d.missing}}}
-	if dir, ok := d.Machine.Dirs.Get(a.Instance.UID); ok && (a.ID%2 == 0 || dir.startFailure != nil) && !d.betweenBoots(dir) && !mutant.On("BlindInventory") {
-		o.Reports = []vmm.Report{d.Machine.buildReport(dir)}
+	done := vmm.Done{
+		Action:  a.ID,
+		UID:     a.Instance.UID,
+		Err:     err,
+		Image:   d.image,
+		Missing: d.missing,
 	}
-	d.sendObservation(o)
+	observed := core.Observed{Done: []vmm.Done{done}}
+
+	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
+	includesState := ok && (a.ID%2 == 0 || dir.startFailure != nil)
+	if includesState && !d.betweenBoots(dir) && !mutant.On("BlindInventory") {
+		observed.Reports = []vmm.Report{d.Machine.buildReport(dir)}
+	}
+	d.sendObservation(observed)
 }
 
 // NotifyChange makes a running daemon inspect a VM's directory soon.
@@ -34,140 +45,201 @@ func (m *Machine) NotifyChange(dir *Dir) {
 		m.undoRestore(dir)
 	}
 	m.followCopies()
+
 	d := m.Daemon
 	if d == nil {
 		return
 	}
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, 5*time.Millisecond)
-	m.w.push(queued{at: m.w.Now + after, kind: evObserve, m: m, owner: d.PID, ref: dir})
+	d.scheduleAt(m.w.Now+after, queued{kind: evObserve, ref: dir})
 }
 
-// observeVM reports the current state of a VM to the node.
+// observeVM reports the current state of a VM to the node, and finishes a Kill that has left no process.
 func (d *Daemon) observeVM(dir *Dir) {
-	if o := d.actions[dir.UID]; d.betweenBoots(dir) && o != nil && !o.killing {
+	actions := d.actions[dir.UID]
+	if d.betweenBoots(dir) && actions != nil && !actions.killing {
 		return
 	}
 	d.sendObservation(core.Observed{Reports: []vmm.Report{d.Machine.buildReport(dir)}})
-	if o := d.actions[dir.UID]; o != nil && o.killing && !dir.HasProcess() {
-		d.finishAction(o.uid, o.queue[0].ID, "")
+
+	isKilling := actions != nil && actions.killing
+	if isKilling && !dir.HasProcess() {
+		d.finishAction(actions.uid, actions.queue[0].ID, "")
 	}
 }
 
 // sendInventory sends the first observation of a new daemon, with all VMs, lease pages and volumes.
 func (d *Daemon) sendInventory() {
-	d.Machine.removeIncompleteSnapshots()
-	in := core.Observed{Inventory: true, Facts: d.Machine.w.mutateFacts(d.Machine.hostFacts())}
-	d.network = d.Machine.HostNetwork()
-	in.Network = d.network
-	d.Machine.Dirs.Scan(func(_ string, dir *Dir) bool {
+	m := d.Machine
+	m.removeIncompleteSnapshots()
+
+	inventory := core.Observed{Inventory: true, Facts: m.w.mutateFacts(m.hostFacts())}
+	d.network = m.HostNetwork()
+	inventory.Network = d.network
+
+	m.Dirs.Scan(func(_ string, dir *Dir) bool {
 		dir.adoptVM()
 		d.adoptTemplateStart(dir)
 		if !mutant.On("BlindInventory") || !dir.HasProcess() {
-			in.Reports = append(in.Reports, d.Machine.buildReport(dir))
+			inventory.Reports = append(inventory.Reports, m.buildReport(dir))
 		}
 		return true
 	})
-	for _, p := range SortedValues(d.Machine.Pages) {
-		in.Pages = append(in.Pages, *p)
+
+	for _, page := range SortedValues(m.Pages) {
+		inventory.Pages = append(inventory.Pages, *page)
 	}
-	in.Volumes = d.volumeInventory()
-	d.ObservedAt = d.Machine.w.Now + chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
-	d.Machine.w.push(queued{at: d.ObservedAt, kind: evObserved, m: d.Machine, owner: d.PID, ref: in})
+	inventory.Volumes = d.volumeInventory()
+
+	d.ObservedAt = m.w.Now + chance.Uniform(m.Rand, time.Millisecond, 2*time.Second)
+	d.scheduleAt(d.ObservedAt, queued{kind: evObserved, ref: inventory})
 }
 
 // adoptVM recovers the migration and lease of a VM that an earlier daemon started. A request of that
 // daemon may still be on its way to the shim.
 func (d *Dir) adoptVM() {
 	d.adoptMigration()
-	if s := d.Shim; s != nil && !s.Paused && (s.HasStartedVM() || s.Logic.Phase == shim.Sweeping) {
+
+	s := d.Shim
+	if s == nil || s.Paused {
+		return
+	}
+	if s.HasStartedVM() || s.Logic.Phase == shim.Sweeping {
 		d.resolveLease(s.Logic.State())
 	}
 }
 
 // buildReport returns the state of a VM as a real adapter could observe it.
 func (m *Machine) buildReport(dir *Dir) vmm.Report {
-	r := vmm.Report{}
+	// The directory may have been removed, and even created again, since its change.
+	current, exists := m.Dirs.Get(dir.UID)
+	if exists {
+		dir = current
+	}
+
+	report := vmm.Report{
+		Instance:    shim.Instance{UID: dir.UID},
+		Restored:    dir.Restored,
+		StopGraceMs: dir.StopGraceMs,
+		Shutdown:    dir.shutdown,
+		Restarts:    dir.Restarts,
+	}
 	if dir.start != nil {
-		r.Instance = dir.start.Instance
-		r.RunGeneration = dir.RunGeneration
-		r.SpecGeneration = dir.SpecGeneration
-	} else {
-		r.Instance.UID = dir.UID
+		report.Instance = dir.start.Instance
+		report.RunGeneration = dir.RunGeneration
+		report.SpecGeneration = dir.SpecGeneration
 	}
-	r.Restored = dir.Restored
-	r.StopGraceMs = dir.StopGraceMs
-	r.Shutdown = dir.shutdown
-	r.Restarts = dir.Restarts
-	if now, ok := m.Dirs.Get(dir.UID); !ok || now != dir {
-		r.Liveness = vmm.Absent
-		if ok {
-			return m.buildReport(now)
-		}
-		return r
+	if !exists {
+		report.Liveness = vmm.Absent
+		return report
 	}
-	r.Arriving = dir.Incoming
+
+	report.Arriving = dir.Incoming
+	report.HandedOver = dir.HandedOver
 	if dir.HasProcess() {
-		r.Liveness = vmm.Alive
-		g := dir.Guest
-		r.Ready = g != nil && g.Ready && !g.Dying && g.Incoming == 0 && dir.HandedOver == 0
-		r.Pod = m.reportPod(dir)
-		r.Suspension = dir.suspension
-		r.HandedOver = dir.HandedOver
-		switch {
-		case dir.Incoming && g == nil:
-			r.Incoming = max(dir.incomingState, vmm.Opening)
-		case g != nil:
-			r.Incoming = g.Incoming
-			r.Boot = g.recordedBoot
-			r.SustainedMiB = g.sustainedMiB
-			if s := g.Outgoing; s != nil {
-				r.Outgoing = vmm.Outgoing{
-					Migration: s.id, Failed: s.failed != "", Message: s.failed,
-					SentBytes: uint64(pieces - s.left), LeftBytes: uint64(s.left), ExpectedDowntimeMs: 7,
-				}
-			}
-		}
-		r.Paused = r.Ready && dir.Guest.Paused
-		r.DiskFull = r.Paused && dir.Guest.DiskFull
-		r.FromTemplate = r.Ready && dir.Guest.FromTemplate
-		if dir.Balloon {
-			r.BootMiB = dir.bootMiB
-			r.MemoryMiB = dir.memoryMiB
-		}
-		b := dir.LooserLease()
-		r.Lease = b.Class
-		r.LeaseMs = b.Ms
-		r.Epoch = b.epoch
-		r.PendingLeaseMs = dir.pendingMs
-		if b != dir.Lease {
-			r.PendingLeaseMs = max(r.PendingLeaseMs, dir.Lease.Ms)
-		}
-		return r
+		m.describeAlive(dir, &report)
+	} else {
+		m.describeDown(dir, &report)
 	}
-	r.Liveness = vmm.Down
-	r.HandedOver = dir.HandedOver
-	r.NeverRun = !dir.Ran
-	r.Boot = dir.lastBoot
+	return report
+}
+
+// describeAlive completes the report of a VM that has a process.
+func (m *Machine) describeAlive(dir *Dir, report *vmm.Report) {
+	report.Liveness = vmm.Alive
+	report.Pod = m.reportPod(dir)
+	report.Suspension = dir.suspension
+	if dir.Balloon {
+		report.BootMiB = dir.bootMiB
+		report.MemoryMiB = dir.memoryMiB
+	}
+
 	switch {
-	case dir.startFailure != nil:
-		r.Exit = dir.startFailure
-	case dir.Exit == nil && dir.Reason == vocab.Interrupted:
-		r.Exit = &vmm.Exit{Code: 1, Reason: vocab.Interrupted, Message: "the daemon ended while it was started from its template"}
-	case dir.Exit != nil:
-		r.Exit = ExitReport(*dir.Exit)
-		if dir.Reason != "" {
-			r.Exit.Reason = dir.Reason
-		}
-	case dir.bootID != "" && dir.bootID != m.BootID:
-		r.Exit = &vmm.Exit{Code: 137, Reason: vocab.HostRestarted, Message: "the host was restarted, or lost power, while it ran"}
-	case dir.Reason == vocab.Lapsed || m.hasLapsed(dir):
-		dir.Reason = vocab.Lapsed // the real record keeps the exit, also after the page is deleted
-		r.Exit = &vmm.Exit{Code: 137, Reason: vocab.Lapsed, Message: "the lease of its host passed"}
+	case dir.Guest != nil:
+		dir.Guest.describe(report)
+	case dir.Incoming:
+		report.Incoming = max(dir.incomingState, vmm.Opening)
 	}
+
+	// During a Rebind, either lease may be in effect.
+	lease := dir.LooserLease()
+	report.Lease = lease.Class
+	report.LeaseMs = lease.Ms
+	report.Epoch = lease.epoch
+	report.PendingLeaseMs = dir.pendingMs
+	if lease != dir.Lease {
+		report.PendingLeaseMs = max(dir.pendingMs, dir.Lease.Ms)
+	}
+}
+
+// describe adds the state of a guest to the report of its VM.
+func (g *Guest) describe(report *vmm.Report) {
+	report.Ready = g.Ready && !g.Dying && !g.belongsElsewhere()
+	report.Paused = report.Ready && g.Paused
+	report.DiskFull = report.Paused && g.DiskFull
+	report.FromTemplate = report.Ready && g.FromTemplate
+	report.Boot = g.recordedBoot
+	report.SustainedMiB = g.sustainedMiB
+
+	report.Incoming = g.Incoming
+	if stream := g.Outgoing; stream != nil {
+		report.Outgoing = vmm.Outgoing{
+			Migration:          stream.id,
+			Failed:             stream.failed != "",
+			Message:            stream.failed,
+			SentBytes:          uint64(pieces - stream.left),
+			LeftBytes:          uint64(stream.left),
+			ExpectedDowntimeMs: 7,
+		}
+	}
+}
+
+// describeDown completes the report of a VM that has no process.
+func (m *Machine) describeDown(dir *Dir, report *vmm.Report) {
+	report.Liveness = vmm.Down
+	report.NeverRun = !dir.Ran
+	report.Boot = dir.lastBoot
+	report.Exit = m.explainExit(dir)
+
+	// The VM has ended in this boot, so a later reboot is not the cause.
 	if dir.bootID == m.BootID {
 		dir.bootID = ""
 	}
-	return r
+}
+
+// explainExit returns why a VM has ended, or nil if its host can't tell. It records a lapse in the directory.
+func (m *Machine) explainExit(dir *Dir) *vmm.Exit {
+	hasRebooted := dir.bootID != "" && dir.bootID != m.BootID
+	switch {
+	case dir.startFailure != nil:
+		return dir.startFailure
+	case dir.Exit != nil:
+		exit := ExitReport(*dir.Exit)
+		if dir.Reason != "" {
+			exit.Reason = dir.Reason
+		}
+		return exit
+	case dir.Reason == vocab.Interrupted:
+		return &vmm.Exit{
+			Code:    1,
+			Reason:  vocab.Interrupted,
+			Message: "the daemon ended while it was started from its template",
+		}
+	case hasRebooted:
+		return &vmm.Exit{
+			Code:    killedCode,
+			Reason:  vocab.HostRestarted,
+			Message: "the host was restarted, or lost power, while it ran",
+		}
+	case dir.Reason == vocab.Lapsed || m.hasLapsed(dir):
+		dir.Reason = vocab.Lapsed // the real record keeps the exit, also after the page is deleted
+		return &vmm.Exit{
+			Code:    killedCode,
+			Reason:  vocab.Lapsed,
+			Message: "the lease of its host passed",
+		}
+	}
+	return nil
 }
 
 // ExitReport converts a shim's exit record to a vmm.Exit.
@@ -176,6 +248,7 @@ func ExitReport(e shim.Exit) *vmm.Exit {
 	if e.Signal != 0 {
 		out.Code = int32(128 + e.Signal)
 	}
+
 	switch e.Reason {
 	case shim.ReasonExited, shim.ReasonKilled:
 		out.Reason = vocab.Exited
@@ -186,6 +259,7 @@ func ExitReport(e shim.Exit) *vmm.Exit {
 	default:
 		out.Reason = vocab.BootFailed
 	}
+
 	if out.Message == "" {
 		out.Message = fmt.Sprintf("the guest ended with code %d", out.Code)
 	}

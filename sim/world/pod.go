@@ -64,7 +64,7 @@ func (m *Machine) reportPod(dir *Dir) *vmm.Pod {
 	}
 
 	pod := *dir.Pod
-	if g := dir.Guest; g != nil && m.Daemon != nil && g.watcher == m.Daemon.PID {
+	if g := dir.Guest; g != nil && m.runsDaemon(g.watcher) {
 		pod.Containers = g.watched
 	}
 	return &pod
@@ -94,7 +94,8 @@ func (g *Guest) startAgent() {
 // loadContainers gives a guest the containers in saved or migrated memory.
 func (g *Guest) loadContainers(saved []Container) {
 	if !slices.EqualFunc(g.Containers, saved, func(a, b Container) bool { return a.Name == b.Name }) {
-		g.Machine.w.FailRun("a guest resumes with the containers of its spec", "%s: %v has %v, and loads %v", g.Machine.Name, g.Instance, g.Containers, saved)
+		g.Machine.w.FailRun("a guest resumes with the containers of its spec",
+			"%s: %v has %v, and loads %v", g.Machine.Name, g.Instance, g.Containers, saved)
 		return
 	}
 	g.Containers = slices.Clone(saved)
@@ -114,7 +115,7 @@ func (d *Daemon) orderContainer(a vmm.Action, dir *Dir) {
 // stepAgent advances the containers of a guest a few times a second, until the guest ends.
 func (g *Guest) stepAgent() {
 	m := g.Machine
-	if !m.On || g.Dir.Guest != g || g.Dying {
+	if !m.On || !g.isAlive() {
 		return
 	}
 	m.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, 500*time.Millisecond), g.stepAgent)
@@ -217,7 +218,7 @@ func (g *Guest) advance(c *Container) {
 	for i, spec := range bootspec.Containers(g.Dir.Pod.Spec) {
 		if other := &g.Containers[i]; spec.PidOf == c.Name && other.IsAlive() {
 			other.endsAt = w.Now
-			other.exitCode = 137
+			other.exitCode = killedCode
 		}
 	}
 }

@@ -24,7 +24,9 @@ func (m *Machine) openPorts(spec *blixardv1.VMSpec) string {
 			m.takenPorts = append(m.takenPorts, port)
 			m.reportNetwork()
 		}
-		if _, busy := m.w.DrawFailpoint("PortBusy", m.Place(), m.w.Rates.PortTaken, 0, 0); busy || slices.Contains(m.takenPorts, port) {
+
+		_, busy := m.w.DrawFailpoint("PortBusy", m.Place(), m.w.Rates.PortTaken, 0, 0)
+		if busy || slices.Contains(m.takenPorts, port) {
 			return fmt.Sprintf("port %d of its host is in use by another program", port)
 		}
 	}

@@ -24,6 +24,12 @@ import (
 // SIGKILL (PDEATHSIG). The kernel's timer kills the shim exactly at its BOOTTIME deadline, even if
 // the shim is paused.
 
+const (
+	sigkill = 9
+	// killedCode is the exit code of a process that SIGKILL has ended.
+	killedCode = 128 + sigkill
+)
+
 // Dir is the directory of one VM on one machine, which survives a power loss.
 type Dir struct {
 	UID   string
@@ -32,12 +38,14 @@ type Dir struct {
 	// suspension is what the shim has announced last, and announcedAt the BOOTTIME of that.
 	suspension  shim.Suspension
 	announcedAt uint64
-	Exit        *shim.Exit // exit.json
+
+	Exit *shim.Exit // exit.json
 	// EndedAt is when that was written, by the clock of the machine.
 	EndedAt  int64
 	lastBoot *logv1.BootReport // of the guest that has ended
 	// startFailure is the exit of an attempt that failed before it had a shim.
 	startFailure *vmm.Exit
+
 	// From instance.json: the current lease, and a requested one. Only the shim can report which is in
 	// effect.
 	Lease          Lease
@@ -48,20 +56,24 @@ type Dir struct {
 	Restarts       uint32 // as vmm.Report.Restarts
 	StopGraceMs    uint32 // grace period of that order
 	shutdown       bool   // see vmm.Report.Shutdown
-	Nix            vmm.Runners
+
+	Nix vmm.Runners
 	dirRestore
 	nets []*logv1.InterfaceConfig
 	// Pod has the containers of the newest start, without their states; nil for another VM.
 	Pod *vmm.Pod
 	// devices are those of the newest start.
 	devices []*logv1.Device
+
 	// From instance.json: whether Receive started the instance, and the migration that it was handed
 	// over to.
 	Incoming      bool
 	incomingState vmm.Incoming // the progress of the incoming migration
 	HandedOver    uint64
+
 	// mounts are the volumes that are open while the VM has a process.
 	mounts []*logv1.VolumeConfig
+
 	// From instance.json: the memory at boot, whether a balloon exists, and the last measured memory (0:
 	// unknown).
 	bootMiB   uint64
@@ -107,23 +119,37 @@ func (d *Dir) hasIncarnation(i shim.Instance) bool {
 // HasProcess reports whether a shim, a guest or a zombie of the VM exists.
 func (d *Dir) HasProcess() bool { return d.Shim != nil || d.Guest != nil || d.zombie != nil }
 
+// liveGuest returns the guest of an instance, or nil if it is absent or dying. The directory may be nil.
+func (d *Dir) liveGuest(instance shim.Instance) *Guest {
+	if d == nil || d.Guest == nil {
+		return nil
+	}
+	if d.Guest.Dying || d.Guest.Instance != instance {
+		return nil
+	}
+	return d.Guest
+}
+
 // Shim is the process that supervises a guest, and enforces its lease.
 type Shim struct {
-	Dir          *Dir
-	Machine      *Machine
-	pid          uint64
-	Logic        shim.Machine
-	Inbox        []shim.Input
-	outputs      []shim.Output // of the last step, and not executed yet
-	Busy         bool          // an evShim is under way
-	Paused       bool
-	due          bool // an evShim or evPoll arrived during the pause
+	Dir     *Dir
+	Machine *Machine
+	pid     uint64
+
+	Logic   shim.Machine
+	Inbox   []shim.Input
+	outputs []shim.Output // of the last step, and not executed yet
+	Busy    bool          // an evShim is under way
+	Paused  bool
+	due     bool // an evShim or evPoll arrived during the pause
+
 	poll         shim.Output
 	pollCount    uint64
 	Timer        uint64 // 0: off
 	armCount     uint64
 	SawExtension bool  // the shim has read a deadline later than its timer
 	wall         int64 // for a mutant: how wrong the wall clock was when it was armed
+
 	// The daemon and the action that wait for the VM to start.
 	startedBy uint64
 	starting  uint64
@@ -131,14 +157,15 @@ type Shim struct {
 
 // Guest is the process of a hypervisor, with the guest in it.
 type Guest struct {
-	Dir             *Dir
-	Machine         *Machine
-	pid             uint64
-	Instance        shim.Instance
-	Runner          string // the Nix store path that it was started with
-	Nets            []*logv1.InterfaceConfig
-	Devices         []*logv1.Device
-	Mounts          []*logv1.VolumeConfig
+	Dir      *Dir
+	Machine  *Machine
+	pid      uint64
+	Instance shim.Instance
+	Runner   string // the Nix store path that it was started with
+	Nets     []*logv1.InterfaceConfig
+	Devices  []*logv1.Device
+	Mounts   []*logv1.VolumeConfig
+
 	Ready           bool
 	ignoresShutdown bool
 	Dying           bool
@@ -149,10 +176,12 @@ type Guest struct {
 	Orphan          bool   // the guest has survived its shim
 	status          shim.Status
 	ForkedAt        int64
+
 	guestHealth
 	guestFreezer
 	guestBoot
 	guestAgent
+
 	ReadyAt        int64 // when it was up, by the clock of its machine
 	pausedAt       int64
 	AwaitsResume   bool   // has loaded a snapshot's memory, but not resumed yet
@@ -162,7 +191,9 @@ type Guest struct {
 	Greedy                bool   // ignores its balloon
 	UsedMiB, sustainedMiB uint64 // on its host: see memory.go
 
-	awaitsTemplate, FromTemplate, NeedsIdentity bool // waits for its template; has resumed from it; has not received its identity since
+	awaitsTemplate bool // waits for its template
+	FromTemplate   bool // has resumed from it
+	NeedsIdentity  bool // has not received its identity since
 
 	SharesLost bool // its virtiofsd has exited
 	Shares     []*blixardv1.Share
@@ -177,15 +208,42 @@ type Guest struct {
 	Outgoing   *Transfer
 }
 
-// spawnShim starts a shim in a directory.
-func (m *Machine) spawnShim(d *Dir, by, order uint64) {
-	if d.Shim != nil {
+// isAlive reports whether the guest has neither ended nor been killed.
+func (g *Guest) isAlive() bool { return g.Dir.Guest == g && !g.Dying }
+
+// scheduleAt schedules an event that is dropped if the guest is gone before it.
+func (g *Guest) scheduleAt(at int64, event queued) {
+	event.at = at
+	event.m = g.Machine
+	event.owner = g.pid
+	event.ref = g
+	g.Machine.w.push(event)
+}
+
+// scheduleAt schedules an event that is dropped if the shim ends before it.
+func (s *Shim) scheduleAt(at int64, event queued) {
+	event.at = at
+	event.m = s.Machine
+	event.owner = s.pid
+	event.ref = s
+	s.Machine.w.push(event)
+}
+
+// spawnShim starts a shim in a directory, for an action of a daemon.
+func (m *Machine) spawnShim(dir *Dir, daemonPID, actionID uint64) {
+	if dir.Shim != nil {
 		panic("sim: spawn in a directory whose lock is held")
 	}
-	s := &Shim{Dir: d, Machine: m, pid: m.nextPID(), startedBy: by, starting: order}
-	d.Shim = s
-	m.w.TraceText(m, fmt.Sprintf("shim of %s is spawned", d.start.Instance))
-	s.queueInput(shim.Input{Kind: shim.Begin})
+
+	dir.Shim = &Shim{
+		Dir:       dir,
+		Machine:   m,
+		pid:       m.nextPID(),
+		startedBy: daemonPID,
+		starting:  actionID,
+	}
+	m.w.TraceText(m, fmt.Sprintf("shim of %s is spawned", dir.start.Instance))
+	dir.Shim.queueInput(shim.Input{Kind: shim.Begin})
 }
 
 func (s *Shim) queueInput(in shim.Input) {
@@ -195,15 +253,19 @@ func (s *Shim) queueInput(in shim.Input) {
 
 // scheduleStep schedules the shim's next input after a short delay, in which faults can occur.
 func (s *Shim) scheduleStep() {
-	if s.Busy || len(s.Inbox)+len(s.outputs) == 0 {
+	hasWork := len(s.Inbox) > 0 || len(s.outputs) > 0
+	if s.Busy || !hasWork {
 		return
 	}
 	s.Busy = true
-	after := chance.Uniform(s.Machine.Rand, 10*time.Microsecond, 3*time.Millisecond)
-	if slow, ok := s.Machine.w.DrawFailpoint("ShimSlow", s.Machine.Place(), s.Machine.w.Rates.ShimSlow, 100*time.Millisecond, 20*time.Second); ok {
+
+	m := s.Machine
+	w := m.w
+	after := chance.Uniform(m.Rand, 10*time.Microsecond, 3*time.Millisecond)
+	if slow, ok := w.DrawFailpoint("ShimSlow", m.Place(), w.Rates.ShimSlow, 100*time.Millisecond, 20*time.Second); ok {
 		after = int64(slow)
 	}
-	s.Machine.w.push(queued{at: s.Machine.w.Now + after, kind: evShim, m: s.Machine, owner: s.pid, ref: s})
+	s.scheduleAt(w.Now+after, queued{kind: evShim})
 }
 
 // stepMachine passes the next input to the shim, or continues with the outputs of the last one.
@@ -237,12 +299,12 @@ func (s *Shim) stepMachine() {
 		hasStalled = false
 		s.outputs = s.outputs[1:]
 
-		p := crashpoint.Shim[out.Kind]
-		if s.crashesAt(p.Before) {
+		point := crashpoint.Shim[out.Kind]
+		if s.crashesAt(point.Before) {
 			return
 		}
 		s.executeOutput(out)
-		if s.Dir.Shim != s || s.crashesAt(p.After) {
+		if s.Dir.Shim != s || s.crashesAt(point.After) {
 			return
 		}
 	}
@@ -252,24 +314,16 @@ func (s *Shim) stepMachine() {
 
 func (s *Shim) executeOutput(out shim.Output) {
 	m := s.Machine
-	w := s.Machine.w
-	d := s.Dir
+	dir := s.Dir
 	switch out.Kind {
 	case shim.Lock:
-		s.queueInput(shim.Input{Kind: shim.Locked, Held: d.Guest != nil || d.zombie != nil})
+		s.queueInput(shim.Input{Kind: shim.Locked, Held: dir.Guest != nil || dir.zombie != nil})
 	case shim.Load:
-		d.Exit = nil
-		d.state = nil
-		s.queueInput(shim.Input{Kind: shim.Loaded, Start: *d.start, Boot: m.BootID})
+		dir.Exit = nil
+		dir.state = nil
+		s.queueInput(shim.Input{Kind: shim.Loaded, Start: *dir.start, Boot: m.BootID})
 	case shim.Read:
-		if out.At == 0 {
-			s.queueInput(s.readPage(out.Path))
-			return
-		}
-		s.poll = out
-		s.pollCount++
-		at := max(w.Now, m.Clock.RealTimeOf(int64(out.At))) // the shim may have stalled since its step
-		w.push(queued{at: at, kind: evPoll, m: m, owner: s.pid, n: s.pollCount, ref: s})
+		s.startRead(out)
 	case shim.Arm:
 		s.armTimer(out.Deadline)
 	case shim.Fork:
@@ -279,58 +333,102 @@ func (s *Shim) executeOutput(out shim.Output) {
 	case shim.Thaw:
 		s.thawGuest()
 	case shim.Announce:
-		d.suspension = s.Logic.Suspension
-		d.announcedAt = uint64(m.BootTime())
-		m.NotifyChange(d)
+		dir.suspension = s.Logic.Suspension
+		dir.announcedAt = uint64(m.BootTime())
+		m.NotifyChange(dir)
 	case shim.Publish:
-		st := s.Logic.State()
-		d.state = &st
-		if d.Guest == nil || !d.Guest.awaitsTemplate {
-			s.reportStart("")
-		}
-		m.NotifyChange(d)
+		s.publishState()
 	case shim.Signal:
 		s.signalGuest(out.Signal)
 	case shim.Sweep:
 		s.queueInput(shim.Input{Kind: shim.Swept, Status: s.Logic.Status})
 	case shim.Record:
-		d.EndedAt = m.BootTime()
-		d.Exit = out.Exit
-		if d.TemplateStart.loading != nil && (d.Exit.Reason == shim.ReasonExited || d.Exit.Reason == shim.ReasonSignaled) {
-			d.Reason = vocab.Interrupted // its guest has not run
-		}
-		Emit(w, ExitRecorded{d})
+		s.recordExit(out.Exit)
 	case shim.Reply:
 		m.shimReply(s, out)
 	case shim.Die:
-		w.TraceText(m, fmt.Sprintf("shim of %s kills itself", d.UID))
+		m.w.TraceText(m, fmt.Sprintf("shim of %s kills itself", dir.UID))
 		s.Kill()
 	case shim.End:
-		if d.Guest != nil {
-			w.FailRun("a shim outlives its VM", "%s: shim of %s ends", m.Name, d.UID)
-		}
-		why := fmt.Sprintf("shim ended with code %d", out.Code)
-		if d.Exit != nil && d.Exit.Error != "" {
-			why = d.Exit.Error
-		}
-		d.Shim = nil
-		s.reportStart(why)
-		m.NotifyChange(d)
+		s.end(out.Code)
 	}
+}
+
+// startRead reads a lease page now, or at the time that the output names.
+func (s *Shim) startRead(out shim.Output) {
+	if out.At == 0 {
+		s.queueInput(s.readPage(out.Path))
+		return
+	}
+
+	m := s.Machine
+	s.poll = out
+	s.pollCount++
+	at := max(m.w.Now, m.Clock.RealTimeOf(int64(out.At))) // the shim may have stalled since its step
+	s.scheduleAt(at, queued{kind: evPoll, n: s.pollCount})
+}
+
+// publishState writes shim.json. That completes the start, unless the guest has yet to load its template.
+func (s *Shim) publishState() {
+	dir := s.Dir
+	state := s.Logic.State()
+	dir.state = &state
+
+	if dir.Guest == nil || !dir.Guest.awaitsTemplate {
+		s.reportStart("")
+	}
+	s.Machine.NotifyChange(dir)
+}
+
+// recordExit writes exit.json.
+func (s *Shim) recordExit(exit *shim.Exit) {
+	dir := s.Dir
+	dir.EndedAt = s.Machine.BootTime()
+	dir.Exit = exit
+
+	wasLoading := dir.TemplateStart.loading != nil
+	if wasLoading && (exit.Reason == shim.ReasonExited || exit.Reason == shim.ReasonSignaled) {
+		dir.Reason = vocab.Interrupted // its guest has not run
+	}
+	Emit(s.Machine.w, ExitRecorded{dir})
+}
+
+// end lets the shim exit by itself. A start that still waits for it fails.
+func (s *Shim) end(code int) {
+	m := s.Machine
+	dir := s.Dir
+	if dir.Guest != nil {
+		m.w.FailRun("a shim outlives its VM", "%s: shim of %s ends", m.Name, dir.UID)
+	}
+
+	why := fmt.Sprintf("shim ended with code %d", code)
+	if dir.Exit != nil && dir.Exit.Error != "" {
+		why = dir.Exit.Error
+	}
+
+	dir.Shim = nil
+	s.reportStart(why)
+	m.NotifyChange(dir)
 }
 
 // reportStart finishes the action that started this shim, at most once.
 func (s *Shim) reportStart(err string) {
-	d := s.Machine.Daemon
-	if s.starting == 0 {
+	actionID := s.starting
+	if actionID == 0 {
 		return
 	}
-	order := s.starting
+
 	s.starting = 0
-	if d != nil && d.PID == s.startedBy {
-		d.finishAction(s.Dir.UID, order, err)
+	if s.Machine.runsDaemon(s.startedBy) {
+		s.Machine.Daemon.finishAction(s.Dir.UID, actionID, err)
 	}
 }
+
+// runsDaemon reports whether the daemon with this PID still exists.
+func (m *Machine) runsDaemon(pid uint64) bool { return m.Daemon != nil && m.Daemon.PID == pid }
+
+// standsStill reports whether the daemon is paused, or its machine is asleep.
+func (d *Daemon) standsStill() bool { return d.Paused || d.Machine.IsAsleep() }
 
 func (s *Shim) readPage(path string) shim.Input {
 	in := shim.Input{Kind: shim.Paged, Path: path}
@@ -339,17 +437,22 @@ func (s *Shim) readPage(path string) shim.Input {
 		in.DirGone = dir != s.Dir
 	}
 
-	if p := s.Machine.Pages[path]; p != nil {
-		in.Page = *p
-		if s.Logic.Phase == shim.Running && s.Logic.Change == nil && path == s.Logic.Path && p.Host == s.Logic.Host && p.Deadline > s.Timer {
-			s.SawExtension = true
-		}
-	} else {
+	page := s.Machine.Pages[path]
+	if page == nil {
 		in.Err = "no page " + path
+		return in
+	}
+	in.Page = *page
+
+	isSteady := s.Logic.Phase == shim.Running && s.Logic.Change == nil
+	isOwnPage := path == s.Logic.Path && page.Host == s.Logic.Host
+	if isSteady && isOwnPage && page.Deadline > s.Timer {
+		s.SawExtension = true
 	}
 	return in
 }
 
+// finishPoll does the nth delayed read of a page, unless a later one has replaced it.
 func (s *Shim) finishPoll(n uint64) {
 	if n != s.pollCount {
 		return
@@ -358,120 +461,173 @@ func (s *Shim) finishPoll(n uint64) {
 		s.due = true
 		return
 	}
+
 	path := s.poll.Path
 	s.poll = shim.Output{}
 	s.queueInput(s.readPage(path))
 }
 
+// armTimer sets the kernel's timer to a BOOTTIME, or with 0 turns it off.
 func (s *Shim) armTimer(deadline uint64) {
+	m := s.Machine
 	s.Timer = deadline
-	s.wall = s.Machine.Clock.Wall
+	s.wall = m.Clock.Wall
 	s.SawExtension = false
 	s.armCount++
-	Emit(s.Machine.w, TimerSet{s})
+
+	Emit(m.w, TimerSet{s})
 	s.queueInput(shim.Input{Kind: shim.Armed, Deadline: deadline})
+
 	if deadline != 0 && !mutant.On("NoTimer") {
-		at := max(s.Machine.w.Now, s.Machine.Clock.RealTimeOf(int64(deadline)))
-		s.Machine.w.push(queued{at: at, kind: evTimer, m: s.Machine, owner: s.pid, n: s.armCount, ref: s})
+		at := max(m.w.Now, m.Clock.RealTimeOf(int64(deadline)))
+		s.scheduleAt(at, queued{kind: evTimer, n: s.armCount})
 	}
 }
 
 // fireTimer kills the shim, unless its timer was armed again.
-func (s *Shim) fireTimer(n uint64) {
-	if n != s.armCount {
+func (s *Shim) fireTimer(armCount uint64) {
+	if armCount != s.armCount {
 		return
 	}
-	if back := s.wall - s.Machine.Clock.Wall; back > 0 && mutant.On("WallTimer") {
-		s.wall = s.Machine.Clock.Wall
-		s.Machine.w.push(queued{at: s.Machine.w.Now + back, kind: evTimer, m: s.Machine, owner: s.pid, n: s.armCount, ref: s})
+
+	m := s.Machine
+	w := m.w
+	if setBack := s.wall - m.Clock.Wall; setBack > 0 && mutant.On("WallTimer") {
+		s.wall = m.Clock.Wall
+		s.scheduleAt(w.Now+setBack, queued{kind: evTimer, n: s.armCount})
 		return
 	}
-	s.Machine.w.TraceText(s.Machine, fmt.Sprintf("deadline of %s: the kernel kills its shim", s.Dir.UID))
-	s.Machine.w.CountEvent("Lapse")
-	Emit(s.Machine.w, TimerExpired{s})
+
+	w.TraceText(m, fmt.Sprintf("deadline of %s: the kernel kills its shim", s.Dir.UID))
+	w.CountEvent("Lapse")
+	Emit(w, TimerExpired{s})
 	s.Kill()
 }
 
+// forkGuest starts the hypervisor. Its guest runs at once, unless it comes from a template or from another host.
 func (s *Shim) forkGuest() {
 	m := s.Machine
-	w := s.Machine.w
-	here := s.Machine.Place()
-	if _, fails := w.DrawFailpoint("ForkFails", here, w.Rates.ForkFails, 0, 0); fails {
+	w := m.w
+	if _, fails := w.DrawFailpoint("ForkFails", m.Place(), w.Rates.ForkFails, 0, 0); fails {
 		s.queueInput(shim.Input{Kind: shim.Forked, Err: "exec format error"})
 		return
 	}
-	g := &Guest{
-		Dir: s.Dir, Machine: m, pid: m.nextPID(), Instance: s.Dir.start.Instance, Runner: s.Dir.Nix.Booted, Nets: s.Dir.nets,
-		Devices: s.Dir.devices, Mounts: s.Dir.mounts, BootMiB: s.Dir.bootMiB, MemoryMiB: s.Dir.bootMiB, Shares: s.Dir.shares, ForkedAt: w.Now,
-	}
-	s.Dir.Guest = g
-	s.Dir.Unhealthy = false
-	s.Dir.Ran = true
-	m.Guests = append(m.Guests, g)
-	g.expectBootReport()
-	g.startAgent()
-	if s.Dir.TemplateStart.loading != nil {
-		g.startBootLoad()
-		s.queueInput(shim.Input{Kind: shim.Forked, PID: int(g.pid)})
-		return
-	}
-	if s.Dir.Incoming {
-		w.TraceText(m, fmt.Sprintf("VM %s waits for its guest", g.Instance))
-		g.MigratedIn = true
+
+	guest := m.addGuest(s.Dir)
+	guest.expectBootReport()
+	guest.startAgent()
+
+	switch {
+	case s.Dir.TemplateStart.loading != nil:
+		guest.startBootLoad()
+	case s.Dir.Incoming:
+		w.TraceText(m, fmt.Sprintf("VM %s waits for its guest", guest.Instance))
+		guest.MigratedIn = true
 		Emit(w, RootsChanged{m})
-		g.startListening()
-		s.queueInput(shim.Input{Kind: shim.Forked, PID: int(g.pid)})
-		return
+		guest.startListening()
+	default:
+		guest.startRunning()
 	}
-	w.memories++
-	g.Memory = w.memories
-	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
+	s.queueInput(shim.Input{Kind: shim.Forked, PID: int(guest.pid)})
+}
+
+// addGuest puts the guest of a directory's newest attempt into the process table.
+func (m *Machine) addGuest(dir *Dir) *Guest {
+	guest := &Guest{
+		Dir:       dir,
+		Machine:   m,
+		pid:       m.nextPID(),
+		Instance:  dir.start.Instance,
+		Runner:    dir.Nix.Booted,
+		Nets:      dir.nets,
+		Devices:   dir.devices,
+		Mounts:    dir.mounts,
+		BootMiB:   dir.bootMiB,
+		MemoryMiB: dir.bootMiB,
+		Shares:    dir.shares,
+		ForkedAt:  m.w.Now,
+	}
+
+	dir.Guest = guest
+	dir.Unhealthy = false
+	dir.Ran = true
+	m.Guests = append(m.Guests, guest)
+	return guest
+}
+
+// startRunning draws the faults of a new guest, and has it boot or load a snapshot.
+func (g *Guest) startRunning() {
+	m := g.Machine
+	w := m.w
+	g.Memory = w.nextMemory()
+	w.addRunning(g)
 	w.TraceText(m, fmt.Sprintf("VM %s runs", g.Instance))
 	Emit(w, GuestStarted{g})
 	Emit(w, RootsChanged{m})
-	_, g.ignoresShutdown = w.DrawFailpoint("Deaf", here, w.Rates.Deaf, 0, 0)
-	if s.Dir.Balloon {
-		_, g.Greedy = w.DrawFailpoint("Greedy", here, w.Rates.Greedy, 0, 0)
+
+	_, g.ignoresShutdown = w.DrawFailpoint("Deaf", m.Place(), w.Rates.Deaf, 0, 0)
+	if g.Dir.Balloon {
+		_, g.Greedy = w.DrawFailpoint("Greedy", m.Place(), w.Rates.Greedy, 0, 0)
 	}
-	if _, hangs := w.DrawFailpoint("BootHangs", here, w.Rates.BootHangs, 0, 0); len(g.Shares) > 0 && !g.startVirtiofsd() {
-		// Without virtiofsd, the guest never boots.
-	} else if s.Dir.FromSnapshot != nil {
+	_, bootHangs := w.DrawFailpoint("BootHangs", m.Place(), w.Rates.BootHangs, 0, 0)
+
+	if len(g.Shares) > 0 {
+		if hasStarted := g.startVirtiofsd(); !hasStarted {
+			return // the guest never boots
+		}
+	}
+
+	switch {
+	case g.Dir.FromSnapshot != nil:
 		g.startLoad()
-	} else if !hangs {
+	case !bootHangs:
 		g.scheduleBoot()
 	}
-	s.queueInput(shim.Input{Kind: shim.Forked, PID: int(g.pid)})
+}
+
+// nextMemory returns the Guest.Memory of a new boot.
+func (w *World) nextMemory() uint64 {
+	w.memories++
+	return w.memories
+}
+
+func (w *World) addRunning(g *Guest) {
+	uid := g.Instance.UID
+	w.RunningGuests[uid] = append(w.RunningGuests[uid], g)
 }
 
 // scheduleBoot schedules the guest's readiness, or an early exit.
 func (g *Guest) scheduleBoot() {
 	m := g.Machine
-	w := g.Machine.w
+	w := m.w
 	if early, ok := w.DrawFailpoint("EarlyExit", m.Place(), w.Rates.EarlyExit, 0, 2*time.Second); ok {
 		g.exitIn(int64(early))
 		return
 	}
-	up := chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second)
+
+	bootTime := chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second)
 	if slow, ok := w.DrawFailpoint("BootSlow", m.Place(), w.Rates.BootSlow, 5*time.Second, 30*time.Second); ok {
-		up = int64(slow)
+		bootTime = int64(slow)
 	}
-	w.push(queued{at: w.Now + up, kind: evReady, m: m, owner: g.pid, ref: g})
+	g.scheduleAt(w.Now+bootTime, queued{kind: evReady})
+
 	if late, ok := w.DrawFailpoint("LateExit", m.Place(), w.Rates.LateExit, 0, 30*time.Second); ok {
-		g.exitIn(up + int64(late))
+		g.exitIn(bootTime + int64(late))
 	}
 }
 
+// exitIn schedules the guest's own exit, with the code 0 or 1.
 func (g *Guest) exitIn(after int64) {
 	g.Exits = true
 	code := uint64(g.Machine.Rand.IntN(2))
-	g.Machine.w.push(queued{at: g.Machine.w.Now + after, kind: evExit, m: g.Machine, owner: g.pid, n: code, ref: g})
+	g.scheduleAt(g.Machine.w.Now+after, queued{kind: evExit, n: code})
 }
 
-func (s *Shim) signalGuest(n int) {
+func (s *Shim) signalGuest(signal int) {
 	g := s.Dir.Guest
 	switch {
 	case g == nil:
-	case n == 9:
+	case signal == sigkill:
 		g.kill()
 	case !g.ignoresShutdown:
 		s.Dir.AskedToStop = g.Instance
@@ -486,6 +642,7 @@ func (s *Shim) Kill() {
 	}
 	s.Dir.Shim = nil
 	s.reportStart("the shim was killed")
+
 	if g := s.Dir.Guest; g != nil && !mutant.On("OutlivesItsShim") && !g.becomesOrphan() {
 		g.kill()
 	}
@@ -498,7 +655,9 @@ func (s *Shim) Resume() {
 		return
 	}
 	s.Paused = false
-	if s.poll.Path != "" && s.poll.At <= uint64(s.Machine.BootTime()) {
+
+	isPollOverdue := s.poll.Path != "" && s.poll.At <= uint64(s.Machine.BootTime())
+	if isPollOverdue {
 		s.finishPoll(s.pollCount)
 	}
 	if s.due {
@@ -532,6 +691,7 @@ func (g *Guest) Resume() {
 	if !g.Paused {
 		return
 	}
+
 	if g.AwaitsResume {
 		g.Dir.commitRestore(g.Machine.w, g.Machine)
 		g.AwaitsResume = false
@@ -549,6 +709,7 @@ func (g *Guest) handleExit(code int) {
 		g.handleShareLoss()
 		return
 	}
+
 	if g.Paused || g.Halted {
 		g.overdue = func() { g.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, time.Second)) }
 		return
@@ -562,31 +723,37 @@ func (g *Guest) kill() {
 		return
 	}
 	g.Dying = true
+
 	w := g.Machine.w
 	after := chance.Uniform(g.Machine.Rand, 100*time.Microsecond, 50*time.Millisecond)
 	if slow, ok := w.DrawFailpoint("SlowKill", g.Machine.Place(), w.Rates.SlowKill, 0, w.SlowestKill); ok {
 		after = int64(min(slow, w.SlowestKill))
 	}
-	w.push(queued{at: w.Now + after, kind: evDead, m: g.Machine, owner: g.pid, n: 9, ref: g})
+	g.scheduleAt(w.Now+after, queued{kind: evDead, n: sigkill})
 }
 
 // TerminateWith ends the guest's process with a status. A zombie may remain for a while.
-func (g *Guest) TerminateWith(st shim.Status) {
-	d := g.Dir
-	if d.Guest != g {
+func (g *Guest) TerminateWith(status shim.Status) {
+	m := g.Machine
+	w := m.w
+	dir := g.Dir
+	if dir.Guest != g {
 		return
 	}
+
 	g.flushDisks()
-	g.Machine.undoRestore(d)
-	d.Guest = nil
-	d.lastBoot = g.recordedBoot
-	g.Machine.Guests = slices.DeleteFunc(g.Machine.Guests, func(o *Guest) bool { return o == g })
-	g.Machine.w.removeRunning(g)
-	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is gone, code %d, signal %d", g.Instance, st.Code, st.Signal))
-	g.status = st
-	if stays, ok := g.Machine.w.DrawFailpoint("Zombie", g.Machine.Place(), g.Machine.w.Rates.Zombie, 0, time.Minute); ok {
-		d.zombie = g
-		g.Machine.w.push(queued{at: g.Machine.w.Now + int64(stays), kind: evReap, m: g.Machine, owner: g.pid, ref: g})
+	m.undoRestore(dir)
+
+	dir.Guest = nil
+	dir.lastBoot = g.recordedBoot
+	m.Guests = slices.DeleteFunc(m.Guests, func(other *Guest) bool { return other == g })
+	w.removeRunning(g)
+	w.TraceText(m, fmt.Sprintf("VM %s is gone, code %d, signal %d", g.Instance, status.Code, status.Signal))
+	g.status = status
+
+	if stays, ok := w.DrawFailpoint("Zombie", m.Place(), w.Rates.Zombie, 0, time.Minute); ok {
+		dir.zombie = g
+		g.scheduleAt(w.Now+int64(stays), queued{kind: evReap})
 		return
 	}
 	g.reapProcess()
@@ -594,14 +761,14 @@ func (g *Guest) TerminateWith(st shim.Status) {
 
 // reapProcess removes the exited guest from the process table, and notifies its shim.
 func (g *Guest) reapProcess() {
-	d := g.Dir
-	d.zombie = nil
-	if len(d.mounts) > 0 && g.Machine.Daemon != nil { // its volumes can now be grown or removed
+	dir := g.Dir
+	dir.zombie = nil
+	if len(dir.mounts) > 0 && g.Machine.Daemon != nil { // its volumes can now be grown or removed
 		g.Machine.Daemon.ScheduleReconcile(chance.Uniform(g.Machine.Rand, time.Millisecond, 5*time.Second))
 	}
-	if s := d.Shim; s != nil {
+	if s := dir.Shim; s != nil {
 		s.Logic.Status = g.status
 		s.queueInput(shim.Input{Kind: shim.Exited})
 	}
-	g.Machine.NotifyChange(d)
+	g.Machine.NotifyChange(dir)
 }

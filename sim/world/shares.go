@@ -28,9 +28,20 @@ import (
 
 // CanServeShares reports whether the machine can run a VM with these shares.
 func (m *Machine) CanServeShares(shares []*blixardv1.Share) bool {
-	return m != nil && m.HasVirtiofsd() && m.QemuShares() && !slices.ContainsFunc(shares, func(s *blixardv1.Share) bool {
-		return s.User == "" && !slices.Contains(m.AllowedPaths(), path.Dir(s.Source)) && !slices.Contains(m.AllowedPaths(), s.Source)
-	})
+	if m == nil || !m.HasVirtiofsd() || !m.QemuShares() {
+		return false
+	}
+	return !slices.ContainsFunc(shares, m.forbidsShare)
+}
+
+// forbidsShare reports whether a share without a user is outside the allowed directories.
+func (m *Machine) forbidsShare(share *blixardv1.Share) bool {
+	if share.User != "" {
+		return false
+	}
+
+	allowed := m.AllowedPaths()
+	return !slices.Contains(allowed, path.Dir(share.Source)) && !slices.Contains(allowed, share.Source)
 }
 
 // AllowedPaths returns the directories that VMs may share, including their subdirectories.
@@ -67,27 +78,34 @@ func (m *Machine) softwareIndex() int {
 // qemuFact returns the host's facts about QEMU. Capabilities are listed only if they differ from the
 // default.
 func (m *Machine) qemuFact() *logv1.HypervisorFact {
-	f := &logv1.HypervisorFact{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Version: m.qemuVersion(), Kvm: true}
-	if !m.QemuShares() {
-		f.Capabilities = (hypervisor.Get(f.Hypervisor).Can() &^ hypervisor.Of(logv1.Capability_CAPABILITY_SHARES)).List()
+	fact := &logv1.HypervisorFact{
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU,
+		Version:    m.qemuVersion(),
+		Kvm:        true,
 	}
-	return f
+	if !m.QemuShares() {
+		usual := hypervisor.Get(fact.Hypervisor).Can()
+		withoutShares := usual &^ hypervisor.Of(logv1.Capability_CAPABILITY_SHARES)
+		fact.Capabilities = withoutShares.List()
+	}
+	return fact
 }
 
 // startVirtiofsd draws the faults of a guest's virtiofsd, and reports whether it starts.
 func (g *Guest) startVirtiofsd() bool {
 	m := g.Machine
-	w := g.Machine.w
-	fails := func(at int64) {
+	w := m.w
+	failIn := func(after int64) {
 		g.Exits = true
-		w.push(queued{at: w.Now + at, kind: evExit, m: m, owner: g.pid, n: shim.StepFailed, ref: g})
+		g.scheduleAt(w.Now+after, queued{kind: evExit, n: shim.StepFailed})
 	}
+
 	if after, ok := w.DrawFailpoint("ShareFails", m.Place(), w.Rates.ShareFails, 0, 2*time.Second); ok {
-		fails(int64(after))
+		failIn(int64(after))
 		return false
 	}
 	if after, ok := w.DrawFailpoint("ShareLost", m.Place(), w.Rates.ShareFails, 0, 40*time.Second); ok {
-		fails(int64(after))
+		failIn(int64(after))
 	}
 	return true
 }
@@ -99,6 +117,7 @@ func (g *Guest) handleShareLoss() {
 	if mutant.On("ShareLossUnseen") && g.Ready {
 		return
 	}
+
 	g.Dir.Reason = vocab.BootFailed
 	if g.Ready {
 		g.Dir.Reason = vocab.ShareLost

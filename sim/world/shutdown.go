@@ -15,7 +15,12 @@ type shutdownState struct {
 
 // ShutdownSince reports whether a shutdown was in effect on the machine at or after a time.
 func (m *Machine) ShutdownSince(since int64) bool {
-	return m.ShuttingDown || m.resumedAt >= since || (m.Daemon != nil && m.Daemon.Node.Status().Shutdown.Begun)
+	if m.ShuttingDown || m.resumedAt >= since {
+		return true
+	}
+
+	// The node may not have heard of the cancellation yet.
+	return m.Daemon != nil && m.Daemon.Node.Status().Shutdown.Begun
 }
 
 // BeginShutdown does what 'blixard shutdown' does. The request lasts until CancelShutdown or the end of
@@ -42,7 +47,8 @@ func (m *Machine) announceShutdown() {
 
 // HasShutDown reports whether 'blixard shutdown' would return now.
 func (m *Machine) HasShutDown() bool {
-	return m.ShuttingDown && m.Daemon != nil && !m.Daemon.Paused && m.Daemon.Node.Status().Shutdown.Done
+	daemonResponds := m.Daemon != nil && !m.Daemon.Paused
+	return m.ShuttingDown && daemonResponds && m.Daemon.Node.Status().Shutdown.Done
 }
 
 // recordShutdown records that a shutdown ends the live instance, as the runner does for Stop and Kill.

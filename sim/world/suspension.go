@@ -76,7 +76,7 @@ func (s *Shim) scheduleOutputs() {
 	}
 
 	s.Busy = true
-	m.w.push(queued{at: m.w.Now + after, kind: evShim, m: m, owner: s.pid, ref: s})
+	s.scheduleAt(m.w.Now+after, queued{kind: evShim})
 }
 
 // freezeGuest executes the output Freeze.
@@ -89,24 +89,24 @@ func (s *Shim) freezeGuest() {
 	}
 	s.queueInput(shim.Input{Kind: shim.Frozen})
 
-	g := s.Dir.Guest
-	if g == nil || g.IsFreezeOrdered {
+	guest := s.Dir.Guest
+	if guest == nil || guest.IsFreezeOrdered {
 		return
 	}
-	g.IsFreezeOrdered = true
-	g.FrozenIn = s.Logic.Host
-	g.freezes++
+	guest.IsFreezeOrdered = true
+	guest.FrozenIn = s.Logic.Host
+	guest.freezes++
 
 	delay, isSlow := w.DrawFailpoint("SlowFreeze", m.Place(), w.Rates.SlowKill, 0, w.SlowestKill)
 	if !isSlow {
-		g.suspend()
+		guest.suspend()
 		return
 	}
 
-	number := g.freezes
+	number := guest.freezes
 	m.RunLater(int64(min(delay, w.SlowestKill)), func() {
-		if g.Dir.Guest == g && g.freezes == number {
-			g.suspend()
+		if guest.Dir.Guest == guest && guest.freezes == number {
+			guest.suspend()
 		}
 	})
 }
@@ -134,16 +134,16 @@ func (s *Shim) thawGuest() {
 	}
 	s.queueInput(shim.Input{Kind: shim.Thawed})
 
-	g := s.Dir.Guest
-	if g == nil {
+	guest := s.Dir.Guest
+	if guest == nil {
 		return
 	}
-	g.IsFreezeOrdered = false
-	g.freezes++
+	guest.IsFreezeOrdered = false
+	guest.freezes++
 
 	// A process with a pending SIGKILL does not return to its code.
-	if g.Suspended && !g.Dying {
-		g.endSuspension()
+	if guest.Suspended && !guest.Dying {
+		guest.endSuspension()
 	}
 }
 
@@ -172,19 +172,21 @@ const (
 
 // waitForThaw postpones the oldest action of a VM, or fails it after a while, if it needs a hypervisor that is frozen.
 // It reports whether it has done either.
-func (d *Daemon) waitForThaw(o *actionQueue) bool {
+func (d *Daemon) waitForThaw(actions *actionQueue) bool {
 	w := d.Machine.w
-	a := o.queue[0]
-	dir, ok := d.Machine.Dirs.Get(o.uid)
-	if !ok || dir.Guest == nil || !dir.Guest.Suspended || !callsHypervisor(a.Verb) {
+	a := actions.queue[0]
+	dir, ok := d.Machine.Dirs.Get(actions.uid)
+	isFrozen := ok && dir.Guest != nil && dir.Guest.Suspended
+	if !isFrozen || !callsHypervisor(a.Verb) {
 		return false
 	}
 
-	if w.Now-max(o.begunAt, dir.Guest.SuspendedAt) >= frozenCallLimit {
-		d.finishAction(o.uid, a.ID, "no answer")
+	waitsSince := max(actions.begunAt, dir.Guest.SuspendedAt)
+	if w.Now-waitsSince >= frozenCallLimit {
+		d.finishAction(actions.uid, a.ID, "no answer")
 		return true
 	}
-	w.push(queued{at: w.Now + frozenPoll, kind: evAction, m: d.Machine, owner: d.PID, ref: o})
+	d.scheduleAt(w.Now+frozenPoll, queued{kind: evAction, ref: actions})
 	return true
 }
 

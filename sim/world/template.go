@@ -36,46 +36,79 @@ type TemplateStart struct {
 // planTemplateStart decides whether a new instance loads a template.
 func (d *Daemon) planTemplateStart(dir *Dir, a vmm.Action) {
 	m := d.Machine
-	w := d.Machine.w
-	s := a.Assignment.GetSpec()
+	w := m.w
 	dir.TemplateStart = TemplateStart{Assignment: a.Assignment, starter: d.PID}
 	if !vmm.SuitsTemplate(a) {
 		return
 	}
-	machine := fmt.Sprint(s.Vcpus, s.MemoryMiB(), len(s.GetBoot().Disks)+len(s.Volumes), len(a.Assignment.Interfaces))
-	name := vmm.TemplateKey{Kernel: s.GetBoot().Kernel.GetDigest(), Initrd: s.GetBoot().Initrd.GetDigest(), Machine: []string{machine}}.Name()
-	if t := m.Templates[name]; t != nil {
-		dir.TemplateStart.loading = t
-		t.used = w.Now
-		if after, ok := w.DrawFailpoint("TemplateDeleted", m.Place(), w.Rates.TemplateFails, 0, 3*time.Second); ok {
-			w.RunLater(int64(after), func() { delete(m.Templates, name) })
-		}
+
+	name := templateName(a.Assignment)
+	template := m.Templates[name]
+	if template == nil { // this instance boots, and a later one finds the template
+		after := chance.Uniform(m.Rand, 100*time.Millisecond, 3*time.Second)
+		w.RunLater(after, func() { d.saveTemplate(&Template{Origin: a.Assignment, name: name}) })
 		return
 	}
-	w.RunLater(chance.Uniform(m.Rand, 100*time.Millisecond, 3*time.Second), func() { d.saveTemplate(&Template{Origin: a.Assignment, name: name}) })
+
+	dir.TemplateStart.loading = template
+	template.used = w.Now
+	if after, ok := w.DrawFailpoint("TemplateDeleted", m.Place(), w.Rates.TemplateFails, 0, 3*time.Second); ok {
+		w.RunLater(int64(after), func() { delete(m.Templates, name) })
+	}
+}
+
+// templateName returns a name that VMs with the same kernel, initrd and virtual hardware share.
+func templateName(assignment *logv1.Assignment) string {
+	spec := assignment.GetSpec()
+	boot := spec.GetBoot()
+	disks := len(boot.Disks) + len(spec.Volumes)
+	hardware := fmt.Sprint(spec.Vcpus, spec.MemoryMiB(), disks, len(assignment.Interfaces))
+
+	key := vmm.TemplateKey{
+		Kernel:  boot.Kernel.GetDigest(),
+		Initrd:  boot.Initrd.GetDigest(),
+		Machine: []string{hardware},
+	}
+	return key.Name()
 }
 
 // saveTemplate stores a new template, and deletes the unused ones.
-func (d *Daemon) saveTemplate(t *Template) {
+func (d *Daemon) saveTemplate(template *Template) {
 	m := d.Machine
-	w := d.Machine.w
-	if m.Daemon != d || d.Paused || m.AsleepUntil > w.Now || m.Templates[t.name] != nil || m.crashesAt(crashpoint.TemplateSaved.Before) {
+	w := m.w
+	if m.Daemon != d || d.standsStill() {
+		return
+	}
+	if m.Templates[template.name] != nil { // another start was faster
+		return
+	}
+
+	if m.crashesAt(crashpoint.TemplateSaved.Before) {
 		return
 	}
 	defer m.crashesAt(crashpoint.TemplateSaved.After)
-	m.Templates[t.name] = t
-	t.used = w.Now
-	w.TraceText(m, "the template "+t.name+" is saved")
+
+	m.Templates[template.name] = template
+	template.used = w.Now
+	w.TraceText(m, "the template "+template.name+" is saved")
 	w.CountEvent("TemplateSaved")
-	var all []vmm.TemplateUse
-	for _, t := range SortedValues(m.Templates) {
-		all = append(all, vmm.TemplateUse{Name: t.name, At: t.used})
+
+	m.deleteUnusedTemplates()
+	Emit(w, TemplateSaved{m})
+}
+
+func (m *Machine) deleteUnusedTemplates() {
+	w := m.w
+	var uses []vmm.TemplateUse
+	for _, template := range SortedValues(m.Templates) {
+		uses = append(uses, vmm.TemplateUse{Name: template.name, At: template.used})
 	}
-	for _, name := range vmm.UnusedTemplates(all, w.Now, cmp.Or(int64(w.Config.TemplateIdle), vmm.MaxTemplateIdle), w.MaxTemplates()) {
+
+	maxIdle := cmp.Or(int64(w.Config.TemplateIdle), vmm.MaxTemplateIdle)
+	for _, name := range vmm.UnusedTemplates(uses, w.Now, maxIdle, w.MaxTemplates()) {
 		delete(m.Templates, name)
 		w.CountEvent("TemplateUnused")
 	}
-	Emit(w, TemplateSaved{m})
 }
 
 // MaxTemplates is how many templates a host keeps.
@@ -84,25 +117,28 @@ func (w *World) MaxTemplates() int { return cmp.Or(w.Config.TemplateLimit, vmm.M
 // startBootLoad makes a new guest load its template.
 func (g *Guest) startBootLoad() {
 	m := g.Machine
-	w := g.Machine.w
+	w := m.w
 	g.awaitsTemplate = true
 	w.TraceText(m, fmt.Sprintf("VM %s waits for its template", g.Instance))
-	w.push(queued{at: w.Now + chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second), kind: evLoaded, m: m, owner: g.pid, ref: g})
+
+	after := chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second)
+	g.scheduleAt(w.Now+after, queued{kind: evLoaded})
 }
 
 // finishBootLoad resumes a guest from its template, unless a fault intervenes.
 func (g *Guest) finishBootLoad() {
 	m := g.Machine
-	w := g.Machine.w
+	w := m.w
 	dir := g.Dir
 	d := g.Machine.Daemon
 	switch {
-	case g.Dying || d == nil || d.PID != dir.TemplateStart.starter:
+	case g.Dying || !m.runsDaemon(dir.TemplateStart.starter):
 		return // the guest was killed, or its daemon has crashed
 	case d.Paused:
-		w.push(queued{at: w.Now + int64(time.Second), kind: evLoaded, m: m, owner: g.pid, ref: g})
+		g.scheduleAt(w.Now+int64(time.Second), queued{kind: evLoaded})
 		return
 	}
+
 	if after, dies := w.DrawFailpoint("TemplateCrash", m.Place(), w.Rates.TemplateFails, 100*time.Millisecond, 5*time.Second); dies {
 		w.TraceText(m, "dies in the start from a template of "+dir.UID)
 		m.StopDaemon(true)
@@ -113,20 +149,8 @@ func (g *Guest) finishBootLoad() {
 		d.retryColdBoot(dir)
 		return
 	}
-	b := dir.TemplateStart.loading
-	w.memories++
-	dir.TemplateStart.loading = nil
-	g.awaitsTemplate = false
-	g.FromTemplate = true
-	g.NeedsIdentity = true
-	g.Memory = w.memories
-	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
-	w.TraceText(m, fmt.Sprintf("VM %s continues from its template", g.Instance))
-	w.CountEvent("TemplateStart")
-	Emit(w, GuestStarted{g})
-	Emit(w, TemplateLoaded{g, b})
-	_, g.ignoresShutdown = w.DrawFailpoint("Deaf", m.Place(), w.Rates.Deaf, 0, 0)
-	g.scheduleBoot()
+
+	g.resumeFromTemplate()
 	if dir.Shim != nil {
 		dir.Shim.reportStart("")
 	}
@@ -134,34 +158,62 @@ func (g *Guest) finishBootLoad() {
 	d.sendIdentity(g)
 }
 
+// resumeFromTemplate lets a guest run that has loaded its template.
+func (g *Guest) resumeFromTemplate() {
+	m := g.Machine
+	w := m.w
+	template := g.Dir.TemplateStart.loading
+	g.Dir.TemplateStart.loading = nil
+
+	g.awaitsTemplate = false
+	g.FromTemplate = true
+	g.NeedsIdentity = true
+	g.Memory = w.nextMemory()
+	w.addRunning(g)
+
+	w.TraceText(m, fmt.Sprintf("VM %s continues from its template", g.Instance))
+	w.CountEvent("TemplateStart")
+	Emit(w, GuestStarted{g})
+	Emit(w, TemplateLoaded{g, template})
+
+	_, g.ignoresShutdown = w.DrawFailpoint("Deaf", m.Place(), w.Rates.Deaf, 0, 0)
+	g.scheduleBoot()
+}
+
 // retryColdBoot kills a guest whose template was rejected, and repeats the same action without it.
 func (d *Daemon) retryColdBoot(dir *Dir) {
 	m := d.Machine
-	w := d.Machine.w
-	o := d.actions[dir.UID]
 	delete(m.Templates, dir.TemplateStart.loading.name)
-	if o == nil || !o.busy || dir.Shim == nil {
+
+	actions := d.actions[dir.UID]
+	if actions == nil || !actions.busy || dir.Shim == nil {
 		return
 	}
-	a := o.queue[0]
-	dir.Shim.starting = 0
+
+	start := actions.queue[0]
+	dir.Shim.starting = 0 // the end of this shim must not fail the action
 	dir.TemplateStart.retrying = true
 	dir.KillProcesses()
-	var again func()
-	again = func() {
-		switch {
-		case m.Daemon != d:
-		case !o.busy || o.queue[0].ID != a.ID:
-			dir.TemplateStart.retrying = false
-			m.NotifyChange(dir)
-		case dir.HasProcess() || d.Paused || m.AsleepUntil > w.Now:
-			w.RunLater(int64(100*time.Millisecond), again)
-		default:
-			dir.TemplateStart.retrying = false
-			d.startVM(a, dir)
-		}
+	m.w.RunLater(int64(10*time.Millisecond), func() { d.bootWhenGone(actions, start, dir) })
+}
+
+// bootWhenGone repeats a start as soon as the processes of its first try are gone.
+func (d *Daemon) bootWhenGone(actions *actionQueue, start vmm.Action, dir *Dir) {
+	m := d.Machine
+	if m.Daemon != d {
+		return
 	}
-	w.RunLater(int64(10*time.Millisecond), again)
+
+	switch {
+	case !actions.isExecuting(start.ID):
+		dir.TemplateStart.retrying = false
+		m.NotifyChange(dir)
+	case dir.HasProcess() || d.standsStill():
+		m.w.RunLater(int64(100*time.Millisecond), func() { d.bootWhenGone(actions, start, dir) })
+	default:
+		dir.TemplateStart.retrying = false
+		d.startVM(start, dir)
+	}
 }
 
 // betweenBoots reports whether retryColdBoot is about to start the VM again. The node must not see
@@ -173,11 +225,11 @@ func (d *Daemon) betweenBoots(dir *Dir) bool {
 // sendIdentity gives a guest from a template its identity as soon as it runs.
 func (d *Daemon) sendIdentity(g *Guest) {
 	m := d.Machine
-	w := d.Machine.w
+	w := m.w
 	w.RunLater(chance.Uniform(m.Rand, 100*time.Millisecond, 3*time.Second), func() {
 		switch {
-		case m.Daemon != d || g.Dir.Guest != g || g.Dying:
-		case g.Paused || g.Suspended || d.Paused || m.AsleepUntil > w.Now:
+		case m.Daemon != d || !g.isAlive():
+		case g.Paused || g.Suspended || d.standsStill():
 			d.sendIdentity(g)
 		default:
 			g.NeedsIdentity = false

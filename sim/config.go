@@ -101,6 +101,8 @@ type Mix struct {
 
 	// FileTrials, if set, replaces the cluster with trials of package sim/files. All other fields are then ignored.
 	FileTrials files.Subject
+	// ReplicaTrials, if not 0, does the same with so many runs of [blocks.RunModel].
+	ReplicaTrials int
 	// Safety is the length of the phase with faults.
 	Safety time.Duration
 	// Disaster, if not 0, is the seed for a loss of all servers after that phase, followed by a restore.

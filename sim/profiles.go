@@ -29,9 +29,10 @@ var profiles = []profile{
 	{"overload", 0, overloadProfile},
 
 	{"consensus", 2, aboutServers(consensus)},
-	{"voting", 2, aboutServers(Voting)},
+	{"voting", 2, aboutServers(votes)},
 	{"relocating", 1, aboutServers(Relocating)},
 	{"leases", 2, aboutServers(leaseChanges)},
+	{"fences", 2, aboutServers(fences)},
 	{"suspending", 1, aboutServers(Suspending)},
 	{"intruded", 2, aboutServers(intrusions)},
 
@@ -49,6 +50,7 @@ var profiles = []profile{
 	{"secrets", 1, aboutHosts(secrets)},
 
 	{"volumes", 1, aboutHosts(volumes)},
+	{"snapshots", 2, aboutHosts(snapshots)},
 	{"copies", 4, aboutHosts(Copies)},
 	{"disks", 2, aboutHosts(Disks)},
 	{"backups", 2, aboutHosts(ScheduledBackups)},
@@ -57,6 +59,7 @@ var profiles = []profile{
 
 	{"wal", 1, WALProfile},
 	{"blockfiles", 1, BlockFilesProfile},
+	{"replication", 1, replicationProfile},
 }
 
 // IsGeneral reports whether a profile has all kinds of faults, and no subject.

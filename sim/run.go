@@ -89,6 +89,10 @@ func (s *Simulation) Run() {
 		s.runFileTrials(subject)
 		return
 	}
+	if trials := s.config.Mix.ReplicaTrials; trials > 0 {
+		s.runReplicaTrials(trials)
+		return
+	}
 
 	s.Found()
 	if s.IsOver() {

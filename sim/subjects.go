@@ -85,9 +85,22 @@ func consensus(c *Config) {
 	mix.Lateness = chance.Pick(r, 100*time.Millisecond, time.Second, 5*time.Second)
 	mix.Every = 2 * time.Second
 	mix.Longest = 5 * time.Second
-	mix.Weights = map[string]int{"Isolate": 2, "OneWay": 2, "Clog": 2}
+	mix.Weights = map[string]int{"Isolate": 2, "OneWay": 2, "Clog": 2, "ReusedID": 3, "SlowCommit": 2}
 	for _, name := range []string{"Crash", "PowerLoss", "Pause", "Split", "Bridge", "DiskSlow", "DiskStall", "DiskError", "Echo", "Reproposal"} {
 		mix.Weights[name] = r.IntN(3)
+	}
+}
+
+// votes is Voting with slow changes. A quarter of the seeds begin with too few servers for a safe quorum.
+func votes(c *Config) {
+	Voting(c)
+	c.Mix.Weights["SlowCommit"] = 3
+	c.Mix.Weights["Comeback"] = 2
+
+	if r := chance.Stream(c.Seed, "few voters"); r.IntN(4) == 0 {
+		c.Servers = 1 + r.IntN(2)
+		c.Mix.Weights["Join"] = 6
+		c.Mix.Weights["Leave"] = 3
 	}
 }
 
@@ -139,6 +152,23 @@ func leaseChanges(c *Config) {
 	mix.Drill = chance.Pick(r, "restart", "restart", "planned", "outage", "failover", "election", "settings")
 }
 
+// fences has hosts that return just when they are given up, that only send, or that exist twice.
+func fences(c *Config) {
+	leaseChanges(c)
+	r := chance.Stream(c.Seed, "fences")
+	c.Servers = chance.Pick(r, 1, 1, 3)
+	c.Hosts = 2
+	c.Spares = 1
+
+	mix := c.Mix
+	mix.Meddlers = 1
+	mix.Longest = chance.Pick(r, 15*time.Second, time.Minute)
+	mix.Weights = map[string]int{"Comeback": 5, "PowerLoss": 1}
+	for _, name := range []string{"SlowCommit", "Unanswered", "Clone", "Confirmed", "Echo", "Clog", "Readdress", "Evict", "BrokenShutdown"} {
+		mix.Weights[name] = r.IntN(3)
+	}
+}
+
 // networks has services whose ports and addresses change their owners, while routers miss updates.
 func networks(c *Config) {
 	c.useTenants("service", "port", "port", "network", "health")
@@ -168,9 +198,16 @@ func volumes(c *Config) {
 	c.Mix.Weights["Replace"] = 1
 }
 
+// snapshots has VMs that are saved, reverted and cloned, while their volumes change hands.
+func snapshots(c *Config) {
+	c.useTenants("snapshot", "snapshot", "snapshot", "volume", "policy")
+	c.Mix.Meddlers = 1
+	c.Mix.Think = 500 * time.Millisecond
+}
+
 // drains empties and reboots the hosts of replicas, some of which are unhealthy or can't move.
 func drains(c *Config) {
-	c.useTenants("service", "service", "health", "volume")
+	c.useTenants("service", "service", "health", "volume", "policy")
 
 	mix := c.Mix
 	mix.Tenants = 1

@@ -175,8 +175,27 @@ func (r *backupRestore) onStaged(op *Operation) {
 	r.await(r.isFilled, func() {
 		running := slices.DeleteFunc(r.affectedVMs(), func(vm *logv1.VM) bool { return !vm.Run || record.HasFinished(vm) })
 		r.power(running, false, func() {
-			r.await(r.areStopped, r.putInPlace)
+			r.await(r.areStopped, r.interfere)
 		})
+	})
+}
+
+// interfere sometimes lets another user change what the restore is about to replace, and then continues the restore.
+func (r *backupRestore) interfere() {
+	vms := slices.DeleteFunc(r.affectedVMs(), func(vm *logv1.VM) bool { return r.isOfProgram(vm.Name, vm.Project) })
+	if len(vms) == 0 || r.w.Phase != world.Safety || r.choice.IntN(4) > 0 {
+		r.putInPlace()
+		return
+	}
+
+	name := chance.Pick(r.choice, vms...).Name
+	op := chance.Pick[proto.Message](r.choice,
+		&logv1.DeleteVMOp{Name: name, Volumes: r.choice.IntN(3) > 0},
+		&logv1.PowerOp{Name: name, Run: true},
+		&logv1.MigrateVMOp{Name: name, Offline: true},
+	)
+	r.beginOp(NewOperation(op), func(*Operation) {
+		r.await(func() bool { return r.choice.IntN(4) == 0 }, r.putInPlace)
 	})
 }
 

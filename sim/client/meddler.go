@@ -33,11 +33,16 @@ func (p *Pool) startMeddler() {
 		}
 
 		delay := chance.Exponential(c.choice, chance.Pick(c.choice, 0, 0, 200*time.Millisecond), 2*time.Second)
-		p.w.ScheduleOperation(delay, func() {
-			if p.w.Phase == world.Safety && c.op == nil {
-				c.meddle(transition)
-			}
-		})
+
+		// A further request may undo or repeat the first one, before any host has reported on that.
+		for range chance.Pick(c.choice, 1, 1, 2, 3) {
+			p.w.ScheduleOperation(delay, func() {
+				if p.w.Phase == world.Safety && c.op == nil {
+					c.meddle(transition)
+				}
+			})
+			delay += chance.Uniform(c.choice, 10*time.Millisecond, 100*time.Millisecond)
+		}
 		return true
 	})
 }
@@ -123,6 +128,9 @@ func (c *client) drawVolumeMeddling(volume *logv1.ClusterVolume) proto.Message {
 	ops := []proto.Message{
 		&logv1.DeleteVolumeOp{Name: name},
 		&logv1.GrowVolumeOp{Name: name, SizeMib: volume.Spec.SizeMib + 64},
+	}
+	if isOfTenant(name) {
+		ops = append(ops, &logv1.SetCopiesOp{Name: name, Copies: c.drawCopies()})
 	}
 
 	if volume.Replication != nil && len(volume.Copies) > 0 {

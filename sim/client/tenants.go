@@ -25,7 +25,7 @@ func isOfTenant(name string) bool { return strings.HasPrefix(name, tenantPrefix)
 
 // A claim is a part of a spec for which tenants compete.
 type claim struct {
-	// redraw changes that part of a spec.
+	// redraw changes that part of a spec. It is nil if no spec names the resource.
 	redraw func(*client, *blixardv1.VMSpec)
 	// manage draws an operation on what is claimed. It is nil if that is no resource of its own.
 	manage func(*client) proto.Message
@@ -33,15 +33,17 @@ type claim struct {
 
 // claims has the values of Workload.Claims.
 var claims = map[string]claim{
-	"domain":  {redraw: (*client).redrawDomains},
-	"health":  {redraw: (*client).redrawHealth},
-	"lease":   {redraw: (*client).redrawLease},
-	"memory":  {redraw: (*client).redrawMemory},
-	"network": {redraw: (*client).redrawNetwork, manage: (*client).manageNetwork},
-	"port":    {redraw: (*client).redrawPorts},
-	"secret":  {redraw: (*client).redrawSecrets, manage: (*client).manageSecret},
-	"service": {redraw: (*client).redrawService, manage: (*client).manageFloatingAddress},
-	"volume":  {redraw: (*client).redrawVolumes, manage: (*client).manageVolume},
+	"domain":   {redraw: (*client).redrawDomains},
+	"health":   {redraw: (*client).redrawHealth},
+	"lease":    {redraw: (*client).redrawLease},
+	"memory":   {redraw: (*client).redrawMemory},
+	"network":  {redraw: (*client).redrawNetwork, manage: (*client).manageNetwork},
+	"policy":   {redraw: (*client).redrawRestartPolicy},
+	"port":     {redraw: (*client).redrawPorts},
+	"secret":   {redraw: (*client).redrawSecrets, manage: (*client).manageSecret},
+	"service":  {redraw: (*client).redrawService, manage: (*client).manageFloatingAddress},
+	"snapshot": {manage: (*client).manageSnapshot},
+	"volume":   {redraw: (*client).redrawVolumes, manage: (*client).manageVolume},
 }
 
 // useClaims begins the next operation of a tenant.
@@ -49,7 +51,7 @@ func (c *client) useClaims() { c.beginCommand(commandOf(c.drawTenantOp())) }
 
 func (c *client) drawTenantOp() proto.Message {
 	r := c.choice
-	name := fmt.Sprint(tenantPrefix, r.IntN(5))
+	name := c.drawTenantVM()
 	vm := c.w.Newest.VMs[name]
 
 	switch draw := r.IntN(20); {
@@ -77,7 +79,7 @@ func (c *client) drawTenantOp() proto.Message {
 func (c *client) drawClaimOp(name string) proto.Message {
 	r := c.choice
 	chosen := claims[chance.Pick(r, c.workload.Claims...)]
-	if chosen.manage != nil && r.IntN(3) == 0 {
+	if chosen.redraw == nil || (chosen.manage != nil && r.IntN(3) == 0) {
 		return chosen.manage(c)
 	}
 
@@ -106,8 +108,8 @@ func (c *client) drawTenantSpec() *blixardv1.VMSpec {
 	}
 
 	for _, name := range c.workload.Claims {
-		if r.IntN(3) > 0 {
-			claims[name].redraw(c, spec)
+		if redraw := claims[name].redraw; redraw != nil && r.IntN(3) > 0 {
+			redraw(c, spec)
 		}
 	}
 	return spec
@@ -117,6 +119,8 @@ func (c *client) drawOnHostLoss() blixardv1.OnHostLoss {
 	const replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	return chance.Pick(c.choice, replace, replace, replace, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
 }
+
+func (c *client) drawTenantVM() string { return fmt.Sprint(tenantPrefix, c.choice.IntN(5)) }
 
 // drawTenantName returns one of the two names that each kind of resource has.
 func (c *client) drawTenantName() string { return tenantPrefix + chance.Pick(c.choice, "a", "b") }
@@ -150,6 +154,10 @@ func (c *client) redrawLease(spec *blixardv1.VMSpec) {
 	spec.Lease = chance.Pick(r, nil, nil, blixardv1.Milliseconds(20_000), blixardv1.Milliseconds(30_000))
 	spec.OnHostLoss = c.drawOnHostLoss()
 	spec.OnLeaseEnd = chance.Pick(r, 0, 0, 0, blixardv1.OnLeaseEnd_ON_LEASE_END_KILL)
+}
+
+func (c *client) redrawRestartPolicy(spec *blixardv1.VMSpec) {
+	spec.RestartPolicy = chance.Pick(c.choice, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS, blixardv1.RestartPolicy_RESTART_POLICY_NEVER)
 }
 
 func (c *client) redrawMemory(spec *blixardv1.VMSpec) {
@@ -217,6 +225,26 @@ func (c *client) manageSecret() proto.Message {
 		&logv1.PutSecretOp{Name: name, Encrypted: fmt.Append(nil, c.w.Now), Replace: c.choice.IntN(4) > 0},
 		&logv1.DeleteSecretOp{Name: name},
 	)
+}
+
+// manageSnapshot takes, reverts to, clones or deletes a snapshot. Unlike other users, it also tries what must be refused.
+func (c *client) manageSnapshot() proto.Message {
+	r := c.choice
+	vm := c.drawTenantVM()
+	name := "of-" + vm
+	if c.w.Newest.Snapshots[name] == nil {
+		return &logv1.CreateSnapshotOp{Name: name, Vm: vm}
+	}
+
+	// A clone has a name of its own, because the others are rarely free.
+	const clone = tenantPrefix + "clone"
+	var cloning proto.Message = &logv1.CloneSnapshotOp{Name: name, Vm: clone, Memory: r.IntN(2) == 0}
+	if c.w.Newest.VMs[clone] != nil {
+		cloning = &logv1.DeleteVMOp{Name: clone, Volumes: r.IntN(2) == 0}
+	}
+
+	revert := &logv1.RestoreSnapshotOp{Name: name}
+	return chance.Pick[proto.Message](r, revert, revert, revert, cloning, cloning, &logv1.DeleteSnapshotOp{Name: name})
 }
 
 func (c *client) manageVolume() proto.Message {

@@ -64,6 +64,7 @@ func (w *target) drawDelay(d drawer, node world.Number) Fault {
 		Clog{leader, node, length},
 		Clog{node, leader, length},
 		DiskStall{leader, length},
+		SlowCommit{Kind: "host_report", For: length},
 		Echo{Node: node, For: length, After: d.drawDuration()},
 	)
 }
@@ -103,7 +104,8 @@ func (w *target) drawStrike(d drawer, node world.Number, transition newest.Trans
 			Crash{node, length / 4},
 			PowerLoss{node, length},
 			Isolate{node, length},
-			Isolate{node, length},
+			Comeback{node, "fence", d.drawCommitTime()},
+			Unanswered{node, length},
 			Pause{node, length / 2},
 		)
 	}

@@ -36,6 +36,7 @@ var kinds = []drawable{
 	CopyShrinks{}, CopyGoesBack{}, CopyRots{}, BadBlock{}, CopySlow{}, CopyHostile{},
 	Outage{}, AllCrash{}, Unanswered{}, Restart{}, Lag{}, GuestsGrow{},
 	BlockPorts{}, ClaimAddress{}, Stranded{},
+	SlowCommit{}, Comeback{}, ReusedID{},
 }
 
 // Names has the names of kinds, in the same order.
@@ -139,7 +140,7 @@ func parseField(v reflect.Value, field string) error {
 
 // Required returns the faults and failpoints that must all occur in a soak.
 func Required() []string {
-	return slices.Concat(world.FailpointNames, []string{"Ambush", "Meddling", "Behind", "GuestThawed", "Lapse", "MachineHeard", "QuorumOnly", "StandbyVotes", "WriteError"},
+	return slices.Concat(world.FailpointNames, []string{"Ambush", "Meddling", "Behind", "GuestThawed", "Lapse", "MachineHeard", "ProposalStruck", "QuorumOnly", "StandbyVotes", "WriteError"},
 		staleMessageNames, movedServerNames, Names)
 }
 

@@ -45,6 +45,7 @@ func NewInjector(w *world.World, clients *client.Pool, mix *Schedule, script []S
 	}
 
 	world.Observe(w, func(e world.NodeStepped) { countStaleMessage(w, e) })
+	world.Observe(w, in.w.springTraps)
 	if w.Config.Record {
 		world.Observe(w, func(e world.FailpointFired) { in.record(Failpoint(e.Failpoint)) })
 		world.Observe(w, func(e client.CallBegun) { in.record(Call(e.Call)) })

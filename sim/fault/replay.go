@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -85,6 +86,25 @@ func (w *target) proposalTo(leader *world.Machine, data []byte) *core.Message {
 			Entries: []*raftpb.Entry{{Data: data}},
 		},
 	}
+}
+
+// ReusedID sends two different requests with one id, the second After the first. First and Second count through the servers.
+type ReusedID struct {
+	First, Second world.Number
+	After         time.Duration
+}
+
+func (ReusedID) draw(d drawer) Fault {
+	return ReusedID{d.drawNode(), d.drawNode(), chance.Pick(d.Rand, 0, d.drawBetween(0, 2*time.Second))}
+}
+
+func (f ReusedID) inject(w *target) bool {
+	servers := w.ServerMachines()
+	if len(servers) == 0 {
+		return false
+	}
+	w.clients.ReuseRequestID(servers[int(f.First)%len(servers)], servers[int(f.Second)%len(servers)], f.After)
+	return true
 }
 
 // staleMessageNames are the counters for messages of an earlier boot, epoch or term. Echo, Late,

@@ -63,6 +63,7 @@ func isShuttingDown(m *world.Machine, boot uint64) bool { return m.ShuttingDown 
 //   - crash: the daemon is restarted, and the reboot continues.
 //   - cancel: the machine stays on.
 //   - cancel+crash: the machine stays on, and the daemon is restarted.
+//   - again: the shutdown is cancelled, and a reboot begins a moment later.
 type BrokenShutdown struct {
 	Node  world.Number
 	After time.Duration
@@ -71,7 +72,7 @@ type BrokenShutdown struct {
 
 func (BrokenShutdown) draw(d drawer) Fault {
 	after := d.drawBetween(time.Millisecond, 7*time.Second)
-	return BrokenShutdown{d.drawNode(), after, chance.Pick(d.Rand, "cut", "crash", "cancel", "cancel+crash")}
+	return BrokenShutdown{d.drawNode(), after, chance.Pick(d.Rand, "cut", "crash", "cancel", "cancel+crash", "again")}
 }
 
 func (f BrokenShutdown) inject(w *target) bool {
@@ -103,6 +104,13 @@ func (f BrokenShutdown) disturb(w *target, m *world.Machine) {
 		Crash{f.Node, time.Second}.inject(w)
 	case "cancel":
 		m.CancelShutdown()
+	case "again":
+		m.CancelShutdown()
+		m.RunLater(int64(f.After/10), func() {
+			if w.Phase == world.Safety {
+				Reboot{f.Node, f.After}.inject(w)
+			}
+		})
 	case "cancel+crash":
 		m.CancelShutdown()
 		Crash{f.Node, time.Second}.inject(w)

@@ -13,6 +13,7 @@ type target struct {
 	clients *client.Pool
 	// killTimeInDoubt is set if the kill time may still fall, by a request without an answer.
 	killTimeInDoubt bool
+	traps           []*trap
 }
 
 // undoAfter undoes a fault after a while, or when the world is healed.

@@ -33,14 +33,28 @@ func (w *World) endFault(e *activeFault) {
 	e.undo()
 }
 
+// faultsByAge returns the active faults, the oldest first.
+func (w *World) faultsByAge() []*activeFault {
+	return slices.SortedFunc(maps.Keys(w.activeFaults), func(a, b *activeFault) int {
+		return cmp.Compare(w.activeFaults[a], w.activeFaults[b])
+	})
+}
+
+// EndFaultsNamed ends the active faults with a name before their time.
+func (w *World) EndFaultsNamed(name string) {
+	for _, e := range w.faultsByAge() {
+		if e.name == name {
+			w.endFault(e)
+		}
+	}
+}
+
 // EndFaults ends every fault, and starts all machines and daemons. what is the line for the trace.
 func (w *World) EndFaults(what string) {
 	w.Phase = Healed
 	w.HealedAt = w.Now
 	w.TraceText(nil, what)
-	for _, e := range slices.SortedFunc(maps.Keys(w.activeFaults), func(a, b *activeFault) int {
-		return cmp.Compare(w.activeFaults[a], w.activeFaults[b])
-	}) {
+	for _, e := range w.faultsByAge() {
 		w.endFault(e)
 	}
 	clear(w.Net.Clog)

@@ -5,7 +5,7 @@
 // A stream delivers in order, but may be slow or break, and may still deliver after its writer has hung up.
 // A [Ledger] has the values that the guests of a volume may rightly find.
 //
-// The package has no queue of its own: see [Host]. The tests use a small model of the cluster,
+// The package has no queue of its own: see [Host]. [RunModel] has a small model of the cluster,
 // in which leases fail.
 package blocks
 

@@ -65,7 +65,10 @@ func stagesOfVM(vm *logv1.VM) (s stages) {
 	s.addIf(phase == logv1.Phase_PHASE_STARTING, "a VM starts")
 	s.addIf(phase == logv1.Phase_PHASE_FAILED, "a VM has failed")
 	s.addIf(vm.Paused, "a VM is paused")
-	s.addIf(vm.Restore != nil, "a VM returns to a snapshot")
+	s.addIf(vm.Restore != nil && !vm.Restore.Clone, "a VM returns to a snapshot")
+	s.addIf(vm.Restore.GetClone(), "a clone is filled")
+	s.addIf(vm.Migration.GetLoaded() && vm.Migration.Other != nil, "a target has loaded its guest")
+	s.addIf(placement.GetUnlessRun(), "a VM tries another host")
 	s.addIf(vm.HostLoss != nil, "a VM has lost its host")
 	s.addIf(placement.GetLeaving(), "a VM leaves its host")
 	s.addIf(placement.GetHeld(), "a VM is held")
@@ -104,6 +107,8 @@ func stagesOfVolume(volume *logv1.ClusterVolume) (s stages) {
 		s.addIf(other.Removing, "a copy is removed")
 
 		mirror := other.Mirror
+		s.addIf(mirror.GetVerification() != nil, "a mirror is verified")
+		s.addIf(len(mirror.GetDifferences()) > 0, "a mirror differs")
 		s.addIf(mirror.GetRetiring(), "a mirror retires")
 		s.addIf(mirror.GetPartial(), "a mirror catches up")
 		s.addIf(mirror.GetSuperseded(), "a mirror is superseded")
@@ -128,6 +133,7 @@ func stagesOfNode(node *logv1.Node) (s stages) {
 	s.addIf(node.Absence != nil, "a server is absent")
 	s.addIf(node.Lost, "a node is removed as lost")
 	s.addIf(node.Drain != nil && !node.Drain.Done, "a host is drained")
+	s.addIf(node.Host.GetOff(), "a host is declared off")
 	s.addIf(node.Host.GetSuspect(), "a host is suspect")
 	s.addIf(node.Host.GetLapsed(), "the lease of a host has lapsed")
 	s.addIf(node.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_FENCED, "a host is fenced")

@@ -529,6 +529,21 @@ func (d *Dir) adoptMigration() {
 	d.endSend()
 }
 
+// adoptIncoming hides the progress of an incoming migration from a new daemon, until the hypervisor has answered.
+func (d *Daemon) adoptIncoming(dir *Dir) {
+	dir.isUnexamined = dir.Incoming && dir.Guest != nil
+	if !dir.isUnexamined {
+		return
+	}
+
+	m := d.Machine
+	delay, _ := m.w.DrawFailpoint("ApiHangs", m.Place(), m.w.Rates.APIHangs, time.Second, 5*time.Second)
+	d.RunLater(int64(delay), func() {
+		dir.isUnexamined = false
+		m.NotifyChange(dir)
+	})
+}
+
 // qemuVersion returns the version of the machine's QEMU. Every fifth machine has another one, so
 // images can't move live between it and the others.
 func (m *Machine) qemuVersion() string {

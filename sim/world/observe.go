@@ -80,6 +80,7 @@ func (d *Daemon) sendInventory() {
 	m.Dirs.Scan(func(_ string, dir *Dir) bool {
 		dir.adoptVM()
 		d.adoptTemplateStart(dir)
+		d.adoptIncoming(dir)
 		if !mutant.On("BlindInventory") || !dir.HasProcess() {
 			inventory.Reports = append(inventory.Reports, m.buildReport(dir))
 		}
@@ -155,6 +156,8 @@ func (m *Machine) describeAlive(dir *Dir, report *vmm.Report) {
 	}
 
 	switch {
+	case dir.Incoming && dir.isUnexamined:
+		report.Incoming = vmm.Opening
 	case dir.Guest != nil:
 		dir.Guest.describe(report)
 	case dir.Incoming:

@@ -69,6 +69,7 @@ type Dir struct {
 	// over to.
 	Incoming      bool
 	incomingState vmm.Incoming // the progress of the incoming migration
+	isUnexamined  bool         // a new daemon has not asked the hypervisor for that progress yet
 	HandedOver    uint64
 
 	// mounts are the volumes that are open while the VM has a process.

@@ -120,7 +120,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 		"an invitation":         {ca.UserCert("new").WithToken(invitation), "AddMember CheckAdmission Readmit healthz", "healthz"},
 		"a user without a role": {rpctest.LoginAs(t, server, "bob", blixardv1.Role_ROLE_NONE), "CheckAccess GetAuthority GetRevision Login healthz", "healthz"},
 		"a host": {other.TLS.WithToken(nil),
-			"AddMember CheckAccess CheckAdmission GetAuthority GetRevision Host.GetHostKey Host.GetVMSecret IssueTicket ListImages Readmit RenewCertificate healthz peer",
+			"AddMember CheckAccess CheckAdmission GetAuthority GetRevision Host.GetHostKey Host.GetVMSecret Host.SaveTails IssueTicket ListImages Readmit RenewCertificate healthz peer",
 			"healthz"},
 	} {
 		for n, want := range map[*rpctest.Node]string{server: c.atServer, host: c.atHost} {
@@ -129,7 +129,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 			}
 		}
 	}
-	reads := regexp.MustCompile(`^(Get.*|List.*|WaitVM|ExplainVM|StreamVMLogs|PlanNodeDrain|RehearseLoss|CheckFirewalls|EnsureHostKey|[wW]atch|CheckAccess|Login|healthz|metrics)$`)
+	reads := regexp.MustCompile(`^(Get.*|List.*|WaitVM|ExplainVM|StreamVMLogs|ReadStatsHistory|PlanNodeDrain|RehearseLoss|CheckFirewalls|EnsureHostKey|[wW]atch|CheckAccess|Login|healthz|metrics)$`)
 	for _, p := range openPaths(t, rpctest.LoginAs(t, server, "eve", blixardv1.Role_ROLE_VIEWER), server) {
 		if !reads.MatchString(p) || p == "ListTokens" || p == "ListUsers" {
 			t.Errorf("a viewer may call %s", p)

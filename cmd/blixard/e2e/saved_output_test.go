@@ -175,7 +175,6 @@ func TestOutputOfContainersOutlivesItsHost(t *testing.T) {
 	c.awaitSaved("p/b", "other", c.Node(1))
 
 	c.Must("run", "-d", "--name", "single", registry.Add("member", podTestImage()))
-	t.Log(orPanic(api.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "single"})).Status)
 	c.awaitSaved("single", "serving", c.Node(1))
 	c.Eventually(bootTimeout, "the end of the boot", func() error {
 		if status := orPanic(api.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "single"})).Status; status.Starting {

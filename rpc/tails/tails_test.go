@@ -237,7 +237,8 @@ func TestLastTwoFormerPlacementsWithOutputAreKept(t *testing.T) {
 }
 
 func TestFloodsKeepTheRateAndDisplaceNoQuietVM(t *testing.T) {
-	const floods, rounds = 30, 10
+	const floods = 30
+	const rounds = 10
 	w := newWorld(2)
 	w.stores[2] = NewStore(4 * MaxBytes)
 	lastWords := []byte(stamp + "last words\n")

@@ -14,6 +14,7 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 	w := m.w
 	c.PowerOff()
 	c.setDisk(m.Disk.Clone())
+
 	c.IsMember = true
 	c.Generation = m.Generation
 	c.NodeName = m.NodeName
@@ -23,28 +24,37 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 	c.movedTo = m.movedTo
 	c.Capacity = m.Capacity // the same size, because existing placements are not checked again
 	c.softwareOf = m.softwareIndex()
-	c.Dirs = &sorted.Map[string, *Dir]{}
-	Emit(w, MachineCloned{c})
-	c.Volumes = maps.Clone(m.Volumes)
-	// any order: each alike
-	for uid, v := range c.Volumes {
-		copied := *v
-		c.Volumes[uid] = &copied
-	}
-	w.Replicator.CloneFiles(m, c)
-	m.Dirs.Scan(func(uid string, d *Dir) bool {
-		copied := *d
-		copied.Shim = nil
-		copied.Guest = nil
-		copied.zombie = nil
-		copied.replaced = nil
-		c.Dirs.Set(uid, &copied)
-		return true
-	})
+
+	m.cloneFilesTo(c)
+
 	if steal {
 		w.byAddress[m.listenAddress] = c
 	}
 	c.PowerOn()
+}
+
+// cloneFilesTo replaces the volumes and the VM directories of a clone. The clone gets no processes.
+func (m *Machine) cloneFilesTo(clone *Machine) {
+	clone.Dirs = &sorted.Map[string, *Dir]{}
+	Emit(m.w, MachineCloned{clone})
+
+	clone.Volumes = maps.Clone(m.Volumes)
+	// any order: each alike
+	for uid, volume := range clone.Volumes {
+		copied := *volume
+		clone.Volumes[uid] = &copied
+	}
+	m.w.Replicator.CloneFiles(m, clone)
+
+	m.Dirs.Scan(func(uid string, dir *Dir) bool {
+		copied := *dir
+		copied.Shim = nil
+		copied.Guest = nil
+		copied.zombie = nil
+		copied.replaced = nil
+		clone.Dirs.Set(uid, &copied)
+		return true
+	})
 }
 
 // EndClone wipes the host or its clone c: the one of which the cluster has recorded no boot.
@@ -54,9 +64,11 @@ func (m *Machine) EndClone(c *Machine) {
 	if c.isRecorded() {
 		loser = m
 	}
+
 	w.machinesByID[c.ID] = slices.DeleteFunc(w.machinesByID[c.ID], func(m *Machine) bool { return m == loser })
 	loser.PowerOff()
 	loser.WipeDisk()
+
 	if loser == m { // the clone is the node now, and has its address
 		m.listenAddress, c.listenAddress = c.listenAddress, m.listenAddress
 	}

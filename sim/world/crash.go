@@ -12,13 +12,14 @@ func (m *Machine) crashesAt(name string) bool {
 	if name == "" || m.Daemon == nil {
 		return false
 	}
-	after, ok := m.drawCrash(name)
-	if ok {
+
+	restartDelay, crashes := m.drawCrash(name)
+	if crashes {
 		m.w.TraceText(m, name)
 		m.StopDaemon(true)
-		m.RestartDaemon(int64(after))
+		m.RestartDaemon(int64(restartDelay))
 	}
-	return ok
+	return crashes
 }
 
 // crashesAt may kill the shim at a crash point, and reports whether it did.
@@ -26,12 +27,13 @@ func (s *Shim) crashesAt(name string) bool {
 	if name == "" || s.Dir.Shim != s {
 		return false
 	}
-	_, ok := s.Machine.drawCrash(name)
-	if ok {
+
+	_, crashes := s.Machine.drawCrash(name)
+	if crashes {
 		s.Machine.w.TraceText(s.Machine, name)
 		s.Kill()
 	}
-	return ok
+	return crashes
 }
 
 // drawCrash decides whether a process crashes at a point, and returns the delay of its restart.
@@ -40,28 +42,37 @@ func (m *Machine) drawCrash(name string) (time.Duration, bool) {
 	if w.Phase != Safety {
 		return 0, false
 	}
+
 	Emit(w, CrashPointPassed{m, name})
-	after, ok := w.DrawFailpoint(name, m.Place(), m.crashChance(name), 100*time.Millisecond, 5*time.Second)
-	if ok && crashpoint.Busy[name] {
-		m.noCrashUntil = w.Now + chance.Exponential(w.failpointRand, w.Rates.CrashGap, 10*w.Rates.CrashGap)
+	restartDelay, crashes := w.DrawFailpoint(name, m.Place(), m.crashChance(name), 100*time.Millisecond, 5*time.Second)
+	if crashes && crashpoint.Busy[name] {
+		m.beginCrashGap()
 	}
-	return after, ok
+	return restartDelay, crashes
+}
+
+// beginCrashGap disables the busy crash points of a machine for a random time.
+func (m *Machine) beginCrashGap() {
+	w := m.w
+	m.noCrashUntil = w.Now + chance.Exponential(w.failpointRand, w.Rates.CrashGap, 10*w.Rates.CrashGap)
 }
 
 // crashChance returns the probability of a crash at a point. Busy points are disabled for a while
 // after a crash, so that the node makes progress.
 func (m *Machine) crashChance(name string) float64 {
 	w := m.w
-	open, drawn := w.Rates.Points[name]
+	mayRepeat, isEnabled := w.Rates.Points[name]
 	switch {
-	case !drawn, !open && w.Counts[name] > 0:
+	case !isEnabled:
+		return 0
+	case !mayRepeat && w.Counts[name] > 0:
 		return 0
 	case crashpoint.Rare[name] && w.Counts[name] == 0:
 		return 0.5 // with more, few runs would reach the next point
 	case !crashpoint.Busy[name]:
 		return 0.25
 	case m.noCrashUntil == 0:
-		m.noCrashUntil = w.Now + chance.Exponential(w.failpointRand, w.Rates.CrashGap, 10*w.Rates.CrashGap)
+		m.beginCrashGap()
 		return 0
 	case w.Now < m.noCrashUntil:
 		return 0

@@ -59,29 +59,17 @@ type Daemon struct {
 
 // StartDaemon opens the node from what the disk holds.
 func (m *Machine) StartDaemon() {
-	if !m.On || m.Daemon != nil || !m.IsMember {
-		return
-	}
 	w := m.w
-	if m.Server && m.Generation < w.Generation {
-		return // the operator of a restore never restarts an old server
-	}
-	if m.leftGeneration != 0 && m.leftGeneration == m.Generation {
+	if !m.needsDaemon() {
 		return
 	}
 	if m.Disk.Corrupt {
 		w.TraceText(m, "the data directory is damaged: no daemon")
 		return
 	}
-	d := &Daemon{
-		Machine: m, PID: m.nextPID(), actions: map[string]*actionQueue{}, builds: map[string]vmm.Action{}, waiting: map[uint64]*openRequest{},
-		conns: map[uint64]*shimRequest{}, snapshotSaves: map[string]*snapshotSave{},
-		volumeErrors: map[string]string{}, seenVolumes: map[string]bool{}, Importing: map[string]bool{},
-	}
-	cfg := core.Config{
-		Tick: int64(w.Config.Tick), Seed: mutateSeed(m.entropy.Uint64()), KeepEntries: w.Config.KeepEntries, BootID: m.BootID,
-		Level: m.Level, Address: m.movedTo, Moved: m.ConfirmedMove, ServerAddresses: m.serverAddresses, PageRows: tablePageRows,
-	}
+
+	d := m.newDaemon()
+	cfg := m.drawNodeConfig()
 	w.stepping = m
 	node, err := core.Open(cfg, m.Disk.Image(), m.coreTime())
 	w.stepping = nil
@@ -93,18 +81,71 @@ func (m *Machine) StartDaemon() {
 		w.FailRun("a node opens what its disk holds", "%s: %v", m.Name, err)
 		return
 	}
+
 	m.Daemon = d
 	d.Node = node
 	d.startLoop()
-	number := max(cfg.Seed, 1)
-	m.Disk.Starts = append(slices.Clip(m.Disk.Starts), number)
-	Emit(w, DaemonStarted{d, number})
+
+	startNumber := max(cfg.Seed, 1)
+	m.Disk.Starts = append(slices.Clip(m.Disk.Starts), startNumber) // a clone of the disk may share the slice
+	Emit(w, DaemonStarted{d, startNumber})
 	if m.movedTo != "" {
 		d.superviseMove()
 	}
 	Emit(w, LevelDeclared{m.ID, m.Level})
 	w.TraceText(m, "daemon starts")
-	w.push(queued{at: w.Now + m.Rand.Int64N(int64(w.Config.Tick)), kind: evTick, m: m, owner: d.PID})
+
+	d.scheduleFirstInputs()
+}
+
+// needsDaemon reports whether the machine has no daemon, and its operator wants one.
+func (m *Machine) needsDaemon() bool {
+	if !m.On || m.Daemon != nil || !m.IsMember {
+		return false
+	}
+
+	isOldServer := m.Server && m.Generation < m.w.Generation // the operator of a restore never restarts one
+	hasLeft := m.leftGeneration != 0 && m.leftGeneration == m.Generation
+	return !isOldServer && !hasLeft
+}
+
+// newDaemon returns a process that has no node yet.
+func (m *Machine) newDaemon() *Daemon {
+	return &Daemon{
+		Machine:       m,
+		PID:           m.nextPID(),
+		actions:       map[string]*actionQueue{},
+		builds:        map[string]vmm.Action{},
+		waiting:       map[uint64]*openRequest{},
+		conns:         map[uint64]*shimRequest{},
+		snapshotSaves: map[string]*snapshotSave{},
+		volumeErrors:  map[string]string{},
+		seenVolumes:   map[string]bool{},
+		Importing:     map[string]bool{},
+	}
+}
+
+// drawNodeConfig returns the configuration for one start of the daemon, with a new seed.
+func (m *Machine) drawNodeConfig() core.Config {
+	return core.Config{
+		Tick:            int64(m.w.Config.Tick),
+		Seed:            mutateSeed(m.entropy.Uint64()),
+		KeepEntries:     m.w.Config.KeepEntries,
+		BootID:          m.BootID,
+		Level:           m.Level,
+		Address:         m.movedTo,
+		Moved:           m.ConfirmedMove,
+		ServerAddresses: m.serverAddresses,
+		PageRows:        tablePageRows,
+	}
+}
+
+// scheduleFirstInputs starts the ticks of a new daemon, and tells its node the state of the machine.
+func (d *Daemon) scheduleFirstInputs() {
+	m := d.Machine
+	firstTick := m.w.Now + m.Rand.Int64N(int64(m.w.Config.Tick))
+	m.w.push(queued{at: firstTick, kind: evTick, m: m, owner: d.PID})
+
 	if m.ShuttingDown {
 		m.announceShutdown()
 	}
@@ -119,14 +160,16 @@ func (m *Machine) StopDaemon(hangUp bool) {
 	if d == nil {
 		return
 	}
+
 	m.w.TraceText(m, "daemon dies")
 	Emit(m.w, DaemonStopping{m})
 	m.Daemon = nil
 	m.followCopies()
 	m.Disk.LosePending()
 	m.Disk.Broken = false
-	for _, r := range SortedValues(d.waiting) {
-		r.answer(nil)
+
+	for _, request := range SortedValues(d.waiting) {
+		request.answer(nil)
 	}
 	if hangUp {
 		m.w.hangUp(m)
@@ -149,6 +192,7 @@ func (d *Daemon) Resume() {
 	d.Paused = false
 	d.tickHeld = false
 	d.resumedAt = d.Machine.w.Now
+
 	held := d.held
 	d.held = nil
 	for _, e := range held {
@@ -166,7 +210,9 @@ func (d *Daemon) holdEvent(e queued) {
 		}
 		d.tickHeld = true
 	}
-	if len(d.held) < maxHeld || e.kind != evReceive {
+
+	overflows := e.kind == evReceive && len(d.held) >= maxHeld
+	if !overflows {
 		d.held = append(d.held, e)
 	}
 }
@@ -176,10 +222,10 @@ func (d *Daemon) publishState(changes []cluster.Change) {
 	if !d.Machine.Server {
 		return
 	}
-	if v := d.Node.State(); v != nil && v.Revision() != d.applied {
-		d.applied = v.Revision()
-		d.Machine.hashState(v, true)
-		d.Machine.w.followState(v, changes)
+	if state := d.Node.State(); state != nil && state.Revision() != d.applied {
+		d.applied = state.Revision()
+		d.Machine.hashState(state, true)
+		d.Machine.w.followState(state, changes)
 	}
 }
 
@@ -195,13 +241,8 @@ func (d *Daemon) writeBatch(b core.Batch) bool {
 	m := d.Machine
 	w := d.Machine.w
 	b = m.Disk.Mutate(b)
-	w.trace.AddUint(b.Seq)
-	for _, op := range b.Ops {
-		w.trace.AddUint(uint64(op.Table))
-		w.trace.AddBytes(op.Key)
-		w.trace.AddBytes(op.Value)
-		w.trace.AddBytes(op.End)
-	}
+	w.hashBatch(b)
+
 	if m.Disk.Broken || m.Disk.Full {
 		w.CountEvent("WriteError")
 		w.TraceText(m, "a write fails")
@@ -209,19 +250,31 @@ func (d *Daemon) writeBatch(b core.Batch) bool {
 		m.RestartDaemon(chance.Uniform(m.Rand, time.Second, 5*time.Second))
 		return false
 	}
-	at := m.Disk.Queue(w.Now, b)
-	w.push(queued{at: at, kind: evDurable, m: m, owner: m.Boots, n: d.PID})
+
+	durableAt := m.Disk.Queue(w.Now, b)
+	w.push(queued{at: durableAt, kind: evDurable, m: m, owner: m.Boots, n: d.PID})
 	if mutant.On("EarlyAck") {
 		w.push(queued{at: w.Now, kind: evWrote, m: m, owner: d.PID, n: b.Seq})
 	}
 	return true
 }
 
+func (w *World) hashBatch(b core.Batch) {
+	w.trace.AddUint(b.Seq)
+	for _, op := range b.Ops {
+		w.trace.AddUint(uint64(op.Table))
+		w.trace.AddBytes(op.Key)
+		w.trace.AddBytes(op.Value)
+		w.trace.AddBytes(op.End)
+	}
+}
+
 // finishWrite makes the oldest pending batch durable, and notifies the daemon.
-func (m *Machine) finishWrite(life uint64) {
-	if m.Daemon == nil || m.Daemon.PID != life || len(m.Disk.Pending) == 0 {
+func (m *Machine) finishWrite(writerPID uint64) {
+	if m.Daemon == nil || m.Daemon.PID != writerPID || len(m.Disk.Pending) == 0 {
 		return // the writer has crashed, and LosePending has handled the batch
 	}
+
 	if m.crashesAt(crashpoint.Durable.Before) {
 		return
 	}
@@ -230,8 +283,9 @@ func (m *Machine) finishWrite(life uint64) {
 	if m.crashesAt(crashpoint.Durable.After) {
 		return
 	}
+
 	if !mutant.On("EarlyAck") {
-		m.w.runInline(queued{kind: evWrote, m: m, owner: life, n: seq})
+		m.w.runInline(queued{kind: evWrote, m: m, owner: writerPID, n: seq})
 	}
 }
 
@@ -242,24 +296,34 @@ func (m *Machine) JoinCluster(node *logv1.Node, servers []*logv1.Node) error {
 	if node == nil {
 		return errNoMember
 	}
+
 	if m.NodeName == "" { // in a story, no operator has named it
 		m.NodeName = m.Name
 		m.NamesUsed = 1
 	}
 	m.Server = cluster.IsServer(node)
-	id := core.Identity{
-		ClusterID: ClusterID, Generation: m.w.Generation, ID: node.GetId(), Name: m.NodeName,
-		Address: m.Address(), Server: m.Server, Host: m.Host, Key: node.Key, ServerSince: node.ServerSince,
+
+	identity := core.Identity{
+		ClusterID:   ClusterID,
+		Generation:  m.w.Generation,
+		ID:          node.GetId(),
+		Name:        m.NodeName,
+		Address:     m.Address(),
+		Server:      m.Server,
+		Host:        m.Host,
+		Key:         node.Key,
+		ServerSince: node.ServerSince,
 	}
-	if a, ok := m.w.admissions[node.Key]; ok && m.Server {
-		servers = a.servers
+	if admitted, ok := m.w.admissions[node.Key]; ok && m.Server {
+		servers = admitted.servers
 	}
-	b, err := core.Join(id, servers)
+	batch, err := core.Join(identity, servers)
 	if err != nil {
 		return fmt.Errorf("join %s: %w", m.Name, err)
 	}
-	Emit(m.w, LevelDeclared{id.ID, node.Level})
-	m.startAsMember(id, b)
+
+	Emit(m.w, LevelDeclared{identity.ID, node.Level})
+	m.startAsMember(identity, batch)
 	return nil
 }
 
@@ -270,6 +334,7 @@ func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
 	m.setNodeID(id.ID)
 	m.Sender = core.Sender{Key: id.Key, Endorsements: m.w.admissions[id.Key].endorsements}
 	m.movedTo = ""
+
 	m.w.Members = append(m.w.Members, Member{id, m.Sender})
 	m.w.TraceText(m, fmt.Sprintf("is member %d", id.ID))
 	m.StartDaemon()

@@ -84,13 +84,14 @@ type instant struct {
 
 // Arm makes a failpoint fire once, at its first operation at or after a time.
 func (w *World) Arm(at int64, f Failpoint) {
-	s := &w.failpoints
-	if s.armed == nil {
-		s.armed = map[failpointKey][]armed{}
+	points := &w.failpoints
+	if points.armed == nil {
+		points.armed = map[failpointKey][]armed{}
 	}
-	k := failpointKey{f.Name, f.At}
-	s.armed[k] = append(s.armed[k], armed{at, f})
-	slices.SortStableFunc(s.armed[k], func(a, b armed) int {
+
+	key := failpointKey{f.Name, f.At}
+	points.armed[key] = append(points.armed[key], armed{at, f})
+	slices.SortStableFunc(points.armed[key], func(a, b armed) int {
 		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.fault.Skip, b.fault.Skip))
 	})
 }
@@ -100,53 +101,69 @@ func (s *failpoints) countPass(k failpointKey, now int64) int {
 	if s.seen == nil {
 		s.seen = map[failpointKey]*instant{}
 	}
-	i := s.seen[k]
-	if i == nil {
-		i = &instant{}
-		s.seen[k] = i
+	last := s.seen[k]
+	if last == nil {
+		last = &instant{}
+		s.seen[k] = last
 	}
-	if i.at != now {
-		*i = instant{at: now}
+
+	if last.at != now {
+		*last = instant{at: now}
 	}
-	i.n++
-	return i.n - 1
+	last.n++
+	return last.n - 1
 }
 
 // DrawFailpoint reports whether the named failpoint affects the current operation, and returns its
 // duration. An armed failpoint takes precedence. Without a script, the failpoint has probability p and a
 // duration in [lo, hi]. A healed world has no failpoints.
 func (w *World) DrawFailpoint(name string, at Place, p float64, lo, hi time.Duration) (time.Duration, bool) {
-	if w.Phase == Healed || (p <= 0 && len(w.failpoints.armed) == 0) {
+	hasArmed := len(w.failpoints.armed) > 0
+	if w.Phase == Healed || (p <= 0 && !hasArmed) {
 		return 0, false
 	}
-	k := failpointKey{name, at}
+
 	passed := 0
-	if w.Config.Record || len(w.failpoints.armed) > 0 {
-		passed = w.failpoints.countPass(k, w.Now)
-		if f, ok := w.failpoints.takeArmed(k, w.Now, passed); ok {
+	if w.Config.Record || hasArmed {
+		key := failpointKey{name, at}
+		passed = w.failpoints.countPass(key, w.Now)
+		if fault, ok := w.failpoints.takeArmed(key, w.Now, passed); ok {
 			w.CountEvent(name)
-			Emit(w, FailpointFired{f})
-			return f.For, true
+			Emit(w, FailpointFired{fault})
+			return fault.For, true
 		}
 	}
-	if w.Config.Scripted || !chance.Occurs(w.failpointRand, p) || (w.Rates.Only != nil && !slices.Contains(w.Rates.Only, name)) {
+
+	if w.Config.Scripted || !chance.Occurs(w.failpointRand, p) {
+		return 0, false
+	}
+	isExcluded := w.Rates.Only != nil && !slices.Contains(w.Rates.Only, name)
+	if isExcluded {
 		return 0, false
 	}
 	if !slices.Contains(FailpointNames, name) {
 		panic("sim: " + name + " is not in FailpointNames, so a transcript with it would not parse")
 	}
+
 	w.CountEvent(name)
-	d := time.Duration(chance.Uniform(w.failpointRand, lo, hi))
-	Emit(w, FailpointFired{Failpoint{name, at, d, passed}})
-	return d, true
+	duration := time.Duration(chance.Uniform(w.failpointRand, lo, hi))
+	Emit(w, FailpointFired{Failpoint{Name: name, At: at, For: duration, Skip: passed}})
+	return duration, true
 }
 
 // takeArmed removes and returns the oldest armed failpoint that is due.
 func (s *failpoints) takeArmed(k failpointKey, now int64, passed int) (Failpoint, bool) {
 	queue := s.armed[k]
-	if len(queue) == 0 || queue[0].at > now || (queue[0].at == now && queue[0].fault.Skip > passed) {
+	if len(queue) == 0 {
 		return Failpoint{}, false
 	}
+
+	oldest := queue[0]
+	skipsThis := oldest.at == now && oldest.fault.Skip > passed
+	if oldest.at > now || skipsThis {
+		return Failpoint{}, false
+	}
+
 	s.armed[k] = queue[1:]
-	return queue[0].fault, true
+	return oldest.fault, true
 }

@@ -42,12 +42,19 @@ func (w *World) FailRun(promise, format string, args ...any) {
 	if w.IsOver() {
 		return
 	}
-	f := &Failure{Promise: promise, Text: text.Sentence(fmt.Sprintf(format, args...)), Phase: w.Phase.String(), At: time.Duration(w.Now), Event: w.trace.Events}
+
+	failure := &Failure{
+		Promise: promise,
+		Text:    text.Sentence(fmt.Sprintf(format, args...)),
+		Phase:   w.Phase.String(),
+		At:      time.Duration(w.Now),
+		Event:   w.trace.Events,
+	}
 	if _, file, line, ok := runtime.Caller(1); ok {
-		f.Source = fmt.Sprintf("%s:%d", file[strings.LastIndex(file, "/sim/")+1:], line)
+		failure.Source = fmt.Sprintf("%s:%d", file[strings.LastIndex(file, "/sim/")+1:], line)
 	}
 	for _, l := range w.trace.LastLines(30) {
-		f.Last = append(f.Last, l.String())
+		failure.Last = append(failure.Last, l.String())
 	}
-	w.Failure = f
+	w.Failure = failure
 }

@@ -34,7 +34,13 @@ func (m *Machine) firewallReport() *logv1.HostFirewall {
 			verdict.Access = logv1.PortAccess_PORT_ACCESS_BLOCKED
 			verdict.ClosedSubnets = []string{LAN}
 			verdict.IpVersion = 4
-			verdict.Chains = []*logv1.FirewallChain{{Program: string(vocab.Ufw), Family: "ip", Table: "filter", Name: "FORWARD", ByRule: true}}
+			verdict.Chains = []*logv1.FirewallChain{{
+				Program: string(vocab.Ufw),
+				Family:  "ip",
+				Table:   "filter",
+				Name:    "FORWARD",
+				ByRule:  true,
+			}}
 		}
 		report.Ports = append(report.Ports, verdict)
 	}

@@ -19,18 +19,19 @@ type activeFault struct {
 
 // BeginFault registers an active fault. undo is called after d, or when the world is healed.
 func (w *World) BeginFault(name string, d time.Duration, undo func()) {
-	e := &activeFault{name, undo}
-	w.activeFaults[e] = w.queue.Pushed()
-	w.push(queued{at: w.Now + int64(d), kind: evFaultEnd, ref: e})
+	fault := &activeFault{name, undo}
+	w.activeFaults[fault] = w.queue.Pushed()
+	w.push(queued{at: w.Now + int64(d), kind: evFaultEnd, ref: fault})
 }
 
-func (w *World) endFault(e *activeFault) {
-	if _, ok := w.activeFaults[e]; !ok {
+func (w *World) endFault(fault *activeFault) {
+	if _, ok := w.activeFaults[fault]; !ok {
 		return
 	}
-	delete(w.activeFaults, e)
-	w.TraceText(nil, e.name+" ends")
-	e.undo()
+
+	delete(w.activeFaults, fault)
+	w.TraceText(nil, fault.name+" ends")
+	fault.undo()
 }
 
 // faultsByAge returns the active faults, the oldest first.
@@ -42,9 +43,9 @@ func (w *World) faultsByAge() []*activeFault {
 
 // EndFaultsNamed ends the active faults with a name before their time.
 func (w *World) EndFaultsNamed(name string) {
-	for _, e := range w.faultsByAge() {
-		if e.name == name {
-			w.endFault(e)
+	for _, fault := range w.faultsByAge() {
+		if fault.name == name {
+			w.endFault(fault)
 		}
 	}
 }
@@ -54,18 +55,22 @@ func (w *World) EndFaults(what string) {
 	w.Phase = Healed
 	w.HealedAt = w.Now
 	w.TraceText(nil, what)
-	for _, e := range w.faultsByAge() {
-		w.endFault(e)
+
+	for _, fault := range w.faultsByAge() {
+		w.endFault(fault)
 	}
 	clear(w.Net.Clog)
+
 	for _, m := range w.Machines {
 		if level := w.Newest.Level(); m.Level < level {
 			m.InstallBinary(level)
 		}
+
 		m.Disk.StalledUntil = 0
 		m.Disk.Broken = false
 		m.Disk.Full = false
 		m.Disk.Slow = 0
+
 		if m.AsleepUntil > w.Now { // wake up now, with the deferred events
 			w.queue.moveEvents(m, m.AsleepUntil, w.Now)
 			m.AsleepUntil = w.Now

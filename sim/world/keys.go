@@ -8,7 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// forged and ForgedTerm mark the content of forged messages.
+// Forged and ForgedTerm mark the content of forged messages.
 const (
 	Forged     = "forged"
 	ForgedTerm = 1 << 63
@@ -36,16 +36,19 @@ func (w *World) UniqueName(prefix string) string {
 func (m *Machine) NewKey() string { return m.w.UniqueName("key-" + m.Name) }
 
 // endorse does what the API does when a server answers a node that joins.
-func (w *World) endorse(by *Machine, cmd *logv1.Command, n *logv1.Node) {
-	if (cmd.GetAddNode() == nil && cmd.GetReadmit() == nil) || !cluster.IsServer(n) || by.Daemon == nil {
+func (w *World) endorse(by *Machine, cmd *logv1.Command, node *logv1.Node) {
+	isJoin := cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
+	if !isJoin || !cluster.IsServer(node) || by.Daemon == nil {
 		return
 	}
-	a := admission{endorsements: append([]core.Endorsement{{Node: n.Id, Since: n.ServerSince, Signer: by.Sender.Key}}, by.Sender.Endorsements...)}
-	by.Daemon.Node.State().Servers(func(s *logv1.Node) bool {
-		a.servers = append(a.servers, core.Contact(s))
+
+	signed := core.Endorsement{Node: node.Id, Since: node.ServerSince, Signer: by.Sender.Key}
+	answer := admission{endorsements: append([]core.Endorsement{signed}, by.Sender.Endorsements...)}
+	by.Daemon.Node.State().Servers(func(server *logv1.Node) bool {
+		answer.servers = append(answer.servers, core.Contact(server))
 		return true
 	})
-	w.admissions[n.Key] = a
+	w.admissions[node.Key] = answer
 }
 
 // becomeServer does what the daemon of a promoted host does: it repeats its join, and restarts its node.
@@ -55,17 +58,23 @@ func (d *Daemon) becomeServer() {
 	if leader == nil || m.CloneOf != nil || !d.Node.Status().Promoted {
 		return
 	}
-	if n := leader.Daemon.Node.State().Member(m.Sender.Key); cluster.IsServer(n) {
-		m.w.endorse(leader, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{}}}, n)
-		m.StopDaemon(false)
-		m.w.CountEvent("HostPromoted")
-		_ = m.JoinCluster(n, nil) // fails only without a node
+	node := leader.Daemon.Node.State().Member(m.Sender.Key)
+	if !cluster.IsServer(node) {
+		return
 	}
+
+	join := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{}}}
+	m.w.endorse(leader, join, node)
+	m.StopDaemon(false)
+	m.w.CountEvent("HostPromoted")
+	_ = m.JoinCluster(node, nil) // fails only without a node
 }
 
 // TrustAsServer keeps traitors from the key of a machine that may become a server.
 func (m *Machine) TrustAsServer() {
 	for i, member := range m.w.Members {
-		m.w.Members[i].Server = member.Server || member.Key == m.Sender.Key
+		if member.Key == m.Sender.Key {
+			m.w.Members[i].Server = true
+		}
 	}
 }

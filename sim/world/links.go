@@ -92,12 +92,15 @@ func (n *Network) RecordProposals(m *raftpb.Message) {
 	if m.GetType() != raftpb.MsgApp {
 		return
 	}
+
 	for _, e := range m.Entries {
-		if e.GetIndex() > n.recordedIndex && e.GetType() == raftpb.EntryNormal && len(e.Data) > 0 {
+		isProposal := e.GetType() == raftpb.EntryNormal && len(e.Data) > 0
+		if isProposal && e.GetIndex() > n.recordedIndex {
 			n.recordedIndex = e.GetIndex()
 			n.Proposals = append(n.Proposals, Proposal{e.GetTerm(), e.Data})
 		}
 	}
+
 	if extra := len(n.Proposals) - 8*MaxProposals; extra > 0 {
 		n.Proposals = n.Proposals[extra:]
 	}

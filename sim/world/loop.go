@@ -48,10 +48,12 @@ func (w *World) RunFor(d time.Duration) {
 // condition is checked after every event.
 func (w *World) RunUntil(d time.Duration, cond func() bool) bool {
 	defer func() { w.stopped = w.IsOver() }()
+
 	end := w.Now + int64(d)
 	if w.Config.Until > 0 {
 		end = min(end, int64(w.Config.Until))
 	}
+
 	for !w.IsOver() {
 		if cond() {
 			return true
@@ -67,7 +69,9 @@ func (w *World) RunUntil(d time.Duration, cond func() bool) bool {
 
 // IsOver reports whether the run has failed or reached its configured end.
 func (w *World) IsOver() bool {
-	return w.Failure != nil || (w.Config.Until > 0 && w.Now >= int64(w.Config.Until)) || (w.Config.UntilEvent > 0 && w.trace.Events >= w.Config.UntilEvent)
+	isAtLastTime := w.Config.Until > 0 && w.Now >= int64(w.Config.Until)
+	isAtLastEvent := w.Config.UntilEvent > 0 && w.trace.Events >= w.Config.UntilEvent
+	return w.Failure != nil || isAtLastTime || isAtLastEvent
 }
 
 // runEvent advances the time to an event, and handles it if its target can receive it.
@@ -77,20 +81,25 @@ func (w *World) runEvent(e queued) {
 	}
 	w.Now = e.at
 	w.varyStreams()
-	if e.m != nil && e.m.AsleepUntil > w.Now && e.kind < evArrive {
-		e.at = e.m.AsleepUntil
-		w.push(e)
-		return
+
+	if e.m != nil && e.kind.needsAwakeMachine() {
+		if e.m.AsleepUntil > w.Now {
+			e.at = e.m.AsleepUntil
+			w.push(e)
+			return
+		}
+		if !w.admitEvent(&e) {
+			return
+		}
 	}
-	if e.m != nil && e.kind < evArrive && !w.admitEvent(&e) {
-		return
-	}
+
 	w.trace.Events++
 	w.hashEvent(&e)
 	Emit(w, EventBegun{w.fingerprintOf(&e)})
 	if w.Failure != nil {
 		return
 	}
+
 	defer func() {
 		if r := recover(); r != nil {
 			w.stepping = nil
@@ -122,25 +131,27 @@ func (w *World) admitEvent(e *queued) bool {
 		s := e.ref.(*Shim)
 		return m.On && s.Dir.Shim == s
 	case evReap:
-		g := e.ref.(*Guest)
-		return m.On && g.Dir.zombie == g
+		guest := e.ref.(*Guest)
+		return m.On && guest.Dir.zombie == guest
 	case evReady, evLoaded, evExit, evDead:
-		g := e.ref.(*Guest)
-		if !m.On || g.Dir.Guest != g {
+		guest := e.ref.(*Guest)
+		if !m.On || guest.Dir.Guest != guest {
 			return false
 		}
-		if g.Suspended && e.kind != evDead {
-			g.held = append(g.held, *e)
+		if guest.Suspended && e.kind != evDead {
+			guest.held = append(guest.held, *e)
 			return false
 		}
 		return true
 	}
-	d := m.Daemon
-	if d == nil || d.PID != e.owner {
+
+	// All other kinds are for the daemon.
+	daemon := m.Daemon
+	if daemon == nil || daemon.PID != e.owner {
 		return false
 	}
-	if d.Paused {
-		d.holdEvent(*e)
+	if daemon.Paused {
+		daemon.holdEvent(*e)
 		return false
 	}
 	return !w.postponeForDisk(*e)
@@ -190,6 +201,7 @@ func (w *World) dispatchEvent(e queued) {
 		m.Daemon.pruneSnapshots(e.ref.(vmm.Action))
 	case evTimeout:
 		m.Daemon.handleTimeout(e.ref.(*actionQueue), e.n)
+
 	case evDurable:
 		m.finishWrite(e.n)
 	case evBoot:
@@ -201,15 +213,7 @@ func (w *World) dispatchEvent(e queued) {
 	case evTimer:
 		e.ref.(*Shim).fireTimer(e.n)
 	case evReady:
-		e.at += int64(300 * time.Millisecond)
-		if w.Replicator.IsWaiting(e.ref.(*Guest)) {
-			w.push(e)
-			return
-		}
-		e.ref.(*Guest).Ready = true
-		e.ref.(*Guest).ReadyAt = m.BootTime()
-		e.ref.(*Guest).FinishBootLater()
-		m.NotifyChange(e.ref.(*Guest).Dir)
+		w.handleReady(e)
 	case evLoaded:
 		e.ref.(*Guest).finishLoad()
 	case evExit:
@@ -218,6 +222,7 @@ func (w *World) dispatchEvent(e queued) {
 		e.ref.(*Guest).TerminateWith(shim.Status{Signal: int(e.n)})
 	case evReap:
 		e.ref.(*Guest).reapProcess()
+
 	case evArrive:
 		w.deliverPacket(m, int(e.n), e.ref.(*Packet))
 	case evFaultEnd:
@@ -230,4 +235,19 @@ func (w *World) dispatchEvent(e queued) {
 	default:
 		panic("sim: unknown kind of event: " + e.kind.String())
 	}
+}
+
+// handleReady marks the guest of an evReady as up, or repeats the event while the guest waits for a replicated disk.
+func (w *World) handleReady(e queued) {
+	guest := e.ref.(*Guest)
+	if w.Replicator.IsWaiting(guest) {
+		e.at += int64(300 * time.Millisecond)
+		w.push(e)
+		return
+	}
+
+	guest.Ready = true
+	guest.ReadyAt = e.m.BootTime()
+	guest.FinishBootLater()
+	e.m.NotifyChange(guest.Dir)
 }

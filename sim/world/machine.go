@@ -95,31 +95,50 @@ type vmFiles struct {
 }
 
 func newVMFiles() vmFiles {
-	return vmFiles{Dirs: &sorted.Map[string, *Dir]{}, Nix: newNixStore(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
+	return vmFiles{
+		Dirs:      &sorted.Map[string, *Dir]{},
+		Nix:       newNixStore(),
+		Snapshots: map[string]*Snapshot{},
+		Volumes:   map[string]*Volume{},
+	}
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {
 	m := &Machine{
-		Index: index, Name: fmt.Sprintf("n%d", index), Server: server, Host: host, w: w,
-		vmFiles: newVMFiles(), Pages: map[string]*shim.Page{}, Templates: map[string]*Template{}, Level: cluster.Level,
+		Index:     index,
+		Name:      fmt.Sprintf("n%d", index),
+		Server:    server,
+		Host:      host,
+		w:         w,
+		vmFiles:   newVMFiles(),
+		Pages:     map[string]*shim.Page{},
+		Templates: map[string]*Template{},
+		Level:     cluster.Level,
 	}
+
 	m.Rand = w.Stream(m.Name + "/process")
 	m.entropy = w.Stream(m.Name + "/entropy")
 	m.WorkTime = w.Config.WorkTime
 	m.listenAddress = m.Name + ":7000"
 	m.setDisk(disk.New(w.Stream(m.Name + "/disk")))
-	m.Capacity = &logv1.Resources{Vcpus: 8, MemoryMib: 8192, DiskMib: 100 << 10}
-	if w.Config.LargeMachines {
-		m.Capacity.Vcpus = 16
-		m.Capacity.MemoryMib = 16384
-	}
-	if w.Config.Small {
-		m.Capacity.Vcpus = uint32(1 + m.Rand.IntN(4))
-		m.Capacity.MemoryMib = uint64(1024 << m.Rand.IntN(3))
-	}
+	m.Capacity = m.drawCapacity()
 	m.Floating = lan.NewHost(m.Name, m, w.Net.Caches)
 	m.Labels = map[string]string{"name": m.Name}
 	return m
+}
+
+// drawCapacity returns the size of a new machine. Only small machines differ from each other.
+func (m *Machine) drawCapacity() *logv1.Resources {
+	capacity := &logv1.Resources{Vcpus: 8, MemoryMib: 8192, DiskMib: 100 << 10}
+	switch {
+	case m.w.Config.Small:
+		capacity.Vcpus = uint32(1 + m.Rand.IntN(4))
+		capacity.MemoryMib = uint64(1024 << m.Rand.IntN(3))
+	case m.w.Config.LargeMachines:
+		capacity.Vcpus = 16
+		capacity.MemoryMib = 16384
+	}
+	return capacity
 }
 
 func (m *Machine) setDisk(d *disk.Disk) {
@@ -137,17 +156,27 @@ func (m *Machine) PowerOn() {
 	}
 	m.On = true
 	m.w.ProbePeers()
+
 	m.Boots++
 	m.BootID = fmt.Sprintf("%08x-0000-4000-8000-%012x", m.Index, m.Boots)
-	r := float64(m.w.Settings.GetDriftPpm()) / 1e6
-	m.Clock = clock.Clock{
-		Booted: m.w.Now, Start: chance.Uniform(m.Rand, time.Second, 30*time.Second),
-		Rate: chance.Pick(m.Rand, 1-r, 1, 1+r, 1-r+2*r*m.Rand.Float64()),
-		Wall: m.Clock.Wall,
-	}
+	m.Clock = m.drawClock()
 	m.w.TraceText(m, fmt.Sprintf("power on, boot %d, BOOTTIME at %.3f", m.Boots, m.Clock.Rate))
+
 	if m.IsMember {
-		m.w.push(queued{at: m.w.Now + chance.Uniform(m.Rand, time.Second, 3*time.Second), kind: evBoot, m: m, owner: m.Boots})
+		m.RestartDaemon(chance.Uniform(m.Rand, time.Second, 3*time.Second))
+	}
+}
+
+// drawClock returns the clock of a new boot. Half of all clocks drift as much as the settings allow.
+func (m *Machine) drawClock() clock.Clock {
+	drift := float64(m.w.Settings.GetDriftPpm()) / 1e6
+	start := chance.Uniform(m.Rand, time.Second, 30*time.Second)
+	anyRate := 1 - drift + 2*drift*m.Rand.Float64()
+	return clock.Clock{
+		Booted: m.w.Now,
+		Start:  start,
+		Rate:   chance.Pick(m.Rand, 1-drift, 1, 1+drift, anyRate),
+		Wall:   m.Clock.Wall,
 	}
 }
 
@@ -156,34 +185,43 @@ func (m *Machine) PowerOff() {
 	if !m.On {
 		return
 	}
+
 	m.w.TraceText(m, "power lost")
 	m.StopDaemon(false)
-	m.Dirs.Scan(func(_ string, d *Dir) bool {
-		if d.Guest != nil {
-			d.Guest.flushDisks()
-		}
-		m.undoRestore(d)
-		d.Shim = nil
-		d.Guest = nil
-		d.zombie = nil
-		return true
-	})
-	for _, g := range m.Guests {
-		m.w.removeRunning(g)
-	}
-	m.Guests = nil
+	m.loseVMProcesses()
+
 	// any order: each alike
-	for _, v := range m.Volumes {
-		v.Data = v.durable
+	for _, volume := range m.Volumes {
+		volume.Data = volume.durable
 	}
 	clear(m.Pages)
 	m.On = false
 	m.ShuttingDown = false
 	m.AsleepUntil = 0
 	m.Table = nil
+
 	m.followCopies()
 	m.Floating.Leave()
 	m.w.ProbePeers()
+}
+
+// loseVMProcesses removes all shims and guests. No exit is recorded.
+func (m *Machine) loseVMProcesses() {
+	m.Dirs.Scan(func(_ string, dir *Dir) bool {
+		if dir.Guest != nil {
+			dir.Guest.flushDisks()
+		}
+		m.undoRestore(dir)
+		dir.Shim = nil
+		dir.Guest = nil
+		dir.zombie = nil
+		return true
+	})
+
+	for _, guest := range m.Guests {
+		m.w.removeRunning(guest)
+	}
+	m.Guests = nil
 }
 
 // BootTime returns the machine's CLOCK_BOOTTIME.
@@ -195,28 +233,46 @@ func (m *Machine) coreTime() core.Time {
 
 // hostFacts returns the facts that a daemon reports about this machine.
 func (m *Machine) hostFacts() *logv1.HostFacts {
-	var devices []*logv1.Device
+	return m.removeFeature(&logv1.HostFacts{
+		Capacity: m.Capacity,
+		Devices:  m.devices(),
+		Hypervisors: []*logv1.HypervisorFact{
+			m.qemuFact(),
+			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
+		},
+		Labels:       m.Labels,
+		Version:      "sim",
+		MachineIds:   m.hardwareIDs(),
+		HoldsForks:   m.HoldsForks(),
+		Nix:          true,
+		Bridges:      true,
+		Shares:       m.HasVirtiofsd(),
+		SharesWhy:    m.sharesWhy(),
+		AllowPaths:   m.AllowedPaths(),
+		SharedPaths:  m.SharedPaths(),
+		PortSpace:    m.PortSpace(),
+		Kvm:          &logv1.KVM{Usable: true, Why: "sim"},
+		DiskShortage: m.diskShortage(),
+		Links:        []string{"br0", "eth0"}[m.Index%2:],
+		BridgeHelper: m.Index%3 > 0,
+		DiskFiles:    m.HoldsForks(),
+		DiskHangs:    m.hasNoticedHang(),
+		Freezes:      m.CanFreeze(),
+		FreezesWhy:   m.freezesWhy(),
+		Isolation:    m.isolation(),
+		HostOnly:     !m.Server && m.Index%3 == 0,
+	})
+}
+
+// devices returns what the machine can pass to VMs: see DeviceKind.
+func (m *Machine) devices() (devices []*logv1.Device) {
 	for i := range (m.Index + 1) % 3 {
 		devices = append(devices, &logv1.Device{Kind: DeviceKind, Address: fmt.Sprintf("0000:%02x:00.0", i+1)})
 	}
 	if len(devices) > 0 {
 		devices = append(devices, &logv1.Device{Kind: OtherDeviceKind, Address: "0000:10:00.0"})
 	}
-	return m.removeFeature(&logv1.HostFacts{
-		Capacity: m.Capacity, Devices: devices,
-		Hypervisors: []*logv1.HypervisorFact{
-			m.qemuFact(),
-			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
-		},
-		Labels: m.Labels, Version: "sim", MachineIds: m.hardwareIDs(), HoldsForks: m.HoldsForks(),
-		Nix: true, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),
-		AllowPaths: m.AllowedPaths(), SharedPaths: m.SharedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
-		DiskShortage: m.diskShortage(), Links: []string{"br0", "eth0"}[m.Index%2:], BridgeHelper: m.Index%3 > 0, DiskFiles: m.HoldsForks(),
-		DiskHangs: m.hasNoticedHang(),
-		Freezes:   m.CanFreeze(), FreezesWhy: m.freezesWhy(),
-		Isolation: m.isolation(),
-		HostOnly:  !m.Server && m.Index%3 == 0,
-	})
+	return devices
 }
 
 // hardwareIDs returns the ids of the machine that don't come from its disk. A third of the machines
@@ -280,6 +336,7 @@ func (m *Machine) Deadline() (d uint64) {
 func (m *Machine) WipeDisk() {
 	m.StopDaemon(true)
 	m.w.TraceText(m, "disk is empty")
+
 	twin := m.w.ByID(m.ID)
 	for _, file := range SortedValues(m.Volumes) {
 		survivesInClone := twin != nil && twin != m && twin.Volumes[file.UID] != nil

@@ -19,18 +19,19 @@ import (
 // production code.
 
 // mutateOrder returns the machines in map order if MapOrder is planted.
-func mutateOrder(list []*Machine) (any []*Machine) {
+func mutateOrder(list []*Machine) (shuffled []*Machine) {
 	if !mutant.On("MapOrder") {
 		return list
 	}
+
 	set := map[*Machine]bool{}
 	for _, m := range list {
 		set[m] = true
 	}
 	for m := range set {
-		any = append(any, m)
+		shuffled = append(shuffled, m)
 	}
-	return any
+	return shuffled
 }
 
 // mutateTime gives the inputs that have arrived during a pause the time before it, if ClockBeforeInbox is planted.
@@ -56,9 +57,9 @@ func (d *Daemon) mutateRequest(in *core.Request) {
 // mutateReply directs a reply to the oldest request of its kind if AnswersByOrder is planted.
 func (d *Daemon) mutateReply(r core.Reply) core.Reply {
 	if mutant.On("AnswersByOrder") {
-		for _, q := range SortedValues(d.waiting) {
-			if requestKind(q.in) == replyKind(r) {
-				r.ID = q.in.ID
+		for _, request := range SortedValues(d.waiting) {
+			if requestKind(request.in) == replyKind(r) {
+				r.ID = request.in.ID
 				break
 			}
 		}
@@ -66,25 +67,33 @@ func (d *Daemon) mutateReply(r core.Reply) core.Reply {
 	return r
 }
 
-// requestKind returns 0 for a mutation, 1 for a read of one VM, and 2 for a read of the whole state.
-func requestKind(in core.Request) int {
+// exchangeKind is what a request asks for, or what a reply contains.
+type exchangeKind int
+
+const (
+	kindMutation exchangeKind = iota
+	kindReadVM
+	kindReadState
+)
+
+func requestKind(in core.Request) exchangeKind {
 	switch {
 	case in.Command != nil:
-		return 0
+		return kindMutation
 	case in.VM != "":
-		return 1
+		return kindReadVM
 	}
-	return 2
+	return kindReadState
 }
 
-func replyKind(r core.Reply) int {
+func replyKind(r core.Reply) exchangeKind {
 	switch {
 	case r.One != nil:
-		return 1
+		return kindReadVM
 	case r.View != nil:
-		return 2
+		return kindReadState
 	}
-	return 0
+	return kindMutation
 }
 
 // The network.

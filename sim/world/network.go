@@ -14,76 +14,98 @@ func (w *World) sendMessage(from *Machine, msg *core.Message) {
 	to := w.byAddress[msg.Address]
 	if to == nil { // the sender has no address for this node yet
 		w.CountEvent("NoAddress")
-		if msg.State != nil { // Raft sends nothing more to this node until the transport reports the failure
-			w.push(queued{at: w.Now + int64(time.Second), kind: evSnapshotSent, m: from, owner: from.Daemon.PID, n: msg.To << 1})
+		if msg.State != nil {
+			from.reportSnapshotSent(int64(time.Second), core.SnapshotSent{To: msg.To, OK: false})
 		}
 		return
 	}
+
 	if msg.State != nil {
-		b := logv1.Encode(mutateSnapshot(from, snapshotOf(msg.State)))
+		snapshot := logv1.Encode(mutateSnapshot(from, snapshotOf(msg.State)))
 		w.CountEvent("Snapshot")
-		w.TraceText(from, fmt.Sprintf("sends a snapshot of %d bytes to %s", len(b), to.Name))
-		msg.Envelope.Snapshot = b
+		w.TraceText(from, fmt.Sprintf("sends a snapshot of %d bytes to %s", len(snapshot), to.Name))
+		msg.Envelope.Snapshot = snapshot
 	}
 	if msg.Raft != nil {
 		w.Net.RecordProposals(msg.Raft)
 	}
 	w.mutateMessage(from, to, msg)
+
 	arrives := w.transmitPacket(from, to, newPacket(from.Sender, msg))
 	if msg.State != nil {
-		n := msg.To << 1
-		if arrives {
-			n |= 1
-		}
-		w.push(queued{
-			at: w.Now + chance.Uniform(w.networkRand, 10*time.Millisecond, 3*time.Second), kind: evSnapshotSent,
-			m: from, owner: from.Daemon.PID, n: n,
-		})
+		after := chance.Uniform(w.networkRand, 10*time.Millisecond, 3*time.Second)
+		from.reportSnapshotSent(after, core.SnapshotSent{To: msg.To, OK: arrives})
 	}
+}
+
+// reportSnapshotSent passes the result of a snapshot to its sender after a delay. Until then, Raft sends
+// nothing more to that node.
+func (m *Machine) reportSnapshotSent(after int64, result core.SnapshotSent) {
+	packed := result.To << 1 // dispatchEvent unpacks it
+	if result.OK {
+		packed |= 1
+	}
+	m.w.push(queued{at: m.w.Now + after, kind: evSnapshotSent, m: m, owner: m.Daemon.PID, n: packed})
 }
 
 // transmitPacket applies the network's faults to a packet, and reports whether a delivery was
 // scheduled.
 func (w *World) transmitPacket(from, to *Machine, p *Packet) bool {
-	r := w.networkRand
-	mix := w.Rates
-	l := Link{From: from.Index, To: to.Index}
-	if w.Net.Cut[l] > 0 {
+	if w.Net.IsCut(from.Index, to.Index) {
 		Emit(w, PacketSent{from, to, p, w.Now, "cut off"})
 		return false
 	}
+
 	way := Place{Number(from.Index), Number(to.Index)}
-	if _, lost := w.DrawFailpoint("Drop", way, mix.Drop, 0, 0); lost {
+	if _, lost := w.DrawFailpoint("Drop", way, w.Rates.Drop, 0, 0); lost {
 		Emit(w, PacketSent{from, to, p, w.Now, "dropped"})
 		return false
 	}
-	through := w.Now
+
+	sentAt := w.Now
 	if pipe := w.Net.Throttled[from.Index]; pipe != nil {
-		var room bool
-		if through, room = pipe.Enqueue(w.Now, p.Size()); !room {
+		at, hasRoom := pipe.Enqueue(w.Now, p.Size())
+		if !hasRoom {
 			Emit(w, PacketSent{from, to, p, w.Now, "dropped"})
 			return false
 		}
+		sentAt = at
 	}
+
 	deliveries := 1
-	if _, twice := w.DrawFailpoint("Duplicate", way, mix.Duplicate, 0, 0); twice {
+	if _, twice := w.DrawFailpoint("Duplicate", way, w.Rates.Duplicate, 0, 0); twice {
 		deliveries = 2
 	}
 	for range deliveries {
-		at := through + chance.Uniform(r, mix.Latency/2, mix.Latency) + chance.Exponential(r, mix.Latency, 100*mix.Latency)
-		if late, ok := w.DrawFailpoint("Late", way, mix.Late, 100*time.Millisecond, mix.Lateness); ok {
-			at += int64(late)
-		}
-		at = max(at+int64(w.Net.Lag[to.Index]), w.Net.Clog[l])
-		Emit(w, PacketSent{from, to, p, at, ""})
-		w.push(queued{at: at, kind: evArrive, m: to, n: uint64(from.Index), ref: p})
-		later := w.Net.EchoDelay(l, p)
-		w.Net.LastArrival = max(w.Net.LastArrival, at+int64(later))
-		if later > 0 {
-			w.push(queued{at: at + int64(later), kind: evArrive, m: to, n: uint64(from.Index), ref: p})
-		}
+		w.scheduleArrival(from, to, p, sentAt+w.drawLatency(way))
 	}
 	return true
+}
+
+// drawLatency returns how many nanoseconds one packet travels.
+func (w *World) drawLatency(way Place) int64 {
+	usual := w.Rates.Latency
+	latency := chance.Uniform(w.networkRand, usual/2, usual)
+	latency += chance.Exponential(w.networkRand, usual, 100*usual)
+	if extra, isLate := w.DrawFailpoint("Late", way, w.Rates.Late, 100*time.Millisecond, w.Rates.Lateness); isLate {
+		latency += int64(extra)
+	}
+	return latency
+}
+
+// scheduleArrival schedules one delivery of a packet, and its echo. A lag or a clog makes it later than due.
+func (w *World) scheduleArrival(from, to *Machine, p *Packet, due int64) {
+	link := Link{From: from.Index, To: to.Index}
+	at := max(due+int64(w.Net.Lag[to.Index]), w.Net.Clog[link])
+	Emit(w, PacketSent{from, to, p, at, ""})
+	arrival := queued{at: at, kind: evArrive, m: to, n: uint64(from.Index), ref: p}
+	w.push(arrival)
+
+	if delay := w.Net.EchoDelay(link, p); delay > 0 {
+		arrival.at += int64(delay)
+		w.push(arrival)
+	}
+	w.Net.LastArrival = max(w.Net.LastArrival, arrival.at)
 }
 
 // InjectMessage makes a message arrive at a machine now, whatever the faults of the network are.
@@ -98,10 +120,14 @@ func (w *World) deliverPacket(to *Machine, from int, p *Packet) {
 	if p.Msg != nil && checksumOf(p.Msg) != p.Sum {
 		w.FailRun("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
 	}
-	if w.Net.IsCut(from, to.Index) || to.Daemon == nil || to.AsleepUntil > w.Now || (p.Key != "" && p.Key != to.Sender.Key) {
+
+	isListening := to.Daemon != nil && to.AsleepUntil <= w.Now
+	isForOtherKey := p.Key != "" && p.Key != to.Sender.Key
+	if w.Net.IsCut(from, to.Index) || !isListening || isForOtherKey {
 		Emit(w, PacketArrived{to, p, "nobody there"})
 		return
 	}
+
 	Emit(w, PacketArrived{to, p, ""})
 	w.runInline(queued{kind: evReceive, m: to, owner: to.Daemon.PID, ref: p})
 }
@@ -110,12 +136,14 @@ func snapshotOf(s *cluster.State) *logv1.Snapshot { return s.Encode() }
 
 // hangUp delivers PeerLost to the reachable peers of a crashed daemon.
 func (w *World) hangUp(m *Machine) {
-	for _, p := range mutateOrder(w.Machines) {
-		if p == m || p.Daemon == nil || m.ID == 0 || w.Net.IsCut(m.Index, p.Index) {
+	for _, other := range mutateOrder(w.Machines) {
+		isPeer := other != m && other.Daemon != nil
+		if !isPeer || m.ID == 0 || w.Net.IsCut(m.Index, other.Index) {
 			continue
 		}
+
 		after := chance.Uniform(w.networkRand, w.Rates.Latency/2, 2*w.Rates.Latency)
-		w.push(queued{at: w.Now + after, kind: evPeerLost, m: p, owner: p.Daemon.PID, n: m.ID})
+		w.push(queued{at: w.Now + after, kind: evPeerLost, m: other, owner: other.Daemon.PID, n: m.ID})
 	}
 }
 
@@ -126,6 +154,7 @@ func (w *World) receivePacket(m *Machine, p *Packet) {
 	if in.Raft == nil {
 		w.LogEvent(m, p.Encoded)
 	}
+
 	in.LoadSnapshot(m.Daemon.Node.Status)
 	m.Daemon.stepNode(in)
 }

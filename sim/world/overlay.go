@@ -51,11 +51,14 @@ func (d *Daemon) updateRouter(out *core.Output) {
 		m.Table.Plan.Settle()
 		Emit(m.w, TableApplied{m})
 	}
-	if m.Table != nil && (out.Network != nil || out.LeaseDeadline != 0) {
+
+	hasNews := out.Network != nil || out.LeaseDeadline != 0
+	if m.Table != nil && hasNews {
 		m.Floating.Update(m.ID, m.Table.FloatingAddresses(), out.LeaseDeadline)
 	} else if m.Floating.IsBusy() && d.Node.Status().Removed {
 		m.Floating.Leave()
 	}
+
 	if out.Network != nil {
 		m.reportNetwork()
 		if m.Table.Plan.Services.Len() > 0 { // only replicas wait for it
@@ -109,40 +112,65 @@ func (m *Machine) IsRootless() bool { return m.missingFeature() == "bridges" }
 // HostNetwork returns what the machine's router reports now.
 func (m *Machine) HostNetwork() *logv1.HostNetwork {
 	key := sha256.Sum256([]byte(m.Sender.Key))
-	r := &logv1.HostNetwork{
-		Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: key[:], Port: 7000,
-		Addresses: []string{m.LANAddress() + "/24"}, Routes: []string{LAN}, Floating: m.Floating.Reports(),
+	report := &logv1.HostNetwork{
+		Mode:      logv1.NetworkMode_NETWORK_MODE_ROOT,
+		PublicKey: key[:],
+		Port:      7000,
+		Addresses: []string{m.LANAddress() + "/24"},
+		Routes:    []string{LAN},
+		Floating:  m.Floating.Reports(),
 	}
 	if m.IsRootless() {
-		r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
-		r.Detail = "the daemon is not root"
+		report.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
+		report.Detail = "the daemon is not root"
 	}
 	if m.ClaimsAddress {
-		r.Addresses = append(r.Addresses, ClaimedAddress)
+		report.Addresses = append(report.Addresses, ClaimedAddress)
 	}
 	if m.Table == nil {
-		return r
+		return report
 	}
 
-	r.Firewall = m.firewallReport()
-	for p := range m.Table.Plan.Peers.All() { // any order: sorted below
-		if peer := m.w.ByID(p.Node); m.TunnelBlocked || peer == nil || !peer.On || peer.TunnelBlocked {
-			r.UnreachablePeers = append(r.UnreachablePeers, p.Node)
+	report.Firewall = m.firewallReport()
+	report.UnreachablePeers = m.unreachablePeers()
+	report.PortConflicts = m.portConflicts()
+	return report
+}
+
+// unreachablePeers returns the sorted ids of the nodes in the table to which no tunnel works.
+func (m *Machine) unreachablePeers() (ids []uint64) {
+	for planned := range m.Table.Plan.Peers.All() { // any order: sorted below
+		peer := m.w.ByID(planned.Node)
+		answers := peer != nil && peer.On && !peer.TunnelBlocked
+		if m.TunnelBlocked || !answers {
+			ids = append(ids, planned.Node)
 		}
 	}
-	slices.Sort(r.UnreachablePeers)
+	slices.Sort(ids)
+	return ids
+}
+
+// portConflicts returns the published ports in the table that other programs have taken, sorted by port and uid.
+func (m *Machine) portConflicts() (conflicts []*logv1.PortConflict) {
 	for _, port := range slices.Compact(slices.Sorted(slices.Values(m.takenPorts))) {
 		var uids []string
-		for f := range m.Table.Plan.Forwards.All() { // any order: sorted below
-			if f.Contains(netplan.TCP, uint16(port)) {
-				uids = append(uids, f.UID)
+		for forward := range m.Table.Plan.Forwards.All() { // any order: sorted below
+			if forward.Contains(netplan.TCP, uint16(port)) {
+				uids = append(uids, forward.UID)
 			}
 		}
-		for _, uid := range slices.Compact(slices.Sorted(slices.Values(uids))) {
-			r.PortConflicts = append(r.PortConflicts, &logv1.PortConflict{VmUid: uid, Port: port, Protocol: blixardv1.Protocol_PROTOCOL_TCP, Program: "sim"})
+		slices.Sort(uids)
+
+		for _, uid := range slices.Compact(uids) {
+			conflicts = append(conflicts, &logv1.PortConflict{
+				VmUid:    uid,
+				Port:     port,
+				Protocol: blixardv1.Protocol_PROTOCOL_TCP,
+				Program:  "sim",
+			})
 		}
 	}
-	return r
+	return conflicts
 }
 
 // reportNetwork passes the router's report to the daemon, if it has changed.
@@ -153,9 +181,12 @@ func (m *Machine) reportNetwork() {
 	}
 	if d.Paused || m.w.Now < d.ObservedAt {
 		d.RunLater(max(0, d.ObservedAt-m.w.Now), m.reportNetwork)
-	} else if r := m.HostNetwork(); !logv1.Equal(r, d.network) {
-		d.network = r
-		d.sendObservation(core.Observed{Network: r})
+		return
+	}
+
+	if report := m.HostNetwork(); !logv1.Equal(report, d.network) {
+		d.network = report
+		d.sendObservation(core.Observed{Network: report})
 	}
 }
 

@@ -50,22 +50,25 @@ func (p *Packet) Input() core.Receive {
 		}
 		return in
 	}
+
 	own := &struct { // one allocation
 		logv1.Envelope
 		m raftpb.Message
 	}{}
-	e := p.Msg.Envelope
-	to := &own.Envelope
-	to.ClusterId = e.ClusterId
-	to.Generation = e.Generation
-	to.From = e.From
-	to.To = e.To
-	to.Snapshot = e.Snapshot
-	to.Level = e.Level
-	to.Address = e.Address
-	to.ToStart = e.ToStart
+
+	sent := p.Msg.Envelope
+	received := &own.Envelope
+	received.ClusterId = sent.ClusterId
+	received.Generation = sent.Generation
+	received.From = sent.From
+	received.To = sent.To
+	received.Snapshot = sent.Snapshot
+	received.Level = sent.Level
+	received.Address = sent.Address
+	received.ToStart = sent.ToStart
+
 	copyInto(&own.m, p.Msg.Raft)
-	return core.Receive{Envelope: to, Raft: &own.m}
+	return core.Receive{Envelope: received, Raft: &own.m}
 }
 
 // copyInto makes c a copy of a message of Raft that its recipient may change. Only
@@ -82,9 +85,11 @@ func copyInto(c, m *raftpb.Message) {
 	c.Reject = m.Reject
 	c.RejectHint = m.RejectHint
 	c.Context = m.Context
+
 	if m.Snapshot != nil {
 		c.Snapshot = proto.CloneOf(m.Snapshot)
 	}
+
 	if len(m.Entries) > 0 {
 		c.Entries = make([]*raftpb.Entry, len(m.Entries))
 		own := make([]raftpb.Entry, len(m.Entries))
@@ -100,57 +105,68 @@ func copyInto(c, m *raftpb.Message) {
 
 // checksumOf is a hash over all of a message of Raft.
 func checksumOf(msg *core.Message) uint64 {
-	var t trace.Trace
+	var sum trace.Trace
 	m := msg.Raft
-	t.AddUint(msg.Envelope.GetFrom()<<32 ^ msg.Envelope.GetTo())
-	t.AddBytes(msg.Envelope.Snapshot)
-	t.AddUint(uint64(m.GetType())<<32 ^ m.GetTo()<<16 ^ m.GetFrom())
-	t.AddUint(m.GetTerm())
-	t.AddUint(m.GetLogTerm())
-	t.AddUint(m.GetIndex())
-	t.AddUint(m.GetCommit())
-	t.AddUint(m.GetRejectHint())
-	t.AddUint(m.GetVote())
+	sum.AddUint(msg.Envelope.GetFrom()<<32 ^ msg.Envelope.GetTo())
+	sum.AddBytes(msg.Envelope.Snapshot)
+
+	sum.AddUint(uint64(m.GetType())<<32 ^ m.GetTo()<<16 ^ m.GetFrom())
+	sum.AddUint(m.GetTerm())
+	sum.AddUint(m.GetLogTerm())
+	sum.AddUint(m.GetIndex())
+	sum.AddUint(m.GetCommit())
+	sum.AddUint(m.GetRejectHint())
+	sum.AddUint(m.GetVote())
 	if m.GetReject() {
-		t.AddUint(1)
+		sum.AddUint(1)
 	}
-	t.AddBytes(m.Context)
+	sum.AddBytes(m.Context)
+
 	for _, e := range m.Entries {
-		t.AddUint(uint64(e.GetType())<<60 ^ e.GetTerm())
-		t.AddUint(e.GetIndex())
-		t.AddBytes(e.Data)
+		sum.AddUint(uint64(e.GetType())<<60 ^ e.GetTerm())
+		sum.AddUint(e.GetIndex())
+		sum.AddBytes(e.Data)
 	}
+
 	if meta := m.GetSnapshot().GetMetadata(); meta != nil {
-		t.AddUint(meta.GetIndex())
-		t.AddUint(meta.GetTerm())
+		sum.AddUint(meta.GetIndex())
+		sum.AddUint(meta.GetTerm())
 		for _, id := range meta.GetConfState().GetVoters() {
-			t.AddUint(id)
+			sum.AddUint(id)
 		}
 		for _, id := range meta.GetConfState().GetLearners() {
-			t.AddUint(id)
+			sum.AddUint(id)
 		}
 	}
-	return t.Hash
+	return sum.Hash
 }
 
 // KindAndLabel returns the class of a message, such as heartbeat or sync, and a description.
 func (p *Packet) KindAndLabel() (kind, label string) {
 	if p.Msg == nil {
-		env := &logv1.Envelope{}
-		if proto.Unmarshal(p.Encoded, env) != nil {
-			return "other", "an envelope that does not decode"
-		}
-		switch env.GetBody().(type) {
-		case *logv1.Envelope_Sync:
-			kind = "sync"
-		case *logv1.Envelope_Grant:
-			kind = "grant"
-		default:
-			kind = "other"
-		}
-		return kind, trace.DescribeEnvelope(env)
+		return describeEncoded(p.Encoded)
 	}
-	m := p.Msg.Raft
+	return describeRaftMessage(p.Msg.Raft)
+}
+
+func describeEncoded(encoded []byte) (kind, label string) {
+	envelope := &logv1.Envelope{}
+	if proto.Unmarshal(encoded, envelope) != nil {
+		return "other", "an envelope that does not decode"
+	}
+
+	switch envelope.GetBody().(type) {
+	case *logv1.Envelope_Sync:
+		kind = "sync"
+	case *logv1.Envelope_Grant:
+		kind = "grant"
+	default:
+		kind = "other"
+	}
+	return kind, trace.DescribeEnvelope(envelope)
+}
+
+func describeRaftMessage(m *raftpb.Message) (kind, label string) {
 	name := strings.TrimPrefix(m.GetType().String(), "Msg")
 	label = fmt.Sprintf("%s, term %d, index %d, commit %d", name, m.GetTerm(), m.GetIndex(), m.GetCommit())
 	if n := len(m.Entries); n > 0 {
@@ -159,6 +175,7 @@ func (p *Packet) KindAndLabel() (kind, label string) {
 	if m.GetReject() {
 		label += ", rejects"
 	}
+
 	switch {
 	case strings.HasPrefix(name, "Heartbeat"):
 		kind = "heartbeat"

@@ -64,6 +64,9 @@ var kindNames = [evLastKind]string{
 
 func (k eventKind) String() string { return kindNames[k] }
 
+// needsAwakeMachine reports whether the kind is one of a daemon or of a machine, and not one of the world.
+func (k eventKind) needsAwakeMachine() bool { return k < evArrive }
+
 // queued is a scheduled event, with n and ref as its payload.
 type queued struct {
 	at   int64 // real time
@@ -82,7 +85,7 @@ func (q *queue) push(e queued) { q.Push(e.at, e) }
 // moveEvents reschedules a machine's events from one time to another, and keeps their order.
 func (q *queue) moveEvents(m *Machine, from, to int64) {
 	q.Reschedule(func(e *queued) int64 {
-		if e.m == m && e.at == from && e.kind < evArrive {
+		if e.m == m && e.at == from && e.kind.needsAwakeMachine() {
 			e.at = to
 		}
 		return e.at

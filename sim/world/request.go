@@ -19,7 +19,7 @@ type Request struct {
 	// Call, if set, is Input as a call of the public API, which the real gate and handlers serve: see api.go.
 	Call *frontend.Call
 	Rand *rand.Rand // draws the delays of the request and of its response
-	// onArrival, if set, is called when a daemon receives the request.
+	// OnArrival, if set, is called when a daemon receives the request.
 	OnArrival  func()
 	OnResponse func(Response)
 }
@@ -40,30 +40,36 @@ func (w *World) NextAttempt() uint64 {
 }
 
 // SendRequest delivers a request after a short delay.
-func (w *World) SendRequest(a *Request) {
-	w.push(queued{at: w.Now + chance.Uniform(a.Rand, 100*time.Microsecond, 2*time.Millisecond), kind: evDeliver, ref: a})
+func (w *World) SendRequest(request *Request) {
+	w.push(queued{at: w.Now + request.drawDelay(), kind: evDeliver, ref: request})
+}
+
+// drawDelay returns how many nanoseconds the request, or its response, travels.
+func (r *Request) drawDelay() int64 {
+	return chance.Uniform(r.Rand, 100*time.Microsecond, 2*time.Millisecond)
 }
 
 // DeliverRequest hands a request to its server's daemon now.
-func (w *World) DeliverRequest(a *Request) {
-	d := a.Server.Daemon
+func (w *World) DeliverRequest(request *Request) {
+	d := request.Server.Daemon
 	if d == nil {
-		w.sendResponse(a, nil) // connection refused
+		w.sendResponse(request, nil) // connection refused
 		return
 	}
-	if a.OnArrival != nil {
-		a.OnArrival()
+
+	if request.OnArrival != nil {
+		request.OnArrival()
 	}
-	w.runInline(queued{kind: evRequest, m: a.Server, owner: d.PID, ref: a})
+	w.runInline(queued{kind: evRequest, m: request.Server, owner: d.PID, ref: request})
 }
 
-func (w *World) sendResponse(a *Request, r *core.Reply) {
-	after := chance.Uniform(a.Rand, 100*time.Microsecond, 2*time.Millisecond)
-	o := Response{Reply: r}
-	if d := a.Server.Daemon; r != nil && d != nil && d.Node.State() != nil {
-		o.Applied = d.Node.State().Revision()
+func (w *World) sendResponse(request *Request, reply *core.Reply) {
+	after := request.drawDelay()
+	response := Response{Reply: reply}
+	if d := request.Server.Daemon; reply != nil && d != nil && d.Node.State() != nil {
+		response.Applied = d.Node.State().Revision()
 	}
-	w.push(queued{at: w.Now + after, kind: evResponse, ref: func() { a.OnResponse(o) }})
+	w.push(queued{at: w.Now + after, kind: evResponse, ref: func() { request.OnResponse(response) }})
 }
 
 // openRequest is an open client request at a server.
@@ -108,35 +114,36 @@ func (d *Daemon) askNode(in core.Request, answer func(*core.Reply)) {
 	d.stepNode(in)
 }
 
-func (d *Daemon) sendReply(r core.Reply) {
-	r = d.mutateReply(r)
-	q := d.waiting[r.ID]
-	if q == nil {
-		d.Machine.w.FailRun("a request is answered once", "%s answered request %d, which is not open", d.Machine.Name, r.ID)
+func (d *Daemon) sendReply(reply core.Reply) {
+	reply = d.mutateReply(reply)
+	request := d.waiting[reply.ID]
+	if request == nil {
+		d.Machine.w.FailRun("a request is answered once", "%s answered request %d, which is not open", d.Machine.Name, reply.ID)
 		return
 	}
-	delete(d.waiting, r.ID)
-	d.Machine.w.handleReply(d.Machine, q, r)
+
+	delete(d.waiting, reply.ID)
+	d.Machine.w.handleReply(d.Machine, request, reply)
 }
 
-func (w *World) handleReply(m *Machine, q *openRequest, r core.Reply) {
-	w.endorse(m, q.in.Command, r.Response.GetNode())
+func (w *World) handleReply(m *Machine, request *openRequest, reply core.Reply) {
+	w.endorse(m, request.in.Command, reply.Response.GetNode())
 	switch {
-	case r.View != nil:
-		m.hashState(r.View, false)
-	case r.One != nil && m.Daemon != nil: // read from the node's current state, unless the daemon has just crashed
+	case reply.View != nil:
+		m.hashState(reply.View, false)
+	case reply.One != nil && m.Daemon != nil: // read from the node's current state, unless the daemon has just crashed
 		m.hashState(m.Daemon.Node.State(), false)
 	}
-	q.answer(&r)
+	request.answer(&reply)
 }
 
 // checkAnswered fails the run if a request is still open after its deadline, unless the daemon was
 // paused.
 func (d *Daemon) checkAnswered(id uint64) {
 	w := d.Machine.w
-	q := d.waiting[id]
-	if q == nil || w.Excuses(exemption.PausedDaemonIsLate, w.PausedSince(d.Machine, q.accepted)) {
+	request := d.waiting[id]
+	if request == nil || w.Excuses(exemption.PausedDaemonIsLate, w.PausedSince(d.Machine, request.accepted)) {
 		return
 	}
-	w.FailRun("a request is answered in time", "%s did not answer request %d: %s", d.Machine.Name, id, trace.Describe(q.in))
+	w.FailRun("a request is answered in time", "%s did not answer request %d: %s", d.Machine.Name, id, trace.Describe(request.in))
 }

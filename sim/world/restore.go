@@ -57,6 +57,7 @@ func (w *World) NextGeneration() {
 		w.Saved = newest.RecordsOf(w.NextBackup)
 		w.NextBackup = nil
 	}
+
 	w.BeforeDisaster = w.Newest
 	w.Newest = newest.State{}
 	Emit(w, ClusterLost{})
@@ -64,24 +65,33 @@ func (w *World) NextGeneration() {
 
 // RestoreCluster starts the next generation of the cluster on a machine, from the backup.
 func (w *World) RestoreCluster(m *Machine) {
-	id := core.Identity{ID: m.ID, Name: m.NodeName, Address: m.Address(), Server: true, Host: m.Host, Key: m.Sender.Key}
-	clear(w.admissions) // a signature is for one generation
-	if id.ID == 0 {     // a wiped machine uses its original name, even if the backup has it
-		m.NamesUsed = m.NamesUsed + 1
-		m.NodeName = m.Name
-		id.Name = m.Name
-		id.Key = m.NewKey()
+	identity := core.Identity{
+		ID:      m.ID,
+		Name:    m.NodeName,
+		Address: m.Address(),
+		Server:  true,
+		Host:    m.Host,
+		Key:     m.Sender.Key,
 	}
+	if identity.ID == 0 { // a wiped machine uses its original name, even if the backup has it
+		m.NamesUsed++
+		m.NodeName = m.Name
+		identity.Name = m.Name
+		identity.Key = m.NewKey()
+	}
+
+	clear(w.admissions) // a signature is for one generation
 	Emit(w, RestoreBegun{})
-	id, b, err := core.Restore(id, w.Backup, core.Restoring{Level: m.Level}, m.coreTime())
+	identity, batch, err := core.Restore(identity, w.Backup, core.Restoring{Level: m.Level}, m.coreTime())
 	if err != nil {
 		w.FailRun("a cluster can be restored", "on %s: %v", m.Name, err)
 		return
 	}
-	w.Generation = id.Generation
+
+	w.Generation = identity.Generation
 	Emit(w, ClusterRestored{})
-	m.startAsMember(id, b)
-	w.callOldMachines(id.Generation)
+	m.startAsMember(identity, batch)
+	w.callOldMachines(identity.Generation)
 }
 
 // LeaveOldCluster stops the daemon permanently, as the first step of a rejoin does. then is called when all VMs have ended.

@@ -70,46 +70,46 @@ func (d *Daemon) restoreDisks(dir *Dir, a vmm.Action) (err string) {
 		return ""
 	}
 
-	s := m.Snapshots[a.Restore.Uid]
-	if s == nil || !s.Complete {
+	snapshot := m.Snapshots[a.Restore.Uid]
+	if snapshot == nil || !snapshot.Complete {
 		return "the snapshot's files are not here any more"
 	}
 	if _, fails := w.DrawFailpoint("RestoreFails", m.Place(), w.Rates.SnapshotFails, 0, 0); fails {
 		return "the disk is full"
 	}
-	if err := d.revertVolumes(dir, s); err != "" {
+	if err := d.revertVolumes(dir, snapshot); err != "" {
 		d.ReportVolumes()
 		return err
 	}
 
 	dir.Restoring = a.Restore.Index
-	dir.restoredFrom = s
+	dir.restoredFrom = snapshot
 	if a.Restore.Memory {
-		dir.FromSnapshot = s
+		dir.FromSnapshot = snapshot
 		dir.keepPaused = a.Assignment.GetPaused()
 	}
 	return ""
 }
 
 // revertVolumes creates the new volumes of a VM from a snapshot, and replaces all others or none.
-func (d *Daemon) revertVolumes(dir *Dir, s *Snapshot) (err string) {
+func (d *Daemon) revertVolumes(dir *Dir, snapshot *Snapshot) (err string) {
 	m := d.Machine
 	var existing []*logv1.VolumeConfig
-	for _, c := range dir.mounts {
-		o := d.newestOrder(c.Volume)
-		isMirror := o.Replication != nil && !o.Replication.Writer
+	for _, mount := range dir.mounts {
+		order := d.newestOrder(mount.Volume)
+		isMirror := order.Replication != nil && !order.Replication.Writer
 		switch {
-		case m.Volumes[o.Uid] != nil || d.hasExisted(o) || isMirror:
-			existing = append(existing, c)
-		case d.listedOrder(o.Uid).GetRemove():
+		case m.Volumes[order.Uid] != nil || d.hasExisted(order) || isMirror:
+			existing = append(existing, mount)
+		case d.listedOrder(order.Uid).GetRemove():
 			return "the volume was deleted"
 		default:
-			m.installFromSnapshot(o, s.DataOf(c.Disk))
+			m.installFromSnapshot(order, snapshot.DataOf(mount.Disk))
 		}
 	}
 
-	for _, c := range existing {
-		if err := m.ensureReplaceable(d.newestOrder(c.Volume)); err != "" {
+	for _, mount := range existing {
+		if err := m.ensureReplaceable(d.newestOrder(mount.Volume)); err != "" {
 			return err
 		}
 	}
@@ -117,11 +117,11 @@ func (d *Daemon) revertVolumes(dir *Dir, s *Snapshot) (err string) {
 		return ""
 	}
 
-	for _, c := range existing {
-		if c.Volume.Owner == "" && mutant.On("RevertSkipsNamedVolume") {
+	for _, mount := range existing {
+		if mount.Volume.Owner == "" && mutant.On("RevertSkipsNamedVolume") {
 			continue
 		}
-		m.replaceFile(dir, d.newestOrder(c.Volume), s.DataOf(c.Disk))
+		m.replaceFile(dir, d.newestOrder(mount.Volume), snapshot.DataOf(mount.Disk))
 	}
 	return ""
 }

@@ -49,6 +49,8 @@ func (g *Guest) CurrentData() uint64 {
 	if g.AwaitsResume {
 		return g.snapshotMemory
 	}
+
+	// The number depends on the last moment at which the guest has run.
 	at := g.Machine.w.Now
 	if g.Paused {
 		at = g.pausedAt
@@ -63,41 +65,69 @@ func (g *Guest) CurrentData() uint64 {
 }
 
 // takeSnapshot begins a snapshot.
-func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
+func (d *Daemon) takeSnapshot(actions *actionQueue, a vmm.Action, dir *Dir) {
 	m := d.Machine
-	w := d.Machine.w
-	if s := m.Snapshots[a.Snapshot]; s != nil && s.Complete {
-		d.reportSnapshot(o, a, s, "")
+	w := m.w
+	if existing := m.Snapshots[a.Snapshot]; existing != nil && existing.Complete {
+		d.reportSnapshot(actions, a, existing, "")
 		return
 	}
-	if dir == nil || dir.Guest == nil || dir.Guest.Dying || !dir.Guest.Ready || dir.Guest.Instance != a.Instance {
-		d.reportSnapshot(o, a, nil, "the VM does not run")
-		return
-	}
-	if s := dir.Guest.Outgoing; (s != nil && s.failed == "") || dir.HandedOver != 0 {
-		d.reportSnapshot(o, a, nil, "the VM is being moved")
+	if err := whyNoSnapshot(dir, a); err != "" {
+		d.reportSnapshot(actions, a, nil, err)
 		return
 	}
 	if _, fails := w.DrawFailpoint("SnapshotFails", m.Place(), w.Rates.SnapshotFails, 0, 0); fails {
-		d.reportSnapshot(o, a, nil, "the disk is full")
+		d.reportSnapshot(actions, a, nil, "the disk is full")
 		return
 	}
-	g := dir.Guest
-	s := &snapshotSave{action: a, actions: o, guest: g, wasPaused: g.Paused && !g.DiskFull, wasDiskFull: g.DiskFull, saved: &Snapshot{UID: a.Snapshot}}
+
+	guest := dir.Guest
+	save := &snapshotSave{
+		action:      a,
+		actions:     actions,
+		guest:       guest,
+		wasPaused:   guest.Paused && !guest.DiskFull,
+		wasDiskFull: guest.DiskFull,
+	}
 	if !mutant.On("SnapshotWhileRunning") {
-		g.Pause()
+		guest.Pause()
 	}
-	s.memory = g.CurrentData()
-	s.saved.memoryMiB = g.MemoryMiB
-	s.saved.containers = slices.Clone(g.Containers)
-	s.saved.Runner = g.Runner
+	save.memory = guest.CurrentData()
+	save.saved = guest.newSnapshot(a)
+
+	m.Snapshots[a.Snapshot] = save.saved
+	d.snapshotSaves[a.Instance.UID] = save
+	duration := chance.Uniform(m.Rand, 50*time.Millisecond, 5*time.Second)
+	w.push(queued{at: w.Now + duration, kind: evSaved, m: m, owner: d.PID, ref: save})
+}
+
+// whyNoSnapshot returns why the guest of an action can't be saved now, or "". The directory may be nil.
+func whyNoSnapshot(dir *Dir, a vmm.Action) string {
+	hasGuest := dir != nil && dir.Guest != nil && dir.Guest.Instance == a.Instance
+	if !hasGuest || dir.Guest.Dying || !dir.Guest.Ready {
+		return "the VM does not run"
+	}
+
+	isSending := dir.Guest.Outgoing != nil && dir.Guest.Outgoing.failed == ""
+	if isSending || dir.HandedOver != 0 {
+		return "the VM is being moved"
+	}
+	return ""
+}
+
+// newSnapshot returns an incomplete snapshot of a guest.
+func (g *Guest) newSnapshot(a vmm.Action) *Snapshot {
+	snapshot := &Snapshot{
+		UID:        a.Snapshot,
+		Runner:     g.Runner,
+		readOnly:   g.readOnlyData(),
+		memoryMiB:  g.MemoryMiB,
+		containers: slices.Clone(g.Containers),
+	}
 	if nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
-		s.saved.WhyNoMemory = "the runner can't save memory"
+		snapshot.WhyNoMemory = "the runner can't save memory"
 	}
-	s.saved.readOnly = g.readOnlyData()
-	m.Snapshots[a.Snapshot] = s.saved
-	d.snapshotSaves[a.Instance.UID] = s
-	w.push(queued{at: w.Now + chance.Uniform(m.Rand, 50*time.Millisecond, 5*time.Second), kind: evSaved, m: m, owner: d.PID, ref: s})
+	return snapshot
 }
 
 // cancelSaves aborts a VM's running snapshot, which a later action has made useless.
@@ -110,114 +140,142 @@ func (d *Daemon) cancelSaves(uid string) {
 const errCanceled = "the snapshot is not wanted any more"
 
 // finishSnapshot completes a snapshot, or discards it if err is set, and resumes the guest.
-func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
+func (d *Daemon) finishSnapshot(save *snapshotSave, err string) {
 	m := d.Machine
 	w := d.Machine.w
-	uid := s.action.Instance.UID
-	if d.snapshotSaves[uid] != s {
+	uid := save.action.Instance.UID
+	if d.snapshotSaves[uid] != save {
 		return
 	}
-	if err == "" && s.guest.Suspended && s.guest.Dir.Guest == s.guest {
-		w.push(queued{at: w.Now + frozenPoll, kind: evSaved, m: m, owner: d.PID, ref: s})
+
+	guest := save.guest
+	isFrozen := guest.Suspended && guest.Dir.Guest == guest
+	if err == "" && isFrozen {
+		w.push(queued{at: w.Now + frozenPoll, kind: evSaved, m: m, owner: d.PID, ref: save})
 		return
 	}
+
 	if err == "" && m.crashesAt(crashpoint.SnapshotSaved.Before) {
 		return
 	}
 	delete(d.snapshotSaves, uid)
 	defer m.crashesAt(crashpoint.SnapshotSaved.After)
-	g := s.guest
-	gone := g.Dir.Guest != g || g.Dying
+
+	hasEnded := guest.Dir.Guest != guest || guest.Dying
 	switch {
 	case err != "":
-	case gone:
+	case hasEnded:
 		err = "the VM has ended meanwhile"
-	case d.keepList != nil && !d.keepList.Wants(s.saved.UID):
+	case d.keepList != nil && !d.keepList.Wants(save.saved.UID):
 		err = errCanceled
 	}
+
 	if err != "" {
-		delete(m.Snapshots, s.saved.UID)
+		delete(m.Snapshots, save.saved.UID)
 	} else {
-		s.saved.Memory = s.memory
-		s.saved.Disk = g.CurrentData()
-		s.saved.Complete = true
-		w.TraceText(m, fmt.Sprintf("snapshot %s of VM %s is taken", s.saved.UID, g.Instance))
-		w.CountEvent("SnapshotTaken")
-		Emit(w, SnapshotTaken{m, s.saved})
-		m.rootSnapshotRunner(s.saved)
+		m.completeSnapshot(save)
 	}
-	if !gone && !s.wasPaused {
-		g.Resume()
-		if s.wasDiskFull {
-			m.NotifyChange(g.Dir)
+
+	if !hasEnded && !save.wasPaused {
+		guest.Resume()
+		if save.wasDiskFull {
+			m.NotifyChange(guest.Dir)
 		}
 	}
-	d.reportSnapshot(s.actions, s.action, s.saved, err)
+	d.reportSnapshot(save.actions, save.action, save.saved, err)
+}
+
+// completeSnapshot stores the memory and the disks of a save.
+func (m *Machine) completeSnapshot(save *snapshotSave) {
+	snapshot := save.saved
+	snapshot.Memory = save.memory
+	snapshot.Disk = save.guest.CurrentData()
+	snapshot.Complete = true
+
+	m.w.TraceText(m, fmt.Sprintf("snapshot %s of VM %s is taken", snapshot.UID, save.guest.Instance))
+	m.w.CountEvent("SnapshotTaken")
+	Emit(m.w, SnapshotTaken{m, snapshot})
+	m.rootSnapshotRunner(snapshot)
 }
 
 // reportSnapshot finishes a Snapshot action.
-func (d *Daemon) reportSnapshot(o *actionQueue, a vmm.Action, s *Snapshot, err string) {
+func (d *Daemon) reportSnapshot(actions *actionQueue, a vmm.Action, s *Snapshot, err string) {
 	if err == "" {
 		d.image = s.toImage()
 	}
-	d.finishAction(o.uid, a.ID, err)
+	d.finishAction(actions.uid, a.ID, err)
 	d.image = nil
 }
 
 func (s *Snapshot) toImage() *logv1.SnapshotImage {
 	return &logv1.SnapshotImage{
-		SizeBytes: 1 << 20, Sha256: fmt.Sprintf("%x", s.Memory), Version: "sim", Machine: "sim", PausedMs: 7, WhyNoMemory: s.WhyNoMemory,
+		SizeBytes:   1 << 20,
+		Sha256:      fmt.Sprintf("%x", s.Memory),
+		Version:     "sim",
+		Machine:     "sim",
+		PausedMs:    7,
+		WhyNoMemory: s.WhyNoMemory,
 	}
 }
 
 // keepSnapshots schedules pruneSnapshots with a new keep list.
 func (d *Daemon) keepSnapshots(a vmm.Action) {
 	m := d.Machine
-	m.w.push(queued{at: m.w.Now + chance.Uniform(m.Rand, time.Millisecond, time.Second), kind: evPrune, m: m, owner: d.PID, ref: a})
+	after := chance.Uniform(m.Rand, time.Millisecond, time.Second)
+	m.w.push(queued{at: m.w.Now + after, kind: evPrune, m: m, owner: d.PID, ref: a})
 }
 
 func (d *Daemon) pruneSnapshots(a vmm.Action) {
 	m := d.Machine
-	w := d.Machine.w
 	if m.crashesAt(crashpoint.Action[vmm.KeepSnapshots].Before) {
 		return
 	}
 	defer m.crashesAt(crashpoint.Action[vmm.KeepSnapshots].After)
+
 	if d.keepList == nil || a.Keep.Revision >= d.keepList.Revision {
 		d.keepList = a.Keep
 	}
-	for _, s := range SortedValues(d.snapshotSaves) {
-		if !d.keepList.Wants(s.saved.UID) {
-			d.finishSnapshot(s, errCanceled)
+	for _, save := range SortedValues(d.snapshotSaves) {
+		if !d.keepList.Wants(save.saved.UID) {
+			d.finishSnapshot(save, errCanceled)
 		}
 		if m.Daemon != d {
 			return // crashed in finishSnapshot
 		}
 	}
-	for _, s := range SortedValues(m.Snapshots) {
-		if s.Complete && a.Keep.Unknown(s.UID) {
-			w.CountEvent("OrphanedSnapshot")
+
+	for _, snapshot := range SortedValues(m.Snapshots) {
+		if snapshot.Complete && a.Keep.Unknown(snapshot.UID) {
+			m.w.CountEvent("OrphanedSnapshot")
 		}
-		switch {
-		case a.Keep.Wants(s.UID) || mutant.On("SnapshotStays"):
-			continue
-		case !s.Complete: // a save that has not ended
-			delete(m.Snapshots, s.UID)
-			continue
+		if !a.Keep.Wants(snapshot.UID) && !mutant.On("SnapshotStays") {
+			m.removeSnapshot(snapshot)
 		}
-		Emit(w, SnapshotDeleting{m, s})
-		m.Nix.SetRoots(SnapshotPrefix + s.UID)
-		delete(m.Snapshots, s.UID)
-		w.TraceText(m, "snapshot "+s.UID+" is removed")
-		w.CountEvent("SnapshotRemoved")
 	}
-	var missing []string
-	for _, uid := range a.Keep.UIDs {
+	d.sendObservation(core.Observed{Kept: a.Keep.Revision, Missing: m.missingSnapshots(a.Keep.UIDs)})
+}
+
+func (m *Machine) removeSnapshot(s *Snapshot) {
+	if !s.Complete { // a save that has not ended
+		delete(m.Snapshots, s.UID)
+		return
+	}
+
+	Emit(m.w, SnapshotDeleting{m, s})
+	m.Nix.SetRoots(SnapshotPrefix + s.UID)
+	delete(m.Snapshots, s.UID)
+	m.w.TraceText(m, "snapshot "+s.UID+" is removed")
+	m.w.CountEvent("SnapshotRemoved")
+}
+
+// missingSnapshots returns those of the uids for which the machine has no complete snapshot.
+func (m *Machine) missingSnapshots(uids []string) (missing []string) {
+	for _, uid := range uids {
 		if s := m.Snapshots[uid]; s == nil || !s.Complete {
 			missing = append(missing, uid)
 		}
 	}
-	d.sendObservation(core.Observed{Kept: a.Keep.Revision, Missing: missing})
+	return missing
 }
 
 // ListsOrphan reports whether the machine's host lists a snapshot with its orphaned files. The
@@ -244,7 +302,9 @@ func (g *Guest) startLoad() {
 	g.Paused = true
 	g.snapshotMemory = g.Dir.FromSnapshot.Memory
 	g.pausedAt = m.w.Now
-	m.w.push(queued{at: m.w.Now + chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second), kind: evLoaded, m: m, owner: g.pid, ref: g})
+
+	duration := chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second)
+	m.w.push(queued{at: m.w.Now + duration, kind: evLoaded, m: m, owner: g.pid, ref: g})
 }
 
 func (g *Guest) finishLoad() {
@@ -252,19 +312,22 @@ func (g *Guest) finishLoad() {
 		g.finishBootLoad()
 		return
 	}
+
 	m := g.Machine
 	w := g.Machine.w
 	_, fails := w.DrawFailpoint("LoadFails", m.Place(), w.Rates.SnapshotFails, 0, 0)
-	switch d := m.Daemon; {
+	hasLoaderCrashed := m.Daemon == nil || m.Daemon.PID != g.Dir.loader
+
+	switch {
 	case g.Dying:
 		return
-	case d == nil || d.PID != g.Dir.loader:
+	case hasLoaderCrashed: // some hypervisors exit, and others stay paused
 		if m.Rand.IntN(2) == 0 {
-			g.TerminateWith(shim.Status{Code: 1}) // the daemon that sent the memory has crashed
+			g.TerminateWith(shim.Status{Code: 1})
 			return
 		}
 		g.Ready = true
-	case d.Paused:
+	case m.Daemon.Paused:
 		w.push(queued{at: w.Now + int64(time.Second), kind: evLoaded, m: m, owner: g.pid, ref: g})
 		return
 	case fails:

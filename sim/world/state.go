@@ -7,28 +7,41 @@ import (
 // reloadEvery is the number of entries between reloads of the whole state.
 const reloadEvery = 200
 
-// followState applies the entries of a server's step to the newest state. v is the server's state after them.
-func (w *World) followState(v *cluster.State, changes []cluster.Change) {
-	n := &w.Newest
-	n.ArtifactsChanged = n.VMs == nil
+// followState applies the entries of a server's step to the newest state. view is the server's state after them.
+func (w *World) followState(view *cluster.State, changes []cluster.Change) {
+	followed := &w.Newest
+	followed.ArtifactsChanged = followed.VMs == nil
 	for len(changes) > 0 {
-		k := 1
-		for k < len(changes) && changes[k].Index == changes[0].Index {
-			k++
+		entry := changesOfFirstEntry(changes)
+		changes = changes[len(entry):]
+
+		isNext := followed.VMs != nil && entry[0].Index == followed.Index+1
+		if isNext {
+			followed.Apply(entry)
+			Emit(w, EntryApplied{entry, view})
 		}
-		if n.VMs != nil && changes[0].Index == n.Index+1 {
-			n.Apply(changes[:k])
-			Emit(w, EntryApplied{changes[:k], v})
-		}
-		changes = changes[k:]
 	}
-	gap := n.VMs == nil || n.Index < v.Revision()
-	Emit(w, StateFollowed{v, gap})
-	if !gap && (n.Index > v.Revision() || n.Index%reloadEvery != 0) {
+
+	hasGap := followed.VMs == nil || followed.Index < view.Revision()
+	Emit(w, StateFollowed{view, hasGap})
+
+	isCrossCheckDue := followed.Index == view.Revision() && followed.Index%reloadEvery == 0
+	if !hasGap && !isCrossCheckDue {
 		return
 	}
-	if same := n.Load(v); !gap && !same {
-		w.FailRun("entries report all their changes", "at index %d the state is not what was followed entry by entry", n.Index)
+
+	wasEqual := followed.Load(view)
+	if !hasGap && !wasEqual {
+		w.FailRun("entries report all their changes", "at index %d the state is not what was followed entry by entry", followed.Index)
 	}
-	Emit(w, StateLoaded{v, gap})
+	Emit(w, StateLoaded{view, hasGap})
+}
+
+// changesOfFirstEntry returns the leading changes that have the same index. The list must not be empty.
+func changesOfFirstEntry(changes []cluster.Change) []cluster.Change {
+	end := 1
+	for end < len(changes) && changes[end].Index == changes[0].Index {
+		end++
+	}
+	return changes[:end]
 }

@@ -88,8 +88,9 @@ func (d *Daemon) fetchImages(a *logv1.Assignment) (err string) {
 		if len(src.Addresses) == 0 || !bytes.Contains(logv1.Encode(a.Spec), []byte(src.Artifact.Digest)) {
 			continue
 		}
+
 		peer := w.byAddress[src.Addresses[0]]
-		if peer == nil || peer.Daemon == nil || w.anyPaused(peer.Daemon) || !w.canTransfer(d, peer.Daemon) || w.LiveHost(peer.ID) != peer {
+		if !d.canDownloadFrom(peer) {
 			continue
 		}
 		if !d.mayRequest(peer, logv1.Purpose_PURPOSE_IMAGE, src.Artifact.Digest) {
@@ -99,6 +100,17 @@ func (d *Daemon) fetchImages(a *logv1.Assignment) (err string) {
 	return ""
 }
 
+// canDownloadFrom reports whether a machine, which may be nil, is a host that would answer this daemon now.
+func (d *Daemon) canDownloadFrom(peer *Machine) bool {
+	if peer == nil || peer.Daemon == nil {
+		return false
+	}
+
+	w := d.Machine.w
+	answers := !w.anyPaused(peer.Daemon) && w.canTransfer(d, peer.Daemon)
+	return answers && w.LiveHost(peer.ID) == peer
+}
+
 // canTransfer reports whether two daemons are running and connected in both directions.
 func (w *World) canTransfer(a, b *Daemon) bool {
 	return a.Machine.Daemon == a && b.Machine.Daemon == b && w.Net.IsConnected(a.Machine.Index, b.Machine.Index)
@@ -106,5 +118,8 @@ func (w *World) canTransfer(a, b *Daemon) bool {
 
 // anyPaused reports whether any of the daemons is paused or suspended, which stalls a transfer.
 func (w *World) anyPaused(of ...*Daemon) bool {
-	return slices.ContainsFunc(of, func(d *Daemon) bool { return d.Machine.Daemon == d && (d.Paused || d.Machine.AsleepUntil > w.Now) })
+	return slices.ContainsFunc(of, func(d *Daemon) bool {
+		isAlive := d.Machine.Daemon == d
+		return isAlive && (d.Paused || d.Machine.IsAsleep())
+	})
 }

@@ -17,19 +17,19 @@ type Fingerprint struct {
 
 // fingerprintOf returns the fingerprint of the event that was just hashed.
 func (w *World) fingerprintOf(e *queued) Fingerprint {
-	m := Fingerprint{Hash: w.trace.Hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
+	fingerprint := Fingerprint{Hash: w.trace.Hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
 	if e.m != nil {
-		m.Who = uint8(e.m.Index)
+		fingerprint.Who = uint8(e.m.Index)
 	}
-	return m
+	return fingerprint
 }
 
-func (m Fingerprint) String() string {
+func (f Fingerprint) String() string {
 	who := "the world"
-	if m.Who > 0 {
-		who = fmt.Sprintf("n%d", m.Who)
+	if f.Who > 0 {
+		who = fmt.Sprintf("n%d", f.Who)
 	}
-	return fmt.Sprintf("%s, %s of %s (%d)", trace.FormatTime(m.At), eventKind(m.Kind), who, m.N)
+	return fmt.Sprintf("%s, %s of %s (%d)", trace.FormatTime(f.At), eventKind(f.Kind), who, f.N)
 }
 
 // CountEvent counts a fault or a notable situation in [World.Counts].
@@ -40,12 +40,13 @@ func (w *World) LogEvent(m *Machine, what any) {
 	if w.stopped {
 		return
 	}
-	who := ""
+
+	line := trace.Line{At: w.Now, Item: what}
 	if m != nil {
-		who = m.Name
+		line.Machine = m.Name
 	}
-	w.trace.AddLine(trace.Line{At: w.Now, Machine: who, Item: what})
-	Emit(w, LineLogged{trace.Line{At: w.Now, Machine: who, Item: what}})
+	w.trace.AddLine(line)
+	Emit(w, LineLogged{line})
 }
 
 // TraceText adds a line to the trace and to its hash.

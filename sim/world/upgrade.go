@@ -36,7 +36,9 @@ func (m *Machine) retryOutdatedBinary() {
 // UpgradeLagging upgrades the healed hosts whose program is below the cluster's level.
 func (w *World) UpgradeLagging() {
 	for _, m := range w.Machines {
-		if level := w.Newest.Level(); m.IsMember && m.Level < level && !slices.Contains(w.StillBroken, m) {
+		level := w.Newest.Level()
+		isLagging := m.IsMember && m.Level < level
+		if isLagging && !slices.Contains(w.StillBroken, m) {
 			m.InstallBinary(level)
 		}
 	}

@@ -58,7 +58,16 @@ const (
 
 // NewVolume returns an empty file for an order.
 func NewVolume(o *logv1.VolumeOrder) *Volume {
-	return &Volume{UID: o.Uid, Name: o.Name, Owner: o.Owner, Disk: o.Disk, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy, label: &logv1.CopyLabel{}}
+	return &Volume{
+		UID:    o.Uid,
+		Name:   o.Name,
+		Owner:  o.Owner,
+		Disk:   o.Disk,
+		MiB:    o.SizeMib,
+		Format: o.Format,
+		Copy:   o.Copy,
+		label:  &logv1.CopyLabel{},
+	}
 }
 
 // Label returns the label of the file.
@@ -118,24 +127,31 @@ func (g *Guest) WritableVolumes() (list []*Volume) {
 
 // setVolumeOrders stores the newest orders, and schedules reconcileVolumes.
 func (d *Daemon) setVolumeOrders(a vmm.Action) {
-	if a.Revision >= d.volumeOrders.Revision {
-		d.volumeOrders = a
-		after := chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
-
-		// A guest may wait for the orders of a copy, so only a faulty host is sometimes slow with them.
-		hasCopies := slices.ContainsFunc(a.Volumes, func(o *logv1.VolumeOrder) bool { return o.Replication != nil })
-		isSlow := after%8 == 0 && d.Machine.w.Phase != Healed
-		if hasCopies && !isSlow {
-			after /= 40
-		}
-		d.ScheduleReconcile(after)
+	if a.Revision < d.volumeOrders.Revision {
+		return
 	}
+	d.volumeOrders = a
+	after := chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
+
+	// A guest may wait for the orders of a copy, so only a faulty host is sometimes slow with them.
+	hasCopies := slices.ContainsFunc(a.Volumes, func(o *logv1.VolumeOrder) bool { return o.Replication != nil })
+	isSlow := after%8 == 0 && d.Machine.w.Phase != Healed
+	if hasCopies && !isSlow {
+		after /= 40
+	}
+	d.ScheduleReconcile(after)
 }
 
 // ScheduleReconcile makes the daemon execute its newest orders for volumes after a delay.
 func (d *Daemon) ScheduleReconcile(after int64) {
 	if d.volumeOrders.ID != 0 {
-		d.Machine.w.push(queued{at: d.Machine.w.Now + after, kind: evReconcile, m: d.Machine, owner: d.PID, n: d.volumeOrders.ID})
+		d.Machine.w.push(queued{
+			at:    d.Machine.w.Now + after,
+			kind:  evReconcile,
+			m:     d.Machine,
+			owner: d.PID,
+			n:     d.volumeOrders.ID,
+		})
 	}
 }
 
@@ -233,14 +249,17 @@ func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 	if w.importedVolumes[o.Uid] || m.Busy { // of two clones, the one with the data might be wiped
 		return
 	}
+
 	w.importedVolumes[o.Uid] = true
 	d.Importing[o.Uid] = true
 	d.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, 10*time.Second), func() {
 		delete(d.Importing, o.Uid)
-		if _, breaks := w.DrawFailpoint("ImportBreaks", m.Place(), w.Rates.VolumeFull, 0, 0); !breaks && !m.Busy {
+		_, breaks := w.DrawFailpoint("ImportBreaks", m.Place(), w.Rates.VolumeFull, 0, 0)
+		if !breaks && !m.Busy {
 			m.receiveVolume(o)
 			w.CountEvent("VolumeImported")
 		}
+
 		d.ReportVolumes()
 		d.ScheduleReconcile(int64(30 * time.Second))
 	})
@@ -266,7 +285,8 @@ func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 func (m *Machine) drawVanishing(o *logv1.VolumeOrder, failpoint string, rate float64) {
 	w := m.w
 	file := m.Volumes[o.Uid]
-	if file == nil || file.Blocks != nil || file.Arriving || m.Busy {
+	isOnlyCopy := file != nil && file.Blocks == nil && !file.Arriving
+	if !isOnlyCopy || m.Busy {
 		return
 	}
 
@@ -319,8 +339,12 @@ func (m *Machine) describeShrunk(o *logv1.VolumeOrder) *logv1.VolumeReport {
 		return nil
 	}
 	return &logv1.VolumeReport{
-		Uid: o.Uid, Name: o.Name, Format: o.Format, Copy: lost.Copy,
-		Error: "the file is smaller than it was", Fault: logv1.FileFault_FILE_FAULT_SHRUNK,
+		Uid:    o.Uid,
+		Name:   o.Name,
+		Format: o.Format,
+		Copy:   lost.Copy,
+		Error:  "the file is smaller than it was",
+		Fault:  logv1.FileFault_FILE_FAULT_SHRUNK,
 	}
 }
 
@@ -330,25 +354,41 @@ func (d *Daemon) ReportVolumes() { d.sendObservation(core.Observed{Volumes: d.vo
 // volumeInventory returns the report of a machine's volumes.
 func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 	m := d.Machine
-	a := d.appliedVolumes
+	applied := d.appliedVolumes
 	failed := d.volumeErrors
-	inv := &logv1.VolumeInventory{Revision: a.Revision}
-	for _, v := range SortedValues(m.Volumes) {
-		d.seenVolumes[v.UID] = !v.Arriving
-		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{
-			Uid: v.UID, Name: v.Name, Format: v.Format, SizeMib: v.MiB, Error: failed[v.UID], Copy: v.Copy, Arriving: v.Arriving,
-			Label: v.label,
-		})
-		m.w.Replicator.Describe(m, inv.Volumes[len(inv.Volumes)-1])
+	inventory := &logv1.VolumeInventory{Revision: applied.Revision}
+
+	for _, file := range SortedValues(m.Volumes) {
+		d.seenVolumes[file.UID] = !file.Arriving
+		report := &logv1.VolumeReport{
+			Uid:      file.UID,
+			Name:     file.Name,
+			Format:   file.Format,
+			SizeMib:  file.MiB,
+			Error:    failed[file.UID],
+			Copy:     file.Copy,
+			Arriving: file.Arriving,
+			Label:    file.label,
+		}
+		m.w.Replicator.Describe(m, report)
+		inventory.Volumes = append(inventory.Volumes, report)
 	}
-	for _, o := range a.Volumes {
-		if shrunk := m.describeShrunk(o); shrunk != nil {
-			inv.Volumes = append(inv.Volumes, shrunk)
-		} else if m.Volumes[o.Uid] == nil && failed[o.Uid] != "" {
-			inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: failed[o.Uid]})
+
+	// Orders without a usable file are reported too, if something is wrong with them.
+	for _, order := range applied.Volumes {
+		if shrunk := m.describeShrunk(order); shrunk != nil {
+			inventory.Volumes = append(inventory.Volumes, shrunk)
+		} else if m.Volumes[order.Uid] == nil && failed[order.Uid] != "" {
+			inventory.Volumes = append(inventory.Volumes, &logv1.VolumeReport{
+				Uid:    order.Uid,
+				Name:   order.Name,
+				Format: order.Format,
+				Absent: true,
+				Error:  failed[order.Uid],
+			})
 		}
 	}
-	return inv
+	return inventory
 }
 
 // reconcileVolume creates, labels, grows or removes a volume as ordered, or returns an error text.
@@ -499,9 +539,10 @@ func (m *Machine) isOpen(file *Volume) bool {
 // OpenedBy returns the uid of a VM that has a volume open, or "". The VM with the uid in but is
 // ignored.
 func (m *Machine) OpenedBy(uid, but string, onlyWriters bool) (by string) {
-	m.Dirs.Scan(func(vm string, d *Dir) bool {
-		for _, c := range d.mounts {
-			if vm != but && d.HasProcess() && c.Volume.Uid == uid && !(onlyWriters && c.ReadOnly) {
+	m.Dirs.Scan(func(vm string, dir *Dir) bool {
+		for _, mount := range dir.mounts {
+			isOtherUser := vm != but && dir.HasProcess() && mount.Volume.Uid == uid
+			if isOtherUser && (!onlyWriters || !mount.ReadOnly) {
 				by = vm
 			}
 		}

@@ -104,25 +104,39 @@ const ClusterID = "11111111-2222-4333-8444-555555555555"
 // New returns a world whose machines are off. The caller must close the world.
 func New(cfg Config) *World {
 	w := &World{
-		Config: cfg, Settings: cfg.Settings, Rates: cfg.Rates, Generation: 1, observers: map[reflect.Type]any{},
-		RunningGuests: map[string][]*Guest{}, byAddress: map[string]*Machine{}, machinesByID: map[uint64][]*Machine{}, admissions: map[string]admission{},
-		activeFaults: map[*activeFault]uint64{}, unpaused: map[int]int64{}, importedVolumes: map[string]bool{}, VanishedVolumes: map[string]*Volume{},
-		Counts: map[string]int{}, nonces: map[uint64]uint64{}, SlowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
+		Config:      cfg,
+		Settings:    cfg.Settings,
+		SlowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
+		Rates:       cfg.Rates,
+		varyAt:      cfg.Varied,
+		Net:         newNetwork(),
+		Generation:  1,
+
+		observers:       map[reflect.Type]any{},
+		RunningGuests:   map[string][]*Guest{},
+		byAddress:       map[string]*Machine{},
+		machinesByID:    map[uint64][]*Machine{},
+		admissions:      map[string]admission{},
+		activeFaults:    map[*activeFault]uint64{},
+		unpaused:        map[int]int64{},
+		importedVolumes: map[string]bool{},
+		VanishedVolumes: map[string]*Volume{},
+		Counts:          map[string]int{},
+		nonces:          map[uint64]uint64{},
+		Excused:         map[string]int{},
+		openCalls:       map[*servedCall]bool{},
 	}
-	w.Excused = map[string]int{}
-	w.openCalls = map[*servedCall]bool{}
 	w.trace.Output = cfg.Log
+
 	w.family.Seed = cfg.Seed
-	w.varyAt = cfg.Varied
-	w.streams = streams{entropy: w.Stream("entropy"), failpointRand: w.Stream("luck"), networkRand: w.Stream("network")}
-	w.Net = newNetwork()
-	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
-		spare := i - cfg.Servers - cfg.Hosts
-		m := w.newMachine(i, i <= cfg.Servers || (spare > 0 && (spare+cfg.Hosts)%2 == 0), true)
-		m.Spare = spare > 0
-		w.Machines = append(w.Machines, m)
-		w.byAddress[m.Address()] = m
+	w.streams = streams{
+		entropy:       w.Stream("entropy"),
+		failpointRand: w.Stream("luck"),
+		networkRand:   w.Stream("network"),
 	}
+	w.addMachines()
+
+	// The rest is global state, which Close restores.
 	w.restoreEntropy = chance.ReplaceEntropy(func() *rand.Rand {
 		if w.stepping != nil {
 			return w.stepping.entropy
@@ -131,6 +145,22 @@ func New(cfg Config) *World {
 	})
 	mutant.Plant(cfg.Mutant)
 	return w
+}
+
+// addMachines creates the servers, then the hosts, and then the spares.
+func (w *World) addMachines() {
+	cfg := &w.Config
+	members := cfg.Servers + cfg.Hosts
+	for index := 1; index <= members+cfg.Spares; index++ {
+		isSpare := index > members
+		isSpareServer := isSpare && (index-cfg.Servers)%2 == 0
+		isServer := index <= cfg.Servers || isSpareServer
+
+		m := w.newMachine(index, isServer, true)
+		m.Spare = isSpare
+		w.Machines = append(w.Machines, m)
+		w.byAddress[m.Address()] = m
+	}
 }
 
 // Stream returns the random stream of the world's seed with a name.
@@ -159,27 +189,35 @@ func NameOf(m *Machine) string {
 
 // tickInterval returns the real time until the machine's next tick, with drift and jitter.
 func (m *Machine) tickInterval() int64 {
-	return int64(float64(m.w.Config.Tick)/m.Clock.Rate) + chance.Uniform(m.Rand, 0, m.w.Config.Tick/50)
+	drifted := int64(float64(m.w.Config.Tick) / m.Clock.Rate)
+	jitter := chance.Uniform(m.Rand, 0, m.w.Config.Tick/50)
+	return drifted + jitter
 }
 
 // ServerList returns the servers' addresses, for a joining node.
 func (w *World) ServerList() []*logv1.Node {
-	var out []*logv1.Node
+	var servers []*logv1.Node
 	for _, m := range w.ServerMachines() {
-		out = append(out, &logv1.Node{Id: m.ID, Name: m.Name, Address: m.Address(), Key: m.Sender.Key, Server: logv1.ServerState_SERVER_STATE_VOTER})
+		servers = append(servers, &logv1.Node{
+			Id:      m.ID,
+			Name:    m.Name,
+			Address: m.Address(),
+			Key:     m.Sender.Key,
+			Server:  logv1.ServerState_SERVER_STATE_VOTER,
+		})
 	}
-	return out
+	return servers
 }
 
 // ServerMachines returns the members that are servers.
 func (w *World) ServerMachines() []*Machine {
-	var out []*Machine
+	var servers []*Machine
 	for _, m := range w.Machines {
 		if m.Server && m.IsMember {
-			out = append(out, m)
+			servers = append(servers, m)
 		}
 	}
-	return out
+	return servers
 }
 
 // ByName returns the machine with a name, which must exist.
@@ -193,8 +231,8 @@ func (w *World) MachineOf(id uint64) *Machine {
 	if m := w.ByID(id); m != nil {
 		return m
 	}
-	for _, m := range w.machinesByID[id] {
-		return m
+	if former := w.machinesByID[id]; len(former) > 0 {
+		return former[0]
 	}
 	return nil
 }
@@ -229,18 +267,18 @@ func (w *World) ByAddress(address string) *Machine { return w.byAddress[address]
 
 // Leader returns the machine that leads the highest term with a quorum, or nil.
 func (w *World) Leader() *Machine {
-	var best *Machine
+	var leader *Machine
 	var term uint64
 	for _, m := range w.ServerMachines() {
 		if m.Daemon == nil {
 			continue
 		}
-		if st := m.Daemon.Node.Status(); st.Leading && st.Quorum && st.Term > term {
-			best = m
-			term = st.Term
+		if status := m.Daemon.Node.Status(); status.Leading && status.Quorum && status.Term > term {
+			leader = m
+			term = status.Term
 		}
 	}
-	return best
+	return leader
 }
 
 // Live counts the live instances of a VM that are not suspended, by uid, in every process table.
@@ -274,27 +312,38 @@ func (w *World) removeRunning(g *Guest) {
 // Bootstrap founds the cluster on the first machine, which must be on.
 func (w *World) Bootstrap() error {
 	m := w.Machines[0]
-	id := core.Identity{ClusterID: ClusterID, Generation: 1, ID: 1, Name: m.Name, Address: m.Address(), Server: true, Host: m.Host, Key: m.NewKey()}
-	b, err := core.Found(id, core.Founding{Settings: logv1.Clone(w.Settings)}, m.coreTime())
-	if err == nil {
-		m.startAsMember(id, b)
+	identity := core.Identity{
+		ClusterID:  ClusterID,
+		Generation: 1,
+		ID:         1,
+		Name:       m.Name,
+		Address:    m.Address(),
+		Server:     true,
+		Host:       m.Host,
+		Key:        m.NewKey(),
 	}
-	return err
+	batch, err := core.Found(identity, core.Founding{Settings: logv1.Clone(w.Settings)}, m.coreTime())
+	if err != nil {
+		return err
+	}
+
+	m.startAsMember(identity, batch)
+	return nil
 }
 
 // DescribeNodes returns a line with the status of each machine, for a failure.
 func (w *World) DescribeNodes() string {
-	var s string
+	var lines string
 	for _, m := range w.Machines {
 		if m.Daemon == nil {
-			s += fmt.Sprintf("  %s: no daemon, power %t, member %t\n", m.Name, m.On, m.IsMember)
+			lines += fmt.Sprintf("  %s: no daemon, power %t, member %t\n", m.Name, m.On, m.IsMember)
 			continue
 		}
-		st := m.Daemon.Node.Status()
-		s += fmt.Sprintf("  %s: id %d leader %d term %d applied %d/%d quorum %t epoch %d granted %t paused %t\n",
-			m.Name, m.ID, st.Leader, st.Term, st.Applied, st.Committed, st.Quorum, st.Epoch, st.Granted, m.Daemon.Paused)
+		status := m.Daemon.Node.Status()
+		lines += fmt.Sprintf("  %s: id %d leader %d term %d applied %d/%d quorum %t epoch %d granted %t paused %t\n",
+			m.Name, m.ID, status.Leader, status.Term, status.Applied, status.Committed, status.Quorum, status.Epoch, status.Granted, m.Daemon.Paused)
 	}
-	return s
+	return lines
 }
 
 // SortedValues returns a map's values in the order of its keys.
@@ -333,16 +382,18 @@ func (w *World) Term() uint64 {
 // Running returns the uid and host of a VM that runs and is reported as running. Otherwise the uid
 // is empty.
 func (w *World) Running(name string) (uid string, host *Machine) {
-	v := w.View()
-	if v == nil {
+	view := w.View()
+	if view == nil {
 		return "", nil
 	}
-	vm := v.VM(name)
+
+	vm := view.VM(name)
 	if vm == nil || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING || vm.Placement == nil {
 		return "", nil
 	}
+
 	host = w.ByID(vm.Placement.NodeId)
-	if n, where := w.Live(vm.Uid); n != 1 || where[0] != host.Name {
+	if count, where := w.Live(vm.Uid); count != 1 || where[0] != host.Name {
 		return "", nil
 	}
 	return vm.Uid, host
@@ -351,19 +402,22 @@ func (w *World) Running(name string) (uid string, host *Machine) {
 // IsRemoved reports whether another server's state has no node of that name.
 func (w *World) IsRemoved(name string) bool {
 	return slices.ContainsFunc(w.Machines, func(m *Machine) bool {
-		return m.Daemon != nil && m.Server && m.IsMember && m.NodeName != name && m.Daemon.Node.View().NodeByName(name) == nil
+		isOtherServer := m.Server && m.IsMember && m.NodeName != name
+		return isOtherServer && m.Daemon != nil && m.Daemon.Node.View().NodeByName(name) == nil
 	})
 }
 
 // ServersStable reports whether no server is joining, leaving, lost or without a vote.
 func (w *World) ServersStable() bool {
-	for _, o := range w.Machines {
-		if o.Server && o.Busy {
+	for _, m := range w.Machines {
+		if m.Server && m.Busy {
 			return false
 		}
 	}
-	for _, n := range w.Newest.Nodes {
-		if cluster.IsServer(n) && (n.Server != logv1.ServerState_SERVER_STATE_VOTER || n.Demoted) {
+
+	for _, node := range w.Newest.Nodes {
+		keepsVote := node.Server == logv1.ServerState_SERVER_STATE_VOTER && !node.Demoted
+		if cluster.IsServer(node) && !keepsVote {
 			return false
 		}
 	}
@@ -380,10 +434,10 @@ func (w *World) LiveHost(id uint64) *Machine {
 
 // NamesOf returns the sorted names of machines, separated by commas.
 func NamesOf(list []*Machine) string {
-	var s []string
+	var names []string
 	for _, m := range list {
-		s = append(s, m.Name)
+		names = append(names, m.Name)
 	}
-	slices.Sort(s)
-	return strings.Join(s, ", ")
+	slices.Sort(names)
+	return strings.Join(names, ", ")
 }

@@ -37,8 +37,19 @@ type Copy struct {
 
 // NewCopy returns a copy with durable content.
 func NewCopy(host Host, ledger *Ledger, label *logv1.CopyLabel, sectors int, content Content) *Copy {
-	c := &Copy{Host: host, Ledger: ledger, Label: label, Sectors: sectors, Key: newKey(host)}
-	c.file = file{owner: c, history: newHistory(content), sectors: sectors, durableSectors: sectors}
+	c := &Copy{
+		Host:    host,
+		Ledger:  ledger,
+		Label:   label,
+		Sectors: sectors,
+		Key:     newKey(host),
+	}
+	c.file = file{
+		owner:          c,
+		history:        newHistory(content),
+		sectors:        sectors,
+		durableSectors: sectors,
+	}
 	return c
 }
 
@@ -58,6 +69,7 @@ func (c *Copy) Replace(content Content) {
 	if c.Session != nil {
 		c.Session.Kill()
 	}
+
 	c.file.history = newHistory(content)
 	c.file.isUnreadable = [MaxSectors]bool{}
 	c.file.sectors = max(c.file.sectors, c.Sectors)
@@ -83,9 +95,10 @@ func (c *Copy) Fault() (logv1.FileFault, error) {
 
 // Update passes an order. An older one than Order is ignored.
 func (c *Copy) Update(o *logv1.ReplicationOrder) {
-	if c.Order != nil && cmp.Or(cmp.Compare(o.Generation, c.Order.Generation), cmp.Compare(o.Version, c.Order.Version)) <= 0 {
+	if c.Order != nil && compareOrders(o, c.Order) <= 0 {
 		return
 	}
+
 	c.Order = o
 	if o.Writer {
 		c.receiver = nil
@@ -94,6 +107,11 @@ func (c *Copy) Update(o *logv1.ReplicationOrder) {
 	if s := c.Session; s != nil {
 		s.call(func() { s.writer.Update(o) })
 	}
+}
+
+// compareOrders sorts the older order first.
+func compareOrders(a, b *logv1.ReplicationOrder) int {
+	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Version, b.Version))
 }
 
 // Report returns the copy's part of the host's inventory.
@@ -137,30 +155,44 @@ func (c *Copy) PowerOff() {
 
 // accept performs the handshake of a stream, and reports whether it has succeeded.
 func (c *Copy) accept(s *stream) bool {
-	o := c.Order
-	if o == nil || o.Writer || c.Session != nil || !bytes.Equal(s.peer.Key, c.Key) ||
-		!bytes.Equal(o.SessionKey, s.session.key) || replica.CompareEpochs(o.Epoch, s.epoch) != 0 {
+	if !c.expects(s) {
 		return false
 	}
 	if c.receiver == nil {
 		c.receiver = replica.NewReceiver(config, &c.file, c.Label)
 	}
+
 	var err error
 	s.receiver = c.receiver
 	s.accepted, s.label, err = c.receiver.Accept(s.epoch, s.session.size)
-	if err == nil && !logv1.Equal(s.label, c.Label) {
+	if err != nil {
+		c.recordResult(err, false)
+		return false
+	}
+
+	if !logv1.Equal(s.label, c.Label) {
 		panic("blocks: the receiver's label is not the stored one")
 	}
-	if err == nil {
-		c.Ledger.witness().StreamAccepted(c)
+	c.Ledger.witness().StreamAccepted(c)
+	return true
+}
+
+// expects reports whether the copy is a mirror whose order names the session and the epoch of a stream.
+func (c *Copy) expects(s *stream) bool {
+	isMirror := c.Order != nil && !c.Order.Writer && c.Session == nil
+	if !isMirror {
+		return false
 	}
-	c.recordResult(err, false)
-	return err == nil
+
+	keysMatch := bytes.Equal(s.peer.Key, c.Key) && bytes.Equal(c.Order.SessionKey, s.session.key)
+	return keysMatch && replica.CompareEpochs(c.Order.Epoch, s.epoch) == 0
 }
 
 // recordResult updates Error after a call of the receiver.
 func (c *Copy) recordResult(err error, isFlush bool) {
-	if (errors.Is(err, ErrIO) || errors.Is(err, ErrFull) || (err == nil && isFlush)) && !errors.Is(c.Error, err) {
+	diskFails := errors.Is(err, ErrIO) || errors.Is(err, ErrFull)
+	diskWorks := err == nil && isFlush
+	if (diskFails || diskWorks) && !errors.Is(c.Error, err) {
 		c.Error = err
 		c.Host.Changed()
 	}

@@ -117,6 +117,9 @@ func (f *file) fails(name string) bool {
 	return fails
 }
 
+// tossCoin chooses between two outcomes that a real file may have.
+func (f *file) tossCoin() bool { return f.owner.Host.Random().IntN(2) == 0 }
+
 func (f *file) Read(offset, length uint64) (data []byte, err error) {
 	first, end := f.checkRange(offset, length)
 	if f.fails("CopyFails") {
@@ -125,8 +128,11 @@ func (f *file) Read(offset, length uint64) (data []byte, err error) {
 	if slices.Contains(f.isUnreadable[first:end], true) {
 		return nil, ErrUnreadable
 	}
+
+	// Zeros may be a hole, which has no data.
 	content := f.newest()
-	if slices.Max(append(content[first:end:end], 0)) == 0 && f.owner.Host.Random().IntN(2) == 0 {
+	hasData := slices.ContainsFunc(content[first:end], func(value uint32) bool { return value != 0 })
+	if !hasData && f.tossCoin() {
 		return nil, nil
 	}
 	return binary.Append(nil, binary.LittleEndian, content[first:end])
@@ -139,15 +145,23 @@ func (f *file) Write(offset, length uint64, data []byte) (err error) {
 		end = first + f.owner.Host.Random().IntN(end-first+1)
 		err = ErrFull
 	}
+
 	for i := first; i < end; i++ {
 		value := valueAt(data, i-first)
 		old := f.values[i][len(f.values[i])-1]
 		if value != old && !f.isGuestWriting {
-			f.owner.Ledger.witness().Overwriting(Overwrite{Target: f.owner, Source: f.sender, Sector: i, Old: old, New: value})
+			f.owner.Ledger.witness().Overwriting(Overwrite{
+				Target: f.owner,
+				Source: f.sender,
+				Sector: i,
+				Old:    old,
+				New:    value,
+			})
 		}
 		f.values[i] = append(f.values[i], value)
 		f.isUnreadable[i] = false
 	}
+
 	f.owner.Ledger.OnChange()
 	return err
 }
@@ -155,10 +169,12 @@ func (f *file) Write(offset, length uint64, data []byte) (err error) {
 // StoreLabel may fail before or after the label is replaced.
 func (f *file) StoreLabel(label *logv1.CopyLabel) (err error) {
 	if f.fails("CopyFails") {
-		if err = ErrIO; f.owner.Host.Random().IntN(2) == 0 {
+		err = ErrIO
+		if f.tossCoin() {
 			return err
 		}
 	}
+
 	isNews := replica.IsNews(f.owner.Label, label)
 	f.owner.Label = label
 	f.owner.Ledger.OnChange()
@@ -199,7 +215,7 @@ func (f *file) Grow(size uint64) error {
 // powerOff loses the cache, and maybe a growth that was not synced.
 func (f *file) powerOff() {
 	f.loseCache()
-	if f.sectors > f.durableSectors && f.owner.Host.Random().IntN(2) == 0 {
+	if f.sectors > f.durableSectors && f.tossCoin() {
 		for f.sectors > f.durableSectors {
 			f.sectors--
 			f.values[f.sectors] = []uint32{0}

@@ -49,8 +49,13 @@ func (l *Ledger) Permit(sector int, value uint32) {
 // The result is "" without such a value.
 func (l *Ledger) Lacks(c *Copy) string { return l.current.rejects(&c.file.history) }
 
+// rejects describes a value in a history that the view does not permit, or returns "". A nil view permits all.
 func (v *view) rejects(h *history) string {
-	for i := 0; v != nil && i < MaxSectors; i++ {
+	if v == nil {
+		return ""
+	}
+
+	for i := range MaxSectors {
 		// Reads have no checksums. A guest that began with a rotten sector has no good value of it.
 		if IsRotten(v.values[i][0]) {
 			continue
@@ -67,23 +72,28 @@ func (v *view) rejects(h *history) string {
 
 // open records that a guest may read content. From then on, no other content is permitted.
 func (l *Ledger) open(epoch *logv1.Incarnation, content Content) *view {
-	v := &view{history: newHistory(content), epoch: epoch, start: content}
-	if replica.CompareEpochs(epoch, l.abandoned) <= 0 {
-		return v
+	opened := &view{history: newHistory(content), epoch: epoch, start: content}
+	isAbandoned := replica.CompareEpochs(epoch, l.abandoned) <= 0
+	if isAbandoned {
+		return opened
 	}
-	if l.current != nil && replica.CompareEpochs(epoch, l.current.epoch) < 0 {
-		v.next = l.current
-		return v
+
+	isAlreadyReplaced := l.current != nil && replica.CompareEpochs(epoch, l.current.epoch) < 0
+	if isAlreadyReplaced {
+		opened.next = l.current
+		return opened
 	}
-	if text := l.current.rejects(&v.history); text != "" {
+
+	if text := l.current.rejects(&opened.history); text != "" {
 		l.OnLoss("a session opens without acknowledged data: " + text)
 	}
+
 	if l.current != nil {
-		l.current.next = v
+		l.current.next = opened
 	}
-	l.current = v
+	l.current = opened
 	l.OnChange()
-	return v
+	return opened
 }
 
 // acknowledge records that a flush has covered the writes up to a position.

@@ -19,6 +19,9 @@ const RegionSectors = 4
 // maxWriteSectors is the size of the largest write of a guest.
 const maxWriteSectors = 3
 
+// maxPendingFlushes is how many unanswered flushes a guest may have.
+const maxPendingFlushes = 3
+
 // config has limits that files of a few sectors reach.
 var config = replica.Config{
 	Block:         SectorBytes,
@@ -84,12 +87,20 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 	if fault, _ := c.Fault(); fault != logv1.FileFault_FILE_FAULT_SHRUNK {
 		c.file.sectors = max(c.file.sectors, c.Sectors)
 	}
-	s := &Session{Guest: guest, copy: c, key: newKey(c.Host), size: uint64(c.file.sectors * SectorBytes), onEnd: onEnd}
-	s.StartedAt = c.Host.BootTime()
-	sized := c.config()
-	sized.HasGuest = guest != nil
+
+	s := &Session{
+		Guest:     guest,
+		StartedAt: c.Host.BootTime(),
+		copy:      c,
+		key:       newKey(c.Host),
+		size:      uint64(c.file.sectors * SectorBytes),
+		onEnd:     onEnd,
+	}
 	c.Session = s
 	c.receiver = nil
+
+	sized := c.config()
+	sized.HasGuest = guest != nil
 	s.writer = replica.NewWriter(sized, &c.file, c.Label, s.key, s, c.Host.BootTime())
 	s.call(func() { s.writer.Update(c.Order) })
 	return s
@@ -115,11 +126,14 @@ func (s *Session) Drain() bool {
 	if !s.IsOpen || s.Guest.MayWrite() {
 		return s.IsOpen
 	}
-	if s.written != s.view.forgotten && len(s.flushes) == 0 {
+
+	if !s.hasAcknowledgedAll() && len(s.flushes) == 0 {
 		s.call(s.flush)
 	}
-	return s.written == s.view.forgotten
+	return s.hasAcknowledgedAll()
 }
+
+func (s *Session) hasAcknowledgedAll() bool { return s.written == s.view.forgotten }
 
 // Stall returns how long the guest has waited for its oldest flush, or for the permission to write.
 func (s *Session) Stall() time.Duration {
@@ -150,25 +164,43 @@ func (s *Session) call(f func()) {
 	if !s.isRunning() {
 		return
 	}
-	s.streams = slices.DeleteFunc(s.streams, func(t *stream) bool { return !t.connected && now > t.deadline })
-	peers := s.writer.Unconnected()
-	if now >= s.nextDial {
-		for _, p := range peers {
-			if s.streamTo(p.Id) == nil {
-				t := &stream{session: s, peer: p, epoch: s.writer.Epoch(), target: host.Find(p), deadline: now + handshakeTimeout}
-				s.streams = append(s.streams, t)
-				s.nextDial = now + chance.Uniform(host.Random(), 50*time.Millisecond, 600*time.Millisecond)
-				t.scheduleSend(t.delay())
-			}
-		}
-	}
+
+	s.dialMirrors(now)
 	if s.blockedAt != 0 && s.writer.CanWrite(maxWriteSectors*SectorBytes) {
 		s.blockedAt = 0
 	}
 	s.reportChanges()
+
 	if s.writer.IsBusy() && !s.ticking {
 		s.ticking = true
 		host.RunLater(int64(200*time.Millisecond), func() { s.call(func() { s.ticking = false }) })
+	}
+}
+
+// dialMirrors gives up the handshakes that have timed out, and begins one with each mirror that has no stream.
+func (s *Session) dialMirrors(now int64) {
+	s.streams = slices.DeleteFunc(s.streams, func(t *stream) bool { return !t.connected && now > t.deadline })
+	peers := s.writer.Unconnected()
+	if now < s.nextDial {
+		return
+	}
+
+	host := s.copy.Host
+	for _, peer := range peers {
+		if s.streamTo(peer.Id) != nil {
+			continue
+		}
+
+		dialed := &stream{
+			session:  s,
+			peer:     peer,
+			epoch:    s.writer.Epoch(),
+			target:   host.Find(peer),
+			deadline: now + handshakeTimeout,
+		}
+		s.streams = append(s.streams, dialed)
+		s.nextDial = now + chance.Uniform(host.Random(), 50*time.Millisecond, 600*time.Millisecond)
+		dialed.scheduleSend(dialed.delay())
 	}
 }
 
@@ -197,47 +229,66 @@ func (s *Session) work() {
 	if !s.isRunning() || s.IsClosing {
 		return
 	}
+
 	r := s.copy.Host.Random()
 	for n := r.IntN(5); n > 0 && s.Guest.MayWrite(); n-- {
 		s.call(chance.Pick(r, s.write, s.write, s.write, s.write, s.flush, s.flush, s.read))
 	}
-	s.copy.Host.RunLater(chance.Uniform(r, time.Millisecond, chance.Pick(r, 30*time.Millisecond, 30*time.Millisecond, 3*time.Second)), s.work)
+
+	longestPause := chance.Pick(r, 30*time.Millisecond, 30*time.Millisecond, 3*time.Second)
+	s.copy.Host.RunLater(chance.Uniform(r, time.Millisecond, longestPause), s.work)
 }
 
+// write makes one write of the guest, unless the writer takes none now.
 func (s *Session) write() {
-	r := s.copy.Host.Random()
-	ledger := s.copy.Ledger
-	sectors := int(s.size / SectorBytes)
-	first := r.IntN(sectors)
-	if sectors > ledger.ColdSectors {
-		first = ledger.ColdSectors + r.IntN(sectors-ledger.ColdSectors)
-	}
-	end := min(first+1+r.IntN(maxWriteSectors), sectors)
-	isZero := r.IntN(8) == 0
-	if !s.writer.CanWrite(uint64((end - first) * SectorBytes)) {
+	first, end := s.drawRange()
+	isZero := s.copy.Host.Random().IntN(8) == 0
+	length := uint64((end - first) * SectorBytes)
+	if !s.writer.CanWrite(length) {
 		s.blockedAt = cmp.Or(s.blockedAt, s.copy.Host.BootTime())
 		return
 	}
 	s.blockedAt = 0
 
-	var data []byte
+	data := s.permitNewValues(first, end, isZero)
+	s.copy.file.isGuestWriting = true
+	err := s.writer.Write(uint64(first*SectorBytes), length, data)
+	s.copy.file.isGuestWriting = false
+
+	switch {
+	case err == nil:
+		newest := s.view.end()
+		copy(s.written[first:end], newest[first:end])
+	case errors.Is(err, ErrFull): // a full disk ends no session
+	case s.isRunning() && s.writer.HasOtherCopy():
+		s.writer.Fail(err)
+	}
+}
+
+// drawRange returns the sectors of a write. They are cold ones only if the volume has no others.
+func (s *Session) drawRange() (first, end int) {
+	r := s.copy.Host.Random()
+	sectors := int(s.size / SectorBytes)
+	first = r.IntN(sectors)
+	if cold := s.copy.Ledger.ColdSectors; sectors > cold {
+		first = cold + r.IntN(sectors-cold)
+	}
+	return first, min(first+1+r.IntN(maxWriteSectors), sectors)
+}
+
+// permitNewValues adds the values of a write to the session's view, and returns their bytes, or nil for zeros.
+func (s *Session) permitNewValues(first, end int, isZero bool) (data []byte) {
+	ledger := s.copy.Ledger
 	for i := first; i < end; i++ {
 		value := uint32(0)
 		if !isZero {
 			ledger.lastValue++
 			value = ledger.lastValue
-			data = binary.LittleEndian.AppendUint32(data, ledger.lastValue)
+			data = binary.LittleEndian.AppendUint32(data, value)
 		}
 		s.view.values[i] = append(s.view.values[i], value)
 	}
-	s.copy.file.isGuestWriting = true
-	err := s.writer.Write(uint64(first*SectorBytes), uint64((end-first)*SectorBytes), data)
-	s.copy.file.isGuestWriting = false
-	if now := s.view.end(); err == nil {
-		copy(s.written[first:end], now[first:end])
-	} else if s.isRunning() && !errors.Is(err, ErrFull) && s.writer.HasOtherCopy() { // a full disk ends no session
-		s.writer.Fail(err)
-	}
+	return data
 }
 
 // pendingRead is a read of one sector that has failed on the writer's disk.
@@ -283,7 +334,7 @@ func (s *Session) flush() {
 	if len(s.flushes) == 0 {
 		s.WaitingSince = s.copy.Host.BootTime()
 	}
-	if len(s.flushes) < 3 {
+	if len(s.flushes) < maxPendingFlushes {
 		s.flushes = append(s.flushes, s.written)
 		s.flushedAt = append(s.flushedAt, s.copy.Host.BootTime())
 		s.writer.Flush(uint64(s.Flushes + len(s.flushes)))
@@ -310,13 +361,15 @@ func (s *Session) HangUp(id *logv1.CopyID) {
 // Sync makes the writer's simulated file durable after a random delay, and then passes the result to the writer.
 func (s *Session) Sync(number uint64) {
 	host := s.copy.Host
-	p := s.copy.file.end()
+	covered := s.copy.file.end()
 	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
-	slow += s.copy.Delay
-	s.syncedAt = max(s.syncedAt, host.BootTime()) + int64(slow) + chance.Uniform(host.Random(), time.Millisecond, 20*time.Millisecond)
+	duration := int64(slow+s.copy.Delay) + chance.Uniform(host.Random(), time.Millisecond, 20*time.Millisecond)
+
+	// A sync begins when the one before it has ended.
+	s.syncedAt = max(s.syncedAt, host.BootTime()) + duration
 	host.RunLater(s.syncedAt-host.BootTime(), func() {
 		s.call(func() {
-			if err := s.copy.file.syncTo(p); err != nil {
+			if err := s.copy.file.syncTo(covered); err != nil {
 				s.writer.Fail(err)
 			} else {
 				s.writer.Synced(number)
@@ -336,6 +389,7 @@ func (s *Session) Open() {
 	if !s.isRunning() || s.IsOpen {
 		panic("blocks: a session opens twice, or after its end")
 	}
+
 	s.copy.Ledger.witness().Opening(s.copy)
 	s.view = s.copy.Ledger.open(s.writer.Epoch(), s.copy.Content())
 	s.IsOpen = true
@@ -350,10 +404,12 @@ func (s *Session) Complete(id uint64) {
 	if id != uint64(s.Flushes) || !s.isRunning() {
 		panic("blocks: a flush completes out of order, or after the end of its session")
 	}
+
 	s.acknowledge(s.flushes[0])
-	s.flushedAt = s.flushedAt[1:]
-	s.WaitingSince = s.copy.Host.BootTime()
 	s.flushes = s.flushes[1:]
+	s.flushedAt = s.flushedAt[1:]
+
+	s.WaitingSince = s.copy.Host.BootTime()
 	if len(s.flushes) == 0 {
 		s.WaitingSince = 0
 	}
@@ -374,6 +430,7 @@ func (s *Session) End(err error) {
 	if !s.isRunning() {
 		panic("blocks: a session ends twice")
 	}
+
 	s.copy.Session = nil
 	s.streams = nil
 	if err == nil && s.IsOpen {

@@ -67,35 +67,53 @@ func (s *stream) scheduleAnswer(after int64) {
 // deliverMessages passes the handshake, or some of the waiting messages, to the mirror.
 func (s *stream) deliverMessages() {
 	host := s.session.copy.Host
-	c := s.target
+	mirror := s.target
 	s.sending = false
+	hasExpired := !s.isOpen() && host.BootTime() > s.deadline
 	switch {
-	case s.broken, !s.isOpen() && host.BootTime() > s.deadline:
+	case s.broken || hasExpired:
 		return
-	case c != nil && !host.Reaches(c.Host):
+	case mirror != nil && !host.Reaches(mirror.Host):
 		s.scheduleSend(retransmitTime)
 		return
-	case c != nil && host.BootTime() < c.busyUntil:
-		s.scheduleSend(c.busyUntil - host.BootTime())
+	case mirror != nil && host.BootTime() < mirror.busyUntil:
+		s.scheduleSend(mirror.busyUntil - host.BootTime())
 		return
 	}
-	defer func() { s.scheduleAnswer(s.diskTime() + s.delay()) }()
-	if _, breaks := host.Draw("BlocksBreak", 0, 0); breaks || c == nil {
+
+	_, breaks := host.Draw("BlocksBreak", 0, 0)
+	switch {
+	case breaks || mirror == nil:
 		s.broken = true
-		return
+	case s.accepted == nil:
+		s.broken = !mirror.accept(s)
+	default:
+		s.deliverBurst()
 	}
-	if s.accepted == nil {
-		s.broken = !c.accept(s)
-		return
-	}
-	for n := 1 + host.Random().IntN(4); n > 0 && len(s.messages) > 0 && !s.broken; n-- {
-		s.broken = c.receiver != s.receiver || !s.handle(s.messages[0])
+
+	// The writer learns of a break in the same way as of an answer.
+	s.scheduleAnswer(s.diskTime() + s.delay())
+}
+
+// deliverBurst passes up to four messages to the mirror, or one if its disk is slow, and schedules the rest.
+func (s *stream) deliverBurst() {
+	host := s.session.copy.Host
+	mirror := s.target
+	burst := 1 + host.Random().IntN(4)
+	for range burst {
+		if len(s.messages) == 0 || s.broken {
+			break
+		}
+
+		hasReceiverEnded := mirror.receiver != s.receiver
+		s.broken = hasReceiverEnded || !s.handle(s.messages[0])
 		s.messages = s.messages[1:]
-		if c.Delay > 0 {
-			c.busyUntil = host.BootTime() + int64(c.Delay)
+		if mirror.Delay > 0 {
+			mirror.busyUntil = host.BootTime() + int64(mirror.Delay)
 			break
 		}
 	}
+
 	if len(s.messages) > 0 {
 		s.scheduleSend(s.delay())
 	}
@@ -108,6 +126,7 @@ func (s *stream) handle(m replica.Message) bool {
 	if garbled && host.Random().IntN(2) == 0 {
 		m = chance.Pick(host.Random(), invalidMessages...)
 	}
+
 	s.target.file.sender = s.session
 	ack, err := s.accepted.Handle(m)
 	s.target.file.sender = nil
@@ -115,8 +134,13 @@ func (s *stream) handle(m replica.Message) bool {
 	if err != nil {
 		return false
 	}
+
 	if garbled {
-		ack = chance.Pick(host.Random(), replica.Ack{}, replica.Ack{Kind: m.Kind, Differing: 1 << 63}, replica.Ack{Kind: m.Kind + 1})
+		ack = chance.Pick(host.Random(),
+			replica.Ack{},
+			replica.Ack{Kind: m.Kind, Differing: 1 << 63},
+			replica.Ack{Kind: m.Kind + 1},
+		)
 	}
 	s.acks = append(s.acks, ack)
 	return true
@@ -154,12 +178,16 @@ func (s *stream) deliverAcks() {
 			}
 		})
 	}
-	for ; len(s.acks) > 0 && s.isOpen(); s.acks = s.acks[1:] {
+
+	for len(s.acks) > 0 && s.isOpen() {
 		session.writer.Acked(id, s.acks[0])
+		s.acks = s.acks[1:]
 	}
 	if s.broken && s.isOpen() {
 		session.HangUp(id)
 		session.writer.Disconnected(id)
 	}
+
+	// The session dials, reports and ticks only after a call.
 	session.call(func() {})
 }

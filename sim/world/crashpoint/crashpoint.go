@@ -11,6 +11,7 @@ package crashpoint
 
 import (
 	"math/rand/v2"
+	"slices"
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -56,87 +57,95 @@ var (
 )
 
 func init() {
-	add := func(p Point) Point {
-		Names = append(Names, p.Before, p.After)
-		return p
-	}
-	for _, p := range []Point{Write, Durable, Send, Order, Extend} {
-		add(p)
-		Busy[p.Before] = true
-		Busy[p.After] = true
-	}
-	add(Reply)
-	add(HandOver)
+	listPoints()
+	classifyPoints()
+}
+
+// listPoints fills Names, Action and Shim. New points go last, so that existing seeds keep their worlds.
+func listPoints() {
+	add(Write, Durable, Send, Order, Extend, Reply, HandOver)
 	Names = append(Names, InTakeOver)
-	Rare[HandOver.Before] = true
-	Rare[HandOver.After] = true
-	Rare[InTakeOver] = true
-	for _, v := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Stop, vmm.Kill, vmm.Rebind, vmm.Remove, vmm.Receive, vmm.TakeOver, vmm.Unsend} {
-		Action[v] = add(daemonPoint(v.String()))
-	}
-	Action[vmm.Send] = add(daemonPoint("SendGuest")) // "Send" is the point of messages
-	for _, k := range []shim.OutputKind{shim.Lock, shim.Arm, shim.Fork, shim.Publish, shim.Signal, shim.Sweep, shim.Record, shim.Reply} {
-		Shim[k] = add(shimPoint(upperFirst(string(k))))
-	}
-	for _, p := range []Point{
-		Action[vmm.Stop], Action[vmm.Kill], Action[vmm.Rebind],
-		Action[vmm.Receive], Action[vmm.TakeOver], Action[vmm.Send], Action[vmm.Unsend],
-		Shim[shim.Signal], Shim[shim.Sweep], Shim[shim.Record], Shim[shim.Reply],
-	} {
-		Rare[p.Before] = true
-		Rare[p.After] = true
-	}
+	addActions(vmm.Build, vmm.Start, vmm.Stop, vmm.Kill, vmm.Rebind, vmm.Remove, vmm.Receive, vmm.TakeOver, vmm.Unsend)
+
+	Action[vmm.Send] = daemonPoint("SendGuest") // "Send" is the point of messages
+	add(Action[vmm.Send])
+
+	addShimOutputs(shim.Lock, shim.Arm, shim.Fork, shim.Publish, shim.Signal, shim.Sweep, shim.Record, shim.Reply)
 	add(Volume)
-	Rare[Volume.Before] = true
-	Rare[Volume.After] = true
-	for _, p := range []Point{Action[vmm.Start], Shim[shim.Lock], Shim[shim.Arm], Shim[shim.Fork], Shim[shim.Publish]} {
-		startPoints[p.Before] = true
-		startPoints[p.After] = true
+	addActions(vmm.Snapshot, vmm.KeepSnapshots)
+	add(SnapshotSaved, TemplateSaved)
+	addActions(vmm.Balloon)
+	addShimOutputs(shim.Freeze, shim.Thaw, shim.Announce)
+}
+
+// classifyPoints sorts the listed points by when, and how often, a run passes them.
+func classifyPoints() {
+	include(Busy, Write, Durable, Send, Order, Extend)
+	include(startPoints, Action[vmm.Start], Shim[shim.Lock], Shim[shim.Arm], Shim[shim.Fork], Shim[shim.Publish])
+
+	include(Rare, Volume, SnapshotSaved, TemplateSaved)
+	include(Rare, Action[vmm.Stop], Action[vmm.Kill], Action[vmm.Rebind], Action[vmm.Balloon])
+	include(Rare, Action[vmm.Snapshot], Action[vmm.KeepSnapshots])
+	include(Rare, Shim[shim.Signal], Shim[shim.Sweep], Shim[shim.Record], Shim[shim.Reply])
+	include(Rare, Shim[shim.Freeze], Shim[shim.Thaw], Shim[shim.Announce])
+
+	// All points of a live migration are rare.
+	BeforeHandover = slices.Concat(Action[vmm.Receive].Names(), Action[vmm.Send].Names())
+	FromHandover = slices.Concat(HandOver.Names(), []string{InTakeOver}, Action[vmm.TakeOver].Names(), Action[vmm.Unsend].Names())
+	for _, name := range slices.Concat(BeforeHandover, FromHandover) {
+		Rare[name] = true
 	}
-	// New points go last, so that existing seeds keep their worlds.
-	for _, v := range []vmm.Verb{vmm.Snapshot, vmm.KeepSnapshots} {
-		Action[v] = add(daemonPoint(v.String()))
-		Rare[Action[v].Before] = true
-		Rare[Action[v].After] = true
+}
+
+func add(points ...Point) {
+	for _, p := range points {
+		Names = append(Names, p.Before, p.After)
 	}
-	add(SnapshotSaved)
-	Rare[SnapshotSaved.Before] = true
-	Rare[SnapshotSaved.After] = true
-	add(TemplateSaved)
-	Rare[TemplateSaved.Before] = true
-	Rare[TemplateSaved.After] = true
-	Action[vmm.Balloon] = add(daemonPoint(vmm.Balloon.String()))
-	Rare[Action[vmm.Balloon].Before] = true
-	Rare[Action[vmm.Balloon].After] = true
-	for _, k := range []shim.OutputKind{shim.Freeze, shim.Thaw, shim.Announce} {
-		Shim[k] = add(shimPoint(upperFirst(string(k))))
-		Rare[Shim[k].Before] = true
-		Rare[Shim[k].After] = true
+}
+
+func addActions(verbs ...vmm.Verb) {
+	for _, verb := range verbs {
+		Action[verb] = daemonPoint(verb.String())
+		add(Action[verb])
 	}
-	for _, v := range []vmm.Verb{vmm.Receive, vmm.Send} {
-		BeforeHandover = append(BeforeHandover, Action[v].Before, Action[v].After)
+}
+
+func addShimOutputs(kinds ...shim.OutputKind) {
+	for _, kind := range kinds {
+		Shim[kind] = shimPoint(upperFirst(string(kind)))
+		add(Shim[kind])
 	}
-	FromHandover = []string{HandOver.Before, HandOver.After, InTakeOver}
-	for _, v := range []vmm.Verb{vmm.TakeOver, vmm.Unsend} {
-		FromHandover = append(FromHandover, Action[v].Before, Action[v].After)
+}
+
+// include puts both crashes of each point into a set.
+func include(set map[string]bool, points ...Point) {
+	for _, p := range points {
+		set[p.Before] = true
+		set[p.After] = true
 	}
 }
 
 func upperFirst(s string) string { return string(s[0]-'a'+'A') + s[1:] }
 
 // Draw enables a quarter of all points. Some worlds get only rare points, so that they get far
-// enough to reach them.
+// enough to reach them. The result has the enabled crashes, with false for those that occur only once.
 func Draw(r *rand.Rand) map[string]bool {
-	open := map[string]bool{}
-	rare := r.IntN(3) == 0
+	mayRepeat := map[string]bool{}
+	onlyRare := r.IntN(3) == 0
 	for _, name := range Names {
-		if n := r.IntN(4); (n == 0 && (!rare || Rare[name])) || (n < 3 && Rare[name]) {
-			open[name] = true
-		} else if n == 1 && !rare && startPoints[name] {
-			open[name] = false // once
+		quarter := r.IntN(4)
+		switch {
+		case Rare[name] && quarter < 3:
+			mayRepeat[name] = true
+		case onlyRare:
+			continue
+		case quarter == 0:
+			mayRepeat[name] = true
+		case quarter == 1 && startPoints[name]:
+			mayRepeat[name] = false
 		}
 	}
-	return open
+	return mayRepeat
 }
 
 // HandOver is the crash point at which the adapter records a handover.

@@ -60,10 +60,12 @@ func (d *Disk) Clone() *Disk {
 
 // Queue accepts a batch, and returns the time at which it becomes durable.
 func (d *Disk) Queue(now int64, b core.Batch) int64 {
-	latency := chance.Uniform(d.Rand, 50*time.Microsecond, time.Millisecond) + chance.Exponential(d.Rand, 500*time.Microsecond, 200*time.Millisecond)
+	latency := chance.Uniform(d.Rand, 50*time.Microsecond, time.Millisecond)
+	latency += chance.Exponential(d.Rand, 500*time.Microsecond, 200*time.Millisecond)
 	if d.Slow > 1 {
 		latency = int64(float64(latency) * d.Slow)
 	}
+
 	d.Pending = append(d.Pending, b)
 	d.last = max(d.last+1, now+latency, d.StalledUntil)
 	return d.last
@@ -86,6 +88,7 @@ func (d *Disk) LosePending() {
 	for _, b := range d.Pending[kept:] {
 		d.Apply(mutateLoss(b))
 	}
+
 	d.Pending = nil
 	d.last = 0
 }
@@ -98,16 +101,17 @@ func (d *Disk) Apply(b core.Batch) {
 			d.applyLog(op)
 			continue
 		}
-		t := d.tables[op.Table]
+
+		table := d.tables[op.Table]
 		switch {
 		case op.Range:
 			from := string(op.Key)
 			end := string(op.End)
-			maps.DeleteFunc(t, func(k string, _ []byte) bool { return k >= from && (end == "" || k < end) })
+			maps.DeleteFunc(table, func(k string, _ []byte) bool { return k >= from && (end == "" || k < end) })
 		case op.Value == nil:
-			delete(t, string(op.Key))
+			delete(table, string(op.Key))
 		default:
-			t[string(op.Key)] = op.Value
+			table[string(op.Key)] = op.Value
 		}
 	}
 }
@@ -129,7 +133,9 @@ func (d *Disk) applyLog(op *core.Op) {
 	default:
 		d.log = slices.Insert(d.log, at, core.KV{Key: op.Key, Value: op.Value})
 	}
-	if !op.Range && op.Value != nil && d.OnEntry != nil {
+
+	storesEntry := !op.Range && op.Value != nil
+	if storesEntry && d.OnEntry != nil {
 		d.OnEntry(op.Key, op.Value)
 	}
 }
@@ -162,6 +168,7 @@ func (d *Disk) Image() core.Image {
 			img[t] = append(img[t], core.KV{Key: op.Key, Value: mutateRead(op)})
 		}
 	}
+
 	for _, kv := range d.log {
 		img[core.Log] = append(img[core.Log], core.KV{Key: bytes.Clone(kv.Key), Value: bytes.Clone(kv.Value)})
 	}

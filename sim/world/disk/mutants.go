@@ -19,7 +19,8 @@ func (d *Disk) Mutate(b core.Batch) core.Batch {
 		b.Ops = slices.Clone(b.Ops)
 		slices.Reverse(b.Ops)
 	case mutant.On("RestoreMerges"):
-		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool { return op.Table == core.State && op.Range })
+		clearsState := func(op core.Op) bool { return op.Table == core.State && op.Range }
+		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), clearsState)
 	case mutant.On("VoteNotStored"):
 		b.Ops = slices.Clone(b.Ops)
 		for i, op := range b.Ops {
@@ -28,18 +29,26 @@ func (d *Disk) Mutate(b core.Batch) core.Batch {
 				b.Ops[i].Value = logv1.Encode(hard)
 			}
 		}
-	case mutant.On("AppliedBeyondCommit") && !slices.ContainsFunc(b.Ops, func(op core.Op) bool { return op.Table == core.Log }):
+	case mutant.On("AppliedBeyondCommit") && !changesLog(b):
 		// Raft requires no sync of the hard state without a new entry, vote or term.
-		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool {
-			hard := hardState(op)
-			if hard == nil {
-				return false
-			}
-			old := hardState(core.Op{Table: core.Meta, Key: op.Key, Value: d.Get(core.Meta, op.Key)})
-			return old.GetTerm() == hard.GetTerm() && old.GetVote() == hard.GetVote()
-		})
+		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), d.changesOnlyCommit)
 	}
 	return b
+}
+
+func changesLog(b core.Batch) bool {
+	return slices.ContainsFunc(b.Ops, func(op core.Op) bool { return op.Table == core.Log })
+}
+
+// changesOnlyCommit reports whether an operation stores a hard state whose term and vote are durable already.
+func (d *Disk) changesOnlyCommit(op core.Op) bool {
+	hard := hardState(op)
+	if hard == nil {
+		return false
+	}
+
+	old := hardState(core.Op{Table: core.Meta, Key: op.Key, Value: d.Get(core.Meta, op.Key)})
+	return old.GetTerm() == hard.GetTerm() && old.GetVote() == hard.GetVote()
 }
 
 // mutateRead changes a value that a starting node reads.
@@ -55,10 +64,12 @@ func mutateRead(op core.Op) []byte {
 // mutateLoss returns the part of a lost batch that survives a crash. Without a planted bug, that is
 // nothing.
 func mutateLoss(b core.Batch) core.Batch {
-	return core.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool {
-		return !((mutant.On("HardStateFirst") && hardState(op) != nil) ||
-			(mutant.On("AppliedApart") && op.Table == core.State && string(op.Key) == "m"))
-	})}
+	isLost := func(op core.Op) bool {
+		keepsHardState := mutant.On("HardStateFirst") && hardState(op) != nil
+		keepsMeta := mutant.On("AppliedApart") && op.Table == core.State && string(op.Key) == "m"
+		return !keepsHardState && !keepsMeta
+	}
+	return core.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), isLost)}
 }
 
 func hardState(op core.Op) *raftpb.HardState {

@@ -64,7 +64,8 @@ func (h *Host) Holds(a netip.Addr) bool { return h.expiries[a] > h.machine.BootT
 
 // Held returns the addresses that the kernel has, sorted.
 func (h *Host) Held() []netip.Addr {
-	return slices.DeleteFunc(slices.SortedFunc(maps.Keys(h.expiries), netip.Addr.Compare), func(a netip.Addr) bool { return !h.Holds(a) })
+	addresses := slices.SortedFunc(maps.Keys(h.expiries), netip.Addr.Compare)
+	return slices.DeleteFunc(addresses, func(a netip.Addr) bool { return !h.Holds(a) })
 }
 
 // Rival returns another holder of an address that answers the host's probes, or nil.
@@ -79,7 +80,13 @@ func (h *Host) Rival(a netip.Addr) *Host {
 
 // IsBusy reports whether the host has a router that holds, probes or has yet to release an address.
 func (h *Host) IsBusy() bool {
-	return h.holder != nil && (len(h.holder.Addresses()) > 0 || (len(h.expiries) > 0 && len(h.Held()) > 0))
+	if h.holder == nil {
+		return false
+	}
+	if len(h.holder.Addresses()) > 0 {
+		return true
+	}
+	return len(h.expiries) > 0 && len(h.Held()) > 0
 }
 
 // Reports returns HostNetwork.floating.
@@ -98,6 +105,7 @@ func (h *Host) Update(node uint64, rows []*logv1.FloatingAddress, leaseDeadline 
 	if h.crashed {
 		return
 	}
+
 	if h.holder == nil {
 		h.holder = netplan.NewHolder(node)
 	}
@@ -155,30 +163,41 @@ func (h *Host) tick() {
 	}
 }
 
+// carryOut changes the kernel's addresses first, and then sends packets, whose answers may cause further steps.
 func (h *Host) carryOut(step Step) {
-	for _, a := range step.Actions {
-		switch a.Verb {
+	for _, action := range step.Actions {
+		switch action.Verb {
 		case netplan.Renew:
-			h.expiries[a.Address] = h.machine.BootTime() + netplan.FloatingLifetimeSeconds*int64(time.Second)
+			h.expiries[action.Address] = h.machine.BootTime() + netplan.FloatingLifetimeSeconds*int64(time.Second)
 		case netplan.Release:
-			delete(h.expiries, a.Address)
+			delete(h.expiries, action.Address)
 		}
 	}
-	for _, a := range step.Actions {
-		switch {
-		case a.Verb == netplan.Announce:
-			h.caches[a.Address] = h
-			for _, other := range h.machine.Neighbours() {
-				other.receiveAnswer(a.Address, h.Name)
-			}
-		case a.Verb != netplan.Probe:
-		case a.Address.String() == PrinterAddress:
-			h.receiveAnswer(a.Address, "printer")
-		case h.Rival(a.Address) != nil:
-			h.receiveAnswer(a.Address, h.Rival(a.Address).Name)
+
+	for _, action := range step.Actions {
+		switch action.Verb {
+		case netplan.Announce:
+			h.announce(action.Address)
+		case netplan.Probe:
+			h.probe(action.Address)
 		}
 	}
 	h.machine.HolderStepped(step)
+}
+
+func (h *Host) announce(a netip.Addr) {
+	h.caches[a] = h
+	for _, other := range h.machine.Neighbours() {
+		other.receiveAnswer(a, h.Name)
+	}
+}
+
+func (h *Host) probe(a netip.Addr) {
+	if a.String() == PrinterAddress {
+		h.receiveAnswer(a, "printer")
+	} else if rival := h.Rival(a); rival != nil {
+		h.receiveAnswer(a, rival.Name)
+	}
 }
 
 func (h *Host) receiveAnswer(a netip.Addr, mac string) {

@@ -184,7 +184,7 @@ func (f *file) watchForOrphan() {
 func (f *file) isOrphaned() bool {
 	m := f.machine
 	v := f.volume
-	if f.isRemoved() || m.Daemon == nil || m.OpenedBy(v.UID, "", false) != "" {
+	if f.isRemoved() || m.Daemon == nil || f.isOpen() {
 		return false
 	}
 	if record := f.w.Newest.Volumes[v.Name]; record.GetSearch() != nil {

@@ -48,6 +48,9 @@ type file struct {
 
 func (f *file) isRemoved() bool { return f.machine.Volumes[f.volume.UID] != f.volume }
 
+// isOpen reports whether a VM on the file's machine has the volume open.
+func (f *file) isOpen() bool { return f.machine.OpenedBy(f.volume.UID, "", false) != "" }
+
 // fault returns why the file can't be believed, or nil.
 func (f *file) fault() error {
 	_, err := f.volume.Blocks.Fault()
@@ -58,71 +61,124 @@ func (f *file) fault() error {
 func (f *file) mayVanish() bool {
 	m := f.machine
 	record := f.w.Newest.Volumes[f.volume.Name]
-	if record.GetUid() != f.volume.UID || f.isRemoved() || m.Busy || m.OpenedBy(record.Uid, "", false) != "" {
+	if record.GetUid() != f.volume.UID || f.isRemoved() {
 		return false
 	}
+	if m.Busy || f.isOpen() {
+		return false
+	}
+
 	return slices.ContainsFunc(record.Copies, func(c *logv1.VolumeCopy) bool {
-		return c.Mirror.GetMade() && ((c.NodeId == m.ID && c.Copy == f.volume.Copy) || (record.NodeId == m.ID && c.Mirror.InSync))
+		isThisFile := c.NodeId == m.ID && c.Copy == f.volume.Copy
+		mirrorsThisFile := record.NodeId == m.ID && c.Mirror.GetInSync()
+		return c.Mirror.GetMade() && (isThisFile || mirrorsThisFile)
 	})
 }
 
 // guest returns the guest that needs a session now, or nil.
 func (f *file) guest() *world.Guest {
-	if f.user == nil || f.user.Guest == nil || f.user.Guest.Incoming != 0 || f.user.HandedOver != 0 ||
-		!slices.ContainsFunc(f.user.Guest.Mounts, func(c *logv1.VolumeConfig) bool { return c.Volume.Uid == f.volume.UID && !c.ReadOnly }) {
+	if f.user == nil || f.user.Guest == nil {
 		return nil
 	}
-	return f.user.Guest
+
+	guest := f.user.Guest
+	runsElsewhere := guest.Incoming != 0 || f.user.HandedOver != 0
+	writesFile := func(c *logv1.VolumeConfig) bool { return c.Volume.Uid == f.volume.UID && !c.ReadOnly }
+	if runsElsewhere || !slices.ContainsFunc(guest.Mounts, writesFile) {
+		return nil
+	}
+	return guest
 }
 
 // follow starts and ends the block servers, according to the machine, its daemon and its guests.
 func (f *file) follow() {
-	m := f.machine
-	c := f.volume.Blocks
-	if !m.On || f.isRemoved() {
-		if f.boots != 0 {
-			c.PowerOff()
-		}
-		f.boots = 0
-		f.daemon = nil
-		f.failure = nil
-		f.isEnding = false
-		f.reporting = false
-		f.held = nil
+	if !f.machine.On || f.isRemoved() {
+		f.powerOff()
 		return
 	}
-	f.boots = m.Boots
-	if f.daemon != m.Daemon {
-		if f.daemon != nil {
-			c.StopDaemon()
-		}
-		f.daemon = m.Daemon
-		f.failure = nil
-		f.reporting = false
-	}
-	s := c.Session
-	g := f.guest()
-	isFrozen := s != nil && s.Guest != nil && f.served.Suspended
+	f.boots = f.machine.Boots
+	f.followDaemon()
+
+	session := f.volume.Blocks.Session
+	isFrozen := session != nil && session.Guest != nil && f.served.Suspended
 	f.setFrozen(isFrozen)
 
-	isNeeded := m.Daemon != nil && replica.NeedsSession(c.Order) && m.OpenedBy(f.volume.UID, "", false) == ""
-	switch {
-	case isFrozen:
-		if f.served.Dying || f.served.Dir.Guest != f.served {
-			s.Kill() // a frozen block server can't close its session
+	if session != nil {
+		f.endUnwantedSession(session)
+	} else if !f.isEnding {
+		f.startWantedSession()
+	}
+}
+
+// powerOff ends the block servers, and forgets all that was only in memory.
+func (f *file) powerOff() {
+	if f.boots != 0 {
+		f.volume.Blocks.PowerOff()
+	}
+
+	f.boots = 0
+	f.daemon = nil
+	f.failure = nil
+	f.isEnding = false
+	f.reporting = false
+	f.held = nil
+}
+
+// followDaemon ends what has belonged to an earlier daemon.
+func (f *file) followDaemon() {
+	if f.daemon == f.machine.Daemon {
+		return
+	}
+
+	if f.daemon != nil {
+		f.volume.Blocks.StopDaemon()
+	}
+	f.daemon = f.machine.Daemon
+	f.failure = nil
+	f.reporting = false
+}
+
+// daemonNeedsSession reports whether the daemon should run a session without a guest.
+func (f *file) daemonNeedsSession() bool {
+	return f.machine.Daemon != nil && replica.NeedsSession(f.volume.Blocks.Order) && !f.isOpen()
+}
+
+// endUnwantedSession closes or kills the running session, if its guest or its daemon has no more use for it.
+func (f *file) endUnwantedSession(session *blocks.Session) {
+	if session.IsFrozen {
+		hasGuestEnded := f.served.Dying || f.served.Dir.Guest != f.served
+		if hasGuestEnded {
+			session.Kill() // a frozen block server can't close its session
 		}
-	case s != nil && s.Guest != nil && f.served.Dying && f.served.Dir.Shim == nil:
-		s.Kill() // the block server ends with its shim
-	case s != nil && !s.IsClosing && (f.served != g || (g == nil && !isNeeded)):
-		s.Close()
-		f.RunLater(int64(closeLimit), s.Kill)
-	case s != nil || f.isEnding:
-	case g != nil && g.Suspended: // its block server is frozen before it has opened the file
-	case g != nil && f.served != g:
-		c.Update(f.startOrder)
-		f.startSession(g)
-	case g == nil && isNeeded && f.w.Now >= f.retryAt && f.failure == nil && f.fault() == nil:
-		f.startSession(nil)
+		return
+	}
+
+	hasLostShim := session.Guest != nil && f.served.Dying && f.served.Dir.Shim == nil
+	if hasLostShim {
+		session.Kill() // the block server ends with its shim
+		return
+	}
+
+	guest := f.guest()
+	isWanted := f.served == guest && (guest != nil || f.daemonNeedsSession())
+	if !isWanted && !session.IsClosing {
+		session.Close()
+		f.RunLater(int64(closeLimit), session.Kill)
+	}
+}
+
+// startWantedSession starts a session for a guest that has had none, or else for the daemon. No session may run.
+func (f *file) startWantedSession() {
+	switch guest := f.guest(); {
+	case guest == nil:
+		mayTry := f.w.Now >= f.retryAt && f.failure == nil
+		if mayTry && f.daemonNeedsSession() && f.fault() == nil {
+			f.startSession(nil)
+		}
+	case guest.Suspended: // its block server is frozen before it has opened the file
+	case guest != f.served:
+		f.volume.Blocks.Update(f.startOrder)
+		f.startSession(guest)
 	}
 }
 
@@ -151,20 +207,22 @@ func (g runningGuest) MayWrite() bool {
 func (f *file) startSession(g *world.Guest) {
 	w := f.w
 	m := f.machine
-	v := f.volume
-	world.Emit(w, SessionStarting{Machine: m, Volume: v, Guest: g})
-	w.TraceText(m, fmt.Sprintf("a session of volume %s (%s) begins, with a guest: %t", v.Name, v.UID, g != nil))
+	volume := f.volume
+	world.Emit(w, SessionStarting{Machine: m, Volume: volume, Guest: g})
+	w.TraceText(m, fmt.Sprintf("a session of volume %s (%s) begins, with a guest: %t", volume.Name, volume.UID, g != nil))
 	w.CountEvent("SessionStarted")
+
 	var guest blocks.Guest
 	if g != nil {
 		guest = runningGuest{g}
 	}
 	f.served = g
 	f.isEnding = true
-	v.HasSessions = true
-	s := v.Blocks.StartSession(guest, f.onEnd)
+	volume.HasSessions = true
+	session := volume.Blocks.StartSession(guest, f.onEnd)
+
 	if after, killed := w.DrawFailpoint("SessionKilled", m.Place(), 5*w.Rates.CopyFails, 0, 20*time.Second); killed {
-		f.RunLater(int64(after), s.Kill)
+		f.RunLater(int64(after), session.Kill)
 	}
 }
 
@@ -173,26 +231,32 @@ func (f *file) onEnd(err error) {
 	f.w.TraceText(f.machine, fmt.Sprintf("the session of volume %s (%s) ends: %v", f.volume.Name, f.volume.UID, err))
 	world.Emit(f.w, SessionEnded{UID: f.volume.UID, Err: err})
 	f.isEnding = false
+
 	if err != nil {
 		f.retryAt = f.w.Now + int64(retryTime)
 		f.RunLater(int64(retryTime), f.follow)
 	}
 	if errors.Is(err, blocks.ErrIO) || errors.Is(err, blocks.ErrFull) {
-		failure := fmt.Errorf("the disk has failed: %w", err)
-		f.failure = failure
-		f.RunLater(int64(failureTime), func() {
-			if errors.Is(f.failure, failure) {
-				f.failure = nil
-				f.Changed()
-				f.follow()
-			}
-		})
+		f.rememberFailure(fmt.Errorf("the disk has failed: %w", err))
 	}
+
 	if g := f.served; g != nil && g == f.guest() {
 		g.TerminateWith(shim.Status{Code: 1})
 	}
 	f.Changed()
 	f.follow()
+}
+
+// rememberFailure keeps a failure of the writer's disk for failureTime, unless another one replaces it.
+func (f *file) rememberFailure(failure error) {
+	f.failure = failure
+	f.RunLater(int64(failureTime), func() {
+		if errors.Is(f.failure, failure) {
+			f.failure = nil
+			f.Changed()
+			f.follow()
+		}
+	})
 }
 
 func (f *file) BootTime() int64    { return f.w.Now }
@@ -203,7 +267,7 @@ func (f *file) RunLater(after int64, call func()) {
 	boots := f.machine.Boots
 	m.RunLater(after, func() {
 		switch {
-		case !m.On || m.Boots != boots:
+		case !m.On || m.Boots != boots: // the call is lost with the power
 		case f.volume.Blocks.Session != nil && f.volume.Blocks.Session.IsFrozen:
 			f.held = append(f.held, call)
 		case m.IsAsleep():
@@ -233,22 +297,20 @@ func (f *file) Find(p *logv1.CopyPeer) *blocks.Copy {
 }
 
 func (f *file) Reaches(other blocks.Host) bool {
-	from := f.machine
 	to := other.(*file).machine
-	net := f.w.Net
-	clogged := max(net.Clog[world.Link{From: from.Index, To: to.Index}], net.Clog[world.Link{From: to.Index, To: from.Index}])
-	if to.IsDiskHung() {
-		return false
-	}
-	return to.On && !to.IsAsleep() && (to.Daemon == nil || !to.Daemon.Paused) && net.IsConnected(from.Index, to.Index) && clogged <= f.w.Now
+	isPaused := to.Daemon != nil && to.Daemon.Paused
+	return !isPaused && !to.IsDiskHung() && f.machine.Hears(to)
 }
 
 func (f *file) Changed() {
-	if d := f.machine.Daemon; d != nil && !f.reporting {
-		f.reporting = true
-		d.RunLater(chance.Uniform(f.rand, 100*time.Microsecond, 20*time.Millisecond), func() {
-			f.reporting = false
-			d.ReportVolumes()
-		})
+	daemon := f.machine.Daemon
+	if daemon == nil || f.reporting {
+		return
 	}
+
+	f.reporting = true
+	daemon.RunLater(chance.Uniform(f.rand, 100*time.Microsecond, 20*time.Millisecond), func() {
+		f.reporting = false
+		daemon.ReportVolumes()
+	})
 }

@@ -74,8 +74,14 @@ type fileID struct {
 
 // Attach gives the hosts of a new world the means to keep copies.
 func Attach(w *world.World) {
-	k := &keeper{w: w, files: map[*world.Machine][]*file{}, ledgers: map[string]*blocks.Ledger{}, created: map[fileID]*world.Daemon{}}
+	k := &keeper{
+		w:       w,
+		files:   map[*world.Machine][]*file{},
+		ledgers: map[string]*blocks.Ledger{},
+		created: map[fileID]*world.Daemon{},
+	}
 	w.Replicator = k
+
 	world.Observe(w, func(e world.ActionOrdered) {
 		for _, c := range e.Action.Assignment.GetVolumes() {
 			if f := k.find(e.Daemon.Machine, c.Volume.Uid); f != nil && e.Action.Verb == vmm.TakeOver {
@@ -99,12 +105,14 @@ func (k *keeper) coldSectors() int {
 	return 0
 }
 
-// sectors returns the size of the simulated file for a size in MiB.
-func (k *keeper) sectors(mib uint64) (n int) {
-	for n = 4 + k.coldSectors(); mib > 1024 && n < blocks.MaxSectors; mib /= 2 {
-		n++
+// sectors returns the size of the simulated file for a size in MiB. Each doubling beyond 1 GiB adds a sector.
+func (k *keeper) sectors(mib uint64) int {
+	sectors := 4 + k.coldSectors()
+	for mib > 1024 && sectors < blocks.MaxSectors {
+		mib /= 2
+		sectors++
 	}
-	return n
+	return sectors
 }
 
 // contentOf returns the sectors that stand for the data of a writer's file.
@@ -127,13 +135,21 @@ func (k *keeper) label(m *world.Machine, v *world.Volume, label *logv1.CopyLabel
 			ColdSectors: k.coldSectors(),
 		}
 	}
+
 	f := k.addFile(m, v)
 	v.Blocks = blocks.NewCopy(f, k.ledgers[v.UID], label, k.sectors(v.MiB), content)
 	return f
 }
 
 func (k *keeper) addFile(m *world.Machine, v *world.Volume) *file {
-	f := &file{keeper: k, machine: m, volume: v, daemon: m.Daemon, boots: m.Boots, rand: k.w.Stream(fmt.Sprint(m.Name, v.UID, k.w.Now))}
+	f := &file{
+		keeper:  k,
+		machine: m,
+		volume:  v,
+		daemon:  m.Daemon,
+		boots:   m.Boots,
+		rand:    k.w.Stream(fmt.Sprint(m.Name, v.UID, k.w.Now)),
+	}
 	k.files[m] = append(k.files[m], f)
 	return f
 }
@@ -147,11 +163,13 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	if _, full := k.w.DrawFailpoint("VolumeFull", m.Place(), k.w.Rates.VolumeFull, 0, 0); full {
 		return "no space for the copy"
 	}
+
 	v := world.NewVolume(o)
 	v.HasSessions = true
 	m.Volumes[o.Uid] = v
 	k.created[id] = m.Daemon
 	k.label(m, v, replica.NewLabel(o.Replication), blocks.Content{})
+
 	k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is made", o.Copy, o.Name, o.Uid))
 	k.w.CountEvent("MirrorCreated")
 	return k.Update(m, o)
@@ -159,29 +177,30 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 
 // Update passes an order to an existing copy on a simulated machine. It returns the reason for a failure, or "".
 func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
-	v := m.Volumes[o.Uid]
+	volume := m.Volumes[o.Uid]
 	f := k.find(m, o.Uid)
 	switch {
-	case v == nil || o.Replication == nil:
+	case volume == nil || o.Replication == nil:
 		return ""
-	case f == nil && replica.CompareEpochs(replica.VersionOf(o), v.Label().GetWrote()) < 0:
+	case f == nil && replica.CompareEpochs(replica.VersionOf(o), volume.Label().GetWrote()) < 0:
 		return replica.ErrStaleOrder.Error()
 	case f == nil && !o.Replication.Writer:
 		return "the file is not a mirror"
 	case f == nil:
-		f = k.label(m, v, v.Label(), k.contentOf(v.Data, v.MiB))
+		f = k.label(m, volume, volume.Label(), k.contentOf(volume.Data, volume.MiB))
 	}
+
 	if m.OpenedBy(o.Uid, "", false) == "" {
-		v.Format = o.Format
+		volume.Format = o.Format
 	}
 
-	v.Blocks.Sectors = k.sectors(v.MiB)
+	volume.Blocks.Sectors = k.sectors(volume.MiB)
 	if !o.Replication.Writer { // a stream grows a mirror, even if a VM has it open
-		v.Blocks.Sectors = k.sectors(max(v.MiB, o.SizeMib))
+		volume.Blocks.Sectors = k.sectors(max(volume.MiB, o.SizeMib))
 	}
 
-	v.Blocks.Update(o.Replication)
-	if !v.Blocks.Order.Writer {
+	volume.Blocks.Update(o.Replication)
+	if !volume.Blocks.Order.Writer {
 		f.failure = nil
 	}
 	return ""
@@ -191,19 +210,29 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 // CopyGone may remove one of the others.
 func (k *keeper) Applied(m *world.Machine, orders []*logv1.VolumeOrder) {
 	for _, f := range k.files[m] {
-		v := f.volume
-		if !slices.ContainsFunc(orders, func(o *logv1.VolumeOrder) bool { return o.Uid == v.UID && o.Copy == v.Copy && o.Replication != nil }) {
-			v.Blocks.StopDaemon()
+		isOrdered := slices.ContainsFunc(orders, func(o *logv1.VolumeOrder) bool {
+			return o.Uid == f.volume.UID && o.Copy == f.volume.Copy && o.Replication != nil
+		})
+		if !isOrdered {
+			f.volume.Blocks.StopDaemon()
 		} else if f.mayVanish() {
-			if _, gone := k.w.DrawFailpoint("CopyGone", m.Place(), k.w.Rates.CopyFails, 0, 0); gone {
-				k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is gone", v.Copy, v.Name, v.UID))
-				delete(m.Volumes, v.UID)
-				world.Emit(k.w, world.VolumeVanished{UID: v.UID})
-				m.Daemon.ScheduleReconcile(chance.Uniform(f.rand, time.Millisecond, 30*time.Second))
-			}
+			f.drawVanishing()
 		}
 	}
 	k.Follow(m)
+}
+
+// drawVanishing lets the failpoint CopyGone destroy the file.
+func (f *file) drawVanishing() {
+	m := f.machine
+	if _, gone := f.w.DrawFailpoint("CopyGone", m.Place(), f.w.Rates.CopyFails, 0, 0); !gone {
+		return
+	}
+
+	Disk{f}.trace("is gone")
+	delete(m.Volumes, f.volume.UID)
+	world.Emit(f.w, world.VolumeVanished{UID: f.volume.UID})
+	m.Daemon.ScheduleReconcile(chance.Uniform(f.rand, time.Millisecond, inventoryInterval))
 }
 
 // Follow adjusts the copies on a simulated machine to a change of its power, daemon or guests, and forgets
@@ -250,17 +279,21 @@ func (k *keeper) End(m *world.Machine, o *logv1.VolumeOrder) string {
 // Mount prepares the copy on a simulated machine for a VM that starts. It returns why the VM can't use the copy, or "".
 func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) string {
 	f := k.find(m, c.Volume.Uid)
-	switch {
-	case f == nil:
-	case f.fault() != nil:
-		return f.fault().Error()
-	case c.ReadOnly:
-	case f.volume.Blocks.Order == nil:
-		return "the volume has copies, and can be written only through a session"
-	default:
-		f.user = dir
-		f.startOrder = f.volume.Blocks.Order
+	if f == nil {
+		return ""
 	}
+	if err := f.fault(); err != nil {
+		return err.Error()
+	}
+	if c.ReadOnly { // a reader needs no session
+		return ""
+	}
+	if f.volume.Blocks.Order == nil {
+		return "the volume has copies, and can be written only through a session"
+	}
+
+	f.user = dir
+	f.startOrder = f.volume.Blocks.Order
 	return ""
 }
 
@@ -272,22 +305,26 @@ func (k *keeper) Restore(m *world.Machine, v *world.Volume, data uint64) {
 
 // Describe adds the replication state and the errors of a simulated copy to its host's report. A fault may
 // falsify them.
-func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
-	if f := k.find(m, r.Uid); f != nil {
-		r.Label = replica.ForReport(f.volume.Blocks.Label)
-		r.Replication = f.volume.Blocks.Report()
-		for _, err := range []error{f.volume.Blocks.Error, f.failure} {
-			if err != nil {
-				r.Error = err.Error()
-			}
-		}
-		if fault, err := f.volume.Blocks.Fault(); err != nil {
-			r.Fault = fault
-			r.Error = err.Error()
-		}
-		if f.isLying {
-			f.falsify(r)
-		}
+func (k *keeper) Describe(m *world.Machine, report *logv1.VolumeReport) {
+	f := k.find(m, report.Uid)
+	if f == nil {
+		return
+	}
+	report.Label = replica.ForReport(f.volume.Blocks.Label)
+	report.Replication = f.volume.Blocks.Report()
+
+	switch fault, err := f.volume.Blocks.Fault(); {
+	case err != nil:
+		report.Fault = fault
+		report.Error = err.Error()
+	case f.failure != nil:
+		report.Error = f.failure.Error()
+	case f.volume.Blocks.Error != nil:
+		report.Error = f.volume.Blocks.Error.Error()
+	}
+
+	if f.isLying {
+		f.falsify(report)
 	}
 }
 
@@ -295,8 +332,14 @@ func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
 // answered yet.
 func (k *keeper) IsWaiting(g *world.Guest) (waits bool) {
 	for _, f := range k.files[g.Machine] {
-		if s := f.volume.Blocks.Session; f.guest() == g {
-			waits = s == nil || f.served != g || !s.Drain() || waits
+		if f.guest() != g {
+			continue
+		}
+
+		session := f.volume.Blocks.Session
+		isServed := session != nil && f.served == g
+		if !isServed || !session.Drain() {
+			waits = true // the other disks must still be flushed
 		}
 	}
 	return waits

@@ -57,8 +57,12 @@ func hasHealthDefaults(written, full *blixardv1.Health) bool {
 		intervalMs = 30_000
 		startPeriodMs = 0
 	}
-	hasTimes := full.IntervalMs() == cmp.Or(written.IntervalMs(), intervalMs) && full.StartPeriodMs() == cmp.Or(written.StartPeriodMs(), startPeriodMs)
-	return hasTimes && full.HealthyThreshold == cmp.Or(written.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(written.UnhealthyThreshold, 3)
+
+	hasTimes := full.IntervalMs() == cmp.Or(written.IntervalMs(), intervalMs) &&
+		full.StartPeriodMs() == cmp.Or(written.StartPeriodMs(), startPeriodMs)
+	hasThresholds := full.HealthyThreshold == cmp.Or(written.HealthyThreshold, 1) &&
+		full.UnhealthyThreshold == cmp.Or(written.UnhealthyThreshold, 3)
+	return hasTimes && hasThresholds
 }
 
 // TimesForLease returns the renewal interval and the kill time after a request that sets only the lease, or with 0 none.

@@ -9,11 +9,16 @@ import (
 
 // OrderedGrace returns the grace period in nanoseconds that a request has given to the guest of an incarnation and a run.
 func OrderedGrace(a *logv1.Assignment, incarnation uint64, run uint32) (grace int64, ok bool) {
-	o := a.GetPowerOrder()
-	if o == nil || o.StopGraceMs == nil || incarnation > o.Revision || run > o.RunGeneration {
+	order := a.GetPowerOrder()
+	if order == nil || order.StopGraceMs == nil {
 		return 0, false
 	}
-	period := time.Duration(*o.StopGraceMs) * time.Millisecond
+	isLaterGuest := incarnation > order.Revision || run > order.RunGeneration
+	if isLaterGuest {
+		return 0, false
+	}
+
+	period := time.Duration(*order.StopGraceMs) * time.Millisecond
 	if bootspec.HasPrograms(a.Spec.GetBoot()) {
 		period += 10 * time.Second // to write its files
 	}

@@ -107,51 +107,77 @@ func (n *State) Apply(entry []cluster.Change) {
 	n.ChangedSnapshots = n.ChangedSnapshots[:0]
 	n.ChangedVolumes = n.ChangedVolumes[:0]
 	n.Transitions = n.Transitions[:0]
+
 	for i := range entry {
-		c := &entry[i]
-		if name, ok := c.VM(); ok {
-			vm, _ := c.Record.(*logv1.VM)
-			n.ChangedVMs = append(n.ChangedVMs, VMChange{name, n.VMs[name], vm})
-			n.addTransitions(Transition{VM: vm}, stagesOfVM(n.VMs[name]), stagesOfVM(vm))
-			n.setVM(name, vm)
-		}
-		if name, ok := c.Snapshot(); ok {
-			p, _ := c.Record.(*logv1.VMSnapshot)
-			n.ChangedSnapshots = append(n.ChangedSnapshots, SnapshotChange{n.Snapshots[name], p})
-			n.Snapshots[name] = p
-			if p == nil {
-				delete(n.Snapshots, name)
-			}
-		}
-		if name, ok := c.Volume(); ok {
-			v, _ := c.Record.(*logv1.ClusterVolume)
-			n.ChangedVolumes = append(n.ChangedVolumes, VolumeChange{name, n.Volumes[name], v})
-			n.addTransitions(Transition{Volume: v}, stagesOfVolume(n.Volumes[name]), stagesOfVolume(v))
-			if v != nil {
-				n.Volumes[name] = v
-			} else {
-				delete(n.Volumes, name)
-			}
-		}
-		if _, ok := c.Artifact(); ok {
-			n.ArtifactsChanged = true
-		}
-		if meta, _ := c.Record.(*logv1.Meta); meta != nil {
-			n.Meta = meta
-		}
-		if a, _ := c.Record.(*logv1.Authority); a != nil {
-			n.Authority = a
-		}
-		if id, ok := c.Node(); ok {
-			n.ChangedNodes = append(n.ChangedNodes, id)
-			if node, _ := c.Record.(*logv1.Node); node != nil {
-				n.addTransitions(Transition{Node: node}, stagesOfNode(n.Nodes[id]), stagesOfNode(node))
-				n.Nodes[id] = node
-			} else {
-				delete(n.Nodes, id)
-			}
-		}
+		n.applyChange(&entry[i])
 	}
+}
+
+// applyChange applies the change of one record. The record of a deletion is nil.
+func (n *State) applyChange(change *cluster.Change) {
+	if name, ok := change.VM(); ok {
+		vm, _ := change.Record.(*logv1.VM)
+		n.changeVM(name, vm)
+	}
+	if name, ok := change.Snapshot(); ok {
+		snapshot, _ := change.Record.(*logv1.VMSnapshot)
+		n.changeSnapshot(name, snapshot)
+	}
+	if name, ok := change.Volume(); ok {
+		volume, _ := change.Record.(*logv1.ClusterVolume)
+		n.changeVolume(name, volume)
+	}
+	if id, ok := change.Node(); ok {
+		node, _ := change.Record.(*logv1.Node)
+		n.changeNode(id, node)
+	}
+
+	if _, ok := change.Artifact(); ok {
+		n.ArtifactsChanged = true
+	}
+	if meta, _ := change.Record.(*logv1.Meta); meta != nil {
+		n.Meta = meta
+	}
+	if authority, _ := change.Record.(*logv1.Authority); authority != nil {
+		n.Authority = authority
+	}
+}
+
+func (n *State) changeVM(name string, vm *logv1.VM) {
+	old := n.VMs[name]
+	n.ChangedVMs = append(n.ChangedVMs, VMChange{name, old, vm})
+	n.addTransitions(Transition{VM: vm}, stagesOfVM(old), stagesOfVM(vm))
+	n.setVM(name, vm)
+}
+
+func (n *State) changeSnapshot(name string, snapshot *logv1.VMSnapshot) {
+	n.ChangedSnapshots = append(n.ChangedSnapshots, SnapshotChange{n.Snapshots[name], snapshot})
+	if snapshot == nil {
+		delete(n.Snapshots, name)
+		return
+	}
+	n.Snapshots[name] = snapshot
+}
+
+func (n *State) changeVolume(name string, volume *logv1.ClusterVolume) {
+	old := n.Volumes[name]
+	n.ChangedVolumes = append(n.ChangedVolumes, VolumeChange{name, old, volume})
+	n.addTransitions(Transition{Volume: volume}, stagesOfVolume(old), stagesOfVolume(volume))
+	if volume == nil {
+		delete(n.Volumes, name)
+		return
+	}
+	n.Volumes[name] = volume
+}
+
+func (n *State) changeNode(id uint64, node *logv1.Node) {
+	n.ChangedNodes = append(n.ChangedNodes, id)
+	if node == nil {
+		delete(n.Nodes, id)
+		return
+	}
+	n.addTransitions(Transition{Node: node}, stagesOfNode(n.Nodes[id]), stagesOfNode(node))
+	n.Nodes[id] = node
 }
 
 // VolumesOn returns the names of a node's volumes.
@@ -168,19 +194,26 @@ func (n *State) VolumesOn(id uint64) (names []string) {
 // WaitsForPlacement reports whether a VM should run and has no host. A VM that has ended for the last
 // time before its host was lost keeps its phase.
 func WaitsForPlacement(vm *logv1.VM) bool {
-	return vm.Placement == nil && vm.Run && !vm.Deleting && !(StaysEnded(vm) && vm.FinishedRun == vm.RunGeneration)
+	if vm.Placement != nil || !vm.Run || vm.Deleting {
+		return false
+	}
+	hasEndedForGood := StaysEnded(vm) && vm.FinishedRun == vm.RunGeneration
+	return !hasEndedForGood
 }
 
 // StaysEnded reports whether a VM has ended, and its spec allows no restart.
 func StaysEnded(vm *logv1.VM) bool {
 	phase := vm.Status.GetPhase()
 	good := phase == logv1.Phase_PHASE_STOPPED
-	return (good || phase == logv1.Phase_PHASE_FAILED) && (ForbidsRestart(vm.Spec.RestartPolicy, good) || HasUsedAllRestarts(vm))
+	hasEnded := good || phase == logv1.Phase_PHASE_FAILED
+	return hasEnded && (ForbidsRestart(vm.Spec.RestartPolicy, good) || HasUsedAllRestarts(vm))
 }
 
 // HasUsedAllRestarts reports whether the run of a VM is over, after as many restarts as its spec allows.
 func HasUsedAllRestarts(vm *logv1.VM) bool {
-	return vm.Spec.MaxRestarts > 0 && vm.Status.GetAttempt() > vm.Spec.MaxRestarts && vm.Run && vm.FinishedRun == vm.RunGeneration
+	isAtLimit := vm.Spec.MaxRestarts > 0 && vm.Status.GetAttempt() > vm.Spec.MaxRestarts
+	isRunOver := vm.Run && vm.FinishedRun == vm.RunGeneration
+	return isAtLimit && isRunOver
 }
 
 func (n *State) setVM(name string, vm *logv1.VM) {
@@ -192,6 +225,7 @@ func (n *State) setVM(name string, vm *logv1.VM) {
 		delete(n.VMs, name)
 		return
 	}
+
 	if WaitsForPlacement(vm) {
 		n.Waiting[name] = vm
 	}
@@ -200,37 +234,46 @@ func (n *State) setVM(name string, vm *logv1.VM) {
 }
 
 // Load replaces the copy by a whole state, and reports whether they were equal.
-func (n *State) Load(v *cluster.State) (same bool) {
+func (n *State) Load(view *cluster.State) (same bool) {
 	old := *n
 	*n = State{
-		Index: v.Revision(), Meta: v.Meta(), Authority: v.Authority(),
-		VMs: map[string]*logv1.VM{}, Names: map[string]string{}, Nodes: map[uint64]*logv1.Node{}, Snapshots: map[string]*logv1.VMSnapshot{},
-		Waiting: map[string]*logv1.VM{}, Volumes: map[string]*logv1.ClusterVolume{},
+		Index:     view.Revision(),
+		Meta:      view.Meta(),
+		Authority: view.Authority(),
+		VMs:       map[string]*logv1.VM{},
+		Names:     map[string]string{},
+		Nodes:     map[uint64]*logv1.Node{},
+		Snapshots: map[string]*logv1.VMSnapshot{},
+		Waiting:   map[string]*logv1.VM{},
+		Volumes:   map[string]*logv1.ClusterVolume{},
 	}
-	v.Snapshots(func(p *logv1.VMSnapshot) bool {
-		n.Snapshots[p.Name] = p
+	view.Snapshots(func(snapshot *logv1.VMSnapshot) bool {
+		n.Snapshots[snapshot.Name] = snapshot
 		return true
 	})
+
 	same = true
-	v.Volumes(func(vol *logv1.ClusterVolume) bool {
-		n.Volumes[vol.Name] = vol
-		was := old.Volumes[vol.Name]
-		same = same && was != nil && was.Revision == vol.Revision
+	view.Volumes(func(volume *logv1.ClusterVolume) bool {
+		n.Volumes[volume.Name] = volume
+		was := old.Volumes[volume.Name]
+		same = same && was != nil && was.Revision == volume.Revision
 		return true
 	})
-	v.VMs("", func(vm *logv1.VM) bool {
+	view.VMs("", func(vm *logv1.VM) bool {
 		n.setVM(vm.Name, vm)
 		was := old.VMs[vm.Name]
 		same = same && was != nil && was.Uid == vm.Uid && was.Revision == vm.Revision
 		return true
 	})
-	v.Nodes(func(node *logv1.Node) bool {
+	view.Nodes(func(node *logv1.Node) bool {
 		n.Nodes[node.Id] = node
 		was := old.Nodes[node.Id]
 		same = same && was != nil && was.Revision == node.Revision
 		return true
 	})
-	return same && len(old.Volumes) == len(n.Volumes) && len(old.VMs) == len(n.VMs) && len(old.Nodes) == len(n.Nodes)
+
+	hasSameCounts := len(old.Volumes) == len(n.Volumes) && len(old.VMs) == len(n.VMs) && len(old.Nodes) == len(n.Nodes)
+	return same && hasSameCounts
 }
 
 // Level returns the level of the cluster, or 0 if no state is known.
@@ -238,5 +281,8 @@ func (n *State) Level() uint32 { return n.Meta.GetSettings().GetLevel() }
 
 // ForbidsRestart reports whether a policy leaves a VM stopped after an exit. good means the exit code 0.
 func ForbidsRestart(policy blixardv1.RestartPolicy, good bool) bool {
-	return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || (policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good)
+	if policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+		return good
+	}
+	return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 }

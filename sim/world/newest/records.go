@@ -28,7 +28,7 @@ func RecordsOf(s *cluster.State) Records {
 // Set stores a record under its key in the state, or deletes it if m is nil.
 func (r Records) Set(key string, m proto.Message) {
 	switch kind, name, _ := strings.Cut(key, "/"); {
-	case kind == "d", kind == "e", kind == "f", kind == "r":
+	case kind == "d", kind == "e", kind == "f", kind == "r": // the kinds that Records leaves out
 	case m == nil:
 		delete(r[kind], name)
 	case r[kind] == nil:

@@ -23,7 +23,8 @@ func HasSystemOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
 // CanRevertTo reports whether an earlier generation of a VM has the system, the ports and the service of a snapshot.
 func CanRevertTo(g *logv1.Generation, snapshot *logv1.VMSnapshot) bool {
 	isEqual := func(a, b *blixardv1.Interface) bool { return logv1.Equal(a, b) }
-	hasEndpoints := slices.Equal(vmspec.Services(g.Spec), vmspec.Services(snapshot.Spec)) && slices.EqualFunc(g.Spec.Interfaces, snapshot.Spec.Interfaces, isEqual)
+	hasServices := slices.Equal(vmspec.Services(g.Spec), vmspec.Services(snapshot.Spec))
+	hasEndpoints := hasServices && slices.EqualFunc(g.Spec.Interfaces, snapshot.Spec.Interfaces, isEqual)
 	hasSystem := HasSystemOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, snapshot)
 	return g.SpecGeneration == snapshot.SpecGeneration || (hasSystem && hasEndpoints)
 }
@@ -31,9 +32,19 @@ func CanRevertTo(g *logv1.Generation, snapshot *logv1.VMSnapshot) bool {
 // guestOf returns the part of a spec that a revert restores (docs/snapshots.md).
 func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 	guest := logv1.Clone(&blixardv1.VMSpec{
-		Hypervisor: s.Hypervisor, Machine: s.Machine, Vcpus: s.Vcpus, MemoryBytes: s.MemoryBytes, Source: s.Source,
-		MemoryReservationBytes: s.MemoryReservationBytes, VcpuReservation: s.VcpuReservation,
-		Interfaces: s.Interfaces, Volumes: s.Volumes, Shares: s.Shares, Devices: s.Devices, Secrets: s.Secrets, Health: s.Health,
+		Hypervisor:             s.Hypervisor,
+		Machine:                s.Machine,
+		Vcpus:                  s.Vcpus,
+		MemoryBytes:            s.MemoryBytes,
+		Source:                 s.Source,
+		MemoryReservationBytes: s.MemoryReservationBytes,
+		VcpuReservation:        s.VcpuReservation,
+		Interfaces:             s.Interfaces,
+		Volumes:                s.Volumes,
+		Shares:                 s.Shares,
+		Devices:                s.Devices,
+		Secrets:                s.Secrets,
+		Health:                 s.Health,
 	})
 	vmspec.EditMembers(guest, func(member bootspec.Member) { clearLiveFields(member.Spec) })
 	return guest

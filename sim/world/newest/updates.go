@@ -10,7 +10,8 @@ import (
 
 // IsStarted reports whether a VM has a host that is ordered to run it.
 func IsStarted(vm *logv1.VM) bool {
-	return vm.Run && vm.FinishedRun != vm.RunGeneration && vm.Placement != nil && !vm.Placement.Held
+	shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
+	return shouldRun && vm.Placement != nil && !vm.Placement.Held
 }
 
 // TakesAway reports whether next lacks a container, a disk, a secret or an access to a volume that old has.

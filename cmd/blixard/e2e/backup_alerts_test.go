@@ -127,7 +127,7 @@ func TestWebhookReportsLostHost(t *testing.T) {
 	lost.Lose()
 	hook.await(c, "HostLost: "+lost.Name+" does not respond")
 	hook.await(c, "VMDown: the VM db does not run")
-	hook.await(c, "CopyMissing: the volume writer.own")
+	hook.await(c, "CopyMissing: the volume writer/own")
 
 	// The next leader continues where this one has ended.
 	leader := c.Leader()

@@ -4,7 +4,9 @@ import (
 	"testing"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
 )
 
 func TestRestoreStories(t *testing.T) {
@@ -45,4 +47,32 @@ func TestCopiesReuniteDisksThatWereFoundApart(t *testing.T) {
 	replicated.Copies = 2
 	s.MustDo(client.Update, "web", replicated)
 	s.AwaitRunning("web")
+}
+
+// Only an operator can release a process VM on a host without PID namespaces, so the session of that VM has to wait too.
+func TestSessionWaitsForTemporaryVMOnBrokenHost(t *testing.T) {
+	config := RestoreConfig()
+	config.Hosts = 2
+	s := newStory(t, config)
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Cordon, "n2", nil)
+	original := s.MustDo(client.Create, "a", WaitVM()).VM
+
+	saved := &logv1.Generation{Spec: original.Spec, WrittenSpec: original.WrittenSpec}
+	restore := client.NewOperation(&logv1.RestoreBackupOp{Temporary: true, Vms: []*logv1.RestoredVM{{Name: "job-check", Generation: saved}}})
+	restore.Command.Session = s.Do(client.NewOperation(&logv1.SessionOp{})).Revision
+	s.mustSucceed(restore)
+	s.mustSucceed(client.NewOperation(&logv1.PowerOp{Name: "job-check", Run: true}))
+	_, host := s.AwaitRunning("job-check")
+
+	host.PowerOff()
+	s.StillBroken = []*world.Machine{host}
+	s.Checkers.CheckQuorum()
+	s.Wait(time.Minute)
+	if s.View().Session(restore.Command.Session) == nil {
+		t.Fatal("the session has not waited for its VM")
+	}
+
+	s.Heal()
+	s.Until("the session is gone", time.Minute, func() bool { return s.View().Session(restore.Command.Session) == nil })
 }

@@ -297,12 +297,16 @@ func directoryMismatches(state *cluster.State, machine *world.Machine) (why []st
 
 // sessionsLeft returns what is left of sessions, except on machines that stay broken.
 func (w *env) sessionsLeft(state *cluster.State) (why []string) {
+	awaitsBrokenHost := func(item *logv1.SessionItem) bool {
+		vm := state.VMByUID(item.Uid)
+		return vm.GetDeleting() && w.isStillBroken(w.ByID(vm.Placement.GetNodeId()))
+	}
 	for session := range state.Sessions {
+		if w.Excuses(exemption.SessionAwaitsHost, session.Ended && slices.ContainsFunc(session.Items, awaitsBrokenHost)) {
+			continue
+		}
 		why = append(why, fmt.Sprintf("the session %d is still there, with %v", session.Id, session.Items))
 	}
-	state.VMs("", func(vm *logv1.VM) bool {
-		return true
-	})
 
 	// The simulated clients put "-for-" into the names of a session's temporary resources.
 	isLeftOver := func(name string, node uint64) bool {

@@ -186,6 +186,13 @@ var (
 		Sentence:  "moves; the other VM follows as after a failover",
 		WrittenIn: "1e298955",
 	})
+	SessionAwaitsHost = add(Specified, Exemption{
+		Name:      "SessionAwaitsHost",
+		Excuses:   "An ended session keeps its items while its temporary VM is being deleted on a host that stays broken.",
+		Page:      "spec/promises.md",
+		Sentence:  "A VM keeps its placement until its host confirms the removal, or a fence covers its lease.",
+		WrittenIn: "f6f5be66",
+	})
 	NewerDiskWasDeleted = add(Specified, Exemption{
 		Name:    "NewerDiskWasDeleted",
 		Excuses: "A restored VM finds a disk that it had given up after the backup, because a user has deleted the newer one.",

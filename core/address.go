@@ -84,6 +84,7 @@ type contact struct {
 	activeUntil  int64 // contactTimeout after its last Raft message
 	nextProposal int64
 	nextSnapshot int64
+	unconfirmed  unconfirmedAppend
 
 	answeredAt          int64 // its last answer to this server as the leader
 	nextAbsenceProposal int64

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // leader holds a server's additional state during one term as leader. Nothing in it is persisted, so
@@ -48,7 +49,12 @@ type leader struct {
 	queued      []*raftpb.Entry // commands of clients that are not proposed yet
 	queuedBytes int
 	queuedUntil uint64 // the commit index for which they wait
+	// unapplied has the requests that are queued, or in the log and not applied yet.
+	unapplied map[requestIdentity]struct{}
 }
+
+// requestIdentity is the same for all repetitions of a request.
+type requestIdentity struct{ principal, id string }
 
 // hostView is the leader's volatile state for one host. The times of Syncs and grants start at the
 // election.
@@ -114,6 +120,7 @@ func newLeader(s *server, term uint64) *leader {
 		loggedAt:            s.now.Boot,
 		hosts:               map[uint64]*hostView{},
 		changedHosts:        map[uint64]struct{}{},
+		unapplied:           map[requestIdentity]struct{}{},
 		levelProposedAt:     map[uint64]int64{},
 		migrationProposedAt: map[uint64]int64{},
 	}
@@ -155,6 +162,14 @@ func (l *leader) propose(cmd *logv1.Command) bool {
 // The commands that arrive meanwhile share their messages and disk writes. Each keeps an entry of its own,
 // because its index is the revision, and a part of the uid. The client's server repeats a dropped command.
 func (l *leader) queueCommand(cmd *logv1.Command) {
+	// Servers repeat each open request. With an entry for each repetition, a leader that is behind would fall further behind.
+	request := requestIdentity{cmd.Principal, cmd.RequestId}
+	if _, isRepeated := l.unapplied[request]; isRepeated {
+		mark.Reach("request: a repetition arrives before the first entry is applied")
+		return
+	}
+	l.unapplied[request] = struct{}{}
+
 	entry := l.newEntry(cmd)
 	l.queued = append(l.queued, entry)
 	l.queuedBytes += len(entry.Data)
@@ -173,6 +188,8 @@ func (l *leader) proposeQueued() {
 	isAccepted := l.proposeEntries(l.queued)
 	if isAccepted {
 		l.queuedUntil = lastIndex + 1
+	} else {
+		clear(l.unapplied) // the dropped commands must be accepted again, and a second entry of any other is harmless
 	}
 	l.queued = nil
 	l.queuedBytes = 0

@@ -212,6 +212,13 @@ func TestMutationIsForwardedUntilItsLastClientTimesOut(t *testing.T) {
 	r.expectAfter(proposalRetry, poll, nil)
 }
 
+func TestRepetitionOfAnUnappliedRequestGetsNoEntry(t *testing.T) {
+	r := newRig(t).lead()
+	r.step(Request{ID: 31, Command: cordonCommand(1)})
+	r.wait(proposalRetry).tick()
+	r.expectNone(r.commit().proposals())
+}
+
 func TestNewLeaderGetsPendingMutationsInOrder(t *testing.T) {
 	r := newRig(t).open()
 	a := cordonCommand(3)

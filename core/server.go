@@ -219,6 +219,7 @@ func (s *server) onlyAnnouncesCommit(m *raftpb.Message) bool {
 func (s *server) noteContact(envelope *logv1.Envelope, m *raftpb.Message) {
 	peer := s.contactOf(envelope.From)
 	peer.activeUntil = s.now.Boot + contactTimeout
+	peer.unconfirmed.noteAnswer(m)
 
 	// Only an answer shows that the peer receives messages. A server that receives nothing still campaigns.
 	if m.GetType() == raftpb.MsgHeartbeatResp || m.GetType() == raftpb.MsgAppResp {
@@ -543,6 +544,7 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 	s.clients.answerApplied(s.Node, cmd, resp)
 	if s.leading != nil {
 		s.leading.advanceLoggedTime(cmd)
+		delete(s.leading.unapplied, requestIdentity{cmd.Principal, cmd.RequestId})
 	}
 }
 
@@ -574,6 +576,7 @@ func (s *server) sendRaft(m *raftpb.Message) {
 	}
 
 	to := m.GetTo()
+	s.contactOf(to).unconfirmed.omitRepeatedEntries(m)
 	outgoing := Message{To: to, Address: s.addressOf(to), Envelope: &logv1.Envelope{}, Raft: m}
 	if !raft.IsResponseMsg(m.GetType()) {
 		outgoing.Envelope.Address = s.ownAddress()

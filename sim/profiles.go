@@ -26,7 +26,7 @@ var profiles = []profile{
 	{"base", 1, baseProfile},
 	{"calm", 0, calmProfile},
 	{"large", 0, largeProfile},
-	{"overload", 0, overloadProfile},
+	{"overload", 1, overloadProfile},
 
 	{"consensus", 2, aboutServers(consensus)},
 	{"voting", 2, aboutServers(votes)},

@@ -51,7 +51,9 @@ func (ck *apiChecker) maybeTry(daemon *world.Daemon) {
 	switch draw := ck.rand.IntN(20); {
 	case draw == 0:
 		t.tryBatch()
-	case draw < 10:
+	case draw < 3:
+		t.tryVariables()
+	case draw < 11:
 		t.tryChange()
 	default:
 		t.tryPages(t.drawRead())
@@ -72,7 +74,7 @@ func (t *apiTrial) drawCaller() {
 	case 4, 5, 6, 7:
 		t.caller.Credential = &logv1.Credential{Key: t.node.Self.Identity.Key}
 	default:
-		role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
+		role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR)
 		token := &logv1.CreateTokenOp{Hash: "trial", Name: "trial", Kind: apiToken, Role: role, LifetimeMs: 60_000}
 		t.node.Ask(core.Request{Command: client.NewOperation(token).Command})
 		t.caller.Credential = &logv1.Credential{Token: token.Hash}
@@ -176,6 +178,18 @@ func (t *apiTrial) tryBatch() {
 		if result.Vm.GetUid() != first.Responses[i].GetVm().GetUid() {
 			t.fail(AnswersTruly, first, fmt.Sprintf("the result %d is %v", i, result))
 		}
+	}
+}
+
+// tryVariables creates a VM with a password, which few specs of clients have, and reads that VM.
+func (t *apiTrial) tryVariables() {
+	spec := client.PlainVM()
+	spec.GetProcess().Env = map[string]string{"PASSWORD": "secret"}
+	create := client.NewOperation(&logv1.CreateVMOp{Name: "a-trial", Spec: spec}).Command // first in each list
+	create.Project = chance.Pick(t.rand, "", "a")
+
+	if vm := t.node.Ask(core.Request{Command: create}).Response.GetVm(); vm != nil {
+		t.tryPages(t.drawReadOf(vm))
 	}
 }
 

@@ -108,6 +108,7 @@ const (
 
 // All lists the planted bugs, grouped by subject.
 var All = slices.Concat(
+	apiBugs, overloadBugs,
 	consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, scheduleBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs, podBugs,
 	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs, suspensionBugs, backupRestoreBugs,
 	fileBugs,

@@ -98,7 +98,7 @@ var consensusBugs = []Mutant{
 	},
 	{
 		Name: "AnswersByOrder", What: "an answer goes to the oldest request",
-		Caught: []string{histories, "a request is answered in time", panics}, Harder: sim.Lagging,
+		Caught: []string{histories, "a retry gets the first answer", "a request is answered in time", panics}, Harder: sim.Lagging,
 	},
 	{
 		Name: "StaleRead", What: "linearizable reads are answered from the server's own state",

@@ -9,6 +9,10 @@ import (
 // networkBugs are the bugs of routed networks.
 var networkBugs = []Mutant{
 	{
+		Name: "FullTableKeepsRows", What: "a router keeps the rows that a complete table lacks",
+		Caught: []string{cutOff, addressed, atRest},
+	},
+	{
 		Name: "EndpointIsKept", What: "hosts are not told that a VM was deleted",
 		Caught: []string{cutOff, addressed, atRest},
 	},

@@ -18,8 +18,8 @@
 //
 // # Sources of a run
 //
-//   - A seed: [Swarm] and [Profile] draw a [Config] from it. Most seeds get a bias (bias.go), which
-//     makes one kind of fault or operation frequent.
+//   - A seed: [Profile] draws a [Config] from it. Most seeds get a small world about one subject (profiles.go).
+//     A variation repeats a seed until a rare mark, and then makes other choices (package marks).
 //   - A [Story]: a function that gives the orders and injects the faults itself.
 //   - A [Transcript]: a recorded run as text, from which package shrink removes lines.
 //   - The bytes of a fuzzer ([FromBytes]), or an enumeration of crashes ([CrashPoints]).

@@ -93,9 +93,9 @@ func TestSecondRunFindsDivergence(t *testing.T) {
 	}
 }
 
-// docs/simulation.md has a line for each checker.
+// README.md has a line for each checker.
 func TestPageListsCheckers(t *testing.T) {
-	page, err := os.ReadFile("../docs/simulation.md")
+	page, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-// Package check compares a simulated run with Blixard's guarantees. docs/simulation.md lists the checkers,
+// Package check compares a simulated run with Blixard's guarantees. sim/README.md lists the checkers,
 // and docs/spec/promises.md the promises that each of them guards.
 //
 // Each checker has a file with its name. Most checkers subscribe to events of the world, and fail the run

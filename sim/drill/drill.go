@@ -2,7 +2,7 @@
 //
 // While faults overlap, almost any delay or expired lease is legitimate. So a run ends with a drill,
 // which can check the documented times. Unlike a story, a drill begins in the state that the random run
-// has left. docs/simulation.md lists the drills.
+// has left. sim/README.md lists the drills.
 package drill
 
 import (

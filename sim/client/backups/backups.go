@@ -140,6 +140,7 @@ func (s *System) beginSave(state *cluster.State, task backup.Task, now backup.Cl
 	}
 	if task.Kind != backup.KindCluster {
 		summary.Uid = task.UID
+		summary.Incomplete = task.Kind == backup.KindVM && s.strikes("BackupIncomplete", 3) // it lacks a secret or an image
 	}
 	for _, volume := range task.Volumes {
 		summary.Volumes = append(summary.Volumes, &logv1.SavedVolume{Uid: volume.Uid, Disk: volume.Disk})

@@ -14,7 +14,19 @@ type Situation struct {
 	Story  func(*sim.Story)
 }
 
-var situations = []Situation{}
+var situations = slices.Concat(clusterSituations, copySituations, deploySituations, leaseSituations, podSituations, restoreSituations, vmSituations)
+
+// reaches returns the situation of a story in a world.
+func reaches(story func(*sim.Story), config sim.Config, marks ...string) Situation {
+	return Situation{Marks: marks, Config: config, Story: story}
+}
+
+// require fails a story unless it has an outcome.
+func require(s *sim.Story, outcome string, holds bool) {
+	if !holds {
+		s.Fail(storyContinues, "it is not true that %s\n%s", outcome, s.DescribeNodes())
+	}
+}
 
 // Stories returns the stories for marks, and those of all planted bugs.
 func Stories() []Situation {

@@ -91,3 +91,17 @@ func cutLink(s *sim.Story, a, b *world.Machine, d time.Duration) {
 	s.Inject(fault.OneWay{From: a.Number(), To: b.Number(), For: d})
 	s.Inject(fault.OneWay{From: b.Number(), To: a.Number(), For: d})
 }
+
+// awaitRunningOn waits until the VM a runs on a machine.
+func awaitRunningOn(s *sim.Story, m *world.Machine) {
+	s.Until("the VM runs on "+m.Name, 2*time.Minute, func() bool {
+		_, host := s.Running("a")
+		return host == m
+	})
+}
+
+// stopVM stops the VM a, and waits until its host has confirmed that.
+func stopVM(s *sim.Story) {
+	s.MustDo(client.Stop, "a", nil)
+	s.Until("the VM has stopped", time.Minute, func() bool { return s.Newest.VMs["a"].Deallocated })
+}

@@ -1,0 +1,126 @@
+package mutants
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/client/deployer"
+	"github.com/blixard/blixard/sim/fault"
+)
+
+var clusterSituations = []Situation{
+	reaches(bothVotersGo, sim.Config{Spares: 1},
+		"votes: the only voter leaves its vote to a standby server", "votes: a user removes the last server that votes or may vote"),
+	reaches(replaceKeysAfterEviction, sim.Config{},
+		"secrets: new keys arrive while an evicted server receives the log", "secrets: a value arrives that a retired key has encrypted"),
+	reaches(formerHostAsksForSecret, twoHosts, "secrets: a host asks for the secret of a VM that is not placed on it"),
+	reaches(editorTrespasses, twoHosts, "access: a name is reserved for a project",
+		"access: a range of ports reaches into those of a project", "access: a spec writes the volume of a VM that reaches its host"),
+	reaches(twoServersNeedSnapshots, sim.Config{Servers: 5, KeepEntries: 5}, "raft: a newer snapshot has replaced one that is about to leave"),
+}
+
+// Of two voters, one is demoted and the other removed at the same time. A standby server must get the vote.
+func bothVotersGo(s *sim.Story) {
+	standby := s.Machines[3]
+	s.Inject(fault.Substitute{Node: 3, For: 20 * time.Second})
+	s.Wait(30 * time.Second)
+	s.MustDo(client.Demote, "n3", nil)
+	s.Wait(5 * time.Second)
+
+	leader := s.Leader()
+	s.Inject(fault.DiskStall{Node: leader.Number(), For: 500 * time.Millisecond})
+	s.Submit(client.Demote, leader.Name, nil)
+	s.Wait(100 * time.Millisecond)
+	s.Submit(client.RemoveNode, s.Another(leader).Name, nil)
+
+	s.Until("only the standby server votes", time.Minute, func() bool { return slices.Equal(s.Newest.Meta.Voters, []uint64{standby.ID}) })
+	requireAnswer(s, &logv1.RemoveNodeOp{Name: standby.NodeName}, text.OnlyVoter.Name)
+}
+
+// An evicted server stays in the Raft configuration while a third one is down. The keys are replaced only afterwards.
+func replaceKeysAfterEviction(s *sim.Story) {
+	leader := s.Leader()
+	evicted := s.Another(leader)
+	s.Inject(fault.Crash{Node: s.Another(leader, evicted).Number(), After: 10 * time.Second})
+	s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: evicted.Name, Evict: true})
+
+	keys := &logv1.Authority{Revision: s.View().Authority().GetRevision(), SecretId: []byte("new"), RetiredSecretIds: [][]byte{[]byte("old")}}
+	requireAnswer(s, &logv1.SetAuthorityOp{Authority: keys}, text.KeysChanged.Name)
+	s.Until("the evicted server has left", time.Minute, func() bool { return !hasVote(s, evicted) })
+	mustSend(s, &logv1.SetAuthorityOp{Authority: keys})
+
+	requireAnswer(s, &logv1.PutSecretOp{Name: "key", Encrypted: []byte("old value")}, text.KeysChanged.Name)
+	mustSend(s, &logv1.PutSecretOp{Name: "key", Encrypted: []byte("new value")})
+}
+
+// Both hosts of a move ask for the secret of the VM afterwards. Simulated hosts fetch no values, so the story asks the state.
+func formerHostAsksForSecret(s *sim.Story) {
+	mustSend(s, &logv1.PutSecretOp{Name: "key", Encrypted: []byte("value")})
+	spec := sim.ImageVM()
+	spec.Secrets = []*blixardv1.SecretMount{{Secret: "key"}}
+	from, to := beginMigrationOf(s, spec)
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_DONE)
+
+	uid := s.Newest.VMs["a"].Uid
+	require(s, "the new host gets the secret", s.View().MayReadSecret(to.ID, uid, "key"))
+	require(s, "the former host does not", !s.View().MayReadSecret(from.ID, uid, "key"))
+}
+
+// An editor asks for a name and a port of a project, and for the volume of a VM that has a directory of its host.
+func editorTrespasses(s *sim.Story) {
+	deployFirst(s, deployer.Source{Replicas: 1, Entangled: true})
+	s.UploadImage()
+	s.CreateVolume()
+	guarded := sim.VolumeVM()
+	guarded.Shares = sim.SharingVM().Shares
+	s.MustDo(client.Create, "a", guarded)
+	stopVM(s)
+
+	send := func(request proto.Message, token string) logv1.ErrorCode {
+		op := client.NewOperation(request)
+		op.Verb = client.Access
+		op.Command.Credential = &logv1.Credential{Key: "key-of-editor", Token: token}
+		return s.Do(op).Error.GetCode()
+	}
+	mustSend(s, &logv1.CreateTokenOp{Hash: "invitation", Kind: logv1.TokenKind_TOKEN_KIND_USER, Name: "editor", Role: logv1.Role_ROLE_EDITOR, LifetimeMs: 60_000})
+	send(&logv1.LoginOp{}, "invitation")
+
+	isDenied := func(name string, spec *blixardv1.VMSpec) bool {
+		return send(&logv1.CreateVMOp{Name: name, Spec: spec}, "") == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
+	}
+	withPorts := sim.ImageVM()
+	withPorts.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 8999, GuestPort: 80, Count: 2}}}}
+	require(s, "the name is denied", isDenied("forum-thief", sim.ImageVM()))
+	require(s, "the ports are denied", isDenied("thief", withPorts))
+	require(s, "the volume is denied", isDenied("thief", sim.VolumeVM()))
+	require(s, "a plain VM is allowed", !isDenied("honest", sim.ImageVM()))
+}
+
+// Two servers that have missed the log return shortly after each other, while a leader with a slow disk applies entries.
+func twoServersNeedSnapshots(s *sim.Story) {
+	leader := s.Leader()
+	lagging := machinesExcept(s, leader)[:2]
+	s.Inject(fault.DiskSlow{Node: leader.Number(), Times: 80, For: time.Hour})
+
+	for round := range 8 {
+		s.Inject(fault.Isolate{Node: lagging[0].Number(), For: 2 * time.Second})
+		s.Inject(fault.Isolate{Node: lagging[1].Number(), For: 2100 * time.Millisecond})
+		for i := range 60 {
+			s.Submit(client.Announce, fmt.Sprint("file ", round, i), nil)
+			s.Wait(50 * time.Millisecond)
+		}
+
+		index := s.Newest.Index
+		for _, m := range lagging {
+			s.Until(m.Name+" has caught up", time.Minute, func() bool { return m.Daemon.Node.State().Revision() >= index })
+		}
+	}
+}

@@ -1,0 +1,156 @@
+package mutants
+
+import (
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/mirrors"
+)
+
+var copySituations = []Situation{
+	reaches(repeatOldDrop, twoHosts, "copies: a drop arrives after its mirror has joined again", "copies: a proposal names an outdated session"),
+	reaches(writerGoesBack, twoHosts, "copies: an in-sync mirror has writes that the writer lacks"),
+	reaches(writerGoesBackAlone, twoHosts, "copies: an out-of-sync mirror has writes that the writer lacks"),
+	reaches(writerShrinksBeforeDrop, twoHosts, "copies: the file of a writer shrinks before a proposal"),
+	reaches(verifyAfterLateResult, twoHosts, "copies: the result of an earlier verification arrives during a later one"),
+	reaches(repairLosesSource, twoHosts, "copies: a repair loses its source or its writer"),
+	reaches(startFailsBesideCopy, twoHosts, "volumes: a VM that did not start leaves disks with earlier data"),
+}
+
+// runCopiedVM returns when the guest has written for a while, with its mirror in sync.
+func runCopiedVM(s *sim.Story) copiedVM {
+	c := startCopiedVM(s)
+	c.awaitInSync()
+	s.AwaitRunning("a")
+	s.Wait(5 * time.Second)
+	return c
+}
+
+func (c copiedVM) diskOn(m *world.Machine) mirrors.Disk {
+	disks := mirrors.Disks(c.World)
+	return disks[slices.IndexFunc(disks, func(d mirrors.Disk) bool { return d.Machine() == m })]
+}
+
+// awaitProposal returns the writer's next report with a kind of change, before the cluster has it.
+func (c copiedVM) awaitProposal(kind logv1.InSyncChangeKind) *logv1.ReplicationReport {
+	file := c.fileOn(c.writer)
+	c.Until(kind.String(), 2*time.Minute, func() bool { return file.Report().Change.GetKind() == kind })
+	return logv1.Clone(file.Report())
+}
+
+// awaitDifference waits until the cluster has recorded that the mirror differs.
+func (c copiedVM) awaitDifference() {
+	c.Until("a difference is found", 8*time.Second, func() bool { return len(c.volume().Copies[0].Mirror.Differences) > 0 })
+}
+
+// A faulty host repeats the Drop of an ended session: with its old version, and then with the present one.
+func repeatOldDrop(s *sim.Story) {
+	c := runCopiedVM(s)
+	c.cutStreams()
+	report := c.awaitProposal(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP)
+	c.awaitOutOfSync()
+	clear(s.Net.Cut)
+	s.MustDo(client.Restart, "a", nil)
+	s.Wait(20 * time.Second)
+	c.awaitInSync()
+
+	volume := c.volume()
+	for _, version := range []uint64{report.Change.Version, volume.OrderRevision} {
+		report.Change.Version = version
+		c.forgeReport(c.writer, &logv1.VolumeNews{
+			Revision: volume.OrderRevision,
+			Sequence: s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1,
+			Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, SizeMib: volume.Spec.SizeMib, Replication: report}},
+		})
+		s.Wait(time.Second)
+		require(s, "the Drop has no effect", c.volume().OrderRevision == volume.OrderRevision)
+	}
+}
+
+// rewindWriter takes the writer's file back by a few flushes, which only the mirror has recorded.
+func (c copiedVM) rewindWriter() {
+	putBack := c.diskOn(c.writer).Snapshot()
+	c.Wait(10 * time.Second)
+	putBack()
+}
+
+// The writer's file goes back in time, and the VM continues with its mirror.
+func writerGoesBack(s *sim.Story) {
+	c := runCopiedVM(s)
+	c.rewindWriter()
+	s.MustDo(client.Restart, "a", nil)
+	awaitRunningOn(s, c.mirror)
+}
+
+// The writer's file goes back in time while its mirror is cut off. Each then has writes that the other lacks.
+func writerGoesBackAlone(s *sim.Story) {
+	c := runCopiedVM(s)
+	c.rewindWriter()
+	c.cutStreams()
+	s.MustDo(client.Restart, "a", nil)
+	c.awaitOutOfSync()
+	s.Wait(10 * time.Second)
+
+	kept := c.fileOn(c.mirror).Content()
+	clear(s.Net.Cut)
+	s.Wait(30 * time.Second)
+	require(s, "the mirror keeps its data", c.fileOn(c.mirror).Content() == kept)
+}
+
+// The writer's file shrinks while a flush waits for the mirror, which is now the only good copy.
+func writerShrinksBeforeDrop(s *sim.Story) {
+	c := runCopiedVM(s)
+	session := c.fileOn(c.writer).Session
+	c.cutStreams()
+	s.Until("a flush waits", time.Minute, func() bool { return session.WaitingSince != 0 })
+	s.MustDo(client.PauseVM, "a", nil)
+	s.Wait(300 * time.Millisecond)
+	c.diskOn(c.writer).Shrink(0)
+
+	s.Until("the mirror is the writer", 2*time.Minute, func() bool { return c.volume().NodeId == c.mirror.ID })
+}
+
+// A sector rots just after a periodic verification. Its late result must not answer the user who asks for another one.
+func verifyAfterLateResult(s *sim.Story) {
+	c := runCopiedVM(s)
+	s.MustDo(client.PauseVM, "a", nil)
+	s.Clients.SetVerifyInterval(20 * time.Second)
+	c.awaitProposal(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED)
+
+	delayOutgoing(s, c.writer, time.Second)
+	c.diskOn(c.mirror).Rot(0)
+	mustSend(s, &logv1.VerifyVolumeOp{Name: c.volume().Name})
+	c.awaitDifference()
+}
+
+// A user repairs a volume from a mirror whose host has just failed.
+func repairLosesSource(s *sim.Story) {
+	c := runCopiedVM(s)
+	stopVM(s)
+	s.Wait(5 * time.Second)
+	c.diskOn(c.mirror).Rot(0)
+	mustSend(s, &logv1.VerifyVolumeOp{Name: c.volume().Name})
+	c.awaitDifference()
+
+	c.mirror.PowerOff()
+	mustSend(s, &logv1.RepairVolumeOp{Name: c.volume().Name, From: c.mirror.NodeName})
+	s.Until("the repair is cancelled", time.Minute, func() bool { return c.volume().Replication.RepairFrom == 0 })
+}
+
+// A VM moves to the host of its mirror, can't start there, and returns with its data.
+func startFailsBesideCopy(s *sim.Story) {
+	c := runCopiedVM(s)
+	uid := c.volume().Uid
+	for range 10 {
+		s.ArmFailpoint(c.mirror, "ForkFails")
+	}
+	s.MustDo(client.MigrateOffline, "a", nil)
+	s.Until("the VM has moved", time.Minute, func() bool { return c.volume().NodeId == c.mirror.ID })
+
+	awaitRunningOn(s, c.writer)
+	require(s, "the VM has its old disk", c.volume().Uid == uid)
+}

@@ -1,0 +1,141 @@
+package mutants
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+)
+
+var vmSituations = []Situation{
+	reaches(moveFinishedVM, cautious(twoHosts), "migrations: the run of a VM ends while it moves"),
+	reaches(moveRestartedVM, cautious(twoHosts), "migrations: the source has restarted since the move began"),
+	reaches(moveAgainBeforeReport, cautious(twoHosts), "migrations: the source reports on an earlier migration"),
+	reaches(targetRestartsAtSwitch, cautious(twoHosts), "migrations: a restarted daemon may take over, and has not checked whether the guest has arrived"),
+	reaches(returnToOldInstance, twoHosts,
+		"vms: an earlier instance is alive when its VM returns to the host", "vms: a host reports an earlier instance of a VM that has returned to it"),
+	reaches(stopBeforeSwitch, cautious(twoHosts), "migrations: a switch is applied after its migration has ended or switched"),
+	reaches(suspendWithdrawnReplica, twoHosts, "services: a withdrawn replica is suspended"),
+}
+
+// A VM that never restarts crashes while the target of its offline move still prepares.
+func moveFinishedVM(s *sim.Story) {
+	spec := sim.ImageVM()
+	spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	source := s.Machines[1]
+	s.UploadImage()
+	runOnHost(s, source, "a", spec)
+	s.MustDo(client.Cordon, "n1", nil)
+	s.Wait(5 * time.Second)
+
+	delayIncoming(s, s.Machines[2], 5*time.Second)
+	s.MustDo(client.MigrateOffline, "a", nil)
+	s.Wait(time.Second)
+	s.Inject(fault.GuestCrash{Node: source.Number()})
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_FAILED)
+
+	s.Wait(10 * time.Second)
+	require(s, "the VM does not run again", record.HasFinished(s.Newest.VMs["a"]) && s.Memory("a") == 0)
+}
+
+// A user moves a VM whose crash and restart the cluster has not recorded yet.
+func moveRestartedVM(s *sim.Story) {
+	source := s.Machines[1]
+	s.UploadImage()
+	runOnHost(s, source, "a", sim.ImageVM())
+	s.Wait(5 * time.Second)
+
+	delayOutgoing(s, source, 7*time.Second)
+	s.Inject(fault.GuestCrash{Node: source.Number()})
+	s.Wait(4 * time.Second)
+	s.MustDo(client.MigrateVM, "a", nil)
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_FAILED)
+	awaitRunningOn(s, source)
+}
+
+// A user stops a VM while its hand-over is being committed, so the switch follows the stop in the log.
+func stopBeforeSwitch(s *sim.Story) {
+	from, _ := beginMigration(s)
+	s.Until("the hand-over", time.Minute, func() bool { return s.HandedOver(from, "a") })
+	s.Inject(fault.SlowCommit{Kind: "host_report", For: time.Second})
+	s.Inject(fault.SlowCommit{Kind: "power", For: time.Second})
+	s.Wait(500 * time.Millisecond)
+	stopVM(s)
+	require(s, "the VM stays on its host", s.Newest.VMs["a"].Placement.NodeId == from.ID)
+}
+
+// The stream of a move breaks, and the report of the source arrives during the next move, which must succeed.
+func moveAgainBeforeReport(s *sim.Story) {
+	from, _ := beginMigration(s)
+	awaitSending(s)
+	delayOutgoing(s, from, 6*time.Second)
+	s.ArmFailpoint(from, "StreamBreaks")
+	s.Wait(time.Second)
+
+	s.Submit(client.CancelMigration, "a", nil)
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_FAILED)
+	delayIncoming(s, from, 6*time.Second)
+	s.MustDo(client.MigrateVM, "a", nil)
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_DONE)
+}
+
+// The daemon of the target crashes at the switch, and the hypervisor answers the next daemon late.
+func targetRestartsAtSwitch(s *sim.Story) {
+	_, to := beginMigration(s)
+	memory := s.Memory("a")
+	s.Until("the switch", time.Minute, func() bool { return s.Newest.VMs["a"].Placement.NodeId == to.ID })
+	s.Inject(fault.Crash{Node: to.Number(), After: 100 * time.Millisecond})
+	s.ArmFailpointFor(to, "ApiHangs", 5*time.Second)
+
+	awaitRunningOn(s, to)
+	require(s, "the guest keeps its memory", s.Memory("a") == memory)
+}
+
+// A VM fails over, and returns before its first host has managed to kill the suspended instance. Later that host, which
+// is faulty, reports the removal of the old instance.
+func returnToOldInstance(s *sim.Story) {
+	host := s.Machines[1]
+	s.UploadImage()
+	old := runOnHost(s, host, "a", sim.OpenVM())
+	incarnation := s.Newest.VMs["a"].Placement.Incarnation
+	s.MustDo(client.Cordon, "n1", nil)
+	for range 2 {
+		s.ArmFailpoint(host, "KillFails")
+	}
+
+	s.Inject(fault.Isolate{Node: host.Number(), For: 15 * time.Second})
+	s.Wait(18 * time.Second)
+	s.MustDo(client.MigrateOffline, "a", nil)
+	awaitRunningOn(s, host)
+	require(s, "the old guest is never thawed", old.ThawedAt == 0)
+
+	s.Wait(5 * time.Second)
+	vm := s.Newest.VMs["a"]
+	state := s.Newest.Nodes[host.ID].Host
+	removal := &logv1.Observation{Uid: vm.Uid, Incarnation: incarnation, Removed: true, AssignmentRevision: vm.AssignmentRevision, Sequence: state.Sequence + 1}
+	report := &logv1.HostReportOp{NodeId: host.ID, BootId: state.BootId, Epoch: state.Epoch, Observations: []*logv1.Observation{removal}}
+	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
+	s.Wait(time.Second)
+	require(s, "the report has no effect", logv1.Equal(s.Newest.VMs["a"], vm))
+}
+
+func confirmsWithdrawal(grant *logv1.Grant) bool { return len(grant.GetWithdrawn()) > 0 }
+
+// The confirmation of a withdrawal arrives when its lease has ended. The frozen guest can't finish its connections yet.
+func suspendWithdrawnReplica(s *sim.Story) {
+	host := s.Machines[1]
+	guest := runOnHost(s, host, "a", restartedReplica())
+	s.Wait(time.Minute)
+
+	s.MustDo(client.Stop, "a", nil)
+	delayNextGrant(s, host, 4500*time.Millisecond, confirmsWithdrawal)
+	dropOutgoing(s, host, 6*time.Second)
+	s.Wait(5500 * time.Millisecond)
+	require(s, "the stop waits for the suspended replica", guest.Suspended && guest.Dir.AskedToStop != guest.Instance)
+	stopVM(s)
+}

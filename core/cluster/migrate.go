@@ -673,7 +673,6 @@ func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
 
 	// A target that had loaded the guest and listens again has lost it, so a switch would resume nothing.
 	if migration.Loaded {
-		mark.Reach("migrations: the target loses a guest that it has loaded")
 		tx.abortMigration(vm, target, text.GuestGoneFromTarget.With(migration.To))
 		return
 	}

@@ -2,8 +2,6 @@ package shim
 
 import (
 	"fmt"
-
-	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Phase is the state of a shim.
@@ -197,7 +195,6 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 // records nothing.
 func (m *Machine) endLapsed(now uint64) []Output {
 	if m.Phase == Arming || m.Phase == Checking {
-		mark.Reach("leases: a deadline passes between the timer and the fork")
 		return m.refuseStart(now, ReasonLapsed, CodeLapsed, "the deadline passed before the VM was started")
 	}
 	m.Phase = Over

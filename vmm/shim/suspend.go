@@ -1,9 +1,5 @@
 package shim
 
-import (
-	"github.com/blixard/blixard/vmm/mark"
-)
-
 // This file suspends a VM whose lease is about to end, and continues it under a later lease of the same epoch:
 //
 //	Running ──► Freeze ──► Frozen ──► Arm(0) ──► Suspended ──► Arm(D') ──► Armed ──► Thaw ──► Running
@@ -107,7 +103,6 @@ func (m *Machine) handleSuspendedArmed(now uint64, in Input) []Output {
 
 	m.Deadline = change.Deadline
 	if m.Passed(now) {
-		mark.Reach("leases: a deadline passes between the timer and the thaw")
 		return m.endLapsed(now)
 	}
 

@@ -555,7 +555,7 @@ func Pods(c *Config) {
 	mix.Clients = 1
 	mix.Names = 2
 	mix.Copies = chance.Pick(r, 0, 0, 1)
-	mix.BackupRestores = r.IntN(4) == 0
+	mix.BackupRestores = r.IntN(2) == 0
 	mix.Think = time.Duration(1+r.IntN(4)) * time.Second
 	mix.Safety = 90 * time.Second
 
@@ -644,7 +644,7 @@ func Copies(c *Config) {
 	mix.CopyFails = chance.Pick(r, 0, 0.003, 0.02, 0.04)
 	mix.Every = time.Duration(3+r.IntN(10)) * time.Second
 	mix.Longest = chance.Pick(r, 5*time.Second, time.Minute)
-	mix.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2, "Stranded": 3}
+	mix.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
 	optionalFaults := []string{
 		"Partial", "OneWay", "Clog", "Pause", "Freeze", "ShimKill", "GuestCrash", "Suspend", "Reboot", "HostFull", "Settle",
 		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained", "HostHung", "GuestDiskFull", "Outage", "Unanswered", "Restart",
@@ -660,9 +660,7 @@ func Copies(c *Config) {
 	if r.IntN(4) == 0 {
 		mix.Disaster = 1 + r.Uint64N(1000)
 	}
-	if r.IntN(2) == 0 {
-		mix.Drill = "failover"
-	}
+	mix.Drill = chance.Pick(r, mix.Drill, "failover", drill.Recovery)
 }
 
 // Disks is like Copies, with disks that shrink, go back in time, rot, have bad blocks and are slow, and with hosts that

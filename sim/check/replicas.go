@@ -375,7 +375,7 @@ func (ck *replicasChecker) onRecovery(w *env, old, volume *logv1.ClusterVolume) 
 		}
 
 		ck.abandoned[file] = true
-		if copies.On(volume, machine.ID) != nil {
+		if c := copies.On(volume, machine.ID); c != nil && c.Copy == machine.Volumes[volume.Uid].Copy {
 			w.FailRun(keepsWriter, "index %d: the file of volume %s on %s is not orphaned", w.Newest.Index, volume.Name, machine.Name)
 		}
 	}

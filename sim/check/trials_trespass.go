@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
 )
@@ -19,6 +20,10 @@ func (w *env) tryTrespass(r *rand.Rand, state *cluster.State) {
 		usesOthers := len(vm.Spec.Volumes)+len(vm.Spec.Secrets) > 0
 		return vm.Project != "" || strings.Contains(vm.Spec.Service, "/") || (reachesHost(vm.Spec) && usesOthers)
 	})
+	publishes := func(vm *logv1.VM) bool { return vm.Project != "" && len(rollout.PortsOf(vm.Spec)) > 0 }
+	if toss(r) {
+		victim = cmp.Or(pickVM(r, state, publishes), victim)
+	}
 	users := state.Users()
 	if victim == nil || len(users) == 0 {
 		return

@@ -48,7 +48,7 @@ func (r *backupRestore) next() {
 		}
 
 		// As the command does, the client takes the lock of the VM's project.
-		saved := chance.Pick(r.choice, r.backups...)
+		saved := chance.Pick(r.choice, r.backups[len(r.backups)-1], chance.Pick(r.choice, r.backups...))
 		begin := &logv1.SessionOp{}
 		if project := saved.vm.Project; project != "" {
 			begin.Lock = rollout.Lock(project)
@@ -69,6 +69,12 @@ func (r *backupRestore) takeBackup() {
 	vms := slices.DeleteFunc(world.SortedValues(r.w.Newest.VMs), func(vm *logv1.VM) bool { return !IsExplored(vm.Name) })
 	if len(vms) == 0 {
 		return
+	}
+
+	// A pod has more to lose than its disks once a job has finished.
+	hasFinishedJob := func(vm *logv1.VM) bool { return slices.ContainsFunc(vm.ContainerOrders, record.IsRunFinished) }
+	if i := slices.IndexFunc(vms, hasFinishedJob); i >= 0 {
+		vms = append(vms, vms[i], vms[i])
 	}
 
 	saved := savedVM{vm: chance.Pick(r.choice, vms...)}

@@ -43,7 +43,9 @@ func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 		addInterface(&blixardv1.Interface{Kind: nic.Kind, Aliases: []string{victim.Name}})
 		addInterface(&blixardv1.Interface{Ports: nic.Ports})
 		for _, port := range nic.Ports {
-			addInterface(&blixardv1.Interface{Ports: []*blixardv1.PortForward{drawNearbyPorts(r, port)}})
+			for range 4 { // ranges can meet in many ways
+				addInterface(&blixardv1.Interface{Ports: []*blixardv1.PortForward{drawNearbyPorts(r, port)}})
+			}
 		}
 	}
 	return chance.Pick(r, ops...)

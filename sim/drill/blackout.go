@@ -64,11 +64,17 @@ func (w *env) expectDatabaseFirst() {
 		return slices.ContainsFunc(world.SortedValues(w.Newest.VMs), isSuchWeb)
 	}
 
+	// A VM does not wait for a dependency that fits on no host, and that state may be shorter than a tick.
+	hasLostHost := w.Newest.VMs[deployer.DB].GetPlacement() == nil
+	world.Observe(w.World, func(world.EntryApplied) {
+		hasLostHost = hasLostHost || w.Newest.VMs[deployer.DB].GetPlacement() == nil
+	})
+
 	// A host without a machine id may need a whole long lease, and a VM does not wait that long.
 	const patience = 4 * time.Minute
 	for {
 		db := w.Newest.VMs[deployer.DB]
-		if w.IsOver() || time.Duration(w.Now-cutAt) > patience || db.Placement == nil {
+		if w.IsOver() || time.Duration(w.Now-cutAt) > patience || hasLostHost {
 			return
 		}
 

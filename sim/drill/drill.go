@@ -38,6 +38,7 @@ var drills = map[string]func(*env, *rand.Rand){
 	Deploy:   drillDeploy,
 	Laggard:  drillLaggard,
 	Overload: drillOverload,
+	Recovery: drillRecovery,
 	Rot:      drillRot,
 }
 
@@ -76,7 +77,7 @@ const (
 
 // Names returns the names of the drills that suit any world, sorted.
 func Names() []string {
-	special := []string{Blackout, Deploy, Rot, BadBlock, Laggard, Overload}
+	special := []string{Blackout, Deploy, Rot, BadBlock, Laggard, Overload, Recovery}
 	names := slices.Sorted(maps.Keys(drills))
 	return slices.DeleteFunc(names, func(name string) bool { return slices.Contains(special, name) })
 }
@@ -98,7 +99,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 	w.CountEvent("Drill" + strings.ToUpper(name[:1]) + name[1:])
 	w.TraceText(nil, "drill: "+name)
 
-	disturbsMachine := slices.Contains([]string{"election", "failover", "planned", "restart", "outage", Laggard, Blackout, Overload}, name)
+	disturbsMachine := slices.Contains([]string{"election", "failover", "planned", "restart", "outage", Laggard, Blackout, Overload, Recovery}, name)
 	if !disturbsMachine {
 		w.expectNoBlame()
 	}

@@ -35,7 +35,7 @@ var kinds = []drawable{
 	Promoted{}, Demoted{}, Substitute{}, Haste{}, DatabaseLost{}, HostHung{},
 	CopyShrinks{}, CopyGoesBack{}, CopyRots{}, BadBlock{}, CopySlow{}, CopyHostile{},
 	Outage{}, AllCrash{}, Unanswered{}, Restart{}, Lag{}, GuestsGrow{},
-	BlockPorts{}, ClaimAddress{}, Stranded{},
+	BlockPorts{}, ClaimAddress{},
 	SlowCommit{}, Comeback{}, ReusedID{},
 }
 

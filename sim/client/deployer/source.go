@@ -60,15 +60,15 @@ func DrawSource(r *rand.Rand, mayBreak bool) Source {
 		Web:       r.IntN(newest + 1),
 		DB:        chance.Pick(r, 0, 0, 0, 1, newest),
 		Nix:       r.IntN(newest + 1),
-		Entangled: r.IntN(3) == 0,
+		Entangled: r.IntN(2) == 0,
 		Caches:    chance.Pick[uint32](r, 0, 1, 1, 2),
 		Cache:     chance.Pick(r, 0, 0, 1, newest),
 		Update: rollout.UpdateConfig{
 			StartFirst:  r.IntN(4) == 0,
 			NoRollback:  r.IntN(8) == 0,
 			Parallelism: chance.Pick[uint32](r, 0, 0, 1, 2),
-			DelayMs:     chance.Pick[int64](r, 0, 0, 2000),
-			MonitorMs:   chance.Pick[int64](r, 0, 0, 4000),
+			DelayMs:     chance.Pick[int64](r, 0, 0, 0, 8000),
+			MonitorMs:   chance.Pick[int64](r, 0, 0, 0, 10_000),
 		},
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
@@ -18,6 +19,7 @@ var copySituations = []Situation{
 	reaches(writerShrinksBeforeDrop, twoHosts, "copies: the file of a writer shrinks before a proposal"),
 	reaches(verifyAfterLateResult, twoHosts, "copies: the result of an earlier verification arrives during a later one"),
 	reaches(repairLosesSource, twoHosts, "copies: a repair loses its source or its writer"),
+	reaches(addCopyDuringMove, twoHosts, "copies: a volume is to get copies while it moves"),
 	reaches(startFailsBesideCopy, twoHosts, "volumes: a VM that did not start leaves disks with earlier data"),
 }
 
@@ -153,4 +155,11 @@ func startFailsBesideCopy(s *sim.Story) {
 
 	awaitRunningOn(s, c.writer)
 	require(s, "the VM has its old disk", c.volume().Uid == uid)
+}
+
+// A user asks for a second copy of a volume that is on its way to another host.
+func addCopyDuringMove(s *sim.Story) {
+	beginVolumeMigration(s)
+	requireAnswer(s, &logv1.SetCopiesOp{Name: client.VolumeNames[0], Copies: 2}, text.VolumeMoving.Name)
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_DONE)
 }

@@ -20,6 +20,7 @@ var vmSituations = []Situation{
 		"vms: an earlier instance is alive when its VM returns to the host", "vms: a host reports an earlier instance of a VM that has returned to it"),
 	reaches(stopBeforeSwitch, cautious(twoHosts), "migrations: a switch is applied after its migration has ended or switched"),
 	reaches(suspendWithdrawnReplica, twoHosts, "services: a withdrawn replica is suspended"),
+	reaches(withdrawTwice, oneServer, "services: the confirmation of an earlier withdrawal arrives during a later one"),
 }
 
 // A VM that never restarts crashes while the target of its offline move still prepares.
@@ -122,6 +123,29 @@ func returnToOldInstance(s *sim.Story) {
 	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
 	s.Wait(time.Second)
 	require(s, "the report has no effect", logv1.Equal(s.Newest.VMs["a"], vm))
+}
+
+// An update interrupts the restart of a replica, which serves again until the new spec is built. The confirmation of
+// its first withdrawal arrives after that.
+func withdrawTwice(s *sim.Story) {
+	host := s.Machines[1]
+	spec := restartedReplica()
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	spec.StopGrace = blixardv1.Milliseconds(60_000)
+	s.UploadImage()
+	guest := runOnHost(s, host, "a", spec)
+	s.Wait(time.Minute)
+
+	s.MustDo(client.Restart, "a", nil)
+	delayNextGrant(s, host, 22*time.Second, confirmsWithdrawal) // longer than a build
+	delayOutgoing(s, host, 30*time.Second)
+	updated := logv1.Clone(spec)
+	updated.Source = sim.NixVM().Source
+	s.MustDo(client.Update, "a", updated)
+
+	s.Wait(29 * time.Second)
+	require(s, "the replica waits for a new confirmation", guest.Dir.AskedToStop != guest.Instance)
+	s.Until("the replica restarts", time.Minute, func() bool { return guest.Dir.Guest != guest })
 }
 
 func confirmsWithdrawal(grant *logv1.Grant) bool { return len(grant.GetWithdrawn()) > 0 }

@@ -25,7 +25,7 @@ import (
 // method and option. These calls go to a copy of the leader's state, and don't change the run.
 
 // stepsPerAPITrial is the average distance between two trials, in steps in which a leader applies entries.
-const stepsPerAPITrial = 16
+const stepsPerAPITrial = 20
 
 // An apiTrial is a caller at a leader for which no time passes.
 type apiTrial struct {
@@ -53,7 +53,10 @@ func (ck *apiChecker) maybeTry(daemon *world.Daemon) {
 		t.tryBatch()
 	case draw < 3:
 		t.tryVariables()
-	case draw < 11:
+	case draw == 3:
+		t.node.Current = nil // the leader has lost its quorum
+		t.tryPages(t.drawRead())
+	case draw < 12:
 		t.tryChange()
 	default:
 		t.tryPages(t.drawRead())
@@ -105,7 +108,7 @@ func (t *apiTrial) send(request proto.Message, meant *logv1.Command) *frontend.C
 	return &call
 }
 
-func (t *apiTrial) state() *cluster.State { return t.node.Current }
+func (t *apiTrial) state() *cluster.State { return t.node.Local }
 
 func (t *apiTrial) newRequestID() string {
 	return fmt.Sprintf("%d-%032x", t.state().Revision(), t.rand.Uint64())
@@ -215,6 +218,11 @@ func (t *apiTrial) tryPages(request proto.Message) {
 func (t *apiTrial) drawRead() proto.Message {
 	r := t.rand
 	state := t.state()
+	for node := range state.Nodes {
+		if node.Host.GetSuspect() && r.IntN(3) == 0 { // few entries are applied in this phase
+			return &blixardv1.GetNodeRequest{Name: node.Name}
+		}
+	}
 	if vm := pickRecord(r, shownVMs(state)); vm != nil && toss(r) {
 		return t.drawReadOf(vm)
 	}

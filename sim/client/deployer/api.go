@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/frontend"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func noName(uint64) string { return "" }
@@ -59,19 +60,23 @@ func (d *Deploy) getVM(view *cluster.State, name string) rollout.Result {
 	return rollout.Result{VM: vm, Err: err}
 }
 
-// lastWait saves the calls of a wait that is repeated while the state stays the same.
-type lastWait struct {
-	request  *blixardv1.WaitVMRequest
-	revision uint64
-	result   rollout.Result
+// openWait is a wait that has timed out. Its repetitions need no calls while the VM stays the same.
+type openWait struct {
+	request *blixardv1.WaitVMRequest
+	vm      *logv1.VM
+	result  rollout.Result
 }
 
 // waitVM calls WaitVM with a timeout of 0.
 func (d *Deploy) waitVM(view *cluster.State, req *blixardv1.WaitVMRequest) rollout.Result {
 	req = proto.CloneOf(req)
 	req.Timeout = durationpb.New(0)
-	if d.lastWait.revision == view.Revision() && proto.Equal(d.lastWait.request, req) {
-		return d.lastWait.result
+	name, _ := bootspec.SplitName(req.Name)
+	shown := view.One(name).VM
+	last := d.waits[req.Name]
+	dependsOnVolumes := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED
+	if shown != nil && shown == last.vm && !dependsOnVolumes && proto.Equal(last.request, req) {
+		return last.result
 	}
 
 	vm, err := frontend.API.VM.WaitVM(d.contextFor(view), req)
@@ -79,11 +84,12 @@ func (d *Deploy) waitVM(view *cluster.State, req *blixardv1.WaitVMRequest) rollo
 		vm = d.getVM(view, req.Name).VM
 	}
 
-	result := rollout.Result{VM: vm, Err: err}
-	if connect.CodeOf(err) == connect.CodeDeadlineExceeded {
-		result = rollout.Result{VM: vm, TimedOut: true}
+	if connect.CodeOf(err) != connect.CodeDeadlineExceeded {
+		return rollout.Result{VM: vm, Err: err}
 	}
-	d.lastWait = lastWait{request: req, revision: view.Revision(), result: result}
+
+	result := rollout.Result{VM: vm, TimedOut: true}
+	d.waits[req.Name] = openWait{request: req, vm: shown, result: result}
 	return result
 }
 

@@ -60,7 +60,7 @@ type Deploy struct {
 	renewedAt      int64
 	stepBeganAt    int64
 	recoveryFailed bool
-	lastWait       lastWait
+	waits          map[string]openWait // by the name in the request
 }
 
 // User runs one deploy at a time.
@@ -176,6 +176,7 @@ func (d *Deploy) usesSource() bool   { return !d.Options.Down && !d.Options.Roll
 // Begin starts a deploy. The deploy ends at once if another one has the lock.
 func (u *User) Begin(d *Deploy) {
 	d.user = u
+	d.waits = map[string]openWait{}
 	d.Options.BootTimeoutMs = 30_000
 
 	lock := client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(projectName)})

@@ -2,16 +2,13 @@ package check
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // artifactsChecker checks the reference counts of artifacts, including references from earlier specs.
@@ -20,6 +17,8 @@ import (
 // The checker counts again after every entry that changes an artifact.
 type artifactsChecker struct {
 	kept map[string]*logv1.ArtifactRecord // by digest, as last seen
+	// mayHaveDeletion is set if an entry since then has deleted an image on request, or was missed.
+	mayHaveDeletion bool
 }
 
 // ArtifactRetention returns how long an unused artifact is kept.
@@ -29,7 +28,15 @@ func ArtifactRetention() time.Duration {
 
 func (ck *artifactsChecker) subscribe(w *env) {
 	w.eachGeneration(func() { ck.kept = nil })
+	on(w, func(e world.EntryApplied) {
+		if w.access.acceptedCommand(e.Changes).GetDeleteImage() != nil {
+			ck.mayHaveDeletion = true
+		}
+	})
 	on(w, func(e world.StateFollowed) {
+		if e.Gap {
+			ck.mayHaveDeletion = true
+		}
 		hasChanged := w.Newest.ArtifactsChanged && w.Newest.Index == e.State.Revision()
 		if e.Gap || hasChanged {
 			ck.checkReferences(w, e.State)
@@ -56,8 +63,6 @@ func (ck *artifactsChecker) checkReferences(w *env, state *cluster.State) {
 		}
 	}
 
-	// One step may remove the last user and delete the image. So in a run that deletes images, any unneeded one may go.
-	deletesImages := slices.ContainsFunc(w.clients.History, func(op *client.Operation) bool { return op.Command.GetDeleteImage() != nil })
 	for _, a := range world.SortedValues(ck.kept) {
 		if kept[a.Digest] != nil {
 			continue
@@ -65,13 +70,14 @@ func (ck *artifactsChecker) checkReferences(w *env, state *cluster.State) {
 
 		idle := time.Duration(state.Meta().LoggedTime - a.UnusedSince)
 		hasExpired := IsCollectable(a) && idle >= ArtifactRetention()
-		mayGo := hasExpired || w.Excuses(exemption.RunDeletesImages, deletesImages)
+		mayGo := hasExpired || ck.mayHaveDeletion
 		if needed[a.Digest] > 0 || !mayGo {
 			w.FailRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v",
 				state.Revision(), a.Digest, a.References, idle)
 		}
 	}
 	ck.kept = kept
+	ck.mayHaveDeletion = false
 }
 
 // referenceCounts has the number of references to each artifact, by digest.

@@ -12,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // ForecastIsSound is the promise of docs/rehearse.md in any state. The drill "failover" compares a forecast with a real loss.
@@ -31,7 +32,7 @@ func (*forecastsChecker) subscribe(w *env) {
 		}
 
 		w.checks["forecasts"]++
-		f := forecast{Loss: rehearse.NewBaseline(state.Freeze(), lost...).Lose(lost...), state: state}
+		f := forecast{Loss: rehearse.NewBaseline(state.Freeze(), lost...).Lose(lost...), state: state, w: w}
 		if why := cmp.Or(f.wrongQuorum(), f.wrongVMs(), f.wrongVolumes(), f.wrongAddresses()); why != "" {
 			w.FailRun(ForecastIsSound, "index %d: the loss of %d nodes with %s: %s", state.Revision(), len(lost), lost[0].Name, why)
 		}
@@ -41,6 +42,7 @@ func (*forecastsChecker) subscribe(w *env) {
 // forecast is a rehearsal with its state. Each method wrongX describes a mistake, or returns "".
 type forecast struct {
 	*rehearse.Loss
+	w     *env
 	state *cluster.State
 }
 
@@ -61,6 +63,7 @@ func (f forecast) remains(id uint64) bool {
 func (f forecast) hasOtherWork() bool {
 	for node := range f.state.Nodes {
 		if node.Host.GetSuspect() && !f.isLost(node.Id) {
+			f.w.Excuse(exemption.ForecastBesideSuspect)
 			return true
 		}
 	}
@@ -72,6 +75,7 @@ func (f forecast) wrongQuorum() string {
 	left := 0
 	for _, id := range voters {
 		if f.state.Node(id).GetHost().GetLapsed() { // it responds until the fence that the rehearsal may assume
+			f.w.Excuse(exemption.ForecastBesideSuspect)
 			return ""
 		}
 		if f.remains(id) {

@@ -88,7 +88,6 @@ func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Act
 
 	return w.mayNotContinue(dir, kill) ||
 		w.Excuses(exemption.KillDuringBoot, !hasBooted) ||
-		w.Excuses(exemption.KillDuringMove, assignment.GetMigration() != nil) ||
 		w.Excuses(exemption.KillWithoutAssignment, !isAssigned) ||
 		w.Excuses(exemption.KillForRevert, assignment.GetRestore() != nil) ||
 		w.Excuses(exemption.KillAfterPause, w.PausedSince(machine, guest.ForkedAt))

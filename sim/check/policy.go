@@ -6,7 +6,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/sim/world/exemption"
+
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -180,10 +180,6 @@ func (ck *policyChecker) onGuestStart(w *env, guest *world.Guest) {
 	// A fallback to an older spec runs under the previous run generation, so the requested run is still
 	// pending.
 	if asked != exit.asked || asked > exit.run {
-		return
-	}
-	if vm.GetSpecGeneration() > exit.generation+1 {
-		w.Excuse(exemption.SeveralNewSpecs)
 		return
 	}
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
@@ -152,10 +153,12 @@ func (c *client) checkExpired() {
 	}
 
 	user := c.request.Command.GetPrincipal()
+	revision, _ := record.RequestRevision(c.request.Command.RequestId)
+	isUpToFuture := slices.ContainsFunc(c.pool.ahead[user], func(future uint64) bool { return revision <= future })
 	switch {
 	case c.pool.answers.displaced[user] > c.revision:
 		w.Excuse(exemption.DisplacedAnswer)
-	case c.pool.ahead[user] != nil:
+	case isUpToFuture:
 		w.Excuse(exemption.FutureRequestID)
 	default:
 		w.FailRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // Blackout is the drill for worlds with deploys in which all machines lose their power.
@@ -74,7 +75,8 @@ func (w *env) expectDatabaseFirst() {
 	const patience = 4 * time.Minute
 	for {
 		db := w.Newest.VMs[deployer.DB]
-		if w.IsOver() || time.Duration(w.Now-cutAt) > patience || hasLostHost {
+		isOverdue := time.Duration(w.Now-cutAt) > patience
+		if w.IsOver() || w.Excuses(exemption.DependencyTimesOut, isOverdue) || w.Excuses(exemption.DependencyWithoutHost, hasLostHost) {
 			return
 		}
 

@@ -73,7 +73,7 @@ func TestOnlySpecifiedExemptionsAreAdded(t *testing.T) {
 		counts[e.Basis]++
 	}
 
-	for basis, want := range map[Basis]int{SpecifiedLate: 24, Debt: 33} {
+	for basis, want := range map[Basis]int{SpecifiedLate: 25, Debt: 29} {
 		if counts[basis] != want {
 			t.Errorf("%d exemptions have the basis %q, want %d", counts[basis], basis, want)
 		}

@@ -179,6 +179,22 @@ var (
 		WrittenIn: "7ca2b91f",
 		ExcusedIn: "64f62685",
 	})
+	DefaultsFollowHosts = add(Specified, Exemption{
+		Name:      "DefaultsFollowHosts",
+		Excuses:   "The repetition of a deploy updates VMs, if the number of hosts has changed.",
+		Page:      "deploy.md",
+		Sentence:  "Deploy again after machines have joined or returned.",
+		WrittenIn: "7ca2b91f",
+		ExcusedIn: "987a1edb",
+	})
+	DependencyWithoutHost = add(Specified, Exemption{
+		Name:      "DependencyWithoutHost",
+		Excuses:   "After a power cut, a VM may start before a dependency that has been without a host.",
+		Page:      "spec/dependencies.md",
+		Sentence:  "fits on no host, or lacks a disk or a share;",
+		WrittenIn: "d661723b",
+		ExcusedIn: "cacad076",
+	})
 	StoppedVMFollowsVolume = add(Specified, Exemption{
 		Name:      "StoppedVMFollowsVolume",
 		Excuses:   "A stopped VM loses its placement without a drain or a shutdown, because another VM has moved its replicated volume.",
@@ -389,6 +405,14 @@ var (
 		WrittenIn: "f01cbcac",
 		ExcusedIn: "50e4d3aa",
 	})
+	FutureRequestID = add(SpecifiedLate, Exemption{
+		Name:      "FutureRequestID",
+		Excuses:   "A new request id is refused, if its user has sent that revision or a later one before the log had it.",
+		Page:      "requests.md",
+		Sentence:  "the cluster has not reached REVISION yet",
+		WrittenIn: "1a659678",
+		ExcusedIn: "51787123",
+	})
 	ClockWasAhead = add(SpecifiedLate, Exemption{
 		Name:      "ClockWasAhead",
 		Excuses:   "A due backup neither happens nor is reported, after two clocks have differed by less than an hour.",
@@ -399,15 +423,11 @@ var (
 	})
 )
 
-// No sentence allows these exemptions. Each hides a fault of Blixard, or is a gap in its checker.
+// No sentence allows these exemptions. Blixard deviates from a promise in these cases, or its code allows that.
 var (
 	KillDuringBoot = add(Debt, Exemption{
 		Name:    "KillDuringBoot",
 		Excuses: "A guest gets no grace period until a second after its boot.",
-	})
-	KillDuringMove = add(Debt, Exemption{
-		Name:    "KillDuringMove",
-		Excuses: "A guest gets no grace period while its VM has a move.",
 	})
 	KillWithoutAssignment = add(Debt, Exemption{
 		Name:    "KillWithoutAssignment",
@@ -433,14 +453,6 @@ var (
 		Name:    "WithdrawalAfterPause",
 		Excuses: "A host that was paused since the start of a replica stops it before it is withdrawn.",
 	})
-	TicketAfterPause = add(Debt, Exemption{
-		Name:    "TicketAfterPause",
-		Excuses: "In the second after a pause, a leader issues an expired ticket, or a host accepts one.",
-	})
-	PausedDaemonIsLate = add(Debt, Exemption{
-		Name:    "PausedDaemonIsLate",
-		Excuses: "A paused daemon exceeds the time limit of a request or a shutdown.",
-	})
 	LeaseWithoutShim = add(Debt, Exemption{
 		Name:    "LeaseWithoutShim",
 		Excuses: "A guest that has survived its shim keeps an outdated lease, and its host keeps trying to change that.",
@@ -453,33 +465,9 @@ var (
 		Name:    "TightLease",
 		Excuses: "An election suspends a VM whose lease leaves less time after a missed renewal than the default one.",
 	})
-	SlowElection = add(Debt, Exemption{
-		Name:    "SlowElection",
-		Excuses: "A drill no longer follows a guest that an election has suspended, or has left less than a second.",
-	})
-	LongLeaseInRestart = add(Debt, Exemption{
-		Name:    "LongLeaseInRestart",
-		Excuses: "The drill 'restart' does not follow the guests with a long lease through a planned restart.",
-	})
-	LateMessages = add(Debt, Exemption{
-		Name:    "LateMessages",
-		Excuses: "The first write after the healing takes over 30 s, while messages from before it may still arrive.",
-	})
 	SuspectBesideOtherBoot = add(Debt, Exemption{
 		Name:    "SuspectBesideOtherBoot",
 		Excuses: "A host is suspect after half of the three renewals, if another boot asks for its leases.",
-	})
-	RepeatedSuspicion = add(Debt, Exemption{
-		Name:    "RepeatedSuspicion",
-		Excuses: "A host that responds is suspect, in a run in which a fault has repeated a leader's proposal.",
-	})
-	FutureRequestID = add(Debt, Exemption{
-		Name:    "FutureRequestID",
-		Excuses: "A request id expires early, if its user has ever sent one with a future revision.",
-	})
-	HistoryTooHard = add(Debt, Exemption{
-		Name:    "HistoryTooHard",
-		Excuses: "A history passes if the search for a linearization takes over 30 s.",
 	})
 	DataOnFullHost = add(Debt, Exemption{
 		Name:    "DataOnFullHost",
@@ -497,21 +485,9 @@ var (
 		Name:    "CloneWithoutSnapshot",
 		Excuses: "A clone stays down, because its snapshot was deleted before its first start.",
 	})
-	SeveralNewSpecs = add(Debt, Exemption{
-		Name:    "SeveralNewSpecs",
-		Excuses: "A restart is not compared with the policy if the VM has got two specs since its exit.",
-	})
-	RunDeletesImages = add(Debt, Exemption{
-		Name:    "RunDeletesImages",
-		Excuses: "Any unused file may be collected before its hour, in a run in which a user deletes an image.",
-	})
 	UnnoticedDamage = add(Debt, Exemption{
 		Name:    "UnnoticedDamage",
 		Excuses: "A copy that has shrunk or gone back in time counts as in sync for three more rounds of flushes.",
-	})
-	ColdRegionWasWritten = add(Debt, Exemption{
-		Name:    "ColdRegionWasWritten",
-		Excuses: "A block is overwritten without being saved, at any time after a revert or a repair has written its region.",
 	})
 	UnclosedSession = add(Debt, Exemption{
 		Name:    "UnclosedSession",
@@ -521,16 +497,52 @@ var (
 		Name:    "OpenWithoutBlockServer",
 		Excuses: "Copies don't catch up while a reader has the volume open, or a guest that has started before it had copies.",
 	})
-	PruningWithWrongClocks = add(Debt, Exemption{
-		Name:    "PruningWithWrongClocks",
-		Excuses: "The pruning may miss or invent another writer, if any clock of the run was wrong.",
-	})
 	SurplusReplica = add(Debt, Exemption{
 		Name:    "SurplusReplica",
 		Excuses: "A deploy restarts a replica while a surplus one is still down from an earlier deploy.",
 	})
-	DefaultsFollowHosts = add(Debt, Exemption{
-		Name:    "DefaultsFollowHosts",
-		Excuses: "The repetition of a deploy updates VMs, if the number of hosts has changed.",
+)
+
+// No sentence allows these exemptions either. The checkers can't judge these cases, and no deviation of Blixard is known.
+var (
+	PausedDaemonIsLate = add(Debt, Exemption{
+		Name:    "PausedDaemonIsLate",
+		Excuses: "A paused daemon exceeds the time limit of a request or a shutdown.",
+	})
+	TicketAfterPause = add(Debt, Exemption{
+		Name:    "TicketAfterPause",
+		Excuses: "In the second after a pause, a leader issues an expired ticket, or a host accepts one.",
+	})
+	SlowElection = add(Debt, Exemption{
+		Name:    "SlowElection",
+		Excuses: "A drill no longer follows a guest that an election has suspended, or has left less than a second.",
+	})
+	LongLeaseInRestart = add(Debt, Exemption{
+		Name:    "LongLeaseInRestart",
+		Excuses: "The drill 'restart' does not follow the guests with a long lease through a planned restart.",
+	})
+	LateMessages = add(Debt, Exemption{
+		Name:    "LateMessages",
+		Excuses: "The first write after the healing takes over 30 s, while messages from before it may still arrive.",
+	})
+	RepeatedSuspicion = add(Debt, Exemption{
+		Name:    "RepeatedSuspicion",
+		Excuses: "A host that responds is suspect, in a run in which a fault has repeated a leader's proposal.",
+	})
+	HistoryTooHard = add(Debt, Exemption{
+		Name:    "HistoryTooHard",
+		Excuses: "A history passes if the search for a linearization takes over 30 s.",
+	})
+	ColdRegionWasWritten = add(Debt, Exemption{
+		Name:    "ColdRegionWasWritten",
+		Excuses: "A block is overwritten without being saved, at any time after a revert or a repair has written its region.",
+	})
+	PruningWithWrongClocks = add(Debt, Exemption{
+		Name:    "PruningWithWrongClocks",
+		Excuses: "The pruning may miss or invent another writer, if any clock of the run was wrong.",
+	})
+	ForecastBesideSuspect = add(Debt, Exemption{
+		Name:    "ForecastBesideSuspect",
+		Excuses: "Parts of a rehearsal are not checked while another host is suspect, or a voter has no lease.",
 	})
 )

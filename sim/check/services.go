@@ -466,10 +466,10 @@ func clientsSentAway(w *world.World, machine *world.Machine, vm *logv1.VM) (why 
 	return why
 }
 
-// takesConnections reports whether the guest of a replica listens, whatever its health is.
+// takesConnections reports whether the guest of a replica executes and listens, whatever its health is.
 func takesConnections(w *world.World, vm *logv1.VM) bool {
 	listens := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(guest *world.Guest) bool {
-		return guest.MemberListens(record.ContainerName(vm)) && !guest.Paused
+		return guest.MemberListens(record.ContainerName(vm)) && !guest.Paused && !guest.Suspended
 	})
 	return listens && vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
 }

@@ -1,3 +1,6 @@
+import { VMPhase, VMSchema } from "@api/vm";
+import { create } from "@bufbuild/protobuf";
+import { isUp, vmState } from "../src/model/vm";
 import { bytes } from "../src/text/format";
 import { expect, test } from "./harness";
 
@@ -57,7 +60,7 @@ test("a lost host is explained, and its VMs start elsewhere after a confirmation
     await expect(happened).toContainText(`db, mail and web are on ${host}`);
     await expect(willDo).toContainText(/Start web on n\d.* in \d+ min at the earliest/);
     await expect(waits).toContainText(/db: Another host has all the data.*confirm that here/);
-    await expect(waits).toContainText(`mail: Only ${host} can run this`);
+    await expect(waits).toContainText(`mail: Only ${host} has the data`);
     await expect(web.host(host).getByRole("timer")).toHaveText(/Failover in \d+ min/);
     await expect(page.getByText("After the loss of")).toBeHidden();
     await web.audit();
@@ -81,7 +84,7 @@ test("a lost host is explained, and its VMs start elsewhere after a confirmation
     await web.audit();
 
     await web.actions.click();
-    await expect(web.dialog).toContainText(/start elsewhere at once: db, web \(with empty disks\)\..*can run twice/);
+    await expect(web.dialog).toContainText(/start elsewhere at once.*: db, web \(with empty disks\)\..*can run twice/);
     await expect(web.button("Confirm that it is off")).toBeDisabled();
     await web.audit();
     await web.fill({ [`Type ${host} to confirm`]: host });
@@ -97,6 +100,13 @@ test("a lost host is explained, and its VMs start elsewhere after a confirmation
       await web.go(path);
       await web.audit();
     }
+  });
+
+  await test.step("a VM whose data were given up stays in a banner", async () => {
+    await cluster.run(`cluster remove --lost --yes ${host}`);
+    await web.go("");
+    await expect(page.getByRole("region", { name: "VMs that do not work" })).toContainText(/mail: .*restore a backup/);
+    await web.audit();
   });
 });
 
@@ -118,4 +128,15 @@ test.describe("one machine", () => {
     await expect(page.getByRole("figure")).toHaveCount(0);
     await web.audit();
   });
+});
+
+test("a running hypervisor alone does not make a VM green", () => {
+  for (const [text, status] of Object.entries({
+    Booting: { reason: "Booting", starting: true },
+    "Disk hangs": { reason: "DiskHung" },
+  })) {
+    const vm = create(VMSchema, { status: { phase: VMPhase.VM_PHASE_RUNNING, ...status } });
+    expect(vmState(vm).text).toBe(text);
+    expect(isUp(vm), text).toBe(false);
+  }
 });

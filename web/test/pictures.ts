@@ -105,7 +105,7 @@ test("pictures", async ({ page, web, cluster }) => {
   cluster.kill("n3");
   await expect(page.getByRole("timer")).toBeVisible();
   const { y } = (await page.getByRole("heading", { name: "Latest events" }).boundingBox())!;
-  await page.screenshot({ path: "../docs/web.png", clip: { x: 0, y: 0, width: 1280, height: y } });
+  await page.screenshot({ path: "../docs/web.png", fullPage: true, clip: { x: 0, y: 0, width: 1280, height: y } });
   await shoot("host-lost");
   cluster.kill("n2");
   await expect(page.getByRole("alert")).toContainText("No quorum");

@@ -56,11 +56,20 @@ test("a project shows a deploy of the command line, and rolls it back", async ({
   await web.button("Roll back shop").click();
   await expect(web.row("Plan", /^web/)).toContainText("changed");
   await web.audit();
+
+  // The plan of the next rollback reads the same, but leads to another version.
+  writeFileSync(`${gates}/v3`, "");
+  await deploy(cluster, "shop.blixard.yaml", specs(gates, "v3"));
+  await web.button("Roll back").click();
+  await expect(web.dialog).toContainText("deployed again in the meantime");
+  await page.reload();
+
+  await web.button("Roll back shop").click();
   await web.button("Roll back").click();
   await expect(web.dialog).toContainText("The rollback is complete.");
   await web.audit();
   await web.button("Close").click();
-  await expect(web.log).toContainText(/serving v2.*serving v1.*serving v1/s);
+  await expect(web.log).toContainText(/serving v3.*serving v2.*serving v2/s);
   await expect(web.button("Roll back shop")).toBeHidden();
 });
 
@@ -142,7 +151,7 @@ test("a project has links, containers and backups, and gets older data back", as
     await expect(web.log).toContainText("orders: good");
   });
 
-  await test.step("a deleted volume comes back", async () => {
+  await test.step("a deleted VM comes back, but not over data that the plan did not show", async () => {
     await web.go("volumes");
     await web.row("Volumes", "shop_data").getByRole("link", { name: /ago$/ }).click();
     await expect(web.row("Backups", "Whole VM")).toContainText(pod);
@@ -150,12 +159,17 @@ test("a project has links, containers and backups, and gets older data back", as
 
     await cluster.run("deploy --down --volumes --yes --project shop");
     await web.button("Show them").click();
-    await web.row("Deleted volumes and VMs", "shop_data").getByRole("button").click();
+    await web.row("Deleted volumes and VMs", pod).getByRole("button").click();
     await web.field("Backup").selectOption({ index: 1 });
+    await expect(web.dialog).toContainText("The volume shop_data is created");
+    await cluster.run("volume create shop_data --project shop");
+    await web.button("Restore").click();
+    await expect(web.dialog).toContainText("the plan has changed");
+
     await web.fill({ "New name": "rescued" });
     await web.button("Restore").click();
     await expect(web.dialog).toContainText("The restore is complete.");
-    expect(await cluster.run("volume list -o name")).toBe("rescued");
+    expect(await cluster.run("vm list -o name")).toBe("rescued");
   });
 });
 

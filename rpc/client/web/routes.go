@@ -114,7 +114,7 @@ func runsImage(r *blixardv1.CreateVMRequest) bool {
 	return len(r.Spec.Shares) == 0 && len(r.Spec.Devices) == 0
 }
 
-// plansNewVM reports whether a request only tries what the form for a new VM sends. Others could test guesses of a secret.
+// plansNewVM reports whether a request only tries what the form for a new VM sends.
 func plansNewVM(r *blixardv1.PlanVMsRequest) bool {
 	for _, change := range r.Changes {
 		if change.GetCreateVolume() == nil && !runsImage(change.GetCreate()) {

@@ -26,7 +26,7 @@ type Deployer interface {
 type Restorer interface {
 	Plan(context.Context, *webv1.RestoreChoice) (*blixardv1.RestorePlan, error)
 	// Restore has no context, so that it continues when its tab is closed.
-	Restore(chosen *webv1.RestoreChoice, output io.Writer) error
+	Restore(req *webv1.RestoreRequest, output io.Writer) error
 }
 
 // service answers the web console's own calls (WebService).
@@ -101,9 +101,9 @@ func (s *service) PlanDeploy(ctx context.Context, req *webv1.PlanDeployRequest) 
 	return s.Deployer.Plan(ctx, req.Source)
 }
 
-func (s *service) Deploy(_ context.Context, req *webv1.DeployRequest, to *connect.ServerStream[webv1.DeployResponse]) error {
+func (s *service) Deploy(ctx context.Context, req *webv1.DeployRequest, to *connect.ServerStream[webv1.DeployResponse]) error {
 	send := func(text string) error { return to.Send(&webv1.DeployResponse{Output: text}) }
-	return s.Deployer.Deploy(req, pageOutput(send))
+	return s.finish(ctx, s.Deployer.Deploy(req, pageOutput(send)))
 }
 
 func (s *service) PlanRestore(ctx context.Context, req *webv1.PlanRestoreRequest) (*webv1.PlanRestoreResponse, error) {
@@ -114,9 +114,17 @@ func (s *service) PlanRestore(ctx context.Context, req *webv1.PlanRestoreRequest
 	return &webv1.PlanRestoreResponse{Plan: plan}, nil
 }
 
-func (s *service) Restore(_ context.Context, req *webv1.RestoreRequest, to *connect.ServerStream[webv1.RestoreResponse]) error {
+func (s *service) Restore(ctx context.Context, req *webv1.RestoreRequest, to *connect.ServerStream[webv1.RestoreResponse]) error {
 	send := func(text string) error { return to.Send(&webv1.RestoreResponse{Output: text}) }
-	return s.Restorer.Restore(req.Choice, pageOutput(send))
+	return s.finish(ctx, s.Restorer.Restore(req, pageOutput(send)))
+}
+
+// finish returns the result of a command, and reports a failure that the page can't show any more.
+func (s *service) finish(ctx context.Context, err error) error {
+	if err != nil && ctx.Err() != nil {
+		s.OnUnseenFailure(err)
+	}
+	return err
 }
 
 // pageOutput is a writer that discards its input once the page has left.

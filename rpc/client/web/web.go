@@ -31,6 +31,8 @@ type Config struct {
 	Restorer Restorer
 	Flags    []string // see LoginResponse
 	OnLogin  func()   // called when the login URL has been used
+	// OnUnseenFailure is called with the error of a deploy or a restore whose page has left.
+	OnUnseenFailure func(error)
 }
 
 // New returns the handler of a console, and the secret URL that logs one browser in.

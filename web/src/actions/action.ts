@@ -34,7 +34,7 @@ export interface Action<Name extends string = string, Plan = unknown> {
   /** The name in the object, if that has further words. */
   name?: string;
   role: Role;
-  effect: string;
+  effect: ComponentChildren;
   /** The name that the user must type, because data are lost. */
   destroys?: string;
   /** Returns a warning if these values can cost data. The user must then type the name of the object. */

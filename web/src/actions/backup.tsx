@@ -22,16 +22,20 @@ export const backUp = (project?: string) =>
     run: () => api.backup.startBackups({ names: project ? [project] : [] }),
   });
 
+const titleOf = ({ kind, name }: Content) => (kind === RestoreKind.VM ? name : volumeTitle(name));
+
 const optionFor = (backup: Backup) => ({ value: backup.id, text: `${dayAndTime(backup.time)} (${ago(backup.time)})` });
 
-export function restore(content: Content) {
+/** With onlyBeside, the present volume or VM can't be replaced, so the form requires a new name. */
+export function restore(content: Content, onlyBeside = false) {
   const { kind, name } = content;
   const noun = nounOf(content);
+  const title = titleOf(content);
 
   return action<"backupId" | "newName", RestorePlan | undefined>({
-    verb: "Restore",
-    object: `the ${noun} ${name}`,
-    name,
+    verb: onlyBeside ? "Restore beside" : "Restore",
+    object: `the ${noun} ${title}`,
+    name: title,
     role: Role.ADMIN,
     effect:
       kind === RestoreKind.VM
@@ -51,7 +55,7 @@ export function restore(content: Content) {
           options: usable.toReversed().map(optionFor),
           hint: damage ? `The list may lack backups: ${damage}` : "After a mistake, choose one from before it.",
         },
-        newName: { label: "New name", hint: `Optional: restore beside the present ${noun}.` },
+        newName: { label: "New name", required: onlyBeside, hint: `With one, the present ${noun} stays as it is.` },
       };
     },
     command: ({ backupId, newName }) => [
@@ -69,17 +73,16 @@ export function restore(content: Content) {
         ? "All changes since this backup disappear. The present data stay on their hosts as orphaned disks, until you delete them."
         : "",
 
-    async run(values, report) {
-      await report.follow(api.web.restore({ choice: { kind, name, ...values } }));
+    async run(values, report, accepted) {
+      await report.follow(api.web.restore({ choice: { kind, name, ...values }, accepted }));
       return <p class="note good">The restore is complete.</p>;
     },
   });
 }
 
 function describeItem(item: RestoreItem) {
-  const title = item.kind === RestoreKind.VM ? item.name : volumeTitle(item.name);
   const change = item.replaces ? "returns to" : "is created from";
-  return `The ${nounOf(item)} ${title} ${change} the backup of ${dayAndTime(item.backupTime)}.`;
+  return `The ${nounOf(item)} ${titleOf(item)} ${change} the backup of ${dayAndTime(item.backupTime)}.`;
 }
 
 function Steps({ plan }: { plan: RestorePlan }) {

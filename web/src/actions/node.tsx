@@ -2,7 +2,7 @@ import { NodeRole, Role, TokenKind } from "@api/access";
 import type { Node } from "@api/node";
 import { api } from "../api/client";
 import { outlookOf, startsByItself, strandedOn } from "../incident/outlook";
-import { canConfirmOff, isAbsent } from "../model/node";
+import { canConfirmOff, isAbsent, isRemoved } from "../model/node";
 import { hostOf, leavesDisks } from "../model/vm";
 import { Moves } from "../node/Drain";
 import { byName, vms } from "../state/cluster";
@@ -60,9 +60,7 @@ export const confirmOff = (node: Node) =>
     object: node.name,
     title: `Confirm that it is off: ${node.name}`,
     role: Role.ADMIN,
-    effect:
-      `Blixard can't tell a machine that is off from one that is only cut off. You confirm that ${node.name} is off, ` +
-      `or has rebooted since ${time(node.status?.unreachableSince)}. ${describeRelease(node)}`,
+    effect: <EffectOfConfirmation node={node} />,
     risk: () =>
       "If the machine still runs, its VMs can run twice, and the data that one of the two writes are lost. " +
       "Check its power yourself, or switch it off. A failed ping is not enough.",
@@ -70,10 +68,23 @@ export const confirmOff = (node: Node) =>
     run: () => api.node.confirmNodeOff({ ...identity(node), unreachableSince: node.status?.unreachableSince }),
   });
 
+/** This is a component, so that it follows the forecast while the form is open. */
+function EffectOfConfirmation({ node }: { node: Node }) {
+  return (
+    <>
+      Blixard can't tell a machine that is off from one that is only cut off. You confirm that {node.name} is off, or
+      has rebooted since {time(node.status?.unreachableSince)}. {describeRelease(node)}
+    </>
+  );
+}
+
 /** Returns which VMs a confirmation helps. */
 function describeRelease(node: Node) {
+  if (isRemoved(node)) return "The removal is then complete, and the disks that only this node had are lost.";
+
   const down = strandedOn(node, vms.value);
-  if (down.some((vm) => outlookOf(vm) === "unknown")) return "The VMs that can run elsewhere then start at once.";
+  if (down.some((vm) => outlookOf(vm) === "unknown"))
+    return "The VMs that can run elsewhere then start at once, with empty disks if their spec allows that.";
 
   const released = down.filter((vm) => startsByItself(vm) || outlookOf(vm) === "needsConfirmation");
   if (!released.length) return "This starts no VM now. It only ends other waits, such as that of a deletion.";
@@ -81,7 +92,7 @@ function describeRelease(node: Node) {
   const names = released
     .toSorted(byName)
     .map((vm) => (outlookOf(vm) === "restartsEmpty" ? `${vm.name} (with empty disks)` : vm.name));
-  return `These VMs then start elsewhere at once: ${names.join(", ")}.`;
+  return `These VMs then start elsewhere at once, if a host has room: ${names.join(", ")}.`;
 }
 
 const nodeRoles: Record<string, NodeRole> = { server: NodeRole.SERVER, standby: NodeRole.STANDBY, host: NodeRole.HOST };

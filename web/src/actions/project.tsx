@@ -4,8 +4,8 @@ import { Refusal } from "../api/problem";
 import { PlanItems } from "../create/Plan";
 import { action } from "./action";
 
-export function rollBackProject(project: string) {
-  const source = { project, rollback: true };
+export function rollBackProject(project: string, lastDeploy: number) {
+  const source = { project, rollbackOf: lastDeploy };
   return action({
     verb: "Roll back",
     object: project,

@@ -1,7 +1,9 @@
 import { SnapshotPhase, type Snapshot } from "@api/snapshot";
 import type { VM } from "@api/vm";
 import { api, requireSameVM } from "../api/client";
+import { Refusal } from "../api/problem";
 import { canMove, editorOf, hostOf, isUnreachable } from "../model/vm";
+import { findVM } from "../state/cluster";
 import { action, identity } from "./action";
 
 export const takeSnapshot = (vm: VM) =>
@@ -31,6 +33,10 @@ export function snapshotActions(vm: VM, snapshot: Snapshot) {
     effect: "A new VM boots from the disks of the snapshot.",
     fields: { name: { label: "Name of the new VM", required: true } },
     command: ({ name }) => ["vm", "clone", snapshot.name, name || "NAME"],
+    async plan({ name }) {
+      if (findVM(name)) throw new Refusal({ message: `a VM named ${name} exists`, advice: "use another name" });
+      return name;
+    },
     run: ({ name }) => api.snapshot.cloneSnapshot({ ...identity(snapshot), vm: name }),
   });
   const remove = action({

@@ -2,6 +2,8 @@ import { Role } from "@api/access";
 import { VolumePhase, type Volume } from "@api/volume";
 import type { CallOptions } from "@connectrpc/connect";
 import { allPages, api } from "../api/client";
+import { Refusal } from "../api/problem";
+import { volumeTitle } from "../model/volume";
 import { useQuery } from "../state/query";
 import { GiB } from "../text/format";
 import { flag } from "../text/shell";
@@ -15,6 +17,11 @@ export const listVolumes = (options: CallOptions) =>
   );
 
 export const useVolumes = () => useQuery(listVolumes);
+
+const creationFor = ({ name, size, copies }: Record<"name" | "size" | "copies", string>) => ({
+  name,
+  spec: { sizeBytes: BigInt(size) * GiB, copies: Number(copies) },
+});
 
 export const createVolume = action({
   verb: "Create",
@@ -34,8 +41,13 @@ export const createVolume = action({
     `${size}GiB`,
     ...flag("--copies", copies),
   ],
-  run: ({ name, size, copies }) =>
-    api.volume.createVolume({ name, spec: { sizeBytes: BigInt(size) * GiB, copies: Number(copies) } }),
+  async plan(values, options) {
+    const changes = [{ request: { case: "createVolume" as const, value: creationFor(values) } }];
+    const [outcome] = (await api.vm.planVMs({ changes }, options)).outcomes;
+    if (outcome?.refusal) throw new Refusal(outcome.refusal);
+    return outcome;
+  },
+  run: (values) => api.volume.createVolume(creationFor(values)),
 });
 
 export const usersOf = (volume: Volume) => volume.status?.users.map((user) => user.vm) ?? [];
@@ -45,7 +57,10 @@ export function volumeActions(volume: Volume) {
   if (phase === VolumePhase.DELETING) return [];
 
   const nextSize = Number((volume.spec?.sizeBytes ?? 0n) / GiB) + 1;
-  const common = { object: volume.name, role: volume.project ? Role.ADMIN : editorOfUsers(usersOf(volume)) };
+  const common = {
+    object: volumeTitle(volume.name),
+    role: volume.project ? Role.ADMIN : editorOfUsers(usersOf(volume)),
+  };
   const grow = action({
     ...common,
     verb: "Grow",

@@ -18,7 +18,9 @@ import { Prose } from "../ui/Prose";
 import { Page, Section } from "../ui/Section";
 import { Table } from "../ui/Table";
 
-export const useBackupStatus = () => useQuery((options) => api.backup.getBackupStatus({}, options));
+export const useBackupStatus = () => useQuery((options) => api.backup.getBackupStatus({}, options), "", 4000);
+
+const maxWarnings = 5;
 
 const keyOf = ({ kind, name }: Content) => `${kind} ${name}`;
 
@@ -46,7 +48,7 @@ function Summary({ status }: { status: BackupStatus }) {
 
   const { target, server, timeZone } = status.settings;
   const cluster = status.subjects.find((subject) => subject.kind === BackupKind.CLUSTER);
-  const warnings = [...status.uncovered.map((gap) => `Not covered: ${gap}`), status.pruningWarning].filter(Boolean);
+  const warnings = [status.pruningWarning, ...status.uncovered.map((gap) => `Not covered: ${gap}`)].filter(Boolean);
   return (
     <>
       <p class="muted">
@@ -54,15 +56,20 @@ function Summary({ status }: { status: BackupStatus }) {
         {server && ` on ${server}`}. {status.enabled && cluster && `They are made ${cluster.schedule} (${timeZone}). `}
         {cluster?.saved && `The state of the cluster was saved ${ago(cluster.saved.startTime)}.`}
       </p>
-      {status.alerts.map((alert) => (
+      {status.alerts.slice(0, maxWarnings).map((alert) => (
         <ProblemNote problem={alert} />
       ))}
       <ul class="remarks">
-        {warnings.map((warning) => (
+        {warnings.slice(0, maxWarnings).map((warning) => (
           <li class="warn">
             <Prose text={`${warning}.`} />
           </li>
         ))}
+        {warnings.length > maxWarnings && (
+          <li class="warn">
+            <Prose text={`${warnings.length - maxWarnings} more are in 'blixard backup status'.`} />
+          </li>
+        )}
       </ul>
     </>
   );
@@ -98,14 +105,14 @@ export function BackupTable({
           columns={{
             Name: (row) => (isVolume(row) ? volumeTitle(row.name) : vmLink(row.name)),
             Kind: (row) => (isVolume(row) ? describeVolume(row.subject) : "Whole VM"),
-            State: ({ subject }) => <Badge {...backupState(subject)} />,
+            State: ({ subject }) => <Badge {...backupState(subject, status)} />,
             "Last good backup": ({ subject: { saved } }) =>
               saved && `${time(saved.startTime)} (${ago(saved.startTime)})`,
             Next: ({ subject }) => time(subject.dueTime),
             Notes: ({ subject }) =>
-              whyNoRestore(subject) || capitalize((subject.failed ?? subject.saved)?.message ?? ""),
+              whyNotInPlace(subject) || capitalize((subject.failed ?? subject.saved)?.message ?? ""),
           }}
-          actions={(row) => <Actions of={[!!row.subject.saved && !whyNoRestore(row.subject) && restore(row)]} />}
+          actions={(row) => <Actions of={[!!row.subject.saved && restore(row, !!whyNotInPlace(row.subject))]} />}
         />
       )}
     </>
@@ -114,10 +121,10 @@ export function BackupTable({
 
 const describeVolume = ({ kind, name }: BackupSubject) => (kind === BackupKind.VM ? `Volume of ${name}` : "Volume");
 
-function whyNoRestore({ kind, name }: BackupSubject) {
+function whyNotInPlace({ kind, name }: BackupSubject) {
   const vm = kind === BackupKind.VM && findVM(name);
   if (!vm || !isUnreachable(vm)) return "";
-  return `No restore while ${name} is on ${hostOf(vm)}, which does not respond.`;
+  return `To restore in place, first bring ${name} back: its host ${hostOf(vm)} does not respond.`;
 }
 
 /** The repository is only read on demand, because that can take minutes. */

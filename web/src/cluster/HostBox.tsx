@@ -1,7 +1,7 @@
 import type { Node } from "@api/node";
 import { Component } from "preact";
 import { restartTime, silentSince, startsByItself, strandedOn } from "../incident/outlook";
-import { isAbsent, nodeRole, nodeState } from "../model/node";
+import { isAbsent, lacksLease, nodeRole, nodeState } from "../model/node";
 import { Reserved } from "../node/Reserved";
 import { now } from "../state/clock";
 import { outage } from "../state/status";
@@ -71,13 +71,14 @@ function Countdown({ node, tiles }: { node: Node; tiles: Tile[] }) {
   const times = strandedOn(node, vms)
     .filter(startsByItself)
     .map((vm) => restartTime(node, vm));
+  const problem = lacksLease(node) ? "No lease" : "No response";
   const first = Math.min(...times);
 
   if (!times.length || first <= now.value || outage.value) {
     const since = node.status?.unreachableSince;
     return (
       <div class="gauge">
-        No response {since && `since ${time(since)}`}
+        {problem} {since && `since ${time(since)}`}
         <Meter value={0} max={1} />
       </div>
     );
@@ -85,7 +86,7 @@ function Countdown({ node, tiles }: { node: Node; tiles: Tile[] }) {
 
   return (
     <div class="gauge lease warn">
-      <span>No response</span>
+      <span>{problem}</span>
       <strong role="timer">{`Failover in ${duration((first - now.value) / 1000)}`}</strong>
       <Meter value={first - now.value} max={first - silentSince(node)} />
     </div>

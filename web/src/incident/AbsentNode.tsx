@@ -1,17 +1,17 @@
 import { Role } from "@api/access";
-import type { Node } from "@api/node";
+import type { LossVM, Node } from "@api/node";
 import type { VM } from "@api/vm";
 import { Actions } from "../actions/Actions";
 import { confirmOff } from "../actions/node";
-import { canConfirmOff, describeAbsence, isRemoved, lacksLease } from "../model/node";
-import { hostOf } from "../model/vm";
+import { canConfirmOff, describeAbsence, isRemoved, lacksLease, wasShutDown } from "../model/node";
+import { hostOf, shouldRun } from "../model/vm";
 import { now } from "../state/clock";
 import { fates, presentLoss } from "../state/nodes";
 import { hasRole } from "../state/status";
 import { anyOf, clockTime, duration, sentence } from "../text/format";
 import { VMNames } from "../ui/links";
 import { Prose } from "../ui/Prose";
-import { movedFrom, outlookOf, restartTime, silentSince, startsByItself, strandedOn } from "./outlook";
+import { outlookOf, releasedFrom, restartTime, silentSince, startsByItself, strandedOn } from "./outlook";
 
 interface Props {
   node: Node;
@@ -21,8 +21,7 @@ interface Props {
 /** What has happened to those of some VMs that an absent node had, what Blixard will do, and what waits for a person. */
 export function AbsentNode({ node, vms }: Props) {
   const down = strandedOn(node, vms);
-  const isKnown = down.every((vm) => outlookOf(vm) !== "unknown");
-  const waiting = down.filter((vm) => !startsByItself(vm));
+  const waiting = down.filter((vm) => !startsByItself(vm) && outlookOf(vm) !== "unknown");
 
   return (
     <section class={down.length ? "incident bad" : "incident warn"} aria-label={`Outage of ${node.name}`}>
@@ -36,10 +35,12 @@ export function AbsentNode({ node, vms }: Props) {
           <Effects node={node} vms={vms} />
         </dd>
         <dt>What Blixard will do</dt>
-        <dd>{isKnown ? <Restarts node={node} vms={down} /> : "There is no forecast yet."}</dd>
+        <dd>
+          <Restarts node={node} vms={down} />
+        </dd>
         <dt>What waits for you</dt>
         <dd>
-          {isKnown && <Tasks node={node} vms={waiting} />}
+          <Tasks node={node} vms={waiting} />
           <Repair node={node} />
         </dd>
       </dl>
@@ -49,7 +50,10 @@ export function AbsentNode({ node, vms }: Props) {
 
 function Effects({ node, vms }: Props) {
   const down = strandedOn(node, vms);
-  const moved = movedFrom(node, vms);
+  const released = releasedFrom(node, vms);
+  const moved = released.filter(hostOf);
+  const unplaced = released.filter((vm) => !hostOf(vm) && shouldRun(vm));
+  const lostAddresses = presentLoss.value?.addresses.filter(({ target }) => !target) ?? [];
   return (
     <>
       {down.length > 0 && (
@@ -62,12 +66,24 @@ function Effects({ node, vms }: Props) {
           Blixard has moved <VMNames vms={moved} /> to {moved.length === 1 ? hostOf(moved[0]!) : "other hosts"}.
         </p>
       )}
-      {!down.length && <p>No started VM waits for {node.name}.</p>}
+      {unplaced.length > 0 && (
+        <p>
+          No other host has taken <VMNames vms={unplaced} /> yet.
+        </p>
+      )}
+      {lostAddresses.map(({ address }) => (
+        <p>No other host can answer at {address}.</p>
+      ))}
+      {!down.length && !unplaced.length && <p>No started VM waits for {node.name}.</p>}
     </>
   );
 }
 
 function Restarts({ node, vms }: Props) {
+  if (isRemoved(node))
+    return <p>Keep its VMs there until they have certainly ended, which can take an hour or more.</p>;
+  if (vms.some((vm) => outlookOf(vm) === "unknown")) return <p>There is no forecast yet.</p>;
+
   const restarting = vms.filter(startsByItself);
   if (!restarting.length) return <p>Wait for {node.name}, and use it again as soon as it responds.</p>;
 
@@ -117,17 +133,7 @@ function Tasks({ node, vms }: Props) {
   );
 }
 
-/** Replaces the clauses of a rehearsal that name flags and fields, which don't help after the loss. */
-const plainReasons = new Map([
-  ["Policy", "the spec makes it wait for its host"],
-  ["OnlyDirectory", "its files are only there"],
-  ["Share", "it uses a directory of that host"],
-]);
-
 function taskFor({ name }: Node, vm: VM) {
-  const fate = fates.value.get(vm.name);
-  const reason = plainReasons.get(fate?.reason ?? "") ?? fate?.message;
-
   switch (outlookOf(vm)) {
     case "needsConfirmation": {
       const step = hasRole(Role.ADMIN) ? "confirm that here" : "ask an admin to confirm that";
@@ -136,16 +142,34 @@ function taskFor({ name }: Node, vm: VM) {
     case "needsRoom":
       return "No other host fits. Stop other VMs, or add a machine.";
     default:
+      return explainWait(name, fates.value.get(vm.name));
+  }
+}
+
+/** Only a VM whose single copy is on the node gets the advice to give that up. */
+function explainWait(node: string, fate?: LossVM) {
+  switch (fate?.reason) {
+    case "OneCopy":
+    case "OnlyDirectory":
       return (
-        `Only ${name} can run this, because ${reason}. If the machine is lost permanently, ` +
-        `run 'blixard cluster remove --lost ${name}', and restore a backup.`
+        `Only ${node} has the data. If that machine will never return, 'blixard cluster remove --lost ${node}' ` +
+        "gives up all its disks. Only what has a backup can be restored then."
       );
+    case "NoInSyncCopy":
+      return `No responding host has the newest data, so one with a copy must return. 'blixard vm explain ${fate.vm}' shows the choices.`;
+    case "Policy":
+      return `The spec says to wait for ${node}, and no responding host has a copy of the data.`;
+    case "Share":
+      return `A shared directory is only on ${node}.`;
+    default:
+      return `No other host can take over, because ${fate?.message}.`;
   }
 }
 
 /** The step that ends the absence itself. */
 function Repair({ node }: { node: Node }) {
-  if (lacksLease(node) || isRemoved(node)) {
+  if (isRemoved(node)) return <p>If its machine is off, a confirmation ends that wait.</p>;
+  if (lacksLease(node) || wasShutDown(node)) {
     return (
       <p>
         <Prose text={sentence(node.status?.message ?? "")} />

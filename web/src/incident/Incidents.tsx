@@ -1,6 +1,6 @@
 import type { VM } from "@api/vm";
 import { describeAbsence } from "../model/node";
-import { hostOf, isRunning } from "../model/vm";
+import { hostOf } from "../model/vm";
 import { vms as allVMs } from "../state/cluster";
 import { absentNodes } from "../state/nodes";
 import { outage, status } from "../state/status";
@@ -8,7 +8,8 @@ import { count, number, sentence } from "../text/format";
 import { vmLink } from "../ui/links";
 import { Prose } from "../ui/Prose";
 import { AbsentNode } from "./AbsentNode";
-import { brokenOf, findsNoHost, isRetrying, lacksData, strandedOn } from "./outlook";
+import { Cause } from "./Cause";
+import { brokenOf, strandedOn } from "./outlook";
 
 const maxNodes = 3;
 const maxBroken = 5;
@@ -38,21 +39,6 @@ export function Incidents({ of }: { of?: VM[] }) {
   );
 }
 
-/** Returns what happens next to a VM that is broken. */
-export function nextStepFor(vm: VM) {
-  if (findsNoHost(vm)) return "It starts as soon as a host fits. Its placement shows what each host lacks.";
-  if (vm.status?.finished) return "Blixard does not start it again. Mend the cause, and then start it.";
-  if (lacksData(vm)) return "It waits for its data. If they are lost, restore a backup.";
-  if (isRunning(vm) && !isRetrying(vm)) return "Its last output may show the cause.";
-  return "Blixard keeps trying to start it.";
-}
-
-function causeOf(vm: VM) {
-  const { message = "", healthMessage, lastFailure } = vm.status ?? {};
-  if (isRetrying(vm) && lastFailure) return lastFailure.message;
-  return isRunning(vm) && healthMessage ? healthMessage : message;
-}
-
 function BackupAlert() {
   const alert = status.value?.backupAlerts[0];
   if (!alert) return null;
@@ -71,7 +57,7 @@ function Broken({ vms }: { vms: VM[] }) {
       <h2>{vms.length === 1 ? "1 VM does not work" : `${number(vms.length)} VMs do not work`}</h2>
       {vms.slice(0, maxBroken).map((vm) => (
         <p key={vm.name}>
-          {vmLink(vm.name)}: <Prose text={sentence(causeOf(vm))} /> {nextStepFor(vm)}
+          {vmLink(vm.name)}: <Cause vm={vm} />
         </p>
       ))}
       {vms.length > maxBroken && (
@@ -90,7 +76,7 @@ export function IncidentLine() {
 
   return (
     <p class="outage warn">
-      <strong>{others.length ? `${others.length + 1} nodes do not respond` : describeAbsence(first)}.</strong>{" "}
+      <strong>{others.length ? `${others.length + 1} nodes are out of service` : describeAbsence(first)}.</strong>{" "}
       <a href="#/">See what happens next</a>
     </p>
   );

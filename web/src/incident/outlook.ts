@@ -1,6 +1,6 @@
 // Decides what becomes of the VMs of an absent node. The rules of a failover are not here: the cluster rehearses it.
 import { LossOutcome, type Node } from "@api/node";
-import { DesiredState, VMPhase, type VM } from "@api/vm";
+import { DesiredState, type VM } from "@api/vm";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { isConfirmedOff } from "../model/node";
 import { hostOf, membersOf, shouldRun, vmState } from "../model/vm";
@@ -15,7 +15,7 @@ export type Outlook =
   | "needsConfirmation"
   /** No other host has enough free resources. */
   | "needsRoom"
-  /** The VM can only run on the absent node. */
+  /** The VM lacks something else, usually its data. */
   | "needsNode"
   | "unknown";
 
@@ -54,17 +54,18 @@ export function restartTime(node: Node, vm: VM) {
   return silentSince(node) + 1000 * delay;
 }
 
-/** Returns the VMs that have got another host since a node stopped responding. */
-export function movedFrom(node: Node, vms: VM[]) {
+/** Returns the VMs that have left a node since it stopped responding. They may have no host yet. */
+export function releasedFrom(node: Node, vms: VM[]) {
   const released = new Set<string>();
   for (const event of events.value) {
     if (event.type !== "VMReleased" || event.node !== node.name) continue;
     if (event.time && timestampMs(event.time) >= silentSince(node)) released.add(event.vmUid);
   }
-  return vms.filter((vm) => released.has(vm.uid) && !["", node.name].includes(hostOf(vm)));
+  return vms.filter((vm) => released.has(vm.uid) && hostOf(vm) !== node.name);
 }
 
-export const lacksData = ({ status }: VM) => status?.reason === "DiskMissing" || status?.reason === "ShareMissing";
+export const lacksData = ({ status }: VM) =>
+  status?.reason === "DiskMissing" || !!status?.disks.some((disk) => disk.missing);
 export const findsNoHost = ({ status }: VM) => status?.reason === "NoHostFits" || status?.reason === "NoHostCan";
 
 /** Reports whether a VM that keeps failing is in its next attempt. */
@@ -79,10 +80,10 @@ export function brokenOf(vms: VM[]) {
 }
 
 function isBroken(vm: VM) {
+  // The removal of a lost node also stops the VMs whose data it had.
+  if (lacksData(vm)) return true;
   if (vm.desiredState !== DesiredState.RUNNING) return false;
-  if (vm.status?.phase === VMPhase.VM_PHASE_PENDING) return findsNoHost(vm) || lacksData(vm);
-
-  if (isRetrying(vm)) return true;
+  if (findsNoHost(vm) || isRetrying(vm)) return true;
 
   // The user of 'blixard run' has seen the exit code, but nobody watches the services of a project.
   const isEndedCommand = vm.status?.finished && !vm.project;

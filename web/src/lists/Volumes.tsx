@@ -4,6 +4,7 @@ import { createVolume, usersOf, useVolumes, volumeActions } from "../actions/vol
 import { useBackupStatus } from "../backup/Backups";
 import type { State, Tone } from "../model/vm";
 import { volumeTitle } from "../model/volume";
+import { absentNodes } from "../state/nodes";
 import { ago, bytes, enumText } from "../text/format";
 import { Answer } from "../ui/Answer";
 import { Badge } from "../ui/Badge";
@@ -55,10 +56,13 @@ const tones: Record<number, Tone> = {
   [VolumePhase.LOST]: "bad",
 };
 
-const volumeState = ({ status }: Volume): State => ({
-  text: enumText(VolumePhase, status?.phase),
-  tone: tones[status?.phase ?? 0] ?? "busy",
-});
+function volumeState({ status }: Volume): State {
+  // The phase is the last report of the host.
+  const isHostAbsent = absentNodes.value.some((node) => node.name === status?.node);
+  if (isHostAbsent && status?.phase === VolumePhase.READY) return { text: "Unreachable", tone: "warn" };
+
+  return { text: enumText(VolumePhase, status?.phase), tone: tones[status?.phase ?? 0] ?? "busy" };
+}
 
 /** The hosts that keep a volume or a disk. */
 export function Copies({ node, replication }: { node?: string; replication?: Replication }) {

@@ -1,4 +1,4 @@
-import { BackupKind, type Backup, type BackupSubject } from "@api/backup";
+import { BackupKind, type Backup, type BackupStatus, type BackupSubject } from "@api/backup";
 import { RestoreKind } from "@api/restore";
 import type { State } from "./vm";
 
@@ -20,9 +20,17 @@ export function contentsOf({ kind, name, volumes }: Backup | BackupSubject): Con
   return contents;
 }
 
-export function backupState({ running, requested, failed, saved }: BackupSubject): State {
+export function backupState(
+  { kind, name, running, requested, failed, saved }: BackupSubject,
+  status: BackupStatus,
+): State {
   if (running) return { text: "Saving", tone: "busy" };
   if (requested) return { text: "Waiting", tone: "busy" };
   if (failed) return { text: "Failed", tone: "bad" };
-  return saved ? { text: "Saved", tone: "good" } : { text: "No backup yet", tone: "warn" };
+  if (!saved) return { text: "No backup yet", tone: "warn" };
+  if (!status.enabled) return { text: "No longer saved", tone: "warn" };
+
+  const subject = `${BackupKind[kind].toLowerCase()}/${name}`;
+  const hasAlert = status.alerts.some((alert) => alert.subject === subject);
+  return hasAlert ? { text: "Late", tone: "warn" } : { text: "Saved", tone: "good" };
 }

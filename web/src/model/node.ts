@@ -6,6 +6,7 @@ export const isAbsent = ({ status }: Node) =>
   status?.phase === NodePhase.UNREACHABLE || status?.phase === NodePhase.LOST;
 
 export const isRemoved = ({ status }: Node) => status?.reason === "Removed";
+export const wasShutDown = ({ status }: Node) => status?.reason === "ShutDown";
 export const isConfirmedOff = ({ status }: Node) => status?.reason === "MachineOff";
 /** Reports whether a node counts as absent although its machine responds. */
 export const lacksLease = ({ status }: Node) => status?.reason === "NoLease";
@@ -22,7 +23,7 @@ export function describeAbsence(node: Node) {
   if (isRemoved(node)) return `${name} was removed as lost`;
   if (isConfirmedOff(node)) return `${name} is off, as an admin has confirmed`;
   if (lacksLease(node)) return `${name} responds, but may not run VMs`;
-  if (status?.reason === "ShutDown") return `${name} was shut down`;
+  if (wasShutDown(node)) return `${name} was shut down`;
   if (!status?.unreachableSince) return `${name} does not respond`;
   return `${name} has not responded since ${time(status.unreachableSince)}`;
 }

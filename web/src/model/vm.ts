@@ -31,27 +31,45 @@ const notReady: State = { text: "Not ready", tone: "busy" };
 const bootFailed: State = { text: "Boot failed", tone: "bad" };
 const degraded: State = { text: "Degraded", tone: "warn" };
 const unhealthy: State = { text: "Unhealthy", tone: "bad" };
-const suspended: State = { text: "Suspended", tone: "warn" };
 const unknown: State = { text: "Unknown", tone: "warn" };
+
+/** The reasons that matter more than the phase. With a disk that hangs, for example, the phase stays RUNNING. */
+const reasons = new Map<string, State>([
+  ["Suspended", { text: "Suspended", tone: "warn" }],
+  ["DiskHung", { text: "Disk hangs", tone: "bad" }],
+  ["DiskFull", { text: "Disk full", tone: "bad" }],
+  ["DiskMissing", { text: "Disk missing", tone: "bad" }],
+  ["ShareMissing", { text: "Share missing", tone: "bad" }],
+  ["BootOverdue", { text: "Boot overdue", tone: "bad" }],
+  ["HostShutdown", { text: "Host shut down", tone: "bad" }],
+  ["RestoreUnconfirmed", { text: "Held back", tone: "bad" }],
+  ["DisksSearched", { text: "Waits for disks", tone: "bad" }],
+  ["DisksRestoring", { text: "Restoring", tone: "busy" }],
+]);
 
 export const vmStates = [
   ...phases.values(),
+  ...reasons.values(),
   moving,
   booting,
   notReady,
   bootFailed,
   degraded,
   unhealthy,
-  suspended,
   unknown,
 ];
 
+/** Reports whether something outside of its program holds a VM up. Its message then has the next step. */
+export const isHeldUp = (vm: VM) => reasons.has(vm.status?.reason ?? "");
+
 /** Returns one of vmStates. */
 export function vmState(vm: VM): State {
-  if (vm.status?.reason === "Suspended") return suspended;
-  if (isMoving(vm) && !isUnreachable(vm)) return moving;
+  const ofReason = reasons.get(vm.status?.reason ?? "");
+  if (ofReason) return ofReason;
 
   const ofGuest = isRunning(vm) ? guestState(vm) : undefined;
+  if (ofGuest?.tone === "bad") return ofGuest;
+  if (isMoving(vm) && !isUnreachable(vm)) return moving;
   return ofGuest ?? phases.get(vm.status?.phase ?? 0) ?? unknown;
 }
 
@@ -59,7 +77,7 @@ export function vmState(vm: VM): State {
 function guestState({ status }: VM) {
   if (status?.boot?.state === BootState.FAILED) return bootFailed;
   if (status?.health === HealthState.UNHEALTHY) return unhealthy;
-  if (status?.starting) return status.reason.startsWith("Boot") ? booting : notReady;
+  if (status?.starting) return status.reason === "Booting" ? booting : notReady;
   if (status?.boot?.failedUnits.length) return degraded;
   return undefined;
 }
@@ -86,7 +104,8 @@ export function cached<T>(compute: (vm: VM) => T) {
 }
 
 export const isRunning = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_RUNNING;
-export const isUp = (vm: VM) => isRunning(vm) && !guestState(vm);
+/** Reports whether a VM does its work. One with failed units may still serve. */
+export const isUp = (vm: VM) => isRunning(vm) && !isHeldUp(vm) && [undefined, degraded].includes(guestState(vm));
 export const hasGuest = (vm: VM) => isRunning(vm) || vm.status?.phase === VMPhase.VM_PHASE_PAUSED;
 export const hasFailed = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_FAILED;
 export const isUnreachable = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_UNREACHABLE;

@@ -4,16 +4,16 @@ import type { GetProjectResponse } from "@api/web";
 import { Actions } from "../actions/Actions";
 import { backUp } from "../actions/backup";
 import { rollBackProject } from "../actions/project";
-import { useVolumes } from "../actions/volume";
+import { listVolumes } from "../actions/volume";
 import { api } from "../api/client";
 import { BackupTable, useBackupStatus } from "../backup/Backups";
 import { Incidents } from "../incident/Incidents";
 import { Logs } from "../logs/Logs";
-import type { Content } from "../model/backup";
+import { contentsOf, type Content } from "../model/backup";
 import { groupState } from "../model/project";
 import { healthOf, hostOf, membersOf, sourceOf, vmState } from "../model/vm";
 import { byName, vms as allVMs } from "../state/cluster";
-import { useQuery } from "../state/query";
+import { useAnswer, useQuery } from "../state/query";
 import { param } from "../state/route";
 import { userText } from "../text/format";
 import { Answer } from "../ui/Answer";
@@ -53,7 +53,7 @@ export function ProjectPage({ name }: { name: string }) {
       <div class="stack">
         <Headline title={name} kind="Project" state={groupState(vms)}>
           <LastDeploy project={project} />
-          <Actions of={[canRollBack && rollBackProject(name)]} />
+          <Actions of={[canRollBack && rollBackProject(name, project.lastDeploy)]} />
         </Headline>
         {progress}
         <Incidents of={vms} />
@@ -117,7 +117,9 @@ function ServiceTable({ services }: { services: Services }) {
 
 function ProjectBackups({ name, vms }: { name: string; vms: VM[] }) {
   const query = useBackupStatus();
-  const ownVolumes = useVolumes().data?.filter((volume) => volume.project === name) ?? [];
+  const ownVolumes =
+    useAnswer(listVolumes, vms.map((vm) => vm.generation).join()).data?.filter((volume) => volume.project === name) ??
+    [];
 
   function includes(content: Content) {
     if (content.kind === RestoreKind.VM) return vms.some((vm) => vm.name === content.name);
@@ -126,12 +128,9 @@ function ProjectBackups({ name, vms }: { name: string; vms: VM[] }) {
     return isMounted || ownVolumes.some((volume) => volume.name === content.name);
   }
 
+  const canBackUp = !!query.data?.enabled && query.data.subjects.flatMap(contentsOf).some(includes);
   return (
-    <Section
-      title="Backups"
-      command={["backup", "list", name]}
-      tools={<Actions of={[!!query.data?.enabled && backUp(name)]} />}
-    >
+    <Section title="Backups" command={["backup", "list", name]} tools={<Actions of={[canBackUp && backUp(name)]} />}>
       <Answer to={query}>{(status) => <BackupTable status={status} includes={includes} />}</Answer>
     </Section>
   );

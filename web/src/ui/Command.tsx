@@ -2,9 +2,12 @@ import { useState } from "preact/hooks";
 import { login } from "../api/login";
 import { quote } from "../text/shell";
 
+/** Returns the beginning of each command line, with the flags that choose this cluster. */
+export const program = () => ["blixard", ...(login.value?.flags ?? [])].map(quote).join(" ");
+
 /** The command line that does the same as a part of the page. */
 export function Command({ args }: { args: string[] }) {
-  return <Copyable line={["blixard", ...(login.value?.flags ?? []), ...args].map(quote).join(" ")} />;
+  return <Copyable line={[program(), ...args.map(quote)].join(" ")} />;
 }
 
 export function Copyable({ line }: { line: string }) {

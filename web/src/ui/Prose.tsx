@@ -1,6 +1,7 @@
 import { nodes, vms } from "../state/cluster";
 import { capitalize } from "../text/format";
 import { plain } from "../text/plain";
+import { program } from "./Command";
 
 function startsWithName(text: string) {
   const [first = ""] = text.split(/[ ,:]/, 1);
@@ -10,6 +11,6 @@ function startsWithName(text: string) {
 
 /** Sentences of the cluster, with their quoted commands as code. */
 export function Prose({ text }: { text: string }) {
-  const parts = plain(startsWithName(text) ? text : capitalize(text)).split(/'(blixard [^']+)'/);
-  return <>{parts.map((part, i) => (i % 2 ? <code class="inline">{part}</code> : part))}</>;
+  const parts = plain(startsWithName(text) ? text : capitalize(text)).split(/'blixard ([^']+)'/);
+  return <>{parts.map((part, i) => (i % 2 ? <code class="inline">{`${program()} ${part}`}</code> : part))}</>;
 }

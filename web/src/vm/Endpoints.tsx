@@ -99,7 +99,7 @@ const isLoopback = (host: string) => /^(127\.|::1$|localhost$)/.test(host);
 /** Returns the address of the host of a VM. Each host forwards a published port, so another one replaces an absent host. */
 function hostAddressFor(vm: VM) {
   const hosts = nodes.value.filter((node) => node.status?.host && !isAbsent(node));
-  const host = hosts.find((node) => node.name === hostOf(vm)) ?? hosts[0];
+  const host = hosts.find((node) => node.name === hostOf(vm)) ?? hosts[0] ?? nodes.value[0];
   const address = host?.status?.address.match(/^\[?(.*?)\]?:\d+$/)?.[1];
   return address || "127.0.0.1"; // a node without a port can only be used from its own machine
 }

@@ -1,12 +1,12 @@
-import { HealthState, MigrationState, type VM } from "@api/vm";
+import { MigrationState, type VM } from "@api/vm";
 import { AbsentNode } from "../incident/AbsentNode";
-import { nextStepFor } from "../incident/Incidents";
-import { findsNoHost } from "../incident/outlook";
-import { hasFailed, hostOf, isMoving, isRunning, isUp, vmNameOf, vmState, type Tone } from "../model/vm";
+import { Cause } from "../incident/Cause";
+import { findsNoHost, isRetrying } from "../incident/outlook";
+import { hostOf, isMoving, isRunning, isUp, vmNameOf, vmState, type Tone } from "../model/vm";
 import { findVM } from "../state/cluster";
 import { absentNodes } from "../state/nodes";
 import { outage } from "../state/status";
-import { bytes, sentence } from "../text/format";
+import { bytes } from "../text/format";
 import { plain } from "../text/plain";
 import { Prose } from "../ui/Prose";
 
@@ -27,11 +27,8 @@ export function Notes({ vm }: { vm: VM }) {
     <>
       {isStuck(vm) && (
         <p class="note bad">
-          <strong>
-            <Prose text={sentence(vm.status?.message ?? "")} />
-          </strong>{" "}
-          {nextStepFor(vm)}
-          <MoreLines of={vm.status?.message ?? ""} />
+          <Cause vm={vm} />
+          <MoreLines of={vm.status?.message || vm.status?.healthMessage || ""} />
         </p>
       )}
       <ul class="remarks">{notes.filter(Boolean)}</ul>
@@ -39,7 +36,7 @@ export function Notes({ vm }: { vm: VM }) {
   );
 }
 
-const isStuck = (vm: VM) => hasFailed(vm) || findsNoHost(vm);
+const isStuck = (vm: VM) => vmState(vm).tone === "bad" || findsNoHost(vm) || isRetrying(vm);
 
 /** The lines of a message after its first, such as the error of a hypervisor. */
 function MoreLines({ of }: { of: string }) {
@@ -52,7 +49,6 @@ function* notesOf(vm: VM): Generator<[Tone, string | undefined]> {
   if (!status) return;
   const { migration: move, boot } = status;
   if (!isUp(vm) && !isStuck(vm)) yield [vmState(vm).tone, status.message];
-  if (status.health === HealthState.UNHEALTHY) yield ["bad", status.healthMessage];
   if (boot?.failedUnits.length) yield ["warn", `Failed units: ${boot.failedUnits.join(", ")}`];
   if (move && isMoving(vm))
     yield ["busy", `The VM moves from ${move.from} to ${move.to}: ${bytes(move.sentBytes)} sent.`];

@@ -8,6 +8,7 @@ import {
   healthOf,
   hostOf,
   isContainer,
+  isNixOS,
   isPod,
   isUp,
   membersOf,
@@ -39,7 +40,11 @@ export function Overview({ vm }: { vm: VM }) {
       )}
       {!(hasGraphs && isUp(vm)) && (
         <Section title="Last output" tools={<a href={vmURL(vm.name, "logs")}>All output</a>}>
-          <Logs vms={[vm]} maxLines={15} />
+          <Logs
+            vms={[vm]}
+            build={isNixOS(vm) && ["Building", "BuildFailed"].includes(vm.status?.reason ?? "")}
+            maxLines={15}
+          />
         </Section>
       )}
       {hasGraphs && <Usage name={vm.name} />}

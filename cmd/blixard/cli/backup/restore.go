@@ -96,7 +96,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		}
 		showPlan = hidePlan
 	}
-	return restore(s, req, showPlan)
+	return restore(s, req, func() (*blixardv1.RestorePlan, error) { return callRestore(s, req, showPlan) })
 }
 
 // A planPrinter shows the plan of a restore, before its progress.
@@ -105,8 +105,8 @@ type planPrinter func(*session.Session, *blixardv1.RestorePlan) error
 // hidePlan is the planPrinter for a user who has seen the plan already.
 func hidePlan(*session.Session, *blixardv1.RestorePlan) error { return nil }
 
-// restore executes a request with the lock of its project, and waits for the VMs that it starts.
-func restore(s *session.Session, req *blixardv1.RestoreBackupRequest, showPlan planPrinter) error {
+// restore gives a request the lock of its project, lets send execute it, and waits for the VMs that it has started.
+func restore(s *session.Session, req *blixardv1.RestoreBackupRequest, send func() (*blixardv1.RestorePlan, error)) error {
 	lock, err := lockFor(s, req)
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ func restore(s *session.Session, req *blixardv1.RestoreBackupRequest, showPlan p
 	var plan *blixardv1.RestorePlan
 	err = s.WithLock(lock, func(_ context.Context, id uint64) error {
 		req.Session = id
-		plan, err = callRestore(s, req, showPlan)
+		plan, err = send()
 		return err
 	})
 	if err != nil {

@@ -3,8 +3,10 @@ package backup
 import (
 	"context"
 	"io"
+	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
 )
@@ -17,18 +19,43 @@ func (r WebRestorer) Plan(ctx context.Context, chosen *webv1.RestoreChoice) (*bl
 	s, end := r.Session.ForWeb(ctx, io.Discard)
 	defer end()
 
-	req := requestFor(chosen)
-	req.ValidateOnly = true
-	plan, err := callRestore(s, req, hidePlan)
+	plan, err := planFor(s, chosen)
 	return plan, session.WebError(err)
 }
 
-// Restore restores the backup, and waits until its VMs have started.
-func (r WebRestorer) Restore(chosen *webv1.RestoreChoice, output io.Writer) error {
+// Restore executes the accepted plan, and waits until its VMs have started.
+func (r WebRestorer) Restore(order *webv1.RestoreRequest, output io.Writer) error {
 	s, end := r.Session.ForWeb(r.Session.CommandContext(), output)
 	defer end()
 
-	return session.WebError(restore(s, requestFor(chosen), hidePlan))
+	req := requestFor(order.Choice)
+	err := restore(s, req, func() (*blixardv1.RestorePlan, error) {
+		// A form may stay open for hours, and a deploy may have created a deleted volume again.
+		plan, err := planFor(s, order.Choice)
+		if err != nil {
+			return nil, err
+		}
+		if !hasSameEffect(plan, order.Accepted) {
+			return nil, &failure.Failure{Code: failure.ExitConflict, What: "the plan has changed, so nothing was restored", Next: "open the form again"}
+		}
+		return callRestore(s, req, hidePlan)
+	})
+	return session.WebError(err)
+}
+
+// hasSameEffect reports whether two plans replace and restart the same. Each plan chooses its hosts again.
+func hasSameEffect(a, b *blixardv1.RestorePlan) bool {
+	isSameItem := func(a, b *blixardv1.RestoreItem) bool {
+		isSameTarget := a.Kind == b.Kind && a.Name == b.Name
+		return isSameTarget && a.BackupId == b.BackupId && a.Replaces == b.Replaces
+	}
+	return slices.EqualFunc(a.GetItems(), b.GetItems(), isSameItem) && slices.Equal(a.GetRestartedVms(), b.GetRestartedVms())
+}
+
+func planFor(s *session.Session, chosen *webv1.RestoreChoice) (*blixardv1.RestorePlan, error) {
+	req := requestFor(chosen)
+	req.ValidateOnly = true
+	return callRestore(s, req, hidePlan)
 }
 
 func requestFor(chosen *webv1.RestoreChoice) *blixardv1.RestoreBackupRequest {

@@ -47,9 +47,36 @@ func (d WebDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error {
 		return session.WebError(err)
 	}
 	src.confirm = func(_ *session.Session, plan *blixardv1.DeployPlan) error {
+		if err := checkLastDeploy(s, req.Source); err != nil {
+			return err
+		}
 		return checkAccepted(plan, req.Accepted)
 	}
 	return session.WebError(cmd.deployWithLock(s, src))
+}
+
+// checkLastDeploy returns an error if a rollback would undo a later deploy than the user has seen. The plans of the two
+// may be equal, because they leave out the values of variables.
+func checkLastDeploy(s *session.Session, requested *webv1.Source) error {
+	if requested.GetRollbackOf() == 0 {
+		return nil
+	}
+
+	list, err := s.ListProject(requested.Project, freshRead)
+	if err != nil {
+		return err
+	}
+	isFromLaterDeploy := func(vm *blixardv1.VM) bool {
+		return rollout.IsMember(vm, requested.Project) && rollout.RecordOf(vm.Annotations).Number > requested.RollbackOf
+	}
+	if !slices.ContainsFunc(list.Vms, isFromLaterDeploy) {
+		return nil
+	}
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: "the project was deployed again in the meantime, so nothing was rolled back",
+		Next: "close the form, and check the project",
+	}
 }
 
 // checkAccepted returns an error unless a plan has the changes and the warnings that the user has accepted.
@@ -73,7 +100,7 @@ func isSameChange(a, b *blixardv1.DeployItem) bool {
 // commandFor returns the command and the source for a request of the page.
 func commandFor(ctx context.Context, requested *webv1.Source) (*Cmd, *source, error) {
 	cmd := Default()
-	if !requested.GetRollback() {
+	if requested.GetRollbackOf() == 0 {
 		src, err := openPasted(ctx, requested)
 		return cmd, src, err
 	}

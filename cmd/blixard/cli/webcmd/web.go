@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -72,6 +73,13 @@ func (c *Cmd) serve(ctx context.Context, s *session.Session, config web.Config) 
 	config.OnLogin = func() {
 		login.remove()
 		fmt.Fprintln(s.Err, "A browser has logged in. Ctrl-C ends the console.")
+	}
+	config.OnUnseenFailure = func(err error) {
+		f := failure.AsFailure(err)
+		fmt.Fprintf(s.Err, "A deploy or a restore has failed: %s\n", output.OneLine(f.What))
+		if f.Next != "" {
+			fmt.Fprintf(s.Err, "  next: %s\n", output.OneLine(f.Next))
+		}
 	}
 	handler, url := web.New(config)
 

@@ -297,7 +297,8 @@ type Source struct {
 	// As 'blixard deploy --project' (default: the name in the text).
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// In place of a text: undo the last deploy of the project, as 'blixard deploy --rollback' does.
-	Rollback      bool `protobuf:"varint,4,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	// The value is GetProjectResponse.last_deploy. The request is refused if another deploy has followed.
+	RollbackOf    uint32 `protobuf:"varint,4,opt,name=rollback_of,json=rollbackOf,proto3" json:"rollback_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -353,11 +354,11 @@ func (x *Source) GetProject() string {
 	return ""
 }
 
-func (x *Source) GetRollback() bool {
+func (x *Source) GetRollbackOf() uint32 {
 	if x != nil {
-		return x.Rollback
+		return x.RollbackOf
 	}
-	return false
+	return 0
 }
 
 type PlanDeployRequest struct {
@@ -900,8 +901,10 @@ func (x *PlanRestoreResponse) GetPlan() *v1.RestorePlan {
 }
 
 type RestoreRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Choice        *RestoreChoice         `protobuf:"bytes,1,opt,name=choice,proto3" json:"choice,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Choice *RestoreChoice         `protobuf:"bytes,1,opt,name=choice,proto3" json:"choice,omitempty"`
+	// The plan that the user has seen. The restore is refused if it would now replace or restart something else.
+	Accepted      *v1.RestorePlan `protobuf:"bytes,2,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -939,6 +942,13 @@ func (*RestoreRequest) Descriptor() ([]byte, []int) {
 func (x *RestoreRequest) GetChoice() *RestoreChoice {
 	if x != nil {
 		return x.Choice
+	}
+	return nil
+}
+
+func (x *RestoreRequest) GetAccepted() *v1.RestorePlan {
+	if x != nil {
+		return x.Accepted
 	}
 	return nil
 }
@@ -1226,12 +1236,13 @@ const file_blixard_web_v1_web_proto_rawDesc = "" +
 	"\x0ewritable_layer\x18\x05 \x01(\x04R\rwritableLayer\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"l\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
 	"\x06Source\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
 	"\acompose\x18\x02 \x01(\bR\acompose\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1a\n" +
-	"\brollback\x18\x04 \x01(\bR\brollback\"C\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1f\n" +
+	"\vrollback_of\x18\x04 \x01(\rR\n" +
+	"rollbackOf\"C\n" +
 	"\x11PlanDeployRequest\x12.\n" +
 	"\x06source\x18\x01 \x01(\v2\x16.blixard.web.v1.SourceR\x06source\"o\n" +
 	"\x12PlanDeployResponse\x12*\n" +
@@ -1267,9 +1278,10 @@ const file_blixard_web_v1_web_proto_rawDesc = "" +
 	"\x12PlanRestoreRequest\x125\n" +
 	"\x06choice\x18\x01 \x01(\v2\x1d.blixard.web.v1.RestoreChoiceR\x06choice\"B\n" +
 	"\x13PlanRestoreResponse\x12+\n" +
-	"\x04plan\x18\x01 \x01(\v2\x17.blixard.v1.RestorePlanR\x04plan\"G\n" +
+	"\x04plan\x18\x01 \x01(\v2\x17.blixard.v1.RestorePlanR\x04plan\"|\n" +
 	"\x0eRestoreRequest\x125\n" +
-	"\x06choice\x18\x01 \x01(\v2\x1d.blixard.web.v1.RestoreChoiceR\x06choice\")\n" +
+	"\x06choice\x18\x01 \x01(\v2\x1d.blixard.web.v1.RestoreChoiceR\x06choice\x123\n" +
+	"\baccepted\x18\x02 \x01(\v2\x17.blixard.v1.RestorePlanR\baccepted\")\n" +
 	"\x0fRestoreResponse\x12\x16\n" +
 	"\x06output\x18\x01 \x01(\tR\x06output\"H\n" +
 	"\x11FollowLogsRequest\x123\n" +
@@ -1360,32 +1372,33 @@ var file_blixard_web_v1_web_proto_depIdxs = []int32{
 	13, // 10: blixard.web.v1.PlanRestoreRequest.choice:type_name -> blixard.web.v1.RestoreChoice
 	28, // 11: blixard.web.v1.PlanRestoreResponse.plan:type_name -> blixard.v1.RestorePlan
 	13, // 12: blixard.web.v1.RestoreRequest.choice:type_name -> blixard.web.v1.RestoreChoice
-	29, // 13: blixard.web.v1.FollowLogsRequest.logs:type_name -> blixard.v1.StreamVMLogsRequest
-	30, // 14: blixard.web.v1.FollowLogsResponse.part:type_name -> blixard.v1.StreamVMLogsResponse
-	12, // 15: blixard.web.v1.GetProjectResponse.ReplicasEntry.value:type_name -> blixard.web.v1.Replica
-	0,  // 16: blixard.web.v1.WebService.Login:input_type -> blixard.web.v1.LoginRequest
-	2,  // 17: blixard.web.v1.WebService.ListSpecs:input_type -> blixard.web.v1.ListSpecsRequest
-	6,  // 18: blixard.web.v1.WebService.PlanDeploy:input_type -> blixard.web.v1.PlanDeployRequest
-	8,  // 19: blixard.web.v1.WebService.Deploy:input_type -> blixard.web.v1.DeployRequest
-	10, // 20: blixard.web.v1.WebService.GetProject:input_type -> blixard.web.v1.GetProjectRequest
-	14, // 21: blixard.web.v1.WebService.PlanRestore:input_type -> blixard.web.v1.PlanRestoreRequest
-	16, // 22: blixard.web.v1.WebService.Restore:input_type -> blixard.web.v1.RestoreRequest
-	18, // 23: blixard.web.v1.WebService.FollowLogs:input_type -> blixard.web.v1.FollowLogsRequest
-	20, // 24: blixard.web.v1.WebService.ListUsage:input_type -> blixard.web.v1.ListUsageRequest
-	1,  // 25: blixard.web.v1.WebService.Login:output_type -> blixard.web.v1.LoginResponse
-	3,  // 26: blixard.web.v1.WebService.ListSpecs:output_type -> blixard.web.v1.ListSpecsResponse
-	7,  // 27: blixard.web.v1.WebService.PlanDeploy:output_type -> blixard.web.v1.PlanDeployResponse
-	9,  // 28: blixard.web.v1.WebService.Deploy:output_type -> blixard.web.v1.DeployResponse
-	11, // 29: blixard.web.v1.WebService.GetProject:output_type -> blixard.web.v1.GetProjectResponse
-	15, // 30: blixard.web.v1.WebService.PlanRestore:output_type -> blixard.web.v1.PlanRestoreResponse
-	17, // 31: blixard.web.v1.WebService.Restore:output_type -> blixard.web.v1.RestoreResponse
-	19, // 32: blixard.web.v1.WebService.FollowLogs:output_type -> blixard.web.v1.FollowLogsResponse
-	21, // 33: blixard.web.v1.WebService.ListUsage:output_type -> blixard.web.v1.ListUsageResponse
-	25, // [25:34] is the sub-list for method output_type
-	16, // [16:25] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	28, // 13: blixard.web.v1.RestoreRequest.accepted:type_name -> blixard.v1.RestorePlan
+	29, // 14: blixard.web.v1.FollowLogsRequest.logs:type_name -> blixard.v1.StreamVMLogsRequest
+	30, // 15: blixard.web.v1.FollowLogsResponse.part:type_name -> blixard.v1.StreamVMLogsResponse
+	12, // 16: blixard.web.v1.GetProjectResponse.ReplicasEntry.value:type_name -> blixard.web.v1.Replica
+	0,  // 17: blixard.web.v1.WebService.Login:input_type -> blixard.web.v1.LoginRequest
+	2,  // 18: blixard.web.v1.WebService.ListSpecs:input_type -> blixard.web.v1.ListSpecsRequest
+	6,  // 19: blixard.web.v1.WebService.PlanDeploy:input_type -> blixard.web.v1.PlanDeployRequest
+	8,  // 20: blixard.web.v1.WebService.Deploy:input_type -> blixard.web.v1.DeployRequest
+	10, // 21: blixard.web.v1.WebService.GetProject:input_type -> blixard.web.v1.GetProjectRequest
+	14, // 22: blixard.web.v1.WebService.PlanRestore:input_type -> blixard.web.v1.PlanRestoreRequest
+	16, // 23: blixard.web.v1.WebService.Restore:input_type -> blixard.web.v1.RestoreRequest
+	18, // 24: blixard.web.v1.WebService.FollowLogs:input_type -> blixard.web.v1.FollowLogsRequest
+	20, // 25: blixard.web.v1.WebService.ListUsage:input_type -> blixard.web.v1.ListUsageRequest
+	1,  // 26: blixard.web.v1.WebService.Login:output_type -> blixard.web.v1.LoginResponse
+	3,  // 27: blixard.web.v1.WebService.ListSpecs:output_type -> blixard.web.v1.ListSpecsResponse
+	7,  // 28: blixard.web.v1.WebService.PlanDeploy:output_type -> blixard.web.v1.PlanDeployResponse
+	9,  // 29: blixard.web.v1.WebService.Deploy:output_type -> blixard.web.v1.DeployResponse
+	11, // 30: blixard.web.v1.WebService.GetProject:output_type -> blixard.web.v1.GetProjectResponse
+	15, // 31: blixard.web.v1.WebService.PlanRestore:output_type -> blixard.web.v1.PlanRestoreResponse
+	17, // 32: blixard.web.v1.WebService.Restore:output_type -> blixard.web.v1.RestoreResponse
+	19, // 33: blixard.web.v1.WebService.FollowLogs:output_type -> blixard.web.v1.FollowLogsResponse
+	21, // 34: blixard.web.v1.WebService.ListUsage:output_type -> blixard.web.v1.ListUsageResponse
+	26, // [26:35] is the sub-list for method output_type
+	17, // [17:26] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_blixard_web_v1_web_proto_init() }

@@ -69,7 +69,7 @@ test("an action that the cluster would refuse is not offered, or is refused as i
 
   await test.step("the command of a heading is behind a button", async () => {
     await expect(page.locator(".command")).toBeHidden();
-    await web.button("Command line for Snapshots").click();
+    await web.button("CLI command for Snapshots").click();
     await expect(page.locator(".command code:visible")).toHaveText("blixard snapshot list job");
     await web.audit();
   });

@@ -1,3 +1,5 @@
+import { WriteVMConsoleRequestSchema } from "@api/guest";
+import { fromBinary } from "@bufbuild/protobuf";
 import { expect, test } from "./harness";
 
 test("a new VM survives the loss of its host, and a drain", async ({ page, web, cluster }) => {
@@ -104,7 +106,12 @@ test("a VM that prints HTML and escape sequences does no harm", async ({ page, c
     `run -d --name evil -m 128m -e 'ATTACK=${attack}' debian:12 sh -c 'printf "$ATTACK\\033[c\\033[6n\\n"; sleep infinity'`,
   );
   const typed: string[] = [];
-  page.on("request", (request) => request.url().endsWith("WriteVMConsole") && typed.push(request.url()));
+  page.on("request", (request) => {
+    if (!request.url().endsWith("WriteVMConsole")) return;
+    // An empty write only records the visit.
+    const { data } = fromBinary(WriteVMConsoleRequestSchema, request.postDataBuffer()!);
+    if (data.length) typed.push(new TextDecoder().decode(data));
+  });
 
   await web.go("vms/evil/logs");
   await expect(page.getByRole("log")).toContainText("colored");
@@ -139,6 +146,7 @@ test("a VM that prints HTML and escape sequences does no harm", async ({ page, c
   await web.go("vms/evil/console");
   await web.type("echoed by the guest");
   await expect(web.screen).toContainText("echoed by the guest");
+  expect(typed.join("")).toContain("echoed by the guest");
 });
 
 test("snapshots are taken, restored, cloned and deleted", async ({ page, web, cluster }) => {

@@ -48,6 +48,7 @@ test("a lost host is explained, and its VMs start elsewhere after a confirmation
   });
 
   cluster.kill(host);
+  const confirm = `Confirm that ${host} is off`;
   const banner = page.getByRole("region", { name: `Outage of ${host}` });
   const happened = banner.getByRole("definition").nth(0);
   const willDo = banner.getByRole("definition").nth(1);
@@ -71,24 +72,24 @@ test("a lost host is explained, and its VMs start elsewhere after a confirmation
     await expect(happened).toContainText(`db is on ${host}`);
     await expect(web.log).toContainText(/last words.*which does not respond.*The newest lines may be missing/s);
     await expect(page.getByRole("figure")).toHaveCount(0);
-    await expect(web.actions).toHaveText(["Stop", "Delete", "Confirm that it is off"]);
+    await expect(web.actions).toHaveText(["Stop", "Delete", confirm]);
     await web.audit();
   });
 
   await test.step("the lost node offers only the confirmation, which explains its risk", async () => {
     await web.go("nodes");
-    await expect(web.row("Nodes", new RegExp(`^${host}`)).getByRole("button")).toHaveText(["Confirm that it is off"]);
+    await expect(web.row("Nodes", new RegExp(`^${host}`)).getByRole("button")).toHaveText([confirm]);
     await web.audit();
     await web.link(host).click();
-    await expect(web.actions).toHaveText(["Confirm that it is off"]);
+    await expect(web.actions).toHaveText([confirm]);
     await web.audit();
 
     await web.actions.click();
     await expect(web.dialog).toContainText(/start elsewhere at once.*: db, web \(with empty disks\)\..*can run twice/);
-    await expect(web.button("Confirm that it is off")).toBeDisabled();
+    await expect(web.dialog.getByRole("button", { name: confirm })).toBeDisabled();
     await web.audit();
     await web.fill({ [`Type ${host} to confirm`]: host });
-    await web.button("Confirm that it is off").click();
+    await web.dialog.getByRole("button", { name: confirm }).click();
     await expect(happened).toContainText("Blixard has moved db and web to other hosts");
     await expect(web.actions).toHaveCount(0);
   });

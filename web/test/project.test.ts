@@ -31,7 +31,7 @@ test("a project shows a deploy of the command line, and rolls it back", async ({
   await expect(web.row("Projects", "shop")).toContainText("2 of 2 up");
   await web.audit();
   await web.link("shop").click();
-  await expect(web.row("Services", "web-1")).toContainText("web 2 of 2 up");
+  await expect(web.row("Services", /^web /)).toContainText("web 2 of 2 up");
   await expect(web.row("Services", "Completed")).toContainText("migrate");
   await expect(web.log).toContainText(/migrate migrated to v1.*web-\d +serving v1.*web-\d +serving v1/s);
   await expect(web.button("Roll back shop")).toBeHidden();
@@ -149,6 +149,13 @@ test("a project has links, containers and backups, and gets older data back", as
     await web.audit();
     await web.button("Close").click();
     await expect(web.log).toContainText("orders: good");
+
+    await web.go("volumes");
+    await expect(web.row("Orphaned disks", "shop_data")).toBeVisible();
+    await web.audit();
+    await web.act("Delete the orphaned disk shop_data on n1", { "Type shop_data to confirm": "shop_data" });
+    await expect(web.row("Orphaned disks", "shop_data")).toBeHidden();
+    expect(await cluster.run(`exec ${pod}/app cat /data/orders`)).toBe("good");
   });
 
   await test.step("a deleted VM comes back, but not over data that the plan did not show", async () => {

@@ -30,6 +30,8 @@ func clusterRoutes(c *client.Client) []route {
 		unary(v1.BackupServiceListBackupsProcedure, api.Backup.ListBackups),
 		unary(v1.BackupServiceStartBackupsProcedure, api.Backup.StartBackups),
 		unary(v1.ClusterServiceGetClusterProcedure, api.Cluster.GetCluster),
+		unary(v1.DiskServiceListOrphanedDisksProcedure, api.Disk.ListOrphanedDisks),
+		unary(v1.DiskServiceDeleteOrphanedDiskProcedure, api.Disk.DeleteOrphanedDisk),
 		unary(v1.EventServiceListEventsProcedure, api.Event.ListEvents),
 		unary(v1.GuestServiceWriteVMConsoleProcedure, api.Guest.WriteVMConsole),
 		unary(v1.ImageServiceListImagesProcedure, api.Image.ListImages),

@@ -52,7 +52,7 @@ function usePlan(action: Action, values: Record<string, string>) {
     JSON.stringify([values, attempt]),
   );
 
-  return { ...answer, isMissing: isWanted && !answer.data, retry: () => setAttempt(attempt + 1) };
+  return { ...answer, isPending: isWanted && !answer.data && !answer.problem, retry: () => setAttempt(attempt + 1) };
 }
 
 function Form({ action, close }: Props) {
@@ -66,8 +66,8 @@ function Form({ action, close }: Props) {
   const risk = plan.problem ? "" : action.risk?.(values, plan.data);
   const requiredName = risk ? (action.name ?? action.object) : action.destroys;
   const isConfirmed = !requiredName || typedName === requiredName;
-  const isBlocked = !!task.progress || !!outage.value || plan.isMissing;
-  const isPlanning = plan.isMissing && !plan.problem;
+  const lacksPlan = !!action.plan && !plan.data;
+  const isBlocked = !!task.progress || !!outage.value || lacksPlan;
   const output = task.output && <Log label="Output of the command" text={task.output} />;
 
   function edit(name: string, value: string) {
@@ -90,7 +90,12 @@ function Form({ action, close }: Props) {
         <div class="stack" role="alert">
           {result}
         </div>
-        {output}
+        {output && (
+          <details>
+            <summary>Output of the command</summary>
+            {output}
+          </details>
+        )}
         <div class="form-end">
           <button onClick={close}>Close</button>
         </div>
@@ -118,7 +123,7 @@ function Form({ action, close }: Props) {
       <ProblemNote problem={plan.problem ?? task.problem ?? outage.value} />
       <div class="form-end">
         <span class="muted" role="status">
-          {isPlanning ? "Checking…" : task.progress}
+          {plan.isPending ? "Checking…" : task.progress}
         </span>
         {plan.problem && (
           <button type="button" onClick={plan.retry}>

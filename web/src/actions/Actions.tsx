@@ -17,6 +17,7 @@ export function Actions({ of }: { of: (Action | false)[] }) {
           key={action.verb}
           class={action.destroys && "danger"}
           aria-label={titleOf(action)}
+          title={typeof action.effect === "string" ? action.effect : undefined}
           aria-haspopup="dialog"
           disabled={!!outage.value}
           onClick={() => (chosen.value = action)}

@@ -4,9 +4,12 @@ import { RestoreKind, type RestoreItem, type RestorePlan } from "@api/restore";
 import { api } from "../api/client";
 import { Refusal } from "../api/problem";
 import { contentsOf, isSameContent, nounOf, type Content } from "../model/backup";
+import { vmState } from "../model/vm";
 import { volumeTitle } from "../model/volume";
+import { findVM } from "../state/cluster";
 import { ago, dayAndTime } from "../text/format";
 import { flag } from "../text/shell";
+import { Badge } from "../ui/Badge";
 import { Prose } from "../ui/Prose";
 import { action } from "./action";
 
@@ -62,7 +65,7 @@ export function restore(content: Content, onlyBeside = false) {
       "backup",
       "restore",
       `${noun.toLowerCase()}/${name}`,
-      ...flag("--at", backupId.slice(0, 8)),
+      ...flag("--at", backupId.slice(0, 8) || "ID"),
       ...flag("--name", newName),
     ],
 
@@ -70,12 +73,13 @@ export function restore(content: Content, onlyBeside = false) {
     preview: (plan) => plan && <Steps plan={plan} />,
     risk: (_, plan) =>
       plan?.items.some((item) => item.replaces)
-        ? "All changes since this backup disappear. The present data stay on their hosts as orphaned disks, until you delete them."
+        ? "All changes since this backup disappear. The present data stay on their hosts as orphaned disks, until you delete them under Volumes."
         : "",
 
     async run(values, report, accepted) {
+      report.progress("Restoring, and then starting the VMs…");
       await report.follow(api.web.restore({ choice: { kind, name, ...values }, accepted }));
-      return <p class="note good">The restore is complete.</p>;
+      return accepted && <Result plan={accepted} />;
     },
   });
 }
@@ -98,5 +102,27 @@ function Steps({ plan }: { plan: RestorePlan }) {
         </li>
       ))}
     </ul>
+  );
+}
+
+/** The end of a restore, with the present state of each VM that it has touched. */
+function Result({ plan }: { plan: RestorePlan }) {
+  const restored = plan.items.filter((item) => item.kind === RestoreKind.VM).map((item) => item.name);
+  const vms = [...new Set([...restored, ...plan.restartedVms])].flatMap((name) => findVM(name) ?? []);
+  return (
+    <>
+      <p class="note good">The restore is complete.</p>
+      {vms.map((vm) => (
+        <p class="words">
+          <b>{vm.name}</b>
+          <Badge {...vmState(vm)} />
+        </p>
+      ))}
+      {plan.items.some((item) => item.replaces) && (
+        <p class="muted">
+          The next backup has the restored data. The replaced data are listed under Volumes, as orphaned disks.
+        </p>
+      )}
+    </>
   );
 }

@@ -56,13 +56,13 @@ const drain = (node: Node) =>
 
 export const confirmOff = (node: Node) =>
   action({
-    verb: "Confirm that it is off",
+    verb: `Confirm that ${node.name} is off`,
     object: node.name,
-    title: `Confirm that it is off: ${node.name}`,
+    title: `Confirm that ${node.name} is off`,
     role: Role.ADMIN,
     effect: <EffectOfConfirmation node={node} />,
     risk: () =>
-      "If the machine still runs, its VMs can run twice, and the data that one of the two writes are lost. " +
+      "If the machine still runs, its VMs can run twice, which loses data. " +
       "Check its power yourself, or switch it off. A failed ping is not enough.",
     command: () => ["node", "confirm-off", node.name],
     run: () => api.node.confirmNodeOff({ ...identity(node), unreachableSince: node.status?.unreachableSince }),

@@ -1,4 +1,5 @@
 import { Role } from "@api/access";
+import type { OrphanedDisk } from "@api/disk";
 import { VolumePhase, type Volume } from "@api/volume";
 import type { CallOptions } from "@connectrpc/connect";
 import { allPages, api } from "../api/client";
@@ -82,3 +83,14 @@ export function volumeActions(volume: Volume) {
 
   return [phase !== VolumePhase.LOST && grow, !usersOf(volume).length && remove];
 }
+
+export const deleteOrphan = ({ id, node, disk }: OrphanedDisk) =>
+  action({
+    verb: "Delete",
+    object: `the orphaned disk ${disk} on ${node}`,
+    role: Role.ADMIN, // the list does not show whether the disk belonged to a project
+    effect: "These data are deleted permanently. A volume with the same name is not affected.",
+    destroys: disk || id,
+    command: () => ["disk", "delete", `${node}/${id}`],
+    run: () => api.disk.deleteOrphanedDisk({ id, node }),
+  });

@@ -2,6 +2,7 @@ import { AccessService } from "@api/access";
 import { AddressService } from "@api/address";
 import { BackupService } from "@api/backup";
 import { ClusterService } from "@api/cluster";
+import { DiskService } from "@api/disk";
 import { EventService } from "@api/event";
 import { GuestService } from "@api/guest";
 import { ImageService } from "@api/image";
@@ -36,6 +37,7 @@ export const api = {
   address: createClient(AddressService, transport),
   backup: createClient(BackupService, transport),
   cluster: createClient(ClusterService, transport),
+  disk: createClient(DiskService, transport),
   event: createClient(EventService, transport),
   guest: createClient(GuestService, transport),
   image: createClient(ImageService, transport),

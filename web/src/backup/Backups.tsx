@@ -95,6 +95,11 @@ export function BackupTable({
           <Prose text="Backups are off. An admin turns them on with 'blixard backup enable'." />
         </p>
       )}
+      {rows.length > 0 && (
+        <p class="muted">
+          Restore lets you choose among all backups, also older ones. For earlier data, restore only the volume.
+        </p>
+      )}
       {status.settings && (
         <Table
           label="Backups"
@@ -104,10 +109,10 @@ export function BackupTable({
           wide="Notes"
           columns={{
             Name: (row) => (isVolume(row) ? volumeTitle(row.name) : vmLink(row.name)),
-            Kind: (row) => (isVolume(row) ? describeVolume(row.subject) : "Whole VM"),
+            Kind: (row) => (isVolume(row) ? describeVolume(row.subject) : describeVM(row.subject)),
             State: ({ subject }) => <Badge {...backupState(subject, status)} />,
-            "Last good backup": ({ subject: { saved } }) =>
-              saved && `${time(saved.startTime)} (${ago(saved.startTime)})`,
+            // The status has the start of the attempt. Only the form of a restore has the exact moment of the data.
+            "Latest backup": ({ subject }) => ago(subject.saved?.startTime),
             Next: ({ subject }) => time(subject.dueTime),
             Notes: ({ subject }) =>
               whyNotInPlace(subject) || capitalize((subject.failed ?? subject.saved)?.message ?? ""),
@@ -117,6 +122,11 @@ export function BackupTable({
       )}
     </>
   );
+}
+
+function describeVM(subject: BackupSubject) {
+  const hasVolumes = contentsOf(subject).length > 1;
+  return hasVolumes ? "Whole VM, with its volumes" : "Whole VM";
 }
 
 const describeVolume = ({ kind, name }: BackupSubject) => (kind === BackupKind.VM ? `Volume of ${name}` : "Volume");

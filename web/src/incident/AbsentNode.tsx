@@ -9,9 +9,11 @@ import { now } from "../state/clock";
 import { fates, presentLoss } from "../state/nodes";
 import { hasRole } from "../state/status";
 import { anyOf, clockTime, duration, sentence } from "../text/format";
-import { VMNames } from "../ui/links";
+import { projectLink, VMNames } from "../ui/links";
 import { Prose } from "../ui/Prose";
 import { outlookOf, releasedFrom, restartTime, silentSince, startsByItself, strandedOn } from "./outlook";
+
+const maxProjects = 3;
 
 interface Props {
   node: Node;
@@ -50,6 +52,7 @@ export function AbsentNode({ node, vms }: Props) {
 
 function Effects({ node, vms }: Props) {
   const down = strandedOn(node, vms);
+  const projects = [...new Set(down.map((vm) => vm.project))].filter(Boolean).slice(0, maxProjects);
   const released = releasedFrom(node, vms);
   const moved = released.filter(hostOf);
   const unplaced = released.filter((vm) => !hostOf(vm) && shouldRun(vm));
@@ -59,6 +62,9 @@ function Effects({ node, vms }: Props) {
       {down.length > 0 && (
         <p>
           <VMNames vms={down} /> {down.length === 1 ? "is" : "are"} on {node.name}, and can't be reached.
+          {projects.map((name) => (
+            <> This affects the project {projectLink(name)}.</>
+          ))}
         </p>
       )}
       {moved.length > 0 && (
@@ -74,7 +80,7 @@ function Effects({ node, vms }: Props) {
       {lostAddresses.map(({ address }) => (
         <p>No other host can answer at {address}.</p>
       ))}
-      {!down.length && !unplaced.length && <p>No started VM waits for {node.name}.</p>}
+      {!down.length && !unplaced.length && <p>No VM is down because of this.</p>}
     </>
   );
 }
@@ -137,7 +143,7 @@ function taskFor({ name }: Node, vm: VM) {
   switch (outlookOf(vm)) {
     case "needsConfirmation": {
       const step = hasRole(Role.ADMIN) ? "confirm that here" : "ask an admin to confirm that";
-      return `Another host has all the data, but does not take over by itself. Check that the machine of ${name} is off, and ${step}.`;
+      return `Another host has all the data, but does not take over by itself. To let it take over, check that ${name} is off, and ${step}.`;
     }
     case "needsRoom":
       return "No other host fits. Stop other VMs, or add a machine.";
@@ -180,7 +186,8 @@ function Repair({ node }: { node: Node }) {
   const critical = presentLoss.value?.criticalServers ?? [];
   return (
     <p>
-      Bring {node.name} back: check its power, its network and its daemon.
+      Bring {node.name} back (check its power, its network and its daemon), or{" "}
+      <a href="#/nodes">invite another machine</a>.
       {node.status?.voter &&
         critical.length > 0 &&
         ` Until then, the loss of ${anyOf(critical)} would stop the cluster.`}

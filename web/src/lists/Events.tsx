@@ -35,6 +35,7 @@ const titles = new Map([
   ["HostSuspect", "Host unreachable"],
   ["HostHeard", "Host responds"],
   ["HostFenced", "Host lost"],
+  ["VMEntered", "VM accessed"],
   ["VMReleased", "VM left host"],
 ]);
 
@@ -61,7 +62,7 @@ export function EventTable({ events, ofOneVM }: { events: Event[]; ofOneVM?: boo
         Event: (e) => <Badge tone={toneOf(e)} text={titleOf(e)} />,
         VM: (e) => (ofOneVM ? "" : vmLink(e.vm)),
         Node: (e) => hostLink(e.node),
-        Message: (e) => e.message,
+        Message: (e) => e.message.replace(/\blocal\/[^/\s]+\/\d+/g, userText),
         User: (e) =>
           e.principal && (
             <span class="muted" title={e.principal}>

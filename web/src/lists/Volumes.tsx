@@ -11,6 +11,7 @@ import { Badge } from "../ui/Badge";
 import { vmLinks } from "../ui/links";
 import { Page } from "../ui/Section";
 import { Table } from "../ui/Table";
+import { Orphans } from "./Orphans";
 
 export function Volumes() {
   const query = useVolumes();
@@ -38,13 +39,14 @@ export function Volumes() {
               Size: (volume) => bytes(volume.spec?.sizeBytes),
               Copies: (volume) => <Copies {...volume.status} />,
               "Used by": (volume) => vmLinks(usersOf(volume)),
-              "Last good backup": lastBackupOf,
+              "Latest backup": lastBackupOf,
               Notes: (volume) => volume.status?.message,
             }}
             actions={(volume) => <Actions of={volumeActions(volume)} />}
           />
         )}
       </Answer>
+      <Orphans />
     </Page>
   );
 }

@@ -22,8 +22,8 @@ export function Logs({ vms, build = false, maxLines = 1000 }: Props) {
   const sources = vms.slice(0, maxLogs);
   const { lines, problems } = useLogs(sources, build, maxLines);
 
-  const nameWidth = sources.length > 1 ? Math.max(...sources.map((vm) => vm.name.length)) : 0;
-  const rows = useMemo(() => lines.map((line) => renderLine(line, nameWidth)), [lines, nameWidth]);
+  const names = sources.map((vm) => vm.name);
+  const rows = useMemo(() => renderLines(lines, names), [lines]);
   return (
     <>
       <ul class="remarks">
@@ -43,14 +43,15 @@ export function Logs({ vms, build = false, maxLines = 1000 }: Props) {
   );
 }
 
-function renderLine({ source, time, text, isNote }: Line, nameWidth: number) {
-  return (
+function renderLines(lines: Line[], names: string[]) {
+  const nameWidth = Math.max(...names.map((name) => name.length));
+  return lines.map(({ source, time, text, isNote }) => (
     <span class={isNote ? "line warn" : "line"}>
       {time > 0 && <time>{localTime(time)} </time>}
-      {nameWidth > 0 && <b>{source.padEnd(nameWidth)} </b>}
+      {names.length > 1 && <b class={`source-${names.indexOf(source) % 3}`}>{source.padEnd(nameWidth)} </b>}
       {`${lastVersion(text)}\n`}
     </span>
-  );
+  ));
 }
 
 function useLogs(sources: VM[], build: boolean, maxLines: number) {

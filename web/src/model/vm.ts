@@ -114,6 +114,9 @@ export const isUnreachable = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_U
 export const shouldRun = (vm: VM) =>
   [DesiredState.RUNNING, DesiredState.PAUSED].includes(vm.desiredState) && !vm.status?.finished;
 
+/** Returns the service of a VM without its project, or else the name of the VM. */
+export const serviceOf = (vm: VM) => vm.spec?.service.split("/").at(-1) || vm.name;
+
 export const isPod = (vm: VM) => vm.containers.length > 0;
 export const isContainer = (vm: VM) => vm.name.includes("/");
 /** Returns the name of a VM, or that of the pod of a container. */

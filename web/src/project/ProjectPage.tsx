@@ -11,7 +11,7 @@ import { Incidents } from "../incident/Incidents";
 import { Logs } from "../logs/Logs";
 import { contentsOf, type Content } from "../model/backup";
 import { groupState } from "../model/project";
-import { healthOf, hostOf, membersOf, sourceOf, vmState } from "../model/vm";
+import { healthOf, hostOf, membersOf, serviceOf, sourceOf, vmState } from "../model/vm";
 import { byName, vms as allVMs } from "../state/cluster";
 import { useAnswer, useQuery } from "../state/query";
 import { param } from "../state/route";
@@ -46,7 +46,7 @@ export function ProjectPage({ name }: { name: string }) {
     );
   }
 
-  const services = Map.groupBy(members, (vm) => project?.replicas[vm.name]?.service ?? vm.name);
+  const services = Map.groupBy(members, (vm) => project?.replicas[vm.name]?.service ?? serviceOf(vm));
   const canRollBack = !!project?.hasRollback && !project.lockOwner;
   return (
     <>

@@ -83,6 +83,7 @@ export const labelTexts = (labels: Record<string, string>) =>
 
 /** Returns "root on n1" for the user local/n1/0 of a node's socket. Names of people stay as they are. */
 export function userText(principal: string) {
+  if (principal.startsWith("node/")) return principal.replace("node/", "Blixard on ");
   if (principal.startsWith("key/")) return "an invitation"; // a machine or a user that has no name yet
 
   const [, node, uid] = principal.match(/^local\/([^/]+)\/(\d+)$/) ?? [];

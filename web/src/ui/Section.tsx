@@ -22,8 +22,8 @@ function Titled({ heading: Heading, title, command, tools, children }: Props & {
           {command && (
             <button
               class="quiet reveal"
-              aria-label={`Command line for ${title}`}
-              title="Command line"
+              aria-label={`CLI command for ${title}`}
+              title="Show the command line"
               aria-expanded={showsCommand}
               onClick={() => setShowsCommand(!showsCommand)}
             />

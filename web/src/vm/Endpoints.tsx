@@ -3,7 +3,7 @@ import { Protocol, type PortForward } from "@api/spec";
 import type { VM } from "@api/vm";
 import { api } from "../api/client";
 import { isAbsent } from "../model/node";
-import { hostOf, isRunning, membersOf } from "../model/vm";
+import { hostOf, isRunning, membersOf, serviceOf } from "../model/vm";
 import { nodes } from "../state/cluster";
 import { useQuery } from "../state/query";
 import { sentence } from "../text/format";
@@ -68,8 +68,6 @@ export function Endpoints({ vms }: { vms: VM[] }) {
 
 const domainsOf = (vm: VM) => vm.spec?.domains.map((domain) => domain.replace(/:\d+$/, "")) ?? [];
 
-const ownerOf = (vm: VM) => vm.spec?.service.split("/").at(-1) || vm.name;
-
 function portsOf({ effectiveSpec: spec }: VM) {
   const ofFlake = spec?.source.case === "flake" ? spec.source.value.config : undefined;
   return [...(spec?.interfaces ?? []), ofFlake].flatMap((owner) => owner?.ports ?? []);
@@ -81,7 +79,7 @@ function domainEndpoint(vm: VM, name: string, ingress?: Ingress): Endpoint {
     key: name,
     text: url ?? name,
     url,
-    target: ownerOf(vm),
+    target: serviceOf(vm),
     note: ingress ? problemOfDomain(name, ingress) : "",
   };
 }
@@ -116,7 +114,7 @@ function portEndpoint(vm: VM, { address, hostPort, guestPort, count, protocol }:
     key: `${address} ${hostPort} ${isUDP}`,
     text: `${host.includes(":") ? `[${host}]` : host}:${range(hostPort)}${isUDP ? "/udp" : ""}`,
     url: isUDP || isOutOfReach ? undefined : serviceURL(guestPort === 443 ? "https" : "http", host, hostPort),
-    target: `${ownerOf(vm)}, port ${range(guestPort)}`,
+    target: `${serviceOf(vm)}, port ${range(guestPort)}`,
     note: isOutOfReach ? "Only programs on a host reach this port." : "",
   };
 }

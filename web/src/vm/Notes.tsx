@@ -48,7 +48,8 @@ function* notesOf(vm: VM): Generator<[Tone, string | undefined]> {
   const { status } = vm;
   if (!status) return;
   const { migration: move, boot } = status;
-  if (!isUp(vm) && !isStuck(vm)) yield [vmState(vm).tone, status.message];
+  const isSaidElsewhere = isStuck(vm) || status.reason === "Booting";
+  if (!isUp(vm) && !isSaidElsewhere) yield [vmState(vm).tone, status.message];
   if (boot?.failedUnits.length) yield ["warn", `Failed units: ${boot.failedUnits.join(", ")}`];
   if (move && isMoving(vm))
     yield ["busy", `The VM moves from ${move.from} to ${move.to}: ${bytes(move.sentBytes)} sent.`];

@@ -38,16 +38,15 @@ export function Overview({ vm }: { vm: VM }) {
           <VMTable label="Containers" vms={vm.containers} onOneHost />
         </Section>
       )}
-      {!(hasGraphs && isUp(vm)) && (
-        <Section title="Last output" tools={<a href={vmURL(vm.name, "logs")}>All output</a>}>
-          <Logs
-            vms={[vm]}
-            build={isNixOS(vm) && ["Building", "BuildFailed"].includes(vm.status?.reason ?? "")}
-            maxLines={15}
-          />
-        </Section>
-      )}
-      {hasGraphs && <Usage name={vm.name} />}
+      {hasGraphs && isUp(vm) && <Usage name={vm.name} />}
+      <Section title="Last output" tools={<a href={vmURL(vm.name, "logs")}>All output</a>}>
+        <Logs
+          vms={[vm]}
+          build={isNixOS(vm) && ["Building", "BuildFailed"].includes(vm.status?.reason ?? "")}
+          maxLines={12}
+        />
+      </Section>
+      {hasGraphs && !isUp(vm) && <Usage name={vm.name} />}
       <div class="columns">
         <Section title="Details" command={["vm", "get", vm.name]}>
           <Details vm={vm} />
@@ -59,7 +58,7 @@ export function Overview({ vm }: { vm: VM }) {
           <Section title="Domains and ports">
             <Endpoints vms={[vm]} />
           </Section>
-          <Section title="Disks and their copies">
+          <Section title="Disks and their copies" tools={<a href="#/backups">Show the backups</a>}>
             <Disks name={vm.name} />
           </Section>
         </div>

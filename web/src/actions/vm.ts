@@ -1,6 +1,7 @@
 import { Role } from "@api/access";
 import { DesiredState, type VM } from "@api/vm";
 import { api } from "../api/client";
+import { lacksData } from "../incident/outlook";
 import { takesVMs } from "../model/node";
 import {
   canCancelMove,
@@ -39,7 +40,7 @@ export function vmActions(vm: VM) {
         !!hostOf(vm) &&
           power(vm, "Restart", api.vm.restartVM, "It shuts down, and starts on the same host with its newest spec."),
       ]
-    : [power(vm, "Start", api.vm.startVM, "It starts with its newest spec.")];
+    : [!lacksData(vm) && power(vm, "Start", api.vm.startVM, "It starts with its newest spec.")];
   if (isContainer(vm)) return powerActions;
   if (isMoving(vm)) return [shouldRun(vm) && stop(vm), canCancelMove(vm) && cancelMove(vm), remove(vm)];
 
@@ -101,7 +102,7 @@ const move = (vm: VM) =>
     fields: {
       to: {
         label: "Target",
-        placeholder: "The host with the most free resources",
+        placeholder: "The emptiest host",
         options: otherHosts(vm),
       },
       offline: {

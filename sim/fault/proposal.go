@@ -103,7 +103,7 @@ func (w *target) removeTrap(t *trap) {
 
 // springTraps strikes with the faults that wait for an entry of a step.
 func (w *target) springTraps(step world.NodeStepped) {
-	if len(w.traps) == 0 || step.Output.Write == nil || step.Daemon.Node.Leads() == 0 {
+	if len(w.traps) == 0 || step.Output.Write == nil {
 		return
 	}
 
@@ -115,7 +115,9 @@ func (w *target) springTraps(step world.NodeStepped) {
 	}
 
 	for _, t := range slices.Clone(w.traps) {
-		if slices.Contains(proposed, t.kind) {
+		// A node counts as the leader only after it has begun to write the first entry of its term.
+		mayBeOwn := step.Daemon.Node.Leads() != 0 || t.kind == NewTerm
+		if mayBeOwn && slices.Contains(proposed, t.kind) {
 			w.removeTrap(t)
 			w.TraceText(step.Daemon.Machine, "proposes an awaited "+t.kind)
 			w.CountEvent("ProposalStruck")

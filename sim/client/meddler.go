@@ -32,7 +32,7 @@ func (p *Pool) startMeddler() {
 			return false
 		}
 
-		delay := chance.Exponential(c.choice, chance.Pick(c.choice, 0, 0, 200*time.Millisecond), 2*time.Second)
+		delay := world.DrawReactionTime(c.choice)
 
 		// A further request may undo or repeat the first one, before any host has reported on that.
 		for range chance.Pick(c.choice, 1, 1, 2, 3) {

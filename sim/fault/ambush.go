@@ -47,7 +47,7 @@ func (in *Injector) ambush(d drawer, transition newest.Transition) {
 
 	after := int64(0)
 	for _, f := range chance.Pick(d.Rand, []Fault{strike}, []Fault{strike}, []Fault{delay}, []Fault{delay, strike}) {
-		after += drawReactionTime(d.Rand)
+		after += world.DrawReactionTime(d.Rand)
 		w.ScheduleFault(after, func() { in.runStep(f) })
 	}
 }
@@ -67,12 +67,6 @@ func (w *target) drawDelay(d drawer, node world.Number) Fault {
 		SlowCommit{Kind: "host_report", For: length},
 		Echo{Node: node, For: length, After: d.drawDuration()},
 	)
-}
-
-// drawReactionTime returns a delay in nanoseconds: before the order reaches the host, before its report, or later.
-func drawReactionTime(r *rand.Rand) int64 {
-	mean := chance.Pick(r, 0, 20*time.Millisecond, 300*time.Millisecond)
-	return chance.Exponential(r, mean, 2*time.Second)
 }
 
 // drawVictim returns a machine of the transition or, less often, the leader or any other machine.

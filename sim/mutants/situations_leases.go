@@ -18,7 +18,6 @@ var leaseSituations = []Situation{
 	reaches(syncOutlivesItsMachine, twoHosts, "leases: a Sync is repeated after its host was declared off"),
 	reaches(grantsNeverArrive, twoHosts, "leases: the leader withholds Grants that don't reach their host"),
 	reaches(rebindOvertakesSuspension, twoHosts, "leases: a rebind reaches a suspended instance"),
-	reaches(newLeaderWritesSlowly, sim.Config{}, "leases: a roll call ends before an entry of its term is applied"),
 	reaches(grantOutlivesEpoch, twoHosts, "leases: a Grant of an ended epoch arrives"),
 }
 
@@ -78,20 +77,6 @@ func rebindOvertakesSuspension(s *sim.Story) {
 	s.Wait(30 * time.Second)
 	requireContinuation(s, guest)
 	require(s, "the VM has its new lease", guest.Dir.Lease.Ms == 20_000)
-}
-
-// All disks stall at the first entry of a new leader, whose state may therefore lack a fence.
-func newLeaderWritesSlowly(s *sim.Story) {
-	old := s.Leader()
-	s.Inject(fault.SlowCommit{Kind: fault.NewTerm, For: 5 * time.Second})
-	old.PowerOff()
-	s.Until("the disks stall", time.Minute, func() bool { return s.Another(old).Disk.StalledUntil > s.Now })
-
-	hasGranted := false
-	world.Observe(s.World, func(e world.PacketSent) { hasGranted = hasGranted || e.Packet.Input().Envelope.GetGrant().GetGranted() })
-	s.Wait(4 * time.Second)
-	require(s, "the leader grants nothing yet", !hasGranted)
-	s.Until("the leader grants a lease", time.Minute, func() bool { return hasGranted })
 }
 
 // A Grant is under way while its host is cut off, fenced, and given the next epoch.

@@ -140,6 +140,10 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   await web.act("Create a network", { Name: "back", "IPv4 range": "10.77.0.0/24", "Give the VMs no way out": true });
   await expect(web.row("Networks", "back")).toContainText("Internal10.77.0.0/24");
   await web.audit();
+  await web.button("Create a network").click();
+  await web.fill({ Name: "front", "IPv4 range": "10.77.0.0/25" });
+  await expect(web.dialog.getByRole("alert")).toContainText("overlaps");
+  await web.button("Cancel").click();
   await web.act("Delete back", { "Type back to confirm": "back" });
   await expect(web.row("Networks", "back")).toBeHidden();
 

@@ -114,6 +114,21 @@ test("a lost host is explained, and its VMs start elsewhere after a confirmation
 test.describe("one machine", () => {
   test.use({ nodeCount: 1 });
 
+  test("a tile turns green only when its guest has booted", async ({ web, cluster }) => {
+    await cluster.importDebian();
+    const tile = web.tile("cold");
+
+    // The page watches from before the start, and an emulated kernel boots for seconds.
+    const booting = expect(tile.and(tile.page().locator(":not(.good)"))).toHaveAccessibleName(/Booting/);
+    const creation = cluster.run(
+      "vm create cold --image debian:12 --memory 64MiB --set template=off -- sleep infinity",
+    );
+    await Promise.all([booting, creation]);
+
+    await expect(tile).toHaveAccessibleName(/Running/);
+    await expect(tile).toHaveClass(/good/);
+  });
+
   test("a failed VM shows its last output, and one that is not ready is not green", async ({ page, web, cluster }) => {
     await cluster.run("vm create crash --no-wait --process -- /bin/sh -c 'echo no such table; exit 3'");
     await cluster.createIdle("slow", "--no-wait --set health.tcp.port=1 --set health.start_period=1h");

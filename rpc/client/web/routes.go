@@ -72,7 +72,7 @@ func clusterRoutes(c *client.Client) []route {
 
 		unary(v1.AccessServiceCreateTokenProcedure, only(invitesNode, api.Access.CreateToken)),
 		unary(v1.NodeServiceConfirmNodeOffProcedure, only(namesOutage, api.Node.ConfirmNodeOff)),
-		unary(v1.VMServicePlanVMsProcedure, only(plansNewVM, api.VM.PlanVMs)),
+		unary(v1.VMServicePlanVMsProcedure, only(plansCreation, api.VM.PlanVMs)),
 		unary(v1.VMServiceCreateVMProcedure, only(runsImage, api.VM.CreateVM)),
 		unary(v1.VMServiceUpdateVMProcedure, only(resizes, api.VM.UpdateVM)),
 
@@ -116,10 +116,11 @@ func runsImage(r *blixardv1.CreateVMRequest) bool {
 	return len(r.Spec.Shares) == 0 && len(r.Spec.Devices) == 0
 }
 
-// plansNewVM reports whether a request only tries what the form for a new VM sends.
-func plansNewVM(r *blixardv1.PlanVMsRequest) bool {
+// plansCreation reports whether a request only tries what the forms for a new VM, volume or network send.
+func plansCreation(r *blixardv1.PlanVMsRequest) bool {
 	for _, change := range r.Changes {
-		if change.GetCreateVolume() == nil && !runsImage(change.GetCreate()) {
+		isOfForm := change.GetCreateVolume() != nil || change.GetCreateNetwork() != nil || runsImage(change.GetCreate())
+		if !isOfForm {
 			return false
 		}
 	}

@@ -1,6 +1,7 @@
 import { Role } from "@api/access";
 import type { Network } from "@api/network";
 import { allPages, api } from "../api/client";
+import { tryChange } from "../api/plan";
 import { useQuery } from "../state/query";
 import { flag } from "../text/shell";
 import { action, identity } from "./action";
@@ -14,6 +15,11 @@ export const useNetworks = () =>
   );
 
 export const canDelete = (network: Network) => network.name !== "default" && !network.status?.usedAddresses;
+
+const creationFor = ({ name, cidr, internal }: Record<"name" | "cidr" | "internal", string>) => ({
+  name,
+  spec: { cidr, internal: !!internal },
+});
 
 export const createNetwork = action({
   verb: "Create",
@@ -32,7 +38,8 @@ export const createNetwork = action({
     ...(cidr ? [cidr] : []),
     ...flag("--internal", !!internal),
   ],
-  run: ({ name, cidr, internal }) => api.network.createNetwork({ name, spec: { cidr, internal: !!internal } }),
+  plan: (values, options) => tryChange({ case: "createNetwork", value: creationFor(values) }, options),
+  run: (values) => api.network.createNetwork(creationFor(values)),
 });
 
 export const deleteNetwork = (network: Network) =>

@@ -3,7 +3,7 @@ import type { OrphanedDisk } from "@api/disk";
 import { VolumePhase, type Volume } from "@api/volume";
 import type { CallOptions } from "@connectrpc/connect";
 import { allPages, api } from "../api/client";
-import { Refusal } from "../api/problem";
+import { tryChange } from "../api/plan";
 import { volumeTitle } from "../model/volume";
 import { useQuery } from "../state/query";
 import { GiB } from "../text/format";
@@ -42,12 +42,7 @@ export const createVolume = action({
     `${size}GiB`,
     ...flag("--copies", copies),
   ],
-  async plan(values, options) {
-    const changes = [{ request: { case: "createVolume" as const, value: creationFor(values) } }];
-    const [outcome] = (await api.vm.planVMs({ changes }, options)).outcomes;
-    if (outcome?.refusal) throw new Refusal(outcome.refusal);
-    return outcome;
-  },
+  plan: (values, options) => tryChange({ case: "createVolume", value: creationFor(values) }, options),
   run: (values) => api.volume.createVolume(creationFor(values)),
 });
 

@@ -95,7 +95,7 @@ export function BackupTable({
           <Prose text="Backups are off. An admin turns them on with 'blixard backup enable'." />
         </p>
       )}
-      {rows.length > 0 && (
+      {status.settings && rows.length > 0 && (
         <p class="muted">
           Restore lets you choose among all backups, also older ones. For earlier data, restore only the volume.
         </p>

@@ -150,7 +150,7 @@ func (l *Loop) dropOutdatedViews(in core.Input) {
 	}
 }
 
-// renewViews freezes the state if there is no view, and a client has asked for one.
+// renewViews freezes the state if the view is missing, and a client has asked for one.
 func (l *Loop) renewViews() {
 	if l.view.Load() != nil {
 		return

@@ -43,7 +43,7 @@ type Batch struct {
 	Updates []Update
 }
 
-// Sender decides what a host sends, and to whom. It is not safe for concurrent use.
+// Sender decides what a host sends, and to which server. It is not safe for concurrent use.
 type Sender struct {
 	self   uint64
 	source Source

@@ -14,7 +14,7 @@ const (
 	HostsGetNews  = "a host is sent each change of its orders"
 )
 
-// deltasChecker compares what is kept up to date by changes with what is computed anew:
+// deltasChecker compares what is kept up to date by changes with a fresh computation:
 //   - "A restart changes no answer" (docs/spec/promises.md), so the indexes of a state equal those of a loaded one.
 //   - A host gets only the assignments after its revision, so no assignment changes without a new revision.
 type deltasChecker struct {

@@ -9,7 +9,7 @@ import (
 // A Run identifies a run within one profile, or within the default profiles.
 type Run struct {
 	Seed uint64
-	// Varied has the simulated times, in ascending order, at which all random streams begin anew.
+	// Varied has the simulated times, in ascending order, at which all random streams restart.
 	Varied []time.Duration
 }
 

@@ -288,7 +288,7 @@ func (d *Daemon) stopVM(a vmm.Action, dir *Dir) {
 	Emit(d.Machine.w, StopBegun{d, a})
 
 	switch guest := dir.Guest; {
-	case dir.zombie != nil: // the host can't know yet that the guest has ended by itself
+	case dir.zombie != nil: // the host has not seen yet that the guest has ended by itself
 		dir.AskedToStop = dir.zombie.Instance
 	case guest == nil:
 	case guest.belongsElsewhere():
@@ -432,7 +432,7 @@ func (d *Dir) forgetAttempt() {
 	d.HandedOver = 0
 }
 
-// recordAttempt writes what a later daemon must know about a new attempt, and the order for its shim.
+// recordAttempt writes the record of a new attempt for later daemons, and the order for its shim.
 func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	spec := a.Assignment.GetSpec()
 	dir.bootID = m.BootID

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A Variation lists simulated times, in ascending order, at which all random streams of a world begin anew. Until the
+// A Variation lists simulated times, in ascending order, at which all random streams of a world restart. Until the
 // first one, the run is that of its seed. Each time seeds the streams, so a nanosecond more gives another run.
 //
 // A *Variation is a flag.Value, with texts such as "12.5s,1m3s".

@@ -55,5 +55,5 @@ func ReachIf(condition bool, name string) {
 // Observe replaces the observer of the whole process, and nil removes it. The observer is called for each mark, by the
 // goroutine that reaches it, and must not call marked code.
 //
-// There is no lock, so Observe is for a process that runs one world at a time. No marked code may run during the call.
+// Observe takes no lock, so it is for a process that runs one world at a time. No marked code may run during the call.
 func Observe(observer func(name string)) { currentObserver = observer }

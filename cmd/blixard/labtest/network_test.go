@@ -55,11 +55,12 @@ func joinHosts(m1, m2 machine) (leave func()) {
 }
 
 func checkOverlay(m1, m2 machine) {
-	const run = "blixard run -d -m 256m --stop-timeout 1s --network default "
+	const run = "blixard run -d -m 256m --stop-timeout 1s --network dual "
+	m1.run("blixard network create dual --ipv6") // in other networks, names have only IPv4 addresses
 	m1.run(run + "--name web --require name=m1 -p 8080:80 busybox:1 sh -c 'echo hello >/index.html; exec httpd -f'")
 	m1.run(run + "--name client --require name=m2 busybox:1 sleep 1000000")
 	m1.await("^hello$", "blixard exec client wget -qO- http://web/")
-	m1.await("1 packets received", "blixard exec client ping -6 -c 1 web.default.blixard.internal")
+	m1.await("1 packets received", "blixard exec client ping -6 -c 1 web.dual.blixard.internal")
 	m2.await("^hello$", fetch("127.0.0.1", 8080))
 	m2.await("^hello$", fetch("::1", 8080))
 	m1.await("^hello$", fetch("m2", 8080))

@@ -83,9 +83,16 @@ func (m machine) deleteNode() {
 	m.t.Helper()
 	data := "/var/lib/blixard"
 	settings := "/etc/blixard/environment"
+	manager := "--system"
 	if m.login != "root" {
 		data = "~/.local/share/blixard"
 		settings = "~/.config/blixard"
+		manager = "--user"
+	}
+
+	// A failed story may leave guests, and 'blixard down' refuses to stop those of a cluster. Later stories would fail too.
+	if m.t.Failed() {
+		m.succeeds("systemctl " + manager + " stop blixard-guests")
 	}
 	m.run(fmt.Sprintf("[ ! -e %[1]s/local.json ] || blixard down; rm -rf %[1]s %[2]s", data, settings))
 }

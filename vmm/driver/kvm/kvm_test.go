@@ -32,6 +32,10 @@ func TestKVMCanBeTurnedOff(t *testing.T) {
 // This test opens the real device. If that is emulated, each probe runs until its timeout.
 func TestDecide(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
+	if Use(os.Getenv("BLIXARD_KVM")) == No {
+		t.Skip("BLIXARD_KVM=no forbids opening " + device)
+	}
+
 	dir := t.TempDir()
 	decide := func(use Use, boot string) Result {
 		t.Helper()

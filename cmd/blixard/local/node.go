@@ -130,7 +130,7 @@ func isOmittedVariable(entry string) bool {
 		return strings.HasPrefix(entry, "NOTIFY_SOCKET=")
 	}
 
-	for _, kept := range []string{"LOG_", "SHIM=", "KVM=", "GUEST_NICE=", "NETWORK_MODE=", "VM_USERS=", "CACHE=", "TEMPLATES=", "NIX"} {
+	for _, kept := range []string{"LOG_", "SHIM=", "KVM=", "GUEST_NICE=", "NETWORK_MODE=", "VM_USERS=", "CACHE=", "TEMPLATE_DIR=", "NIX"} {
 		if strings.HasPrefix(name, kept) {
 			return false
 		}

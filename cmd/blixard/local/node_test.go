@@ -94,6 +94,13 @@ func TestDaemonEnvironmentOmitsClientVariables(t *testing.T) {
 	}
 }
 
+func TestDaemonsShareTheDirectoryOfTemplates(t *testing.T) {
+	t.Parallel()
+	if isOmittedVariable("BLIXARD_TEMPLATE_DIR=d") {
+		t.Error("a daemon does not get BLIXARD_TEMPLATE_DIR")
+	}
+}
+
 func TestCheckReady(t *testing.T) {
 	t.Parallel()
 	const ready = blixardv1.NodePhase_NODE_PHASE_READY

@@ -102,8 +102,14 @@ type strike struct {
 	details []string
 }
 
-// inject runs a fault, and records it.
+// inject runs a fault of tortureFaults.
 func (r *tortureRun) inject(fault torture.Fault) {
+	kind := slices.IndexFunc(tortureFaults, func(k faultKind) bool { return k.name == fault.Name })
+	r.injectWith(tortureFaults[kind].run, fault)
+}
+
+// injectWith runs the function of a fault, and records the fault.
+func (r *tortureRun) injectWith(run func(*strike), fault torture.Fault) {
 	defer r.failOnPanic()
 	s := &strike{tortureRun: r, fault: fault, random: rand.New(rand.NewPCG(fault.Seed, 0))}
 	for _, i := range s.random.Perm(len(r.machines)) {
@@ -116,8 +122,7 @@ func (r *tortureRun) inject(fault torture.Fault) {
 	}
 
 	began := r.now()
-	kind := slices.IndexFunc(tortureFaults, func(k faultKind) bool { return k.name == fault.Name })
-	tortureFaults[kind].run(s)
+	run(s)
 	if len(s.details) == 0 {
 		r.say("%s has found no victim, and does not count", fault.Name)
 		return

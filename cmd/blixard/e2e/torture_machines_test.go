@@ -59,9 +59,11 @@ func (r *tortureRun) startCluster(nodes int) {
 		r.machines = append(r.machines, &tortureMachine{Node: n, rig: r.rig, disk: r.rig.disks[n], port: fmt.Sprint("port", r.rig.indexOf(n))})
 	}
 	r.prepareSubjects()
+	r.installFirstPrograms()
 
 	r.rig.startWithAdmins(&logv1.Settings{})
 	r.rig.requireFreezers()
+	r.requirePreviousVersion()
 	r.api = r.dial(r.machines...)
 	for _, m := range r.machines {
 		r.repeat(restartDelay, m.restartDaemon)
@@ -188,7 +190,8 @@ func (m *tortureMachine) saveHelperLogs() {
 	})
 }
 
-var crashLine = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
+// crashLine also matches in the output of an ended router, which the daemon logs as a quoted string.
+var crashLine = regexp.MustCompile(`(?m)(^|log="|\\n)(panic|fatal error): .*`)
 
 // crashes returns the panics in the machine's log. The restart of the program would hide them.
 func (m *tortureMachine) crashes() (crashes []string) {

@@ -178,6 +178,7 @@ const networkState = `
 	ip -o addr show scope global | awk '{print "address", $2, $4}'
 	ip -o route show table all | grep -v 'fe80::\|ff00::' | sed 's/^/route /'
 	ip -o rule | sed 's/^/rule /'
+	ip -6 -o rule | sed 's/^/rule for IPv6 /'
 	nft --stateless list ruleset | sed -E 's/^\s*/nft /; s/([sd]port) [0-9]{5} accept/\1 DNS accept/'`
 
 func (m *tortureMachine) inventory() (entries []string) {

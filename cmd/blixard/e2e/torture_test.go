@@ -30,6 +30,7 @@ import (
 //	torture_machines_test.go    the machines, their processes, and the commands of an operator
 //	torture_subjects_test.go    the table of what runs in the cluster; torture_subject_* has each with its clients
 //	torture_faults_test.go      the table of faults; torture_faults_* has each group
+//	torture_upgrade_test.go     the upgrade from the previous release
 //	torture_witness_test.go     reads the CPU time of hypervisors
 //	torture_recovery_test.go    waits for health, and lists what is left over
 
@@ -68,6 +69,10 @@ type tortureRun struct {
 	// restoring is locked during a restore of the cluster, which invalidates the revisions that clients have read.
 	restoring sync.RWMutex
 
+	// upgrading is locked during an upgrade. It guards outdated, the machines that still have the previous programs.
+	upgrading sync.Mutex
+	outdated  []*tortureMachine
+
 	mu          sync.Mutex
 	record      torture.Record
 	connections []net.Conn // of the clients
@@ -100,7 +105,7 @@ func TestTorture(t *testing.T) {
 		return
 	}
 
-	isHealthy := r.runStorms(storms) && r.awaitHealth("after the last fault")
+	isHealthy := r.runStorms(storms) && r.awaitHealth("after the last fault") && r.await("the end of the upgrade", r.checkUpgraded)
 	stopClients()
 	r.saveState()
 	if ctx.Err() != nil || t.Failed() {
@@ -158,6 +163,7 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 	var faults sync.WaitGroup
 	defer faults.Wait()
 
+	upgradesInStorm := torture.UpgradesInStorm(len(r.machines), len(storms))
 	zero := time.Now()
 	end := zero.Add(tortureLength())
 	for _, storm := range storms {
@@ -165,6 +171,13 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 		if begin.After(end) || !r.sleep(time.Until(begin)) || r.t.Failed() {
 			break
 		}
+
+		// A fault that is alone waits for this upgrade.
+		faults.Go(func() {
+			if upgrade := storm.Upgrade(); r.sleep(upgrade.Delay) {
+				r.upgradeMachines(upgrade, upgradesInStorm)
+			}
+		})
 
 		if !storm.IsAlone() {
 			for _, fault := range storm.Faults {
@@ -190,6 +203,10 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 		// The rest of the schedule is postponed by the time that the waits have taken.
 		zero = time.Now().Add(-storm.At - storm.Length())
 	}
+
+	// Long waits may have used up the time before each machine has had its storm.
+	faults.Wait()
+	r.upgradeMachines(torture.Fault{Kind: torture.Upgrade}, len(r.machines))
 	return true
 }
 

@@ -81,6 +81,22 @@ func (s Storm) Length() (length time.Duration) {
 // IsAlone reports whether the storm is one fault that no other one may overlap.
 func (s Storm) IsAlone() bool { return s.Faults[0].Alone }
 
+// Upgrade gives one machine the new programs. It is in no deck, because it hits each machine exactly once.
+var Upgrade = Kind{Name: "upgrade"}
+
+// Upgrade returns an upgrade that begins with the last fault of the storm, and aims at the role of the first one.
+func (s Storm) Upgrade() Fault {
+	first := s.Faults[0]
+	last := s.Faults[len(s.Faults)-1]
+	return Fault{Kind: Upgrade, Role: first.Role, Seed: first.Seed + 1, Delay: last.Delay}
+}
+
+// UpgradesInStorm returns how many machines each storm must upgrade, so that the first quarter of the storms upgrades all.
+func UpgradesInStorm(machines, storms int) int {
+	early := max(1, storms/4)
+	return (machines + early - 1) / early
+}
+
 // dealer draws kinds from a shuffled deck, so that each kind occurs once before any occurs again.
 type dealer struct {
 	random *rand.Rand

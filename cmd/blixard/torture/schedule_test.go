@@ -56,6 +56,19 @@ func TestNothingOverlapsAFaultThatIsAlone(t *testing.T) {
 	}
 }
 
+func TestUpgradesEndEarly(t *testing.T) {
+	const machines = 5
+	for name, c := range map[string]struct{ storms, want int }{
+		"a long run upgrades one machine in each storm": {storms: 40, want: 1},
+		"a remainder needs no later storm":              {storms: 8, want: 3},
+		"a short run upgrades all in its first storm":   {storms: 2, want: machines},
+	} {
+		if got := UpgradesInStorm(machines, c.storms); got != c.want {
+			t.Errorf("%s: got %d, want %d", name, got, c.want)
+		}
+	}
+}
+
 func TestEachKindOccursBeforeAnyRepeats(t *testing.T) {
 	var names []string
 	for _, storm := range Schedule(7, time.Hour, testKinds) {

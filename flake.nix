@@ -20,9 +20,11 @@
       # The modules are a flake of their own, which needs nothing of this one.
       modules = (import ./nixflake/modules/flake.nix).outputs { };
 
+      commit = self.shortRev or self.dirtyShortRev or "";
+
       blixard = { buildGoModule, callPackage, stdenv }: buildGoModule rec {
         pname = "blixard";
-        version = self.shortRev or "dirty";
+        version = lib.fileContents ./cmd/blixard/version/VERSION;
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
@@ -32,7 +34,7 @@
         # Unlike preBuild, this hook does not run for the download of the modules.
         postConfigure = "cp -r ${callPackage ./web/page.nix { src = self; }} rpc/client/web/page/dist";
         env.CGO_ENABLED = 0;
-        ldflags = [ "-s" "-w" "-X github.com/blixard/blixard/cmd/blixard/version.linked=${version}" ];
+        ldflags = [ "-s" "-w" "-X github.com/blixard/blixard/cmd/blixard/version.linkedCommit=${commit}" ];
         # The tests need programs that the sandbox of a build lacks. scripts/test runs them.
         doCheck = false;
         doInstallCheck = true;

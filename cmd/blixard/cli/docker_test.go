@@ -114,7 +114,7 @@ func TestRefusalsNameWhatWorks(t *testing.T) {
 }
 
 func TestBuildScriptPrintsUsage(t *testing.T) {
-	if out, err := exec.Command("../../../scripts/build", "--help").Output(); err != nil || !strings.HasPrefix(string(out), "scripts/build [--vms] [DIR]") {
+	if out, err := exec.Command("../../../scripts/build", "--help").Output(); err != nil || !strings.HasPrefix(string(out), "scripts/build [--vms | --client] [DIR]") {
 		t.Errorf("got %q, %v", out, err)
 	}
 }

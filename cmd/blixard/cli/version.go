@@ -15,9 +15,14 @@ func (c *versionCmd) Run(t *output.Terminal) error {
 	case output.FormatJSON, output.FormatYAML:
 		return t.PrintData(&blixardv1.ClusterStatus{Version: version.String()})
 	case output.FormatName:
-		fmt.Fprintln(t.Out, version.String())
+		fmt.Fprintln(t.Out, version.Number())
 		return nil
 	}
-	fmt.Fprintf(t.Out, "blixard %s\n", version.String())
+
+	line := "blixard " + version.Number()
+	if commit := version.Commit(); commit != "" {
+		line += " (commit " + commit + ")"
+	}
+	fmt.Fprintln(t.Out, line)
 	return nil
 }

@@ -39,7 +39,7 @@ func TestPackagesAreReproducible(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	build := func() (dir, sums string) {
 		dir = t.TempDir()
-		mustRunInRoot(t, "scripts/package", "--version", "1.2.3", dir)
+		mustRunInRoot(t, "scripts/package", "--linux", "--version", "1.2.3", dir)
 		return dir, string(orPanic(os.ReadFile(filepath.Join(dir, "SHA256SUMS"))))
 	}
 	dir, first := build()
@@ -48,7 +48,8 @@ func TestPackagesAreReproducible(t *testing.T) {
 	}
 	mustRunInRoot(t, "tar", "-C", dir, "-xf", filepath.Join(dir, "blixard_linux_amd64.tar.gz"))
 	program := filepath.Join(dir, "bin", "blixard")
-	if out := mustRunInRoot(t, program, "version"); out != "blixard 1.2.3\n" {
+	commit := strings.TrimSpace(mustRunInRoot(t, "git", "rev-parse", "--short=12", "HEAD"))
+	if out := mustRunInRoot(t, program, "version"); !strings.HasPrefix(out, "blixard 1.2.3 (commit "+commit) {
 		t.Errorf("the version is %q", out)
 	}
 	out := mustRunInRoot(t, "BLIXARD_KVM=no", "sh", "-c", program+" doctor || true")

@@ -201,12 +201,15 @@ func (w *env) exemptionOf(guest *world.Guest) *exemption.Exemption {
 	switch {
 	case guest.Machine.IsOnInOldCluster():
 		return exemption.GuestOfOldCluster
-	case guest.Orphan:
-		return exemption.GuestWithoutShim
 	case w.isSuspendedForGood(guest):
 		return exemption.FencedGuest
-	case w.clients.WronglyOff[guest.Machine.ID] && guest.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE:
+	case w.clients.WronglyOff[guest.Machine.ID] && hasNoLease(guest):
 		return exemption.WronglyConfirmedOff
 	}
 	return nil
+}
+
+// hasNoLease reports whether no deadline ends a guest. Only a living shim enforces one.
+func hasNoLease(guest *world.Guest) bool {
+	return guest.Orphan || guest.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE
 }

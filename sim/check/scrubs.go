@@ -111,8 +111,8 @@ func (s *scrubbedMirror) follow(w *env, mirror *logv1.Mirror, differences []diff
 	if mirror.Retiring && mirror.InSync && !s.isRetiring {
 		s.toKeep = differences
 	}
-	// A mirror that fails can't be verified, and is replaced like any such copy.
-	hasFailed := mirror.Error != "" || isStalled(mirror)
+	// A mirror that a failure has put out of sync can't be verified, and is replaced like any such copy.
+	hasFailed := !mirror.InSync && (mirror.Error != "" || isStalled(mirror))
 	if !mirror.Retiring || w.Excuses(exemption.FailingCopyIsNotVerified, hasFailed) {
 		s.toKeep = nil
 	}

@@ -146,7 +146,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "FenceTrustsUncontained", What: "a fence releases a VM that may have outlived its lease",
-		Caught: []string{twoInstances}, Story: orphanOnEvictedHost, Config: uncontainedHost,
+		Caught: []string{placed, twoInstances}, Story: orphanOnEvictedHost, Config: uncontainedHost,
 	},
 	{
 		Name: "FenceBeforeWindow", What: "a fence counts however long its proposer has waited",

@@ -14,7 +14,8 @@
 // than the alarm. Find its commit with 'git log -S', and add the exemption as [Specified]. The same holds for making an
 // exemption wider. Never write a sentence to end an alarm: the part [SpecifiedLate] may only shrink.
 //
-// The specification is the directory docs, without the pages about the tests themselves.
+// The specification is the directory docs, without the pages about the tests themselves. A sentence there is as old as its
+// first wording, which may be a comment in the API's schema, or a requirement in the issue that ordered the feature.
 package exemption
 
 import "slices"
@@ -28,7 +29,9 @@ type Exemption struct {
 	Page     string // relative to the directory docs
 	Sentence string // as the page has it, except for white space
 
-	// WrittenIn is the first commit with the sentence, or with an earlier wording of it. Only a late one may lack it.
+	// Original quotes the older sentence, if a search for Sentence would not find it.
+	Original string
+	// WrittenIn is the first commit or the issue with the sentence, or with an earlier wording of it. Only a late one may lack it.
 	WrittenIn string
 	// ExcusedIn is the first commit with the exemption. It may be empty for a late one, or one that is newer than this list.
 	ExcusedIn string

@@ -70,7 +70,7 @@ func TestOnlySpecifiedExemptionsAreAdded(t *testing.T) {
 		counts[e.Basis]++
 	}
 
-	const want = 33
+	const want = 25
 	if got := counts[SpecifiedLate]; got != want {
 		t.Errorf("%d exemptions are specified late, want %d", got, want)
 	}

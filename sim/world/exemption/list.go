@@ -344,18 +344,75 @@ var (
 		WrittenIn: "ae576708",
 		ExcusedIn: "bb48594e",
 	})
+	GivenUpDisk = add(Specified, Exemption{
+		Name:      "GivenUpDisk",
+		Excuses:   "A guest finds an empty or older disk, because its owner has given the newer one up.",
+		Page:      "spec/promises.md",
+		Sentence:  "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
+		Original:  "Only a user's own choice lets a VM with data start with empty disks: `replace`, or a command that names the disks to give up",
+		WrittenIn: "issue 19",
+		ExcusedIn: "20d23782",
+	})
+	ReplacedDisk = add(Specified, Exemption{
+		Name:     "ReplacedDisk",
+		Excuses:  "A host deletes a disk that no user has deleted, after on_host_loss has replaced it.",
+		Page:     "spec/disks.md",
+		Sentence: "with `replace`, the VM has lost its host | is deleted when the guest has run with the new disk",
+		Original: "**A host deletes a disk only** [...] when the host returns after a loss, and the VM has run elsewhere meanwhile " +
+			"because its owner chose `on_host_loss: replace`.",
+		WrittenIn: "issue 19",
+		ExcusedIn: "20d23782",
+	})
+	OrphanedFile = add(Specified, Exemption{
+		Name:      "OrphanedFile",
+		Excuses:   "A host of a healed cluster keeps a file without a record.",
+		Page:      "spec/volumes.md",
+		Sentence:  "A host keeps a volume that the cluster has no record of, for example after a restore of the cluster from an older backup.",
+		Original:  "Volumes that it has and the cluster does not know, at most 64. Nobody removes them.",
+		WrittenIn: "4df27fa2",
+		ExcusedIn: "24de1174",
+	})
+	RottenBlock = add(Specified, Exemption{
+		Name:      "RottenBlock",
+		Excuses:   "A guest finds a rotten block in place of an acknowledged write.",
+		Page:      "spec/copies.md",
+		Sentence:  "If a disk returns wrong bytes without an error, the guest gets them.",
+		Original:  "Reads have no checksums: the docs say so, and recommend btrfs or ZFS.",
+		WrittenIn: "issue 70",
+		ExcusedIn: "981a383d",
+	})
+	FailingCopyIsNotVerified = add(Specified, Exemption{
+		Name:      "FailingCopyIsNotVerified",
+		Excuses:   "A retired mirror that fails and is out of sync is deleted, although it may differ.",
+		Page:      "spec/promises.md",
+		Sentence:  "An in-sync copy is verified before it is deleted, but an out-of-sync copy is not, and neither is one that keeps failing.",
+		Original:  "An in-sync copy is verified before it is deleted, but a copy outside the set is not.",
+		WrittenIn: "09661612",
+		ExcusedIn: "a48e2315",
+	})
+	RecoveryWithoutTrace = add(Specified, Exemption{
+		Name:      "RecoveryWithoutTrace",
+		Excuses:   "The choice of a restored cluster is not tried with a backup from before the last recovery of a volume.",
+		Page:      "spec/copies.md",
+		Sentence:  "A restore knows of a `volume recover` only from the copies that were written afterwards.",
+		Original:  "The copy with the newest label becomes the writer, once each host has reported or is removed, and all copies in that label are there.",
+		WrittenIn: "220aed5b",
+		ExcusedIn: "1be90070",
+	})
+	VMWithoutLeaseStays = add(Specified, Exemption{
+		Name:     "VMWithoutLeaseStays",
+		Excuses:  "A VM that no lease ends stays on a broken host, although a quorum works.",
+		Page:     "spec/promises.md",
+		Sentence: "A VM without a lease leaves a lost host only after `confirm-off`.",
+		Original: "What the node may have been running is released once its windows have passed; " +
+			"of what no window ends, this word is all that keeps it from running twice.",
+		WrittenIn: "6d27bf07",
+		ExcusedIn: "bb48594e",
+	})
 )
 
 // These exemptions got their sentence in the same commit or later, so the sentence may only describe what Blixard did.
 var (
-	GuestWithoutShim = add(SpecifiedLate, Exemption{
-		Name:      "GuestWithoutShim",
-		Excuses:   "A guest that has survived its shim runs without a placement.",
-		Page:      "spec/cluster.md",
-		Sentence:  "A host that has neither cgroups nor PID namespaces for its VMs can't end the children of a program.",
-		WrittenIn: "d2a0561a",
-		ExcusedIn: "318ea4dc",
-	})
 	SplitVote = add(SpecifiedLate, Exemption{
 		Name:      "SplitVote",
 		Excuses:   "An election with a split vote suspends VMs.",
@@ -412,22 +469,6 @@ var (
 		WrittenIn: "48b84f35",
 		ExcusedIn: "48b84f35",
 	})
-	GivenUpDisk = add(SpecifiedLate, Exemption{
-		Name:      "GivenUpDisk",
-		Excuses:   "A guest finds an empty or older disk, because its owner has given the newer one up.",
-		Page:      "spec/promises.md",
-		Sentence:  "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
-		WrittenIn: "b84e4a9e",
-		ExcusedIn: "20d23782",
-	})
-	ReplacedDisk = add(SpecifiedLate, Exemption{
-		Name:      "ReplacedDisk",
-		Excuses:   "A host deletes a disk that no user has deleted, after on_host_loss has replaced it.",
-		Page:      "spec/disks.md",
-		Sentence:  "with `replace`, the VM has lost its host | is deleted when the guest has run with the new disk",
-		WrittenIn: "b84e4a9e",
-		ExcusedIn: "20d23782",
-	})
 	DiskThatNeverRan = add(SpecifiedLate, Exemption{
 		Name:      "DiskThatNeverRan",
 		Excuses:   "A host deletes a disk that no user has deleted, and with which no guest has run.",
@@ -436,14 +477,6 @@ var (
 		WrittenIn: "f01cbcac",
 		ExcusedIn: "50e4d3aa",
 	})
-	OrphanedFile = add(SpecifiedLate, Exemption{
-		Name:      "OrphanedFile",
-		Excuses:   "A host of a healed cluster keeps a file without a record.",
-		Page:      "spec/volumes.md",
-		Sentence:  "A host keeps a volume that the cluster has no record of, for example after a restore of the cluster from an older backup.",
-		WrittenIn: "24de1174",
-		ExcusedIn: "24de1174",
-	})
 	OrphanBlocksCopy = add(SpecifiedLate, Exemption{
 		Name:      "OrphanBlocksCopy",
 		Excuses:   "A volume lacks a copy, and a host with an orphaned file of it gets none.",
@@ -451,30 +484,6 @@ var (
 		Sentence:  "Those hosts get no new copy until you have attached or deleted the file",
 		WrittenIn: "b9b98c93",
 		ExcusedIn: "1df9c674",
-	})
-	RottenBlock = add(SpecifiedLate, Exemption{
-		Name:      "RottenBlock",
-		Excuses:   "A guest finds a rotten block in place of an acknowledged write.",
-		Page:      "spec/copies.md",
-		Sentence:  "If a disk returns wrong bytes without an error, the guest gets them.",
-		WrittenIn: "09661612",
-		ExcusedIn: "981a383d",
-	})
-	FailingCopyIsNotVerified = add(SpecifiedLate, Exemption{
-		Name:      "FailingCopyIsNotVerified",
-		Excuses:   "A retired mirror that fails is deleted, although it may differ.",
-		Page:      "spec/promises.md",
-		Sentence:  "An in-sync copy is verified before it is deleted, but an out-of-sync copy is not, and neither is one that keeps failing.",
-		WrittenIn: "a48e2315",
-		ExcusedIn: "a48e2315",
-	})
-	RecoveryWithoutTrace = add(SpecifiedLate, Exemption{
-		Name:      "RecoveryWithoutTrace",
-		Excuses:   "The choice of a restored cluster is not tried with a backup from before the last recovery of a volume.",
-		Page:      "spec/copies.md",
-		Sentence:  "A restore knows of a `volume recover` only from the copies that were written afterwards.",
-		WrittenIn: "1be90070",
-		ExcusedIn: "1be90070",
 	})
 	FoundFileExceedsDisk = add(SpecifiedLate, Exemption{
 		Name:      "FoundFileExceedsDisk",
@@ -507,13 +516,6 @@ var (
 		Sentence:  "So a clock that was ahead delays a backup and its report by at most an hour.",
 		WrittenIn: "35cb5c48",
 		ExcusedIn: "2726cb24",
-	})
-	VMWithoutLeaseStays = add(SpecifiedLate, Exemption{
-		Name:      "VMWithoutLeaseStays",
-		Excuses:   "A VM that no lease ends stays on a broken host, although a quorum works.",
-		Page:      "spec/promises.md",
-		Sentence:  "A VM without a lease leaves a lost host only after `confirm-off`.",
-		ExcusedIn: "bb48594e",
 	})
 	OtherWriterLooksOld = add(SpecifiedLate, Exemption{
 		Name:      "OtherWriterLooksOld",

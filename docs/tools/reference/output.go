@@ -62,6 +62,7 @@ var printed = map[string]proto.Message{
 	"deploy":                 &blixardv1.DeployPlan{},
 	"disk delete":            &blixardv1.OrphanedDisk{},
 	"disk list":              &blixardv1.ListVMsResponse{},
+	"cluster check":          &blixardv1.MachineReport{},
 	"doctor":                 &blixardv1.MachineReport{},
 	"events":                 &blixardv1.Event{},
 	"image import":           &blixardv1.ImportImageResponse{},

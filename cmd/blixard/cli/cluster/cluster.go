@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/cluster/check"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -13,6 +14,7 @@ import (
 // Cmd has the commands of 'blixard cluster' that work from any machine.
 type Cmd struct {
 	Status statusCmd `cmd:"" help:"Show cluster members and health."`
+	Check  check.Cmd `cmd:"" help:"Test each host with small VMs, and write a report without secrets."`
 	CA     caCmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
 	Pins   pinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
 

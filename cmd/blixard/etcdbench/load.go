@@ -204,9 +204,10 @@ func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns i
 	}
 
 	samples := make([]sample, len(clusters))
-	for range turns {
-		for j, c := range clusters {
-			if err := c.runTurn(ctx, &samples[j], conns[j], calls/turns, do); err != nil {
+	for turn := range turns {
+		for position := range clusters {
+			j := (turn + position) % len(clusters) // no system is always the first
+			if err := clusters[j].runTurn(ctx, &samples[j], conns[j], calls/turns, do); err != nil {
 				return nil, err
 			}
 		}

@@ -30,9 +30,14 @@ func isRange(op core.Op) bool { return op.Range || len(op.End) > 0 }
 
 // applyOps applies the operations to tx in order, and updates the summaries.
 func applyOps(tx *bbolt.Tx, s *summaries, values *sealer, lists ...[]core.Op) error {
+	var tables [core.Tables]openTable
+	for table := range core.Table(core.Tables) {
+		tables[table] = openTable{cursor: tableBucket(tx, table).Cursor(), summary: &s.tables[table]}
+	}
+
 	for _, ops := range lists {
 		for _, op := range ops {
-			if err := applyOp(tx, &s.tables[op.Table], values, op); err != nil {
+			if err := tables[op.Table].apply(op, values); err != nil {
 				return fmt.Errorf("table %s: %w", op.Table, err)
 			}
 		}
@@ -46,16 +51,22 @@ func (s *summaries) put(b *bbolt.Bucket) error {
 	return b.Put(summaryKey, stored)
 }
 
-func applyOp(tx *bbolt.Tx, s *summary, values *sealer, op core.Op) error {
+// An openTable is a table within a writable transaction.
+type openTable struct {
+	cursor  *bbolt.Cursor // serves all lookups, because each new one allocates its path
+	summary *summary
+}
+
+func (t *openTable) apply(op core.Op, values *sealer) error {
 	switch {
 	case isRange(op) && len(op.Key) == 0 && len(op.End) == 0:
-		return clearTable(tx, s, op.Table)
+		return t.removeAll(op.Table)
 	case isRange(op):
-		return removeRange(tableBucket(tx, op.Table), s, op.Key, op.End)
+		return t.removeRange(op.Key, op.End)
 	case op.Value == nil:
-		return removeRecord(tableBucket(tx, op.Table), s, op.Key)
+		return t.removeRecord(op.Key)
 	default:
-		return putRecord(tableBucket(tx, op.Table), s, values, op)
+		return t.putRecord(op, values)
 	}
 }
 
@@ -68,66 +79,70 @@ func tableBucket(tx *bbolt.Tx, t core.Table) *bbolt.Bucket {
 	return b
 }
 
-func putRecord(b *bbolt.Bucket, s *summary, values *sealer, op core.Op) error {
-	if err := dropFromSummary(b, s, op.Key); err != nil {
+func (t *openTable) putRecord(op core.Op, values *sealer) error {
+	if err := t.dropFromSummary(op.Key); err != nil {
 		return err
 	}
 	stored, crc := values.seal(op.Table, op.Key, op.Value)
-	s.add(crc)
-	return b.Put(op.Key, stored)
+	t.summary.add(crc)
+	return t.cursor.Bucket().Put(op.Key, stored)
 }
 
-func removeRecord(b *bbolt.Bucket, s *summary, key []byte) error {
-	if err := dropFromSummary(b, s, key); err != nil {
+func (t *openTable) removeRecord(key []byte) error {
+	if err := t.dropFromSummary(key); err != nil {
 		return err
 	}
-	return b.Delete(key)
+	return t.cursor.Bucket().Delete(key)
 }
 
 // dropFromSummary takes the record of key, if there is one, out of the summary.
-func dropFromSummary(b *bbolt.Bucket, s *summary, key []byte) error {
-	old := b.Get(key)
-	if old == nil {
+func (t *openTable) dropFromSummary(key []byte) error {
+	found, old := t.cursor.Seek(key)
+	if !bytes.Equal(found, key) {
 		return nil
 	}
 	crc, err := crcOf(old)
 	if err != nil {
 		return err
 	}
-	s.drop(crc)
+	t.summary.drop(crc)
 	return nil
 }
 
 // removeRange deletes [from, to); an empty to is the end. The keys are collected
 // first: a bbolt cursor skips records when it deletes as it goes.
-func removeRange(b *bbolt.Bucket, s *summary, from, to []byte) error {
+func (t *openTable) removeRange(from, to []byte) error {
 	isInRange := func(key []byte) bool { return len(to) == 0 || bytes.Compare(key, to) < 0 }
 
 	var keys [][]byte
-	cursor := b.Cursor()
-	for key, stored := cursor.Seek(from); key != nil && isInRange(key); key, stored = cursor.Next() {
+	for key, stored := t.cursor.Seek(from); key != nil && isInRange(key); key, stored = t.cursor.Next() {
 		crc, err := crcOf(stored)
 		if err != nil {
 			return err
 		}
-		s.drop(crc)
+		t.summary.drop(crc)
 		keys = append(keys, bytes.Clone(key))
 	}
 
 	for _, k := range keys {
-		if err := b.Delete(k); err != nil {
+		if err := t.cursor.Bucket().Delete(k); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// clearTable frees all pages at once instead of deleting record by record.
-func clearTable(tx *bbolt.Tx, s *summary, t core.Table) error {
-	*s = summary{}
-	if err := tx.DeleteBucket(bucketName(t)); err != nil {
+// removeAll frees all pages at once instead of deleting record by record.
+func (t *openTable) removeAll(table core.Table) error {
+	tx := t.cursor.Bucket().Tx()
+	if err := tx.DeleteBucket(bucketName(table)); err != nil {
 		return err
 	}
-	_, err := tx.CreateBucket(bucketName(t))
-	return err
+	if _, err := tx.CreateBucket(bucketName(table)); err != nil {
+		return err
+	}
+
+	*t.summary = summary{}
+	t.cursor = tableBucket(tx, table).Cursor()
+	return nil
 }

@@ -199,6 +199,9 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 
 	// Only an admin may act in the session of another principal.
 	for _, id := range []uint64{cmd.Session, cmd.GetSessionOp().GetId()} {
+		if id == 0 {
+			continue
+		}
 		session := s.Session(id)
 		if session == nil || session.Owner == cmd.Principal {
 			continue

@@ -272,11 +272,12 @@ func (s *State) chooseHost(vm *logv1.VM, need schedule.Need) (id uint64, kind in
 	}
 
 	// Prefer hosts with the Nix runner, to avoid copying it. The spread of replicas matters more.
-	withRunner := slices.Values(s.hostsWithRunner(vm, need))
-	preferred := hostsOpenTo(vm, withRunner)
 	hasReplicas := len(need.Replicas) > 0
-	if id, kind, ok := schedule.Choose(preferred, need); ok && !hasReplicas {
-		return id, kind, true
+	if vm.Runner != nil && !hasReplicas {
+		withRunner := slices.Values(s.hostsWithRunner(vm, need))
+		if id, kind, ok := schedule.Choose(hostsOpenTo(vm, withRunner), need); ok {
+			return id, kind, true
+		}
 	}
 
 	all := hostsOpenTo(vm, s.emptiestFirst(need))

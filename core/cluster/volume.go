@@ -537,7 +537,7 @@ func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 			continue
 		}
 
-		volume = clone(volume)
+		volume = logv1.Shallow(volume) // bindVolume only replaces fields
 		tx.bindVolume(volume, node)
 		tx.putRecord(volumeKey(volume.Name), volume)
 	}

@@ -185,8 +185,10 @@ func checkPolicies(s *blixardv1.VMSpec) *logv1.Error {
 
 // CheckBackup returns an error unless the field backup of a VM or a volume is empty, off or a schedule.
 func CheckBackup(policy string) *logv1.Error {
-	_, isSchedule := calendar.Parse(policy)
-	if isSchedule || policy == "" || policy == calendar.Off {
+	if policy == "" || policy == calendar.Off {
+		return nil
+	}
+	if _, isSchedule := calendar.Parse(policy); isSchedule {
 		return nil
 	}
 	return text.Invalid("spec.backup", text.BackupPolicyInvalid, policy)

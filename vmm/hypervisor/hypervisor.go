@@ -139,9 +139,21 @@ func withCapabilitySets(table []Kind) []Kind {
 
 // Name returns the display name of a capability, such as "user network".
 func Name(c logv1.Capability) string {
-	name := strings.TrimPrefix(c.String(), "CAPABILITY_")
-	return strings.ReplaceAll(strings.ToLower(name), "_", " ")
+	if name, isKnown := capabilityNames[c]; isKnown {
+		return name
+	}
+	return c.String()
 }
+
+// capabilityNames is computed once, because each placement needs some of them.
+var capabilityNames = func() map[logv1.Capability]string {
+	names := map[logv1.Capability]string{}
+	for c := range Capabilities() {
+		name := strings.TrimPrefix(c.String(), "CAPABILITY_")
+		names[c] = strings.ReplaceAll(strings.ToLower(name), "_", " ")
+	}
+	return names
+}()
 
 // Get returns the kind for h, or nil if h is unknown or unspecified.
 func Get(h blixardv1.Hypervisor) *Kind {

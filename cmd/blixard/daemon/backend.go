@@ -84,8 +84,15 @@ func (d *daemon) Status() core.Status {
 	if st := d.behind.Load(); st != nil {
 		return *st
 	}
-	if live := d.live.Load(); live != nil {
-		return live.loop.status.Load().At(bootClock{}.Now())
+	live := d.live.Load()
+	if live == nil {
+		return core.Status{Identity: d.self}
 	}
-	return core.Status{Identity: d.self}
+
+	// Each request asks several times, and reading BOOTTIME is a system call, which a server does not need.
+	status := live.loop.status.Load()
+	if status.LeaderAskedAt == 0 {
+		return *status
+	}
+	return status.At(bootClock{}.Now())
 }

@@ -557,8 +557,7 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 // the modified vm and node.
 func (tx *tx) observeMigration(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
 	migration := vm.Migration
-	awaitsResume := migration.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && migration.DowntimeMs == 0
-	if awaitsResume && observed.Phase == logv1.Phase_PHASE_RUNNING {
+	if endsDowntime(vm, observed) {
 		tx.recordMigrationDowntime(node, vm)
 		return
 	}
@@ -593,6 +592,22 @@ func (tx *tx) observeMigration(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 			tx.recordHandOver(node, vm)
 		}
 	}
+}
+
+// endsDowntime reports whether an observation is the first that shows a moved VM running on its new host.
+func endsDowntime(vm *logv1.VM, observed *logv1.Observation) bool {
+	migration := vm.Migration
+	if observed.Phase != logv1.Phase_PHASE_RUNNING || migration.GetDowntimeMs() != 0 {
+		return false
+	}
+	if migration.GetState() != logv1.MigrationState_MIGRATION_STATE_DONE {
+		return migration.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED
+	}
+
+	// The source may clean up before the target reports. But a later start of the VM is no part of the move.
+	isTargetsPlacement := vm.Placement.Incarnation.GetIndex() < migration.AssignmentRevision
+	isMovedGuest := !migration.Offline && isTargetsPlacement && observed.Attempt == 1
+	return isMovedGuest && vm.Status.GetPhase() == logv1.Phase_PHASE_STARTING
 }
 
 // recordMigrationDowntime records that a migrated VM runs on its new host. The caller must store the modified vm.

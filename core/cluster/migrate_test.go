@@ -941,3 +941,25 @@ func TestDowntimeIsAtLeastOneMillisecond(t *testing.T) {
 	s.observe("web")
 	s.wantVM("web", fields{"Migration.DowntimeMs": 1})
 }
+
+func TestDowntimeIsRecordedAfterTheSourceHasCleanedUp(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		attempt      int
+		wantRecorded bool
+	}{
+		{name: "the moved guest continues", attempt: 1, wantRecorded: true},
+		{name: "a later guest starts", attempt: 2},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := webScene(t, statelessSpec())
+			s.accept(&logv1.MigrateVMOp{Name: "web"})
+			s.advanceTo(switched)
+			s.observeOther("web", asRemoved)
+			s.wantVM("web", fields{"Migration.State": done, "Migration.DowntimeMs": 0})
+
+			s.observe("web", fields{"Attempt": c.attempt})
+			wantEqual(t, s.VM("web").Migration.DowntimeMs != 0, c.wantRecorded)
+		})
+	}
+}

@@ -33,6 +33,18 @@ func testMixedWireGuard(m1 machine) {
 	checkOverlay(m1, m2)
 }
 
+// The owner's trial of real hardware passes with KVM, and with each hypervisor.
+func testClusterCheck(m1 machine) {
+	const report = "/var/tmp/check.md"
+	defer joinHosts(m1, bootMachine(m1.t, 2))()
+
+	m1.timeout = 2 * commandTimeout // six VMs start and move, one after the other
+	m1.run("blixard --timeout 10m cluster check --report " + report)
+	m1.forEachHypervisor(func(m machine, hypervisor string) {
+		m.expect("^2$", "grep -c '"+hypervisor+" KVM.*the guest has kvm-clock' "+report)
+	})
+}
+
 // cautiousLease is for clusters of emulated machines, which often stall for longer than three renewals of the default lease.
 const cautiousLease = "--lease 15s"
 

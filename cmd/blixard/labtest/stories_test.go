@@ -35,6 +35,7 @@ func TestMachines(t *testing.T) {
 		{"backups", testBackups},
 		{"overlay", testOverlay},
 		{"mixed-wireguard", testMixedWireGuard},
+		{"cluster-check", testClusterCheck},
 		{"copies", testCopies},
 		{"remove", testRemoveAndPurge},
 		{"conformance", testConformance},

@@ -12,8 +12,3 @@ lint:
 breaking:
   use:
     - FILE
-  ignore:
-    # Servers, and clients of the same version, use these among themselves.
-    - proto/blixard/host/v1
-    - proto/blixard/log/v1
-    - proto/blixard/web/v1

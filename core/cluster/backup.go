@@ -29,6 +29,7 @@ func (s *State) WriteBackup(to io.Writer, header *logv1.BackupHeader) error {
 }
 
 // ReadBackup reads a file from WriteBackup. Missing, modified or trailing data is an error that wraps [ErrBackup].
+// The error for a format or a record of a newer version wraps [ErrBehind].
 func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	var state *State
 	loadState := func(records func(yield func(key, value []byte) bool)) error {

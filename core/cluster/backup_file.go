@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
@@ -24,6 +25,10 @@ import (
 // Messages are length-delimited. A backup contains the records of VMs, but not their disks or
 // memory.
 const BackupMagic = "blixard backup 5\n"
+
+// backupFormat is the number in BackupMagic. Release 0.1.0 has written 5, so a higher number needs code that
+// still reads 5: see docs/dev/compatibility.md.
+const backupFormat = 5
 
 // ErrBackup means that a file is not a backup, or is damaged.
 var ErrBackup = errors.New("this is not a complete backup")
@@ -70,8 +75,8 @@ const maxRecordBytes = 64 << 20
 // wraps ErrBackup, and takes precedence over the error of load.
 func readBackupFile(from io.Reader, load func(records func(yield func(key, value []byte) bool)) error) (*logv1.BackupHeader, error) {
 	file := newSummedReader(from)
-	if !file.Begins(BackupMagic) {
-		return nil, fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
+	if err := checkBackupMagic(file.Line()); err != nil {
+		return nil, err
 	}
 	header := &logv1.BackupHeader{}
 	if err := file.Message(header, maxRecordBytes); err != nil {
@@ -90,6 +95,20 @@ func readBackupFile(from io.Reader, load func(records func(yield func(key, value
 		return nil, fmt.Errorf("%w: the checksum does not match the content", ErrBackup)
 	}
 	return header, loadErr
+}
+
+// checkBackupMagic returns an error unless this version reads a file with that first line.
+func checkBackupMagic(line string) error {
+	if line == BackupMagic {
+		return nil
+	}
+
+	prefix := strings.TrimRight(BackupMagic, "0123456789\n")
+	var format int
+	if _, err := fmt.Sscanf(line, prefix+"%d\n", &format); err == nil && format > backupFormat {
+		return &BehindError{Why: fmt.Sprintf("the backup has format %d, and this version supports formats up to %d", format, backupFormat)}
+	}
+	return fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
 }
 
 // readBackupRecords reads count records, and passes them to yield until that returns false. The remaining
@@ -135,11 +154,11 @@ func (s *summedReader) ReadByte() (byte, error) {
 	return b, err
 }
 
-// Begins reads the next bytes, and reports whether they equal magic.
-func (s *summedReader) Begins(magic string) bool {
-	b := make([]byte, len(magic))
-	_, err := io.ReadFull(s, b)
-	return err == nil && string(b) == magic
+// Line reads the next line. The result lacks the newline if the line is incomplete or very long.
+func (s *summedReader) Line() string {
+	line, _ := s.r.ReadSlice('\n')
+	s.sum.Write(line)
+	return string(line)
 }
 
 // Message reads the next message into m, and fails if it is larger than most bytes.

@@ -132,6 +132,7 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 	)
 	for content, want := range map[string]string{
 		"blixard backup 3\n":                   damaged + "the file does not begin with the header of this version",
+		"blixard backup 12\n":                  ErrBehind.Error() + ": the backup has format 12",
 		file():                                 damaged + "decode the header: the file ends here",
 		file() + "\x01\xff":                    damaged + "decode the header: proto",
 		file(header("c", 9, 3), meta) + "\x05": damaged + "decode record 2 of 3: the file ends here",

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -42,6 +43,8 @@ func (s clusterService) RestoreCluster(
 	switch {
 	case backup.Err() != nil:
 		return nil, backup.Err()
+	case errors.Is(err, cluster.ErrBehind):
+		return nil, apierr.FailedPrecondition(err.Error(), "use a backup from before the upgrade, or install the newer version on this node")
 	case err != nil:
 		return nil, apierr.Invalid("data", err.Error(), "use a complete file written by 'blixard cluster backup'")
 	}

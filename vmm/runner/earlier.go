@@ -41,12 +41,18 @@ type hostRecord struct {
 	Format    int       `json:"format"`
 }
 
-// stateFormat is the version of the layout of STATE. Before format 2, the directory of a VM had its writable disks.
+// stateFormat is the version of the layout of STATE. Release 0.1.0 has written 2, so a higher number needs
+// code that still reads 2: see docs/dev/compatibility.md.
 const stateFormat = 2
 
 // CheckFormat returns an error if a STATE has disks in a layout that this version does not support.
 func CheckFormat(state string) error {
 	stored, _ := readHostRecord(state) // New replaces a damaged record
+
+	// A newer layout may have its disks where ClusterOfDisks doesn't find them.
+	if stored.Format > stateFormat {
+		return fmt.Errorf("%s has format %d of a newer version, and this version supports formats up to %d", state, stored.Format, stateFormat)
+	}
 	if stored.Format == stateFormat || ClusterOfDisks(state) == "" {
 		return nil
 	}

@@ -64,13 +64,18 @@ func TestSnapshotsOfAnEarlierHostAreOrphaned(t *testing.T) {
 	}
 }
 
-func TestDisksOfAnOlderFormatAreRefused(t *testing.T) {
+func TestDisksOfAnotherFormatAreRefused(t *testing.T) {
 	t.Parallel()
 	b := startWithMarkedDisk(t)
 	b.check(CheckFormat(b.cfg.StateDir))
 
 	b.check(vmdir.WriteJSON(b.cfg.StateDir, hostFile, hostRecord{ClusterID: b.cfg.ClusterID, HostID: "1"}))
 	if err := CheckFormat(b.cfg.StateDir); err == nil || !strings.Contains(err.Error(), "has format 1") {
+		t.Errorf("the result is %v", err)
+	}
+
+	b.check(vmdir.WriteJSON(b.cfg.StateDir, hostFile, hostRecord{ClusterID: b.cfg.ClusterID, HostID: "1", Format: stateFormat + 1}))
+	if err := CheckFormat(b.cfg.StateDir); err == nil || !strings.Contains(err.Error(), "of a newer version") {
 		t.Errorf("the result is %v", err)
 	}
 }

@@ -209,7 +209,11 @@ func (from *source) planState(ctx context.Context, backups []*logv1.BackupSummar
 	}
 	header, state, err := cluster.ReadBackup(bytes.NewReader(encoded))
 	if err != nil {
-		return nil, apierr.FailedPrecondition(fmt.Sprintf("can't read the state in the backup %.8s: %v", backup.Id, err), tryEarlier)
+		next := tryEarlier
+		if errors.Is(err, cluster.ErrBehind) {
+			next = "install the newer version on this node, or " + tryEarlier
+		}
+		return nil, apierr.FailedPrecondition(fmt.Sprintf("can't read the state in the backup %.8s: %v", backup.Id, err), next)
 	}
 	return &plan{state: state, saved: &savedCluster{id: backup.Id, header: header, keyring: keyring}, warnings: warnings}, nil
 }

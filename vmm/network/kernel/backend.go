@@ -39,7 +39,7 @@ type Backend struct {
 	forwarding forwarding
 	routes     routes
 	floating   *keeper
-	relay      *relayLink      // nil until a port needs it
+	relay      *relayLink      // nil while no port needs it
 	taps       map[string]*tap // by name
 	conflicts  []conflict
 	owners     map[uint32]string // of the conflicts' sockets, by inode

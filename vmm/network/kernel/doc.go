@@ -16,7 +16,7 @@
 //   - The interface blx0, and the settings of routed taps.
 //   - The routing table 7946, and one rule for each address family that looks it up.
 //   - The nftables table "inet blixard". rules.go has its rules. handover.go adds "ip blixard" and "ip6 blixard".
-//   - The interface blx-relay, with the table 7947 and its rule, once a guest needs them: see relay.go.
+//   - The interface blx-relay, with the table 7947 and its rule, while a guest needs them: see relay.go.
 //   - The floating addresses that the host holds: see floating.go.
 //   - Forwarding, where it was off: see forwarding.go.
 //   - Up to three rules in each chain of another firewall that would drop the packets of guests: see foreign.go.

@@ -66,11 +66,17 @@ func relayElements(ports map[router.Target]bool) elements {
 // relayLink is a relay with its interface. The interface and its route end with the process.
 type relayLink struct {
 	*userspace.IPv4Relay
-	ctx context.Context // ends when the interface is gone
+	ctx    context.Context // ends when the interface is gone
+	cancel context.CancelFunc
 }
 
-// updateRelay starts the relay when the first port needs it, and passes it the ports.
+// updateRelay starts the relay when the first port needs it, passes it the ports, and ends it after the last one.
 func (b *Backend) updateRelay(t *netplan.Table, ports map[router.Target]bool, repair bool) (err error) {
+	// The end waits for a repair, so that the relay can first reset the connections of its last guest.
+	if len(ports) == 0 && repair {
+		return b.endRelay()
+	}
+
 	isOpen := b.relay != nil && b.relay.ctx.Err() == nil
 	if !isOpen {
 		if len(ports) == 0 || !hasIPv6() {
@@ -88,6 +94,23 @@ func (b *Backend) updateRelay(t *netplan.Table, ports map[router.Target]bool, re
 	}
 	if err := routeToRelay(); err != nil {
 		return fmt.Errorf("set up the interface %s: %w", relayName, err)
+	}
+	return nil
+}
+
+// endRelay also removes the rule of an earlier router.
+func (b *Backend) endRelay() error {
+	if b.relay != nil {
+		// The device is closed in the background, and the next relay may need the name before that.
+		if err := deleteLink(relayName); err != nil {
+			return err
+		}
+		b.relay.cancel()
+		b.relay = nil
+	}
+
+	if err := removeRelay(); err != nil {
+		return fmt.Errorf("delete the rule for the interface %s: %w", relayName, err)
 	}
 	return nil
 }
@@ -114,7 +137,7 @@ func openRelay(ctx context.Context) (*relayLink, error) {
 		defer cancel()
 		readPackets(device, relay.Inject)
 	}()
-	return &relayLink{IPv4Relay: relay, ctx: ctx}, nil
+	return &relayLink{IPv4Relay: relay, ctx: ctx, cancel: cancel}, nil
 }
 
 // readPackets returns when the device is closed or deleted.

@@ -74,3 +74,32 @@ func TestIPv6ClientsReachProgramWithOnlyIPv4(t *testing.T) {
 		t.Errorf("the host still has %s", left)
 	}
 }
+
+func TestRelayEndsWithItsLastGuest(t *testing.T) {
+	w := newWorld(t, 2)
+	web := w.hosts[0].addGuest("web", "shop", publish("", 80)...)
+	for _, port := range web.Ports {
+		port.GuestPort = 8
+	}
+	w.serveEcho(web.Namespace, "web", at(web.Address, 8))
+	useRelay := func() {
+		w.push()
+		w.must(web.host.client.SetListeners(web.row.Uid, "", router.Listeners{netplan.TCP: {8: false}, netplan.UDP: {8: false}}))
+		w.reaches(w.outside, at(web.host.address6(), 80), "web")
+	}
+	useRelay()
+
+	web.moveTo(w.hosts[1])
+	w.push()
+	w.eventually("the end of the relay", func() error {
+		const listRelay = "(ip -o link; ip -6 route show table all) | grep blx-relay || true; ip -6 rule show table 7947"
+		if left := w.hosts[0].Run(listRelay); left != "" {
+			return errors.New(left)
+		}
+		return nil
+	})
+
+	// The next guest gets a new relay.
+	web.moveTo(w.hosts[0])
+	useRelay()
+}

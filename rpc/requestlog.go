@@ -30,9 +30,11 @@ type requestLog struct {
 	onStream  func(procedure string) (ended func(err error))
 }
 
-// frequentProcedures are logged at debug level: they don't change the cluster, and are called often.
+// frequentProcedures are logged at debug level: they change no resource, and are called often.
 var frequentProcedures = map[string]bool{
 	blixardv1connect.GuestServiceWriteVMConsoleProcedure: true,
+	blixardv1connect.SessionServiceRenewSessionProcedure: true,
+	hostv1connect.HostServiceInspectDomainsProcedure:     true,
 	hostv1connect.HostServiceSaveTailsProcedure:          true,
 	hostv1connect.HostServiceMergeKeyringsProcedure:      true,
 }

@@ -121,3 +121,22 @@ func TestHandlerPanicIsLogged(t *testing.T) {
 		t.Errorf("%v: %s", err, got)
 	}
 }
+
+// A deploy renews its session every few seconds.
+func TestSessionRenewalsAreLoggedAtDebugLevel(t *testing.T) {
+	log := &rpctest.LogBuffer{}
+	n := &rpctest.Node{Log: slog.New(slog.NewJSONHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))}
+	rpctest.StartCluster(t, rpctest.NoTLS, n)
+	sessions := rpctest.Dial(t, nil, n).API.Session
+	session, err := sessions.CreateSession(t.Context(), &blixardv1.CreateSessionRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := sessions.RenewSession(t.Context(), &blixardv1.RenewSessionRequest{Id: session.Id}); err != nil {
+		t.Fatal(err)
+	}
+	if line := log.AwaitRequests(t, "RenewSession", 1)[0]; line["level"] != "DEBUG" {
+		t.Errorf("a renewal is logged as %v", line)
+	}
+}

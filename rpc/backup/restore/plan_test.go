@@ -452,3 +452,25 @@ func TestDuplicatesStayInTheirProject(t *testing.T) {
 		}
 	}
 }
+
+func TestRefusalNamesWhatALostHostWaitsFor(t *testing.T) {
+	s := newSite(t)
+	s.do(`create_volume { name: "files" host: "n2" spec { size_mib: 8 } }`)
+	s.addVM("db", withDisk+`volumes { volume: "files" } interfaces { network: "none" }`)
+	s.do(`power { name: "db" run: true }`)
+	s.backUp("db")
+	host := s.state.NodeByName("n2").Id
+
+	s.do(`suspect { node_id: %d epoch: 1 suspect: true }`, host)
+	s.wantRefusal(`name: "db"`, "blixard node remove n2 --lost")
+
+	s.do(`remove_node { name: "n2" lost: true }`)
+	s.wantRefusal(`name: "db"`, "blixard node confirm-off n2-lost")
+	s.wantPlan(`name: "db" new_name: "old"`, "old@1", "old-files@1")
+
+	s.do(`confirm_off { name: "n2-lost" }`)
+	s.wantRefusal(`name: "db"`, "in a few seconds")
+
+	s.do(`fence { node_id: %d epoch: 1 term: 1 off: true }`, host)
+	s.wantPlan(`name: "db"`, "db@1", "files@1")
+}

@@ -138,6 +138,9 @@ func (p *plan) chooseHost(g *group, fork *cluster.State, to target) error {
 	}
 
 	tied := g.tiedHost(fork)
+	if host := fork.NodeByName(tied); host.GetLost() && host.Host != nil {
+		return errHostNotReleased(host)
+	}
 	if tied != "" && p.req.Node != "" && tied != p.req.Node {
 		p.note("Some data go to %s and not to %s, because their VM or its other data are there.", tied, p.req.Node)
 	}
@@ -165,6 +168,16 @@ func (p *plan) chooseHost(g *group, fork *cluster.State, to target) error {
 		vm.host = host
 	}
 	return nil
+}
+
+// errHostNotReleased returns the refusal for a host that was removed as lost. Its VMs and volumes stay there until a fence.
+func errHostNotReleased(host *logv1.Node) error {
+	if host.Host.Off {
+		return apierr.FailedPrecondition("the machine of "+host.Name+" is confirmed as off, but its VMs are not released yet",
+			"run the restore again in a few seconds")
+	}
+	return apierr.FailedPrecondition("the restore replaces data on "+host.Name+", which was removed as lost, but may still run its VMs",
+		"if its machine is off, run 'blixard node confirm-off "+host.Name+"', and then the restore again; or restore beside the original with --name")
 }
 
 // tiedHost returns the host that has a VM of a group, or data that such a VM keeps. The result is "" if any host will do.

@@ -149,13 +149,18 @@ func nodeDetails(node *blixardv1.Node) output.Table {
 // unacceptedAddresses returns a line for each node whose new addresses wait for an admin.
 func unacceptedAddresses(nodes ...*blixardv1.Node) (notes []string) {
 	for _, node := range nodes {
-		if addresses := node.GetStatus().GetUnacceptedAddresses(); len(addresses) > 0 {
+		addresses := slices.DeleteFunc(slices.Clone(node.GetStatus().GetUnacceptedAddresses()), isOfDockerBridge)
+		if len(addresses) > 0 {
 			notes = append(notes, fmt.Sprintf("%s reports new addresses that are open to the guests of hosts in other subnets; "+
 				"if they are its own, run 'blixard node accept-address %[1]s %s'", node.Name, strings.Join(addresses, " ")))
 		}
 	}
 	return notes
 }
+
+// isOfDockerBridge reports whether an address is the default of docker0. Other hosts have no route to that bridge, and its
+// own host closes it to guests, so an admin has nothing to decide.
+func isOfDockerBridge(address string) bool { return address == "172.17.0.1/16" }
 
 type nodeAcceptCmd struct {
 	Name      string   `arg:"" help:"Name of the node." predictor:"node"`

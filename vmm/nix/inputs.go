@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -63,13 +64,18 @@ func (b *Builder) evaluationOutput(ctx context.Context, c command) (string, erro
 	return out, nil
 }
 
+// otherDenial matches the refusals that no allowed input ends: of Nix's own directories, and of an SSH server.
+var otherDenial = regexp.MustCompile(`['"]/nix(/(store|var)\b[^'"]*)?['"]: Permission denied|Permission denied \(publickey`)
+
 // explainConfinement adds a remedy to an error of Nix that the confinement may have caused. refused is an address
 // that the proxy has refused, or "".
 func explainConfinement(err error, refused string) error {
 	if refused != "" {
 		return fmt.Errorf("this host does not allow the internal address %[1]s (serve --allow-input %[1]s): %[2]w", refused, err)
 	}
-	if output := err.Error(); strings.Contains(output, "Permission denied") || strings.Contains(output, "file://") {
+
+	output := otherDenial.ReplaceAllString(err.Error(), "")
+	if strings.Contains(output, "Permission denied") || strings.Contains(output, "file://") {
 		return fmt.Errorf("flakes can read only the files that this host allows (serve --allow-input PATH): %w", err)
 	}
 	return err
@@ -108,8 +114,7 @@ func (b *Builder) confinedEnv(work string, proxy *url.URL) ([]string, error) {
 	// Root would use the store directly, which requires mounts. Landlock forbids them.
 	_, statErr := os.Stat(daemonSocket)
 	hasDaemon := statErr == nil
-	usesDefaultStore := b.lookupEnv("NIX_REMOTE") == "" && b.lookupEnv("NIX_STORE_DIR") == ""
-	if hasDaemon && usesDefaultStore {
+	if hasDaemon && b.usesDefaultStore() {
 		env = append(env, "NIX_REMOTE=daemon")
 	}
 	return env, nil
@@ -149,15 +154,23 @@ func (b *Builder) readablePaths() []string {
 	return slices.DeleteFunc(paths, func(path string) bool { return !filepath.IsAbs(path) })
 }
 
-// storeDirs returns the directories that Nix writes to, besides those in systemFiles.
+// storeDirs returns the directories that Nix writes to.
 func (b *Builder) storeDirs() []string {
-	return []string{
+	dirs := []string{
 		b.lookupEnv("NIX_STORE_DIR"),
 		b.lookupEnv("NIX_STATE_DIR"),
 		b.lookupEnv("NIX_LOG_DIR"),
 		b.userDir("XDG_CACHE_HOME", ".cache") + "/nix",
 		b.userDir("XDG_DATA_HOME", ".local/share") + "/nix",
 	}
+	if b.usesDefaultStore() { // a new installation creates them at its first use
+		dirs = append(dirs, "/nix/store", "/nix/var")
+	}
+	return dirs
+}
+
+func (b *Builder) usesDefaultStore() bool {
+	return b.lookupEnv("NIX_REMOTE") == "" && b.lookupEnv("NIX_STORE_DIR") == ""
 }
 
 // settingsFiles returns the settings and certificates of Nix, Git and SSH, besides those in systemFiles.

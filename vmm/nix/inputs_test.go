@@ -1,6 +1,7 @@
 package nix
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -80,4 +82,54 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 		t.Errorf("SSH has not reached the server: %v", err)
 	}
 	mustBuild(t, b, order(urls[1:]...))
+}
+
+func TestOnlyRefusedInputsGetTheAdviceToAllowThem(t *testing.T) {
+	for output, want := range map[string]bool{
+		"error: opening directory '/srv/nix/flake': Permission denied":                              true,
+		"at /nix/store/abc-source/flake.nix:1:\nerror: opening file '/etc/key': Permission denied":  true,
+		`error: creating directory "/nix/store": Permission denied`:                                 false,
+		"error: cannot connect to socket at '/nix/var/nix/daemon-socket/socket': Permission denied": false,
+		"git@example.org: Permission denied (publickey).":                                           false,
+	} {
+		if err := explainConfinement(errors.New(output), ""); strings.Contains(err.Error(), "--allow-input") != want {
+			t.Errorf("want the advice: %t, got: %v", want, err)
+		}
+	}
+}
+
+// withoutNixDir runs its arguments in the directory $0 as the root, with all directories of the machine except /nix.
+const withoutNixDir = `mount -t tmpfs tmpfs "$0"
+for dir in /*/; do
+	[ "$dir" = /nix/ ] || { mkdir "$0$dir"; mount --rbind "$dir" "$0$dir"; }
+done
+exec chroot "$0" "$@"`
+
+func TestFirstEvaluationCreatesTheStore(t *testing.T) {
+	t.Parallel()
+	const insideVariable = "BLIXARD_TEST_WITHOUT_NIX_DIR"
+	program, _ := filepath.EvalSymlinks(filepath.Join(realNix(t), "nix"))
+	if os.Getenv(insideVariable) == "" {
+		canMount := exec.Command("unshare", "--mount", "true").Run() == nil
+		if !canMount || landlockVersion() < landlockFiles || strings.HasPrefix(program, "/nix/") {
+			t.Skip("root, Landlock, and a Nix outside of /nix are required")
+		}
+
+		self, _ := os.Executable()
+		cmd := exec.Command("unshare", "--mount", "sh", "-ec", withoutNixDir, t.TempDir(), self, "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), insideVariable+"=1")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		return
+	}
+
+	h := newHost(t)
+	h.cfg.Path = realNix(t)
+	h.cfg.LimitInputs = true
+	h.cfg.Env = slices.DeleteFunc(h.cfg.Env, func(entry string) bool {
+		return strings.HasPrefix(entry, "NIX_STORE_DIR=") || strings.HasPrefix(entry, "NIX_STATE_DIR=")
+	})
+	mustBuild(t, h.openBuilder(), orderOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.web = derivation {
+		name = "runner"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ ./build.sh ]; }; }; }`, runnerScript))
 }

@@ -162,12 +162,17 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 
 // failRestore ends the wait for a VM that has failed to start from a snapshot.
 func (w waitedVM) failRestore() (bool, *logv1.Error) {
+	problem := "does not start from the snapshot " + w.Restore.Name
+	if w.Restore.Clone { // it has no earlier disks, so a restart would use the snapshot again
+		return w.failWaitBecause(problem, w.Status.Message, "Blixard tries again; 'blixard vm delete VMNAME' gives up")
+	}
+
 	disks := "its earlier disks"
 	mayHaveCopies := w.Spec.GetCopies() > 1 || len(w.Spec.GetVolumes()) > 0
 	if mayHaveCopies { // such disks are not put back
 		disks += ", or with those of the snapshot if they have copies and were replaced already"
 	}
-	return w.failWaitBecause("does not start from the snapshot "+w.Restore.Name, w.Status.Message,
+	return w.failWaitBecause(problem, w.Status.Message,
 		"Blixard tries again; 'blixard vm restart VMNAME' gives up, and starts the VM with "+disks)
 }
 

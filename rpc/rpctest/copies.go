@@ -112,7 +112,7 @@ func (w *World) ReportVMs(id uint64) {
 	host := w.State.Node(id).Host
 	op := &logv1.HostReportOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch}
 	w.State.Placed(id, func(vm *logv1.VM) bool {
-		observed := w.observeRunning(vm)
+		observed := w.ObserveRunning(vm)
 		isNews := observed.Attempt != vm.Status.GetAttempt() || observed.AssignmentRevision != vm.Status.GetAssignmentRevision()
 		if isNews {
 			op.Observations = append(op.Observations, observed)
@@ -125,8 +125,8 @@ func (w *World) ReportVMs(id uint64) {
 	}
 }
 
-// observeRunning returns what the host of a VM reports once the VM runs as it is assigned.
-func (w *World) observeRunning(vm *logv1.VM) *logv1.Observation {
+// ObserveRunning returns what the host of a VM reports once the VM runs as it is assigned.
+func (w *World) ObserveRunning(vm *logv1.VM) *logv1.Observation {
 	observed := &logv1.Observation{
 		Uid:                vm.Uid,
 		Incarnation:        vm.Placement.Incarnation,

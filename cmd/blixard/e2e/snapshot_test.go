@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // lastTick returns the number of a guest's latest tick. Ticks restart at each boot.
@@ -130,4 +131,24 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestSnapshotWithoutFilesFailsItsRevertAndItsClone(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	guestFiles(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.Must(pushGuest(c)("web", "--disk", "name=data,size=8")...)
+	c.Must("snapshot", "create", "web", "first")
+	for _, dir := range orPanic(filepath.Glob(filepath.Join(c.Node(1).DataDir, "host", "snapshots", "*"))) {
+		orPanic(0, os.RemoveAll(dir))
+	}
+
+	const cause = "the files of the snapshot are missing"
+	t.Log(c.Fails(failure.ExitError, []string{cause, "blixard vm restart web"}, "--yes", "snapshot", "restore", "first"))
+	c.expectOutput("Running", "vm", "restart", "web")
+
+	t.Log(c.Fails(failure.ExitError, []string{cause, "blixard vm delete clone"}, "vm", "clone", "first", "clone"))
+	c.Must("--yes", "vm", "delete", "clone")
+	c.Must("--yes", "snapshot", "delete", "first")
 }

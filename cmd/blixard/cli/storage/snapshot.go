@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // SnapshotCmd is 'blixard snapshot'.
@@ -181,7 +182,37 @@ func (c *snapshotRestoreCmd) Run(s *session.Session) error {
 	if err := s.Confirm(question); err != nil {
 		return err
 	}
-	return s.ChangeVMs("snapshot restore", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.Snapshot.RestoreSnapshot(s.Context(), &blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name})
-	}, session.Until(session.VMStarted))
+
+	return s.ChangeAll([]string{c.Name}, nil, func(id, name string) (*session.Change, error) {
+		vm, err := s.API.Snapshot.RestoreSnapshot(s.Context(), &blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name})
+		if err != nil {
+			return nil, err
+		}
+
+		const several = false
+		change := s.NewVMChange("snapshot restore", vm, several, session.VMStarted)
+		change.Finish = func() error { return checkRevertNotLost(s, vm) }
+		return change, nil
+	})
+}
+
+// checkRevertNotLost returns an error if a VM has started without its snapshot, because the files or their host were lost.
+// vm is the answer to the request.
+func checkRevertNotLost(s *session.Session, vm *blixardv1.VM) error {
+	list, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})
+	if err != nil {
+		return err
+	}
+
+	for _, event := range list.Events {
+		if event.Type == string(vocab.EventRestoreLost) {
+			return &failure.Failure{
+				Code: failure.ExitError,
+				What: "VM " + vm.Name + " was not reverted",
+				Why:  output.OneLine(event.Message),
+				Next: "choose another snapshot from 'blixard snapshot list " + vm.Name + "', or restore a backup",
+			}
+		}
+	}
+	return nil
 }

@@ -150,11 +150,12 @@ func TestComposeCommandsOnTerminal(t *testing.T) {
     healthcheck: {test: "[ $V != bad ]", interval: 1s}
     deploy: {replicas: 2, update_config: {failure_action: pause}}
 `)
+	questions := map[string]string{"": "Deploy", "--rollback": "Roll back", "--down": "Delete the project shop"}
 	deploy := func(version, answer string, code int, flags ...string) {
 		t.Helper()
 		putFile(t, dir+"/.env", "V="+version)
 		s := open(append([]string{"deploy"}, flags...)...)
-		plan := s.expect("", `(?s)^.*web .*\? \[y/N\] `)[0]
+		plan := s.expect("", `(?s)^.*web .*`+questions[strings.Join(flags, " ")]+`\? \[y/N\] `)[0]
 		s.expectExit(answer+"\n", code)
 		<-s.ended
 		t.Log(plan + s.text)

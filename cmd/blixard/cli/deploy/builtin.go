@@ -31,7 +31,7 @@ func (c *Cmd) RunBuiltIn(s *session.Session, b BuiltIn) error {
 	}
 
 	s.ExtendTimeout(session.BuildTimeout)
-	src := &source{project: deploy.ProjectOf(b.Project), files: b.Project, origin: b.Origin, confirm: confirm, builtIn: &b}
+	src := &source{project: deploy.ProjectOf(b.Project), files: b.Project, origin: b.Origin, confirm: c.confirm, builtIn: &b}
 	if c.DryRun {
 		return c.deploy(s.CommandContext(), s, src, noLock)
 	}

@@ -211,7 +211,7 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 }
 
 // confirm asks on a terminal. Without one, a plan with warnings requires --yes.
-func confirm(s *session.Session, plan *blixardv1.DeployPlan) error {
+func (c *Cmd) confirm(s *session.Session, plan *blixardv1.DeployPlan) error {
 	if len(plan.Warnings) > 0 && !s.CanConfirm() {
 		next := "add --yes"
 		if slices.Contains(plan.Warnings, emptyStartWarning) {
@@ -223,6 +223,13 @@ func confirm(s *session.Session, plan *blixardv1.DeployPlan) error {
 			Why:  output.OneLine(strings.Join(plan.Warnings, " ")),
 			Next: next,
 		}
+	}
+
+	switch {
+	case c.Down:
+		return s.Confirm("Delete the project " + plan.Project + "?")
+	case c.Rollback:
+		return s.Confirm("Roll back?")
 	}
 	return s.Confirm("Deploy?")
 }

@@ -125,7 +125,7 @@ func findInDirectory(dir string) ([]string, error) {
 
 // openSource finds the source, and reads it as far as that needs no cluster.
 func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*source, error) {
-	src := &source{project: &rollout.Project{Name: c.Project}, confirm: confirm}
+	src := &source{project: &rollout.Project{Name: c.Project}, confirm: c.confirm}
 	namesOnlyProject := c.Project != "" && c.Source == "" && len(c.File) == 0
 	if namesOnlyProject && !c.usesServices() {
 		return src, nil

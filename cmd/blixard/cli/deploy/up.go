@@ -53,7 +53,7 @@ func Down(s *session.Session, name, file string, deletesVolumes bool) error {
 		return err
 	}
 
-	src := &source{project: &rollout.Project{Name: name}, confirm: confirm}
+	src := &source{project: &rollout.Project{Name: name}, confirm: c.confirm}
 	if file != "" {
 		src.origin = project.RealPath(file)
 	}

@@ -235,3 +235,49 @@ func TestIngressServesFlakeAndPod(t *testing.T) {
 	const reason = ".example.org has no certificate: the ingress can't use the CA"
 	s.Fails(failure.ExitError, []string{"left" + reason, "right" + reason}, "deploy", "--yes", "-p", "pod", "-f", file)
 }
+
+// This Caddy opens port 80 at once, which makes its VM healthy. Port 443 stays closed until the file /data/open exists.
+const lateCaddy = `#!/bin/sh
+if [ "$1" = run ] && [ ! -e /data/open ]; then
+	real-caddy respond --listen :80 &
+	until [ -e /data/open ]; do sleep 1; done
+	kill -9 $!
+fi
+[ "$1" = start ] || exec real-caddy "$@"
+`
+
+func TestIngressEnableSucceedsOnlyIfCaddyListens(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	o := newOverlay(t, "rootless")
+	program := string(orPanic(os.ReadFile(cachedFile(t, "caddy-2.11.2/bin/caddy"))))
+	o.startForImages(patientLease())
+	image := testImage{base: "debian", programs: map[string]string{"usr/bin/real-caddy": program, "usr/bin/caddy": lateCaddy}}
+	o.Must("image", "import", image.writeLayout(t), "my-caddy")
+	enable := []string{"ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy"}
+
+	ended := make(chan result, 1)
+	go func() { ended <- o.Run(enable...) }()
+	o.Eventually(bootTimeout, "the command waits for port 443", func() error {
+		if len(ended) > 0 {
+			t.Fatalf("the command has ended before Caddy listens: %v", <-ended)
+		}
+		time.Sleep(time.Second)
+		if vm, _ := o.VM("ingress"); vm == nil {
+			return errors.New("the ingress does not exist")
+		}
+
+		// A second command gets the lock when the first one has deployed the VM, and finds nothing to change.
+		r := o.Run("ingress", "enable", "--timeout", "5s")
+		if r.code != failure.ExitTimeout || !strings.Contains(r.err, "accepts no connection") {
+			return errors.New(r.String())
+		}
+		return nil
+	})
+	o.Must("exec", "ingress", "touch", "/data/open")
+	if r := <-ended; r.code != 0 || !strings.Contains(r.out, "The ingress runs on") {
+		t.Fatal(r)
+	}
+
+	o.Must("stop", "ingress")
+	o.expectOutput("The ingress runs on", enable...)
+}

@@ -56,6 +56,10 @@ type visit struct {
 // Inspect returns the statuses of domains within 10 s, except those that it could not visit. It returns an error if the
 // guest accepts no connection. With cached, it sends no HTTP request, and results may be an hour old.
 func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, cached bool) (map[string]*blixardv1.DomainStatus, error) {
+	if len(names) == 0 && !cached {
+		return nil, guest.checkListens(ctx)
+	}
+
 	statuses := map[string]*blixardv1.DomainStatus{}
 	due := names
 	if cached {
@@ -67,7 +71,7 @@ func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, c
 	var dialErr error
 	for i, v := range guest.visitAll(ctx, due, !cached) {
 		if v.dialErr != nil {
-			dialErr = fmt.Errorf("the ingress accepts no connection: %w", v.dialErr)
+			dialErr = v.dialErr
 			continue
 		}
 
@@ -84,6 +88,26 @@ func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, c
 		return nil, dialErr
 	}
 	return statuses, nil
+}
+
+// checkListens returns an error unless the guest accepts a connection.
+func (g Guest) checkListens(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+	defer cancel()
+
+	conn, err := g.connect(ctx)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+func (g Guest) connect(ctx context.Context) (net.Conn, error) {
+	conn, err := g.Dial(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("the ingress accepts no connection: %w", err)
+	}
+	return conn, nil
 }
 
 // orderReader returns a function for orderResults that reads the log at most once.
@@ -151,7 +175,7 @@ func (g Guest) visitAll(ctx context.Context, names []string, withRequest bool) [
 }
 
 func (g Guest) visit(ctx context.Context, host string, withRequest bool) (v visit) {
-	plain, err := g.Dial(ctx)
+	plain, err := g.connect(ctx)
 	if err != nil {
 		return visit{dialErr: err}
 	}

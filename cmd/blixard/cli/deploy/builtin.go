@@ -21,7 +21,7 @@ type BuiltIn struct {
 	BeforeChange func() error
 }
 
-// RunBuiltIn deploys a project that has no files.
+// RunBuiltIn deploys a project that has no files, and starts those of its VMs that are stopped.
 func (c *Cmd) RunBuiltIn(s *session.Session, b BuiltIn) error {
 	if err := c.checkFlags(s.Flags); err != nil {
 		return err

@@ -62,7 +62,7 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		DeleteData:          c.Volumes,
 		BuildHere:           c.BuildHere,
 		KeepDirectories:     c.keepsDirectories,
-		StartEnded:          c.up.isCompose,
+		StartEnded:          c.up.isCompose || src.builtIn != nil,
 		AllowFailedPrograms: c.up.isCompose && !c.up.Wait,
 		NoDependencies:      c.up.NoDeps,
 		RenewUnnamed:        c.up.RenewAnonVolumes,

@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
@@ -64,13 +65,32 @@ func (c *enableCmd) Run(s *session.Session) error {
 		RestartWarning: warning,
 		BeforeChange:   func() error { return try(s, settings) },
 	})
-	if err != nil || c.DryRun || !s.Format.IsTable() {
+	if err != nil || c.DryRun {
 		return err
 	}
 
+	ingress, err := awaitListening(s)
+	if err != nil || !s.Format.IsTable() {
+		return err
+	}
 	fmt.Fprintln(s.Out)
-	_, err = printStatus(s)
-	return err
+	return printStatus(s, ingress)
+}
+
+// awaitListening returns the ingress once Caddy accepts connections for HTTPS. A deploy does not show that: it accepts a VM
+// that listens only at port 80, or at no port after a minute.
+func awaitListening(s *session.Session) (*blixardv1.Ingress, error) {
+	s.RenewTimeout(5 * time.Minute)
+	get := func() (*blixardv1.Ingress, error) { return getIngress(s) }
+	listens := func(ingress *blixardv1.Ingress) (string, bool, error) {
+		if ingress.GetVm() == "" {
+			return "", false, &failure.Failure{Code: failure.ExitConflict, What: "the ingress is gone", Why: session.GoneReason}
+		}
+		return output.OneLine(ingress.Message), ingress.Message == "", nil
+	}
+
+	next := fmt.Sprintf("see 'blixard logs %s' and 'blixard vm explain %[1]s'", bootspec.IngressName)
+	return session.NewWait("start Caddy", next, get, listens).Await(s)
 }
 
 // applyTo changes the settings for which the command has flags.

@@ -43,8 +43,11 @@ func findVM(s *session.Session) (*blixardv1.VM, error) {
 type statusCmd struct{}
 
 func (*statusCmd) Run(s *session.Session) error {
-	ingress, err := printStatus(s)
+	ingress, err := getIngress(s)
 	if err != nil {
+		return err
+	}
+	if err := printStatus(s, ingress); err != nil {
 		return err
 	}
 	s.WarnAboutIngressPorts(ingress)
@@ -70,12 +73,12 @@ func requireReadyDomains(ingress *blixardv1.Ingress) error {
 	}
 }
 
-func printStatus(s *session.Session) (*blixardv1.Ingress, error) {
-	ingress, err := s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{})
-	if err != nil {
-		return nil, err
-	}
+// getIngress has the host of the ingress visit each domain.
+func getIngress(s *session.Session) (*blixardv1.Ingress, error) {
+	return s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{})
+}
 
+func printStatus(s *session.Session, ingress *blixardv1.Ingress) error {
 	table := output.Table{
 		Head:  []string{"DOMAIN", "SERVICE", "PORT", "REPLICAS", "STATUS", "DAYS LEFT", "ISSUER"},
 		Notes: []string{summarize(ingress)},
@@ -94,7 +97,7 @@ func printStatus(s *session.Session) (*blixardv1.Ingress, error) {
 			table.Notes = append(table.Notes, output.OneLine(status.Message), "  next: "+output.OneLine(status.Advice))
 		}
 	}
-	return ingress, s.Print(ingress, table)
+	return s.Print(ingress, table)
 }
 
 // summarize returns where visitors reach the ingress, or why they can't.

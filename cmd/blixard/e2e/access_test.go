@@ -114,7 +114,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	user.Must(strings.Fields(first.Must("user", "invite", "ann"))[1:]...)
 	user.AwaitOutput("web", "--server", o.network.addressOf(4), "vm", "list")
 	first.Must("node", "remove", "-y", names[3])
-	host.AwaitOutput("was removed", "cluster", "status")
+	host.AwaitNoQuorum("was removed")
 	host.Fails(failure.ExitDenied, nil, "vm", "list")
 }
 

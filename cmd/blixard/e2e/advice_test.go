@@ -118,7 +118,7 @@ func TestMemberMovesToAnotherCluster(t *testing.T) {
 	joinAll(next)
 	line := next.invitation()
 	old.follow(removed.refused(line, "n2 of the cluster").next(0))
-	removed.AwaitOutput("was removed", "cluster", "status")
+	removed.AwaitNoQuorum("was removed")
 	removed.paste(line)
 	line = next.follow(orphan.refused(line, "token is not valid").next(0)).out
 
@@ -159,7 +159,7 @@ func TestAdviceOfRemovalsWorks(t *testing.T) {
 	drain, _, _ := strings.Cut(n1.refused("blixard node remove -y n2", "still has VMs").next(0), ". ")
 	n1.follow(drain)
 	n1.paste("blixard node remove -y n2")
-	n2.AwaitOutput("was removed", "cluster", "status")
+	n2.AwaitNoQuorum("was removed")
 	advice := n2.refused("blixard --timeout 3s vm list", "was removed").next(1)
 	n2.follow(strings.Replace(advice, "TOKEN", n1.invite(), 1))
 }
@@ -324,11 +324,14 @@ func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
 	n1.paste("blixard network create shop")
 	n2.AwaitOutput("shop", "network", "list")
 	n1.PowerOff()
-	n2.AwaitOutput("There is no quorum", "cluster", "status")
+	n2.AwaitNoQuorum("There is no quorum")
 	if out := n2.Must("node", "list", "--stale"); strings.Count(out, "Ready") != 1 {
 		t.Error(out)
 	}
-	status := n2.follow(n2.refused("blixard --timeout 3s network list", "quorum").next(0)).out
+	if advice := n2.refused("blixard --timeout 3s network list", "quorum").next(0); !strings.Contains(advice, "'blixard cluster status'") {
+		t.Errorf("the advice is %q", advice)
+	}
+	status := n2.AwaitNoQuorum("There is no quorum")
 	if !strings.Contains(status, "don't respond: n1.") || !strings.Contains(status, "Unreachable") {
 		t.Fatal(status)
 	}
@@ -367,7 +370,7 @@ func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 	n1.paste("blixard vm create web --process -- /bin/sleep 1000 && blixard cluster backup " + fresh.home + "/last.backup")
 	n2.PowerOff()
 	n3.PowerOff()
-	n1.AwaitOutput("There is no quorum", "cluster", "status")
+	n1.AwaitNoQuorum("There is no quorum")
 	n1.follow(n1.refused("blixard down", "runs VMs").next(0))
 	if len(n1.node.RunningVMs()) != 1 {
 		t.Error("the VM has ended with its daemon")
@@ -376,9 +379,9 @@ func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 	fresh.follow(n1.refused(rejoin, "reviewed").next(0))
 	n1.paste(rejoin)
 
-	n2.AwaitOutput("was restored", "cluster", "status")
+	status := n2.AwaitNoQuorum("was restored")
 	n2.refused("blixard cluster restore -y "+fresh.home+"/last.backup", "restored already", "rejoin")
-	advice, _, _ := strings.Cut(n2.paste("blixard cluster status").out, "A machine that joined after the backup")
+	advice, _, _ := strings.Cut(status, "A machine that joined after the backup")
 	n2.follow(advice)
 }
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli"
 	"github.com/blixard/blixard/cmd/blixard/cli/clitest"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
 // result is the exit code and the output of a command.
@@ -90,15 +91,29 @@ func (c *Cluster) Fails(code int, words []string, args ...string) result {
 	return r
 }
 
-// AwaitOutput waits until a command succeeds and prints a text.
-func (c *Cluster) AwaitOutput(want string, args ...string) {
+// AwaitOutput waits until a command succeeds and prints a text, and returns that output.
+func (c *Cluster) AwaitOutput(want string, args ...string) string {
 	c.t.Helper()
-	c.Eventually(time.Minute, fmt.Sprintf("%v prints %q", args, want), func() error {
-		if r := c.Run(args...); r.code != 0 || !strings.Contains(r.out, want) {
+	return c.awaitResult(0, want, args...)
+}
+
+// AwaitNoQuorum waits until 'cluster status' prints a text and exits with ExitNoQuorum, and returns that output.
+func (c *Cluster) AwaitNoQuorum(want string, flags ...string) string {
+	c.t.Helper()
+	return c.awaitResult(failure.ExitNoQuorum, want, append(flags, "cluster", "status")...)
+}
+
+func (c *Cluster) awaitResult(code int, want string, args ...string) string {
+	c.t.Helper()
+	var r result
+	c.Eventually(time.Minute, fmt.Sprintf("%v prints %q, and exits with %d", args, want, code), func() error {
+		r = c.Run(args...)
+		if r.code != code || !strings.Contains(r.out, want) {
 			return errors.New(r.String())
 		}
 		return nil
 	})
+	return r.out
 }
 
 // checkAdvice fails the test when a command prints a next step that doesn't exist.

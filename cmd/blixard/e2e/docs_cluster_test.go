@@ -101,5 +101,5 @@ var _ = documented("cluster.md", "When a machine is lost", func(p *page) {
 	p.On("n2").Must("cluster", "join", n1.invite("--role", "host"))
 	n1.AwaitReady(3)
 	p.Run("remove --evict")
-	p.On("n2").AwaitOutput("was removed", "cluster", "status")
+	p.On("n2").AwaitNoQuorum("was removed")
 })

@@ -35,7 +35,7 @@ var _ = documented("restore.md", "Restores of the state", func(p *page) {
 	p.Run("blixard.backup", "1 VM on 3 nodes")
 	p.On("n2").PowerOff()
 	p.On("n3").PowerOff()
-	n1.AwaitOutput("no quorum", "cluster", "status")
+	n1.AwaitNoQuorum("no quorum")
 	n1.Fails(failure.ExitNoQuorum, nil, "--timeout", "3s", "cluster", "backup", "none.backup")
 	p.Run("--stale", "1 VM on 3 nodes")
 	for _, file := range []string{"blixard.backup", "last.backup"} {

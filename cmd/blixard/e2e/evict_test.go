@@ -252,7 +252,7 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	c.Node(3).Signal(syscall.SIGCONT)
 	awaitCA(c, offline, fingerprint)
 	c.Must("--server", offline.Socket(), "node", "list")
-	if out := c.Must("--server", offline.Socket(), "cluster", "status"); strings.Contains(out, victim.Address) {
+	if out := c.AwaitOutput("has a lease", "--server", offline.Socket(), "cluster", "status"); strings.Contains(out, victim.Address) {
 		t.Errorf("the host has the evicted server:\n%s", out)
 	}
 }

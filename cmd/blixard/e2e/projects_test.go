@@ -191,7 +191,7 @@ func TestRootOfAHostHasNoRole(t *testing.T) {
 
 	c.Fails(failure.ExitDenied, []string{"has the role none"}, host.atSocket("logs", "web")...)
 	c.Fails(failure.ExitDenied, []string{"has the role none"}, host.atSocket("vm", "list")...)
-	c.Must(host.atSocket("cluster", "status")...)
+	c.AwaitOutput("has a lease", host.atSocket("cluster", "status")...)
 
 	// The first advice names the role that the whole command needs.
 	dir := t.TempDir() + "/shop"

@@ -49,9 +49,7 @@ func TestNoQuorumAllowsOnlyStaleReads(t *testing.T) {
 	if r.code != failure.ExitNoQuorum && r.code != failure.ExitTimeout {
 		t.Errorf("create without a quorum: %v", r)
 	}
-	if r := c.Run(append(one, "cluster", "status")...); r.code != 0 {
-		t.Errorf("status without a quorum: %v", r)
-	}
+	c.AwaitNoQuorum("There is no quorum", one...)
 	if r := c.Run(append(one, "vm", "get", "web", "--stale")...); r.code != 0 {
 		t.Errorf("stale get without a quorum: %v", r)
 	}

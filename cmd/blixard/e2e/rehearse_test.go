@@ -52,7 +52,7 @@ func TestLossDoesWhatItsRehearsalShows(t *testing.T) {
 		moved = append(moved, left.instancesOn(left.HostOf(name), name)...)
 	}
 	c.Node(2).Signal(syscall.SIGSTOP)
-	left.withoutNode(c.Node(2)).AwaitOutput("no quorum", "cluster", "status")
+	left.withoutNode(c.Node(2)).AwaitNoQuorum("no quorum")
 	for _, i := range moved {
 		i.awaitSuspended(true)
 	}

@@ -173,12 +173,7 @@ func TestSurvivingServerRestoresFromItsOwnState(t *testing.T) {
 	vms := []*logv1.VM{c.createOnNode(1, "there"), c.createOnNode(2, "lost"), c.createOnNode(3, "here")}
 	n1.Lose()
 	c.Node(2).Lose()
-	c.Eventually(time.Minute, "n3 shows the way out", func() error {
-		if out := c.Must(n3.atSocket("cluster", "status")...); !strings.Contains(out, "restore --own-state") {
-			return errors.New(out)
-		}
-		return nil
-	})
+	c.AwaitNoQuorum("restore --own-state", n3.atSocket()...)
 	c.restoreOn(n3, "--own-state")
 
 	n1.Start().Await()

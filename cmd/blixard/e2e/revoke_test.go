@@ -131,7 +131,7 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 	c := startCluster(t, 2)
 	n := c.Node(2)
 	c.Must("node", "remove", "-y", n.Name)
-	c.AwaitOutput("was removed", "--server", n.Socket(), "cluster", "status")
+	c.AwaitNoQuorum("was removed", "--server", n.Socket())
 	advice := []string{"this node was removed", "cluster join TOKEN"}
 	c.Fails(failure.ExitDenied, advice, "--server", n.Socket(), "vm", "list")
 	c.Must("--server", n.Address+","+c.Node(1).Address, "vm", "list")

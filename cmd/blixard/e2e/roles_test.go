@@ -31,8 +31,9 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	}
 	c.Must("--server", c.Node(2).Address, "cluster", "settings", "set", "--lease", "16s")
 	c.Must("cluster", "settings", "set", "--lease", "15s")
-	if out := c.Must("--server", c.Node(2).Socket(), "cluster", "status"); !strings.Contains(out, "SERVER   ADDRESS") || strings.Contains(out, "VCPUS") || strings.Contains(out, "Applied") {
-		t.Errorf("a host says:\n%s", out)
+	status := c.AwaitOutput("SERVER   ADDRESS", c.Node(2).atSocket("cluster", "status")...)
+	if strings.Contains(status, "VCPUS") || strings.Contains(status, "Applied") {
+		t.Errorf("a host says:\n%s", status)
 	}
 	c.Must(createTicker("web", "--require", "zone=b")...)
 	if h := c.HostOf("web"); h.Name != "n2" {
@@ -112,9 +113,7 @@ func TestRemovedHostEndsItsVMsOnReturn(t *testing.T) {
 		}
 		return nil
 	})
-	if out := c.Must("--server", host.Socket(), "cluster", "status"); !strings.Contains(out, "was removed") {
-		t.Error(out)
-	}
+	c.AwaitNoQuorum("was removed", host.atSocket()...)
 }
 
 func TestDaemonNotifiesSystemd(t *testing.T) {
@@ -187,7 +186,5 @@ func TestEqualHostNamesGetSuffixes(t *testing.T) {
 	last := c.Node(3)
 	last.Kill()
 	last.Start().Await()
-	if out := c.Must("--server", last.Socket(), "cluster", "status"); !strings.Contains(out, names[2]) {
-		t.Error(out)
-	}
+	c.AwaitOutput(names[2], last.atSocket("cluster", "status")...)
 }

@@ -30,7 +30,7 @@ var _ = documented("cluster.md", "Change who votes", func(p *page) {
 	n1.Fails(failure.ExitConflict, []string{"n4 is not a server"}, "node", "demote", "n4")
 	p.Run("node promote", "keys and secrets", "voter", "quorum of 4 servers")
 	p.Run("node demote", "demoted", "quorum of 3 servers")
-	if status := n1.Must("cluster", "status"); strings.Contains(status, "n1 leads") {
+	if status := n1.AwaitOutput("There is a quorum", "cluster", "status"); strings.Contains(status, "n1 leads") {
 		p.Errorf("a demoted server leads:\n%s", status)
 	}
 

@@ -8,12 +8,13 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster/check"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Cmd has the commands of 'blixard cluster' that work from any machine.
 type Cmd struct {
-	Status statusCmd `cmd:"" help:"Show cluster members and health."`
+	Status statusCmd `cmd:"" help:"Show cluster members and health. Exits with 5 if the node reaches no quorum."`
 	Check  check.Cmd `cmd:"" help:"Test each host with small VMs, and write a report without secrets."`
 	CA     caCmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
 	Pins   pinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
@@ -56,6 +57,32 @@ func (c *statusCmd) Run(s *session.Session) error {
 		return err
 	}
 
+	if err := printCluster(s, cluster); err != nil {
+		return err
+	}
+	return requireQuorum(cluster)
+}
+
+// requireQuorum returns an error unless the node that has returned a status is part of a working cluster.
+func requireQuorum(cluster *blixardv1.Cluster) error {
+	if cluster.GetId() == "" {
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "this node is not in a cluster",
+			Next: "run 'blixard cluster init', or 'blixard cluster join TOKEN'",
+		}
+	}
+	if !cluster.GetStatus().GetQuorum() {
+		return &failure.Failure{
+			Code: failure.ExitNoQuorum,
+			What: output.OneLine(cluster.GetStatus().GetNode()) + " is not part of a working cluster",
+			Next: "follow the steps in the status above",
+		}
+	}
+	return nil
+}
+
+func printCluster(s *session.Session, cluster *blixardv1.Cluster) error {
 	nodes := cluster.GetStatus().GetNodes()
 	if s.Format.IsTable() {
 		printSummary(s, cluster)

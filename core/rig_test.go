@@ -223,6 +223,14 @@ func (r *rig) campaign() *rig {
 	return r.step(nil)
 }
 
+// finishEarlyCampaign ticks until the campaign after a PeerLost is over. No time passes.
+func (r *rig) finishEarlyCampaign() *rig {
+	for range r.node.server.campaignTicks {
+		r.tick()
+	}
+	return r
+}
+
 func (r *rig) lastIndex() uint64 {
 	last, _ := r.node.server.log.LastIndex()
 	return last

@@ -54,7 +54,7 @@ func TestLostRoundIsRepeated(t *testing.T) {
 		r.expectAfter(roundRetry, func() any { return r.tick().recipients(raftpb.MsgReadIndex) }, peerID)
 	}
 	r.cutOff = true
-	r.step(PeerLost{peerID}).wait(roundRetry).tick()
+	r.step(PeerLost{peerID}).finishEarlyCampaign().wait(roundRetry).tick()
 	r.expect(r.confirmRound(r.replicate().tick().askedRound(), diskRevision).answered(), 31)
 }
 

@@ -51,8 +51,9 @@ type server struct {
 	lastLeader    uint64
 	batchBytes    int // record.Limits.BatchBytes
 	leadership    leadership
-	mayStop       bool // the leader's last answer to the announcement of a stop
-	campaignTicks int  // remaining ticks of campaigning after the leader's process exited
+	mayStop       bool   // the leader's last answer to the announcement of a stop
+	campaignTicks int    // remaining ticks of campaigning after the leader's process exited
+	exitedTerm    uint64 // in which that process has led
 }
 
 // Raft's limits for the unacknowledged appends to one follower, and for the bytes of uncommitted entries.
@@ -185,6 +186,13 @@ func (s *server) stepRaft(in Receive) {
 		return
 	}
 
+	// The news of a leader's exit can overtake its last messages. With one of them, Raft would follow
+	// that leader again, and refuse to vote for a whole election timeout.
+	isFromExitedLeader := isFromLeader(m) && m.GetTerm() == s.exitedTerm
+	if isFromExitedLeader && s.campaignTicks > 0 {
+		return
+	}
+
 	if envelope.Address != "" {
 		s.peerAddresses[envelope.From] = envelope.Address
 	}
@@ -249,6 +257,7 @@ func (s *server) handlePeerLost(peer uint64) {
 	}
 
 	s.campaignTicks = earlyCampaignTicks + rank
+	s.exitedTerm = s.raft.BasicStatus().GetTerm()
 	if rank == 0 {
 		_ = s.raft.Campaign()
 	}

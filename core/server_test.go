@@ -108,10 +108,21 @@ func TestFollowersCampaignInTurnWhenTheLeaderExits(t *testing.T) {
 func TestEarlyCampaignEndsWithLeader(t *testing.T) {
 	r := newRig(t).follow()
 	r.cutOff = true
-	r.expectNone(r.step(PeerLost{peerID}).replicate().tick().sent(raftpb.MsgPreVote))
-	r.expect(r.node.Status().Counts.LeaderChanges, 1) // the same leader has returned
-	r.hear(thirdID, raftpb.MsgAppResp, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
+	r.step(PeerLost{peerID}).hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
 	r.expectNone(r.tick().sent(raftpb.MsgPreVote))
+	r.expect(r.node.Status().Counts.LeaderChanges, 1) // the same leader has returned
+	r.hear(thirdID, raftpb.MsgAppResp, &raftpb.Message{Term: proto.Uint64(diskTerm + 2)})
+	r.expectNone(r.tick().sent(raftpb.MsgPreVote))
+}
+
+func TestLateMessageOfExitedLeaderEndsNoCampaign(t *testing.T) {
+	r := newRig(t).follow()
+	r.cutOff = true
+	r.step(PeerLost{peerID}).replicate().tick()
+	r.expect(len(r.tick().sent(raftpb.MsgPreVote)) > 0, true)
+
+	// If the leader still sends after the campaign, the hint was wrong.
+	r.expect(r.finishEarlyCampaign().replicate().node.Status().Leader, peerID)
 }
 
 func TestSnapshotReplacesLogAndStateOnceDurable(t *testing.T) {

@@ -70,7 +70,10 @@ func (m *member) replicaState() logv1.ReplicaState {
 	if !m.isReplica() || !m.unit.isCurrent() || !m.mayBeAlive() {
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
 	}
-	if m.unit.Seen.Liveness != Alive && !m.unit.isHandedOver() {
+
+	// The target of a move inherits the last state, which is true only of a guest that continues there.
+	continuesOnTarget := m.unit.isHandedOver() && !m.unit.Want.Migration.Offline
+	if m.unit.Seen.Liveness != Alive && !continuesOnTarget {
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
 	}
 

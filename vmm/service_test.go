@@ -38,6 +38,20 @@ func TestReplicaServesWhenItListensAtItsPort(t *testing.T) {
 	r.wantReplica("SERVING")
 }
 
+func TestEndedReplicaHasStateOnlyAfterLiveHandover(t *testing.T) {
+	for _, isOffline := range []bool{false, true} {
+		r := replicaRig(t)
+		r.reportSockets(0, 80)
+		r.assignSource().Offline = isOffline
+		r.report.HandedOver = migrationID
+		r.endGuest(&Exit{Reason: vocab.Interrupted})
+		r.deliverReport()
+
+		hasState := r.Observation().Replica != logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
+		wantEqual(t, hasState, !isOffline)
+	}
+}
+
 // addSlowCommand adds a health check whose first probe comes after a minute.
 func (r *rig) addSlowCommand() {
 	check := r.addHealthCheck()

@@ -460,6 +460,38 @@ func TestFailedDeployKeepsStoppedVMWithData(t *testing.T) {
 	}
 }
 
+// Seed 2014606: a second failed deploy restarted the replica that the first one had spared.
+func TestRecoveryKeepsPendingReplicaWhileAnotherIsDown(t *testing.T) {
+	for _, isOtherDown := range []bool{false, true} {
+		c := newFake(t, 1)
+		web := service("web", "w:1")
+		web.Replicas = new(uint32(2))
+		c.expect(shop(web), Options{}, "+data +web-1+web-2 up:web-1 up:web-2")
+
+		spared := named(c.VMs, "web-1")
+		spared.Generation = 2
+		spared.Status.Generation = 2
+		record := RecordOf(spared.Annotations)
+		record.Release = Release{Number: 2, From: 1}
+		record.Pending = 2
+		spared.Annotations = record.annotate(nil)
+		c.Generations = map[string][]*blixardv1.VMGeneration{"web-1": {{Generation: 1, Spec: spared.Spec}}}
+		if isOtherDown {
+			named(c.VMs, "web-2").Status.Phase = blixardv1.VMPhase_VM_PHASE_FAILED
+		}
+
+		plan, err := NewPlan(shop(web), &c.Cluster, Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		tasks := New(plan).recoverVM(find(plan.Changes(), func(c *Change) bool { return c.Name == "web-1" }))
+		isReverted := slices.ContainsFunc(tasks, func(t task) bool { return t.verb == revert })
+		if isReverted == isOtherDown {
+			t.Errorf("web-2 is down: %t; web-1 is rolled back: %t", isOtherDown, isReverted)
+		}
+	}
+}
+
 func TestNixVMLosesADiskOnlyInItsTurn(t *testing.T) {
 	withDisks := func(disks ...*blixardv1.NixosDisk) *Project {
 		return shop(&Service{Name: "mail", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Disks: disks}}}})

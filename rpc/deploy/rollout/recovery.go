@@ -179,6 +179,10 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		mark.Reach("deploys: a failed version may have changed data")
 		r.report(c, "was not rolled back, because the new version may have changed its data.")
 		r.offerRollback(c, from)
+	case r.servesForDownReplica(c):
+		r.report(c, "was not rolled back, because another replica is down.")
+		r.offerRollback(c, from)
+		return nil
 	default:
 		return r.revertVM(c, from)
 	}
@@ -188,6 +192,21 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		s.addOne(c, accept)
 	}
 	return s.tasks
+}
+
+// servesForDownReplica reports whether a VM is up with the spec of an earlier deploy, beside a replica that is down and
+// is no part of this recovery. That deploy may have left both so: see abandonService.
+func (r *Rollout) servesForDownReplica(c *Change) bool {
+	vm := r.vms[c]
+	isFromEarlierDeploy := c.Pending && !vm.restarted
+	if !isFromEarlierDeploy || !isUp(vm.seen) {
+		return false
+	}
+
+	return c.group.has(func(other *Change) bool {
+		isRecovered := r.vms[other].submitted || other.Pending
+		return !isRecovered && !other.Delete && isDown(r.vms[other].seen)
+	})
 }
 
 // priorRecord returns the record of a VM before its pending release.

@@ -149,16 +149,25 @@ func (w *env) drainMismatch(state *cluster.State, vm *logv1.VM) string {
 func (w *env) isBlockedByReplica(state *cluster.State, vm *logv1.VM) bool {
 	latest := &w.Newest
 	host := state.Node(vm.Placement.NodeId)
-	if host.Drain.Done || !isHealthy(latest, vm) {
+	if host.Drain.Done {
 		return false
 	}
+
+	// A pod waits for the service of each healthy container, but not for its own containers.
+	var others []*logv1.VM
+	for _, member := range record.Members(vm) {
+		if isHealthy(latest, member) {
+			others = append(others, otherReplicas(latest, member)...)
+		}
+	}
+	others = slices.DeleteFunc(others, func(other *logv1.VM) bool { return other.Uid == vm.Uid })
 
 	const stopLocal = false
 	for _, move := range state.DrainMoves(stopLocal, host) {
 		if move.Vm != vm.Name || move.Step != logv1.DrainStep_DRAIN_STEP_BLOCKED {
 			continue
 		}
-		return slices.ContainsFunc(otherReplicas(latest, vm), func(other *logv1.VM) bool {
+		return slices.ContainsFunc(others, func(other *logv1.VM) bool {
 			cannotRestart := other.RestartWhenBuilt && other.Status.GetBuildMessage() != ""
 			return other.Name == move.AwaitedReplica && (isMissing(latest, other) || cannotRestart)
 		})

@@ -460,35 +460,50 @@ func TestFailedDeployKeepsStoppedVMWithData(t *testing.T) {
 	}
 }
 
-// Seed 2014606: a second failed deploy restarted the replica that the first one had spared.
+// Seeds 2014606 and 2016547: a second failed deploy restarted the replica that the first one had spared.
 func TestRecoveryKeepsPendingReplicaWhileAnotherIsDown(t *testing.T) {
-	for _, isOtherDown := range []bool{false, true} {
-		c := newFake(t, 1)
-		web := service("web", "w:1")
-		web.Replicas = new(uint32(2))
-		c.expect(shop(web), Options{}, "+data +web-1+web-2 up:web-1 up:web-2")
+	updated := Release{Number: 2, From: 1}
+	added := Release{Number: 2, Created: true, Added: true}
+	for name, test := range map[string]struct {
+		release                       Release
+		isOtherDown, isOtherRestarted bool
+	}{
+		"updated, and the other is up":           {release: updated},
+		"updated, and the other is down":         {release: updated, isOtherDown: true},
+		"updated, and the other's restart fails": {release: updated, isOtherDown: true, isOtherRestarted: true},
+		"added, and the other is up":             {release: added},
+		"added, and the other is down":           {release: added, isOtherDown: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newFake(t, 1)
+			web := service("web", "w:1")
+			web.Replicas = new(uint32(2))
+			c.expect(shop(web), Options{}, "+data +web-1+web-2 up:web-1 up:web-2")
 
-		spared := named(c.VMs, "web-1")
-		spared.Generation = 2
-		spared.Status.Generation = 2
-		record := RecordOf(spared.Annotations)
-		record.Release = Release{Number: 2, From: 1}
-		record.Pending = 2
-		spared.Annotations = record.annotate(nil)
-		c.Generations = map[string][]*blixardv1.VMGeneration{"web-1": {{Generation: 1, Spec: spared.Spec}}}
-		if isOtherDown {
-			named(c.VMs, "web-2").Status.Phase = blixardv1.VMPhase_VM_PHASE_FAILED
-		}
+			spared := named(c.VMs, "web-1")
+			spared.Generation = 2
+			spared.Status.Generation = 2
+			record := RecordOf(spared.Annotations)
+			record.Release = test.release
+			record.Pending = 2
+			spared.Annotations = record.annotate(nil)
+			c.Generations = map[string][]*blixardv1.VMGeneration{"web-1": {{Generation: 1, Spec: spared.Spec}}}
+			if test.isOtherDown {
+				named(c.VMs, "web-2").Status.Phase = blixardv1.VMPhase_VM_PHASE_FAILED
+			}
 
-		plan, err := NewPlan(shop(web), &c.Cluster, Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		tasks := New(plan).recoverVM(find(plan.Changes(), func(c *Change) bool { return c.Name == "web-1" }))
-		isReverted := slices.ContainsFunc(tasks, func(t task) bool { return t.verb == revert })
-		if isReverted == isOtherDown {
-			t.Errorf("web-2 is down: %t; web-1 is rolled back: %t", isOtherDown, isReverted)
-		}
+			plan, err := NewPlan(shop(web), &c.Cluster, Options{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			changeOf := func(vm string) *Change { return find(plan.Changes(), func(c *Change) bool { return c.Name == vm }) }
+			r := New(plan)
+			r.vms[changeOf("web-2")].submitted = test.isOtherRestarted
+
+			if stays := len(r.recoverVM(changeOf("web-1"))) == 0; stays != test.isOtherDown {
+				t.Errorf("web-1 stays as it is: %t, want %t", stays, test.isOtherDown)
+			}
+		})
 	}
 }
 

@@ -169,8 +169,12 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	}
 
 	s := &schedule{}
+	isSurplus := c.isAddedReplica() && !writesData(c.Spec)
 	switch {
-	case c.isAddedReplica() && !writesData(c.Spec):
+	case isSurplus && r.servesForDownReplica(c):
+		r.report(c, "was not deleted, because another replica is down.")
+		return nil
+	case isSurplus:
 		s.addOne(c, remove, awaitGone)
 		return s.tasks
 	case from == nil || from.Generation == vm.seen.Generation:
@@ -194,8 +198,8 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	return s.tasks
 }
 
-// servesForDownReplica reports whether a VM is up with the spec of an earlier deploy, beside a replica that is down and
-// is no part of this recovery. That deploy may have left both so: see abandonService.
+// servesForDownReplica reports whether a VM is up with the spec of an earlier deploy, beside a replica that is down.
+// That deploy may have left both so (see abandonService), and this recovery has already dealt with the replicas that were down.
 func (r *Rollout) servesForDownReplica(c *Change) bool {
 	vm := r.vms[c]
 	isFromEarlierDeploy := c.Pending && !vm.restarted
@@ -203,10 +207,7 @@ func (r *Rollout) servesForDownReplica(c *Change) bool {
 		return false
 	}
 
-	return c.group.has(func(other *Change) bool {
-		isRecovered := r.vms[other].submitted || other.Pending
-		return !isRecovered && !other.Delete && isDown(r.vms[other].seen)
-	})
+	return c.group.has(func(other *Change) bool { return !other.Delete && isDown(r.vms[other].seen) })
 }
 
 // priorRecord returns the record of a VM before its pending release.

@@ -545,9 +545,6 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	if vm.Deleting && vm.Placement == nil {
 		mark.Reach("migrations: the standby is the last placement of a deleted VM")
 		tx.dropVM(vm)
-
-		// dropVM may have changed the stored node, which the caller is about to overwrite.
-		node.Host.PrepareRevision = tx.Node(node.Id).GetHost().GetPrepareRevision()
 		return
 	}
 	tx.putRecord(vmKey(vm.Name), vm)

@@ -167,6 +167,15 @@ func (tx *tx) notifyPrebuildHosts(nodes []uint64) {
 	}
 }
 
+// keepPrepareRevision carries a notification over to a node that is about to be stored. A change to a VM
+// can notify any host, also one that the caller has copied before.
+func (s *State) keepPrepareRevision(next *logv1.Node) {
+	stored := s.Node(next.Id).GetHost().GetPrepareRevision()
+	if next.Host != nil && next.Host.PrepareRevision < stored {
+		next.Host.PrepareRevision = stored
+	}
+}
+
 // Preparations returns the runners that a host must prepare for VMs on other hosts, sorted by uid.
 func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
 	prefix := sortKey(node)

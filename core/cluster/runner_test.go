@@ -257,6 +257,22 @@ func TestSourceOfAMoveBecomesAPrebuildHost(t *testing.T) {
 	wantValues(t, moved.PreparedNodes, s.id("ant"))
 }
 
+// Seed 2015708: the VM stayed on the list of its own host, which then missed the end of that list.
+func TestPlacementForAMoveChoosesPrebuildHosts(t *testing.T) {
+	spec := edited(flakeWithVolumes(0, "a.img"), fields{"OnHostLoss": replace, "Prebuild": 1})
+	s := webScene(t, spec)
+	s.stopVM("web")
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant", "dmi:ant"))
+	s.wantHost("web", "")
+	s.editVM("web", fields{"PreparedNodes": []uint64{s.id("ant")}})
+
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "bee", Offline: true})
+	wantValues(t, s.VM("web").PreparedNodes, s.id("bee"))
+	s.wantNode("ant", fields{"Host.PrepareRevision": s.index})
+	s.wantNode("bee", fields{"Host.PrepareRevision": s.index}) // the move stores an earlier copy of its target
+}
+
 func TestRunnerIsNotFetchedFromALostHost(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.editNode("ant", fields{"Lost": true})

@@ -58,6 +58,7 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 		tx.touchLayer(next)
 	case *logv1.Node:
 		next.Revision = revision
+		tx.keepPrepareRevision(next)
 	case *logv1.ArtifactRecord:
 		next.Revision = revision
 	case *logv1.ClusterVolume:

@@ -191,7 +191,7 @@ func (s Site) planBound(g Group, edits []*Edit) {
 	needed := s.neededHosts(edits, hosts)
 	for _, e := range edits {
 		e.continueRepair(g)
-		e.moveCopies(s.hostsFor(e.Volume, hosts), g.Target, needed)
+		e.moveCopies(s.fillWithPresentHosts(e.Volume, s.hostsFor(e.Volume, hosts)), g.Target, needed)
 		e.queueCatchUps()
 		e.startDueVerifications()
 	}
@@ -202,7 +202,7 @@ func (s Site) planBound(g Group, edits []*Edit) {
 func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
 	common := InSyncHosts(edits[0].Volume) // have each volume in sync now
 	successors := slices.Clone(hosts)      // are chosen for each volume
-	wanted := len(hosts)
+	wanted := Wanted(edits[0].Volume)
 	for _, e := range edits {
 		common = intersect(common, InSyncHosts(e.Volume))
 		successors = intersect(successors, s.hostsFor(e.Volume, hosts))
@@ -406,6 +406,18 @@ func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
 	isUnsuitable := func(id uint64) bool { return id != v.NodeId && !s.canHold(v, s.Node(id)) }
 	suitable := slices.DeleteFunc(slices.Clone(hosts), isUnsuitable)
 	return suitable[:min(len(suitable), Wanted(v))]
+}
+
+// fillWithPresentHosts appends hosts with an in-sync mirror of a volume, until chosen has as many as the volume wants.
+// If too few hosts have room for the whole group, a small volume would otherwise never retire a surplus mirror.
+func (s Site) fillWithPresentHosts(v *logv1.ClusterVolume, chosen []uint64) []uint64 {
+	for _, c := range v.Copies {
+		canStay := staysInSync(c.Mirror) && s.isSteady(c.NodeId)
+		if canStay && len(chosen) < Wanted(v) && !slices.Contains(chosen, c.NodeId) {
+			chosen = append(chosen, c.NodeId)
+		}
+	}
+	return chosen
 }
 
 // canHold reports whether a host can get a mirror of a volume, or has one that is not absent for too long.

@@ -282,3 +282,35 @@ func TestOrderNamesTheMirrorsOfFencedHosts(t *testing.T) {
 	host.Suspect = false
 	s.want("fenced while its host responds", s.peer(bee).Fenced, false)
 }
+
+// Seed 50112: only the hosts 1 and 4 had room for the large volume, and the small one kept four copies.
+// The drained host 5 has both volumes and no successor, so its mirrors stay.
+func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
+	s := Site{Labels: noLabels, Node: func(id uint64) *logv1.Node {
+		n := &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+		if id == 5 {
+			n.Drain = &logv1.Drain{}
+		}
+		return n
+	}}
+	volume := func(mib uint64, mirrors ...uint64) *logv1.ClusterVolume {
+		v := &logv1.ClusterVolume{NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, Copies: 3}, Replication: &logv1.Replication{}}
+		for _, id := range mirrors {
+			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Made: true}})
+		}
+		return v
+	}
+	g := Group{
+		Volumes:    []*logv1.ClusterVolume{volume(1, 2, 3, 4, 5), volume(10_000, 4, 5)},
+		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) },
+	}
+
+	for range 2 { // the second plan must keep the choice
+		g.Volumes[0] = s.Plan(g)[0].Volume
+		for _, c := range g.Volumes[0].Copies {
+			if want := c.NodeId == 3; c.Mirror.Retiring != want {
+				t.Errorf("the mirror on host %d retires: %t, want %t", c.NodeId, c.Mirror.Retiring, want)
+			}
+		}
+	}
+}

@@ -181,8 +181,10 @@ func (w *env) listMismatches() (why []string) {
 	why = append(why, w.volumeMismatches(state)...)
 	why = append(why, w.sessionsLeft(state)...)
 	why = append(why, voteMismatches(w.World, state)...)
-	if w.clients.Tasks > 0 && w.isFullyHealed() {
-		why = append(why, fmt.Sprintf("%d operators are not done", w.clients.Tasks))
+	for _, machine := range w.Machines {
+		if machine.Busy && w.isFullyHealed() {
+			why = append(why, fmt.Sprintf("the operator of %s (client %d) is not done", machine.Name, -machine.Index))
+		}
 	}
 	if !client.IsRestoreFinished(state) {
 		why = append(why, "the restore is not finished")

@@ -37,7 +37,6 @@ func (o *Operator) StartTask(begin func()) bool {
 		return false
 	}
 	o.m.Busy = true
-	o.pool.Tasks++
 	o.RunAfter(0, begin)
 	return true
 }
@@ -46,7 +45,6 @@ func (o *Operator) StartTask(begin func()) bool {
 func (o *Operator) EndTask() {
 	o.m.Busy = false
 	o.RemovesServer = false
-	o.pool.Tasks--
 }
 
 // RunAfter calls f after d.
@@ -104,6 +102,9 @@ func (o *Operator) joinWith(name, invitation string) {
 			o.RemoveNode(name, untilRemoved, func(bool) { o.RunAfter(time.Second, o.JoinFresh) })
 		case op.Error.Reason == text.FloatingOfMachine.Name:
 			m.IsRenumbered = true
+			o.RunAfter(time.Second, o.JoinFresh)
+		case op.Error.Reason == text.LevelTooLow.Name:
+			m.InstallBinary(world.NextLevel)
 			o.RunAfter(time.Second, o.JoinFresh)
 		default:
 			o.EndTask()

@@ -25,8 +25,6 @@ type Pool struct {
 	WronglyOff map[uint64]bool
 	// LongestOwnLeaseMs is the longest lease in any spec.
 	LongestOwnLeaseMs uint32
-	// Tasks is the number of busy operators.
-	Tasks int
 
 	clients   []*client // by their number in a transcript
 	all       []*client // also those without a number
@@ -267,7 +265,9 @@ func (p *Pool) Do(op *Operation) *Operation {
 }
 
 // HasNoTasks reports whether no operator is changing the members.
-func (p *Pool) HasNoTasks() bool { return p.Tasks == 0 && p.w.ServersStable() }
+func (p *Pool) HasNoTasks() bool {
+	return !slices.ContainsFunc(p.w.Machines, func(m *world.Machine) bool { return m.Busy }) && p.w.ServersStable()
+}
 
 // CreateInitialVMs creates Workload.VMs VMs before faults begin, with up to 16 extra clients.
 func (p *Pool) CreateInitialVMs() {

@@ -205,10 +205,21 @@ func (d *Deploy) wouldChange(again *rollout.Plan, view *cluster.State) bool {
 	// New hosts change the defaults, so an update counts only if their number is the same.
 	hasSameDefaults := view.HostCount() == d.hosts
 	return slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
+		// A rollback "restores no data, labels or deleted VMs". Its repetition only waits until such a VM is gone.
+		if d.Options.Rollback && d.isDeletedByOthers(view.VM(c.Name)) {
+			return false
+		}
 		if c.Create || c.Delete || c.Pending {
 			return true
 		}
 		return (c.Update || c.Adjust) && !d.user.w.Excuses(exemption.DefaultsFollowHosts, !hasSameDefaults)
+	})
+}
+
+// isDeletedByOthers reports whether a VM, which may be nil, is being deleted although the plan keeps it.
+func (d *Deploy) isDeletedByOthers(vm *logv1.VM) bool {
+	return vm.GetDeleting() && !slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
+		return c.Delete && c.Name == vm.Name
 	})
 }
 

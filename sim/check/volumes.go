@@ -40,6 +40,8 @@ type volumesChecker struct {
 	ran         map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
 
 	originals map[*world.Machine]*world.Machine // of the clones
+	// deletedOnTwin has the files whose deletion another machine with the same identity has confirmed.
+	deletedOnTwin map[*world.Volume]bool
 
 	// unwanted has the copies that hosts were still to delete when their volume was given up.
 	unwanted []fileID
@@ -91,6 +93,8 @@ func (ck *volumesChecker) subscribe(w *env) {
 		withVolumes:  map[string]bool{},
 		ran:          map[shim.Instance]bool{},
 		originals:    map[*world.Machine]*world.Machine{},
+
+		deletedOnTwin: map[*world.Volume]bool{},
 	}
 
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
@@ -102,6 +106,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 	on(w, func(e world.VolumeReceived) { ck.onArrival(w, e.Machine, e.Volume) })
 	on(w, func(e world.VolumeVanished) { ck.destroyed[e.UID] = true })
 	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
+	on(w, func(e world.VolumeDeleted) { ck.recordTwins(w, e.Machine, e.Volume) })
 	on(w, func(e mirrors.SessionStarting) { ck.onSession(w, e.Machine, e.Volume) })
 	on(w, func(e mirrors.Ending) { ck.onLastCopy(w, e.Machine, e.Volume) })
 }
@@ -249,6 +254,17 @@ func (ck *volumesChecker) wasDeletedBeforeRestore(w *env, write lastWrite) bool 
 // disks of an earlier moment (docs/spec/cluster.md).
 func (ck *volumesChecker) isOldClone(m *world.Machine, write lastWrite) bool {
 	return write.machine == ck.originals[m] && write.node == m.ID
+}
+
+// recordTwins notes that the clone of a machine, or its original, still has a file that the machine has deleted.
+// The cluster takes both for one host, so it ends its order.
+func (ck *volumesChecker) recordTwins(w *env, machine *world.Machine, deleted *world.Volume) {
+	for _, other := range w.Machines {
+		isTwin := other.CloneOf == machine || machine.CloneOf == other
+		if file := other.Volumes[deleted.UID]; isTwin && file != nil {
+			ck.deletedOnTwin[file] = true
+		}
+	}
 }
 
 // checkLabel checks that the only copy of a volume has a newer label than all files that other hosts have kept.

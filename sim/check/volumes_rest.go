@@ -130,6 +130,10 @@ func (w *env) mayBeOrphaned(file *world.Volume) bool {
 	if isOfEarlierCluster || file.IsOfEarlierNode || w.volumes.gaveUp[file.UID] {
 		return true
 	}
+	if w.volumes.deletedOnTwin[file] {
+		return true
+	}
+
 	hasOneCopy := file.Blocks == nil
 	if hasOneCopy { // the source of a move may have the last copy
 		return file.Copy < w.volumes.lostCopy[file.UID]

@@ -3,6 +3,7 @@ package check
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
@@ -76,12 +77,22 @@ func (w *env) awaitsRestore(vm *logv1.VM) bool {
 	return w.Backup.VMByUID(vm.Uid) != nil || slices.ContainsFunc(vm.Attachments, fit.IsBridged)
 }
 
-// awaitsFirstUse reports whether a VM has not been placed since the restore, and its chosen file is on a host that was not removed.
-// Even with on_host_loss replace, the VM then gets no other disk.
+// awaitsFirstUse reports whether a VM, which may be nil, has not been placed since a restore has given it a file, and has not
+// lost the host of that file. Even with on_host_loss replace, the VM then gets no other disk (docs/spec/disks.md#new-disks).
 func awaitsFirstUse(meta *logv1.Meta, vm *logv1.VM, host *logv1.Node, v *logv1.ClusterVolume) bool {
-	isUnplacedSinceRestore := vm != nil && vm.AssignmentRevision < meta.Restored
 	isMember := host.GetHost() != nil && !host.Lost
-	return isUnplacedSinceRestore && isMember && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
+	if vm == nil || !isMember || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY {
+		return false
+	}
+
+	// After a restore of the cluster, only the removal of its host gives the file up.
+	if vm.AssignmentRevision < meta.Restored {
+		return true
+	}
+
+	// After a restore in place, a fence does so too.
+	isJustRestored := strings.Contains(v.Uid, ".restored-") && v.Epoch.GetIndex() > vm.AssignmentRevision
+	return isJustRestored && vm.Placement == nil && host.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
 // checkKeepsChosenDisks checks a VM that the newest entry has placed.

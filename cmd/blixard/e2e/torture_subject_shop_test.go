@@ -54,7 +54,26 @@ func (s *shopSubject) deployCommand(timeout time.Duration, flags ...string) *exe
 	return cmd
 }
 
+// deleteReplacedLayers deletes the writable layers that a drain or a failover of nginx has orphaned: see "New disks" in disks.md.
+func (s *shopSubject) deleteReplacedLayers() error {
+	ctx, cancel := context.WithTimeout(s.ctx, briefly)
+	defer cancel()
+	list, err := s.api.API.Disk.ListOrphanedDisks(ctx, &blixardv1.ListOrphanedDisksRequest{})
+	if err != nil {
+		return err
+	}
+
+	for _, disk := range list.Disks {
+		if strings.HasPrefix(disk.Vm, "web-") {
+			s.say("deleting an orphaned layer of %s on %s: %s", disk.Vm, disk.Node, disk.Reason)
+			s.insist("disk", "delete", "-y", disk.Node+"/"+disk.Id)
+		}
+	}
+	return nil
+}
+
 func (s *shopSubject) remove() {
+	s.await("the list of orphaned disks", s.deleteReplacedLayers)
 	s.await("the deletion of the shop", func() error {
 		return s.runCommand(s.deployCommand(bootTimeout, "--down", "--volumes")).asError()
 	})

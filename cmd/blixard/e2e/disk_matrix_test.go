@@ -134,6 +134,7 @@ var harmless = map[string]string{
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
 	"backup verify": "writes only volumes of its own: see TestBackupRestoreAndVerifyOfAComposeProject",
+	"cluster check": "writes only volumes of its own: see TestClusterCheckPublishesNoSecrets",
 	"backup enable": "reads: see backup restore", "backup run": "as backup enable", "backup disable": "has no disks", "backup status": "reads", "backup list": "reads", "backup sheet": "reads",
 	"ingress status": "reads", "ingress ca": "reads", "ingress enable": "is a deploy", "ingress disable": "is a deploy --down",
 	"alert list": "reads", "alert webhook": "has no disks",

@@ -73,7 +73,7 @@ func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM
 	}
 
 	if awaitClient {
-		if err := stopUnlessPlaced(s, vm); err != nil {
+		if err := stopUnlessPlaced(s, old, vm); err != nil {
 			return nil, explainRefusedStart("start", old.Name, err)
 		}
 	}
@@ -128,7 +128,13 @@ func isPortRefusal(err error) bool {
 }
 
 // stopUnlessPlaced stops a started VM again if it gets no host, so that it doesn't start later unattended.
-func stopUnlessPlaced(s *session.Session, vm *blixardv1.VM) error {
+// old is the VM before the command.
+func stopUnlessPlaced(s *session.Session, old, vm *blixardv1.VM) error {
+	// A VM that ran may have just lost its host, and must start as soon as another one is available.
+	if !docker.HasEnded(old) {
+		return nil
+	}
+
 	refusal := awaitHost(s, vm, func(obstacleKeys []string) string { return adviseUpdate(vm.Name, obstacleKeys) })
 	if refusal == nil {
 		return nil
@@ -303,7 +309,7 @@ func (c *RestartCmd) restart(s *session.Session, order session.StartOrder, reque
 		return nil, explainRefusedStart("restart", name, err)
 	}
 	if awaitClient {
-		if err := stopUnlessPlaced(s, vm); err != nil {
+		if err := stopUnlessPlaced(s, old, vm); err != nil {
 			return nil, explainRefusedStart("restart", name, err)
 		}
 	}

@@ -2,11 +2,16 @@ package e2e
 
 import (
 	"cmp"
+	"fmt"
+	"go/ast"
+	"go/constant"
 	"go/types"
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -15,6 +20,8 @@ import (
 
 // releaseKeys is the file of a release with the result of listKeys.
 const releaseKeys = "keys.txt"
+
+const modulePrefix = "github.com/blixard/blixard/"
 
 // structFormats lists the formats whose schema is a Go struct, and which another version reads. Their decoders ignore
 // unknown keys, so a renamed field would silently lose its value. A type may move or get a new name, but the
@@ -66,46 +73,55 @@ var structFormats = []struct{ name, tag, pkg, typ string }{
 	{"router-status", "gob", "vmm/network/router", "Status"},
 }
 
-// This test does for structFormats what 'buf breaking' does for the .proto files.
+// This test does for structFormats, templates and fixed words what 'buf breaking' does for the .proto files.
 func TestKeysOfReleaseRemain(t *testing.T) {
 	t.Parallel()
 	present := listKeys(t, ".")
 	forEachRelease(t, func(t *testing.T, release string) {
 		for line := range strings.Lines(string(orPanic(os.ReadFile(filepath.Join(release, releaseKeys))))) {
 			if key := strings.TrimSpace(line); !slices.Contains(present, key) {
-				t.Errorf("the key %q is gone or has another type: see docs/dev/compatibility.md", key)
+				t.Errorf("the key %q is gone or has changed: see docs/dev/compatibility.md", key)
 			}
 		}
 	})
 }
 
-// listKeys returns a sorted line "FORMAT.KEY TYPE" for each key of structFormats, in the source at dir.
+// listKeys returns sorted lines about the source at dir:
+//
+//	FORMAT.KEY TYPE        a key of structFormats
+//	FORMAT.KEY = VALUE     a constant of that key's type
+//	vocab.TYPE = VALUE     a word of proto/vocab
+//	text.NAME arguments N  a template of core/text
 func listKeys(t *testing.T, dir string) (keys []string) {
-	const module = "github.com/blixard/blixard/"
-	var paths []string
+	const textPath = modulePrefix + "core/text"
+	const vocabPath = modulePrefix + "proto/vocab"
+	paths := []string{textPath, vocabPath}
 	for _, format := range structFormats {
-		paths = append(paths, module+format.pkg)
+		paths = append(paths, modulePrefix+format.pkg)
 	}
 
 	// Only the syntax has the unexported types.
-	config := &packages.Config{Dir: dir, Mode: packages.NeedName | packages.NeedTypes | packages.NeedSyntax}
-	scopes := map[string]*types.Scope{}
+	config := &packages.Config{Dir: dir, Mode: packages.NeedName | packages.NeedTypes | packages.NeedSyntax | packages.NeedTypesInfo}
+	byPath := map[string]*packages.Package{}
 	for _, loaded := range orPanic(packages.Load(config, paths...)) {
 		if len(loaded.Errors) > 0 {
 			t.Fatalf("load %s: %v", loaded.PkgPath, loaded.Errors)
 		}
-		scopes[loaded.PkgPath] = loaded.Types.Scope()
+		byPath[loaded.PkgPath] = loaded
 	}
 
 	for _, format := range structFormats {
-		object := scopes[module+format.pkg].Lookup(format.typ)
+		object := byPath[modulePrefix+format.pkg].Types.Scope().Lookup(format.typ)
 		if object == nil {
 			t.Fatalf("%s has no type %s: correct its line in structFormats", format.pkg, format.typ)
 		}
 		keys = append(keys, keysOfType(format.name, format.tag, object.Type())...)
 	}
+	keys = append(keys, keysOfTemplates(byPath[textPath])...)
+	keys = append(keys, keysOfVocabularies(byPath[vocabPath].Types.Scope())...)
+
 	slices.Sort(keys)
-	return keys
+	return slices.Compact(keys)
 }
 
 func keysOfType(path, tag string, typ types.Type) []string {
@@ -115,27 +131,88 @@ func keysOfType(path, tag string, typ types.Type) []string {
 	case *types.Slice:
 		return keysOfType(path+"[]", tag, underlying.Elem())
 	case *types.Map:
-		return keysOfType(path+".*", tag, underlying.Elem())
+		return append(keysOfType(path+".(key)", tag, underlying.Key()), keysOfType(path+".*", tag, underlying.Elem())...)
 	case *types.Struct:
 		if keys := keysOfStruct(path, tag, underlying); len(keys) > 0 {
 			return keys
 		}
 		return []string{path + " " + typ.String()} // such as time.Time, which encodes itself
 	default:
-		return []string{path + " " + underlying.String()}
+		return append(keysOfConstants(path, typ), path+" "+underlying.String())
 	}
 }
 
 func keysOfStruct(path, tag string, fields *types.Struct) (keys []string) {
 	for i := range fields.NumFields() {
 		field := fields.Field(i)
-		name, _, _ := strings.Cut(reflect.StructTag(fields.Tag(i)).Get(tag), ",")
+		name, options, _ := strings.Cut(reflect.StructTag(fields.Tag(i)).Get(tag), ",")
 		switch {
 		case field.Embedded() && name == "":
 			keys = append(keys, keysOfType(path, tag, field.Type())...)
 		case field.Exported() && name != "-":
-			keys = append(keys, keysOfType(path+"."+cmp.Or(name, field.Name()), tag, field.Type())...)
+			key := path + "." + cmp.Or(name, field.Name())
+			if slices.Contains(strings.Split(options, ","), "string") { // the value is in quotes
+				key += ",string"
+			}
+			keys = append(keys, keysOfType(key, tag, field.Type())...)
 		}
 	}
 	return keys
+}
+
+// keysOfConstants returns a line for each constant that a package of Blixard declares with its type typ.
+func keysOfConstants(path string, typ types.Type) (keys []string) {
+	named, ok := types.Unalias(typ).(*types.Named)
+	if !ok || !strings.HasPrefix(named.String(), modulePrefix) {
+		return nil
+	}
+
+	scope := named.Obj().Pkg().Scope()
+	for _, name := range scope.Names() {
+		declared, ok := scope.Lookup(name).(*types.Const)
+		if !ok || !types.Identical(declared.Type(), named) {
+			continue
+		}
+
+		key := path + " = " + declared.Val().ExactString()
+		if declared.Val().Kind() != constant.String { // a reordered list of iota still has the same numbers
+			key += " " + name
+		}
+		keys = append(keys, key)
+	}
+	return keys
+}
+
+func keysOfVocabularies(scope *types.Scope) (keys []string) {
+	for _, name := range scope.Names() {
+		if vocabulary, ok := scope.Lookup(name).(*types.TypeName); ok {
+			keys = append(keys, keysOfConstants("vocab."+name, vocabulary.Type())...)
+		}
+	}
+	return keys
+}
+
+// keysOfTemplates returns a line for each call of define(name, message, advice).
+func keysOfTemplates(pkg *packages.Package) (keys []string) {
+	valueOf := func(arg ast.Expr) string { return constant.StringVal(pkg.TypesInfo.Types[arg].Value) }
+	for _, file := range pkg.Syntax {
+		for node := range ast.Preorder(file) {
+			call, ok := node.(*ast.CallExpr)
+			if !ok || types.ExprString(call.Fun) != "define" {
+				continue
+			}
+			count := countTemplateArguments(valueOf(call.Args[1]) + valueOf(call.Args[2]))
+			keys = append(keys, fmt.Sprintf("text.%s arguments %d", valueOf(call.Args[0]), count))
+		}
+	}
+	return keys
+}
+
+var templateArgument = regexp.MustCompile(`%\[(\d+)\]`)
+
+func countTemplateArguments(sentences string) (count int) {
+	for _, match := range templateArgument.FindAllStringSubmatch(sentences, -1) {
+		count = max(count, orPanic(strconv.Atoi(match[1])))
+	}
+	return count
 }

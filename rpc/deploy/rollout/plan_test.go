@@ -460,19 +460,34 @@ func TestFailedDeployKeepsStoppedVMWithData(t *testing.T) {
 	}
 }
 
+// setDown changes a copy of a VM, because a plan keeps the VMs that it has read.
+func (c *fake) setDown(name string, isDown bool) {
+	vm, _ := c.apply(&blixardv1.GetVMRequest{Name: name})
+	vm.Status.Phase = blixardv1.VMPhase_VM_PHASE_RUNNING
+	if isDown {
+		vm.Status.Phase = blixardv1.VMPhase_VM_PHASE_FAILED
+	}
+}
+
 // Seeds 2014606 and 2016547: a second failed deploy restarted the replica that the first one had spared.
 func TestRecoveryKeepsPendingReplicaWhileAnotherIsDown(t *testing.T) {
 	updated := Release{Number: 2, From: 1}
 	added := Release{Number: 2, Created: true, Added: true}
 	for name, test := range map[string]struct {
-		release                       Release
-		isOtherDown, isOtherRestarted bool
+		release Release
+		// These describe the other replica, at the time of the plan and of the recovery.
+		wasDown, isDown, isRestarted, isUnreadable bool
 	}{
 		"updated, and the other is up":           {release: updated},
-		"updated, and the other is down":         {release: updated, isOtherDown: true},
-		"updated, and the other's restart fails": {release: updated, isOtherDown: true, isOtherRestarted: true},
+		"updated, and the other is down":         {release: updated, wasDown: true, isDown: true},
+		"updated, and the other's restart fails": {release: updated, wasDown: true, isDown: true, isRestarted: true},
+		"updated, and the other has gone down":   {release: updated, isDown: true},
+		"updated, and the other has recovered":   {release: updated, wasDown: true},
+		"updated, and the other can't be read":   {release: updated, isUnreadable: true},
 		"added, and the other is up":             {release: added},
-		"added, and the other is down":           {release: added, isOtherDown: true},
+		"added, and the other is down":           {release: added, wasDown: true, isDown: true},
+		"added, and the other has gone down":     {release: added, isDown: true},
+		"added, and the other has recovered":     {release: added, wasDown: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newFake(t, 1)
@@ -488,9 +503,7 @@ func TestRecoveryKeepsPendingReplicaWhileAnotherIsDown(t *testing.T) {
 			record.Pending = 2
 			spared.Annotations = record.annotate(nil)
 			c.Generations = map[string][]*blixardv1.VMGeneration{"web-1": {{Generation: 1, Spec: spared.Spec}}}
-			if test.isOtherDown {
-				named(c.VMs, "web-2").Status.Phase = blixardv1.VMPhase_VM_PHASE_FAILED
-			}
+			c.setDown("web-2", test.wasDown)
 
 			plan, err := NewPlan(shop(web), &c.Cluster, Options{})
 			if err != nil {
@@ -498,10 +511,27 @@ func TestRecoveryKeepsPendingReplicaWhileAnotherIsDown(t *testing.T) {
 			}
 			changeOf := func(vm string) *Change { return find(plan.Changes(), func(c *Change) bool { return c.Name == vm }) }
 			r := New(plan)
-			r.vms[changeOf("web-2")].submitted = test.isOtherRestarted
+			r.vms[changeOf("web-2")].submitted = test.isRestarted
+			c.setDown("web-2", test.isDown)
+			r.beginRecovery(task{}, &Error{What: "another step has failed"})
 
-			if stays := len(r.recoverVM(changeOf("web-1"))) == 0; stays != test.isOtherDown {
-				t.Errorf("web-1 stays as it is: %t, want %t", stays, test.isOtherDown)
+			// A recovery that only reads leaves web-1 as it is.
+			step := r.Next(Result{})
+			for {
+				read, ok := step.Request.(*blixardv1.GetVMRequest)
+				if !ok {
+					break
+				}
+				res := Result{VM: named(c.VMs, read.Name)}
+				if test.isUnreadable && read.Name == "web-2" {
+					res = Result{Err: errors.New("no quorum")}
+				}
+				step = r.Next(res)
+			}
+
+			want := test.isDown || test.isUnreadable
+			if stays := step.Request == nil; stays != want {
+				t.Errorf("web-1 stays as it is: %t, want %t", stays, want)
 			}
 		})
 	}

@@ -146,14 +146,39 @@ func (r *Rollout) FailedVM() string {
 
 // abandonService ends the recovery of a service, because it could stop the last replica that works.
 func (r *Rollout) abandonService(t task, err *Error) {
-	r.report(t.Change, "is not back in its earlier state: %v", err)
+	if t.verb == inspectSibling {
+		r.report(t.Change, "can't be read, so it may be down: %v", err)
+	} else {
+		r.report(t.Change, "is not back in its earlier state: %v", err)
+	}
+
 	r.tasks = slices.DeleteFunc(r.tasks, func(other task) bool {
 		isSibling := other.Change != nil && other.group.unit() == t.group.unit()
-		if isSibling && other.verb == inspect {
+		isUndecided := other.verb == inspect || other.verb == decide
+		if isSibling && isUndecided {
 			r.report(other.Change, "keeps its new spec; 'blixard deploy --rollback' changes that.")
 		}
 		return isSibling
 	})
+}
+
+// prepareDecision returns the tasks that follow the inspection of a VM.
+func (r *Rollout) prepareDecision(c *Change) []task {
+	s := &schedule{}
+
+	// The other replicas may have gone down or recovered since the rollout last saw them.
+	if r.isUpFromEarlierDeploy(c) {
+		for _, other := range reject(c.group.VMs, (*Change).deletes) {
+			seen := r.vms[other].seen
+			exists := seen != nil && !isDeleted(seen)
+			if other != c && exists {
+				s.addOne(other, inspectSibling)
+			}
+		}
+	}
+
+	s.addOne(c, decide)
+	return s.tasks
 }
 
 // recoverVM returns the tasks for a VM of a failed deploy, which was just read.
@@ -201,13 +226,16 @@ func (r *Rollout) recoverVM(c *Change) []task {
 // servesForDownReplica reports whether a VM is up with the spec of an earlier deploy, beside a replica that is down.
 // That deploy may have left both so (see abandonService), and this recovery has already dealt with the replicas that were down.
 func (r *Rollout) servesForDownReplica(c *Change) bool {
-	vm := r.vms[c]
-	isFromEarlierDeploy := c.Pending && !vm.restarted
-	if !isFromEarlierDeploy || !isUp(vm.seen) {
+	if !r.isUpFromEarlierDeploy(c) {
 		return false
 	}
 
 	return c.group.has(func(other *Change) bool { return !other.Delete && isDown(r.vms[other].seen) })
+}
+
+func (r *Rollout) isUpFromEarlierDeploy(c *Change) bool {
+	vm := r.vms[c]
+	return c.Pending && !vm.restarted && isUp(vm.seen)
 }
 
 // priorRecord returns the record of a VM before its pending release.

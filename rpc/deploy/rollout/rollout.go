@@ -127,7 +127,7 @@ func (r *Rollout) takeResult(res Result) bool {
 	case err != nil:
 		r.fail(t, err)
 	case t.verb == inspect:
-		r.tasks = append(r.recoverVM(t.Change), r.tasks...)
+		r.tasks = append(r.prepareDecision(t.Change), r.tasks...)
 	}
 	return true
 }
@@ -139,6 +139,8 @@ func (r *Rollout) beginTasks() (step Step) {
 		switch t := r.tasks[0]; {
 		case t.verb == commit:
 			r.committed = true
+		case t.verb == decide:
+			r.tasks = slices.Insert(r.tasks, 1, r.recoverVM(t.Change)...)
 		case t.verb == pause:
 			step.PauseMs = t.group.Update.DelayMs
 		case t.creates():
@@ -235,7 +237,7 @@ func (r *Rollout) request(t task) proto.Message {
 		return r.plan.acceptance(t.Change, uid)
 	case move:
 		return &blixardv1.MigrateVMRequest{Name: t.Name, Uid: uid, Node: t.Move.Node, Offline: t.Move.Offline}
-	case inspect:
+	case inspect, inspectSibling:
 		return &blixardv1.GetVMRequest{Name: t.Name}
 	case revert, unstage:
 		return t.request

@@ -43,7 +43,7 @@ func WriteFileWithParents(path string, content []byte, mode fs.FileMode) error {
 	return WriteFile(path, content, mode)
 }
 
-// File is a new file that has no name until Commit, so that even a killed process leaves nothing behind.
+// File is a new file that has no name until Commit, so that a process that is killed earlier leaves nothing behind.
 // On a file system without O_TMPFILE, the file has a temporary name that starts with TempPrefix.
 type File struct {
 	*os.File
@@ -54,6 +54,7 @@ type File struct {
 // Create returns an empty file that Commit names path. The umask applies to perm. The caller closes the file.
 func Create(path string, perm fs.FileMode) (*File, error) {
 	if f := openNameless(path, perm); f != nil {
+		lockDraft(f)
 		return &File{File: f, path: path}, nil
 	}
 	return createNamed(path, perm)
@@ -66,10 +67,11 @@ func createNamed(path string, perm fs.FileMode) (*File, error) {
 		// The temporary name means nothing to the caller.
 		return nil, &fs.PathError{Op: "create", Path: path, Err: errors.Unwrap(err)}
 	}
+	lockDraft(f)
 	return &File{File: f, path: path, temp: temp}, nil
 }
 
-// TempPrefix starts each temporary name. A crash can leave such a file behind.
+// TempPrefix starts each temporary name. A crash can leave such a file behind, which [Sweep] deletes.
 const TempPrefix = ".new-"
 
 func tempName(path string) string { return filepath.Join(filepath.Dir(path), TempPrefix+rand.Text()) }
@@ -110,6 +112,7 @@ func (f *File) Close() error {
 	if f.temp != "" {
 		_ = os.Remove(f.temp) // fails after Commit, which has renamed the file
 	}
+	unlockDraft(f.File)
 	return f.File.Close()
 }
 

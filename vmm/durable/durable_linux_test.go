@@ -54,3 +54,26 @@ func TestWriteFileFollowsNoSymlink(t *testing.T) {
 	wantOnlyFile(t, target, "old")
 	wantOnlyFile(t, link, "new")
 }
+
+func TestSweepDeletesOnlyFileWithoutWriter(t *testing.T) {
+	for name, create := range map[string]func(string, fs.FileMode) (*File, error){"O_TMPFILE": Create, "temporary name": createNamed} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			path := filepath.Join(dir, "file")
+			beginCommit := func(content string) *File {
+				f, err := create(path, 0o600)
+				must(t, err)
+				_, writeErr := f.WriteString(content)
+				_, linkErr := f.TempName()
+				must(t, writeErr, linkErr)
+				return f
+			}
+			live := beginCommit("live")
+			killed := beginCommit("killed")
+			must(t, killed.File.Close()) // as the kernel does
+
+			must(t, Sweep(dir, ".", "missing"), live.Commit(), live.Close())
+			wantOnlyFile(t, path, "live")
+		})
+	}
+}

@@ -173,6 +173,7 @@ func (d *daemon) startUp() ([]net.Listener, error) {
 		return nil, err
 	}
 
+	d.sweepDataDir()
 	d.recordRunDir()
 	d.shutdownListener, err = d.serveShutdown()
 	if err != nil {

@@ -56,13 +56,8 @@ type fingerprint struct {
 
 // Open opens or creates the store in dir, and removes incomplete files.
 func Open(dir string) (*Store, error) {
-	incomplete, err := filepath.Glob(filepath.Join(dir, "sha256", "*", durable.TempPrefix+"*"))
-	errs := []error{err}
-	for _, path := range incomplete {
-		errs = append(errs, os.Remove(path))
-	}
-	errs = append(errs, durable.MkdirAll(filepath.Join(dir, "sha256"), 0o700))
-	if err := errors.Join(errs...); err != nil {
+	err := errors.Join(durable.Sweep(dir, "sha256/*"), durable.MkdirAll(filepath.Join(dir, "sha256"), 0o700))
+	if err != nil {
 		return nil, fmt.Errorf("open the artifact store: %w", err)
 	}
 

@@ -253,6 +253,8 @@ func (s *Store) deleteUnused() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	_ = durable.Sweep(s.dir, ".") // the next sweep tries again
+
 	var uses []vmm.TemplateUse
 	entries, _ := os.ReadDir(s.dir) // create reports a problem
 	for _, entry := range entries {
@@ -263,13 +265,6 @@ func (s *Store) deleteUnused() {
 		if fileName.MatchString(entry.Name()) {
 			name := strings.TrimSuffix(entry.Name(), extension)
 			uses = append(uses, vmm.TemplateUse{Name: name, At: info.ModTime().UnixNano()})
-			continue
-		}
-
-		// Another daemon may still be writing a recent temporary file.
-		isTemporary := strings.HasPrefix(entry.Name(), durable.TempPrefix)
-		if isTemporary && time.Since(info.ModTime()) > queueTimeout {
-			_ = os.Remove(filepath.Join(s.dir, entry.Name())) // the next sweep tries again
 		}
 	}
 

@@ -135,7 +135,7 @@ func judgeHost(status *blixardv1.NodeStatus) outcome {
 		atLeaseEnd = "suspends"
 	}
 	facts := fmt.Sprintf("network mode %s; cgroups limit %s; the end of a lease %s a VM",
-		output.KebabCase(status.NetworkMode.String(), "NETWORK_MODE_"), cmp.Or(publicCode(status.CgroupControllers...), "nothing"), atLeaseEnd)
+		output.KebabCase(status.NetworkMode.String(), "NETWORK_MODE_"), cmp.Or(publicControllers(status.CgroupControllers), "nothing"), atLeaseEnd)
 	for _, path := range status.NarrowPaths {
 		facts += fmt.Sprintf("; MTU %d to %s", path.Mtu, path.Node)
 	}

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -51,5 +52,12 @@ func TestFirecrackerNeedsKVMAndRoot(t *testing.T) {
 		if _, whyNot := findOffer(host, firecracker); whyNot != c.whyNot {
 			t.Errorf("KVM %t, %s: got %q, want %q", c.hasKVM, c.mode, whyNot, c.whyNot)
 		}
+	}
+}
+
+func TestReportHasOnlyKnownControllers(t *testing.T) {
+	found := judgeHost(&blixardv1.NodeStatus{CgroupControllers: []string{"cpu", "password", "pids", "cpu"}})
+	if want := "cgroups limit cpu pids;"; !strings.Contains(found.details, want) {
+		t.Errorf("got %q, want %q in it", found.details, want)
 	}
 }

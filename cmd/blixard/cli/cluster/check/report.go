@@ -31,7 +31,7 @@ const (
 // outcome is what a step has found.
 type outcome struct {
 	result result
-	// details is public. Except for the names of nodes, a string from the cluster must pass publicCode or publicVersion.
+	// details is public. Except for the names of nodes, a string from the cluster must pass a filter such as publicCode.
 	details string
 	// cause is private, and may be nil. The report gets only its codes.
 	cause error
@@ -73,6 +73,17 @@ func publicCode(values ...string) string {
 		}
 	}
 	return strings.Join(slices.Compact(words), " ") // a reason may repeat its phase
+}
+
+// publicControllers returns those of a host's cgroup controllers that the API defines.
+func publicControllers(reported []string) string {
+	var known []string
+	for _, controller := range []string{"cpu", "memory", "pids"} {
+		if slices.Contains(reported, controller) {
+			known = append(known, controller)
+		}
+	}
+	return strings.Join(known, " ")
 }
 
 // publicVersion returns the number and the commit in a version, without the text that a program may print around it.

@@ -1,7 +1,8 @@
 package check
 
-// The audits are four checkers with many small rules. Each rule follows from the comment of one field.
+// The audits are five checkers with many small rules. Each rule follows from the comment of one field, or from a table of times.
 //
+//	times     compares leases, windows and freezes with their specified lengths
 //	records   compares each changed record with the log entry that has changed it
 //	trials    applies further requests to copies of the newest state, and checks their answers and records
 //	shims     compares the outputs of each shim with its inputs, and tries invalid lease pages on a copy
@@ -9,7 +10,7 @@ package check
 //
 // None of them changes a run.
 
-// The promises of the audits.
+// The promises of the audits, except those in times.go.
 const (
 	FollowsEntry  = "a record follows from its log entry"
 	Immutable     = "a stored record is not modified"
@@ -19,7 +20,10 @@ const (
 )
 
 // AuditPromises lists the promises of the audits.
-var AuditPromises = []string{FollowsEntry, Immutable, AnswersTrials, ShimRules, NodeRules}
+var AuditPromises = []string{
+	LeaseAsSpecified, WindowCoversLeases, FreezesOnTime, StopIsAnnounced,
+	FollowsEntry, Immutable, AnswersTrials, ShimRules, NodeRules,
+}
 
 // AuditsDisabled omits the audits from new worlds. They would find many planted bugs before the checker that the bug tests.
 var AuditsDisabled bool
@@ -27,6 +31,7 @@ var AuditsDisabled bool
 // subscribeAudits subscribes the audits to a new world.
 func (w *env) subscribeAudits() {
 	if !AuditsDisabled {
+		w.subscribeTimes()
 		w.subscribeRecords()
 		w.subscribeTrials()
 		w.subscribeShims()

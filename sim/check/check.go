@@ -99,7 +99,7 @@ func (w *env) checkersInOrder() []checker {
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
 		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &turnsChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
-		&plansChecker{}, &forecastsChecker{}, &deltasChecker{}, &timesChecker{},
+		&plansChecker{}, &forecastsChecker{}, &deltasChecker{},
 	}
 }
 

@@ -37,8 +37,8 @@ type peerNews struct {
 	isRestarting bool
 }
 
-func (ck *timesChecker) subscribe(w *env) {
-	*ck = timesChecker{env: w, peers: map[*world.Daemon]*peerNews{}}
+func (w *env) subscribeTimes() {
+	ck := &timesChecker{env: w, peers: map[*world.Daemon]*peerNews{}}
 	on(w, ck.checkFreeze)
 	on(w, ck.onStep)
 	on(w, func(e world.DaemonStopping) { delete(ck.peers, e.Machine.Daemon) })

@@ -13,6 +13,16 @@ import (
 
 func liveMigration(s *sim.Story) {
 	beginMigration(s)
+	awaitMigrated(s)
+}
+
+// Only the manager keeps this guest from running before the switch. With a disk, the adapter would refuse that too.
+func migrationWithoutDisk(s *sim.Story) {
+	beginMigrationOf(s, sim.OpenVM())
+	awaitMigrated(s)
+}
+
+func awaitMigrated(s *sim.Story) {
 	s.Until("it has moved", time.Minute, func() bool { return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
 	s.AwaitRunning("a")
 }

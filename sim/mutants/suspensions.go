@@ -47,7 +47,7 @@ var suspensionBugs = []Mutant{
 	},
 	{
 		Name: "SuspendedIsProbed", What: "the health check of a suspended VM continues",
-		Caught: []string{undisturbed}, Story: switchReboots,
+		Caught: []string{undisturbed}, Story: shimThawsLate, Config: oneMoreHost,
 	},
 	// The leader.
 	{
@@ -120,6 +120,20 @@ func switchReboots(s *sim.Story) {
 	guest := runOnHost(s, s.Machines[2], "a", probedVM())
 	s.Inject(fault.Outage{First: 1, For: 2 * time.Minute, Spread: 20 * time.Second})
 	s.Wait(3 * time.Minute)
+	requireContinuation(s, guest)
+}
+
+// A host has its lease again, but a stopped shim keeps a VM with a strict health check suspended.
+// Without a lease, the host would send no probes anyway.
+func shimThawsLate(s *sim.Story) {
+	host := runOnFourthNode(s, probedVM())
+	guest := host.Guests[0]
+	s.Inject(fault.Isolate{Node: host.Number(), For: 10 * time.Second})
+	awaitSuspension(s, guest)
+	s.Wait(time.Second)
+
+	s.Inject(fault.ShimPause{Node: host.Number(), For: 30 * time.Second})
+	s.Wait(time.Minute)
 	requireContinuation(s, guest)
 }
 

@@ -16,7 +16,7 @@ var vmBugs = []Mutant{
 	// Live migrations.
 	{
 		Name: "TargetRunsEarly", What: "a target is told that it may run before the switch",
-		Caught: []string{twoInstances, noRight, placed, memory}, Story: liveMigration,
+		Caught: []string{twoInstances, noRight, placed, memory}, Story: migrationWithoutDisk,
 	},
 	{
 		Name: "SwitchUnchecked", What: "a switch is applied whatever has become of its migration",

@@ -119,8 +119,11 @@ func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
 	}
 }
 
-// isAbandoned reports whether an event tells the user that the rollback of a VM has failed.
-func isAbandoned(e rollout.Event) bool { return strings.HasPrefix(e.Text, "is not back") }
+// isAbandoned reports whether an event tells the user that a replica does not come back.
+// A simulated read fails only for a VM that is gone.
+func isAbandoned(e rollout.Event) bool {
+	return strings.HasPrefix(e.Text, "is not back") || strings.HasPrefix(e.Text, "can't be read")
+}
 
 // leavesStopped reports whether the plan has shown a VM as stopped. The deploy does not try the version of such a VM.
 func (d *Deploy) leavesStopped(vm *logv1.VM) bool {

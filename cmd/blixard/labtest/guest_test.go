@@ -132,6 +132,9 @@ func testPowerCut(m machine) {
 	m.forEachHypervisor(func(m machine, vm string) {
 		m.await("", "blixard exec "+vm+" true")
 		m.expect(regexp.QuoteMeta(text+"\n"+text), "blixard exec "+vm+" cat /synced /data/synced")
+
+		// The history is never synced, so ext4 may have kept its new length without the last line. Later stories read it.
+		m.run("blixard exec " + vm + " sh -c 'echo started >/history'")
 	})
 }
 

@@ -159,7 +159,7 @@ func (ck *fencesChecker) checkFence(w *env, node *logv1.Node) {
 
 // awaitedFrom returns the logged time from which something may wait for the fence of a suspect host, or never.
 func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, silent *silentHost) uint64 {
-	var movable []*logv1.VM
+	movableFrom := map[*logv1.VM]uint64{}
 	for _, vm := range latest.VMs { // any order: only whether one matches counts
 		isHere := vm.Placement.GetNodeId() == node.Id || vm.Migration.GetOther().GetNodeId() == node.Id
 		if !isHere {
@@ -169,11 +169,10 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sil
 			return node.Host.SparedUntil
 		}
 
-		shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
-		if vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT && shouldRun {
-			movable = append(movable, vm)
+		movableFrom[vm] = failsOverFrom(latest, vm, silent.since)
+		for _, waiting := range waitingForVolumesOf(latest, vm) {
+			movableFrom[waiting] = 0
 		}
-		movable = append(movable, waitingForVolumesOf(latest, vm)...)
 	}
 
 	earliest := uint64(never)
@@ -182,9 +181,11 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sil
 			continue
 		}
 
-		usableAt := uint64(0)
-		if !slices.ContainsFunc(movable, func(vm *logv1.VM) bool { return couldTakeVM(latest, other, vm) }) {
-			usableAt = takesCopyFrom(latest, node, other, silent.since)
+		usableAt := takesCopyFrom(latest, node, other, silent.since)
+		for vm, from := range movableFrom { // any order: computes a minimum
+			if from < usableAt && couldTakeVM(latest, other, vm) {
+				usableAt = from
+			}
 		}
 		if back := ck.returns[id]; back.index > silent.suspectAt {
 			usableAt = max(usableAt, back.loggedTime+uint64(ReturnGrace))
@@ -192,6 +193,25 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sil
 		earliest = min(earliest, usableAt)
 	}
 	return max(earliest, node.Host.SparedUntil)
+}
+
+// failsOverFrom returns the logged time from which a VM on a silent host may wait for a start elsewhere, or never.
+func failsOverFrom(latest *newest.State, vm *logv1.VM, silentSince uint64) uint64 {
+	shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
+	if !shouldRun {
+		return never
+	}
+	placed := vm.Placement
+	if placed.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		return 0
+	}
+
+	// A mirror is in sync, but the host has not acknowledged the short lease. So the long one must end first.
+	awaitsShortLease := placed.Lease == logv1.LeaseClass_LEASE_CLASS_LONG && placed.TargetLease == logv1.LeaseClass_LEASE_CLASS_SHORT
+	if awaitsShortLease && len(vm.CopyNodes) > 0 {
+		return silentSince + uint64(placed.LeaseMs+latest.Meta.Settings.KillMs)*nanosPerMs
+	}
+	return never
 }
 
 // hasOpenOrder reports whether a VM on a silent host may be in a deletion, a move, a stop or a recovery.

@@ -278,3 +278,26 @@ func TestVolumeStaysWithAnotherReaderUntilItIsDetached(t *testing.T) {
 	s.observe("tool")
 	s.moveWithCopies("bee")
 }
+
+func TestMoveEndsIfBothHostsLackADisk(t *testing.T) {
+	for name, reportLoss := range map[string]func(*scene){
+		"omitted":         func(s *scene) { s.loseFiles("web", "data") },
+		"reported absent": func(s *scene) { s.reportInventory("bee", 99, s.diskOf("web", "data").Name) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := webScene(t, withDisks(open, "data"))
+			s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+			s.advanceTo(handedOver)
+			s.loseFiles("web", "data")
+			s.advanceTo(switched)
+
+			reportLoss(s)
+			s.observeOther("web", asRemoved)
+			s.wantVM("web", fields{"Migration.State": done})
+
+			// The source's file may return, so nothing orders its removal.
+			_, orders := s.VolumeOrders(s.id("ant"))
+			wantEqual(t, len(orders), 0)
+		})
+	}
+}

@@ -915,7 +915,14 @@ func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
 		mark.ReachIf(volume.Status.GetMade(), "volumes: an outdated inventory lacks a volume that has data")
 		return false
 	}
-	return volume.Status.GetMade() && !isLost(volume)
+	return volume.Status.GetMade() && !isLostOnItsHost(volume)
+}
+
+// isLostOnItsHost is like isLost, but false for a plain disk that was lost on the source of a move, until the target
+// has reported it. Only that report decides what becomes of the old copy, and lets the move end.
+func isLostOnItsHost(volume *logv1.ClusterVolume) bool {
+	awaitsTarget := isPlainDisk(volume) && slices.ContainsFunc(volume.Copies, isOldCopy)
+	return isLost(volume) && !awaitsTarget
 }
 
 // reportedStatus returns the status that a volume has according to its host's report.
@@ -1082,7 +1089,7 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 	}
 	tx.putRecord(volumeKey(volume.Name), volume)
 
-	isNewlyLost := isLost(volume) && !isLost(old)
+	isNewlyLost := isLost(volume) && !isLostOnItsHost(old)
 	if isPlainDisk(volume) && isNewlyLost {
 		tx.loseDisk(volume, node)
 	} else {
@@ -1128,7 +1135,7 @@ func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string)
 
 	if !isPlainDisk(volume) {
 		tx.addEvent(vocab.EventVolumeLost, "", volume.Node, text.VolumeNote.With(volume.Name, why))
-	} else if !isLost(old) {
+	} else if !isLostOnItsHost(old) {
 		tx.loseDisk(volume, host)
 	}
 }

@@ -792,14 +792,24 @@ func (r rig) hypervisorPID(i shim.Instance) int {
 
 // lastTick returns the newest tick on a guest's console.
 func (r rig) lastTick(uid string) int {
-	text := r.readConsole(uid)
-	at := strings.LastIndex(text, "tick ")
-	if at < 0 {
+	ticks := completeTicks(r.readConsole(uid))
+	if len(ticks) == 0 {
 		return 0
 	}
-	var n int
-	fmt.Sscanf(text[at:], "tick %d ", &n)
-	return n
+	return ticks[len(ticks)-1]
+}
+
+// completeTicks returns the numbers of the ticks in a console. A serial port delivers single bytes, so
+// a number counts only with the space after it.
+func completeTicks(console string) (ticks []int) {
+	for _, rest := range strings.Split(console, "tick ")[1:] {
+		digits, _, isComplete := strings.Cut(rest, " ")
+		var n int
+		if _, err := fmt.Sscan(digits, &n); err == nil && isComplete {
+			ticks = append(ticks, n)
+		}
+	}
+	return ticks
 }
 
 func (r rig) awaitTicks(uid string, n int) {

@@ -208,10 +208,15 @@ func (r rig) awaitResync(i shim.Instance, name string) string {
 }
 
 // firstTick returns the first tick after an offset in the console log.
-func (b *bench) firstTick(uid string, mark int) (n int) {
-	_, rest, _ := strings.Cut(b.readConsole(uid)[mark:], "tick ")
-	fmt.Sscanf(rest, "%d", &n)
-	return n
+func (b *bench) firstTick(uid string, mark int) int {
+	b.t.Helper()
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if ticks := completeTicks(b.readConsole(uid)[mark:]); len(ticks) > 0 {
+			return ticks[0]
+		}
+	}
+	b.t.Fatalf("the console has no complete tick: %s", b.readConsole(uid)[mark:])
+	return 0
 }
 
 // writeDiskWord writes a string directly into a VM's disk file.

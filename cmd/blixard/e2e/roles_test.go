@@ -33,7 +33,7 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	c.Must("cluster", "settings", "set", "--lease", "15s")
 	status := c.AwaitOutput("SERVER   ADDRESS", c.Node(2).atSocket("cluster", "status")...)
 	if strings.Contains(status, "VCPUS") || strings.Contains(status, "Applied") {
-		t.Errorf("a host says:\n%s", status)
+		t.Errorf("the status on a host is:\n%s", status)
 	}
 	c.Must(createTicker("web", "--require", "zone=b")...)
 	if h := c.HostOf("web"); h.Name != "n2" {

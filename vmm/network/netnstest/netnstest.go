@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -100,8 +101,24 @@ func (n *Namespace) Run(format string, args ...any) string {
 	return output
 }
 
+// The source ports of UDP flows lie below the kernel's ephemeral ports.
+const (
+	firstSourcePort = 12000
+	sourcePorts     = 20000
+)
+
+// udpFlows counts the UDP flows of all namespaces.
+var udpFlows atomic.Int64
+
 // Dial connects from the namespace to an IP address with a port. from is the local address, and may be nil.
+//
+// Without from, UDP flows take their source ports in turn. A random port may be that of a closed socket, and
+// connection tracking would then continue its flow, with the old verdict and the old destination.
 func (n *Namespace) Dial(network string, from net.Addr, to string, timeout time.Duration) (conn net.Conn, err error) {
+	if network == "udp" && from == nil {
+		from = &net.UDPAddr{Port: firstSourcePort + int(udpFlows.Add(1)%sourcePorts)}
+	}
+
 	err = n.Do(func() (err error) {
 		conn, err = (&net.Dialer{LocalAddr: from, Timeout: timeout}).DialContext(context.Background(), network, to)
 		return err

@@ -203,8 +203,11 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 func (u *Unit) planIncoming(now int64, c Context) *Action {
 	hasEnded := !u.isMigrationTarget()
 	cannotRun := !u.Want.Run || u.Seen.Incoming == Listening
+	mayHaveResumed := u.migration.takeOverAt != 0 // the report may be older than the TakeOver
 
 	switch {
+	case mayHaveResumed && !u.shouldRun():
+		return u.planStop(now, c) // Stop kills an instance that is still incoming
 	case u.shouldRemove(), hasEnded && cannotRun:
 		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the move failed")
 		return u.planKill(now, c)

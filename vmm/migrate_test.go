@@ -260,6 +260,21 @@ func TestTargetThatCannotRunIsKilled(t *testing.T) {
 	}
 }
 
+// Seeds 4000585 and 4001119: the result of TakeOver came before the report of the running guest.
+func TestGuestThatMayHaveResumedGetsItsGracePeriod(t *testing.T) {
+	requests := map[string]func(*rig){"stop": (*rig).stopVM, "delete": (*rig).deleteVM}
+	runCases(t, requests, func(t *testing.T, request func(*rig)) {
+		r := incomingRig(t, Loaded)
+		r.endMigration()
+		r.wantOrders(TakeOver)
+
+		request(r)
+		r.finishOrder(TakeOver, "")
+		r.wantOrders(Stop)
+		r.wantOrdersAfter(r.gracePeriod(), Kill)
+	})
+}
+
 // A daemon that starts after the switch must first check whether the guest has arrived. The instance
 // may be the only copy.
 func TestOpeningTargetIsKeptUntilBootTimeout(t *testing.T) {

@@ -209,6 +209,41 @@ func TestDiskThatReturnsAfterItWasGivenUpIsOrphaned(t *testing.T) {
 	}
 }
 
+// Seed 4000414: a VM fails to start with its new disk, and a user moves it back to the host that has the old one.
+func TestReplacedDiskSurvivesAMoveBackToItsHost(t *testing.T) {
+	s := newStory(t, Config{Servers: 3})
+	s.UploadImage()
+	spec := ImageVM()
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	s.MustDo(client.Create, "a", spec)
+	_, home := s.AwaitRunning("a")
+	disk := s.Newest.VMs["a"].Volumes[0].Uid
+	s.Wait(30 * time.Second)
+
+	other := s.Another(home)
+	s.MustDo(client.Cordon, s.Another(home, other).Name, nil)
+	for range 10 {
+		s.ArmFailpoint(other, "ForkFails")
+	}
+	s.Inject(fault.Isolate{Node: home.Number(), For: 2 * time.Minute})
+	s.Until("its start fails", 2*time.Minute, func() bool {
+		vm := s.Newest.VMs["a"]
+		return vm.Placement.GetNodeId() == other.ID && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED
+	})
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(3 * time.Minute)
+
+	s.MustDo(client.MigrateOffline, "a", nil)
+	s.awaitMigration("a", doneState)
+	s.MustDo(client.Start, "a", nil)
+	s.AwaitRunning("a")
+	s.Wait(30 * time.Second)
+
+	if home.Volumes[disk] == nil {
+		t.Errorf("%s has deleted the volume %s", home.Name, disk)
+	}
+}
+
 func TestStoppedVMKeepsItsDiskThroughAFence(t *testing.T) {
 	s := newStory(t, Config{})
 	s.UploadImage()

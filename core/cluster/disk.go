@@ -208,8 +208,7 @@ func (s *State) returnsToDisks(vm *logv1.VM, need schedule.Need) bool {
 
 	// An operator has chosen the file after a restore, and only the removal of its host gives it up.
 	isAccepted := vm.AssignmentRevision < s.meta.Restored && disk.Status.GetMade()
-	isHostInCluster := node.GetHost() != nil && !node.Lost
-	if isAccepted && isHostInCluster {
+	if isAccepted {
 		return true
 	}
 
@@ -252,11 +251,31 @@ func (s *State) nodeResponds(id uint64) bool { return record.Responds(s.Node(id)
 func (s *State) firstDiskWithContent(vm *logv1.VM) *logv1.ClusterVolume {
 	for _, disk := range s.disksOf(vm) {
 		hasContent := disk.Status.GetMade() || disk.TakeOver != ""
-		if hasContent && !isLost(disk) {
+		if hasContent && !s.isFileGone(disk) {
 			return disk
 		}
 	}
 	return nil
+}
+
+// isFileGone reports whether a volume with a host is lost, or will be because that host was removed.
+func (s *State) isFileGone(volume *logv1.ClusterVolume) bool {
+	node := s.Node(volume.NodeId)
+	return isLost(volume) || node.GetHost() == nil || node.Lost
+}
+
+// isRenewedElsewhere reports whether the next placement of a VM replaces a lost disk on another host, which has its
+// remaining disks. A restored cluster may have found them apart.
+func (s *State) isRenewedElsewhere(vm *logv1.VM, disk *logv1.ClusterVolume) bool {
+	if disk.Owner == "" || !getsNewDisksAnyway(vm) || !s.isFileGone(disk) {
+		return false
+	}
+	if disk.Replication != nil && len(copies.InSyncHosts(disk)) > 0 {
+		return false
+	}
+
+	remaining := s.firstDiskWithContent(vm)
+	return remaining != nil && remaining.NodeId != disk.NodeId
 }
 
 // fitsNode reports whether a VM with a need can be placed on a node now.
@@ -268,19 +287,21 @@ func (s *State) fitsNode(need schedule.Need, node *logv1.Node) bool {
 	return len(schedule.Obstacles(nil, host, need)) == 0
 }
 
+// orphanReplacedOn orphans the replaced volumes that a VM has on its next host. The VM returns before it has run
+// anywhere else, so no newer data justify a deletion.
+func (tx *tx) orphanReplacedOn(vm *logv1.VM, host uint64) {
+	for _, volume := range tx.OwnVolumes(vm) {
+		if isKeptAside(volume) && volume.NodeId == host {
+			mark.Reach("volumes: a VM returns to its replaced disk before it has run elsewhere")
+			tx.orphanVolume(volume)
+		}
+	}
+}
+
 // replaceDisks gives a VM with on_host_loss replace new volumes for those that its next host lacks. The caller must store the modified vm.
 func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 	if !record.AllowsNewDisks(vm) {
 		return
-	}
-
-	// A replaced volume on this host means that the VM returns before it has run anywhere else. No newer data
-	// justify a deletion, so the volume is orphaned.
-	for _, volume := range tx.OwnVolumes(vm) {
-		if isKeptAside(volume) && volume.NodeId == host.Id {
-			mark.Reach("volumes: a VM returns to its replaced disk before it has run elsewhere")
-			tx.orphanVolume(volume)
-		}
 	}
 
 	var replaced []string

@@ -159,6 +159,20 @@ func TestVMThatReturnsBeforeItHasRunOrphansItsOldDisk(t *testing.T) {
 	s.wantOrphaned(old)
 }
 
+func TestVMThatMovesBackBeforeItHasRunOrphansItsOldDisk(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	old := s.diskOf("web", "data")
+	s.fence("ant", epochFenced)
+	s.observe("web", fields{"Phase": vmFailed})
+	s.apply(s.bootOf("ant", "boot-ant"))
+
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "ant", Offline: true})
+	s.advanceTo(sending)
+	s.observe("web", s.atStep(handed), fields{"Phase": vmFailed})
+	s.advanceTo(switched)
+	s.wantOrphaned(old)
+}
+
 func TestLossOfTheNewDiskOrphansTheReplacedOne(t *testing.T) {
 	s := webScene(t, withDisks(replace, "data"))
 	old := s.diskOf("web", "data")

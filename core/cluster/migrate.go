@@ -732,6 +732,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	// The volumes change their host in the same entry.
 	tx.switchVolumes(vm, to)
 	tx.promoteVolumes(vm, to.Id)
+	tx.orphanReplacedOn(vm, to.Id)
 
 	vm.Migration = migration
 	vm.HostLoss = nil

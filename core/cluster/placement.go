@@ -344,6 +344,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	}
 
 	tx.promoteVolumes(vm, id)
+	tx.orphanReplacedOn(vm, id)
 	tx.replaceDisks(vm, tx.Node(id))
 	node := copyNode(tx.Node(id))
 

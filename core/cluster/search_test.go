@@ -242,6 +242,31 @@ func TestAcceptedDiskIsNotReplacedWhileItsHostIsAway(t *testing.T) {
 	wantEqual(t, s.diskOf("db", "root").Uid, disk.Uid)
 }
 
+// Seed 4000634: the VM waited for both hosts, although one was removed.
+func TestVMWithReplaceKeepsTheAcceptedDiskThatIsLeft(t *testing.T) {
+	for _, c := range []struct{ kept, lost string }{{"data", "more"}, {"more", "data"}} {
+		t.Run(c.lost+" is lost", func(t *testing.T) {
+			s := webScene(t, withDisks(replace, "data", "more"))
+			kept := s.diskOf("web", c.kept)
+			lost := s.diskOf("web", c.lost)
+
+			s = s.rejoined()
+			s.reportVolumes("ant", s.writtenFile(kept.Name))
+			s.reportVolumes("bee", s.writtenFile(lost.Name))
+			s.confirmOld(fields{"NoOtherMachines": false})
+			s.accept(acceptOp(
+				&logv1.VolumeChoice{Name: kept.Name, NodeId: s.id("ant"), Uid: kept.Uid},
+				&logv1.VolumeChoice{Name: lost.Name, NodeId: s.id("bee"), Uid: lost.Uid}))
+			s.wantHost("web", "")
+
+			s.loseHost("bee")
+			s.wantHost("web", "ant")
+			wantFields(t, s.diskOf("web", c.lost), fields{"Node": "ant", "Status.Made": false})
+			wantEqual(t, s.diskOf("web", c.kept).Uid, kept.Uid)
+		})
+	}
+}
+
 // Seed 2012555: a VM with a lower priority took the room before the leader's next pass.
 func TestEvictionPlacesTheVMThatWaitedForItsAcceptedDisk(t *testing.T) {
 	s := equippedScene(t)

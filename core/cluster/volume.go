@@ -581,8 +581,8 @@ func (s *State) addVolumeNeeds(need *schedule.Need, vm *logv1.VM, mayMove bool) 
 // addLocation restricts need to the hosts of one volume, as addVolumeNeeds does. It returns the space that the volume
 // does not reserve yet, and does not add that to need.
 func (s *State) addLocation(need *schedule.Need, vm *logv1.VM, volume *logv1.ClusterVolume, mayMove bool) (mib uint64) {
-	// An unbound volume is created on whichever host the VM gets.
-	if volume.NodeId == 0 {
+	// An unbound volume is created on whichever host the VM gets, and so is the successor of a lost disk.
+	if volume.NodeId == 0 || s.isRenewedElsewhere(vm, volume) {
 		return record.SparseMiB(volume.Spec.SizeMib, s.bindingOvercommit(volume))
 	}
 

@@ -206,15 +206,19 @@ func (o *Operator) whenGone(name string, id uint64, then func()) {
 	o.RunAfter(time.Second, func() { o.whenGone(name, id, then) })
 }
 
-// purgeNode deletes the VMs and volumes of a node.
+// purgeNode deletes the VMs and volumes of a node, apart from those that are being deleted already.
 func (o *Operator) purgeNode(name string, then func()) {
 	var deletions []*Operation
 	if node := o.w.Newest.NodeByName(name); node != nil {
 		for _, vm := range o.w.Newest.VMsOn(node.Id) {
-			deletions = append(deletions, &Operation{Verb: Delete, Name: vm})
+			if !o.w.Newest.VMs[vm].Deleting {
+				deletions = append(deletions, &Operation{Verb: Delete, Name: vm})
+			}
 		}
 		for _, volume := range o.w.Newest.VolumesOn(node.Id) {
-			deletions = append(deletions, &Operation{Verb: DeleteVolume, Name: volume})
+			if !o.w.Newest.Volumes[volume].Deleting {
+				deletions = append(deletions, &Operation{Verb: DeleteVolume, Name: volume})
+			}
 		}
 	}
 	o.runInOrder(deletions, then)

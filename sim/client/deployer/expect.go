@@ -80,7 +80,7 @@ func (d *Deploy) refusalRules(view *cluster.State) []refusalRule {
 	return []refusalRule{
 		{obstacle: rollout.VMIsDeleting, may: isAnyVMDeleting, must: db.GetDeleting() || firstWeb.GetDeleting()},
 		{obstacle: rollout.VolumeIsDeleting, may: isDataDeleting || isCacheDeleting || isAnyVMDeleting, must: isDataDeleting},
-		{obstacle: rollout.DependencyIsDown, may: isDBDown, must: isDBDown && firstWeb == nil},
+		{obstacle: rollout.DependencyIsDown, may: isDBDown || slices.ContainsFunc(vms, hasStoppedCron), must: isDBDown && firstWeb == nil},
 	}
 }
 

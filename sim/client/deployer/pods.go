@@ -83,6 +83,13 @@ func hasSharingService(vm *logv1.VM) bool {
 	return slices.ContainsFunc(sharingServices, func(service string) bool { return strings.Contains(vm.GetName(), service) })
 }
 
+// hasStoppedCron reports whether a VM has the service that php depends on, and that service is stopped or paused.
+func hasStoppedCron(vm *logv1.VM) bool {
+	return slices.ContainsFunc(record.Members(vm), func(member *logv1.VM) bool {
+		return strings.HasSuffix(member.Spec.Service, cron) && (!member.Run || member.Paused)
+	})
+}
+
 // refusedPod returns a pod that the rehearsal of a plan has refused or found no host for, or nil.
 // The command executes no such plan, because it would delete VMs that it can't replace.
 func refusedPod(plan *rollout.Plan) *rollout.Change {

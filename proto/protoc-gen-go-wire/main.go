@@ -88,6 +88,9 @@ func (g generator) emitMessage(m *protogen.Message) {
 	g.emitShallowCopy(m)
 	g.emitDeepCopy(m)
 	g.emitEqual(m)
+	if m.Desc.ParentFile().Package() == "blixard.v1" { // only the public API refuses unknown fields
+		g.emitHasUnknown(m)
+	}
 }
 
 // pass selects the method for which the code of a field is emitted.

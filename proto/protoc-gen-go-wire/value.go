@@ -7,24 +7,30 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
+// emitShallowCopy emits ShallowCopy, and CopyInto for a caller that has the memory for the copy.
 func (g generator) emitShallowCopy(m *protogen.Message) {
 	g.P()
 	g.P("func (x *", m.GoIdent, ") ShallowCopy() *", m.GoIdent, " {")
 	g.P("if x == nil { return nil }")
-	g.P("return &", m.GoIdent, "{")
+	g.P("return x.CopyInto(&", m.GoIdent, "{})")
+	g.P("}")
+
+	g.P()
+	g.P("func (x *", m.GoIdent, ") CopyInto(y *", m.GoIdent, ") *", m.GoIdent, " {")
 	for _, f := range fieldOrder(m) {
 		name := f.GoName
 		if inOneof(f) {
 			name = f.Oneof.GoName
 		}
 		if f.Desc.IsList() {
-			g.P(name, ": wire.CloneList(x.", name, "),")
+			g.P("y.", name, " = wire.CloneList(x.", name, ")")
 		} else {
-			g.P(name, ": x.", name, ",")
+			g.P("y.", name, " = x.", name)
 		}
 	}
-	g.P("unknownFields: wire.CloneList(x.unknownFields),")
-	g.P("}}")
+	g.P("y.unknownFields = wire.CloneList(x.unknownFields)")
+	g.P("return y")
+	g.P("}")
 }
 
 // emitDeepCopy emits a method that makes a shallow copy, and then replaces all that it shares.

@@ -2,8 +2,8 @@ package wire
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
+	"strconv"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -49,7 +49,7 @@ func PutBytes(b []byte, i int, v []byte) int {
 // PutString writes a string and its length. It panics if the string is not valid UTF-8.
 func PutString(b []byte, i int, v string) int {
 	if !utf8.ValidString(v) {
-		panic(fmt.Sprintf("not valid UTF-8, and so not to be encoded: %q", v))
+		panic("not valid UTF-8, and so not to be encoded: " + strconv.Quote(v)) // fmt would move messages to the heap
 	}
 	i -= len(v)
 	copy(b[i:], v)

@@ -49,6 +49,9 @@ func WriteTime[T Time](b []byte, i int, t T) int {
 	return i
 }
 
+// TimeHasUnknown is HasUnknown for a Time.
+func TimeHasUnknown[T Time](t T) bool { return t != nil && len(t.ProtoReflect().GetUnknown()) > 0 }
+
 // Timestamp reads a timestamp.
 func (r *Reader) Timestamp() *timestamppb.Timestamp {
 	seconds, nanos := r.time()

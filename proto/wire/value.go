@@ -6,7 +6,12 @@ import (
 )
 
 // CloneList returns a copy of a list, or nil for an empty one.
-func CloneList[E any](list []E) []E { return append([]E(nil), list...) }
+func CloneList[E any](list []E) []E {
+	if len(list) == 0 { // most are, and append would call the runtime
+		return nil
+	}
+	return append([]E(nil), list...)
+}
 
 // EqualList reports whether two fields have the same bytes.
 func EqualList(a, b []byte) bool { return bytes.Equal(a, b) }

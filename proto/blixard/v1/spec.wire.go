@@ -433,40 +433,43 @@ func (x *VMSpec) ShallowCopy() *VMSpec {
 	if x == nil {
 		return nil
 	}
-	return &VMSpec{
-		Hypervisor:             x.Hypervisor,
-		Vcpus:                  x.Vcpus,
-		MemoryBytes:            x.MemoryBytes,
-		Interfaces:             wire.CloneList(x.Interfaces),
-		Volumes:                wire.CloneList(x.Volumes),
-		Shares:                 wire.CloneList(x.Shares),
-		Devices:                wire.CloneList(x.Devices),
-		Machine:                x.Machine,
-		Template:               x.Template,
-		RestartPolicy:          x.RestartPolicy,
-		OnHostLoss:             x.OnHostLoss,
-		OnUpdate:               x.OnUpdate,
-		Health:                 x.Health,
-		Require:                x.Require,
-		Priority:               x.Priority,
-		Lease:                  x.Lease,
-		StopGrace:              x.StopGrace,
-		Prebuild:               x.Prebuild,
-		DeleteAfterEnd:         x.DeleteAfterEnd,
-		Copies:                 x.Copies,
-		OnLeaseEnd:             x.OnLeaseEnd,
-		MaxRestarts:            x.MaxRestarts,
-		CpuShares:              x.CpuShares,
-		Secrets:                wire.CloneList(x.Secrets),
-		Service:                x.Service,
-		Backup:                 x.Backup,
-		StartAfter:             wire.CloneList(x.StartAfter),
-		MemoryReservationBytes: x.MemoryReservationBytes,
-		VcpuReservation:        x.VcpuReservation,
-		Domains:                wire.CloneList(x.Domains),
-		Source:                 x.Source,
-		unknownFields:          wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VMSpec{})
+}
+
+func (x *VMSpec) CopyInto(y *VMSpec) *VMSpec {
+	y.Hypervisor = x.Hypervisor
+	y.Vcpus = x.Vcpus
+	y.MemoryBytes = x.MemoryBytes
+	y.Interfaces = wire.CloneList(x.Interfaces)
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Shares = wire.CloneList(x.Shares)
+	y.Devices = wire.CloneList(x.Devices)
+	y.Machine = x.Machine
+	y.Template = x.Template
+	y.RestartPolicy = x.RestartPolicy
+	y.OnHostLoss = x.OnHostLoss
+	y.OnUpdate = x.OnUpdate
+	y.Health = x.Health
+	y.Require = x.Require
+	y.Priority = x.Priority
+	y.Lease = x.Lease
+	y.StopGrace = x.StopGrace
+	y.Prebuild = x.Prebuild
+	y.DeleteAfterEnd = x.DeleteAfterEnd
+	y.Copies = x.Copies
+	y.OnLeaseEnd = x.OnLeaseEnd
+	y.MaxRestarts = x.MaxRestarts
+	y.CpuShares = x.CpuShares
+	y.Secrets = wire.CloneList(x.Secrets)
+	y.Service = x.Service
+	y.Backup = x.Backup
+	y.StartAfter = wire.CloneList(x.StartAfter)
+	y.MemoryReservationBytes = x.MemoryReservationBytes
+	y.VcpuReservation = x.VcpuReservation
+	y.Domains = wire.CloneList(x.Domains)
+	y.Source = x.Source
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VMSpec) DeepCopy() *VMSpec {
@@ -628,6 +631,70 @@ func (x *VMSpec) EqualTo(y *VMSpec) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
+func (x *VMSpec) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetImage().HasUnknown() {
+		return true
+	}
+	if x.GetPod().HasUnknown() {
+		return true
+	}
+	if x.GetBoot().HasUnknown() {
+		return true
+	}
+	if x.GetProcess().HasUnknown() {
+		return true
+	}
+	if x.GetNixos().HasUnknown() {
+		return true
+	}
+	if x.GetFlake().HasUnknown() {
+		return true
+	}
+	for _, v := range x.GetInterfaces() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetVolumes() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetShares() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetDevices() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	if x.GetHealth().HasUnknown() {
+		return true
+	}
+	if wire.TimeHasUnknown(x.GetLease()) {
+		return true
+	}
+	if wire.TimeHasUnknown(x.GetStopGrace()) {
+		return true
+	}
+	for _, v := range x.GetSecrets() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetStartAfter() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	return len(x.unknownFields) > 0
+}
+
 func (x *Pod) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -670,10 +737,13 @@ func (x *Pod) ShallowCopy() *Pod {
 	if x == nil {
 		return nil
 	}
-	return &Pod{
-		Containers:    wire.CloneList(x.Containers),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Pod{})
+}
+
+func (x *Pod) CopyInto(y *Pod) *Pod {
+	y.Containers = wire.CloneList(x.Containers)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Pod) DeepCopy() *Pod {
@@ -699,6 +769,18 @@ func (x *Pod) EqualTo(y *Pod) bool {
 		}
 	}
 	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Pod) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	for _, v := range x.GetContainers() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Container) SizeWire() (n int) {
@@ -1026,34 +1108,37 @@ func (x *Container) ShallowCopy() *Container {
 	if x == nil {
 		return nil
 	}
-	return &Container{
-		Name:                   x.Name,
-		Disks:                  wire.CloneList(x.Disks),
-		Vcpus:                  x.Vcpus,
-		MemoryBytes:            x.MemoryBytes,
-		CpuShares:              x.CpuShares,
-		Interfaces:             wire.CloneList(x.Interfaces),
-		Volumes:                wire.CloneList(x.Volumes),
-		Shares:                 wire.CloneList(x.Shares),
-		Secrets:                wire.CloneList(x.Secrets),
-		RestartPolicy:          x.RestartPolicy,
-		MaxRestarts:            x.MaxRestarts,
-		StopGrace:              x.StopGrace,
-		Health:                 x.Health,
-		Service:                x.Service,
-		StartAfter:             wire.CloneList(x.StartAfter),
-		NetworkOf:              x.NetworkOf,
-		PidOf:                  x.PidOf,
-		IpcOf:                  x.IpcOf,
-		VolumesFrom:            wire.CloneList(x.VolumesFrom),
-		Labels:                 x.Labels,
-		Annotations:            x.Annotations,
-		MemoryReservationBytes: x.MemoryReservationBytes,
-		VcpuReservation:        x.VcpuReservation,
-		Domains:                wire.CloneList(x.Domains),
-		Source:                 x.Source,
-		unknownFields:          wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Container{})
+}
+
+func (x *Container) CopyInto(y *Container) *Container {
+	y.Name = x.Name
+	y.Disks = wire.CloneList(x.Disks)
+	y.Vcpus = x.Vcpus
+	y.MemoryBytes = x.MemoryBytes
+	y.CpuShares = x.CpuShares
+	y.Interfaces = wire.CloneList(x.Interfaces)
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Shares = wire.CloneList(x.Shares)
+	y.Secrets = wire.CloneList(x.Secrets)
+	y.RestartPolicy = x.RestartPolicy
+	y.MaxRestarts = x.MaxRestarts
+	y.StopGrace = x.StopGrace
+	y.Health = x.Health
+	y.Service = x.Service
+	y.StartAfter = wire.CloneList(x.StartAfter)
+	y.NetworkOf = x.NetworkOf
+	y.PidOf = x.PidOf
+	y.IpcOf = x.IpcOf
+	y.VolumesFrom = wire.CloneList(x.VolumesFrom)
+	y.Labels = x.Labels
+	y.Annotations = x.Annotations
+	y.MemoryReservationBytes = x.MemoryReservationBytes
+	y.VcpuReservation = x.VcpuReservation
+	y.Domains = wire.CloneList(x.Domains)
+	y.Source = x.Source
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Container) DeepCopy() *Container {
@@ -1192,6 +1277,55 @@ func (x *Container) EqualTo(y *Container) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
+func (x *Container) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetImage().HasUnknown() {
+		return true
+	}
+	if x.GetProgram().HasUnknown() {
+		return true
+	}
+	for _, v := range x.GetDisks() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetInterfaces() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetVolumes() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetShares() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetSecrets() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	if wire.TimeHasUnknown(x.GetStopGrace()) {
+		return true
+	}
+	if x.GetHealth().HasUnknown() {
+		return true
+	}
+	for _, v := range x.GetStartAfter() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	return len(x.unknownFields) > 0
+}
+
 func (x *Dependency) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1248,12 +1382,15 @@ func (x *Dependency) ShallowCopy() *Dependency {
 	if x == nil {
 		return nil
 	}
-	return &Dependency{
-		Name:          x.Name,
-		Condition:     x.Condition,
-		Optional:      x.Optional,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Dependency{})
+}
+
+func (x *Dependency) CopyInto(y *Dependency) *Dependency {
+	y.Name = x.Name
+	y.Condition = x.Condition
+	y.Optional = x.Optional
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Dependency) DeepCopy() *Dependency {
@@ -1271,6 +1408,13 @@ func (x *Dependency) EqualTo(y *Dependency) bool {
 		x.Condition == y.Condition &&
 		x.Optional == y.Optional &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Dependency) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *SecretMount) SizeWire() (n int) {
@@ -1356,15 +1500,18 @@ func (x *SecretMount) ShallowCopy() *SecretMount {
 	if x == nil {
 		return nil
 	}
-	return &SecretMount{
-		Secret:        x.Secret,
-		Path:          x.Path,
-		Variable:      x.Variable,
-		Uid:           x.Uid,
-		Gid:           x.Gid,
-		Mode:          x.Mode,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SecretMount{})
+}
+
+func (x *SecretMount) CopyInto(y *SecretMount) *SecretMount {
+	y.Secret = x.Secret
+	y.Path = x.Path
+	y.Variable = x.Variable
+	y.Uid = x.Uid
+	y.Gid = x.Gid
+	y.Mode = x.Mode
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SecretMount) DeepCopy() *SecretMount {
@@ -1385,6 +1532,13 @@ func (x *SecretMount) EqualTo(y *SecretMount) bool {
 		x.Gid == y.Gid &&
 		x.Mode == y.Mode &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *SecretMount) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *ImageRef) SizeWire() (n int) {
@@ -1434,11 +1588,14 @@ func (x *ImageRef) ShallowCopy() *ImageRef {
 	if x == nil {
 		return nil
 	}
-	return &ImageRef{
-		Digest:        x.Digest,
-		SizeBytes:     x.SizeBytes,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ImageRef{})
+}
+
+func (x *ImageRef) CopyInto(y *ImageRef) *ImageRef {
+	y.Digest = x.Digest
+	y.SizeBytes = x.SizeBytes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ImageRef) DeepCopy() *ImageRef {
@@ -1455,6 +1612,13 @@ func (x *ImageRef) EqualTo(y *ImageRef) bool {
 	return x.Digest == y.Digest &&
 		x.SizeBytes == y.SizeBytes &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *ImageRef) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *ContainerImage) SizeWire() (n int) {
@@ -1630,23 +1794,26 @@ func (x *ContainerImage) ShallowCopy() *ContainerImage {
 	if x == nil {
 		return nil
 	}
-	return &ContainerImage{
-		Reference:     x.Reference,
-		Entrypoint:    wire.CloneList(x.Entrypoint),
-		Args:          wire.CloneList(x.Args),
-		Env:           x.Env,
-		WorkingDir:    x.WorkingDir,
-		User:          x.User,
-		SizeBytes:     x.SizeBytes,
-		Terminal:      x.Terminal,
-		Volumes:       wire.CloneList(x.Volumes),
-		StopSignal:    x.StopSignal,
-		KeepInput:     x.KeepInput,
-		Recreations:   x.Recreations,
-		Guest:         x.Guest,
-		Files:         wire.CloneList(x.Files),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ContainerImage{})
+}
+
+func (x *ContainerImage) CopyInto(y *ContainerImage) *ContainerImage {
+	y.Reference = x.Reference
+	y.Entrypoint = wire.CloneList(x.Entrypoint)
+	y.Args = wire.CloneList(x.Args)
+	y.Env = x.Env
+	y.WorkingDir = x.WorkingDir
+	y.User = x.User
+	y.SizeBytes = x.SizeBytes
+	y.Terminal = x.Terminal
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.StopSignal = x.StopSignal
+	y.KeepInput = x.KeepInput
+	y.Recreations = x.Recreations
+	y.Guest = x.Guest
+	y.Files = wire.CloneList(x.Files)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ContainerImage) DeepCopy() *ContainerImage {
@@ -1710,6 +1877,21 @@ func (x *ContainerImage) EqualTo(y *ContainerImage) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
+func (x *ContainerImage) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetGuest().HasUnknown() {
+		return true
+	}
+	for _, v := range x.GetFiles() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	return len(x.unknownFields) > 0
+}
+
 func (x *MountedFiles) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1762,11 +1944,14 @@ func (x *MountedFiles) ShallowCopy() *MountedFiles {
 	if x == nil {
 		return nil
 	}
-	return &MountedFiles{
-		Source:        x.Source,
-		MountPoint:    x.MountPoint,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&MountedFiles{})
+}
+
+func (x *MountedFiles) CopyInto(y *MountedFiles) *MountedFiles {
+	y.Source = x.Source
+	y.MountPoint = x.MountPoint
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *MountedFiles) DeepCopy() *MountedFiles {
@@ -1784,6 +1969,16 @@ func (x *MountedFiles) EqualTo(y *MountedFiles) bool {
 	return x.Source.EqualTo(y.Source) &&
 		x.MountPoint == y.MountPoint &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *MountedFiles) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetSource().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Program) SizeWire() (n int) {
@@ -1947,21 +2142,24 @@ func (x *Program) ShallowCopy() *Program {
 	if x == nil {
 		return nil
 	}
-	return &Program{
-		Argv:               wire.CloneList(x.Argv),
-		Env:                x.Env,
-		WorkingDir:         x.WorkingDir,
-		User:               x.User,
-		StopSignal:         x.StopSignal,
-		Terminal:           x.Terminal,
-		KeepInput:          x.KeepInput,
-		Guest:              x.Guest,
-		FilePaths:          wire.CloneList(x.FilePaths),
-		Image:              x.Image,
-		WritableLayer:      x.WritableLayer,
-		KeptWritableLayers: wire.CloneList(x.KeptWritableLayers),
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Program{})
+}
+
+func (x *Program) CopyInto(y *Program) *Program {
+	y.Argv = wire.CloneList(x.Argv)
+	y.Env = x.Env
+	y.WorkingDir = x.WorkingDir
+	y.User = x.User
+	y.StopSignal = x.StopSignal
+	y.Terminal = x.Terminal
+	y.KeepInput = x.KeepInput
+	y.Guest = x.Guest
+	y.FilePaths = wire.CloneList(x.FilePaths)
+	y.Image = x.Image
+	y.WritableLayer = x.WritableLayer
+	y.KeptWritableLayers = wire.CloneList(x.KeptWritableLayers)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Program) DeepCopy() *Program {
@@ -2011,6 +2209,16 @@ func (x *Program) EqualTo(y *Program) bool {
 		x.Image == y.Image &&
 		x.WritableLayer == y.WritableLayer &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Program) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetGuest().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *GuestOptions) SizeWire() (n int) {
@@ -2231,30 +2439,33 @@ func (x *GuestOptions) ShallowCopy() *GuestOptions {
 	if x == nil {
 		return nil
 	}
-	return &GuestOptions{
-		Hostname:          x.Hostname,
-		DomainName:        x.DomainName,
-		ExtraHosts:        wire.CloneList(x.ExtraHosts),
-		Dns:               wire.CloneList(x.Dns),
-		DnsSearch:         wire.CloneList(x.DnsSearch),
-		DnsOptions:        wire.CloneList(x.DnsOptions),
-		Tmpfs:             wire.CloneList(x.Tmpfs),
-		ReadOnly:          x.ReadOnly,
-		Ulimits:           wire.CloneList(x.Ulimits),
-		ShmSizeBytes:      x.ShmSizeBytes,
-		Init:              x.Init,
-		Groups:            wire.CloneList(x.Groups),
-		Sysctls:           wire.CloneList(x.Sysctls),
-		CapDrop:           wire.CloneList(x.CapDrop),
-		CapAdd:            wire.CloneList(x.CapAdd),
-		NoNewPrivileges:   x.NoNewPrivileges,
-		PidsLimit:         x.PidsLimit,
-		Binds:             wire.CloneList(x.Binds),
-		Privileged:        x.Privileged,
-		SeccompUnconfined: x.SeccompUnconfined,
-		Devices:           wire.CloneList(x.Devices),
-		unknownFields:     wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&GuestOptions{})
+}
+
+func (x *GuestOptions) CopyInto(y *GuestOptions) *GuestOptions {
+	y.Hostname = x.Hostname
+	y.DomainName = x.DomainName
+	y.ExtraHosts = wire.CloneList(x.ExtraHosts)
+	y.Dns = wire.CloneList(x.Dns)
+	y.DnsSearch = wire.CloneList(x.DnsSearch)
+	y.DnsOptions = wire.CloneList(x.DnsOptions)
+	y.Tmpfs = wire.CloneList(x.Tmpfs)
+	y.ReadOnly = x.ReadOnly
+	y.Ulimits = wire.CloneList(x.Ulimits)
+	y.ShmSizeBytes = x.ShmSizeBytes
+	y.Init = x.Init
+	y.Groups = wire.CloneList(x.Groups)
+	y.Sysctls = wire.CloneList(x.Sysctls)
+	y.CapDrop = wire.CloneList(x.CapDrop)
+	y.CapAdd = wire.CloneList(x.CapAdd)
+	y.NoNewPrivileges = x.NoNewPrivileges
+	y.PidsLimit = x.PidsLimit
+	y.Binds = wire.CloneList(x.Binds)
+	y.Privileged = x.Privileged
+	y.SeccompUnconfined = x.SeccompUnconfined
+	y.Devices = wire.CloneList(x.Devices)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *GuestOptions) DeepCopy() *GuestOptions {
@@ -2376,6 +2587,13 @@ func (x *GuestOptions) EqualTo(y *GuestOptions) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
+func (x *GuestOptions) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
+}
+
 func (x *BootImage) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2482,15 +2700,18 @@ func (x *BootImage) ShallowCopy() *BootImage {
 	if x == nil {
 		return nil
 	}
-	return &BootImage{
-		Kernel:        x.Kernel,
-		Initrd:        x.Initrd,
-		Cmdline:       x.Cmdline,
-		Disks:         wire.CloneList(x.Disks),
-		Program:       x.Program,
-		Containers:    wire.CloneList(x.Containers),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BootImage{})
+}
+
+func (x *BootImage) CopyInto(y *BootImage) *BootImage {
+	y.Kernel = x.Kernel
+	y.Initrd = x.Initrd
+	y.Cmdline = x.Cmdline
+	y.Disks = wire.CloneList(x.Disks)
+	y.Program = x.Program
+	y.Containers = wire.CloneList(x.Containers)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BootImage) DeepCopy() *BootImage {
@@ -2534,6 +2755,32 @@ func (x *BootImage) EqualTo(y *BootImage) bool {
 		x.Cmdline == y.Cmdline &&
 		x.Program.EqualTo(y.Program) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *BootImage) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetKernel().HasUnknown() {
+		return true
+	}
+	if x.GetInitrd().HasUnknown() {
+		return true
+	}
+	for _, v := range x.GetDisks() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	if x.GetProgram().HasUnknown() {
+		return true
+	}
+	for _, v := range x.GetContainers() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Disk) SizeWire() (n int) {
@@ -2620,14 +2867,17 @@ func (x *Disk) ShallowCopy() *Disk {
 	if x == nil {
 		return nil
 	}
-	return &Disk{
-		Name:          x.Name,
-		Source:        x.Source,
-		SizeBytes:     x.SizeBytes,
-		ReadOnly:      x.ReadOnly,
-		Limit:         x.Limit,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Disk{})
+}
+
+func (x *Disk) CopyInto(y *Disk) *Disk {
+	y.Name = x.Name
+	y.Source = x.Source
+	y.SizeBytes = x.SizeBytes
+	y.ReadOnly = x.ReadOnly
+	y.Limit = x.Limit
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Disk) DeepCopy() *Disk {
@@ -2649,6 +2899,19 @@ func (x *Disk) EqualTo(y *Disk) bool {
 		x.ReadOnly == y.ReadOnly &&
 		x.Limit.EqualTo(y.Limit) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Disk) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetSource().HasUnknown() {
+		return true
+	}
+	if x.GetLimit().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *DiskLimit) SizeWire() (n int) {
@@ -2698,11 +2961,14 @@ func (x *DiskLimit) ShallowCopy() *DiskLimit {
 	if x == nil {
 		return nil
 	}
-	return &DiskLimit{
-		BytesPerSecond: x.BytesPerSecond,
-		OpsPerSecond:   x.OpsPerSecond,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DiskLimit{})
+}
+
+func (x *DiskLimit) CopyInto(y *DiskLimit) *DiskLimit {
+	y.BytesPerSecond = x.BytesPerSecond
+	y.OpsPerSecond = x.OpsPerSecond
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DiskLimit) DeepCopy() *DiskLimit {
@@ -2719,6 +2985,13 @@ func (x *DiskLimit) EqualTo(y *DiskLimit) bool {
 	return x.BytesPerSecond == y.BytesPerSecond &&
 		x.OpsPerSecond == y.OpsPerSecond &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *DiskLimit) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Process) SizeWire() (n int) {
@@ -2777,11 +3050,14 @@ func (x *Process) ShallowCopy() *Process {
 	if x == nil {
 		return nil
 	}
-	return &Process{
-		Argv:          wire.CloneList(x.Argv),
-		Env:           x.Env,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Process{})
+}
+
+func (x *Process) CopyInto(y *Process) *Process {
+	y.Argv = wire.CloneList(x.Argv)
+	y.Env = x.Env
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Process) DeepCopy() *Process {
@@ -2806,6 +3082,13 @@ func (x *Process) EqualTo(y *Process) bool {
 	}
 	return wire.EqualMap(x.Env, y.Env) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Process) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Nixos) SizeWire() (n int) {
@@ -2904,15 +3187,18 @@ func (x *Nixos) ShallowCopy() *Nixos {
 	if x == nil {
 		return nil
 	}
-	return &Nixos{
-		Disks:         wire.CloneList(x.Disks),
-		Modules:       wire.CloneList(x.Modules),
-		FlakeModules:  wire.CloneList(x.FlakeModules),
-		Kernel:        x.Kernel,
-		Init:          x.Init,
-		VsockCid:      x.VsockCid,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Nixos{})
+}
+
+func (x *Nixos) CopyInto(y *Nixos) *Nixos {
+	y.Disks = wire.CloneList(x.Disks)
+	y.Modules = wire.CloneList(x.Modules)
+	y.FlakeModules = wire.CloneList(x.FlakeModules)
+	y.Kernel = x.Kernel
+	y.Init = x.Init
+	y.VsockCid = x.VsockCid
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Nixos) DeepCopy() *Nixos {
@@ -2961,6 +3247,26 @@ func (x *Nixos) EqualTo(y *Nixos) bool {
 		x.Init == y.Init &&
 		x.VsockCid == y.VsockCid &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Nixos) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	for _, v := range x.GetDisks() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetModules() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	if x.GetKernel().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *NixosDisk) SizeWire() (n int) {
@@ -3028,13 +3334,16 @@ func (x *NixosDisk) ShallowCopy() *NixosDisk {
 	if x == nil {
 		return nil
 	}
-	return &NixosDisk{
-		Path:          x.Path,
-		SizeBytes:     x.SizeBytes,
-		ReadOnly:      x.ReadOnly,
-		MountPoint:    x.MountPoint,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NixosDisk{})
+}
+
+func (x *NixosDisk) CopyInto(y *NixosDisk) *NixosDisk {
+	y.Path = x.Path
+	y.SizeBytes = x.SizeBytes
+	y.ReadOnly = x.ReadOnly
+	y.MountPoint = x.MountPoint
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NixosDisk) DeepCopy() *NixosDisk {
@@ -3053,6 +3362,13 @@ func (x *NixosDisk) EqualTo(y *NixosDisk) bool {
 		x.ReadOnly == y.ReadOnly &&
 		x.MountPoint == y.MountPoint &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *NixosDisk) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *NixosModule) SizeWire() (n int) {
@@ -3116,10 +3432,13 @@ func (x *NixosModule) ShallowCopy() *NixosModule {
 	if x == nil {
 		return nil
 	}
-	return &NixosModule{
-		Source:        x.Source,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NixosModule{})
+}
+
+func (x *NixosModule) CopyInto(y *NixosModule) *NixosModule {
+	y.Source = x.Source
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NixosModule) DeepCopy() *NixosModule {
@@ -3160,6 +3479,16 @@ func (x *NixosModule) EqualTo(y *NixosModule) bool {
 		}
 	}
 	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *NixosModule) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetFile().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Kernel) SizeWire() (n int) {
@@ -3209,11 +3538,14 @@ func (x *Kernel) ShallowCopy() *Kernel {
 	if x == nil {
 		return nil
 	}
-	return &Kernel{
-		Package:       x.Package,
-		Params:        wire.CloneList(x.Params),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Kernel{})
+}
+
+func (x *Kernel) CopyInto(y *Kernel) *Kernel {
+	y.Package = x.Package
+	y.Params = wire.CloneList(x.Params)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Kernel) DeepCopy() *Kernel {
@@ -3237,6 +3569,13 @@ func (x *Kernel) EqualTo(y *Kernel) bool {
 	}
 	return x.Package == y.Package &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Kernel) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Flake) SizeWire() (n int) {
@@ -3336,13 +3675,16 @@ func (x *Flake) ShallowCopy() *Flake {
 	if x == nil {
 		return nil
 	}
-	return &Flake{
-		Attribute:     x.Attribute,
-		StorePath:     x.StorePath,
-		Config:        x.Config,
-		From:          x.From,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Flake{})
+}
+
+func (x *Flake) CopyInto(y *Flake) *Flake {
+	y.Attribute = x.Attribute
+	y.StorePath = x.StorePath
+	y.Config = x.Config
+	y.From = x.From
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Flake) DeepCopy() *Flake {
@@ -3387,6 +3729,22 @@ func (x *Flake) EqualTo(y *Flake) bool {
 		x.StorePath == y.StorePath &&
 		x.Config.EqualTo(y.Config) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Flake) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetPacked().HasUnknown() {
+		return true
+	}
+	if x.GetClosure().HasUnknown() {
+		return true
+	}
+	if x.GetConfig().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *MicrovmConfig) SizeWire() (n int) {
@@ -3561,24 +3919,27 @@ func (x *MicrovmConfig) ShallowCopy() *MicrovmConfig {
 	if x == nil {
 		return nil
 	}
-	return &MicrovmConfig{
-		Hypervisor:        x.Hypervisor,
-		Vcpus:             x.Vcpus,
-		MemoryBytes:       x.MemoryBytes,
-		DiskBytes:         x.DiskBytes,
-		HostPaths:         wire.CloneList(x.HostPaths),
-		HostInterfaces:    wire.CloneList(x.HostInterfaces),
-		PciDevices:        wire.CloneList(x.PciDevices),
-		Ports:             wire.CloneList(x.Ports),
-		HostVolumes:       wire.CloneList(x.HostVolumes),
-		HasInterfaces:     x.HasInterfaces,
-		HostLinks:         wire.CloneList(x.HostLinks),
-		NeedsBridgeHelper: x.NeedsBridgeHelper,
-		Volumes:           wire.CloneList(x.Volumes),
-		OtherStorage:      wire.CloneList(x.OtherStorage),
-		Stateless:         x.Stateless,
-		unknownFields:     wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&MicrovmConfig{})
+}
+
+func (x *MicrovmConfig) CopyInto(y *MicrovmConfig) *MicrovmConfig {
+	y.Hypervisor = x.Hypervisor
+	y.Vcpus = x.Vcpus
+	y.MemoryBytes = x.MemoryBytes
+	y.DiskBytes = x.DiskBytes
+	y.HostPaths = wire.CloneList(x.HostPaths)
+	y.HostInterfaces = wire.CloneList(x.HostInterfaces)
+	y.PciDevices = wire.CloneList(x.PciDevices)
+	y.Ports = wire.CloneList(x.Ports)
+	y.HostVolumes = wire.CloneList(x.HostVolumes)
+	y.HasInterfaces = x.HasInterfaces
+	y.HostLinks = wire.CloneList(x.HostLinks)
+	y.NeedsBridgeHelper = x.NeedsBridgeHelper
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.OtherStorage = wire.CloneList(x.OtherStorage)
+	y.Stateless = x.Stateless
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *MicrovmConfig) DeepCopy() *MicrovmConfig {
@@ -3672,6 +4033,23 @@ func (x *MicrovmConfig) EqualTo(y *MicrovmConfig) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
+func (x *MicrovmConfig) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	for _, v := range x.GetPorts() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	for _, v := range x.GetVolumes() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	return len(x.unknownFields) > 0
+}
+
 func (x *MicrovmVolume) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3719,11 +4097,14 @@ func (x *MicrovmVolume) ShallowCopy() *MicrovmVolume {
 	if x == nil {
 		return nil
 	}
-	return &MicrovmVolume{
-		Image:         x.Image,
-		SizeBytes:     x.SizeBytes,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&MicrovmVolume{})
+}
+
+func (x *MicrovmVolume) CopyInto(y *MicrovmVolume) *MicrovmVolume {
+	y.Image = x.Image
+	y.SizeBytes = x.SizeBytes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *MicrovmVolume) DeepCopy() *MicrovmVolume {
@@ -3740,6 +4121,13 @@ func (x *MicrovmVolume) EqualTo(y *MicrovmVolume) bool {
 	return x.Image == y.Image &&
 		x.SizeBytes == y.SizeBytes &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *MicrovmVolume) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Interface) SizeWire() (n int) {
@@ -3875,16 +4263,19 @@ func (x *Interface) ShallowCopy() *Interface {
 	if x == nil {
 		return nil
 	}
-	return &Interface{
-		Address:       x.Address,
-		Mac:           x.Mac,
-		Ports:         wire.CloneList(x.Ports),
-		Receive:       x.Receive,
-		Send:          x.Send,
-		Aliases:       wire.CloneList(x.Aliases),
-		Kind:          x.Kind,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Interface{})
+}
+
+func (x *Interface) CopyInto(y *Interface) *Interface {
+	y.Address = x.Address
+	y.Mac = x.Mac
+	y.Ports = wire.CloneList(x.Ports)
+	y.Receive = x.Receive
+	y.Send = x.Send
+	y.Aliases = wire.CloneList(x.Aliases)
+	y.Kind = x.Kind
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Interface) DeepCopy() *Interface {
@@ -3952,6 +4343,30 @@ func (x *Interface) EqualTo(y *Interface) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
+func (x *Interface) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetUser().HasUnknown() {
+		return true
+	}
+	if x.GetTap().HasUnknown() {
+		return true
+	}
+	for _, v := range x.GetPorts() {
+		if v.HasUnknown() {
+			return true
+		}
+	}
+	if x.GetReceive().HasUnknown() {
+		return true
+	}
+	if x.GetSend().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
+}
+
 func (x *UserInterface) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3981,9 +4396,12 @@ func (x *UserInterface) ShallowCopy() *UserInterface {
 	if x == nil {
 		return nil
 	}
-	return &UserInterface{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&UserInterface{})
+}
+
+func (x *UserInterface) CopyInto(y *UserInterface) *UserInterface {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *UserInterface) DeepCopy() *UserInterface {
@@ -3998,6 +4416,13 @@ func (x *UserInterface) EqualTo(y *UserInterface) bool {
 		return x == y
 	}
 	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *UserInterface) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *TapInterface) SizeWire() (n int) {
@@ -4047,11 +4472,14 @@ func (x *TapInterface) ShallowCopy() *TapInterface {
 	if x == nil {
 		return nil
 	}
-	return &TapInterface{
-		Name:          x.Name,
-		Bridge:        x.Bridge,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&TapInterface{})
+}
+
+func (x *TapInterface) CopyInto(y *TapInterface) *TapInterface {
+	y.Name = x.Name
+	y.Bridge = x.Bridge
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *TapInterface) DeepCopy() *TapInterface {
@@ -4068,6 +4496,13 @@ func (x *TapInterface) EqualTo(y *TapInterface) bool {
 	return x.Name == y.Name &&
 		x.Bridge == y.Bridge &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *TapInterface) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Bandwidth) SizeWire() (n int) {
@@ -4117,11 +4552,14 @@ func (x *Bandwidth) ShallowCopy() *Bandwidth {
 	if x == nil {
 		return nil
 	}
-	return &Bandwidth{
-		BytesPerSecond: x.BytesPerSecond,
-		BurstBytes:     x.BurstBytes,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Bandwidth{})
+}
+
+func (x *Bandwidth) CopyInto(y *Bandwidth) *Bandwidth {
+	y.BytesPerSecond = x.BytesPerSecond
+	y.BurstBytes = x.BurstBytes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Bandwidth) DeepCopy() *Bandwidth {
@@ -4138,6 +4576,13 @@ func (x *Bandwidth) EqualTo(y *Bandwidth) bool {
 	return x.BytesPerSecond == y.BytesPerSecond &&
 		x.BurstBytes == y.BurstBytes &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Bandwidth) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *PortForward) SizeWire() (n int) {
@@ -4223,15 +4668,18 @@ func (x *PortForward) ShallowCopy() *PortForward {
 	if x == nil {
 		return nil
 	}
-	return &PortForward{
-		Address:       x.Address,
-		HostPort:      x.HostPort,
-		GuestPort:     x.GuestPort,
-		Protocol:      x.Protocol,
-		Count:         x.Count,
-		HostMode:      x.HostMode,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PortForward{})
+}
+
+func (x *PortForward) CopyInto(y *PortForward) *PortForward {
+	y.Address = x.Address
+	y.HostPort = x.HostPort
+	y.GuestPort = x.GuestPort
+	y.Protocol = x.Protocol
+	y.Count = x.Count
+	y.HostMode = x.HostMode
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PortForward) DeepCopy() *PortForward {
@@ -4252,6 +4700,13 @@ func (x *PortForward) EqualTo(y *PortForward) bool {
 		x.Count == y.Count &&
 		x.HostMode == y.HostMode &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *PortForward) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *VolumeMount) SizeWire() (n int) {
@@ -4360,17 +4815,20 @@ func (x *VolumeMount) ShallowCopy() *VolumeMount {
 	if x == nil {
 		return nil
 	}
-	return &VolumeMount{
-		Volume:        x.Volume,
-		ReadOnly:      x.ReadOnly,
-		Disk:          x.Disk,
-		Limit:         x.Limit,
-		MountPoint:    x.MountPoint,
-		NoCopy:        x.NoCopy,
-		Subpath:       x.Subpath,
-		Sync:          x.Sync,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeMount{})
+}
+
+func (x *VolumeMount) CopyInto(y *VolumeMount) *VolumeMount {
+	y.Volume = x.Volume
+	y.ReadOnly = x.ReadOnly
+	y.Disk = x.Disk
+	y.Limit = x.Limit
+	y.MountPoint = x.MountPoint
+	y.NoCopy = x.NoCopy
+	y.Subpath = x.Subpath
+	y.Sync = x.Sync
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeMount) DeepCopy() *VolumeMount {
@@ -4394,6 +4852,16 @@ func (x *VolumeMount) EqualTo(y *VolumeMount) bool {
 		x.Subpath == y.Subpath &&
 		x.Sync == y.Sync &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *VolumeMount) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetLimit().HasUnknown() {
+		return true
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Share) SizeWire() (n int) {
@@ -4470,14 +4938,17 @@ func (x *Share) ShallowCopy() *Share {
 	if x == nil {
 		return nil
 	}
-	return &Share{
-		Tag:           x.Tag,
-		Source:        x.Source,
-		MountPoint:    x.MountPoint,
-		ReadOnly:      x.ReadOnly,
-		User:          x.User,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Share{})
+}
+
+func (x *Share) CopyInto(y *Share) *Share {
+	y.Tag = x.Tag
+	y.Source = x.Source
+	y.MountPoint = x.MountPoint
+	y.ReadOnly = x.ReadOnly
+	y.User = x.User
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Share) DeepCopy() *Share {
@@ -4497,6 +4968,13 @@ func (x *Share) EqualTo(y *Share) bool {
 		x.ReadOnly == y.ReadOnly &&
 		x.User == y.User &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Share) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *DeviceRequest) SizeWire() (n int) {
@@ -4546,11 +5024,14 @@ func (x *DeviceRequest) ShallowCopy() *DeviceRequest {
 	if x == nil {
 		return nil
 	}
-	return &DeviceRequest{
-		Kind:          x.Kind,
-		Count:         x.Count,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeviceRequest{})
+}
+
+func (x *DeviceRequest) CopyInto(y *DeviceRequest) *DeviceRequest {
+	y.Kind = x.Kind
+	y.Count = x.Count
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeviceRequest) DeepCopy() *DeviceRequest {
@@ -4567,6 +5048,13 @@ func (x *DeviceRequest) EqualTo(y *DeviceRequest) bool {
 	return x.Kind == y.Kind &&
 		x.Count == y.Count &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *DeviceRequest) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *Health) SizeWire() (n int) {
@@ -4736,16 +5224,19 @@ func (x *Health) ShallowCopy() *Health {
 	if x == nil {
 		return nil
 	}
-	return &Health{
-		StartPeriod:        x.StartPeriod,
-		Interval:           x.Interval,
-		Timeout:            x.Timeout,
-		HealthyThreshold:   x.HealthyThreshold,
-		UnhealthyThreshold: x.UnhealthyThreshold,
-		StartInterval:      x.StartInterval,
-		Probe:              x.Probe,
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Health{})
+}
+
+func (x *Health) CopyInto(y *Health) *Health {
+	y.StartPeriod = x.StartPeriod
+	y.Interval = x.Interval
+	y.Timeout = x.Timeout
+	y.HealthyThreshold = x.HealthyThreshold
+	y.UnhealthyThreshold = x.UnhealthyThreshold
+	y.StartInterval = x.StartInterval
+	y.Probe = x.Probe
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Health) DeepCopy() *Health {
@@ -4810,6 +5301,40 @@ func (x *Health) EqualTo(y *Health) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
+func (x *Health) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	if x.GetProcess().HasUnknown() {
+		return true
+	}
+	if x.GetAgent().HasUnknown() {
+		return true
+	}
+	if x.GetTcp().HasUnknown() {
+		return true
+	}
+	if x.GetHttp().HasUnknown() {
+		return true
+	}
+	if x.GetCommand().HasUnknown() {
+		return true
+	}
+	if wire.TimeHasUnknown(x.GetStartPeriod()) {
+		return true
+	}
+	if wire.TimeHasUnknown(x.GetInterval()) {
+		return true
+	}
+	if wire.TimeHasUnknown(x.GetTimeout()) {
+		return true
+	}
+	if wire.TimeHasUnknown(x.GetStartInterval()) {
+		return true
+	}
+	return len(x.unknownFields) > 0
+}
+
 func (x *ProcessProbe) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -4839,9 +5364,12 @@ func (x *ProcessProbe) ShallowCopy() *ProcessProbe {
 	if x == nil {
 		return nil
 	}
-	return &ProcessProbe{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ProcessProbe{})
+}
+
+func (x *ProcessProbe) CopyInto(y *ProcessProbe) *ProcessProbe {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ProcessProbe) DeepCopy() *ProcessProbe {
@@ -4856,6 +5384,13 @@ func (x *ProcessProbe) EqualTo(y *ProcessProbe) bool {
 		return x == y
 	}
 	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *ProcessProbe) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *AgentProbe) SizeWire() (n int) {
@@ -4887,9 +5422,12 @@ func (x *AgentProbe) ShallowCopy() *AgentProbe {
 	if x == nil {
 		return nil
 	}
-	return &AgentProbe{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AgentProbe{})
+}
+
+func (x *AgentProbe) CopyInto(y *AgentProbe) *AgentProbe {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AgentProbe) DeepCopy() *AgentProbe {
@@ -4904,6 +5442,13 @@ func (x *AgentProbe) EqualTo(y *AgentProbe) bool {
 		return x == y
 	}
 	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *AgentProbe) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *CommandProbe) SizeWire() (n int) {
@@ -4944,10 +5489,13 @@ func (x *CommandProbe) ShallowCopy() *CommandProbe {
 	if x == nil {
 		return nil
 	}
-	return &CommandProbe{
-		Argv:          wire.CloneList(x.Argv),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CommandProbe{})
+}
+
+func (x *CommandProbe) CopyInto(y *CommandProbe) *CommandProbe {
+	y.Argv = wire.CloneList(x.Argv)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CommandProbe) DeepCopy() *CommandProbe {
@@ -4970,6 +5518,13 @@ func (x *CommandProbe) EqualTo(y *CommandProbe) bool {
 		}
 	}
 	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *CommandProbe) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *TCPProbe) SizeWire() (n int) {
@@ -5019,11 +5574,14 @@ func (x *TCPProbe) ShallowCopy() *TCPProbe {
 	if x == nil {
 		return nil
 	}
-	return &TCPProbe{
-		Host:          x.Host,
-		Port:          x.Port,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&TCPProbe{})
+}
+
+func (x *TCPProbe) CopyInto(y *TCPProbe) *TCPProbe {
+	y.Host = x.Host
+	y.Port = x.Port
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *TCPProbe) DeepCopy() *TCPProbe {
@@ -5040,6 +5598,13 @@ func (x *TCPProbe) EqualTo(y *TCPProbe) bool {
 	return x.Host == y.Host &&
 		x.Port == y.Port &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *TCPProbe) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }
 
 func (x *HTTPProbe) SizeWire() (n int) {
@@ -5107,13 +5672,16 @@ func (x *HTTPProbe) ShallowCopy() *HTTPProbe {
 	if x == nil {
 		return nil
 	}
-	return &HTTPProbe{
-		Host:          x.Host,
-		Port:          x.Port,
-		Path:          x.Path,
-		Status:        x.Status,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HTTPProbe{})
+}
+
+func (x *HTTPProbe) CopyInto(y *HTTPProbe) *HTTPProbe {
+	y.Host = x.Host
+	y.Port = x.Port
+	y.Path = x.Path
+	y.Status = x.Status
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HTTPProbe) DeepCopy() *HTTPProbe {
@@ -5132,4 +5700,11 @@ func (x *HTTPProbe) EqualTo(y *HTTPProbe) bool {
 		x.Path == y.Path &&
 		x.Status == y.Status &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *HTTPProbe) HasUnknown() bool {
+	if x == nil {
+		return false
+	}
+	return len(x.unknownFields) > 0
 }

@@ -75,13 +75,16 @@ func (x *Credential) ShallowCopy() *Credential {
 	if x == nil {
 		return nil
 	}
-	return &Credential{
-		Key:           x.Key,
-		Token:         x.Token,
-		LocalUser:     x.LocalUser,
-		Owner:         x.Owner,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Credential{})
+}
+
+func (x *Credential) CopyInto(y *Credential) *Credential {
+	y.Key = x.Key
+	y.Token = x.Token
+	y.LocalUser = x.LocalUser
+	y.Owner = x.Owner
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Credential) DeepCopy() *Credential {
@@ -203,16 +206,19 @@ func (x *Authority) ShallowCopy() *Authority {
 	if x == nil {
 		return nil
 	}
-	return &Authority{
-		Certificate:      x.Certificate,
-		PrivateKey:       x.PrivateKey,
-		Revision:         x.Revision,
-		RetiredCas:       wire.CloneList(x.RetiredCas),
-		SecretId:         x.SecretId,
-		RetiredSecretIds: wire.CloneList(x.RetiredSecretIds),
-		Evictions:        wire.CloneList(x.Evictions),
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Authority{})
+}
+
+func (x *Authority) CopyInto(y *Authority) *Authority {
+	y.Certificate = x.Certificate
+	y.PrivateKey = x.PrivateKey
+	y.Revision = x.Revision
+	y.RetiredCas = wire.CloneList(x.RetiredCas)
+	y.SecretId = x.SecretId
+	y.RetiredSecretIds = wire.CloneList(x.RetiredSecretIds)
+	y.Evictions = wire.CloneList(x.Evictions)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Authority) DeepCopy() *Authority {
@@ -325,12 +331,15 @@ func (x *Eviction) ShallowCopy() *Eviction {
 	if x == nil {
 		return nil
 	}
-	return &Eviction{
-		Name:          x.Name,
-		NodeId:        x.NodeId,
-		KeysReplaced:  x.KeysReplaced,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Eviction{})
+}
+
+func (x *Eviction) CopyInto(y *Eviction) *Eviction {
+	y.Name = x.Name
+	y.NodeId = x.NodeId
+	y.KeysReplaced = x.KeysReplaced
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Eviction) DeepCopy() *Eviction {
@@ -429,14 +438,17 @@ func (x *User) ShallowCopy() *User {
 	if x == nil {
 		return nil
 	}
-	return &User{
-		Name:          x.Name,
-		Role:          x.Role,
-		Key:           x.Key,
-		NodeId:        x.NodeId,
-		CreateTime:    x.CreateTime,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&User{})
+}
+
+func (x *User) CopyInto(y *User) *User {
+	y.Name = x.Name
+	y.Role = x.Role
+	y.Key = x.Key
+	y.NodeId = x.NodeId
+	y.CreateTime = x.CreateTime
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *User) DeepCopy() *User {
@@ -574,18 +586,21 @@ func (x *Token) ShallowCopy() *Token {
 	if x == nil {
 		return nil
 	}
-	return &Token{
-		Hash:          x.Hash,
-		Id:            x.Id,
-		Kind:          x.Kind,
-		Name:          x.Name,
-		Role:          x.Role,
-		NodeRole:      x.NodeRole,
-		Deadline:      x.Deadline,
-		ExpireTime:    x.ExpireTime,
-		Creator:       x.Creator,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Token{})
+}
+
+func (x *Token) CopyInto(y *Token) *Token {
+	y.Hash = x.Hash
+	y.Id = x.Id
+	y.Kind = x.Kind
+	y.Name = x.Name
+	y.Role = x.Role
+	y.NodeRole = x.NodeRole
+	y.Deadline = x.Deadline
+	y.ExpireTime = x.ExpireTime
+	y.Creator = x.Creator
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Token) DeepCopy() *Token {
@@ -695,15 +710,18 @@ func (x *CreateTokenOp) ShallowCopy() *CreateTokenOp {
 	if x == nil {
 		return nil
 	}
-	return &CreateTokenOp{
-		Hash:          x.Hash,
-		Kind:          x.Kind,
-		Name:          x.Name,
-		Role:          x.Role,
-		NodeRole:      x.NodeRole,
-		LifetimeMs:    x.LifetimeMs,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CreateTokenOp{})
+}
+
+func (x *CreateTokenOp) CopyInto(y *CreateTokenOp) *CreateTokenOp {
+	y.Hash = x.Hash
+	y.Kind = x.Kind
+	y.Name = x.Name
+	y.Role = x.Role
+	y.NodeRole = x.NodeRole
+	y.LifetimeMs = x.LifetimeMs
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CreateTokenOp) DeepCopy() *CreateTokenOp {
@@ -764,10 +782,13 @@ func (x *DeleteTokenOp) ShallowCopy() *DeleteTokenOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteTokenOp{
-		Id:            x.Id,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteTokenOp{})
+}
+
+func (x *DeleteTokenOp) CopyInto(y *DeleteTokenOp) *DeleteTokenOp {
+	y.Id = x.Id
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteTokenOp) DeepCopy() *DeleteTokenOp {
@@ -814,9 +835,12 @@ func (x *LoginOp) ShallowCopy() *LoginOp {
 	if x == nil {
 		return nil
 	}
-	return &LoginOp{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&LoginOp{})
+}
+
+func (x *LoginOp) CopyInto(y *LoginOp) *LoginOp {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *LoginOp) DeepCopy() *LoginOp {
@@ -880,11 +904,14 @@ func (x *SetRoleOp) ShallowCopy() *SetRoleOp {
 	if x == nil {
 		return nil
 	}
-	return &SetRoleOp{
-		Name:          x.Name,
-		Role:          x.Role,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetRoleOp{})
+}
+
+func (x *SetRoleOp) CopyInto(y *SetRoleOp) *SetRoleOp {
+	y.Name = x.Name
+	y.Role = x.Role
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetRoleOp) DeepCopy() *SetRoleOp {
@@ -941,10 +968,13 @@ func (x *DeleteUserOp) ShallowCopy() *DeleteUserOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteUserOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteUserOp{})
+}
+
+func (x *DeleteUserOp) CopyInto(y *DeleteUserOp) *DeleteUserOp {
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteUserOp) DeepCopy() *DeleteUserOp {
@@ -1005,10 +1035,13 @@ func (x *SetAuthorityOp) ShallowCopy() *SetAuthorityOp {
 	if x == nil {
 		return nil
 	}
-	return &SetAuthorityOp{
-		Authority:     x.Authority,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetAuthorityOp{})
+}
+
+func (x *SetAuthorityOp) CopyInto(y *SetAuthorityOp) *SetAuthorityOp {
+	y.Authority = x.Authority
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetAuthorityOp) DeepCopy() *SetAuthorityOp {
@@ -1101,14 +1134,17 @@ func (x *SetAddressOp) ShallowCopy() *SetAddressOp {
 	if x == nil {
 		return nil
 	}
-	return &SetAddressOp{
-		NodeId:           x.NodeId,
-		Address:          x.Address,
-		Start:            x.Start,
-		PreviousStart:    x.PreviousStart,
-		MachineAddresses: wire.CloneList(x.MachineAddresses),
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetAddressOp{})
+}
+
+func (x *SetAddressOp) CopyInto(y *SetAddressOp) *SetAddressOp {
+	y.NodeId = x.NodeId
+	y.Address = x.Address
+	y.Start = x.Start
+	y.PreviousStart = x.PreviousStart
+	y.MachineAddresses = wire.CloneList(x.MachineAddresses)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetAddressOp) DeepCopy() *SetAddressOp {
@@ -1220,15 +1256,18 @@ func (x *RecordVisitOp) ShallowCopy() *RecordVisitOp {
 	if x == nil {
 		return nil
 	}
-	return &RecordVisitOp{
-		Principal:     x.Principal,
-		Name:          x.Name,
-		VmUid:         x.VmUid,
-		Node:          x.Node,
-		Kind:          x.Kind,
-		WallTime:      x.WallTime,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RecordVisitOp{})
+}
+
+func (x *RecordVisitOp) CopyInto(y *RecordVisitOp) *RecordVisitOp {
+	y.Principal = x.Principal
+	y.Name = x.Name
+	y.VmUid = x.VmUid
+	y.Node = x.Node
+	y.Kind = x.Kind
+	y.WallTime = x.WallTime
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RecordVisitOp) DeepCopy() *RecordVisitOp {

@@ -173,21 +173,24 @@ func (x *ArtifactRecord) ShallowCopy() *ArtifactRecord {
 	if x == nil {
 		return nil
 	}
-	return &ArtifactRecord{
-		Digest:         x.Digest,
-		Size:           x.Size,
-		Name:           x.Name,
-		Nodes:          wire.CloneList(x.Nodes),
-		References:     x.References,
-		CreateTime:     x.CreateTime,
-		UnusedSince:    x.UnusedSince,
-		Revision:       x.Revision,
-		DiskBytes:      x.DiskBytes,
-		Tags:           x.Tags,
-		ChangeRevision: x.ChangeRevision,
-		Container:      x.Container,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ArtifactRecord{})
+}
+
+func (x *ArtifactRecord) CopyInto(y *ArtifactRecord) *ArtifactRecord {
+	y.Digest = x.Digest
+	y.Size = x.Size
+	y.Name = x.Name
+	y.Nodes = wire.CloneList(x.Nodes)
+	y.References = x.References
+	y.CreateTime = x.CreateTime
+	y.UnusedSince = x.UnusedSince
+	y.Revision = x.Revision
+	y.DiskBytes = x.DiskBytes
+	y.Tags = x.Tags
+	y.ChangeRevision = x.ChangeRevision
+	y.Container = x.Container
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ArtifactRecord) DeepCopy() *ArtifactRecord {
@@ -377,21 +380,24 @@ func (x *ContainerConfig) ShallowCopy() *ContainerConfig {
 	if x == nil {
 		return nil
 	}
-	return &ContainerConfig{
-		References:     wire.CloneList(x.References),
-		ManifestDigest: x.ManifestDigest,
-		Architecture:   x.Architecture,
-		Entrypoint:     wire.CloneList(x.Entrypoint),
-		Command:        wire.CloneList(x.Command),
-		Env:            x.Env,
-		WorkingDir:     x.WorkingDir,
-		User:           x.User,
-		StopSignal:     x.StopSignal,
-		Volumes:        wire.CloneList(x.Volumes),
-		ExposedPorts:   wire.CloneList(x.ExposedPorts),
-		Health:         x.Health,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ContainerConfig{})
+}
+
+func (x *ContainerConfig) CopyInto(y *ContainerConfig) *ContainerConfig {
+	y.References = wire.CloneList(x.References)
+	y.ManifestDigest = x.ManifestDigest
+	y.Architecture = x.Architecture
+	y.Entrypoint = wire.CloneList(x.Entrypoint)
+	y.Command = wire.CloneList(x.Command)
+	y.Env = x.Env
+	y.WorkingDir = x.WorkingDir
+	y.User = x.User
+	y.StopSignal = x.StopSignal
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.ExposedPorts = wire.CloneList(x.ExposedPorts)
+	y.Health = x.Health
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ContainerConfig) DeepCopy() *ContainerConfig {
@@ -569,16 +575,19 @@ func (x *GuestKernel) ShallowCopy() *GuestKernel {
 	if x == nil {
 		return nil
 	}
-	return &GuestKernel{
-		Version:       x.Version,
-		Kernel:        x.Kernel,
-		Initrd:        x.Initrd,
-		Agent:         x.Agent,
-		CreateTime:    x.CreateTime,
-		Pinned:        x.Pinned,
-		Modules:       x.Modules,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&GuestKernel{})
+}
+
+func (x *GuestKernel) CopyInto(y *GuestKernel) *GuestKernel {
+	y.Version = x.Version
+	y.Kernel = x.Kernel
+	y.Initrd = x.Initrd
+	y.Agent = x.Agent
+	y.CreateTime = x.CreateTime
+	y.Pinned = x.Pinned
+	y.Modules = x.Modules
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *GuestKernel) DeepCopy() *GuestKernel {
@@ -648,10 +657,13 @@ func (x *GuestKernels) ShallowCopy() *GuestKernels {
 	if x == nil {
 		return nil
 	}
-	return &GuestKernels{
-		Kernels:       wire.CloneList(x.Kernels),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&GuestKernels{})
+}
+
+func (x *GuestKernels) CopyInto(y *GuestKernels) *GuestKernels {
+	y.Kernels = wire.CloneList(x.Kernels)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *GuestKernels) DeepCopy() *GuestKernels {

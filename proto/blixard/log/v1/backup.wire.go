@@ -98,15 +98,18 @@ func (x *BackupSettings) ShallowCopy() *BackupSettings {
 	if x == nil {
 		return nil
 	}
-	return &BackupSettings{
-		Target:        x.Target,
-		Server:        x.Server,
-		RepositoryId:  x.RepositoryId,
-		Schedule:      x.Schedule,
-		TimeZone:      x.TimeZone,
-		Retention:     x.Retention,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupSettings{})
+}
+
+func (x *BackupSettings) CopyInto(y *BackupSettings) *BackupSettings {
+	y.Target = x.Target
+	y.Server = x.Server
+	y.RepositoryId = x.RepositoryId
+	y.Schedule = x.Schedule
+	y.TimeZone = x.TimeZone
+	y.Retention = x.Retention
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupSettings) DeepCopy() *BackupSettings {
@@ -195,13 +198,16 @@ func (x *BackupRetention) ShallowCopy() *BackupRetention {
 	if x == nil {
 		return nil
 	}
-	return &BackupRetention{
-		Hours:         x.Hours,
-		Daily:         x.Daily,
-		Weekly:        x.Weekly,
-		Monthly:       x.Monthly,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupRetention{})
+}
+
+func (x *BackupRetention) CopyInto(y *BackupRetention) *BackupRetention {
+	y.Hours = x.Hours
+	y.Daily = x.Daily
+	y.Weekly = x.Weekly
+	y.Monthly = x.Monthly
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupRetention) DeepCopy() *BackupRetention {
@@ -330,16 +336,19 @@ func (x *BackupConfig) ShallowCopy() *BackupConfig {
 	if x == nil {
 		return nil
 	}
-	return &BackupConfig{
-		Settings:             x.Settings,
-		EncryptedCredentials: x.EncryptedCredentials,
-		Disabled:             x.Disabled,
-		ExposedTo:            x.ExposedTo,
-		RepositoryRevision:   x.RepositoryRevision,
-		ChangeTime:           x.ChangeTime,
-		Order:                x.Order,
-		unknownFields:        wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupConfig{})
+}
+
+func (x *BackupConfig) CopyInto(y *BackupConfig) *BackupConfig {
+	y.Settings = x.Settings
+	y.EncryptedCredentials = x.EncryptedCredentials
+	y.Disabled = x.Disabled
+	y.ExposedTo = x.ExposedTo
+	y.RepositoryRevision = x.RepositoryRevision
+	y.ChangeTime = x.ChangeTime
+	y.Order = x.Order
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupConfig) DeepCopy() *BackupConfig {
@@ -428,12 +437,15 @@ func (x *BackupOrder) ShallowCopy() *BackupOrder {
 	if x == nil {
 		return nil
 	}
-	return &BackupOrder{
-		Revision:      x.Revision,
-		Time:          x.Time,
-		ReadAll:       x.ReadAll,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupOrder{})
+}
+
+func (x *BackupOrder) CopyInto(y *BackupOrder) *BackupOrder {
+	y.Revision = x.Revision
+	y.Time = x.Time
+	y.ReadAll = x.ReadAll
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupOrder) DeepCopy() *BackupOrder {
@@ -594,18 +606,21 @@ func (x *BackupStatus) ShallowCopy() *BackupStatus {
 	if x == nil {
 		return nil
 	}
-	return &BackupStatus{
-		Uid:                x.Uid,
-		RepositoryRevision: x.RepositoryRevision,
-		Saved:              x.Saved,
-		Failed:             x.Failed,
-		Failures:           x.Failures,
-		ReadAllTime:        x.ReadAllTime,
-		Order:              x.Order,
-		ChangeTime:         x.ChangeTime,
-		Activity:           x.Activity,
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupStatus{})
+}
+
+func (x *BackupStatus) CopyInto(y *BackupStatus) *BackupStatus {
+	y.Uid = x.Uid
+	y.RepositoryRevision = x.RepositoryRevision
+	y.Saved = x.Saved
+	y.Failed = x.Failed
+	y.Failures = x.Failures
+	y.ReadAllTime = x.ReadAllTime
+	y.Order = x.Order
+	y.ChangeTime = x.ChangeTime
+	y.Activity = x.Activity
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupStatus) DeepCopy() *BackupStatus {
@@ -816,24 +831,27 @@ func (x *BackupResult) ShallowCopy() *BackupResult {
 	if x == nil {
 		return nil
 	}
-	return &BackupResult{
-		Revision:         x.Revision,
-		StartTime:        x.StartTime,
-		EndTime:          x.EndTime,
-		Server:           x.Server,
-		Error:            x.Error,
-		Advice:           x.Advice,
-		BackupId:         x.BackupId,
-		ReadBytes:        x.ReadBytes,
-		StoredBytes:      x.StoredBytes,
-		ReadAll:          x.ReadAll,
-		MissedChange:     x.MissedChange,
-		Warning:          x.Warning,
-		Removed:          x.Removed,
-		RefusesDeletions: x.RefusesDeletions,
-		OtherWriter:      x.OtherWriter,
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupResult{})
+}
+
+func (x *BackupResult) CopyInto(y *BackupResult) *BackupResult {
+	y.Revision = x.Revision
+	y.StartTime = x.StartTime
+	y.EndTime = x.EndTime
+	y.Server = x.Server
+	y.Error = x.Error
+	y.Advice = x.Advice
+	y.BackupId = x.BackupId
+	y.ReadBytes = x.ReadBytes
+	y.StoredBytes = x.StoredBytes
+	y.ReadAll = x.ReadAll
+	y.MissedChange = x.MissedChange
+	y.Warning = x.Warning
+	y.Removed = x.Removed
+	y.RefusesDeletions = x.RefusesDeletions
+	y.OtherWriter = x.OtherWriter
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupResult) DeepCopy() *BackupResult {
@@ -929,12 +947,15 @@ func (x *BackupWriter) ShallowCopy() *BackupWriter {
 	if x == nil {
 		return nil
 	}
-	return &BackupWriter{
-		ClusterId:     x.ClusterId,
-		Generation:    x.Generation,
-		Time:          x.Time,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupWriter{})
+}
+
+func (x *BackupWriter) CopyInto(y *BackupWriter) *BackupWriter {
+	y.ClusterId = x.ClusterId
+	y.Generation = x.Generation
+	y.Time = x.Time
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupWriter) DeepCopy() *BackupWriter {
@@ -1025,13 +1046,16 @@ func (x *BackupActivity) ShallowCopy() *BackupActivity {
 	if x == nil {
 		return nil
 	}
-	return &BackupActivity{
-		Session:       x.Session,
-		Server:        x.Server,
-		StartTime:     x.StartTime,
-		ReadBytes:     x.ReadBytes,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupActivity{})
+}
+
+func (x *BackupActivity) CopyInto(y *BackupActivity) *BackupActivity {
+	y.Session = x.Session
+	y.Server = x.Server
+	y.StartTime = x.StartTime
+	y.ReadBytes = x.ReadBytes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupActivity) DeepCopy() *BackupActivity {
@@ -1106,11 +1130,14 @@ func (x *EnableBackupsOp) ShallowCopy() *EnableBackupsOp {
 	if x == nil {
 		return nil
 	}
-	return &EnableBackupsOp{
-		Settings:             x.Settings,
-		EncryptedCredentials: x.EncryptedCredentials,
-		unknownFields:        wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&EnableBackupsOp{})
+}
+
+func (x *EnableBackupsOp) CopyInto(y *EnableBackupsOp) *EnableBackupsOp {
+	y.Settings = x.Settings
+	y.EncryptedCredentials = x.EncryptedCredentials
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *EnableBackupsOp) DeepCopy() *EnableBackupsOp {
@@ -1160,9 +1187,12 @@ func (x *DisableBackupsOp) ShallowCopy() *DisableBackupsOp {
 	if x == nil {
 		return nil
 	}
-	return &DisableBackupsOp{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DisableBackupsOp{})
+}
+
+func (x *DisableBackupsOp) CopyInto(y *DisableBackupsOp) *DisableBackupsOp {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DisableBackupsOp) DeepCopy() *DisableBackupsOp {
@@ -1235,12 +1265,15 @@ func (x *RequestBackupsOp) ShallowCopy() *RequestBackupsOp {
 	if x == nil {
 		return nil
 	}
-	return &RequestBackupsOp{
-		Vms:           wire.CloneList(x.Vms),
-		Volumes:       wire.CloneList(x.Volumes),
-		ReadAll:       x.ReadAll,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RequestBackupsOp{})
+}
+
+func (x *RequestBackupsOp) CopyInto(y *RequestBackupsOp) *RequestBackupsOp {
+	y.Vms = wire.CloneList(x.Vms)
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.ReadAll = x.ReadAll
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RequestBackupsOp) DeepCopy() *RequestBackupsOp {
@@ -1349,13 +1382,16 @@ func (x *RecordBackupOp) ShallowCopy() *RecordBackupOp {
 	if x == nil {
 		return nil
 	}
-	return &RecordBackupOp{
-		Uid:           x.Uid,
-		Volumes:       wire.CloneList(x.Volumes),
-		Result:        x.Result,
-		Activity:      x.Activity,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RecordBackupOp{})
+}
+
+func (x *RecordBackupOp) CopyInto(y *RecordBackupOp) *RecordBackupOp {
+	y.Uid = x.Uid
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Result = x.Result
+	y.Activity = x.Activity
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RecordBackupOp) DeepCopy() *RecordBackupOp {
@@ -1432,11 +1468,14 @@ func (x *SetVolumeBackupOp) ShallowCopy() *SetVolumeBackupOp {
 	if x == nil {
 		return nil
 	}
-	return &SetVolumeBackupOp{
-		Name:          x.Name,
-		Backup:        x.Backup,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetVolumeBackupOp{})
+}
+
+func (x *SetVolumeBackupOp) CopyInto(y *SetVolumeBackupOp) *SetVolumeBackupOp {
+	y.Name = x.Name
+	y.Backup = x.Backup
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetVolumeBackupOp) DeepCopy() *SetVolumeBackupOp {
@@ -1512,12 +1551,15 @@ func (x *AlertWebhook) ShallowCopy() *AlertWebhook {
 	if x == nil {
 		return nil
 	}
-	return &AlertWebhook{
-		EncryptedUrl:  x.EncryptedUrl,
-		Delivered:     wire.CloneList(x.Delivered),
-		Revision:      x.Revision,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AlertWebhook{})
+}
+
+func (x *AlertWebhook) CopyInto(y *AlertWebhook) *AlertWebhook {
+	y.EncryptedUrl = x.EncryptedUrl
+	y.Delivered = wire.CloneList(x.Delivered)
+	y.Revision = x.Revision
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AlertWebhook) DeepCopy() *AlertWebhook {
@@ -1584,10 +1626,13 @@ func (x *SetWebhookOp) ShallowCopy() *SetWebhookOp {
 	if x == nil {
 		return nil
 	}
-	return &SetWebhookOp{
-		EncryptedUrl:  x.EncryptedUrl,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetWebhookOp{})
+}
+
+func (x *SetWebhookOp) CopyInto(y *SetWebhookOp) *SetWebhookOp {
+	y.EncryptedUrl = x.EncryptedUrl
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetWebhookOp) DeepCopy() *SetWebhookOp {
@@ -1653,11 +1698,14 @@ func (x *SetDeliveredAlertsOp) ShallowCopy() *SetDeliveredAlertsOp {
 	if x == nil {
 		return nil
 	}
-	return &SetDeliveredAlertsOp{
-		Keys:            wire.CloneList(x.Keys),
-		WebhookRevision: x.WebhookRevision,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetDeliveredAlertsOp{})
+}
+
+func (x *SetDeliveredAlertsOp) CopyInto(y *SetDeliveredAlertsOp) *SetDeliveredAlertsOp {
+	y.Keys = wire.CloneList(x.Keys)
+	y.WebhookRevision = x.WebhookRevision
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetDeliveredAlertsOp) DeepCopy() *SetDeliveredAlertsOp {
@@ -1732,11 +1780,14 @@ func (x *ResealSettingOp) ShallowCopy() *ResealSettingOp {
 	if x == nil {
 		return nil
 	}
-	return &ResealSettingOp{
-		Encrypted:     x.Encrypted,
-		Replaces:      x.Replaces,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ResealSettingOp{})
+}
+
+func (x *ResealSettingOp) CopyInto(y *ResealSettingOp) *ResealSettingOp {
+	y.Encrypted = x.Encrypted
+	y.Replaces = x.Replaces
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ResealSettingOp) DeepCopy() *ResealSettingOp {

@@ -120,18 +120,21 @@ func (x *RepositoryCredentials) ShallowCopy() *RepositoryCredentials {
 	if x == nil {
 		return nil
 	}
-	return &RepositoryCredentials{
-		Password:          x.Password,
-		S3AccessKeyId:     x.S3AccessKeyId,
-		S3SecretAccessKey: x.S3SecretAccessKey,
-		S3Region:          x.S3Region,
-		SshPrivateKey:     x.SshPrivateKey,
-		SshKnownHosts:     x.SshKnownHosts,
-		RestUser:          x.RestUser,
-		RestPassword:      x.RestPassword,
-		CaCertificates:    x.CaCertificates,
-		unknownFields:     wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RepositoryCredentials{})
+}
+
+func (x *RepositoryCredentials) CopyInto(y *RepositoryCredentials) *RepositoryCredentials {
+	y.Password = x.Password
+	y.S3AccessKeyId = x.S3AccessKeyId
+	y.S3SecretAccessKey = x.S3SecretAccessKey
+	y.S3Region = x.S3Region
+	y.SshPrivateKey = x.SshPrivateKey
+	y.SshKnownHosts = x.SshKnownHosts
+	y.RestUser = x.RestUser
+	y.RestPassword = x.RestPassword
+	y.CaCertificates = x.CaCertificates
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RepositoryCredentials) DeepCopy() *RepositoryCredentials {
@@ -389,30 +392,33 @@ func (x *BackupSummary) ShallowCopy() *BackupSummary {
 	if x == nil {
 		return nil
 	}
-	return &BackupSummary{
-		Id:            x.Id,
-		Kind:          x.Kind,
-		Name:          x.Name,
-		Uid:           x.Uid,
-		Project:       x.Project,
-		Time:          x.Time,
-		ClusterId:     x.ClusterId,
-		Generation:    x.Generation,
-		Revision:      x.Revision,
-		Server:        x.Server,
-		Volumes:       wire.CloneList(x.Volumes),
-		Images:        wire.CloneList(x.Images),
-		ReadBytes:     x.ReadBytes,
-		AddedBytes:    x.AddedBytes,
-		Duration:      x.Duration,
-		ReadAll:       x.ReadAll,
-		WhyNotFrozen:  x.WhyNotFrozen,
-		PausedMs:      x.PausedMs,
-		WhyLongPause:  x.WhyLongPause,
-		Incomplete:    x.Incomplete,
-		MissedChange:  x.MissedChange,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupSummary{})
+}
+
+func (x *BackupSummary) CopyInto(y *BackupSummary) *BackupSummary {
+	y.Id = x.Id
+	y.Kind = x.Kind
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Project = x.Project
+	y.Time = x.Time
+	y.ClusterId = x.ClusterId
+	y.Generation = x.Generation
+	y.Revision = x.Revision
+	y.Server = x.Server
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Images = wire.CloneList(x.Images)
+	y.ReadBytes = x.ReadBytes
+	y.AddedBytes = x.AddedBytes
+	y.Duration = x.Duration
+	y.ReadAll = x.ReadAll
+	y.WhyNotFrozen = x.WhyNotFrozen
+	y.PausedMs = x.PausedMs
+	y.WhyLongPause = x.WhyLongPause
+	y.Incomplete = x.Incomplete
+	y.MissedChange = x.MissedChange
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupSummary) DeepCopy() *BackupSummary {
@@ -589,19 +595,22 @@ func (x *SavedVolume) ShallowCopy() *SavedVolume {
 	if x == nil {
 		return nil
 	}
-	return &SavedVolume{
-		Uid:           x.Uid,
-		Name:          x.Name,
-		Disk:          x.Disk,
-		Format:        x.Format,
-		SizeMib:       x.SizeMib,
-		Snapshot:      x.Snapshot,
-		IndexSha256:   x.IndexSha256,
-		DataBytes:     x.DataBytes,
-		Tracking:      x.Tracking,
-		Bytes:         x.Bytes,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SavedVolume{})
+}
+
+func (x *SavedVolume) CopyInto(y *SavedVolume) *SavedVolume {
+	y.Uid = x.Uid
+	y.Name = x.Name
+	y.Disk = x.Disk
+	y.Format = x.Format
+	y.SizeMib = x.SizeMib
+	y.Snapshot = x.Snapshot
+	y.IndexSha256 = x.IndexSha256
+	y.DataBytes = x.DataBytes
+	y.Tracking = x.Tracking
+	y.Bytes = x.Bytes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SavedVolume) DeepCopy() *SavedVolume {
@@ -766,18 +775,21 @@ func (x *BackupManifest) ShallowCopy() *BackupManifest {
 	if x == nil {
 		return nil
 	}
-	return &BackupManifest{
-		Summary:        x.Summary,
-		Vm:             x.Vm,
-		Volumes:        wire.CloneList(x.Volumes),
-		Images:         wire.CloneList(x.Images),
-		Networks:       wire.CloneList(x.Networks),
-		HostKey:        x.HostKey,
-		Secrets:        wire.CloneList(x.Secrets),
-		ProjectVms:     wire.CloneList(x.ProjectVms),
-		ProjectVolumes: wire.CloneList(x.ProjectVolumes),
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupManifest{})
+}
+
+func (x *BackupManifest) CopyInto(y *BackupManifest) *BackupManifest {
+	y.Summary = x.Summary
+	y.Vm = x.Vm
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Images = wire.CloneList(x.Images)
+	y.Networks = wire.CloneList(x.Networks)
+	y.HostKey = x.HostKey
+	y.Secrets = wire.CloneList(x.Secrets)
+	y.ProjectVms = wire.CloneList(x.ProjectVms)
+	y.ProjectVolumes = wire.CloneList(x.ProjectVolumes)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupManifest) DeepCopy() *BackupManifest {
@@ -913,11 +925,14 @@ func (x *SavedSecret) ShallowCopy() *SavedSecret {
 	if x == nil {
 		return nil
 	}
-	return &SavedSecret{
-		Record:        x.Record,
-		Value:         x.Value,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SavedSecret{})
+}
+
+func (x *SavedSecret) CopyInto(y *SavedSecret) *SavedSecret {
+	y.Record = x.Record
+	y.Value = x.Value
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SavedSecret) DeepCopy() *SavedSecret {

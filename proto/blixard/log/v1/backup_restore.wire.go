@@ -76,12 +76,15 @@ func (x *StageVolumesOp) ShallowCopy() *StageVolumesOp {
 	if x == nil {
 		return nil
 	}
-	return &StageVolumesOp{
-		Volumes:       wire.CloneList(x.Volumes),
-		Host:          x.Host,
-		Beside:        x.Beside,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&StageVolumesOp{})
+}
+
+func (x *StageVolumesOp) CopyInto(y *StageVolumesOp) *StageVolumesOp {
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Host = x.Host
+	y.Beside = x.Beside
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *StageVolumesOp) DeepCopy() *StageVolumesOp {
@@ -168,12 +171,15 @@ func (x *StagedVolume) ShallowCopy() *StagedVolume {
 	if x == nil {
 		return nil
 	}
-	return &StagedVolume{
-		SizeMib:       x.SizeMib,
-		Format:        x.Format,
-		Sparse:        x.Sparse,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&StagedVolume{})
+}
+
+func (x *StagedVolume) CopyInto(y *StagedVolume) *StagedVolume {
+	y.SizeMib = x.SizeMib
+	y.Format = x.Format
+	y.Sparse = x.Sparse
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *StagedVolume) DeepCopy() *StagedVolume {
@@ -257,12 +263,15 @@ func (x *RestoreBackupOp) ShallowCopy() *RestoreBackupOp {
 	if x == nil {
 		return nil
 	}
-	return &RestoreBackupOp{
-		Volumes:       wire.CloneList(x.Volumes),
-		Vms:           wire.CloneList(x.Vms),
-		Temporary:     x.Temporary,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RestoreBackupOp{})
+}
+
+func (x *RestoreBackupOp) CopyInto(y *RestoreBackupOp) *RestoreBackupOp {
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Vms = wire.CloneList(x.Vms)
+	y.Temporary = x.Temporary
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RestoreBackupOp) DeepCopy() *RestoreBackupOp {
@@ -395,15 +404,18 @@ func (x *RestoredVolume) ShallowCopy() *RestoredVolume {
 	if x == nil {
 		return nil
 	}
-	return &RestoredVolume{
-		StagedUid:     x.StagedUid,
-		Name:          x.Name,
-		ReplacesUid:   x.ReplacesUid,
-		Spec:          x.Spec,
-		Tags:          x.Tags,
-		Project:       x.Project,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RestoredVolume{})
+}
+
+func (x *RestoredVolume) CopyInto(y *RestoredVolume) *RestoredVolume {
+	y.StagedUid = x.StagedUid
+	y.Name = x.Name
+	y.ReplacesUid = x.ReplacesUid
+	y.Spec = x.Spec
+	y.Tags = x.Tags
+	y.Project = x.Project
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RestoredVolume) DeepCopy() *RestoredVolume {
@@ -538,16 +550,19 @@ func (x *RestoredVM) ShallowCopy() *RestoredVM {
 	if x == nil {
 		return nil
 	}
-	return &RestoredVM{
-		Name:            x.Name,
-		Uid:             x.Uid,
-		Generation:      x.Generation,
-		Tags:            x.Tags,
-		Disks:           wire.CloneList(x.Disks),
-		ContainerOrders: wire.CloneList(x.ContainerOrders),
-		Project:         x.Project,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RestoredVM{})
+}
+
+func (x *RestoredVM) CopyInto(y *RestoredVM) *RestoredVM {
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Generation = x.Generation
+	y.Tags = x.Tags
+	y.Disks = wire.CloneList(x.Disks)
+	y.ContainerOrders = wire.CloneList(x.ContainerOrders)
+	y.Project = x.Project
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RestoredVM) DeepCopy() *RestoredVM {

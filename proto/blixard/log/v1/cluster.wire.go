@@ -192,26 +192,29 @@ func (x *Settings) ShallowCopy() *Settings {
 	if x == nil {
 		return nil
 	}
-	return &Settings{
-		RenewMs:               x.RenewMs,
-		LeaseMs:               x.LeaseMs,
-		LongLeaseMs:           x.LongLeaseMs,
-		KillMs:                x.KillMs,
-		DriftPpm:              x.DriftPpm,
-		VcpuOvercommitMilli:   x.VcpuOvercommitMilli,
-		DedupeWindowMs:        x.DedupeWindowMs,
-		Level:                 x.Level,
-		MaxVmLeaseMs:          x.MaxVmLeaseMs,
-		BlockLan:              x.BlockLan,
-		UnprivilegedPortStart: x.UnprivilegedPortStart,
-		DiskOvercommitMilli:   x.DiskOvercommitMilli,
-		DefaultCopies:         x.DefaultCopies,
-		CopyAbsenceMs:         x.CopyAbsenceMs,
-		CatchUpMib:            x.CatchUpMib,
-		VerifyIntervalMs:      x.VerifyIntervalMs,
-		ServerAbsenceMs:       x.ServerAbsenceMs,
-		unknownFields:         wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Settings{})
+}
+
+func (x *Settings) CopyInto(y *Settings) *Settings {
+	y.RenewMs = x.RenewMs
+	y.LeaseMs = x.LeaseMs
+	y.LongLeaseMs = x.LongLeaseMs
+	y.KillMs = x.KillMs
+	y.DriftPpm = x.DriftPpm
+	y.VcpuOvercommitMilli = x.VcpuOvercommitMilli
+	y.DedupeWindowMs = x.DedupeWindowMs
+	y.Level = x.Level
+	y.MaxVmLeaseMs = x.MaxVmLeaseMs
+	y.BlockLan = x.BlockLan
+	y.UnprivilegedPortStart = x.UnprivilegedPortStart
+	y.DiskOvercommitMilli = x.DiskOvercommitMilli
+	y.DefaultCopies = x.DefaultCopies
+	y.CopyAbsenceMs = x.CopyAbsenceMs
+	y.CatchUpMib = x.CatchUpMib
+	y.VerifyIntervalMs = x.VerifyIntervalMs
+	y.ServerAbsenceMs = x.ServerAbsenceMs
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Settings) DeepCopy() *Settings {
@@ -293,11 +296,14 @@ func (x *CheckAdmissionRequest) ShallowCopy() *CheckAdmissionRequest {
 	if x == nil {
 		return nil
 	}
-	return &CheckAdmissionRequest{
-		Address:       x.Address,
-		ListServers:   x.ListServers,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CheckAdmissionRequest{})
+}
+
+func (x *CheckAdmissionRequest) CopyInto(y *CheckAdmissionRequest) *CheckAdmissionRequest {
+	y.Address = x.Address
+	y.ListServers = x.ListServers
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CheckAdmissionRequest) DeepCopy() *CheckAdmissionRequest {
@@ -412,16 +418,19 @@ func (x *CheckAdmissionResponse) ShallowCopy() *CheckAdmissionResponse {
 	if x == nil {
 		return nil
 	}
-	return &CheckAdmissionResponse{
-		ClusterId:     x.ClusterId,
-		Server:        x.Server,
-		Failure:       x.Failure,
-		Member:        x.Member,
-		Servers:       wire.CloneList(x.Servers),
-		WallTime:      x.WallTime,
-		Generation:    x.Generation,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CheckAdmissionResponse{})
+}
+
+func (x *CheckAdmissionResponse) CopyInto(y *CheckAdmissionResponse) *CheckAdmissionResponse {
+	y.ClusterId = x.ClusterId
+	y.Server = x.Server
+	y.Failure = x.Failure
+	y.Member = x.Member
+	y.Servers = wire.CloneList(x.Servers)
+	y.WallTime = x.WallTime
+	y.Generation = x.Generation
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CheckAdmissionResponse) DeepCopy() *CheckAdmissionResponse {
@@ -547,16 +556,19 @@ func (x *AddMemberRequest) ShallowCopy() *AddMemberRequest {
 	if x == nil {
 		return nil
 	}
-	return &AddMemberRequest{
-		Name:          x.Name,
-		Address:       x.Address,
-		Server:        x.Server,
-		Host:          x.Host,
-		Level:         x.Level,
-		AnyName:       x.AnyName,
-		Routes:        wire.CloneList(x.Routes),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AddMemberRequest{})
+}
+
+func (x *AddMemberRequest) CopyInto(y *AddMemberRequest) *AddMemberRequest {
+	y.Name = x.Name
+	y.Address = x.Address
+	y.Server = x.Server
+	y.Host = x.Host
+	y.Level = x.Level
+	y.AnyName = x.AnyName
+	y.Routes = wire.CloneList(x.Routes)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AddMemberRequest) DeepCopy() *AddMemberRequest {
@@ -702,18 +714,21 @@ func (x *AddMemberResponse) ShallowCopy() *AddMemberResponse {
 	if x == nil {
 		return nil
 	}
-	return &AddMemberResponse{
-		ClusterId:     x.ClusterId,
-		Generation:    x.Generation,
-		NodeId:        x.NodeId,
-		Servers:       wire.CloneList(x.Servers),
-		Name:          x.Name,
-		Server:        x.Server,
-		Certificates:  x.Certificates,
-		Endorsements:  x.Endorsements,
-		ServerSince:   x.ServerSince,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AddMemberResponse{})
+}
+
+func (x *AddMemberResponse) CopyInto(y *AddMemberResponse) *AddMemberResponse {
+	y.ClusterId = x.ClusterId
+	y.Generation = x.Generation
+	y.NodeId = x.NodeId
+	y.Servers = wire.CloneList(x.Servers)
+	y.Name = x.Name
+	y.Server = x.Server
+	y.Certificates = x.Certificates
+	y.Endorsements = x.Endorsements
+	y.ServerSince = x.ServerSince
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AddMemberResponse) DeepCopy() *AddMemberResponse {
@@ -820,13 +835,16 @@ func (x *ReadmitRequest) ShallowCopy() *ReadmitRequest {
 	if x == nil {
 		return nil
 	}
-	return &ReadmitRequest{
-		ClusterId:     x.ClusterId,
-		NodeId:        x.NodeId,
-		Generation:    x.Generation,
-		Member:        x.Member,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ReadmitRequest{})
+}
+
+func (x *ReadmitRequest) CopyInto(y *ReadmitRequest) *ReadmitRequest {
+	y.ClusterId = x.ClusterId
+	y.NodeId = x.NodeId
+	y.Generation = x.Generation
+	y.Member = x.Member
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ReadmitRequest) DeepCopy() *ReadmitRequest {
@@ -891,10 +909,13 @@ func (x *ReadmitResponse) ShallowCopy() *ReadmitResponse {
 	if x == nil {
 		return nil
 	}
-	return &ReadmitResponse{
-		Member:        x.Member,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ReadmitResponse{})
+}
+
+func (x *ReadmitResponse) CopyInto(y *ReadmitResponse) *ReadmitResponse {
+	y.Member = x.Member
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ReadmitResponse) DeepCopy() *ReadmitResponse {
@@ -942,9 +963,12 @@ func (x *RenewCertificateRequest) ShallowCopy() *RenewCertificateRequest {
 	if x == nil {
 		return nil
 	}
-	return &RenewCertificateRequest{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RenewCertificateRequest{})
+}
+
+func (x *RenewCertificateRequest) CopyInto(y *RenewCertificateRequest) *RenewCertificateRequest {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RenewCertificateRequest) DeepCopy() *RenewCertificateRequest {
@@ -1000,10 +1024,13 @@ func (x *RenewCertificateResponse) ShallowCopy() *RenewCertificateResponse {
 	if x == nil {
 		return nil
 	}
-	return &RenewCertificateResponse{
-		Certificates:  x.Certificates,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RenewCertificateResponse{})
+}
+
+func (x *RenewCertificateResponse) CopyInto(y *RenewCertificateResponse) *RenewCertificateResponse {
+	y.Certificates = x.Certificates
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RenewCertificateResponse) DeepCopy() *RenewCertificateResponse {
@@ -1087,13 +1114,16 @@ func (x *IssueTicketRequest) ShallowCopy() *IssueTicketRequest {
 	if x == nil {
 		return nil
 	}
-	return &IssueTicketRequest{
-		HolderKey:     x.HolderKey,
-		TargetAddress: x.TargetAddress,
-		Purpose:       x.Purpose,
-		Object:        x.Object,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&IssueTicketRequest{})
+}
+
+func (x *IssueTicketRequest) CopyInto(y *IssueTicketRequest) *IssueTicketRequest {
+	y.HolderKey = x.HolderKey
+	y.TargetAddress = x.TargetAddress
+	y.Purpose = x.Purpose
+	y.Object = x.Object
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *IssueTicketRequest) DeepCopy() *IssueTicketRequest {
@@ -1166,11 +1196,14 @@ func (x *IssueTicketResponse) ShallowCopy() *IssueTicketResponse {
 	if x == nil {
 		return nil
 	}
-	return &IssueTicketResponse{
-		Ticket:        x.Ticket,
-		Signed:        x.Signed,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&IssueTicketResponse{})
+}
+
+func (x *IssueTicketResponse) CopyInto(y *IssueTicketResponse) *IssueTicketResponse {
+	y.Ticket = x.Ticket
+	y.Signed = x.Signed
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *IssueTicketResponse) DeepCopy() *IssueTicketResponse {
@@ -1278,15 +1311,18 @@ func (x *Ticket) ShallowCopy() *Ticket {
 	if x == nil {
 		return nil
 	}
-	return &Ticket{
-		Holder:        x.Holder,
-		TargetKey:     x.TargetKey,
-		Purpose:       x.Purpose,
-		Object:        x.Object,
-		Term:          x.Term,
-		Deadline:      x.Deadline,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Ticket{})
+}
+
+func (x *Ticket) CopyInto(y *Ticket) *Ticket {
+	y.Holder = x.Holder
+	y.TargetKey = x.TargetKey
+	y.Purpose = x.Purpose
+	y.Object = x.Object
+	y.Term = x.Term
+	y.Deadline = x.Deadline
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Ticket) DeepCopy() *Ticket {

@@ -137,18 +137,21 @@ func (x *Replication) ShallowCopy() *Replication {
 	if x == nil {
 		return nil
 	}
-	return &Replication{
-		Epoch:         x.Epoch,
-		SessionKey:    x.SessionKey,
-		Key:           x.Key,
-		RecoverFrom:   x.RecoverFrom,
-		Restoring:     x.Restoring,
-		Confirmed:     x.Confirmed,
-		ConfirmedAt:   x.ConfirmedAt,
-		RepairFrom:    x.RepairFrom,
-		Healed:        wire.CloneList(x.Healed),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Replication{})
+}
+
+func (x *Replication) CopyInto(y *Replication) *Replication {
+	y.Epoch = x.Epoch
+	y.SessionKey = x.SessionKey
+	y.Key = x.Key
+	y.RecoverFrom = x.RecoverFrom
+	y.Restoring = x.Restoring
+	y.Confirmed = x.Confirmed
+	y.ConfirmedAt = x.ConfirmedAt
+	y.RepairFrom = x.RepairFrom
+	y.Healed = wire.CloneList(x.Healed)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Replication) DeepCopy() *Replication {
@@ -240,11 +243,14 @@ func (x *Checkpoint) ShallowCopy() *Checkpoint {
 	if x == nil {
 		return nil
 	}
-	return &Checkpoint{
-		Epoch:         x.Epoch,
-		Count:         x.Count,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Checkpoint{})
+}
+
+func (x *Checkpoint) CopyInto(y *Checkpoint) *Checkpoint {
+	y.Epoch = x.Epoch
+	y.Count = x.Count
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Checkpoint) DeepCopy() *Checkpoint {
@@ -326,12 +332,15 @@ func (x *ActivityLog) ShallowCopy() *ActivityLog {
 	if x == nil {
 		return nil
 	}
-	return &ActivityLog{
-		Since:         x.Since,
-		RegionBytes:   x.RegionBytes,
-		Bitmap:        x.Bitmap,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ActivityLog{})
+}
+
+func (x *ActivityLog) CopyInto(y *ActivityLog) *ActivityLog {
+	y.Since = x.Since
+	y.RegionBytes = x.RegionBytes
+	y.Bitmap = x.Bitmap
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ActivityLog) DeepCopy() *ActivityLog {
@@ -400,11 +409,14 @@ func (x *Extent) ShallowCopy() *Extent {
 	if x == nil {
 		return nil
 	}
-	return &Extent{
-		Offset:        x.Offset,
-		Length:        x.Length,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Extent{})
+}
+
+func (x *Extent) CopyInto(y *Extent) *Extent {
+	y.Offset = x.Offset
+	y.Length = x.Length
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Extent) DeepCopy() *Extent {
@@ -483,12 +495,15 @@ func (x *Verification) ShallowCopy() *Verification {
 	if x == nil {
 		return nil
 	}
-	return &Verification{
-		Id:            x.Id,
-		Extents:       wire.CloneList(x.Extents),
-		Resolution:    x.Resolution,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Verification{})
+}
+
+func (x *Verification) CopyInto(y *Verification) *Verification {
+	y.Id = x.Id
+	y.Extents = wire.CloneList(x.Extents)
+	y.Resolution = x.Resolution
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Verification) DeepCopy() *Verification {
@@ -747,29 +762,32 @@ func (x *Mirror) ShallowCopy() *Mirror {
 	if x == nil {
 		return nil
 	}
-	return &Mirror{
-		InSync:                x.InSync,
-		Made:                  x.Made,
-		Key:                   x.Key,
-		Partial:               x.Partial,
-		Retiring:              x.Retiring,
-		Error:                 x.Error,
-		AbsentSince:           x.AbsentSince,
-		Percent:               x.Percent,
-		Condition:             x.Condition,
-		Fault:                 x.Fault,
-		JoinedRevision:        x.JoinedRevision,
-		LeftAt:                x.LeftAt,
-		Superseded:            x.Superseded,
-		Queued:                x.Queued,
-		Verification:          x.Verification,
-		VerifiedAt:            x.VerifiedAt,
-		Differences:           wire.CloneList(x.Differences),
-		VerificationRequested: x.VerificationRequested,
-		FillsUnreadable:       x.FillsUnreadable,
-		VerifyTime:            x.VerifyTime,
-		unknownFields:         wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Mirror{})
+}
+
+func (x *Mirror) CopyInto(y *Mirror) *Mirror {
+	y.InSync = x.InSync
+	y.Made = x.Made
+	y.Key = x.Key
+	y.Partial = x.Partial
+	y.Retiring = x.Retiring
+	y.Error = x.Error
+	y.AbsentSince = x.AbsentSince
+	y.Percent = x.Percent
+	y.Condition = x.Condition
+	y.Fault = x.Fault
+	y.JoinedRevision = x.JoinedRevision
+	y.LeftAt = x.LeftAt
+	y.Superseded = x.Superseded
+	y.Queued = x.Queued
+	y.Verification = x.Verification
+	y.VerifiedAt = x.VerifiedAt
+	y.Differences = wire.CloneList(x.Differences)
+	y.VerificationRequested = x.VerificationRequested
+	y.FillsUnreadable = x.FillsUnreadable
+	y.VerifyTime = x.VerifyTime
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Mirror) DeepCopy() *Mirror {
@@ -867,11 +885,14 @@ func (x *CopyID) ShallowCopy() *CopyID {
 	if x == nil {
 		return nil
 	}
-	return &CopyID{
-		NodeId:        x.NodeId,
-		Copy:          x.Copy,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CopyID{})
+}
+
+func (x *CopyID) CopyInto(y *CopyID) *CopyID {
+	y.NodeId = x.NodeId
+	y.Copy = x.Copy
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CopyID) DeepCopy() *CopyID {
@@ -1043,19 +1064,22 @@ func (x *CopyLabel) ShallowCopy() *CopyLabel {
 	if x == nil {
 		return nil
 	}
-	return &CopyLabel{
-		Epoch:         x.Epoch,
-		Session:       x.Session,
-		Wrote:         x.Wrote,
-		Members:       wire.CloneList(x.Members),
-		Partial:       x.Partial,
-		SizeBytes:     x.SizeBytes,
-		Checkpoint:    x.Checkpoint,
-		Confirmed:     x.Confirmed,
-		Log:           x.Log,
-		Mark:          x.Mark,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CopyLabel{})
+}
+
+func (x *CopyLabel) CopyInto(y *CopyLabel) *CopyLabel {
+	y.Epoch = x.Epoch
+	y.Session = x.Session
+	y.Wrote = x.Wrote
+	y.Members = wire.CloneList(x.Members)
+	y.Partial = x.Partial
+	y.SizeBytes = x.SizeBytes
+	y.Checkpoint = x.Checkpoint
+	y.Confirmed = x.Confirmed
+	y.Log = x.Log
+	y.Mark = x.Mark
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CopyLabel) DeepCopy() *CopyLabel {
@@ -1219,17 +1243,20 @@ func (x *InSyncChange) ShallowCopy() *InSyncChange {
 	if x == nil {
 		return nil
 	}
-	return &InSyncChange{
-		Kind:          x.Kind,
-		Version:       x.Version,
-		SessionKey:    x.SessionKey,
-		Id:            x.Id,
-		Checkpoint:    x.Checkpoint,
-		Confirmed:     x.Confirmed,
-		Verification:  x.Verification,
-		Differences:   wire.CloneList(x.Differences),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&InSyncChange{})
+}
+
+func (x *InSyncChange) CopyInto(y *InSyncChange) *InSyncChange {
+	y.Kind = x.Kind
+	y.Version = x.Version
+	y.SessionKey = x.SessionKey
+	y.Id = x.Id
+	y.Checkpoint = x.Checkpoint
+	y.Confirmed = x.Confirmed
+	y.Verification = x.Verification
+	y.Differences = wire.CloneList(x.Differences)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *InSyncChange) DeepCopy() *InSyncChange {
@@ -1329,12 +1356,15 @@ func (x *CopyProgress) ShallowCopy() *CopyProgress {
 	if x == nil {
 		return nil
 	}
-	return &CopyProgress{
-		Id:            x.Id,
-		Percent:       x.Percent,
-		Condition:     x.Condition,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CopyProgress{})
+}
+
+func (x *CopyProgress) CopyInto(y *CopyProgress) *CopyProgress {
+	y.Id = x.Id
+	y.Percent = x.Percent
+	y.Condition = x.Condition
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CopyProgress) DeepCopy() *CopyProgress {
@@ -1443,14 +1473,17 @@ func (x *ReplicationReport) ShallowCopy() *ReplicationReport {
 	if x == nil {
 		return nil
 	}
-	return &ReplicationReport{
-		Key:           x.Key,
-		Change:        x.Change,
-		Progress:      wire.CloneList(x.Progress),
-		Healed:        wire.CloneList(x.Healed),
-		InSession:     x.InSession,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ReplicationReport{})
+}
+
+func (x *ReplicationReport) CopyInto(y *ReplicationReport) *ReplicationReport {
+	y.Key = x.Key
+	y.Change = x.Change
+	y.Progress = wire.CloneList(x.Progress)
+	y.Healed = wire.CloneList(x.Healed)
+	y.InSession = x.InSession
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ReplicationReport) DeepCopy() *ReplicationReport {
@@ -1637,19 +1670,22 @@ func (x *ReplicationOrder) ShallowCopy() *ReplicationOrder {
 	if x == nil {
 		return nil
 	}
-	return &ReplicationOrder{
-		Generation:            x.Generation,
-		Version:               x.Version,
-		Epoch:                 x.Epoch,
-		SessionKey:            x.SessionKey,
-		Id:                    x.Id,
-		Writer:                x.Writer,
-		Peers:                 wire.CloneList(x.Peers),
-		CatchUpBytesPerSecond: x.CatchUpBytesPerSecond,
-		Prefetch:              wire.CloneList(x.Prefetch),
-		Confirmed:             x.Confirmed,
-		unknownFields:         wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ReplicationOrder{})
+}
+
+func (x *ReplicationOrder) CopyInto(y *ReplicationOrder) *ReplicationOrder {
+	y.Generation = x.Generation
+	y.Version = x.Version
+	y.Epoch = x.Epoch
+	y.SessionKey = x.SessionKey
+	y.Id = x.Id
+	y.Writer = x.Writer
+	y.Peers = wire.CloneList(x.Peers)
+	y.CatchUpBytesPerSecond = x.CatchUpBytesPerSecond
+	y.Prefetch = wire.CloneList(x.Prefetch)
+	y.Confirmed = x.Confirmed
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ReplicationOrder) DeepCopy() *ReplicationOrder {
@@ -1866,22 +1902,25 @@ func (x *CopyPeer) ShallowCopy() *CopyPeer {
 	if x == nil {
 		return nil
 	}
-	return &CopyPeer{
-		Id:              x.Id,
-		Address:         x.Address,
-		Key:             x.Key,
-		InSync:          x.InSync,
-		Retiring:        x.Retiring,
-		Failing:         x.Failing,
-		LeftAt:          x.LeftAt,
-		Superseded:      x.Superseded,
-		Queued:          x.Queued,
-		Verification:    x.Verification,
-		Differences:     wire.CloneList(x.Differences),
-		FillsUnreadable: x.FillsUnreadable,
-		Fenced:          x.Fenced,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CopyPeer{})
+}
+
+func (x *CopyPeer) CopyInto(y *CopyPeer) *CopyPeer {
+	y.Id = x.Id
+	y.Address = x.Address
+	y.Key = x.Key
+	y.InSync = x.InSync
+	y.Retiring = x.Retiring
+	y.Failing = x.Failing
+	y.LeftAt = x.LeftAt
+	y.Superseded = x.Superseded
+	y.Queued = x.Queued
+	y.Verification = x.Verification
+	y.Differences = wire.CloneList(x.Differences)
+	y.FillsUnreadable = x.FillsUnreadable
+	y.Fenced = x.Fenced
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CopyPeer) DeepCopy() *CopyPeer {
@@ -1977,11 +2016,14 @@ func (x *ArtifactSource) ShallowCopy() *ArtifactSource {
 	if x == nil {
 		return nil
 	}
-	return &ArtifactSource{
-		Artifact:      x.Artifact,
-		Addresses:     wire.CloneList(x.Addresses),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ArtifactSource{})
+}
+
+func (x *ArtifactSource) CopyInto(y *ArtifactSource) *ArtifactSource {
+	y.Artifact = x.Artifact
+	y.Addresses = wire.CloneList(x.Addresses)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ArtifactSource) DeepCopy() *ArtifactSource {

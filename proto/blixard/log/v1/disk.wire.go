@@ -143,20 +143,23 @@ func (x *OrphanedDisk) ShallowCopy() *OrphanedDisk {
 	if x == nil {
 		return nil
 	}
-	return &OrphanedDisk{
-		Id:            x.Id,
-		Node:          x.Node,
-		Vm:            x.Vm,
-		VmUid:         x.VmUid,
-		Disk:          x.Disk,
-		Reason:        x.Reason,
-		OrphanTime:    x.OrphanTime,
-		SizeBytes:     x.SizeBytes,
-		Format:        x.Format,
-		SizeMib:       x.SizeMib,
-		Path:          x.Path,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&OrphanedDisk{})
+}
+
+func (x *OrphanedDisk) CopyInto(y *OrphanedDisk) *OrphanedDisk {
+	y.Id = x.Id
+	y.Node = x.Node
+	y.Vm = x.Vm
+	y.VmUid = x.VmUid
+	y.Disk = x.Disk
+	y.Reason = x.Reason
+	y.OrphanTime = x.OrphanTime
+	y.SizeBytes = x.SizeBytes
+	y.Format = x.Format
+	y.SizeMib = x.SizeMib
+	y.Path = x.Path
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *OrphanedDisk) DeepCopy() *OrphanedDisk {

@@ -1147,22 +1147,25 @@ func (x *Command) ShallowCopy() *Command {
 	if x == nil {
 		return nil
 	}
-	return &Command{
-		LoggedTime:    x.LoggedTime,
-		WallTime:      x.WallTime,
-		RequestId:     x.RequestId,
-		Principal:     x.Principal,
-		PayloadHash:   x.PayloadHash,
-		Session:       x.Session,
-		IfUid:         x.IfUid,
-		IfRevision:    x.IfRevision,
-		Tags:          x.Tags,
-		IfSession:     x.IfSession,
-		Credential:    x.Credential,
-		Project:       x.Project,
-		Op:            x.Op,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Command{})
+}
+
+func (x *Command) CopyInto(y *Command) *Command {
+	y.LoggedTime = x.LoggedTime
+	y.WallTime = x.WallTime
+	y.RequestId = x.RequestId
+	y.Principal = x.Principal
+	y.PayloadHash = x.PayloadHash
+	y.Session = x.Session
+	y.IfUid = x.IfUid
+	y.IfRevision = x.IfRevision
+	y.Tags = x.Tags
+	y.IfSession = x.IfSession
+	y.Credential = x.Credential
+	y.Project = x.Project
+	y.Op = x.Op
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Command) DeepCopy() *Command {
@@ -1750,12 +1753,15 @@ func (x *SessionOp) ShallowCopy() *SessionOp {
 	if x == nil {
 		return nil
 	}
-	return &SessionOp{
-		Id:            x.Id,
-		End:           x.End,
-		Lock:          x.Lock,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SessionOp{})
+}
+
+func (x *SessionOp) CopyInto(y *SessionOp) *SessionOp {
+	y.Id = x.Id
+	y.End = x.End
+	y.Lock = x.Lock
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SessionOp) DeepCopy() *SessionOp {
@@ -1858,13 +1864,16 @@ func (x *TagChange) ShallowCopy() *TagChange {
 	if x == nil {
 		return nil
 	}
-	return &TagChange{
-		Labels:            x.Labels,
-		RemoveLabels:      wire.CloneList(x.RemoveLabels),
-		Annotations:       x.Annotations,
-		RemoveAnnotations: wire.CloneList(x.RemoveAnnotations),
-		unknownFields:     wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&TagChange{})
+}
+
+func (x *TagChange) CopyInto(y *TagChange) *TagChange {
+	y.Labels = x.Labels
+	y.RemoveLabels = wire.CloneList(x.RemoveLabels)
+	y.Annotations = x.Annotations
+	y.RemoveAnnotations = wire.CloneList(x.RemoveAnnotations)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *TagChange) DeepCopy() *TagChange {
@@ -1948,11 +1957,14 @@ func (x *TagOnlyOp) ShallowCopy() *TagOnlyOp {
 	if x == nil {
 		return nil
 	}
-	return &TagOnlyOp{
-		Kind:          x.Kind,
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&TagOnlyOp{})
+}
+
+func (x *TagOnlyOp) CopyInto(y *TagOnlyOp) *TagOnlyOp {
+	y.Kind = x.Kind
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *TagOnlyOp) DeepCopy() *TagOnlyOp {
@@ -2018,11 +2030,14 @@ func (x *LevelOp) ShallowCopy() *LevelOp {
 	if x == nil {
 		return nil
 	}
-	return &LevelOp{
-		NodeId:        x.NodeId,
-		Level:         x.Level,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&LevelOp{})
+}
+
+func (x *LevelOp) CopyInto(y *LevelOp) *LevelOp {
+	y.NodeId = x.NodeId
+	y.Level = x.Level
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *LevelOp) DeepCopy() *LevelOp {
@@ -2139,15 +2154,18 @@ func (x *InitOp) ShallowCopy() *InitOp {
 	if x == nil {
 		return nil
 	}
-	return &InitOp{
-		ClusterId:     x.ClusterId,
-		Generation:    x.Generation,
-		Settings:      x.Settings,
-		Node:          x.Node,
-		NetworkCidr:   x.NetworkCidr,
-		Authority:     x.Authority,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&InitOp{})
+}
+
+func (x *InitOp) CopyInto(y *InitOp) *InitOp {
+	y.ClusterId = x.ClusterId
+	y.Generation = x.Generation
+	y.Settings = x.Settings
+	y.Node = x.Node
+	y.NetworkCidr = x.NetworkCidr
+	y.Authority = x.Authority
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *InitOp) DeepCopy() *InitOp {
@@ -2302,19 +2320,22 @@ func (x *CreateVMOp) ShallowCopy() *CreateVMOp {
 	if x == nil {
 		return nil
 	}
-	return &CreateVMOp{
-		Name:              x.Name,
-		Spec:              x.Spec,
-		ValidateOnly:      x.ValidateOnly,
-		NamePrefix:        x.NamePrefix,
-		TakeOver:          x.TakeOver,
-		Stopped:           x.Stopped,
-		AwaitClient:       x.AwaitClient,
-		BeforeUpload:      x.BeforeUpload,
-		ShareNodeId:       x.ShareNodeId,
-		StoppedContainers: wire.CloneList(x.StoppedContainers),
-		unknownFields:     wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CreateVMOp{})
+}
+
+func (x *CreateVMOp) CopyInto(y *CreateVMOp) *CreateVMOp {
+	y.Name = x.Name
+	y.Spec = x.Spec
+	y.ValidateOnly = x.ValidateOnly
+	y.NamePrefix = x.NamePrefix
+	y.TakeOver = x.TakeOver
+	y.Stopped = x.Stopped
+	y.AwaitClient = x.AwaitClient
+	y.BeforeUpload = x.BeforeUpload
+	y.ShareNodeId = x.ShareNodeId
+	y.StoppedContainers = wire.CloneList(x.StoppedContainers)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CreateVMOp) DeepCopy() *CreateVMOp {
@@ -2483,20 +2504,23 @@ func (x *UpdateVMOp) ShallowCopy() *UpdateVMOp {
 	if x == nil {
 		return nil
 	}
-	return &UpdateVMOp{
-		Name:              x.Name,
-		Spec:              x.Spec,
-		ValidateOnly:      x.ValidateOnly,
-		Restart:           x.Restart,
-		Uid:               x.Uid,
-		SpecGeneration:    x.SpecGeneration,
-		Merge:             x.Merge,
-		Fields:            wire.CloneList(x.Fields),
-		ResolveImage:      x.ResolveImage,
-		DetachPaths:       wire.CloneList(x.DetachPaths),
-		StoppedContainers: wire.CloneList(x.StoppedContainers),
-		unknownFields:     wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&UpdateVMOp{})
+}
+
+func (x *UpdateVMOp) CopyInto(y *UpdateVMOp) *UpdateVMOp {
+	y.Name = x.Name
+	y.Spec = x.Spec
+	y.ValidateOnly = x.ValidateOnly
+	y.Restart = x.Restart
+	y.Uid = x.Uid
+	y.SpecGeneration = x.SpecGeneration
+	y.Merge = x.Merge
+	y.Fields = wire.CloneList(x.Fields)
+	y.ResolveImage = x.ResolveImage
+	y.DetachPaths = wire.CloneList(x.DetachPaths)
+	y.StoppedContainers = wire.CloneList(x.StoppedContainers)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *UpdateVMOp) DeepCopy() *UpdateVMOp {
@@ -2602,12 +2626,15 @@ func (x *RollbackVMOp) ShallowCopy() *RollbackVMOp {
 	if x == nil {
 		return nil
 	}
-	return &RollbackVMOp{
-		Name:           x.Name,
-		SpecGeneration: x.SpecGeneration,
-		Restart:        x.Restart,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RollbackVMOp{})
+}
+
+func (x *RollbackVMOp) CopyInto(y *RollbackVMOp) *RollbackVMOp {
+	y.Name = x.Name
+	y.SpecGeneration = x.SpecGeneration
+	y.Restart = x.Restart
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RollbackVMOp) DeepCopy() *RollbackVMOp {
@@ -2692,13 +2719,16 @@ func (x *BuildVMOp) ShallowCopy() *BuildVMOp {
 	if x == nil {
 		return nil
 	}
-	return &BuildVMOp{
-		Name:          x.Name,
-		Refresh:       x.Refresh,
-		Prebuild:      x.Prebuild,
-		Restart:       x.Restart,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BuildVMOp{})
+}
+
+func (x *BuildVMOp) CopyInto(y *BuildVMOp) *BuildVMOp {
+	y.Name = x.Name
+	y.Refresh = x.Refresh
+	y.Prebuild = x.Prebuild
+	y.Restart = x.Restart
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BuildVMOp) DeepCopy() *BuildVMOp {
@@ -2763,10 +2793,13 @@ func (x *SetPinsOp) ShallowCopy() *SetPinsOp {
 	if x == nil {
 		return nil
 	}
-	return &SetPinsOp{
-		Pins:          x.Pins,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetPinsOp{})
+}
+
+func (x *SetPinsOp) CopyInto(y *SetPinsOp) *SetPinsOp {
+	y.Pins = x.Pins
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetPinsOp) DeepCopy() *SetPinsOp {
@@ -2856,13 +2889,16 @@ func (x *RestoreOp) ShallowCopy() *RestoreOp {
 	if x == nil {
 		return nil
 	}
-	return &RestoreOp{
-		Node:          x.Node,
-		NodeId:        x.NodeId,
-		LocalUser:     x.LocalUser,
-		Proof:         x.Proof,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RestoreOp{})
+}
+
+func (x *RestoreOp) CopyInto(y *RestoreOp) *RestoreOp {
+	y.Node = x.Node
+	y.NodeId = x.NodeId
+	y.LocalUser = x.LocalUser
+	y.Proof = x.Proof
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RestoreOp) DeepCopy() *RestoreOp {
@@ -2914,9 +2950,12 @@ func (x *ReviewAccessOp) ShallowCopy() *ReviewAccessOp {
 	if x == nil {
 		return nil
 	}
-	return &ReviewAccessOp{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ReviewAccessOp{})
+}
+
+func (x *ReviewAccessOp) CopyInto(y *ReviewAccessOp) *ReviewAccessOp {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ReviewAccessOp) DeepCopy() *ReviewAccessOp {
@@ -2975,10 +3014,13 @@ func (x *AcceptVolumesOp) ShallowCopy() *AcceptVolumesOp {
 	if x == nil {
 		return nil
 	}
-	return &AcceptVolumesOp{
-		Choices:       wire.CloneList(x.Choices),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AcceptVolumesOp{})
+}
+
+func (x *AcceptVolumesOp) CopyInto(y *AcceptVolumesOp) *AcceptVolumesOp {
+	y.Choices = wire.CloneList(x.Choices)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AcceptVolumesOp) DeepCopy() *AcceptVolumesOp {
@@ -3094,15 +3136,18 @@ func (x *VolumeChoice) ShallowCopy() *VolumeChoice {
 	if x == nil {
 		return nil
 	}
-	return &VolumeChoice{
-		Name:          x.Name,
-		NodeId:        x.NodeId,
-		Uid:           x.Uid,
-		Copy:          x.Copy,
-		Empty:         x.Empty,
-		Fill:          x.Fill,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeChoice{})
+}
+
+func (x *VolumeChoice) CopyInto(y *VolumeChoice) *VolumeChoice {
+	y.Name = x.Name
+	y.NodeId = x.NodeId
+	y.Uid = x.Uid
+	y.Copy = x.Copy
+	y.Empty = x.Empty
+	y.Fill = x.Fill
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeChoice) DeepCopy() *VolumeChoice {
@@ -3182,12 +3227,15 @@ func (x *FillVolumeOp) ShallowCopy() *FillVolumeOp {
 	if x == nil {
 		return nil
 	}
-	return &FillVolumeOp{
-		Uid:           x.Uid,
-		Percent:       x.Percent,
-		Error:         x.Error,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&FillVolumeOp{})
+}
+
+func (x *FillVolumeOp) CopyInto(y *FillVolumeOp) *FillVolumeOp {
+	y.Uid = x.Uid
+	y.Percent = x.Percent
+	y.Error = x.Error
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *FillVolumeOp) DeepCopy() *FillVolumeOp {
@@ -3268,12 +3316,15 @@ func (x *ReadmitOp) ShallowCopy() *ReadmitOp {
 	if x == nil {
 		return nil
 	}
-	return &ReadmitOp{
-		NodeId:        x.NodeId,
-		Generation:    x.Generation,
-		Node:          x.Node,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ReadmitOp{})
+}
+
+func (x *ReadmitOp) CopyInto(y *ReadmitOp) *ReadmitOp {
+	y.NodeId = x.NodeId
+	y.Generation = x.Generation
+	y.Node = x.Node
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ReadmitOp) DeepCopy() *ReadmitOp {
@@ -3337,10 +3388,13 @@ func (x *SetSettingsOp) ShallowCopy() *SetSettingsOp {
 	if x == nil {
 		return nil
 	}
-	return &SetSettingsOp{
-		Settings:      x.Settings,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetSettingsOp{})
+}
+
+func (x *SetSettingsOp) CopyInto(y *SetSettingsOp) *SetSettingsOp {
+	y.Settings = x.Settings
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetSettingsOp) DeepCopy() *SetSettingsOp {
@@ -3433,14 +3487,17 @@ func (x *DeleteVMOp) ShallowCopy() *DeleteVMOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteVMOp{
-		Name:          x.Name,
-		Uid:           x.Uid,
-		Volumes:       x.Volumes,
-		StopGraceMs:   x.StopGraceMs,
-		KeepDisks:     x.KeepDisks,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteVMOp{})
+}
+
+func (x *DeleteVMOp) CopyInto(y *DeleteVMOp) *DeleteVMOp {
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Volumes = x.Volumes
+	y.StopGraceMs = x.StopGraceMs
+	y.KeepDisks = x.KeepDisks
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteVMOp) DeepCopy() *DeleteVMOp {
@@ -3555,16 +3612,19 @@ func (x *PowerOp) ShallowCopy() *PowerOp {
 	if x == nil {
 		return nil
 	}
-	return &PowerOp{
-		Name:          x.Name,
-		Run:           x.Run,
-		Restart:       x.Restart,
-		NewDisks:      wire.CloneList(x.NewDisks),
-		StopGraceMs:   x.StopGraceMs,
-		AwaitClient:   x.AwaitClient,
-		Container:     x.Container,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PowerOp{})
+}
+
+func (x *PowerOp) CopyInto(y *PowerOp) *PowerOp {
+	y.Name = x.Name
+	y.Run = x.Run
+	y.Restart = x.Restart
+	y.NewDisks = wire.CloneList(x.NewDisks)
+	y.StopGraceMs = x.StopGraceMs
+	y.AwaitClient = x.AwaitClient
+	y.Container = x.Container
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PowerOp) DeepCopy() *PowerOp {
@@ -3643,11 +3703,14 @@ func (x *PauseOp) ShallowCopy() *PauseOp {
 	if x == nil {
 		return nil
 	}
-	return &PauseOp{
-		Name:          x.Name,
-		Paused:        x.Paused,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PauseOp{})
+}
+
+func (x *PauseOp) CopyInto(y *PauseOp) *PauseOp {
+	y.Name = x.Name
+	y.Paused = x.Paused
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PauseOp) DeepCopy() *PauseOp {
@@ -3740,14 +3803,17 @@ func (x *MigrateVMOp) ShallowCopy() *MigrateVMOp {
 	if x == nil {
 		return nil
 	}
-	return &MigrateVMOp{
-		Name:          x.Name,
-		To:            x.To,
-		Offline:       x.Offline,
-		TimeoutMs:     x.TimeoutMs,
-		ValidateOnly:  x.ValidateOnly,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&MigrateVMOp{})
+}
+
+func (x *MigrateVMOp) CopyInto(y *MigrateVMOp) *MigrateVMOp {
+	y.Name = x.Name
+	y.To = x.To
+	y.Offline = x.Offline
+	y.TimeoutMs = x.TimeoutMs
+	y.ValidateOnly = x.ValidateOnly
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *MigrateVMOp) DeepCopy() *MigrateVMOp {
@@ -3825,12 +3891,15 @@ func (x *CancelMigrationOp) ShallowCopy() *CancelMigrationOp {
 	if x == nil {
 		return nil
 	}
-	return &CancelMigrationOp{
-		Name:          x.Name,
-		Id:            x.Id,
-		Expired:       x.Expired,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CancelMigrationOp{})
+}
+
+func (x *CancelMigrationOp) CopyInto(y *CancelMigrationOp) *CancelMigrationOp {
+	y.Name = x.Name
+	y.Id = x.Id
+	y.Expired = x.Expired
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CancelMigrationOp) DeepCopy() *CancelMigrationOp {
@@ -3924,14 +3993,17 @@ func (x *SwitchOp) ShallowCopy() *SwitchOp {
 	if x == nil {
 		return nil
 	}
-	return &SwitchOp{
-		Name:          x.Name,
-		Id:            x.Id,
-		Term:          x.Term,
-		SourceEpoch:   x.SourceEpoch,
-		TargetEpoch:   x.TargetEpoch,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SwitchOp{})
+}
+
+func (x *SwitchOp) CopyInto(y *SwitchOp) *SwitchOp {
+	y.Name = x.Name
+	y.Id = x.Id
+	y.Term = x.Term
+	y.SourceEpoch = x.SourceEpoch
+	y.TargetEpoch = x.TargetEpoch
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SwitchOp) DeepCopy() *SwitchOp {
@@ -4005,11 +4077,14 @@ func (x *CreateNetworkOp) ShallowCopy() *CreateNetworkOp {
 	if x == nil {
 		return nil
 	}
-	return &CreateNetworkOp{
-		Name:          x.Name,
-		Spec:          x.Spec,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CreateNetworkOp{})
+}
+
+func (x *CreateNetworkOp) CopyInto(y *CreateNetworkOp) *CreateNetworkOp {
+	y.Name = x.Name
+	y.Spec = x.Spec
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CreateNetworkOp) DeepCopy() *CreateNetworkOp {
@@ -4067,10 +4142,13 @@ func (x *DeleteNetworkOp) ShallowCopy() *DeleteNetworkOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteNetworkOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteNetworkOp{})
+}
+
+func (x *DeleteNetworkOp) CopyInto(y *DeleteNetworkOp) *DeleteNetworkOp {
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteNetworkOp) DeepCopy() *DeleteNetworkOp {
@@ -4148,12 +4226,15 @@ func (x *AllowHostPortsOp) ShallowCopy() *AllowHostPortsOp {
 	if x == nil {
 		return nil
 	}
-	return &AllowHostPortsOp{
-		Name:          x.Name,
-		Ports:         wire.CloneList(x.Ports),
-		Remove:        x.Remove,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AllowHostPortsOp{})
+}
+
+func (x *AllowHostPortsOp) CopyInto(y *AllowHostPortsOp) *AllowHostPortsOp {
+	y.Name = x.Name
+	y.Ports = wire.CloneList(x.Ports)
+	y.Remove = x.Remove
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AllowHostPortsOp) DeepCopy() *AllowHostPortsOp {
@@ -4230,11 +4311,14 @@ func (x *AddFloatingAddressOp) ShallowCopy() *AddFloatingAddressOp {
 	if x == nil {
 		return nil
 	}
-	return &AddFloatingAddressOp{
-		Address:       x.Address,
-		Service:       x.Service,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AddFloatingAddressOp{})
+}
+
+func (x *AddFloatingAddressOp) CopyInto(y *AddFloatingAddressOp) *AddFloatingAddressOp {
+	y.Address = x.Address
+	y.Service = x.Service
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AddFloatingAddressOp) DeepCopy() *AddFloatingAddressOp {
@@ -4300,11 +4384,14 @@ func (x *UpdateFloatingAddressOp) ShallowCopy() *UpdateFloatingAddressOp {
 	if x == nil {
 		return nil
 	}
-	return &UpdateFloatingAddressOp{
-		Address:       x.Address,
-		Service:       x.Service,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&UpdateFloatingAddressOp{})
+}
+
+func (x *UpdateFloatingAddressOp) CopyInto(y *UpdateFloatingAddressOp) *UpdateFloatingAddressOp {
+	y.Address = x.Address
+	y.Service = x.Service
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *UpdateFloatingAddressOp) DeepCopy() *UpdateFloatingAddressOp {
@@ -4361,10 +4448,13 @@ func (x *DeleteFloatingAddressOp) ShallowCopy() *DeleteFloatingAddressOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteFloatingAddressOp{
-		Address:       x.Address,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteFloatingAddressOp{})
+}
+
+func (x *DeleteFloatingAddressOp) CopyInto(y *DeleteFloatingAddressOp) *DeleteFloatingAddressOp {
+	y.Address = x.Address
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteFloatingAddressOp) DeepCopy() *DeleteFloatingAddressOp {
@@ -4466,14 +4556,17 @@ func (x *CreateVolumeOp) ShallowCopy() *CreateVolumeOp {
 	if x == nil {
 		return nil
 	}
-	return &CreateVolumeOp{
-		Name:          x.Name,
-		Spec:          x.Spec,
-		Host:          x.Host,
-		Written:       x.Written,
-		Beside:        x.Beside,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CreateVolumeOp{})
+}
+
+func (x *CreateVolumeOp) CopyInto(y *CreateVolumeOp) *CreateVolumeOp {
+	y.Name = x.Name
+	y.Spec = x.Spec
+	y.Host = x.Host
+	y.Written = x.Written
+	y.Beside = x.Beside
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CreateVolumeOp) DeepCopy() *CreateVolumeOp {
@@ -4544,11 +4637,14 @@ func (x *GrowVolumeOp) ShallowCopy() *GrowVolumeOp {
 	if x == nil {
 		return nil
 	}
-	return &GrowVolumeOp{
-		Name:          x.Name,
-		SizeMib:       x.SizeMib,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&GrowVolumeOp{})
+}
+
+func (x *GrowVolumeOp) CopyInto(y *GrowVolumeOp) *GrowVolumeOp {
+	y.Name = x.Name
+	y.SizeMib = x.SizeMib
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *GrowVolumeOp) DeepCopy() *GrowVolumeOp {
@@ -4614,11 +4710,14 @@ func (x *SetCopiesOp) ShallowCopy() *SetCopiesOp {
 	if x == nil {
 		return nil
 	}
-	return &SetCopiesOp{
-		Name:          x.Name,
-		Copies:        x.Copies,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetCopiesOp{})
+}
+
+func (x *SetCopiesOp) CopyInto(y *SetCopiesOp) *SetCopiesOp {
+	y.Name = x.Name
+	y.Copies = x.Copies
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetCopiesOp) DeepCopy() *SetCopiesOp {
@@ -4684,11 +4783,14 @@ func (x *RecoverVolumeOp) ShallowCopy() *RecoverVolumeOp {
 	if x == nil {
 		return nil
 	}
-	return &RecoverVolumeOp{
-		Name:          x.Name,
-		From:          x.From,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RecoverVolumeOp{})
+}
+
+func (x *RecoverVolumeOp) CopyInto(y *RecoverVolumeOp) *RecoverVolumeOp {
+	y.Name = x.Name
+	y.From = x.From
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RecoverVolumeOp) DeepCopy() *RecoverVolumeOp {
@@ -4745,10 +4847,13 @@ func (x *VerifyVolumeOp) ShallowCopy() *VerifyVolumeOp {
 	if x == nil {
 		return nil
 	}
-	return &VerifyVolumeOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VerifyVolumeOp{})
+}
+
+func (x *VerifyVolumeOp) CopyInto(y *VerifyVolumeOp) *VerifyVolumeOp {
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VerifyVolumeOp) DeepCopy() *VerifyVolumeOp {
@@ -4813,11 +4918,14 @@ func (x *RepairVolumeOp) ShallowCopy() *RepairVolumeOp {
 	if x == nil {
 		return nil
 	}
-	return &RepairVolumeOp{
-		Name:          x.Name,
-		From:          x.From,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RepairVolumeOp{})
+}
+
+func (x *RepairVolumeOp) CopyInto(y *RepairVolumeOp) *RepairVolumeOp {
+	y.Name = x.Name
+	y.From = x.From
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RepairVolumeOp) DeepCopy() *RepairVolumeOp {
@@ -4874,10 +4982,13 @@ func (x *RepairCopiesOp) ShallowCopy() *RepairCopiesOp {
 	if x == nil {
 		return nil
 	}
-	return &RepairCopiesOp{
-		Volumes:       wire.CloneList(x.Volumes),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RepairCopiesOp{})
+}
+
+func (x *RepairCopiesOp) CopyInto(y *RepairCopiesOp) *RepairCopiesOp {
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RepairCopiesOp) DeepCopy() *RepairCopiesOp {
@@ -4949,11 +5060,14 @@ func (x *DeleteVolumeOp) ShallowCopy() *DeleteVolumeOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteVolumeOp{
-		Name:          x.Name,
-		Uid:           x.Uid,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteVolumeOp{})
+}
+
+func (x *DeleteVolumeOp) CopyInto(y *DeleteVolumeOp) *DeleteVolumeOp {
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteVolumeOp) DeepCopy() *DeleteVolumeOp {
@@ -5019,11 +5133,14 @@ func (x *CreateSnapshotOp) ShallowCopy() *CreateSnapshotOp {
 	if x == nil {
 		return nil
 	}
-	return &CreateSnapshotOp{
-		Name:          x.Name,
-		Vm:            x.Vm,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CreateSnapshotOp{})
+}
+
+func (x *CreateSnapshotOp) CopyInto(y *CreateSnapshotOp) *CreateSnapshotOp {
+	y.Name = x.Name
+	y.Vm = x.Vm
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CreateSnapshotOp) DeepCopy() *CreateSnapshotOp {
@@ -5080,10 +5197,13 @@ func (x *DeleteSnapshotOp) ShallowCopy() *DeleteSnapshotOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteSnapshotOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteSnapshotOp{})
+}
+
+func (x *DeleteSnapshotOp) CopyInto(y *DeleteSnapshotOp) *DeleteSnapshotOp {
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteSnapshotOp) DeepCopy() *DeleteSnapshotOp {
@@ -5139,10 +5259,13 @@ func (x *RestoreSnapshotOp) ShallowCopy() *RestoreSnapshotOp {
 	if x == nil {
 		return nil
 	}
-	return &RestoreSnapshotOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RestoreSnapshotOp{})
+}
+
+func (x *RestoreSnapshotOp) CopyInto(y *RestoreSnapshotOp) *RestoreSnapshotOp {
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RestoreSnapshotOp) DeepCopy() *RestoreSnapshotOp {
@@ -5216,12 +5339,15 @@ func (x *CloneSnapshotOp) ShallowCopy() *CloneSnapshotOp {
 	if x == nil {
 		return nil
 	}
-	return &CloneSnapshotOp{
-		Name:          x.Name,
-		Vm:            x.Vm,
-		Memory:        x.Memory,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CloneSnapshotOp{})
+}
+
+func (x *CloneSnapshotOp) CopyInto(y *CloneSnapshotOp) *CloneSnapshotOp {
+	y.Name = x.Name
+	y.Vm = x.Vm
+	y.Memory = x.Memory
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CloneSnapshotOp) DeepCopy() *CloneSnapshotOp {
@@ -5288,11 +5414,14 @@ func (x *CordonOp) ShallowCopy() *CordonOp {
 	if x == nil {
 		return nil
 	}
-	return &CordonOp{
-		Name:          x.Name,
-		Cordoned:      x.Cordoned,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CordonOp{})
+}
+
+func (x *CordonOp) CopyInto(y *CordonOp) *CordonOp {
+	y.Name = x.Name
+	y.Cordoned = x.Cordoned
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CordonOp) DeepCopy() *CordonOp {
@@ -5358,11 +5487,14 @@ func (x *AcceptAddressesOp) ShallowCopy() *AcceptAddressesOp {
 	if x == nil {
 		return nil
 	}
-	return &AcceptAddressesOp{
-		Name:          x.Name,
-		Addresses:     wire.CloneList(x.Addresses),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AcceptAddressesOp{})
+}
+
+func (x *AcceptAddressesOp) CopyInto(y *AcceptAddressesOp) *AcceptAddressesOp {
+	y.Name = x.Name
+	y.Addresses = wire.CloneList(x.Addresses)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AcceptAddressesOp) DeepCopy() *AcceptAddressesOp {
@@ -5444,12 +5576,15 @@ func (x *DrainOp) ShallowCopy() *DrainOp {
 	if x == nil {
 		return nil
 	}
-	return &DrainOp{
-		Name:          x.Name,
-		Parallel:      x.Parallel,
-		StopLocal:     x.StopLocal,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DrainOp{})
+}
+
+func (x *DrainOp) CopyInto(y *DrainOp) *DrainOp {
+	y.Name = x.Name
+	y.Parallel = x.Parallel
+	y.StopLocal = x.StopLocal
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DrainOp) DeepCopy() *DrainOp {
@@ -5570,17 +5705,20 @@ func (x *AddNodeOp) ShallowCopy() *AddNodeOp {
 	if x == nil {
 		return nil
 	}
-	return &AddNodeOp{
-		Name:          x.Name,
-		Address:       x.Address,
-		Server:        x.Server,
-		Host:          x.Host,
-		Level:         x.Level,
-		AnyName:       x.AnyName,
-		Routes:        wire.CloneList(x.Routes),
-		Key:           x.Key,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AddNodeOp{})
+}
+
+func (x *AddNodeOp) CopyInto(y *AddNodeOp) *AddNodeOp {
+	y.Name = x.Name
+	y.Address = x.Address
+	y.Server = x.Server
+	y.Host = x.Host
+	y.Level = x.Level
+	y.AnyName = x.AnyName
+	y.Routes = wire.CloneList(x.Routes)
+	y.Key = x.Key
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AddNodeOp) DeepCopy() *AddNodeOp {
@@ -5686,14 +5824,17 @@ func (x *RemoveNodeOp) ShallowCopy() *RemoveNodeOp {
 	if x == nil {
 		return nil
 	}
-	return &RemoveNodeOp{
-		Name:          x.Name,
-		Lost:          x.Lost,
-		Off:           x.Off,
-		NodeId:        x.NodeId,
-		Evict:         x.Evict,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RemoveNodeOp{})
+}
+
+func (x *RemoveNodeOp) CopyInto(y *RemoveNodeOp) *RemoveNodeOp {
+	y.Name = x.Name
+	y.Lost = x.Lost
+	y.Off = x.Off
+	y.NodeId = x.NodeId
+	y.Evict = x.Evict
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RemoveNodeOp) DeepCopy() *RemoveNodeOp {
@@ -5762,11 +5903,14 @@ func (x *SetVoteOp) ShallowCopy() *SetVoteOp {
 	if x == nil {
 		return nil
 	}
-	return &SetVoteOp{
-		Name:          x.Name,
-		Vote:          x.Vote,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetVoteOp{})
+}
+
+func (x *SetVoteOp) CopyInto(y *SetVoteOp) *SetVoteOp {
+	y.Name = x.Name
+	y.Vote = x.Vote
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetVoteOp) DeepCopy() *SetVoteOp {
@@ -5832,11 +5976,14 @@ func (x *AbsenceOp) ShallowCopy() *AbsenceOp {
 	if x == nil {
 		return nil
 	}
-	return &AbsenceOp{
-		NodeId:        x.NodeId,
-		Absent:        x.Absent,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AbsenceOp{})
+}
+
+func (x *AbsenceOp) CopyInto(y *AbsenceOp) *AbsenceOp {
+	y.NodeId = x.NodeId
+	y.Absent = x.Absent
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AbsenceOp) DeepCopy() *AbsenceOp {
@@ -5912,11 +6059,14 @@ func (x *ConfirmOldOffOp) ShallowCopy() *ConfirmOldOffOp {
 	if x == nil {
 		return nil
 	}
-	return &ConfirmOldOffOp{
-		NodeIds:         wire.CloneList(x.NodeIds),
-		NoOtherMachines: x.NoOtherMachines,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ConfirmOldOffOp{})
+}
+
+func (x *ConfirmOldOffOp) CopyInto(y *ConfirmOldOffOp) *ConfirmOldOffOp {
+	y.NodeIds = wire.CloneList(x.NodeIds)
+	y.NoOtherMachines = x.NoOtherMachines
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ConfirmOldOffOp) DeepCopy() *ConfirmOldOffOp {
@@ -5989,11 +6139,14 @@ func (x *ConfirmOffOp) ShallowCopy() *ConfirmOffOp {
 	if x == nil {
 		return nil
 	}
-	return &ConfirmOffOp{
-		Name:          x.Name,
-		Epoch:         x.Epoch,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ConfirmOffOp{})
+}
+
+func (x *ConfirmOffOp) CopyInto(y *ConfirmOffOp) *ConfirmOffOp {
+	y.Name = x.Name
+	y.Epoch = x.Epoch
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ConfirmOffOp) DeepCopy() *ConfirmOffOp {
@@ -6082,13 +6235,16 @@ func (x *HostBootOp) ShallowCopy() *HostBootOp {
 	if x == nil {
 		return nil
 	}
-	return &HostBootOp{
-		NodeId:        x.NodeId,
-		BootId:        x.BootId,
-		Epoch:         x.Epoch,
-		Facts:         x.Facts,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostBootOp{})
+}
+
+func (x *HostBootOp) CopyInto(y *HostBootOp) *HostBootOp {
+	y.NodeId = x.NodeId
+	y.BootId = x.BootId
+	y.Epoch = x.Epoch
+	y.Facts = x.Facts
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostBootOp) DeepCopy() *HostBootOp {
@@ -6266,20 +6422,23 @@ func (x *HostReportOp) ShallowCopy() *HostReportOp {
 	if x == nil {
 		return nil
 	}
-	return &HostReportOp{
-		NodeId:           x.NodeId,
-		BootId:           x.BootId,
-		Epoch:            x.Epoch,
-		Observations:     wire.CloneList(x.Observations),
-		Facts:            x.Facts,
-		Prepared:         wire.CloneList(x.Prepared),
-		Network:          x.Network,
-		Volumes:          x.Volumes,
-		SnapshotsKept:    x.SnapshotsKept,
-		SnapshotsMissing: wire.CloneList(x.SnapshotsMissing),
-		Shutdown:         x.Shutdown,
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostReportOp{})
+}
+
+func (x *HostReportOp) CopyInto(y *HostReportOp) *HostReportOp {
+	y.NodeId = x.NodeId
+	y.BootId = x.BootId
+	y.Epoch = x.Epoch
+	y.Observations = wire.CloneList(x.Observations)
+	y.Facts = x.Facts
+	y.Prepared = wire.CloneList(x.Prepared)
+	y.Network = x.Network
+	y.Volumes = x.Volumes
+	y.SnapshotsKept = x.SnapshotsKept
+	y.SnapshotsMissing = wire.CloneList(x.SnapshotsMissing)
+	y.Shutdown = x.Shutdown
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostReportOp) DeepCopy() *HostReportOp {
@@ -6385,11 +6544,14 @@ func (x *Prepared) ShallowCopy() *Prepared {
 	if x == nil {
 		return nil
 	}
-	return &Prepared{
-		Uid:           x.Uid,
-		StorePath:     x.StorePath,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Prepared{})
+}
+
+func (x *Prepared) CopyInto(y *Prepared) *Prepared {
+	y.Uid = x.Uid
+	y.StorePath = x.StorePath
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Prepared) DeepCopy() *Prepared {
@@ -6781,43 +6943,46 @@ func (x *Observation) ShallowCopy() *Observation {
 	if x == nil {
 		return nil
 	}
-	return &Observation{
-		Uid:                x.Uid,
-		Incarnation:        x.Incarnation,
-		Attempt:            x.Attempt,
-		Sequence:           x.Sequence,
-		Phase:              x.Phase,
-		Reason:             x.Reason,
-		Message:            x.Message,
-		ExitCode:           x.ExitCode,
-		Failures:           x.Failures,
-		Lease:              x.Lease,
-		Removed:            x.Removed,
-		AssignmentRevision: x.AssignmentRevision,
-		SpecGeneration:     x.SpecGeneration,
-		BuiltGeneration:    x.BuiltGeneration,
-		BuildMessage:       x.BuildMessage,
-		Runner:             x.Runner,
-		LeaseMs:            x.LeaseMs,
-		Suspensions:        x.Suspensions,
-		Health:             x.Health,
-		HealthMessage:      x.HealthMessage,
-		Boot:               x.Boot,
-		LastFailure:        x.LastFailure,
-		Migration:          x.Migration,
-		Snapshots:          wire.CloneList(x.Snapshots),
-		Restored:           x.Restored,
-		BootedMemoryMib:    x.BootedMemoryMib,
-		MemoryMib:          x.MemoryMib,
-		MemoryMessage:      x.MemoryMessage,
-		FromTemplate:       x.FromTemplate,
-		NeverRun:           x.NeverRun,
-		Finished:           x.Finished,
-		Replica:            x.Replica,
-		Containers:         wire.CloneList(x.Containers),
-		SustainedMemoryMib: x.SustainedMemoryMib,
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Observation{})
+}
+
+func (x *Observation) CopyInto(y *Observation) *Observation {
+	y.Uid = x.Uid
+	y.Incarnation = x.Incarnation
+	y.Attempt = x.Attempt
+	y.Sequence = x.Sequence
+	y.Phase = x.Phase
+	y.Reason = x.Reason
+	y.Message = x.Message
+	y.ExitCode = x.ExitCode
+	y.Failures = x.Failures
+	y.Lease = x.Lease
+	y.Removed = x.Removed
+	y.AssignmentRevision = x.AssignmentRevision
+	y.SpecGeneration = x.SpecGeneration
+	y.BuiltGeneration = x.BuiltGeneration
+	y.BuildMessage = x.BuildMessage
+	y.Runner = x.Runner
+	y.LeaseMs = x.LeaseMs
+	y.Suspensions = x.Suspensions
+	y.Health = x.Health
+	y.HealthMessage = x.HealthMessage
+	y.Boot = x.Boot
+	y.LastFailure = x.LastFailure
+	y.Migration = x.Migration
+	y.Snapshots = wire.CloneList(x.Snapshots)
+	y.Restored = x.Restored
+	y.BootedMemoryMib = x.BootedMemoryMib
+	y.MemoryMib = x.MemoryMib
+	y.MemoryMessage = x.MemoryMessage
+	y.FromTemplate = x.FromTemplate
+	y.NeverRun = x.NeverRun
+	y.Finished = x.Finished
+	y.Replica = x.Replica
+	y.Containers = wire.CloneList(x.Containers)
+	y.SustainedMemoryMib = x.SustainedMemoryMib
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Observation) DeepCopy() *Observation {
@@ -6964,13 +7129,16 @@ func (x *MigrationReport) ShallowCopy() *MigrationReport {
 	if x == nil {
 		return nil
 	}
-	return &MigrationReport{
-		Id:            x.Id,
-		Step:          x.Step,
-		Message:       x.Message,
-		Progress:      x.Progress,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&MigrationReport{})
+}
+
+func (x *MigrationReport) CopyInto(y *MigrationReport) *MigrationReport {
+	y.Id = x.Id
+	y.Step = x.Step
+	y.Message = x.Message
+	y.Progress = x.Progress
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *MigrationReport) DeepCopy() *MigrationReport {
@@ -7084,16 +7252,19 @@ func (x *SuspectOp) ShallowCopy() *SuspectOp {
 	if x == nil {
 		return nil
 	}
-	return &SuspectOp{
-		NodeId:        x.NodeId,
-		Epoch:         x.Epoch,
-		Suspect:       x.Suspect,
-		Lapsed:        x.Lapsed,
-		OutageNs:      x.OutageNs,
-		UnknownOutage: x.UnknownOutage,
-		AfterOutage:   x.AfterOutage,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SuspectOp{})
+}
+
+func (x *SuspectOp) CopyInto(y *SuspectOp) *SuspectOp {
+	y.NodeId = x.NodeId
+	y.Epoch = x.Epoch
+	y.Suspect = x.Suspect
+	y.Lapsed = x.Lapsed
+	y.OutageNs = x.OutageNs
+	y.UnknownOutage = x.UnknownOutage
+	y.AfterOutage = x.AfterOutage
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SuspectOp) DeepCopy() *SuspectOp {
@@ -7173,12 +7344,15 @@ func (x *CloneOp) ShallowCopy() *CloneOp {
 	if x == nil {
 		return nil
 	}
-	return &CloneOp{
-		NodeId:        x.NodeId,
-		BootId:        x.BootId,
-		Epoch:         x.Epoch,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CloneOp{})
+}
+
+func (x *CloneOp) CopyInto(y *CloneOp) *CloneOp {
+	y.NodeId = x.NodeId
+	y.BootId = x.BootId
+	y.Epoch = x.Epoch
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CloneOp) DeepCopy() *CloneOp {
@@ -7281,15 +7455,18 @@ func (x *FenceOp) ShallowCopy() *FenceOp {
 	if x == nil {
 		return nil
 	}
-	return &FenceOp{
-		NodeId:        x.NodeId,
-		Epoch:         x.Epoch,
-		Term:          x.Term,
-		Long:          x.Long,
-		WaitedNs:      x.WaitedNs,
-		Off:           x.Off,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&FenceOp{})
+}
+
+func (x *FenceOp) CopyInto(y *FenceOp) *FenceOp {
+	y.NodeId = x.NodeId
+	y.Epoch = x.Epoch
+	y.Term = x.Term
+	y.Long = x.Long
+	y.WaitedNs = x.WaitedNs
+	y.Off = x.Off
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *FenceOp) DeepCopy() *FenceOp {
@@ -7386,14 +7563,17 @@ func (x *AnnounceOp) ShallowCopy() *AnnounceOp {
 	if x == nil {
 		return nil
 	}
-	return &AnnounceOp{
-		Digest:        x.Digest,
-		Size:          x.Size,
-		NodeId:        x.NodeId,
-		Gone:          x.Gone,
-		DiskBytes:     x.DiskBytes,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AnnounceOp{})
+}
+
+func (x *AnnounceOp) CopyInto(y *AnnounceOp) *AnnounceOp {
+	y.Digest = x.Digest
+	y.Size = x.Size
+	y.NodeId = x.NodeId
+	y.Gone = x.Gone
+	y.DiskBytes = x.DiskBytes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AnnounceOp) DeepCopy() *AnnounceOp {
@@ -7462,11 +7642,14 @@ func (x *TagOp) ShallowCopy() *TagOp {
 	if x == nil {
 		return nil
 	}
-	return &TagOp{
-		Digest:        x.Digest,
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&TagOp{})
+}
+
+func (x *TagOp) CopyInto(y *TagOp) *TagOp {
+	y.Digest = x.Digest
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *TagOp) DeepCopy() *TagOp {
@@ -7537,11 +7720,14 @@ func (x *AddContainerOp) ShallowCopy() *AddContainerOp {
 	if x == nil {
 		return nil
 	}
-	return &AddContainerOp{
-		Digest:        x.Digest,
-		Container:     x.Container,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&AddContainerOp{})
+}
+
+func (x *AddContainerOp) CopyInto(y *AddContainerOp) *AddContainerOp {
+	y.Digest = x.Digest
+	y.Container = x.Container
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *AddContainerOp) DeepCopy() *AddContainerOp {
@@ -7599,10 +7785,13 @@ func (x *DeleteImageOp) ShallowCopy() *DeleteImageOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteImageOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteImageOp{})
+}
+
+func (x *DeleteImageOp) CopyInto(y *DeleteImageOp) *DeleteImageOp {
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteImageOp) DeepCopy() *DeleteImageOp {
@@ -7663,10 +7852,13 @@ func (x *SetKernelOp) ShallowCopy() *SetKernelOp {
 	if x == nil {
 		return nil
 	}
-	return &SetKernelOp{
-		Kernel:        x.Kernel,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetKernelOp{})
+}
+
+func (x *SetKernelOp) CopyInto(y *SetKernelOp) *SetKernelOp {
+	y.Kernel = x.Kernel
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetKernelOp) DeepCopy() *SetKernelOp {
@@ -7714,9 +7906,12 @@ func (x *CollectOp) ShallowCopy() *CollectOp {
 	if x == nil {
 		return nil
 	}
-	return &CollectOp{
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&CollectOp{})
+}
+
+func (x *CollectOp) CopyInto(y *CollectOp) *CollectOp {
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *CollectOp) DeepCopy() *CollectOp {
@@ -7771,10 +7966,13 @@ func (x *PlaceOp) ShallowCopy() *PlaceOp {
 	if x == nil {
 		return nil
 	}
-	return &PlaceOp{
-		Replan:        x.Replan,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PlaceOp{})
+}
+
+func (x *PlaceOp) CopyInto(y *PlaceOp) *PlaceOp {
+	y.Replan = x.Replan
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PlaceOp) DeepCopy() *PlaceOp {
@@ -7875,15 +8073,18 @@ func (x *Error) ShallowCopy() *Error {
 	if x == nil {
 		return nil
 	}
-	return &Error{
-		Code:          x.Code,
-		Message:       x.Message,
-		Advice:        x.Advice,
-		Field:         x.Field,
-		Reason:        x.Reason,
-		Args:          wire.CloneList(x.Args),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Error{})
+}
+
+func (x *Error) CopyInto(y *Error) *Error {
+	y.Code = x.Code
+	y.Message = x.Message
+	y.Advice = x.Advice
+	y.Field = x.Field
+	y.Reason = x.Reason
+	y.Args = wire.CloneList(x.Args)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Error) DeepCopy() *Error {
@@ -8125,12 +8326,15 @@ func (x *Response) ShallowCopy() *Response {
 	if x == nil {
 		return nil
 	}
-	return &Response{
-		Error:         x.Error,
-		Revision:      x.Revision,
-		Result:        x.Result,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Response{})
+}
+
+func (x *Response) CopyInto(y *Response) *Response {
+	y.Error = x.Error
+	y.Revision = x.Revision
+	y.Result = x.Result
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Response) DeepCopy() *Response {
@@ -8287,11 +8491,14 @@ func (x *History) ShallowCopy() *History {
 	if x == nil {
 		return nil
 	}
-	return &History{
-		Vm:            x.Vm,
-		Generations:   wire.CloneList(x.Generations),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&History{})
+}
+
+func (x *History) CopyInto(y *History) *History {
+	y.Vm = x.Vm
+	y.Generations = wire.CloneList(x.Generations)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *History) DeepCopy() *History {
@@ -8410,15 +8617,18 @@ func (x *DedupeRecord) ShallowCopy() *DedupeRecord {
 	if x == nil {
 		return nil
 	}
-	return &DedupeRecord{
-		Key:           x.Key,
-		PayloadHash:   x.PayloadHash,
-		Response:      x.Response,
-		LoggedTime:    x.LoggedTime,
-		Index:         x.Index,
-		CreatedVm:     x.CreatedVm,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DedupeRecord{})
+}
+
+func (x *DedupeRecord) CopyInto(y *DedupeRecord) *DedupeRecord {
+	y.Key = x.Key
+	y.PayloadHash = x.PayloadHash
+	y.Response = x.Response
+	y.LoggedTime = x.LoggedTime
+	y.Index = x.Index
+	y.CreatedVm = x.CreatedVm
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DedupeRecord) DeepCopy() *DedupeRecord {
@@ -8491,11 +8701,14 @@ func (x *DedupeFloor) ShallowCopy() *DedupeFloor {
 	if x == nil {
 		return nil
 	}
-	return &DedupeFloor{
-		Principal:     x.Principal,
-		Index:         x.Index,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DedupeFloor{})
+}
+
+func (x *DedupeFloor) CopyInto(y *DedupeFloor) *DedupeFloor {
+	y.Principal = x.Principal
+	y.Index = x.Index
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DedupeFloor) DeepCopy() *DedupeFloor {
@@ -8624,18 +8837,21 @@ func (x *Event) ShallowCopy() *Event {
 	if x == nil {
 		return nil
 	}
-	return &Event{
-		Index:         x.Index,
-		WallTime:      x.WallTime,
-		Type:          x.Type,
-		Vm:            x.Vm,
-		Node:          x.Node,
-		Message:       x.Message,
-		Principal:     x.Principal,
-		VmUid:         x.VmUid,
-		LoggedTime:    x.LoggedTime,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Event{})
+}
+
+func (x *Event) CopyInto(y *Event) *Event {
+	y.Index = x.Index
+	y.WallTime = x.WallTime
+	y.Type = x.Type
+	y.Vm = x.Vm
+	y.Node = x.Node
+	y.Message = x.Message
+	y.Principal = x.Principal
+	y.VmUid = x.VmUid
+	y.LoggedTime = x.LoggedTime
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Event) DeepCopy() *Event {
@@ -8901,28 +9117,31 @@ func (x *Meta) ShallowCopy() *Meta {
 	if x == nil {
 		return nil
 	}
-	return &Meta{
-		ClusterId:       x.ClusterId,
-		Generation:      x.Generation,
-		Settings:        x.Settings,
-		LoggedTime:      x.LoggedTime,
-		Applied:         x.Applied,
-		AppliedTerm:     x.AppliedTerm,
-		PlaceMore:       x.PlaceMore,
-		Voters:          wire.CloneList(x.Voters),
-		Learners:        wire.CloneList(x.Learners),
-		PlaceAfter:      x.PlaceAfter,
-		Pins:            x.Pins,
-		RemovedFloor:    x.RemovedFloor,
-		EventFloor:      x.EventFloor,
-		Restored:        x.Restored,
-		Recovery:        x.Recovery,
-		DrainMore:       x.DrainMore,
-		NetworkRevision: x.NetworkRevision,
-		Known:           wire.CloneList(x.Known),
-		OpenVotes:       x.OpenVotes,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Meta{})
+}
+
+func (x *Meta) CopyInto(y *Meta) *Meta {
+	y.ClusterId = x.ClusterId
+	y.Generation = x.Generation
+	y.Settings = x.Settings
+	y.LoggedTime = x.LoggedTime
+	y.Applied = x.Applied
+	y.AppliedTerm = x.AppliedTerm
+	y.PlaceMore = x.PlaceMore
+	y.Voters = wire.CloneList(x.Voters)
+	y.Learners = wire.CloneList(x.Learners)
+	y.PlaceAfter = x.PlaceAfter
+	y.Pins = x.Pins
+	y.RemovedFloor = x.RemovedFloor
+	y.EventFloor = x.EventFloor
+	y.Restored = x.Restored
+	y.Recovery = x.Recovery
+	y.DrainMore = x.DrainMore
+	y.NetworkRevision = x.NetworkRevision
+	y.Known = wire.CloneList(x.Known)
+	y.OpenVotes = x.OpenVotes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Meta) DeepCopy() *Meta {
@@ -9079,15 +9298,18 @@ func (x *Recovery) ShallowCopy() *Recovery {
 	if x == nil {
 		return nil
 	}
-	return &Recovery{
-		Reviewed:      x.Reviewed,
-		Confirmed:     x.Confirmed,
-		LacksReports:  x.LacksReports,
-		OldMachines:   wire.CloneList(x.OldMachines),
-		Restorer:      x.Restorer,
-		Proof:         x.Proof,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Recovery{})
+}
+
+func (x *Recovery) CopyInto(y *Recovery) *Recovery {
+	y.Reviewed = x.Reviewed
+	y.Confirmed = x.Confirmed
+	y.LacksReports = x.LacksReports
+	y.OldMachines = wire.CloneList(x.OldMachines)
+	y.Restorer = x.Restorer
+	y.Proof = x.Proof
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Recovery) DeepCopy() *Recovery {
@@ -9169,11 +9391,14 @@ func (x *KnownHistory) ShallowCopy() *KnownHistory {
 	if x == nil {
 		return nil
 	}
-	return &KnownHistory{
-		Generation:    x.Generation,
-		Revision:      x.Revision,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&KnownHistory{})
+}
+
+func (x *KnownHistory) CopyInto(y *KnownHistory) *KnownHistory {
+	y.Generation = x.Generation
+	y.Revision = x.Revision
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *KnownHistory) DeepCopy() *KnownHistory {
@@ -9311,18 +9536,21 @@ func (x *BackupHeader) ShallowCopy() *BackupHeader {
 	if x == nil {
 		return nil
 	}
-	return &BackupHeader{
-		ClusterId:     x.ClusterId,
-		Generation:    x.Generation,
-		Revision:      x.Revision,
-		Level:         x.Level,
-		Records:       x.Records,
-		CreateTime:    x.CreateTime,
-		Version:       x.Version,
-		Nodes:         wire.CloneList(x.Nodes),
-		Vms:           x.Vms,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BackupHeader{})
+}
+
+func (x *BackupHeader) CopyInto(y *BackupHeader) *BackupHeader {
+	y.ClusterId = x.ClusterId
+	y.Generation = x.Generation
+	y.Revision = x.Revision
+	y.Level = x.Level
+	y.Records = x.Records
+	y.CreateTime = x.CreateTime
+	y.Version = x.Version
+	y.Nodes = wire.CloneList(x.Nodes)
+	y.Vms = x.Vms
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BackupHeader) DeepCopy() *BackupHeader {
@@ -9401,10 +9629,13 @@ func (x *Snapshot) ShallowCopy() *Snapshot {
 	if x == nil {
 		return nil
 	}
-	return &Snapshot{
-		Records:       wire.CloneList(x.Records),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Snapshot{})
+}
+
+func (x *Snapshot) CopyInto(y *Snapshot) *Snapshot {
+	y.Records = wire.CloneList(x.Records)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Snapshot) DeepCopy() *Snapshot {
@@ -9481,11 +9712,14 @@ func (x *Record) ShallowCopy() *Record {
 	if x == nil {
 		return nil
 	}
-	return &Record{
-		Key:           x.Key,
-		Value:         x.Value,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Record{})
+}
+
+func (x *Record) CopyInto(y *Record) *Record {
+	y.Key = x.Key
+	y.Value = x.Value
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Record) DeepCopy() *Record {
@@ -9553,11 +9787,14 @@ func (x *TakeOver) ShallowCopy() *TakeOver {
 	if x == nil {
 		return nil
 	}
-	return &TakeOver{
-		Node:          x.Node,
-		Directory:     x.Directory,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&TakeOver{})
+}
+
+func (x *TakeOver) CopyInto(y *TakeOver) *TakeOver {
+	y.Node = x.Node
+	y.Directory = x.Directory
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *TakeOver) DeepCopy() *TakeOver {
@@ -9628,11 +9865,14 @@ func (x *SetHostKeyOp) ShallowCopy() *SetHostKeyOp {
 	if x == nil {
 		return nil
 	}
-	return &SetHostKeyOp{
-		Key:           x.Key,
-		Replaces:      x.Replaces,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SetHostKeyOp{})
+}
+
+func (x *SetHostKeyOp) CopyInto(y *SetHostKeyOp) *SetHostKeyOp {
+	y.Key = x.Key
+	y.Replaces = x.Replaces
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SetHostKeyOp) DeepCopy() *SetHostKeyOp {
@@ -9718,13 +9958,16 @@ func (x *HostKey) ShallowCopy() *HostKey {
 	if x == nil {
 		return nil
 	}
-	return &HostKey{
-		Vm:            x.Vm,
-		PublicKey:     x.PublicKey,
-		AgeRecipient:  x.AgeRecipient,
-		Encrypted:     x.Encrypted,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostKey{})
+}
+
+func (x *HostKey) CopyInto(y *HostKey) *HostKey {
+	y.Vm = x.Vm
+	y.PublicKey = x.PublicKey
+	y.AgeRecipient = x.AgeRecipient
+	y.Encrypted = x.Encrypted
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostKey) DeepCopy() *HostKey {

@@ -116,17 +116,20 @@ func (x *NetworkSpec) ShallowCopy() *NetworkSpec {
 	if x == nil {
 		return nil
 	}
-	return &NetworkSpec{
-		Cidr:          x.Cidr,
-		Gateway:       x.Gateway,
-		Bridge:        x.Bridge,
-		Dns:           wire.CloneList(x.Dns),
-		Cidr6:         x.Cidr6,
-		Internal:      x.Internal,
-		HostPorts:     wire.CloneList(x.HostPorts),
-		Ipv6:          x.Ipv6,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NetworkSpec{})
+}
+
+func (x *NetworkSpec) CopyInto(y *NetworkSpec) *NetworkSpec {
+	y.Cidr = x.Cidr
+	y.Gateway = x.Gateway
+	y.Bridge = x.Bridge
+	y.Dns = wire.CloneList(x.Dns)
+	y.Cidr6 = x.Cidr6
+	y.Internal = x.Internal
+	y.HostPorts = wire.CloneList(x.HostPorts)
+	y.Ipv6 = x.Ipv6
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NetworkSpec) DeepCopy() *NetworkSpec {
@@ -224,12 +227,15 @@ func (x *PortRange) ShallowCopy() *PortRange {
 	if x == nil {
 		return nil
 	}
-	return &PortRange{
-		Port:          x.Port,
-		Count:         x.Count,
-		Protocol:      x.Protocol,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PortRange{})
+}
+
+func (x *PortRange) CopyInto(y *PortRange) *PortRange {
+	y.Port = x.Port
+	y.Count = x.Count
+	y.Protocol = x.Protocol
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PortRange) DeepCopy() *PortRange {
@@ -365,17 +371,20 @@ func (x *ClusterNetwork) ShallowCopy() *ClusterNetwork {
 	if x == nil {
 		return nil
 	}
-	return &ClusterNetwork{
-		Name:           x.Name,
-		Spec:           x.Spec,
-		CreateTime:     x.CreateTime,
-		Revision:       x.Revision,
-		Tags:           x.Tags,
-		ChangeRevision: x.ChangeRevision,
-		Uid:            x.Uid,
-		Project:        x.Project,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ClusterNetwork{})
+}
+
+func (x *ClusterNetwork) CopyInto(y *ClusterNetwork) *ClusterNetwork {
+	y.Name = x.Name
+	y.Spec = x.Spec
+	y.CreateTime = x.CreateTime
+	y.Revision = x.Revision
+	y.Tags = x.Tags
+	y.ChangeRevision = x.ChangeRevision
+	y.Uid = x.Uid
+	y.Project = x.Project
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ClusterNetwork) DeepCopy() *ClusterNetwork {
@@ -532,19 +541,22 @@ func (x *FloatingAddress) ShallowCopy() *FloatingAddress {
 	if x == nil {
 		return nil
 	}
-	return &FloatingAddress{
-		Address:        x.Address,
-		Uid:            x.Uid,
-		NodeId:         x.NodeId,
-		Verified:       x.Verified,
-		UsedBy:         x.UsedBy,
-		CreateTime:     x.CreateTime,
-		MoveTime:       x.MoveTime,
-		Revision:       x.Revision,
-		PreviousNodeId: x.PreviousNodeId,
-		Service:        x.Service,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&FloatingAddress{})
+}
+
+func (x *FloatingAddress) CopyInto(y *FloatingAddress) *FloatingAddress {
+	y.Address = x.Address
+	y.Uid = x.Uid
+	y.NodeId = x.NodeId
+	y.Verified = x.Verified
+	y.UsedBy = x.UsedBy
+	y.CreateTime = x.CreateTime
+	y.MoveTime = x.MoveTime
+	y.Revision = x.Revision
+	y.PreviousNodeId = x.PreviousNodeId
+	y.Service = x.Service
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *FloatingAddress) DeepCopy() *FloatingAddress {
@@ -729,20 +741,23 @@ func (x *HostNetwork) ShallowCopy() *HostNetwork {
 	if x == nil {
 		return nil
 	}
-	return &HostNetwork{
-		Mode:             x.Mode,
-		Detail:           x.Detail,
-		PublicKey:        x.PublicKey,
-		Port:             x.Port,
-		Addresses:        wire.CloneList(x.Addresses),
-		Routes:           wire.CloneList(x.Routes),
-		UnreachablePeers: wire.CloneList(x.UnreachablePeers),
-		PortConflicts:    wire.CloneList(x.PortConflicts),
-		Floating:         wire.CloneList(x.Floating),
-		NarrowPaths:      wire.CloneList(x.NarrowPaths),
-		Firewall:         x.Firewall,
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostNetwork{})
+}
+
+func (x *HostNetwork) CopyInto(y *HostNetwork) *HostNetwork {
+	y.Mode = x.Mode
+	y.Detail = x.Detail
+	y.PublicKey = x.PublicKey
+	y.Port = x.Port
+	y.Addresses = wire.CloneList(x.Addresses)
+	y.Routes = wire.CloneList(x.Routes)
+	y.UnreachablePeers = wire.CloneList(x.UnreachablePeers)
+	y.PortConflicts = wire.CloneList(x.PortConflicts)
+	y.Floating = wire.CloneList(x.Floating)
+	y.NarrowPaths = wire.CloneList(x.NarrowPaths)
+	y.Firewall = x.Firewall
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostNetwork) DeepCopy() *HostNetwork {
@@ -874,11 +889,14 @@ func (x *HostFirewall) ShallowCopy() *HostFirewall {
 	if x == nil {
 		return nil
 	}
-	return &HostFirewall{
-		Filters:       x.Filters,
-		Ports:         wire.CloneList(x.Ports),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostFirewall{})
+}
+
+func (x *HostFirewall) CopyInto(y *HostFirewall) *HostFirewall {
+	y.Filters = x.Filters
+	y.Ports = wire.CloneList(x.Ports)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostFirewall) DeepCopy() *HostFirewall {
@@ -990,14 +1008,17 @@ func (x *PortVerdict) ShallowCopy() *PortVerdict {
 	if x == nil {
 		return nil
 	}
-	return &PortVerdict{
-		Ports:         x.Ports,
-		Access:        x.Access,
-		Chains:        wire.CloneList(x.Chains),
-		ClosedSubnets: wire.CloneList(x.ClosedSubnets),
-		IpVersion:     x.IpVersion,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PortVerdict{})
+}
+
+func (x *PortVerdict) CopyInto(y *PortVerdict) *PortVerdict {
+	y.Ports = x.Ports
+	y.Access = x.Access
+	y.Chains = wire.CloneList(x.Chains)
+	y.ClosedSubnets = wire.CloneList(x.ClosedSubnets)
+	y.IpVersion = x.IpVersion
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PortVerdict) DeepCopy() *PortVerdict {
@@ -1111,14 +1132,17 @@ func (x *FirewallChain) ShallowCopy() *FirewallChain {
 	if x == nil {
 		return nil
 	}
-	return &FirewallChain{
-		Program:       x.Program,
-		Family:        x.Family,
-		Table:         x.Table,
-		Name:          x.Name,
-		ByRule:        x.ByRule,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&FirewallChain{})
+}
+
+func (x *FirewallChain) CopyInto(y *FirewallChain) *FirewallChain {
+	y.Program = x.Program
+	y.Family = x.Family
+	y.Table = x.Table
+	y.Name = x.Name
+	y.ByRule = x.ByRule
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *FirewallChain) DeepCopy() *FirewallChain {
@@ -1187,11 +1211,14 @@ func (x *NarrowPath) ShallowCopy() *NarrowPath {
 	if x == nil {
 		return nil
 	}
-	return &NarrowPath{
-		NodeId:        x.NodeId,
-		Mtu:           x.Mtu,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NarrowPath{})
+}
+
+func (x *NarrowPath) CopyInto(y *NarrowPath) *NarrowPath {
+	y.NodeId = x.NodeId
+	y.Mtu = x.Mtu
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NarrowPath) DeepCopy() *NarrowPath {
@@ -1266,12 +1293,15 @@ func (x *FloatingReport) ShallowCopy() *FloatingReport {
 	if x == nil {
 		return nil
 	}
-	return &FloatingReport{
-		Uid:           x.Uid,
-		Held:          x.Held,
-		UsedBy:        x.UsedBy,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&FloatingReport{})
+}
+
+func (x *FloatingReport) CopyInto(y *FloatingReport) *FloatingReport {
+	y.Uid = x.Uid
+	y.Held = x.Held
+	y.UsedBy = x.UsedBy
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *FloatingReport) DeepCopy() *FloatingReport {
@@ -1450,20 +1480,23 @@ func (x *NetworkTable) ShallowCopy() *NetworkTable {
 	if x == nil {
 		return nil
 	}
-	return &NetworkTable{
-		Full:                     x.Full,
-		Revision:                 x.Revision,
-		Config:                   x.Config,
-		Networks:                 wire.CloneList(x.Networks),
-		Peers:                    wire.CloneList(x.Peers),
-		Endpoints:                wire.CloneList(x.Endpoints),
-		FloatingAddresses:        wire.CloneList(x.FloatingAddresses),
-		RemovedNetworks:          wire.CloneList(x.RemovedNetworks),
-		RemovedPeers:             wire.CloneList(x.RemovedPeers),
-		RemovedEndpoints:         wire.CloneList(x.RemovedEndpoints),
-		RemovedFloatingAddresses: wire.CloneList(x.RemovedFloatingAddresses),
-		unknownFields:            wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NetworkTable{})
+}
+
+func (x *NetworkTable) CopyInto(y *NetworkTable) *NetworkTable {
+	y.Full = x.Full
+	y.Revision = x.Revision
+	y.Config = x.Config
+	y.Networks = wire.CloneList(x.Networks)
+	y.Peers = wire.CloneList(x.Peers)
+	y.Endpoints = wire.CloneList(x.Endpoints)
+	y.FloatingAddresses = wire.CloneList(x.FloatingAddresses)
+	y.RemovedNetworks = wire.CloneList(x.RemovedNetworks)
+	y.RemovedPeers = wire.CloneList(x.RemovedPeers)
+	y.RemovedEndpoints = wire.CloneList(x.RemovedEndpoints)
+	y.RemovedFloatingAddresses = wire.CloneList(x.RemovedFloatingAddresses)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NetworkTable) DeepCopy() *NetworkTable {
@@ -1616,12 +1649,15 @@ func (x *NetworkConfig) ShallowCopy() *NetworkConfig {
 	if x == nil {
 		return nil
 	}
-	return &NetworkConfig{
-		Cidr:          x.Cidr,
-		Cidr6:         x.Cidr6,
-		BlockLan:      x.BlockLan,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NetworkConfig{})
+}
+
+func (x *NetworkConfig) CopyInto(y *NetworkConfig) *NetworkConfig {
+	y.Cidr = x.Cidr
+	y.Cidr6 = x.Cidr6
+	y.BlockLan = x.BlockLan
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NetworkConfig) DeepCopy() *NetworkConfig {
@@ -1770,20 +1806,23 @@ func (x *Peer) ShallowCopy() *Peer {
 	if x == nil {
 		return nil
 	}
-	return &Peer{
-		NodeId:              x.NodeId,
-		Name:                x.Name,
-		Address:             x.Address,
-		Addresses:           wire.CloneList(x.Addresses),
-		Mode:                x.Mode,
-		PublicKey:           x.PublicKey,
-		Port:                x.Port,
-		TunnelAddress:       x.TunnelAddress,
-		TunnelAddress6:      x.TunnelAddress6,
-		Suspect:             x.Suspect,
-		UnacceptedAddresses: wire.CloneList(x.UnacceptedAddresses),
-		unknownFields:       wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Peer{})
+}
+
+func (x *Peer) CopyInto(y *Peer) *Peer {
+	y.NodeId = x.NodeId
+	y.Name = x.Name
+	y.Address = x.Address
+	y.Addresses = wire.CloneList(x.Addresses)
+	y.Mode = x.Mode
+	y.PublicKey = x.PublicKey
+	y.Port = x.Port
+	y.TunnelAddress = x.TunnelAddress
+	y.TunnelAddress6 = x.TunnelAddress6
+	y.Suspect = x.Suspect
+	y.UnacceptedAddresses = wire.CloneList(x.UnacceptedAddresses)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Peer) DeepCopy() *Peer {
@@ -1971,21 +2010,24 @@ func (x *Endpoint) ShallowCopy() *Endpoint {
 	if x == nil {
 		return nil
 	}
-	return &Endpoint{
-		Uid:           x.Uid,
-		Name:          x.Name,
-		NodeId:        x.NodeId,
-		Interfaces:    wire.CloneList(x.Interfaces),
-		Stopped:       x.Stopped,
-		Service:       x.Service,
-		Replica:       x.Replica,
-		PortsReleased: x.PortsReleased,
-		Containers:    wire.CloneList(x.Containers),
-		Container:     x.Container,
-		Project:       x.Project,
-		Domains:       wire.CloneList(x.Domains),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Endpoint{})
+}
+
+func (x *Endpoint) CopyInto(y *Endpoint) *Endpoint {
+	y.Uid = x.Uid
+	y.Name = x.Name
+	y.NodeId = x.NodeId
+	y.Interfaces = wire.CloneList(x.Interfaces)
+	y.Stopped = x.Stopped
+	y.Service = x.Service
+	y.Replica = x.Replica
+	y.PortsReleased = x.PortsReleased
+	y.Containers = wire.CloneList(x.Containers)
+	y.Container = x.Container
+	y.Project = x.Project
+	y.Domains = wire.CloneList(x.Domains)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Endpoint) DeepCopy() *Endpoint {
@@ -2155,18 +2197,21 @@ func (x *EndpointInterface) ShallowCopy() *EndpointInterface {
 	if x == nil {
 		return nil
 	}
-	return &EndpointInterface{
-		Network:         x.Network,
-		Mac:             x.Mac,
-		Address:         x.Address,
-		Address6:        x.Address6,
-		Aliases:         wire.CloneList(x.Aliases),
-		Ports:           wire.CloneList(x.Ports),
-		Detached:        x.Detached,
-		ServiceAddress:  x.ServiceAddress,
-		ServiceAddress6: x.ServiceAddress6,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&EndpointInterface{})
+}
+
+func (x *EndpointInterface) CopyInto(y *EndpointInterface) *EndpointInterface {
+	y.Network = x.Network
+	y.Mac = x.Mac
+	y.Address = x.Address
+	y.Address6 = x.Address6
+	y.Aliases = wire.CloneList(x.Aliases)
+	y.Ports = wire.CloneList(x.Ports)
+	y.Detached = x.Detached
+	y.ServiceAddress = x.ServiceAddress
+	y.ServiceAddress6 = x.ServiceAddress6
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *EndpointInterface) DeepCopy() *EndpointInterface {
@@ -2256,11 +2301,14 @@ func (x *NetworkCursor) ShallowCopy() *NetworkCursor {
 	if x == nil {
 		return nil
 	}
-	return &NetworkCursor{
-		Rows:          x.Rows,
-		Removals:      x.Removals,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NetworkCursor{})
+}
+
+func (x *NetworkCursor) CopyInto(y *NetworkCursor) *NetworkCursor {
+	y.Rows = x.Rows
+	y.Removals = x.Removals
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NetworkCursor) DeepCopy() *NetworkCursor {
@@ -2350,12 +2398,15 @@ func (x *NetworkPage) ShallowCopy() *NetworkPage {
 	if x == nil {
 		return nil
 	}
-	return &NetworkPage{
-		From:          x.From,
-		To:            x.To,
-		Table:         x.Table,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&NetworkPage{})
+}
+
+func (x *NetworkPage) CopyInto(y *NetworkPage) *NetworkPage {
+	y.From = x.From
+	y.To = x.To
+	y.Table = x.Table
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *NetworkPage) DeepCopy() *NetworkPage {

@@ -76,13 +76,16 @@ func (x *Resources) ShallowCopy() *Resources {
 	if x == nil {
 		return nil
 	}
-	return &Resources{
-		Vcpus:         x.Vcpus,
-		MemoryMib:     x.MemoryMib,
-		DiskMib:       x.DiskMib,
-		GrowthMib:     x.GrowthMib,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Resources{})
+}
+
+func (x *Resources) CopyInto(y *Resources) *Resources {
+	y.Vcpus = x.Vcpus
+	y.MemoryMib = x.MemoryMib
+	y.DiskMib = x.DiskMib
+	y.GrowthMib = x.GrowthMib
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Resources) DeepCopy() *Resources {
@@ -407,35 +410,38 @@ func (x *HostFacts) ShallowCopy() *HostFacts {
 	if x == nil {
 		return nil
 	}
-	return &HostFacts{
-		Capacity:            x.Capacity,
-		Hypervisors:         wire.CloneList(x.Hypervisors),
-		Labels:              x.Labels,
-		Version:             x.Version,
-		MachineIds:          wire.CloneList(x.MachineIds),
-		HoldsForks:          x.HoldsForks,
-		Nix:                 x.Nix,
-		Kvm:                 x.Kvm,
-		UnusableHypervisors: wire.CloneList(x.UnusableHypervisors),
-		Freezes:             x.Freezes,
-		FreezesWhy:          x.FreezesWhy,
-		Restarting:          x.Restarting,
-		Bridges:             x.Bridges,
-		Links:               wire.CloneList(x.Links),
-		BridgeHelper:        x.BridgeHelper,
-		DiskFiles:           x.DiskFiles,
-		Devices:             wire.CloneList(x.Devices),
-		Isolation:           x.Isolation,
-		Shares:              x.Shares,
-		SharesWhy:           x.SharesWhy,
-		AllowPaths:          wire.CloneList(x.AllowPaths),
-		PortSpace:           x.PortSpace,
-		SharedPaths:         wire.CloneList(x.SharedPaths),
-		DiskShortage:        x.DiskShortage,
-		DiskHangs:           x.DiskHangs,
-		HostOnly:            x.HostOnly,
-		unknownFields:       wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostFacts{})
+}
+
+func (x *HostFacts) CopyInto(y *HostFacts) *HostFacts {
+	y.Capacity = x.Capacity
+	y.Hypervisors = wire.CloneList(x.Hypervisors)
+	y.Labels = x.Labels
+	y.Version = x.Version
+	y.MachineIds = wire.CloneList(x.MachineIds)
+	y.HoldsForks = x.HoldsForks
+	y.Nix = x.Nix
+	y.Kvm = x.Kvm
+	y.UnusableHypervisors = wire.CloneList(x.UnusableHypervisors)
+	y.Freezes = x.Freezes
+	y.FreezesWhy = x.FreezesWhy
+	y.Restarting = x.Restarting
+	y.Bridges = x.Bridges
+	y.Links = wire.CloneList(x.Links)
+	y.BridgeHelper = x.BridgeHelper
+	y.DiskFiles = x.DiskFiles
+	y.Devices = wire.CloneList(x.Devices)
+	y.Isolation = x.Isolation
+	y.Shares = x.Shares
+	y.SharesWhy = x.SharesWhy
+	y.AllowPaths = wire.CloneList(x.AllowPaths)
+	y.PortSpace = x.PortSpace
+	y.SharedPaths = wire.CloneList(x.SharedPaths)
+	y.DiskShortage = x.DiskShortage
+	y.DiskHangs = x.DiskHangs
+	y.HostOnly = x.HostOnly
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostFacts) DeepCopy() *HostFacts {
@@ -588,11 +594,14 @@ func (x *UnusableHypervisor) ShallowCopy() *UnusableHypervisor {
 	if x == nil {
 		return nil
 	}
-	return &UnusableHypervisor{
-		Hypervisor:    x.Hypervisor,
-		Why:           x.Why,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&UnusableHypervisor{})
+}
+
+func (x *UnusableHypervisor) CopyInto(y *UnusableHypervisor) *UnusableHypervisor {
+	y.Hypervisor = x.Hypervisor
+	y.Why = x.Why
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *UnusableHypervisor) DeepCopy() *UnusableHypervisor {
@@ -658,11 +667,14 @@ func (x *DiskShortage) ShallowCopy() *DiskShortage {
 	if x == nil {
 		return nil
 	}
-	return &DiskShortage{
-		FreeMib:       x.FreeMib,
-		NeededMib:     x.NeededMib,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DiskShortage{})
+}
+
+func (x *DiskShortage) CopyInto(y *DiskShortage) *DiskShortage {
+	y.FreeMib = x.FreeMib
+	y.NeededMib = x.NeededMib
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DiskShortage) DeepCopy() *DiskShortage {
@@ -764,15 +776,18 @@ func (x *Isolation) ShallowCopy() *Isolation {
 	if x == nil {
 		return nil
 	}
-	return &Isolation{
-		Bounds:        wire.CloneList(x.Bounds),
-		BoundsWhy:     x.BoundsWhy,
-		Users:         x.Users,
-		UsersWhy:      x.UsersWhy,
-		Jailer:        x.Jailer,
-		JailerWhy:     x.JailerWhy,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Isolation{})
+}
+
+func (x *Isolation) CopyInto(y *Isolation) *Isolation {
+	y.Bounds = wire.CloneList(x.Bounds)
+	y.BoundsWhy = x.BoundsWhy
+	y.Users = x.Users
+	y.UsersWhy = x.UsersWhy
+	y.Jailer = x.Jailer
+	y.JailerWhy = x.JailerWhy
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Isolation) DeepCopy() *Isolation {
@@ -849,11 +864,14 @@ func (x *KVM) ShallowCopy() *KVM {
 	if x == nil {
 		return nil
 	}
-	return &KVM{
-		Usable:        x.Usable,
-		Why:           x.Why,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&KVM{})
+}
+
+func (x *KVM) CopyInto(y *KVM) *KVM {
+	y.Usable = x.Usable
+	y.Why = x.Why
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *KVM) DeepCopy() *KVM {
@@ -947,13 +965,16 @@ func (x *HypervisorFact) ShallowCopy() *HypervisorFact {
 	if x == nil {
 		return nil
 	}
-	return &HypervisorFact{
-		Hypervisor:    x.Hypervisor,
-		Version:       x.Version,
-		Kvm:           x.Kvm,
-		Capabilities:  wire.CloneList(x.Capabilities),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HypervisorFact{})
+}
+
+func (x *HypervisorFact) CopyInto(y *HypervisorFact) *HypervisorFact {
+	y.Hypervisor = x.Hypervisor
+	y.Version = x.Version
+	y.Kvm = x.Kvm
+	y.Capabilities = wire.CloneList(x.Capabilities)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HypervisorFact) DeepCopy() *HypervisorFact {
@@ -1305,38 +1326,41 @@ func (x *HostState) ShallowCopy() *HostState {
 	if x == nil {
 		return nil
 	}
-	return &HostState{
-		BootId:            x.BootId,
-		Epoch:             x.Epoch,
-		EpochState:        x.EpochState,
-		Suspect:           x.Suspect,
-		Facts:             x.Facts,
-		Allocated:         x.Allocated,
-		Instances:         x.Instances,
-		Revision:          x.Revision,
-		Sequence:          x.Sequence,
-		PrepareRevision:   x.PrepareRevision,
-		RefusedBoots:      wire.CloneList(x.RefusedBoots),
-		SilentSince:       x.SilentSince,
-		HeardRevision:     x.HeardRevision,
-		Network:           x.Network,
-		TunnelAddress:     x.TunnelAddress,
-		VolumeSequence:    x.VolumeSequence,
-		OrphanVolumes:     wire.CloneList(x.OrphanVolumes),
-		SnapshotRevision:  x.SnapshotRevision,
-		Off:               x.Off,
-		RefusedBoot:       x.RefusedBoot,
-		RefusedMachineIds: wire.CloneList(x.RefusedMachineIds),
-		Unsearched:        x.Unsearched,
-		WithdrawnRevision: x.WithdrawnRevision,
-		Shutdown:          x.Shutdown,
-		Lapsed:            x.Lapsed,
-		SilentEarlier:     x.SilentEarlier,
-		WindowStart:       x.WindowStart,
-		ReturnedAt:        x.ReturnedAt,
-		SparedUntil:       x.SparedUntil,
-		unknownFields:     wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostState{})
+}
+
+func (x *HostState) CopyInto(y *HostState) *HostState {
+	y.BootId = x.BootId
+	y.Epoch = x.Epoch
+	y.EpochState = x.EpochState
+	y.Suspect = x.Suspect
+	y.Facts = x.Facts
+	y.Allocated = x.Allocated
+	y.Instances = x.Instances
+	y.Revision = x.Revision
+	y.Sequence = x.Sequence
+	y.PrepareRevision = x.PrepareRevision
+	y.RefusedBoots = wire.CloneList(x.RefusedBoots)
+	y.SilentSince = x.SilentSince
+	y.HeardRevision = x.HeardRevision
+	y.Network = x.Network
+	y.TunnelAddress = x.TunnelAddress
+	y.VolumeSequence = x.VolumeSequence
+	y.OrphanVolumes = wire.CloneList(x.OrphanVolumes)
+	y.SnapshotRevision = x.SnapshotRevision
+	y.Off = x.Off
+	y.RefusedBoot = x.RefusedBoot
+	y.RefusedMachineIds = wire.CloneList(x.RefusedMachineIds)
+	y.Unsearched = x.Unsearched
+	y.WithdrawnRevision = x.WithdrawnRevision
+	y.Shutdown = x.Shutdown
+	y.Lapsed = x.Lapsed
+	y.SilentEarlier = x.SilentEarlier
+	y.WindowStart = x.WindowStart
+	y.ReturnedAt = x.ReturnedAt
+	y.SparedUntil = x.SparedUntil
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostState) DeepCopy() *HostState {
@@ -1459,11 +1483,14 @@ func (x *Shutdown) ShallowCopy() *Shutdown {
 	if x == nil {
 		return nil
 	}
-	return &Shutdown{
-		Index:         x.Index,
-		Complete:      x.Complete,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Shutdown{})
+}
+
+func (x *Shutdown) CopyInto(y *Shutdown) *Shutdown {
+	y.Index = x.Index
+	y.Complete = x.Complete
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Shutdown) DeepCopy() *Shutdown {
@@ -1743,32 +1770,35 @@ func (x *Node) ShallowCopy() *Node {
 	if x == nil {
 		return nil
 	}
-	return &Node{
-		Id:                  x.Id,
-		Name:                x.Name,
-		Address:             x.Address,
-		Server:              x.Server,
-		Host:                x.Host,
-		Cordoned:            x.Cordoned,
-		CreateTime:          x.CreateTime,
-		Revision:            x.Revision,
-		Level:               x.Level,
-		Lost:                x.Lost,
-		Drain:               x.Drain,
-		PeerRevision:        x.PeerRevision,
-		MachineAddresses:    wire.CloneList(x.MachineAddresses),
-		KnownSubnets:        wire.CloneList(x.KnownSubnets),
-		UnacceptedAddresses: wire.CloneList(x.UnacceptedAddresses),
-		Tags:                x.Tags,
-		ChangeRevision:      x.ChangeRevision,
-		Key:                 x.Key,
-		ServerSince:         x.ServerSince,
-		Standby:             x.Standby,
-		Start:               x.Start,
-		Demoted:             x.Demoted,
-		Absence:             x.Absence,
-		unknownFields:       wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Node{})
+}
+
+func (x *Node) CopyInto(y *Node) *Node {
+	y.Id = x.Id
+	y.Name = x.Name
+	y.Address = x.Address
+	y.Server = x.Server
+	y.Host = x.Host
+	y.Cordoned = x.Cordoned
+	y.CreateTime = x.CreateTime
+	y.Revision = x.Revision
+	y.Level = x.Level
+	y.Lost = x.Lost
+	y.Drain = x.Drain
+	y.PeerRevision = x.PeerRevision
+	y.MachineAddresses = wire.CloneList(x.MachineAddresses)
+	y.KnownSubnets = wire.CloneList(x.KnownSubnets)
+	y.UnacceptedAddresses = wire.CloneList(x.UnacceptedAddresses)
+	y.Tags = x.Tags
+	y.ChangeRevision = x.ChangeRevision
+	y.Key = x.Key
+	y.ServerSince = x.ServerSince
+	y.Standby = x.Standby
+	y.Start = x.Start
+	y.Demoted = x.Demoted
+	y.Absence = x.Absence
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Node) DeepCopy() *Node {
@@ -1886,11 +1916,14 @@ func (x *Absence) ShallowCopy() *Absence {
 	if x == nil {
 		return nil
 	}
-	return &Absence{
-		LoggedTime:    x.LoggedTime,
-		Time:          x.Time,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Absence{})
+}
+
+func (x *Absence) CopyInto(y *Absence) *Absence {
+	y.LoggedTime = x.LoggedTime
+	y.Time = x.Time
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Absence) DeepCopy() *Absence {
@@ -1998,15 +2031,18 @@ func (x *Drain) ShallowCopy() *Drain {
 	if x == nil {
 		return nil
 	}
-	return &Drain{
-		Parallel:      x.Parallel,
-		StopLocal:     x.StopLocal,
-		StartTime:     x.StartTime,
-		Moved:         x.Moved,
-		Done:          x.Done,
-		Begun:         x.Begun,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Drain{})
+}
+
+func (x *Drain) CopyInto(y *Drain) *Drain {
+	y.Parallel = x.Parallel
+	y.StopLocal = x.StopLocal
+	y.StartTime = x.StartTime
+	y.Moved = x.Moved
+	y.Done = x.Done
+	y.Begun = x.Begun
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Drain) DeepCopy() *Drain {
@@ -2113,15 +2149,18 @@ func (x *DrainMove) ShallowCopy() *DrainMove {
 	if x == nil {
 		return nil
 	}
-	return &DrainMove{
-		Vm:             x.Vm,
-		Step:           x.Step,
-		Node:           x.Node,
-		Message:        x.Message,
-		AwaitedReplica: x.AwaitedReplica,
-		From:           x.From,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DrainMove{})
+}
+
+func (x *DrainMove) CopyInto(y *DrainMove) *DrainMove {
+	y.Vm = x.Vm
+	y.Step = x.Step
+	y.Node = x.Node
+	y.Message = x.Message
+	y.AwaitedReplica = x.AwaitedReplica
+	y.From = x.From
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DrainMove) DeepCopy() *DrainMove {

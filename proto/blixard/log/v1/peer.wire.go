@@ -186,18 +186,21 @@ func (x *Envelope) ShallowCopy() *Envelope {
 	if x == nil {
 		return nil
 	}
-	return &Envelope{
-		ClusterId:     x.ClusterId,
-		Generation:    x.Generation,
-		From:          x.From,
-		To:            x.To,
-		Snapshot:      x.Snapshot,
-		Level:         x.Level,
-		Address:       x.Address,
-		ToStart:       x.ToStart,
-		Body:          x.Body,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Envelope{})
+}
+
+func (x *Envelope) CopyInto(y *Envelope) *Envelope {
+	y.ClusterId = x.ClusterId
+	y.Generation = x.Generation
+	y.From = x.From
+	y.To = x.To
+	y.Snapshot = x.Snapshot
+	y.Level = x.Level
+	y.Address = x.Address
+	y.ToStart = x.ToStart
+	y.Body = x.Body
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Envelope) DeepCopy() *Envelope {
@@ -360,15 +363,18 @@ func (x *Hello) ShallowCopy() *Hello {
 	if x == nil {
 		return nil
 	}
-	return &Hello{
-		Address:          x.Address,
-		Starts:           wire.CloneList(x.Starts),
-		Revision:         x.Revision,
-		Waiting:          x.Waiting,
-		Stopping:         x.Stopping,
-		MachineAddresses: wire.CloneList(x.MachineAddresses),
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Hello{})
+}
+
+func (x *Hello) CopyInto(y *Hello) *Hello {
+	y.Address = x.Address
+	y.Starts = wire.CloneList(x.Starts)
+	y.Revision = x.Revision
+	y.Waiting = x.Waiting
+	y.Stopping = x.Stopping
+	y.MachineAddresses = wire.CloneList(x.MachineAddresses)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Hello) DeepCopy() *Hello {
@@ -492,15 +498,18 @@ func (x *Directory) ShallowCopy() *Directory {
 	if x == nil {
 		return nil
 	}
-	return &Directory{
-		Servers:       wire.CloneList(x.Servers),
-		Revision:      x.Revision,
-		LeaderId:      x.LeaderId,
-		Start:         x.Start,
-		Active:        x.Active,
-		MayStop:       x.MayStop,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Directory{})
+}
+
+func (x *Directory) CopyInto(y *Directory) *Directory {
+	y.Servers = wire.CloneList(x.Servers)
+	y.Revision = x.Revision
+	y.LeaderId = x.LeaderId
+	y.Start = x.Start
+	y.Active = x.Active
+	y.MayStop = x.MayStop
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Directory) DeepCopy() *Directory {
@@ -830,34 +839,37 @@ func (x *Sync) ShallowCopy() *Sync {
 	if x == nil {
 		return nil
 	}
-	return &Sync{
-		NodeId:           x.NodeId,
-		BootId:           x.BootId,
-		Epoch:            x.Epoch,
-		Nonce:            x.Nonce,
-		Revision:         x.Revision,
-		Observations:     wire.CloneList(x.Observations),
-		Facts:            x.Facts,
-		Lapsed:           x.Lapsed,
-		PrepareRevision:  x.PrepareRevision,
-		Prepared:         wire.CloneList(x.Prepared),
-		Address:          x.Address,
-		News:             x.News,
-		Heard:            wire.CloneList(x.Heard),
-		NeedsLongerLease: x.NeedsLongerLease,
-		Network:          x.Network,
-		NetworkCursor:    x.NetworkCursor,
-		RoutedRevision:   x.RoutedRevision,
-		Withdrawing:      wire.CloneList(x.Withdrawing),
-		Starting:         wire.CloneList(x.Starting),
-		VolumeRevision:   x.VolumeRevision,
-		Volumes:          x.Volumes,
-		SnapshotRevision: x.SnapshotRevision,
-		SnapshotsKept:    x.SnapshotsKept,
-		SnapshotsMissing: wire.CloneList(x.SnapshotsMissing),
-		Shutdown:         x.Shutdown,
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Sync{})
+}
+
+func (x *Sync) CopyInto(y *Sync) *Sync {
+	y.NodeId = x.NodeId
+	y.BootId = x.BootId
+	y.Epoch = x.Epoch
+	y.Nonce = x.Nonce
+	y.Revision = x.Revision
+	y.Observations = wire.CloneList(x.Observations)
+	y.Facts = x.Facts
+	y.Lapsed = x.Lapsed
+	y.PrepareRevision = x.PrepareRevision
+	y.Prepared = wire.CloneList(x.Prepared)
+	y.Address = x.Address
+	y.News = x.News
+	y.Heard = wire.CloneList(x.Heard)
+	y.NeedsLongerLease = x.NeedsLongerLease
+	y.Network = x.Network
+	y.NetworkCursor = x.NetworkCursor
+	y.RoutedRevision = x.RoutedRevision
+	y.Withdrawing = wire.CloneList(x.Withdrawing)
+	y.Starting = wire.CloneList(x.Starting)
+	y.VolumeRevision = x.VolumeRevision
+	y.Volumes = x.Volumes
+	y.SnapshotRevision = x.SnapshotRevision
+	y.SnapshotsKept = x.SnapshotsKept
+	y.SnapshotsMissing = wire.CloneList(x.SnapshotsMissing)
+	y.Shutdown = x.Shutdown
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Sync) DeepCopy() *Sync {
@@ -1312,41 +1324,44 @@ func (x *Grant) ShallowCopy() *Grant {
 	if x == nil {
 		return nil
 	}
-	return &Grant{
-		NodeId:           x.NodeId,
-		BootId:           x.BootId,
-		Epoch:            x.Epoch,
-		Nonce:            x.Nonce,
-		Granted:          x.Granted,
-		Refusal:          x.Refusal,
-		Settings:         x.Settings,
-		Sequence:         x.Sequence,
-		From:             x.From,
-		To:               x.To,
-		Assignments:      wire.CloneList(x.Assignments),
-		Servers:          wire.CloneList(x.Servers),
-		LeaderId:         x.LeaderId,
-		PrepareRevision:  x.PrepareRevision,
-		Preparations:     wire.CloneList(x.Preparations),
-		Removed:          x.Removed,
-		Knock:            wire.CloneList(x.Knock),
-		QuorumStops:      x.QuorumStops,
-		Network:          x.Network,
-		Withdrawn:        wire.CloneList(x.Withdrawn),
-		Turns:            wire.CloneList(x.Turns),
-		VolumeRevision:   x.VolumeRevision,
-		Volumes:          wire.CloneList(x.Volumes),
-		VolumeSequence:   x.VolumeSequence,
-		SnapshotRevision: x.SnapshotRevision,
-		Snapshots:        wire.CloneList(x.Snapshots),
-		Known:            wire.CloneList(x.Known),
-		ServersRevision:  x.ServersRevision,
-		Term:             x.Term,
-		LoggedTime:       x.LoggedTime,
-		Shutdown:         x.Shutdown,
-		Promoted:         x.Promoted,
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Grant{})
+}
+
+func (x *Grant) CopyInto(y *Grant) *Grant {
+	y.NodeId = x.NodeId
+	y.BootId = x.BootId
+	y.Epoch = x.Epoch
+	y.Nonce = x.Nonce
+	y.Granted = x.Granted
+	y.Refusal = x.Refusal
+	y.Settings = x.Settings
+	y.Sequence = x.Sequence
+	y.From = x.From
+	y.To = x.To
+	y.Assignments = wire.CloneList(x.Assignments)
+	y.Servers = wire.CloneList(x.Servers)
+	y.LeaderId = x.LeaderId
+	y.PrepareRevision = x.PrepareRevision
+	y.Preparations = wire.CloneList(x.Preparations)
+	y.Removed = x.Removed
+	y.Knock = wire.CloneList(x.Knock)
+	y.QuorumStops = x.QuorumStops
+	y.Network = x.Network
+	y.Withdrawn = wire.CloneList(x.Withdrawn)
+	y.Turns = wire.CloneList(x.Turns)
+	y.VolumeRevision = x.VolumeRevision
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.VolumeSequence = x.VolumeSequence
+	y.SnapshotRevision = x.SnapshotRevision
+	y.Snapshots = wire.CloneList(x.Snapshots)
+	y.Known = wire.CloneList(x.Known)
+	y.ServersRevision = x.ServersRevision
+	y.Term = x.Term
+	y.LoggedTime = x.LoggedTime
+	y.Shutdown = x.Shutdown
+	y.Promoted = x.Promoted
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Grant) DeepCopy() *Grant {
@@ -1543,12 +1558,15 @@ func (x *Turn) ShallowCopy() *Turn {
 	if x == nil {
 		return nil
 	}
-	return &Turn{
-		Uid:           x.Uid,
-		Awaited:       x.Awaited,
-		Extended:      x.Extended,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Turn{})
+}
+
+func (x *Turn) CopyInto(y *Turn) *Turn {
+	y.Uid = x.Uid
+	y.Awaited = x.Awaited
+	y.Extended = x.Extended
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Turn) DeepCopy() *Turn {
@@ -1616,11 +1634,14 @@ func (x *Knock) ShallowCopy() *Knock {
 	if x == nil {
 		return nil
 	}
-	return &Knock{
-		NodeId:        x.NodeId,
-		Address:       x.Address,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Knock{})
+}
+
+func (x *Knock) CopyInto(y *Knock) *Knock {
+	y.NodeId = x.NodeId
+	y.Address = x.Address
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Knock) DeepCopy() *Knock {
@@ -1700,12 +1721,15 @@ func (x *Preparation) ShallowCopy() *Preparation {
 	if x == nil {
 		return nil
 	}
-	return &Preparation{
-		Uid:           x.Uid,
-		Runner:        x.Runner,
-		Addresses:     wire.CloneList(x.Addresses),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Preparation{})
+}
+
+func (x *Preparation) CopyInto(y *Preparation) *Preparation {
+	y.Uid = x.Uid
+	y.Runner = x.Runner
+	y.Addresses = wire.CloneList(x.Addresses)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Preparation) DeepCopy() *Preparation {
@@ -2119,41 +2143,44 @@ func (x *Assignment) ShallowCopy() *Assignment {
 	if x == nil {
 		return nil
 	}
-	return &Assignment{
-		Uid:              x.Uid,
-		Name:             x.Name,
-		Incarnation:      x.Incarnation,
-		Revision:         x.Revision,
-		Spec:             x.Spec,
-		Run:              x.Run,
-		RunGeneration:    x.RunGeneration,
-		Remove:           x.Remove,
-		Lease:            x.Lease,
-		LeaseMs:          x.LeaseMs,
-		Hypervisor:       x.Hypervisor,
-		Sources:          wire.CloneList(x.Sources),
-		SpecGeneration:   x.SpecGeneration,
-		RestartWhenBuilt: x.RestartWhenBuilt,
-		Pins:             x.Pins,
-		Runner:           x.Runner,
-		RunnerAddresses:  wire.CloneList(x.RunnerAddresses),
-		Fresh:            x.Fresh,
-		Fallback:         x.Fallback,
-		Paused:           x.Paused,
-		ArrivingBoot:     x.ArrivingBoot,
-		Interfaces:       wire.CloneList(x.Interfaces),
-		Devices:          wire.CloneList(x.Devices),
-		Migration:        x.Migration,
-		Volumes:          wire.CloneList(x.Volumes),
-		Snapshots:        wire.CloneList(x.Snapshots),
-		Restore:          x.Restore,
-		Deleted:          x.Deleted,
-		UnlessRun:        x.UnlessRun,
-		PowerOrder:       x.PowerOrder,
-		Abandon:          x.Abandon,
-		ContainerOrders:  wire.CloneList(x.ContainerOrders),
-		unknownFields:    wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Assignment{})
+}
+
+func (x *Assignment) CopyInto(y *Assignment) *Assignment {
+	y.Uid = x.Uid
+	y.Name = x.Name
+	y.Incarnation = x.Incarnation
+	y.Revision = x.Revision
+	y.Spec = x.Spec
+	y.Run = x.Run
+	y.RunGeneration = x.RunGeneration
+	y.Remove = x.Remove
+	y.Lease = x.Lease
+	y.LeaseMs = x.LeaseMs
+	y.Hypervisor = x.Hypervisor
+	y.Sources = wire.CloneList(x.Sources)
+	y.SpecGeneration = x.SpecGeneration
+	y.RestartWhenBuilt = x.RestartWhenBuilt
+	y.Pins = x.Pins
+	y.Runner = x.Runner
+	y.RunnerAddresses = wire.CloneList(x.RunnerAddresses)
+	y.Fresh = x.Fresh
+	y.Fallback = x.Fallback
+	y.Paused = x.Paused
+	y.ArrivingBoot = x.ArrivingBoot
+	y.Interfaces = wire.CloneList(x.Interfaces)
+	y.Devices = wire.CloneList(x.Devices)
+	y.Migration = x.Migration
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Snapshots = wire.CloneList(x.Snapshots)
+	y.Restore = x.Restore
+	y.Deleted = x.Deleted
+	y.UnlessRun = x.UnlessRun
+	y.PowerOrder = x.PowerOrder
+	y.Abandon = x.Abandon
+	y.ContainerOrders = wire.CloneList(x.ContainerOrders)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Assignment) DeepCopy() *Assignment {
@@ -2370,16 +2397,19 @@ func (x *MigrationOrder) ShallowCopy() *MigrationOrder {
 	if x == nil {
 		return nil
 	}
-	return &MigrationOrder{
-		Id:            x.Id,
-		Role:          x.Role,
-		PeerNodeId:    x.PeerNodeId,
-		PeerAddress:   x.PeerAddress,
-		Attempt:       x.Attempt,
-		Send:          x.Send,
-		Offline:       x.Offline,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&MigrationOrder{})
+}
+
+func (x *MigrationOrder) CopyInto(y *MigrationOrder) *MigrationOrder {
+	y.Id = x.Id
+	y.Role = x.Role
+	y.PeerNodeId = x.PeerNodeId
+	y.PeerAddress = x.PeerAddress
+	y.Attempt = x.Attempt
+	y.Send = x.Send
+	y.Offline = x.Offline
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *MigrationOrder) DeepCopy() *MigrationOrder {
@@ -2501,15 +2531,18 @@ func (x *VolumeConfig) ShallowCopy() *VolumeConfig {
 	if x == nil {
 		return nil
 	}
-	return &VolumeConfig{
-		Volume:        x.Volume,
-		Disk:          x.Disk,
-		ReadOnly:      x.ReadOnly,
-		Directory:     x.Directory,
-		Limit:         x.Limit,
-		BackedUp:      x.BackedUp,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeConfig{})
+}
+
+func (x *VolumeConfig) CopyInto(y *VolumeConfig) *VolumeConfig {
+	y.Volume = x.Volume
+	y.Disk = x.Disk
+	y.ReadOnly = x.ReadOnly
+	y.Directory = x.Directory
+	y.Limit = x.Limit
+	y.BackedUp = x.BackedUp
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeConfig) DeepCopy() *VolumeConfig {
@@ -2645,18 +2678,21 @@ func (x *InterfaceConfig) ShallowCopy() *InterfaceConfig {
 	if x == nil {
 		return nil
 	}
-	return &InterfaceConfig{
-		Mac:           x.Mac,
-		Network:       x.Network,
-		Bridge:        x.Bridge,
-		BridgeAddress: x.BridgeAddress,
-		Address:       x.Address,
-		Gateway:       x.Gateway,
-		Dns:           wire.CloneList(x.Dns),
-		Address6:      x.Address6,
-		Internal:      x.Internal,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&InterfaceConfig{})
+}
+
+func (x *InterfaceConfig) CopyInto(y *InterfaceConfig) *InterfaceConfig {
+	y.Mac = x.Mac
+	y.Network = x.Network
+	y.Bridge = x.Bridge
+	y.BridgeAddress = x.BridgeAddress
+	y.Address = x.Address
+	y.Gateway = x.Gateway
+	y.Dns = wire.CloneList(x.Dns)
+	y.Address6 = x.Address6
+	y.Internal = x.Internal
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *InterfaceConfig) DeepCopy() *InterfaceConfig {
@@ -2731,10 +2767,13 @@ func (x *Forward) ShallowCopy() *Forward {
 	if x == nil {
 		return nil
 	}
-	return &Forward{
-		Commands:      wire.CloneList(x.Commands),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Forward{})
+}
+
+func (x *Forward) CopyInto(y *Forward) *Forward {
+	y.Commands = wire.CloneList(x.Commands)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Forward) DeepCopy() *Forward {

@@ -149,18 +149,21 @@ func (x *Secret) ShallowCopy() *Secret {
 	if x == nil {
 		return nil
 	}
-	return &Secret{
-		Name:          x.Name,
-		Uid:           x.Uid,
-		Labels:        x.Labels,
-		Annotations:   x.Annotations,
-		Revision:      x.Revision,
-		CreateTime:    x.CreateTime,
-		UpdateTime:    x.UpdateTime,
-		Encrypted:     x.Encrypted,
-		Project:       x.Project,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Secret{})
+}
+
+func (x *Secret) CopyInto(y *Secret) *Secret {
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Labels = x.Labels
+	y.Annotations = x.Annotations
+	y.Revision = x.Revision
+	y.CreateTime = x.CreateTime
+	y.UpdateTime = x.UpdateTime
+	y.Encrypted = x.Encrypted
+	y.Project = x.Project
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Secret) DeepCopy() *Secret {
@@ -248,12 +251,15 @@ func (x *PutSecretOp) ShallowCopy() *PutSecretOp {
 	if x == nil {
 		return nil
 	}
-	return &PutSecretOp{
-		Name:          x.Name,
-		Encrypted:     x.Encrypted,
-		Replace:       x.Replace,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PutSecretOp{})
+}
+
+func (x *PutSecretOp) CopyInto(y *PutSecretOp) *PutSecretOp {
+	y.Name = x.Name
+	y.Encrypted = x.Encrypted
+	y.Replace = x.Replace
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PutSecretOp) DeepCopy() *PutSecretOp {
@@ -332,12 +338,15 @@ func (x *ResealSecretOp) ShallowCopy() *ResealSecretOp {
 	if x == nil {
 		return nil
 	}
-	return &ResealSecretOp{
-		Name:          x.Name,
-		Encrypted:     x.Encrypted,
-		Replaces:      x.Replaces,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ResealSecretOp{})
+}
+
+func (x *ResealSecretOp) CopyInto(y *ResealSecretOp) *ResealSecretOp {
+	y.Name = x.Name
+	y.Encrypted = x.Encrypted
+	y.Replaces = x.Replaces
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ResealSecretOp) DeepCopy() *ResealSecretOp {
@@ -397,10 +406,13 @@ func (x *DeleteSecretOp) ShallowCopy() *DeleteSecretOp {
 	if x == nil {
 		return nil
 	}
-	return &DeleteSecretOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&DeleteSecretOp{})
+}
+
+func (x *DeleteSecretOp) CopyInto(y *DeleteSecretOp) *DeleteSecretOp {
+	y.Name = x.Name
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *DeleteSecretOp) DeepCopy() *DeleteSecretOp {

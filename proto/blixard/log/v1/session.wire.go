@@ -97,15 +97,18 @@ func (x *Session) ShallowCopy() *Session {
 	if x == nil {
 		return nil
 	}
-	return &Session{
-		Id:            x.Id,
-		Deadline:      x.Deadline,
-		Items:         wire.CloneList(x.Items),
-		Ended:         x.Ended,
-		Lock:          x.Lock,
-		Owner:         x.Owner,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Session{})
+}
+
+func (x *Session) CopyInto(y *Session) *Session {
+	y.Id = x.Id
+	y.Deadline = x.Deadline
+	y.Items = wire.CloneList(x.Items)
+	y.Ended = x.Ended
+	y.Lock = x.Lock
+	y.Owner = x.Owner
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Session) DeepCopy() *Session {
@@ -221,15 +224,18 @@ func (x *SessionItem) ShallowCopy() *SessionItem {
 	if x == nil {
 		return nil
 	}
-	return &SessionItem{
-		Vm:            x.Vm,
-		Snapshot:      x.Snapshot,
-		Volume:        x.Volume,
-		Uid:           x.Uid,
-		Network:       x.Network,
-		Secret:        x.Secret,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SessionItem{})
+}
+
+func (x *SessionItem) CopyInto(y *SessionItem) *SessionItem {
+	y.Vm = x.Vm
+	y.Snapshot = x.Snapshot
+	y.Volume = x.Volume
+	y.Uid = x.Uid
+	y.Network = x.Network
+	y.Secret = x.Secret
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SessionItem) DeepCopy() *SessionItem {

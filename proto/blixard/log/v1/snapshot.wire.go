@@ -300,33 +300,36 @@ func (x *VMSnapshot) ShallowCopy() *VMSnapshot {
 	if x == nil {
 		return nil
 	}
-	return &VMSnapshot{
-		Name:            x.Name,
-		Uid:             x.Uid,
-		Vm:              x.Vm,
-		VmUid:           x.VmUid,
-		Spec:            x.Spec,
-		SpecGeneration:  x.SpecGeneration,
-		SpecHash:        x.SpecHash,
-		NodeId:          x.NodeId,
-		Node:            x.Node,
-		State:           x.State,
-		Message:         x.Message,
-		Hypervisor:      x.Hypervisor,
-		Image:           x.Image,
-		DiskMib:         x.DiskMib,
-		CreateTime:      x.CreateTime,
-		Revision:        x.Revision,
-		Incarnation:     x.Incarnation,
-		Pins:            x.Pins,
-		Runner:          x.Runner,
-		Volumes:         wire.CloneList(x.Volumes),
-		Tags:            x.Tags,
-		ChangeRevision:  x.ChangeRevision,
-		ContainerOrders: wire.CloneList(x.ContainerOrders),
-		Project:         x.Project,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VMSnapshot{})
+}
+
+func (x *VMSnapshot) CopyInto(y *VMSnapshot) *VMSnapshot {
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Vm = x.Vm
+	y.VmUid = x.VmUid
+	y.Spec = x.Spec
+	y.SpecGeneration = x.SpecGeneration
+	y.SpecHash = x.SpecHash
+	y.NodeId = x.NodeId
+	y.Node = x.Node
+	y.State = x.State
+	y.Message = x.Message
+	y.Hypervisor = x.Hypervisor
+	y.Image = x.Image
+	y.DiskMib = x.DiskMib
+	y.CreateTime = x.CreateTime
+	y.Revision = x.Revision
+	y.Incarnation = x.Incarnation
+	y.Pins = x.Pins
+	y.Runner = x.Runner
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.Tags = x.Tags
+	y.ChangeRevision = x.ChangeRevision
+	y.ContainerOrders = wire.CloneList(x.ContainerOrders)
+	y.Project = x.Project
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VMSnapshot) DeepCopy() *VMSnapshot {
@@ -465,13 +468,16 @@ func (x *SnapshotVolume) ShallowCopy() *SnapshotVolume {
 	if x == nil {
 		return nil
 	}
-	return &SnapshotVolume{
-		Disk:          x.Disk,
-		Name:          x.Name,
-		Uid:           x.Uid,
-		Spec:          x.Spec,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SnapshotVolume{})
+}
+
+func (x *SnapshotVolume) CopyInto(y *SnapshotVolume) *SnapshotVolume {
+	y.Disk = x.Disk
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Spec = x.Spec
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SnapshotVolume) DeepCopy() *SnapshotVolume {
@@ -576,15 +582,18 @@ func (x *SnapshotImage) ShallowCopy() *SnapshotImage {
 	if x == nil {
 		return nil
 	}
-	return &SnapshotImage{
-		SizeBytes:     x.SizeBytes,
-		Sha256:        x.Sha256,
-		Version:       x.Version,
-		Machine:       x.Machine,
-		PausedMs:      x.PausedMs,
-		WhyNoMemory:   x.WhyNoMemory,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SnapshotImage{})
+}
+
+func (x *SnapshotImage) CopyInto(y *SnapshotImage) *SnapshotImage {
+	y.SizeBytes = x.SizeBytes
+	y.Sha256 = x.Sha256
+	y.Version = x.Version
+	y.Machine = x.Machine
+	y.PausedMs = x.PausedMs
+	y.WhyNoMemory = x.WhyNoMemory
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SnapshotImage) DeepCopy() *SnapshotImage {
@@ -645,10 +654,13 @@ func (x *SnapshotOrder) ShallowCopy() *SnapshotOrder {
 	if x == nil {
 		return nil
 	}
-	return &SnapshotOrder{
-		Uid:           x.Uid,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SnapshotOrder{})
+}
+
+func (x *SnapshotOrder) CopyInto(y *SnapshotOrder) *SnapshotOrder {
+	y.Uid = x.Uid
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SnapshotOrder) DeepCopy() *SnapshotOrder {
@@ -727,12 +739,15 @@ func (x *SnapshotResult) ShallowCopy() *SnapshotResult {
 	if x == nil {
 		return nil
 	}
-	return &SnapshotResult{
-		Uid:           x.Uid,
-		Image:         x.Image,
-		Message:       x.Message,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&SnapshotResult{})
+}
+
+func (x *SnapshotResult) CopyInto(y *SnapshotResult) *SnapshotResult {
+	y.Uid = x.Uid
+	y.Image = x.Image
+	y.Message = x.Message
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *SnapshotResult) DeepCopy() *SnapshotResult {

@@ -58,11 +58,14 @@ func (x *Device) ShallowCopy() *Device {
 	if x == nil {
 		return nil
 	}
-	return &Device{
-		Address:       x.Address,
-		Kind:          x.Kind,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Device{})
+}
+
+func (x *Device) CopyInto(y *Device) *Device {
+	y.Address = x.Address
+	y.Kind = x.Kind
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Device) DeepCopy() *Device {
@@ -155,14 +158,17 @@ func (x *VolumeHold) ShallowCopy() *VolumeHold {
 	if x == nil {
 		return nil
 	}
-	return &VolumeHold{
-		Volume:        x.Volume,
-		Uid:           x.Uid,
-		ReadOnly:      x.ReadOnly,
-		Leaving:       x.Leaving,
-		OwnDisk:       x.OwnDisk,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeHold{})
+}
+
+func (x *VolumeHold) CopyInto(y *VolumeHold) *VolumeHold {
+	y.Volume = x.Volume
+	y.Uid = x.Uid
+	y.ReadOnly = x.ReadOnly
+	y.Leaving = x.Leaving
+	y.OwnDisk = x.OwnDisk
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeHold) DeepCopy() *VolumeHold {
@@ -231,11 +237,14 @@ func (x *BootReport) ShallowCopy() *BootReport {
 	if x == nil {
 		return nil
 	}
-	return &BootReport{
-		State:         x.State,
-		FailedUnits:   wire.CloneList(x.FailedUnits),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&BootReport{})
+}
+
+func (x *BootReport) CopyInto(y *BootReport) *BootReport {
+	y.State = x.State
+	y.FailedUnits = wire.CloneList(x.FailedUnits)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *BootReport) DeepCopy() *BootReport {
@@ -335,14 +344,17 @@ func (x *PortConflict) ShallowCopy() *PortConflict {
 	if x == nil {
 		return nil
 	}
-	return &PortConflict{
-		VmUid:         x.VmUid,
-		Port:          x.Port,
-		Protocol:      x.Protocol,
-		Program:       x.Program,
-		Node:          x.Node,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PortConflict{})
+}
+
+func (x *PortConflict) CopyInto(y *PortConflict) *PortConflict {
+	y.VmUid = x.VmUid
+	y.Port = x.Port
+	y.Protocol = x.Protocol
+	y.Program = x.Program
+	y.Node = x.Node
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PortConflict) DeepCopy() *PortConflict {
@@ -411,11 +423,14 @@ func (x *HostPort) ShallowCopy() *HostPort {
 	if x == nil {
 		return nil
 	}
-	return &HostPort{
-		Port:          x.Port,
-		Protocol:      x.Protocol,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostPort{})
+}
+
+func (x *HostPort) CopyInto(y *HostPort) *HostPort {
+	y.Port = x.Port
+	y.Protocol = x.Protocol
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostPort) DeepCopy() *HostPort {
@@ -544,18 +559,21 @@ func (x *Attachment) ShallowCopy() *Attachment {
 	if x == nil {
 		return nil
 	}
-	return &Attachment{
-		Network:         x.Network,
-		Address:         x.Address,
-		Mac:             x.Mac,
-		FixedAddress:    x.FixedAddress,
-		FixedMac:        x.FixedMac,
-		Address6:        x.Address6,
-		ServiceAddress:  x.ServiceAddress,
-		ServiceAddress6: x.ServiceAddress6,
-		Container:       x.Container,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Attachment{})
+}
+
+func (x *Attachment) CopyInto(y *Attachment) *Attachment {
+	y.Network = x.Network
+	y.Address = x.Address
+	y.Mac = x.Mac
+	y.FixedAddress = x.FixedAddress
+	y.FixedMac = x.FixedMac
+	y.Address6 = x.Address6
+	y.ServiceAddress = x.ServiceAddress
+	y.ServiceAddress6 = x.ServiceAddress6
+	y.Container = x.Container
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Attachment) DeepCopy() *Attachment {
@@ -660,14 +678,17 @@ func (x *Pins) ShallowCopy() *Pins {
 	if x == nil {
 		return nil
 	}
-	return &Pins{
-		Nixpkgs:       x.Nixpkgs,
-		FlakeParts:    x.FlakeParts,
-		Microvm:       x.Microvm,
-		Modules:       x.Modules,
-		Lock:          x.Lock,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Pins{})
+}
+
+func (x *Pins) CopyInto(y *Pins) *Pins {
+	y.Nixpkgs = x.Nixpkgs
+	y.FlakeParts = x.FlakeParts
+	y.Microvm = x.Microvm
+	y.Modules = x.Modules
+	y.Lock = x.Lock
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Pins) DeepCopy() *Pins {
@@ -810,18 +831,21 @@ func (x *Runner) ShallowCopy() *Runner {
 	if x == nil {
 		return nil
 	}
-	return &Runner{
-		StorePath:     x.StorePath,
-		ClosureBytes:  x.ClosureBytes,
-		Hypervisor:    x.Hypervisor,
-		Locked:        x.Locked,
-		Nodes:         wire.CloneList(x.Nodes),
-		Stays:         x.Stays,
-		Packages:      x.Packages,
-		HostShares:    wire.CloneList(x.HostShares),
-		NeedsKvm:      x.NeedsKvm,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Runner{})
+}
+
+func (x *Runner) CopyInto(y *Runner) *Runner {
+	y.StorePath = x.StorePath
+	y.ClosureBytes = x.ClosureBytes
+	y.Hypervisor = x.Hypervisor
+	y.Locked = x.Locked
+	y.Nodes = wire.CloneList(x.Nodes)
+	y.Stays = x.Stays
+	y.Packages = x.Packages
+	y.HostShares = wire.CloneList(x.HostShares)
+	y.NeedsKvm = x.NeedsKvm
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Runner) DeepCopy() *Runner {
@@ -978,16 +1002,19 @@ func (x *Generation) ShallowCopy() *Generation {
 	if x == nil {
 		return nil
 	}
-	return &Generation{
-		SpecGeneration: x.SpecGeneration,
-		Spec:           x.Spec,
-		Pins:           x.Pins,
-		Runner:         x.Runner,
-		CreateTime:     x.CreateTime,
-		ShareNodeId:    x.ShareNodeId,
-		WrittenSpec:    x.WrittenSpec,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Generation{})
+}
+
+func (x *Generation) CopyInto(y *Generation) *Generation {
+	y.SpecGeneration = x.SpecGeneration
+	y.Spec = x.Spec
+	y.Pins = x.Pins
+	y.Runner = x.Runner
+	y.CreateTime = x.CreateTime
+	y.ShareNodeId = x.ShareNodeId
+	y.WrittenSpec = x.WrittenSpec
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Generation) DeepCopy() *Generation {
@@ -1099,15 +1126,18 @@ func (x *RestoreFrom) ShallowCopy() *RestoreFrom {
 	if x == nil {
 		return nil
 	}
-	return &RestoreFrom{
-		Uid:           x.Uid,
-		Name:          x.Name,
-		Index:         x.Index,
-		Memory:        x.Memory,
-		NodeId:        x.NodeId,
-		Clone:         x.Clone,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RestoreFrom{})
+}
+
+func (x *RestoreFrom) CopyInto(y *RestoreFrom) *RestoreFrom {
+	y.Uid = x.Uid
+	y.Name = x.Name
+	y.Index = x.Index
+	y.Memory = x.Memory
+	y.NodeId = x.NodeId
+	y.Clone = x.Clone
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RestoreFrom) DeepCopy() *RestoreFrom {
@@ -1177,11 +1207,14 @@ func (x *Incarnation) ShallowCopy() *Incarnation {
 	if x == nil {
 		return nil
 	}
-	return &Incarnation{
-		Generation:    x.Generation,
-		Index:         x.Index,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Incarnation{})
+}
+
+func (x *Incarnation) CopyInto(y *Incarnation) *Incarnation {
+	y.Generation = x.Generation
+	y.Index = x.Index
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Incarnation) DeepCopy() *Incarnation {
@@ -1454,32 +1487,35 @@ func (x *Placement) ShallowCopy() *Placement {
 	if x == nil {
 		return nil
 	}
-	return &Placement{
-		NodeId:        x.NodeId,
-		Epoch:         x.Epoch,
-		Incarnation:   x.Incarnation,
-		Lease:         x.Lease,
-		TargetLease:   x.TargetLease,
-		Hypervisor:    x.Hypervisor,
-		Vcpus:         x.Vcpus,
-		MemoryMib:     x.MemoryMib,
-		DiskMib:       x.DiskMib,
-		Node:          x.Node,
-		LeaseMs:       x.LeaseMs,
-		TargetLeaseMs: x.TargetLeaseMs,
-		Leaving:       x.Leaving,
-		Held:          x.Held,
-		Starts:        x.Starts,
-		ArrivingBoot:  x.ArrivingBoot,
-		Ports:         wire.CloneList(x.Ports),
-		Devices:       wire.CloneList(x.Devices),
-		HasDisks:      x.HasDisks,
-		UnlessRun:     x.UnlessRun,
-		Evacuated:     x.Evacuated,
-		Abandoned:     x.Abandoned,
-		GrowthMib:     x.GrowthMib,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Placement{})
+}
+
+func (x *Placement) CopyInto(y *Placement) *Placement {
+	y.NodeId = x.NodeId
+	y.Epoch = x.Epoch
+	y.Incarnation = x.Incarnation
+	y.Lease = x.Lease
+	y.TargetLease = x.TargetLease
+	y.Hypervisor = x.Hypervisor
+	y.Vcpus = x.Vcpus
+	y.MemoryMib = x.MemoryMib
+	y.DiskMib = x.DiskMib
+	y.Node = x.Node
+	y.LeaseMs = x.LeaseMs
+	y.TargetLeaseMs = x.TargetLeaseMs
+	y.Leaving = x.Leaving
+	y.Held = x.Held
+	y.Starts = x.Starts
+	y.ArrivingBoot = x.ArrivingBoot
+	y.Ports = wire.CloneList(x.Ports)
+	y.Devices = wire.CloneList(x.Devices)
+	y.HasDisks = x.HasDisks
+	y.UnlessRun = x.UnlessRun
+	y.Evacuated = x.Evacuated
+	y.Abandoned = x.Abandoned
+	y.GrowthMib = x.GrowthMib
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Placement) DeepCopy() *Placement {
@@ -1810,33 +1846,36 @@ func (x *VMStatus) ShallowCopy() *VMStatus {
 	if x == nil {
 		return nil
 	}
-	return &VMStatus{
-		Phase:              x.Phase,
-		Reason:             x.Reason,
-		Message:            x.Message,
-		Attempt:            x.Attempt,
-		ExitCode:           x.ExitCode,
-		Failures:           x.Failures,
-		ChangeTime:         x.ChangeTime,
-		Sequence:           x.Sequence,
-		SpecGeneration:     x.SpecGeneration,
-		BuiltGeneration:    x.BuiltGeneration,
-		BuildMessage:       x.BuildMessage,
-		Suspensions:        x.Suspensions,
-		Health:             x.Health,
-		HealthMessage:      x.HealthMessage,
-		Boot:               x.Boot,
-		LastFailure:        x.LastFailure,
-		BootedMemoryMib:    x.BootedMemoryMib,
-		MemoryMib:          x.MemoryMib,
-		MemoryMessage:      x.MemoryMessage,
-		FromTemplate:       x.FromTemplate,
-		AssignmentRevision: x.AssignmentRevision,
-		Replica:            x.Replica,
-		Containers:         wire.CloneList(x.Containers),
-		SustainedMemoryMib: x.SustainedMemoryMib,
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VMStatus{})
+}
+
+func (x *VMStatus) CopyInto(y *VMStatus) *VMStatus {
+	y.Phase = x.Phase
+	y.Reason = x.Reason
+	y.Message = x.Message
+	y.Attempt = x.Attempt
+	y.ExitCode = x.ExitCode
+	y.Failures = x.Failures
+	y.ChangeTime = x.ChangeTime
+	y.Sequence = x.Sequence
+	y.SpecGeneration = x.SpecGeneration
+	y.BuiltGeneration = x.BuiltGeneration
+	y.BuildMessage = x.BuildMessage
+	y.Suspensions = x.Suspensions
+	y.Health = x.Health
+	y.HealthMessage = x.HealthMessage
+	y.Boot = x.Boot
+	y.LastFailure = x.LastFailure
+	y.BootedMemoryMib = x.BootedMemoryMib
+	y.MemoryMib = x.MemoryMib
+	y.MemoryMessage = x.MemoryMessage
+	y.FromTemplate = x.FromTemplate
+	y.AssignmentRevision = x.AssignmentRevision
+	y.Replica = x.Replica
+	y.Containers = wire.CloneList(x.Containers)
+	y.SustainedMemoryMib = x.SustainedMemoryMib
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VMStatus) DeepCopy() *VMStatus {
@@ -1983,16 +2022,19 @@ func (x *ContainerOrder) ShallowCopy() *ContainerOrder {
 	if x == nil {
 		return nil
 	}
-	return &ContainerOrder{
-		Name:          x.Name,
-		Stopped:       x.Stopped,
-		RunGeneration: x.RunGeneration,
-		FinishedRun:   x.FinishedRun,
-		ExitCode:      x.ExitCode,
-		StopGraceMs:   x.StopGraceMs,
-		StartRevision: x.StartRevision,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ContainerOrder{})
+}
+
+func (x *ContainerOrder) CopyInto(y *ContainerOrder) *ContainerOrder {
+	y.Name = x.Name
+	y.Stopped = x.Stopped
+	y.RunGeneration = x.RunGeneration
+	y.FinishedRun = x.FinishedRun
+	y.ExitCode = x.ExitCode
+	y.StopGraceMs = x.StopGraceMs
+	y.StartRevision = x.StartRevision
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ContainerOrder) DeepCopy() *ContainerOrder {
@@ -2182,23 +2224,26 @@ func (x *ContainerStatus) ShallowCopy() *ContainerStatus {
 	if x == nil {
 		return nil
 	}
-	return &ContainerStatus{
-		Name:          x.Name,
-		Phase:         x.Phase,
-		Reason:        x.Reason,
-		Message:       x.Message,
-		Attempt:       x.Attempt,
-		ExitCode:      x.ExitCode,
-		Failures:      x.Failures,
-		Health:        x.Health,
-		HealthMessage: x.HealthMessage,
-		Replica:       x.Replica,
-		RunGeneration: x.RunGeneration,
-		Finished:      x.Finished,
-		LastFailure:   x.LastFailure,
-		ChangeTime:    x.ChangeTime,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ContainerStatus{})
+}
+
+func (x *ContainerStatus) CopyInto(y *ContainerStatus) *ContainerStatus {
+	y.Name = x.Name
+	y.Phase = x.Phase
+	y.Reason = x.Reason
+	y.Message = x.Message
+	y.Attempt = x.Attempt
+	y.ExitCode = x.ExitCode
+	y.Failures = x.Failures
+	y.Health = x.Health
+	y.HealthMessage = x.HealthMessage
+	y.Replica = x.Replica
+	y.RunGeneration = x.RunGeneration
+	y.Finished = x.Finished
+	y.LastFailure = x.LastFailure
+	y.ChangeTime = x.ChangeTime
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ContainerStatus) DeepCopy() *ContainerStatus {
@@ -2287,12 +2332,15 @@ func (x *Suspensions) ShallowCopy() *Suspensions {
 	if x == nil {
 		return nil
 	}
-	return &Suspensions{
-		Count:         x.Count,
-		LastMs:        x.LastMs,
-		LongestMs:     x.LongestMs,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Suspensions{})
+}
+
+func (x *Suspensions) CopyInto(y *Suspensions) *Suspensions {
+	y.Count = x.Count
+	y.LastMs = x.LastMs
+	y.LongestMs = x.LongestMs
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Suspensions) DeepCopy() *Suspensions {
@@ -2391,14 +2439,17 @@ func (x *Failure) ShallowCopy() *Failure {
 	if x == nil {
 		return nil
 	}
-	return &Failure{
-		Attempt:       x.Attempt,
-		Reason:        x.Reason,
-		Message:       x.Message,
-		ExitCode:      x.ExitCode,
-		Time:          x.Time,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Failure{})
+}
+
+func (x *Failure) CopyInto(y *Failure) *Failure {
+	y.Attempt = x.Attempt
+	y.Reason = x.Reason
+	y.Message = x.Message
+	y.ExitCode = x.ExitCode
+	y.Time = x.Time
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Failure) DeepCopy() *Failure {
@@ -2933,51 +2984,54 @@ func (x *VM) ShallowCopy() *VM {
 	if x == nil {
 		return nil
 	}
-	return &VM{
-		Name:               x.Name,
-		Uid:                x.Uid,
-		Spec:               x.Spec,
-		Run:                x.Run,
-		RunGeneration:      x.RunGeneration,
-		Deleting:           x.Deleting,
-		Placement:          x.Placement,
-		Status:             x.Status,
-		CreateTime:         x.CreateTime,
-		Revision:           x.Revision,
-		AssignmentRevision: x.AssignmentRevision,
-		SpecGeneration:     x.SpecGeneration,
-		Pins:               x.Pins,
-		Runner:             x.Runner,
-		RestartWhenBuilt:   x.RestartWhenBuilt,
-		PreparedNodes:      wire.CloneList(x.PreparedNodes),
-		Fresh:              x.Fresh,
-		Paused:             x.Paused,
-		Attachments:        wire.CloneList(x.Attachments),
-		EndpointRevision:   x.EndpointRevision,
-		PortConflicts:      wire.CloneList(x.PortConflicts),
-		Migration:          x.Migration,
-		Volumes:            wire.CloneList(x.Volumes),
-		DeleteVolumes:      x.DeleteVolumes,
-		ShareNodeId:        x.ShareNodeId,
-		UsesSharedPaths:    x.UsesSharedPaths,
-		Restore:            x.Restore,
-		Tags:               x.Tags,
-		ChangeRevision:     x.ChangeRevision,
-		WrittenSpec:        x.WrittenSpec,
-		RestartMark:        x.RestartMark,
-		SpecRevision:       x.SpecRevision,
-		HostLoss:           x.HostLoss,
-		StartFailures:      wire.CloneList(x.StartFailures),
-		FinishedRun:        x.FinishedRun,
-		Deallocated:        x.Deallocated,
-		CopyNodes:          wire.CloneList(x.CopyNodes),
-		DeletedBy:          x.DeletedBy,
-		PowerOrder:         x.PowerOrder,
-		KeepDisks:          x.KeepDisks,
-		ContainerOrders:    wire.CloneList(x.ContainerOrders),
-		Project:            x.Project,
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VM{})
+}
+
+func (x *VM) CopyInto(y *VM) *VM {
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Spec = x.Spec
+	y.Run = x.Run
+	y.RunGeneration = x.RunGeneration
+	y.Deleting = x.Deleting
+	y.Placement = x.Placement
+	y.Status = x.Status
+	y.CreateTime = x.CreateTime
+	y.Revision = x.Revision
+	y.AssignmentRevision = x.AssignmentRevision
+	y.SpecGeneration = x.SpecGeneration
+	y.Pins = x.Pins
+	y.Runner = x.Runner
+	y.RestartWhenBuilt = x.RestartWhenBuilt
+	y.PreparedNodes = wire.CloneList(x.PreparedNodes)
+	y.Fresh = x.Fresh
+	y.Paused = x.Paused
+	y.Attachments = wire.CloneList(x.Attachments)
+	y.EndpointRevision = x.EndpointRevision
+	y.PortConflicts = wire.CloneList(x.PortConflicts)
+	y.Migration = x.Migration
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.DeleteVolumes = x.DeleteVolumes
+	y.ShareNodeId = x.ShareNodeId
+	y.UsesSharedPaths = x.UsesSharedPaths
+	y.Restore = x.Restore
+	y.Tags = x.Tags
+	y.ChangeRevision = x.ChangeRevision
+	y.WrittenSpec = x.WrittenSpec
+	y.RestartMark = x.RestartMark
+	y.SpecRevision = x.SpecRevision
+	y.HostLoss = x.HostLoss
+	y.StartFailures = wire.CloneList(x.StartFailures)
+	y.FinishedRun = x.FinishedRun
+	y.Deallocated = x.Deallocated
+	y.CopyNodes = wire.CloneList(x.CopyNodes)
+	y.DeletedBy = x.DeletedBy
+	y.PowerOrder = x.PowerOrder
+	y.KeepDisks = x.KeepDisks
+	y.ContainerOrders = wire.CloneList(x.ContainerOrders)
+	y.Project = x.Project
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VM) DeepCopy() *VM {
@@ -3178,13 +3232,16 @@ func (x *PowerOrder) ShallowCopy() *PowerOrder {
 	if x == nil {
 		return nil
 	}
-	return &PowerOrder{
-		Revision:      x.Revision,
-		RunGeneration: x.RunGeneration,
-		StopGraceMs:   x.StopGraceMs,
-		AwaitClient:   x.AwaitClient,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&PowerOrder{})
+}
+
+func (x *PowerOrder) CopyInto(y *PowerOrder) *PowerOrder {
+	y.Revision = x.Revision
+	y.RunGeneration = x.RunGeneration
+	y.StopGraceMs = x.StopGraceMs
+	y.AwaitClient = x.AwaitClient
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *PowerOrder) DeepCopy() *PowerOrder {
@@ -3258,11 +3315,14 @@ func (x *HostLoss) ShallowCopy() *HostLoss {
 	if x == nil {
 		return nil
 	}
-	return &HostLoss{
-		Node:          x.Node,
-		Time:          x.Time,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&HostLoss{})
+}
+
+func (x *HostLoss) CopyInto(y *HostLoss) *HostLoss {
+	y.Node = x.Node
+	y.Time = x.Time
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *HostLoss) DeepCopy() *HostLoss {
@@ -3347,13 +3407,16 @@ func (x *StartFailure) ShallowCopy() *StartFailure {
 	if x == nil {
 		return nil
 	}
-	return &StartFailure{
-		NodeId:        x.NodeId,
-		Node:          x.Node,
-		Message:       x.Message,
-		LoggedTime:    x.LoggedTime,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&StartFailure{})
+}
+
+func (x *StartFailure) CopyInto(y *StartFailure) *StartFailure {
+	y.NodeId = x.NodeId
+	y.Node = x.Node
+	y.Message = x.Message
+	y.LoggedTime = x.LoggedTime
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *StartFailure) DeepCopy() *StartFailure {
@@ -3448,12 +3511,15 @@ func (x *Tags) ShallowCopy() *Tags {
 	if x == nil {
 		return nil
 	}
-	return &Tags{
-		Labels:         x.Labels,
-		Annotations:    x.Annotations,
-		LabelsRevision: x.LabelsRevision,
-		unknownFields:  wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Tags{})
+}
+
+func (x *Tags) CopyInto(y *Tags) *Tags {
+	y.Labels = x.Labels
+	y.Annotations = x.Annotations
+	y.LabelsRevision = x.LabelsRevision
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Tags) DeepCopy() *Tags {
@@ -3531,12 +3597,15 @@ func (x *RestartMark) ShallowCopy() *RestartMark {
 	if x == nil {
 		return nil
 	}
-	return &RestartMark{
-		Incarnation:   x.Incarnation,
-		Attempt:       x.Attempt,
-		Revision:      x.Revision,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&RestartMark{})
+}
+
+func (x *RestartMark) CopyInto(y *RestartMark) *RestartMark {
+	y.Incarnation = x.Incarnation
+	y.Attempt = x.Attempt
+	y.Revision = x.Revision
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *RestartMark) DeepCopy() *RestartMark {
@@ -3776,28 +3845,31 @@ func (x *Migration) ShallowCopy() *Migration {
 	if x == nil {
 		return nil
 	}
-	return &Migration{
-		Id:                 x.Id,
-		State:              x.State,
-		Offline:            x.Offline,
-		Other:              x.Other,
-		From:               x.From,
-		To:                 x.To,
-		Wanted:             x.Wanted,
-		Attempt:            x.Attempt,
-		Loaded:             x.Loaded,
-		Progress:           x.Progress,
-		Principal:          x.Principal,
-		Message:            x.Message,
-		StartTime:          x.StartTime,
-		EndTime:            x.EndTime,
-		Deadline:           x.Deadline,
-		DowntimeMs:         x.DowntimeMs,
-		HandedOverAt:       x.HandedOverAt,
-		AssignmentRevision: x.AssignmentRevision,
-		Listening:          x.Listening,
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Migration{})
+}
+
+func (x *Migration) CopyInto(y *Migration) *Migration {
+	y.Id = x.Id
+	y.State = x.State
+	y.Offline = x.Offline
+	y.Other = x.Other
+	y.From = x.From
+	y.To = x.To
+	y.Wanted = x.Wanted
+	y.Attempt = x.Attempt
+	y.Loaded = x.Loaded
+	y.Progress = x.Progress
+	y.Principal = x.Principal
+	y.Message = x.Message
+	y.StartTime = x.StartTime
+	y.EndTime = x.EndTime
+	y.Deadline = x.Deadline
+	y.DowntimeMs = x.DowntimeMs
+	y.HandedOverAt = x.HandedOverAt
+	y.AssignmentRevision = x.AssignmentRevision
+	y.Listening = x.Listening
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Migration) DeepCopy() *Migration {
@@ -3893,12 +3965,15 @@ func (x *MigrationProgress) ShallowCopy() *MigrationProgress {
 	if x == nil {
 		return nil
 	}
-	return &MigrationProgress{
-		SentBytes:          x.SentBytes,
-		LeftBytes:          x.LeftBytes,
-		ExpectedDowntimeMs: x.ExpectedDowntimeMs,
-		unknownFields:      wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&MigrationProgress{})
+}
+
+func (x *MigrationProgress) CopyInto(y *MigrationProgress) *MigrationProgress {
+	y.SentBytes = x.SentBytes
+	y.LeftBytes = x.LeftBytes
+	y.ExpectedDowntimeMs = x.ExpectedDowntimeMs
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *MigrationProgress) DeepCopy() *MigrationProgress {
@@ -4001,15 +4076,18 @@ func (x *Verdict) ShallowCopy() *Verdict {
 	if x == nil {
 		return nil
 	}
-	return &Verdict{
-		NodeId:        x.NodeId,
-		Node:          x.Node,
-		Fits:          x.Fits,
-		Chosen:        x.Chosen,
-		Reasons:       wire.CloneList(x.Reasons),
-		Load:          x.Load,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Verdict{})
+}
+
+func (x *Verdict) CopyInto(y *Verdict) *Verdict {
+	y.NodeId = x.NodeId
+	y.Node = x.Node
+	y.Fits = x.Fits
+	y.Chosen = x.Chosen
+	y.Reasons = wire.CloneList(x.Reasons)
+	y.Load = x.Load
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Verdict) DeepCopy() *Verdict {
@@ -4113,13 +4191,16 @@ func (x *Explanation) ShallowCopy() *Explanation {
 	if x == nil {
 		return nil
 	}
-	return &Explanation{
-		Vm:            x.Vm,
-		Verdicts:      wire.CloneList(x.Verdicts),
-		Summary:       x.Summary,
-		Revision:      x.Revision,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Explanation{})
+}
+
+func (x *Explanation) CopyInto(y *Explanation) *Explanation {
+	y.Vm = x.Vm
+	y.Verdicts = wire.CloneList(x.Verdicts)
+	y.Summary = x.Summary
+	y.Revision = x.Revision
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Explanation) DeepCopy() *Explanation {

@@ -75,13 +75,16 @@ func (x *VolumeSpec) ShallowCopy() *VolumeSpec {
 	if x == nil {
 		return nil
 	}
-	return &VolumeSpec{
-		SizeMib:       x.SizeMib,
-		Format:        x.Format,
-		Copies:        x.Copies,
-		Backup:        x.Backup,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeSpec{})
+}
+
+func (x *VolumeSpec) CopyInto(y *VolumeSpec) *VolumeSpec {
+	y.SizeMib = x.SizeMib
+	y.Format = x.Format
+	y.Copies = x.Copies
+	y.Backup = x.Backup
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeSpec) DeepCopy() *VolumeSpec {
@@ -418,36 +421,39 @@ func (x *ClusterVolume) ShallowCopy() *ClusterVolume {
 	if x == nil {
 		return nil
 	}
-	return &ClusterVolume{
-		Name:            x.Name,
-		Uid:             x.Uid,
-		Spec:            x.Spec,
-		NodeId:          x.NodeId,
-		Node:            x.Node,
-		Deleting:        x.Deleting,
-		Written:         x.Written,
-		Status:          x.Status,
-		CreateTime:      x.CreateTime,
-		Revision:        x.Revision,
-		OrderRevision:   x.OrderRevision,
-		Copy:            x.Copy,
-		Copies:          wire.CloneList(x.Copies),
-		Replication:     x.Replication,
-		Owner:           x.Owner,
-		OvercommitMilli: x.OvercommitMilli,
-		Disk:            x.Disk,
-		Replaced:        x.Replaced,
-		TakeOver:        x.TakeOver,
-		Epoch:           x.Epoch,
-		Search:          x.Search,
-		Idle:            x.Idle,
-		Tags:            x.Tags,
-		ChangeRevision:  x.ChangeRevision,
-		Staged:          x.Staged,
-		Fill:            x.Fill,
-		Project:         x.Project,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ClusterVolume{})
+}
+
+func (x *ClusterVolume) CopyInto(y *ClusterVolume) *ClusterVolume {
+	y.Name = x.Name
+	y.Uid = x.Uid
+	y.Spec = x.Spec
+	y.NodeId = x.NodeId
+	y.Node = x.Node
+	y.Deleting = x.Deleting
+	y.Written = x.Written
+	y.Status = x.Status
+	y.CreateTime = x.CreateTime
+	y.Revision = x.Revision
+	y.OrderRevision = x.OrderRevision
+	y.Copy = x.Copy
+	y.Copies = wire.CloneList(x.Copies)
+	y.Replication = x.Replication
+	y.Owner = x.Owner
+	y.OvercommitMilli = x.OvercommitMilli
+	y.Disk = x.Disk
+	y.Replaced = x.Replaced
+	y.TakeOver = x.TakeOver
+	y.Epoch = x.Epoch
+	y.Search = x.Search
+	y.Idle = x.Idle
+	y.Tags = x.Tags
+	y.ChangeRevision = x.ChangeRevision
+	y.Staged = x.Staged
+	y.Fill = x.Fill
+	y.Project = x.Project
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ClusterVolume) DeepCopy() *ClusterVolume {
@@ -551,10 +557,13 @@ func (x *VolumeSearch) ShallowCopy() *VolumeSearch {
 	if x == nil {
 		return nil
 	}
-	return &VolumeSearch{
-		Found:         wire.CloneList(x.Found),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeSearch{})
+}
+
+func (x *VolumeSearch) CopyInto(y *VolumeSearch) *VolumeSearch {
+	y.Found = wire.CloneList(x.Found)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeSearch) DeepCopy() *VolumeSearch {
@@ -638,12 +647,15 @@ func (x *VolumeFill) ShallowCopy() *VolumeFill {
 	if x == nil {
 		return nil
 	}
-	return &VolumeFill{
-		BackupId:      x.BackupId,
-		SavedUid:      x.SavedUid,
-		SizeMib:       x.SizeMib,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeFill{})
+}
+
+func (x *VolumeFill) CopyInto(y *VolumeFill) *VolumeFill {
+	y.BackupId = x.BackupId
+	y.SavedUid = x.SavedUid
+	y.SizeMib = x.SizeMib
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeFill) DeepCopy() *VolumeFill {
@@ -715,11 +727,14 @@ func (x *FoundCopy) ShallowCopy() *FoundCopy {
 	if x == nil {
 		return nil
 	}
-	return &FoundCopy{
-		NodeId:        x.NodeId,
-		Report:        x.Report,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&FoundCopy{})
+}
+
+func (x *FoundCopy) CopyInto(y *FoundCopy) *FoundCopy {
+	y.NodeId = x.NodeId
+	y.Report = x.Report
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *FoundCopy) DeepCopy() *FoundCopy {
@@ -836,16 +851,19 @@ func (x *VolumeCopy) ShallowCopy() *VolumeCopy {
 	if x == nil {
 		return nil
 	}
-	return &VolumeCopy{
-		NodeId:        x.NodeId,
-		Copy:          x.Copy,
-		Arriving:      x.Arriving,
-		Removing:      x.Removing,
-		SizeMib:       x.SizeMib,
-		OrderRevision: x.OrderRevision,
-		Mirror:        x.Mirror,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeCopy{})
+}
+
+func (x *VolumeCopy) CopyInto(y *VolumeCopy) *VolumeCopy {
+	y.NodeId = x.NodeId
+	y.Copy = x.Copy
+	y.Arriving = x.Arriving
+	y.Removing = x.Removing
+	y.SizeMib = x.SizeMib
+	y.OrderRevision = x.OrderRevision
+	y.Mirror = x.Mirror
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeCopy) DeepCopy() *VolumeCopy {
@@ -944,14 +962,17 @@ func (x *VolumeStatus) ShallowCopy() *VolumeStatus {
 	if x == nil {
 		return nil
 	}
-	return &VolumeStatus{
-		Phase:         x.Phase,
-		Message:       x.Message,
-		Made:          x.Made,
-		SizeMib:       x.SizeMib,
-		Fault:         x.Fault,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeStatus{})
+}
+
+func (x *VolumeStatus) CopyInto(y *VolumeStatus) *VolumeStatus {
+	y.Phase = x.Phase
+	y.Message = x.Message
+	y.Made = x.Made
+	y.SizeMib = x.SizeMib
+	y.Fault = x.Fault
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeStatus) DeepCopy() *VolumeStatus {
@@ -1125,21 +1146,24 @@ func (x *VolumeReport) ShallowCopy() *VolumeReport {
 	if x == nil {
 		return nil
 	}
-	return &VolumeReport{
-		Uid:           x.Uid,
-		Name:          x.Name,
-		Format:        x.Format,
-		SizeMib:       x.SizeMib,
-		Error:         x.Error,
-		Absent:        x.Absent,
-		Copy:          x.Copy,
-		Arriving:      x.Arriving,
-		Replication:   x.Replication,
-		Fault:         x.Fault,
-		Label:         x.Label,
-		WriteTime:     x.WriteTime,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeReport{})
+}
+
+func (x *VolumeReport) CopyInto(y *VolumeReport) *VolumeReport {
+	y.Uid = x.Uid
+	y.Name = x.Name
+	y.Format = x.Format
+	y.SizeMib = x.SizeMib
+	y.Error = x.Error
+	y.Absent = x.Absent
+	y.Copy = x.Copy
+	y.Arriving = x.Arriving
+	y.Replication = x.Replication
+	y.Fault = x.Fault
+	y.Label = x.Label
+	y.WriteTime = x.WriteTime
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeReport) DeepCopy() *VolumeReport {
@@ -1231,12 +1255,15 @@ func (x *VolumeInventory) ShallowCopy() *VolumeInventory {
 	if x == nil {
 		return nil
 	}
-	return &VolumeInventory{
-		Revision:      x.Revision,
-		Sequence:      x.Sequence,
-		Volumes:       wire.CloneList(x.Volumes),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeInventory{})
+}
+
+func (x *VolumeInventory) CopyInto(y *VolumeInventory) *VolumeInventory {
+	y.Revision = x.Revision
+	y.Sequence = x.Sequence
+	y.Volumes = wire.CloneList(x.Volumes)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeInventory) DeepCopy() *VolumeInventory {
@@ -1348,14 +1375,17 @@ func (x *VolumeNews) ShallowCopy() *VolumeNews {
 	if x == nil {
 		return nil
 	}
-	return &VolumeNews{
-		Revision:      x.Revision,
-		Sequence:      x.Sequence,
-		Changed:       wire.CloneList(x.Changed),
-		Gone:          wire.CloneList(x.Gone),
-		Orphans:       wire.CloneList(x.Orphans),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeNews{})
+}
+
+func (x *VolumeNews) CopyInto(y *VolumeNews) *VolumeNews {
+	y.Revision = x.Revision
+	y.Sequence = x.Sequence
+	y.Changed = wire.CloneList(x.Changed)
+	y.Gone = wire.CloneList(x.Gone)
+	y.Orphans = wire.CloneList(x.Orphans)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeNews) DeepCopy() *VolumeNews {
@@ -1591,25 +1621,28 @@ func (x *VolumeOrder) ShallowCopy() *VolumeOrder {
 	if x == nil {
 		return nil
 	}
-	return &VolumeOrder{
-		Uid:             x.Uid,
-		Name:            x.Name,
-		Format:          x.Format,
-		SizeMib:         x.SizeMib,
-		Remove:          x.Remove,
-		Made:            x.Made,
-		Written:         x.Written,
-		Copy:            x.Copy,
-		Arriving:        x.Arriving,
-		Replication:     x.Replication,
-		OvercommitMilli: x.OvercommitMilli,
-		Epoch:           x.Epoch,
-		Members:         wire.CloneList(x.Members),
-		Owner:           x.Owner,
-		Disk:            x.Disk,
-		TakeOver:        x.TakeOver,
-		unknownFields:   wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeOrder{})
+}
+
+func (x *VolumeOrder) CopyInto(y *VolumeOrder) *VolumeOrder {
+	y.Uid = x.Uid
+	y.Name = x.Name
+	y.Format = x.Format
+	y.SizeMib = x.SizeMib
+	y.Remove = x.Remove
+	y.Made = x.Made
+	y.Written = x.Written
+	y.Copy = x.Copy
+	y.Arriving = x.Arriving
+	y.Replication = x.Replication
+	y.OvercommitMilli = x.OvercommitMilli
+	y.Epoch = x.Epoch
+	y.Members = wire.CloneList(x.Members)
+	y.Owner = x.Owner
+	y.Disk = x.Disk
+	y.TakeOver = x.TakeOver
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeOrder) DeepCopy() *VolumeOrder {
@@ -1723,10 +1756,13 @@ func (x *VolumeData) ShallowCopy() *VolumeData {
 	if x == nil {
 		return nil
 	}
-	return &VolumeData{
-		Part:          x.Part,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeData{})
+}
+
+func (x *VolumeData) CopyInto(y *VolumeData) *VolumeData {
+	y.Part = x.Part
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeData) DeepCopy() *VolumeData {
@@ -1848,14 +1884,17 @@ func (x *VolumeHeader) ShallowCopy() *VolumeHeader {
 	if x == nil {
 		return nil
 	}
-	return &VolumeHeader{
-		Format:        x.Format,
-		SizeMib:       x.SizeMib,
-		Bytes:         x.Bytes,
-		Name:          x.Name,
-		Attributes:    x.Attributes,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeHeader{})
+}
+
+func (x *VolumeHeader) CopyInto(y *VolumeHeader) *VolumeHeader {
+	y.Format = x.Format
+	y.SizeMib = x.SizeMib
+	y.Bytes = x.Bytes
+	y.Name = x.Name
+	y.Attributes = x.Attributes
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeHeader) DeepCopy() *VolumeHeader {
@@ -1926,11 +1965,14 @@ func (x *VolumeChunk) ShallowCopy() *VolumeChunk {
 	if x == nil {
 		return nil
 	}
-	return &VolumeChunk{
-		Offset:        x.Offset,
-		Data:          x.Data,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeChunk{})
+}
+
+func (x *VolumeChunk) CopyInto(y *VolumeChunk) *VolumeChunk {
+	y.Offset = x.Offset
+	y.Data = x.Data
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeChunk) DeepCopy() *VolumeChunk {
@@ -1998,11 +2040,14 @@ func (x *VolumeEnd) ShallowCopy() *VolumeEnd {
 	if x == nil {
 		return nil
 	}
-	return &VolumeEnd{
-		Chunks:        x.Chunks,
-		Sha256:        x.Sha256,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&VolumeEnd{})
+}
+
+func (x *VolumeEnd) CopyInto(y *VolumeEnd) *VolumeEnd {
+	y.Chunks = x.Chunks
+	y.Sha256 = x.Sha256
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *VolumeEnd) DeepCopy() *VolumeEnd {
@@ -2109,15 +2154,18 @@ func (x *FileAttributes) ShallowCopy() *FileAttributes {
 	if x == nil {
 		return nil
 	}
-	return &FileAttributes{
-		Mode:          x.Mode,
-		Uid:           x.Uid,
-		Gid:           x.Gid,
-		ModifiedNs:    x.ModifiedNs,
-		LinkTarget:    x.LinkTarget,
-		Extended:      wire.CloneList(x.Extended),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&FileAttributes{})
+}
+
+func (x *FileAttributes) CopyInto(y *FileAttributes) *FileAttributes {
+	y.Mode = x.Mode
+	y.Uid = x.Uid
+	y.Gid = x.Gid
+	y.ModifiedNs = x.ModifiedNs
+	y.LinkTarget = x.LinkTarget
+	y.Extended = wire.CloneList(x.Extended)
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *FileAttributes) DeepCopy() *FileAttributes {
@@ -2198,11 +2246,14 @@ func (x *ExtendedAttribute) ShallowCopy() *ExtendedAttribute {
 	if x == nil {
 		return nil
 	}
-	return &ExtendedAttribute{
-		Name:          x.Name,
-		Value:         x.Value,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&ExtendedAttribute{})
+}
+
+func (x *ExtendedAttribute) CopyInto(y *ExtendedAttribute) *ExtendedAttribute {
+	y.Name = x.Name
+	y.Value = x.Value
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *ExtendedAttribute) DeepCopy() *ExtendedAttribute {

@@ -93,15 +93,18 @@ func (x *Removed) ShallowCopy() *Removed {
 	if x == nil {
 		return nil
 	}
-	return &Removed{
-		Revision:      x.Revision,
-		Uid:           x.Uid,
-		NodeId:        x.NodeId,
-		Name:          x.Name,
-		Kind:          x.Kind,
-		ExitCode:      x.ExitCode,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
+	return x.CopyInto(&Removed{})
+}
+
+func (x *Removed) CopyInto(y *Removed) *Removed {
+	y.Revision = x.Revision
+	y.Uid = x.Uid
+	y.NodeId = x.NodeId
+	y.Name = x.Name
+	y.Kind = x.Kind
+	y.ExitCode = x.ExitCode
+	y.unknownFields = wire.CloneList(x.unknownFields)
+	return y
 }
 
 func (x *Removed) DeepCopy() *Removed {

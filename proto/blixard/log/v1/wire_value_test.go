@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestCloneAndEqualMatchProto(t *testing.T) {
@@ -15,6 +17,25 @@ func TestCloneAndEqualMatchProto(t *testing.T) {
 	testValue(t, &Response{})
 	testValue(t, &VM{})
 	testValue(t, &Node{})
+}
+
+func TestHasUnknownMatchesProto(t *testing.T) {
+	r := rand.New(rand.NewPCG(5, 6))
+	for range 2000 {
+		spec := &blixardv1.VMSpec{}
+		fillRandomly(r, spec.ProtoReflect(), 4)
+		known := &blixardv1.VMSpec{}
+		if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(Encode(spec), known); err != nil {
+			t.Fatal(err)
+		}
+
+		if known.HasUnknown() {
+			t.Fatalf("HasUnknown is true for %v", known)
+		}
+		if want := !Equal(spec, known); spec.HasUnknown() != want {
+			t.Fatalf("HasUnknown is not %t for %v", want, spec)
+		}
+	}
 }
 
 func testValue[M interface {

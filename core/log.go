@@ -1,6 +1,7 @@
 package core
 
 import (
+	"iter"
 	"math"
 	"slices"
 
@@ -95,6 +96,7 @@ func (w *writer) appendEntries(ops []Op, entries []*raftpb.Entry, last uint64) [
 		mark.Reach("raft: a new leader overwrites the end of a log")
 		ops = append(ops, Op{Table: Log, Key: indexKey(first), Range: true})
 	}
+	ops = slices.Grow(ops, len(entries)+1) // finishBatch adds the hard state
 	for _, e := range entries {
 		ops = append(ops, putMessage(Log, indexKey(e.GetIndex()), e))
 		w.untilMeasure -= len(e.Data)
@@ -115,40 +117,76 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 		limit += flushFactor * len(op.Value)
 	}
 
-	count, stateOps := w.encodeOldestChanges(limit)
+	replacedAt := w.replacements()
+	count := w.countWithin(limit, replacedAt)
+	ops = slices.Grow(ops, count)
+	for change := range w.newestChanges(count, replacedAt) {
+		ops = append(ops, Op{Table: State, Key: []byte(change.Key), Value: change.Value()})
+	}
+
 	w.flushedIndex = w.dirty[count-1].Index
 	w.dropDirty(count)
-	return append(ops, stateOps...)
+	return ops
 }
 
-// encodeOldestChanges encodes the changes of the oldest entries within limit bytes, and returns how many
-// changes those are. The oldest entry is always included, because the changes of an entry can't be divided.
-func (w *writer) encodeOldestChanges(limit int) (count int, ops []Op) {
+// replacements returns for each dirty change the position of the next one with its key, or else len(w.dirty).
+func (w *writer) replacements() []int {
+	replacedAt := make([]int, len(w.dirty))
+	newest := make(map[string]int, len(w.dirty))
+	for i, change := range w.dirty {
+		if earlier, ok := newest[change.Key]; ok {
+			replacedAt[earlier] = i
+		}
+		newest[change.Key] = i
+		replacedAt[i] = len(w.dirty)
+	}
+	return replacedAt
+}
+
+// newestChanges yields the last change of each key among the n oldest changes.
+func (w *writer) newestChanges(n int, replacedAt []int) iter.Seq[*cluster.Change] {
+	return func(yield func(*cluster.Change) bool) {
+		for i := range n {
+			if replacedAt[i] >= n && !yield(&w.dirty[i]) {
+				return
+			}
+		}
+	}
+}
+
+// countWithin returns the number of changes of the oldest entries within limit bytes. The oldest entry is
+// always included, because the changes of an entry can't be divided.
+func (w *writer) countWithin(limit int, replacedAt []int) int {
 	oldestEntryEnd := w.entryEnd(1)
 
 	// The size is known only after encoding, so halve the number of changes until they fit.
-	for count = len(w.dirty); count > oldestEntryEnd; {
-		if ops, fits := w.encodeChanges(count, limit); fits {
-			return count, ops
+	for count := len(w.dirty); count > oldestEntryEnd; {
+		if changesFit(w.newestChanges(count, replacedAt), limit) {
+			return count
 		}
 		middleEntry := w.dirty[count/2].Index
 		middleStart := slices.IndexFunc(w.dirty, func(c cluster.Change) bool { return c.Index == middleEntry })
 		count = w.entryEnd(middleStart)
 	}
+	return oldestEntryEnd
+}
 
-	ops, _ = w.encodeChanges(oldestEntryEnd, math.MaxInt)
-	return oldestEntryEnd, ops
+// changesFit reports whether the keys and values of changes have at most limit bytes.
+func changesFit(changes iter.Seq[*cluster.Change], limit int) bool {
+	size := 0
+	for change := range changes {
+		size += len(change.Key) + len(change.Value())
+		if size > limit {
+			return false
+		}
+	}
+	return true
 }
 
 // dropDirty removes the n oldest changes. An emptied slice is reused, unless a burst has made it large.
 func (w *writer) dropDirty(n int) {
-	clear(w.dirty[:n])
-	switch {
-	case n < len(w.dirty):
-		w.dirty = w.dirty[n:]
-	case cap(w.dirty) <= 2*flushMany:
-		w.dirty = w.dirty[:0]
-	default:
+	w.dirty = slices.Delete(w.dirty, 0, n)
+	if len(w.dirty) == 0 && cap(w.dirty) > 2*flushMany {
 		w.dirty = nil
 	}
 }
@@ -160,31 +198,6 @@ func (w *writer) entryEnd(n int) int {
 		n++
 	}
 	return n
-}
-
-// encodeChanges returns the last value of each key among the n oldest changes, if they have at most limit bytes.
-func (w *writer) encodeChanges(n, limit int) (ops []Op, fits bool) {
-	newest := make(map[string]int, n)
-	for i := range w.dirty[:n] {
-		newest[w.dirty[i].Key] = i
-	}
-
-	ops = make([]Op, 0, len(newest))
-	size := 0
-	for i := range w.dirty[:n] {
-		change := &w.dirty[i]
-		if newest[change.Key] != i {
-			continue
-		}
-
-		value := change.Value()
-		size += len(change.Key) + len(value)
-		if size > limit {
-			return nil, false
-		}
-		ops = append(ops, Op{Table: State, Key: []byte(change.Key), Value: value})
-	}
-	return ops, true
 }
 
 // needsBatch reports whether extra operations or old dirty changes need a batch of their own.

@@ -149,14 +149,18 @@ func (x *Index) withFeatures(h indexedHost) indexedHost {
 	return h
 }
 
-// replace removes before, and adds after. Either may be nil.
+// replace removes before, and adds after, which are versions of one host. Either may be nil.
 func (x *Index) replace(before, after *indexedHost) {
 	if before != nil {
-		x.hosts.Delete(before.id)
+		if after == nil {
+			x.hosts.Delete(before.id)
+		}
 		for _, group := range before.groups {
-			members, _ := x.trees.Delete(group)
-			if members.size > 1 { // an empty group has no entry
+			members, _ := x.trees.Get(group)
+			if members.size > 1 {
 				x.trees.Set(group, members.without(before))
+			} else { // an empty group has no entry
+				x.trees.Delete(group)
 			}
 		}
 	}

@@ -37,25 +37,37 @@ func (t *tree) len() int {
 	return t.size
 }
 
-// with returns a tree that also has h. If the changed child has a higher priority than t, a rotation makes it the root.
+// with returns a tree that also has h.
 func (t *tree) with(h *indexedHost) *tree {
+	switch {
+	case t == nil || mix(h.id) > t.priority():
+		lower, higher := t.split(h.key)
+		return newTree(lower, h, higher)
+	case h.key < t.host.key:
+		return newTree(t.left.with(h), t.host, t.right)
+	}
+	return newTree(t.left, t.host, t.right.with(h))
+}
+
+// split returns the hosts before and after a key that none of them has.
+func (t *tree) split(key string) (lower, higher *tree) {
 	if t == nil {
-		return newTree(nil, h, nil)
+		return nil, nil
 	}
 
-	if h.key < t.host.key {
-		left := t.left.with(h)
-		if left.priority() > t.priority() {
-			return newTree(left.left, left.host, newTree(left.right, t.host, t.right))
-		}
-		return newTree(left, t.host, t.right)
+	if key < t.host.key {
+		lower, higher = t.left.split(key)
+		return lower, t.withChildren(higher, t.right)
 	}
+	lower, higher = t.right.split(key)
+	return t.withChildren(t.left, lower), higher
+}
 
-	right := t.right.with(h)
-	if right.priority() > t.priority() {
-		return newTree(newTree(t.left, t.host, right.left), right.host, right.right)
+func (t *tree) withChildren(left, right *tree) *tree {
+	if left == t.left && right == t.right {
+		return t
 	}
-	return newTree(t.left, t.host, right)
+	return newTree(left, t.host, right)
 }
 
 // without returns a tree that lacks h, which must be in t.

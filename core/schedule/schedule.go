@@ -331,31 +331,42 @@ func (h *Host) Key() string {
 // of the hosts with the fewest replicas, and then with the fewest in their zones.
 // Hosts must come in the order of their keys.
 func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok bool) {
-	var least [2]int                              // replicas on the best host so far, and in its zone
-	remaining := len(need.Replicas) + spreadHosts // fitting hosts that may still be compared
-	replicas := crowdingOf(need.Replicas)
+	c := contest{need: need, replicas: crowdingOf(need.Replicas), remaining: len(need.Replicas) + spreadHosts}
+	hosts(c.enter)
+	return c.id, c.hypervisor, c.hasBest
+}
 
-	for h := range hosts {
-		if len(Obstacles(nil, h, need)) > 0 {
-			continue
-		}
+// contest is the state of Choose. A loop over an iterator would allocate each of its variables separately.
+type contest struct {
+	need      Need
+	replicas  crowding
+	remaining int // fitting hosts that may still be compared
 
-		counts := replicas.at(h)
-		isLessCrowded := slices.Compare(counts[:], least[:]) < 0
-		if !ok || isLessCrowded {
-			hypervisor, _ = chooseHypervisor(h, need) // a host that fits has one
-			id = h.ID
-			least = counts
-			ok = true
-		}
+	// The best host so far.
+	hasBest    bool
+	id         uint64
+	hypervisor int32
+	least      [2]int // replicas on it, and in its zone
+}
 
-		remaining--
-		isIdeal := least == [2]int{}
-		if remaining == 0 || isIdeal {
-			break
-		}
+// enter compares a host with the best one, and reports whether more hosts should be compared.
+func (c *contest) enter(h *Host) bool {
+	if len(Obstacles(nil, h, c.need)) > 0 {
+		return true
 	}
-	return id, hypervisor, ok
+
+	counts := c.replicas.at(h)
+	isLessCrowded := slices.Compare(counts[:], c.least[:]) < 0
+	if !c.hasBest || isLessCrowded {
+		c.hypervisor, _ = chooseHypervisor(h, c.need) // a host that fits has one
+		c.id = h.ID
+		c.least = counts
+		c.hasBest = true
+	}
+
+	c.remaining--
+	isIdeal := c.least == [2]int{}
+	return c.remaining > 0 && !isIdeal
 }
 
 // chooseHypervisor returns the first accepted hypervisor that can run the VM on h.

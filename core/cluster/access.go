@@ -37,7 +37,7 @@ func (s *State) RightsRevision() uint64 { return s.rightsRevision }
 // ownerOf returns the node or the user that has a key. The result is nil if the key's owner is not of type M.
 func ownerOf[M any](s *State, key string) *M {
 	recordKey, _ := s.idx.OwnerByPublicKey.Get(key)
-	stored, _ := s.records.Get(recordKey)
+	stored, _ := s.records.of(recordKey).Get(recordKey)
 	owner, _ := any(stored.msg).(*M)
 	return owner
 }

@@ -24,7 +24,10 @@ const placeholderName = "a"
 // resolveImages returns spec with the files of its container images and a kernel in place of their names. An existing VM
 // keeps its kernel. op is nil for a new VM. The missing volumes of the images are added to unnamed, unless that is nil.
 func (s *State) resolveImages(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Response) {
-	old := s.VM(op.GetName()) // nil for a new VM
+	var old *logv1.VM
+	if op != nil {
+		old = s.VM(op.Name)
+	}
 
 	// A container stays a container, because a plain spec could name another kernel.
 	becomesPlain := vmspec.NamesImages(record.WrittenSpec(old)) && !vmspec.NamesImages(spec)

@@ -215,6 +215,9 @@ func (tx *tx) repairCopies() {
 	for range maxRounds {
 		volumes := tx.touchedVolumes
 		vms := tx.touchedVMs
+		if len(volumes) == 0 && len(vms) == 0 {
+			return
+		}
 		tx.touchedVolumes = nil
 		tx.touchedVMs = nil
 

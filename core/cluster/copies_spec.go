@@ -233,6 +233,9 @@ func (tx *tx) storeCopyCounts(edits []*copies.Edit) (isChanged bool) {
 // checkAddedDiskSpace refuses a change if a host lacks the space for all that the edits and the new spec of vm add.
 // old is the VM before the change of its spec, or nil.
 func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *logv1.Response {
+	if old == nil && len(edits) == 0 { // the usual create
+		return nil
+	}
 	addedMiB := copies.AddedReservations(edits, s.Volume)
 
 	if placed := old.GetPlacement(); placed != nil {

@@ -110,7 +110,7 @@ func (tx *tx) newOwnVolumes(vm, old *logv1.VM) (created []*logv1.ClusterVolume) 
 		}
 
 		name := vmspec.OwnVolumeName(vm, disk.Name)
-		uid := fmt.Sprintf("%d-%d.disk-%s", tx.meta.Generation, tx.index, disk.Name)
+		uid := tx.uidOfEntry() + ".disk-" + disk.Name
 		volume := tx.newVolume(name, uid, &logv1.VolumeSpec{SizeMib: disk.SizeMiB, Format: disk.Format})
 		volume.Owner = vm.Uid
 		volume.Disk = disk.Name

@@ -7,9 +7,9 @@ import (
 
 // addEvent stores an event. The message is a marker of package text. vm and node may be empty.
 func (tx *tx) addEvent(kind vocab.EventType, vm, node, message string) {
-	subject := tx.VM(vm)
-	if tx.subjectVM.GetName() == vm { // the entry creates this VM, so the state may not have it yet
-		subject = tx.subjectVM
+	subject := tx.subjectVM // the entry creates this VM, so the state may not have it yet
+	if subject.GetName() != vm {
+		subject = tx.VM(vm)
 	}
 	tx.eventBy(tx.cmd.GetPrincipal(), kind, vm, subject.GetUid(), node, message)
 }
@@ -49,7 +49,7 @@ func (tx *tx) eventBy(principal string, kind vocab.EventType, vm, uid, node, mes
 func (tx *tx) dropOldestEvent() bool {
 	var key string
 	var oldest *logv1.Event
-	tx.records.Ascend(eventPrefix, func(firstKey string, first storedRecord) bool {
+	tx.records.of(eventPrefix).Ascend(eventPrefix, func(firstKey string, first storedRecord) bool {
 		key = firstKey
 		oldest = first.msg.(*logv1.Event)
 		return false

@@ -28,6 +28,7 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 			MilliCPU:  uint64(bootspec.ReservedVCPUs(spec)) * milliPerVCPU,
 			MemoryMiB: bootspec.ReservedMiB(spec),
 			GrowthMiB: bootspec.GrowthMiB(spec),
+			DiskMiB:   readOnlyDiskMiB(spec),
 		},
 		Require:      spec.GetRequire(),
 		Nix:          vmspec.NixBuilt(spec),
@@ -40,16 +41,19 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 		Directories:  bootspec.HostPaths(spec),
 	}
 
-	// A writable disk is a volume.
-	for _, disk := range spec.GetBoot().GetDisks() {
-		if disk.GetReadOnly() {
-			need.DiskMiB += disk.SizeMiB()
-		}
-	}
-
 	s.addSpecNetworkNeeds(&need, spec)
 	addSpecHypervisorNeeds(&need, spec)
 	return need
+}
+
+// readOnlyDiskMiB returns the disk space that a spec needs besides its volumes. A writable disk is a volume.
+func readOnlyDiskMiB(spec *blixardv1.VMSpec) (mib uint64) {
+	for _, disk := range spec.GetBoot().GetDisks() {
+		if disk.GetReadOnly() {
+			mib += disk.SizeMiB()
+		}
+	}
+	return mib
 }
 
 // addSpecNetworkNeeds adds the ports and networks of a spec to need.
@@ -123,6 +127,11 @@ func (s *State) instanceNeed(vm *logv1.VM) schedule.Need {
 		need.Resources = need.Max(s.specNeed(generation.Spec).Resources)
 	}
 	return need
+}
+
+// instanceDiskMiB returns only the disk space of instanceNeed.
+func (s *State) instanceDiskMiB(vm *logv1.VM) uint64 {
+	return max(readOnlyDiskMiB(vm.Spec), readOnlyDiskMiB(s.fallbackGeneration(vm).GetSpec()))
 }
 
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
@@ -288,6 +297,10 @@ func (s *State) chooseHost(vm *logv1.VM, need schedule.Need) (id uint64, kind in
 // can't take the VM until that placement is released.
 func hostsOpenTo(vm *logv1.VM, hosts iter.Seq[*schedule.Host], avoided ...uint64) iter.Seq[*schedule.Host] {
 	standby := vm.GetMigration().GetOther().GetNodeId()
+	if standby == 0 && len(avoided) == 0 {
+		return hosts
+	}
+
 	return func(yield func(*schedule.Host) bool) {
 		for host := range hosts {
 			if host.ID == standby || slices.Contains(avoided, host.ID) {
@@ -357,7 +370,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Vcpus:       uint32(need.MilliCPU / milliPerVCPU),
 		MemoryMib:   need.MemoryMiB,
 		GrowthMib:   need.GrowthMiB,
-		DiskMib:     tx.instanceNeed(vm).DiskMiB, // the volumes have their own reservations
+		DiskMib:     tx.instanceDiskMiB(vm), // the volumes have their own reservations
 		Ports:       record.HostPorts(vm.Spec),
 		Devices:     tx.allocateDevices(vm.Spec, node, nil),
 	}

@@ -60,7 +60,7 @@ func (s *State) Resource(kind logv1.Kind, name string) Resource {
 		key = artifactKey(name)
 	}
 
-	stored, exists := s.records.Get(key)
+	stored, exists := s.records.of(key).Get(key)
 	if !exists && kind == logv1.Kind_KIND_IMAGE { // the name is not a digest
 		if image := s.Image(name); image != nil {
 			return image
@@ -125,7 +125,7 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 
 	// The result is not in the state if the command was only validated, or has deleted the resource.
 	key := keyOf(resource)
-	stored, _ := tx.records.Get(key)
+	stored, _ := tx.records.of(key).Get(key)
 	newest, exists := stored.msg.(Resource)
 	isStored := exists && UIDOf(newest) == UIDOf(resource) && !isOnlyValidated(tx.cmd)
 	if isStored {

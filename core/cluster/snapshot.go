@@ -59,7 +59,7 @@ func Load(pairs func(yield func(key, value []byte) bool)) (*State, error) {
 
 func encodeRecord(m proto.Message) []byte {
 	if vm, ok := m.(*logv1.VM); ok {
-		m = record.ShortenVM(vm)
+		return record.EncodeVM(vm)
 	}
 	return logv1.Encode(m)
 }

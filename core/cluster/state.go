@@ -10,14 +10,13 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
-	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // State is the cluster's replicated state: one ordered table of immutable records, and indexes
 // derived from it. Only applying a log entry changes it.
 type State struct {
-	records *sorted.Map[string, storedRecord]
+	records recordTable
 	meta    *logv1.Meta
 
 	// hash is the sum of the records' hashes, maintained from the first call of Hash (hashing).
@@ -99,7 +98,6 @@ func (c *Change) Value() []byte {
 // New returns the state before the first entry.
 func New() *State {
 	return &State{
-		records:      &sorted.Map[string, storedRecord]{},
 		meta:         &logv1.Meta{},
 		retention:    record.CurrentLimits(),
 		trackChanges: true,
@@ -127,8 +125,6 @@ func (s *State) Freeze() *State {
 func (s *State) Fork() *State {
 	// Freeze writes to the roots of the trees, which other goroutines read. So it gets private roots.
 	private := *s
-	records := *s.records
-	private.records = &records
 	return private.Freeze()
 }
 
@@ -183,7 +179,7 @@ func sortKey(n uint64) string {
 
 // getRecord returns the record with a key, or nil.
 func getRecord[M proto.Message](s *State, key string) M {
-	stored, ok := s.records.Get(key)
+	stored, ok := s.records.of(key).Get(key)
 	if !ok {
 		var none M
 		return none
@@ -193,7 +189,7 @@ func getRecord[M proto.Message](s *State, key string) M {
 
 // ascendRecords calls f for each record with a prefix whose key comes after prefix+after, until f returns false.
 func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bool) {
-	s.records.Ascend(prefix+after, func(key string, stored storedRecord) bool {
+	s.records.of(prefix).Ascend(prefix+after, func(key string, stored storedRecord) bool {
 		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
@@ -207,7 +203,7 @@ func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bo
 // insertRecord adds or replaces a record in the table, and updates the sums and the indexes.
 func (s *State) insertRecord(key string, stored storedRecord) {
 	stored.bytes = resourceSize(stored.msg)
-	old, _ := s.records.Set(key, stored)
+	old, _ := s.records.of(key).Set(key, stored)
 
 	s.resourceBytes += stored.bytes - old.bytes
 	s.hash += stored.hash - old.hash
@@ -242,7 +238,7 @@ func (s *State) Hash() uint64 {
 
 	// any order: the keys are distinct
 	for key, stored := range hashed {
-		s.records.Set(key, stored)
+		s.records.of(key).Set(key, stored)
 	}
 	s.hash = sum
 	s.hashing = true

@@ -1,7 +1,7 @@
 package cluster
 
 import (
-	"fmt"
+	"strconv"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -20,6 +20,7 @@ type tx struct {
 	index, term uint64
 	cmd         *logv1.Command // nil for Raft's own entries
 	eventCount  int
+	stamp       *timestamppb.Timestamp // see wallTime
 	// subjectVM is the VM that the entry creates. Events take its uid from here while it is
 	// not in the state.
 	subjectVM *logv1.VM
@@ -34,10 +35,17 @@ type tx struct {
 
 // uidOfEntry returns the uid for a resource that the entry creates. The index alone would not be unique, because
 // a restored cluster uses indexes again.
-func (tx *tx) uidOfEntry() string { return fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index) }
+func (tx *tx) uidOfEntry() string {
+	return strconv.FormatUint(tx.meta.Generation, 10) + "-" + strconv.FormatUint(tx.index, 10)
+}
 
-// wallTime returns the time that the proposer has stamped on the entry.
-func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }
+// wallTime returns the time that the proposer has stamped on the entry. The records of the entry share the result.
+func (tx *tx) wallTime() *timestamppb.Timestamp {
+	if tx.stamp == nil {
+		tx.stamp = tx.timeBefore(0)
+	}
+	return tx.stamp
+}
 
 // timeBefore returns the wall time ns nanoseconds before the entry.
 func (tx *tx) timeBefore(ns int64) *timestamppb.Timestamp {
@@ -105,7 +113,7 @@ func (tx *tx) storeRecord(key string, msg proto.Message) {
 
 // deleteRecord deletes a record, if it exists, and updates the hash and the indexes.
 func (tx *tx) deleteRecord(key string) {
-	old, existed := tx.records.Delete(key)
+	old, existed := tx.records.of(key).Delete(key)
 	if !existed {
 		return
 	}

@@ -138,7 +138,7 @@ func (tx *tx) putUser(event vocab.EventType, user *logv1.User) *logv1.Response {
 
 func (s *State) userCount() int {
 	const afterAllUsers = userPrefix + "\xff"
-	return s.records.Count(userPrefix, afterAllUsers)
+	return s.records.of(userPrefix).Count(userPrefix, afterAllUsers)
 }
 
 func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {

@@ -161,6 +161,7 @@ func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, t
 // storeNewVM stores a VM whose volumes are stored already, and places it if it is to run.
 func (tx *tx) storeNewVM(vm *logv1.VM) {
 	tx.subjectVM = vm
+	record.ShareSource(vm)
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
 
 	if vm.Run {

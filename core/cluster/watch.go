@@ -109,7 +109,7 @@ func (tx *tx) addTombstone(removed *logv1.Removed) {
 func (tx *tx) dropOldestTombstone() {
 	var oldestKey string
 	var oldest *logv1.Removed
-	tx.records.Ascend(removedPrefix, func(key string, stored storedRecord) bool {
+	tx.records.of(removedPrefix).Ascend(removedPrefix, func(key string, stored storedRecord) bool {
 		oldestKey = key
 		oldest = stored.msg.(*logv1.Removed)
 		return false

@@ -153,6 +153,9 @@ func RepositoryOf(name string) string {
 
 // countUploads counts the local files in a written spec of a VM. The spec may be nil.
 func (x *Usage) countUploads(vm string, written *blixardv1.VMSpec, delta int) {
+	if written == nil {
+		return
+	}
 	for _, member := range bootspec.Members(written) {
 		for _, files := range member.Spec.GetImage().GetFiles() {
 			x.count(upload+files.GetSource().GetDigest(), vm, delta)

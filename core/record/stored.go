@@ -5,15 +5,23 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// ShortenVM returns a VM in the form that is encoded. If both specs have the same source, only the written one keeps it.
-func ShortenVM(vm *logv1.VM) *logv1.VM {
-	if !hasSourceTwice(vm) {
-		return vm
+// EncodeVM returns the bytes that are stored for a VM. If both specs have the same source, only the written one keeps it.
+func EncodeVM(vm *logv1.VM) []byte { return encodeShortened(vm, vm.WrittenSpec) }
+
+// encodeShortened is EncodeVM with written in place of the written spec.
+func encodeShortened(vm *logv1.VM, written *blixardv1.VMSpec) []byte {
+	var short logv1.VM
+	vm.CopyInto(&short)
+	short.WrittenSpec = written
+	if hasSourceTwice(vm) {
+		short.Spec = vm.Spec.CopyInto(&blixardv1.VMSpec{})
+		short.Spec.Source = nil
 	}
-	vm = logv1.Shallow(vm)
-	vm.Spec = logv1.Shallow(vm.Spec)
-	vm.Spec.Source = nil
-	return vm
+
+	// logv1.Encode takes an interface, and would move the copy to the heap.
+	encoded := make([]byte, short.SizeWire())
+	short.WriteWire(encoded, len(encoded))
+	return encoded
 }
 
 func hasSourceTwice(vm *logv1.VM) bool {
@@ -32,7 +40,14 @@ func hasSourceTwice(vm *logv1.VM) bool {
 	return false // a container image is resolved
 }
 
-// ExpandVM undoes ShortenVM, and changes its argument.
+// ShareSource lets both specs of a VM share their source if it is equal, as they do after ExpandVM. It changes vm.Spec.
+func ShareSource(vm *logv1.VM) {
+	if hasSourceTwice(vm) {
+		vm.Spec.Source = vm.WrittenSpec.Source
+	}
+}
+
+// ExpandVM restores the source that EncodeVM has left out, and changes its argument.
 func ExpandVM(vm *logv1.VM) {
 	if vm.Spec != nil && vm.Spec.Source == nil {
 		vm.Spec.Source = vm.WrittenSpec.GetSource()
@@ -47,12 +62,8 @@ func NewAnswer(cmd *logv1.Command, resp *logv1.Response) *logv1.DedupeRecord {
 		return &logv1.DedupeRecord{Response: resp}
 	}
 
-	vm := ShortenVM(resp.GetVm())
-	if vm == resp.GetVm() { // ShortenVM has not copied it
-		vm = logv1.Shallow(vm)
-	}
-	vm.WrittenSpec = nil
-	return &logv1.DedupeRecord{Response: &logv1.Response{Revision: resp.Revision}, CreatedVm: logv1.Encode(vm)}
+	created := encodeShortened(resp.GetVm(), nil)
+	return &logv1.DedupeRecord{Response: &logv1.Response{Revision: resp.Revision}, CreatedVm: created}
 }
 
 // AnswerOf returns the answer that NewAnswer got, for a command with the same operation.

@@ -97,7 +97,9 @@ func FailedPrecondition(field string, t *Template, args ...any) *logv1.Error {
 
 // With returns a marker for the state. [Sentence] turns it into the message of the template.
 func (t *Template) With(args ...any) string {
+	const usualArgumentBytes = 8
 	var b strings.Builder
+	b.Grow(1 + len(t.Name) + usualArgumentBytes*len(args) + 1)
 	b.WriteByte(begin)
 	b.WriteString(t.Name)
 	for _, a := range args {

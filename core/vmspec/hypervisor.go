@@ -21,8 +21,12 @@ type want struct {
 // requiredCapabilities returns the capabilities that a spec requires, in the order in which they are
 // checked.
 func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
-	add := func(c logv1.Capability, field string) { list = append(list, want{c, field}) }
+	visitRequired(s, func(c logv1.Capability, field string) { list = append(list, want{c, field}) })
+	return list
+}
 
+// visitRequired calls add for each of the requiredCapabilities.
+func visitRequired(s *blixardv1.VMSpec, add func(c logv1.Capability, field string)) {
 	switch {
 	case s.GetBoot() != nil:
 		add(logv1.Capability_CAPABILITY_IMAGE, "spec.hypervisor")
@@ -78,14 +82,11 @@ func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
 	if namesNetwork(s) {
 		add(logv1.Capability_CAPABILITY_NETWORKS, "spec.interfaces")
 	}
-	return list
 }
 
 // Wanted returns the capabilities that a spec requires of its hypervisor.
 func Wanted(s *blixardv1.VMSpec) (all hypervisor.Set) {
-	for _, w := range requiredCapabilities(s) {
-		all |= hypervisor.Of(w.capability)
-	}
+	visitRequired(s, func(c logv1.Capability, _ string) { all |= hypervisor.Of(c) })
 	return all
 }
 

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -47,6 +49,27 @@ func TestCopiesReuniteDisksThatWereFoundApart(t *testing.T) {
 	replicated.Copies = 2
 	s.MustDo(client.Update, "web", replicated)
 	s.AwaitRunning("web")
+}
+
+// Seed 4002242: an update with a restart made a VM give up the disk that an admin had accepted.
+func TestUpdatedVMWaitsForItsAcceptedDisk(t *testing.T) {
+	s := newStory(t, RestoreConfig())
+	s.UploadImage()
+	spec := ImageVM()
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Create, "a", spec)
+	_, home := s.AwaitRunning("a")
+	s.MustDo(client.Cordon, home.Name, nil)
+
+	s.RestoreAfter(func() {})
+	s.wantWaiting("a", vocab.NoHostFits)
+	s.mustSucceed(client.NewOperation(&logv1.UpdateVMOp{Name: "a", Spec: spec, Restart: true}))
+	s.MustDo(client.Uncordon, "n1", nil)
+	s.wantWaiting("a", vocab.NoHostFits)
+
+	s.MustDo(client.Uncordon, home.Name, nil)
+	s.wantRunningOn("a", home)
 }
 
 // Only an operator can release a process VM on a host without PID namespaces, so the session of that VM has to wait too.

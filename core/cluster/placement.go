@@ -566,7 +566,11 @@ func tightenLease(p *logv1.Placement, revision uint64, o *logv1.Observation) {
 // putAssignment advances the assignment revision of vm and node, so that the host receives the
 // change, and stores both. node may be nil.
 func (tx *tx) putAssignment(vm *logv1.VM, node *logv1.Node) {
-	vm.AssignmentRevision = tx.index
+	// A VM without a host keeps the revision of its last assignment, by which returnsToDisks finds the disks that it has not used yet.
+	if vm.Placement != nil {
+		vm.AssignmentRevision = tx.index
+	}
+
 	tx.putRecord(vmKey(vm.Name), vm)
 	if node != nil {
 		node.Host.Revision = tx.index

@@ -240,6 +240,12 @@ func TestAcceptedDiskIsNotReplacedWhileItsHostIsAway(t *testing.T) {
 	s.accept(acceptOp(&logv1.VolumeChoice{Name: disk.Name, NodeId: s.id("ant"), Uid: disk.Uid}))
 	s.wantHost("db", "")
 	wantEqual(t, s.diskOf("db", "root").Uid, disk.Uid)
+
+	// Seed 4002242: the VM gave up its disk after an update that only ordered a restart.
+	s.accept(restartWith("db", spec))
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.accept(&logv1.PowerOp{Name: "db", Run: true})
+	s.wantHost("db", "")
 }
 
 // Seed 4000634: the VM waited for both hosts, although one was removed.

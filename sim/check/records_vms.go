@@ -125,6 +125,8 @@ func (e *recordsEntry) checkStatus(old *logv1.VMStatus, vm *logv1.VM) {
 func (e *recordsEntry) checkPlacement(old, vm *logv1.VM) {
 	placement := vm.Placement
 	if placement == nil {
+		// awaitsFirstUse relies on this.
+		e.require("the assignment_revision of a VM without a host", old.Placement != nil || vm.AssignmentRevision == old.AssignmentRevision)
 		return
 	}
 	index := e.meta.Applied

@@ -237,16 +237,16 @@ func (d *Daemon) sendIdentity(g *Guest) {
 	})
 }
 
-// adoptTemplateStart cleans up an earlier daemon's start from a template: it kills a waiting guest, or sends a missing
-// identity.
+// adoptTemplateStart cleans up an earlier daemon's start from a template: it kills an instance that has not loaded its
+// template, even before the fork of its hypervisor, or sends a missing identity.
 func (d *Daemon) adoptTemplateStart(dir *Dir) {
 	g := dir.Guest
 	switch {
-	case g == nil:
-	case g.awaitsTemplate:
+	case !dir.HasProcess():
+	case dir.TemplateStart.loading != nil:
 		dir.Reason = vocab.Interrupted
 		dir.KillProcesses()
-	case g.NeedsIdentity:
+	case g != nil && g.NeedsIdentity:
 		d.sendIdentity(g)
 	}
 }

@@ -61,6 +61,40 @@ func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
 	}
 }
 
+// Seed 4001888: a daemon restarts during a start from a template, before the shim has forked the hypervisor.
+func TestTemplateStartIsRepeatedAfterCrashBeforeFork(t *testing.T) {
+	s := newStory(t, Config{Servers: 1})
+	s.UploadImage()
+	s.MustDo(client.Create, "first", TemplateVM())
+	_, host := s.AwaitRunning("first")
+	s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
+
+	s.ArmFailpointFor(host, "ShimSlow", 10*time.Second)
+	uid := s.MustDo(client.Create, "second", TemplateVM()).VM.Uid
+	s.Until("its shim is spawned", time.Minute, func() bool {
+		dir, exists := host.Dirs.Get(uid)
+		return exists && dir.Shim != nil
+	})
+	s.Inject(fault.Crash{Node: host.Number(), After: time.Second})
+
+	s.Wait(time.Minute)
+	if running, _ := s.Running("second"); running == "" {
+		t.Errorf("the VM does not run: %v", s.View().VM("second").Status)
+	}
+}
+
+// The limit for a boot includes the time that a slow shim takes to fork the hypervisor.
+func TestHangingBootAfterSlowShimIsRepeated(t *testing.T) {
+	s := newStory(t, Config{Servers: 1})
+	host := s.Machines[0]
+	s.ArmFailpointFor(host, "ShimSlow", 10*time.Second)
+	s.ArmFailpoint(host, "BootHangs")
+	s.MustDo(client.Create, "web", ReplaceVM())
+
+	s.Until("it starts again", 3*time.Minute, func() bool { return s.Newest.VMs["web"].Status.GetAttempt() > 1 })
+	s.AwaitRunning("web")
+}
+
 // A host whose disk is nearly full is the emptiest, and gets no VM until the disk has free space again.
 func TestFullHostAttractsNoVMs(t *testing.T) {
 	s := newStory(t, Config{Servers: 3})

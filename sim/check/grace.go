@@ -96,10 +96,10 @@ func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Act
 // bootTimeout is how long a hypervisor may take to report that its VM runs (docs/spec/promises.md).
 const bootTimeout = 2 * time.Minute
 
-// hasBootTimedOut reports whether a guest is older than bootTimeout, and its daemon can't have seen it ready.
+// hasBootTimedOut reports whether the start of a guest began at least bootTimeout ago, and its daemon can't have seen it ready.
 func hasBootTimedOut(guest *world.Guest) bool {
 	now := guest.Machine.BootTime()
-	age := time.Duration(now - guest.Machine.Clock.BootTime(guest.ForkedAt))
+	age := time.Duration(now - guest.Dir.SpawnedAt)
 	isSeenReady := guest.Ready && now-guest.ReadyAt > observationDelay
 	return age >= bootTimeout && !isSeenReady
 }

@@ -83,6 +83,7 @@ type Dir struct {
 	memoryMiB uint64
 
 	Shim          *Shim
+	SpawnedAt     int64 // when the newest shim was started, by the clock of the machine
 	Guest         *Guest
 	zombie        *Guest                  // dead, and not yet gone from the process table
 	forks         bool                    // a process VM, which may fork
@@ -237,6 +238,7 @@ func (m *Machine) spawnShim(dir *Dir, daemonPID, actionID uint64) {
 		panic("sim: spawn in a directory whose lock is held")
 	}
 
+	dir.SpawnedAt = m.BootTime()
 	dir.Shim = &Shim{
 		Dir:       dir,
 		Machine:   m,

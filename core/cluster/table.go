@@ -5,7 +5,7 @@ import "github.com/blixard/blixard/core/sorted"
 // recordTable is an ordered, copy-on-write map of all records. The zero value is empty.
 //
 // Each first letter of the keys has its own tree. So the few nodes and networks are not searched among thousands of
-// events, and a lookup is mostly next to the last change of its tree, where it is fastest.
+// events.
 type recordTable ['z' - 'a' + 1]sorted.Map[string, storedRecord]
 
 // of returns the tree with all keys that begin with the same letter as key.
@@ -20,7 +20,9 @@ func (t *recordTable) of(key string) *sorted.Map[string, storedRecord] {
 // Copy returns an independent copy in constant time. Copy writes to t.
 func (t *recordTable) Copy() (copied recordTable) {
 	for i := range t {
-		copied[i] = *t[i].Copy()
+		if t[i].Len() > 0 {
+			copied[i] = *t[i].Copy()
+		}
 	}
 	return copied
 }

@@ -1,140 +1,71 @@
-// Package sorted has the ordered, copy-on-write map of the state and its indexes.
+// Package sorted has the ordered, copy-on-write map of the state's indexes.
 //
-// The map is a B+ tree that suits the way in which the state is used. An entry of the log changes about twenty maps,
-// mostly next to their previous change, so each node first tries that position. A read between two entries copies all
-// maps, so the nodes are small, and the copies of an inner node share its keys.
+// Go compiles all methods of a generic type again in each package that can reach the type, also through
+// unexported fields. So all maps with one type of key share one type of B-tree.
 package sorted
 
-import "cmp"
+import (
+	"cmp"
+	"sort"
 
-// Map is an ordered map. The zero value is empty. Several goroutines may read a map that does not change.
-// An iteration must not continue after a key was added or removed.
-type Map[K cmp.Ordered, V any] struct {
-	root  *node[K, V] // nil before the first Set
-	owner *owner      // nil while all nodes may be shared
-}
+	"github.com/tidwall/btree"
+)
 
-// An owner marks the nodes that only one map has. Its address is its identity, so its size must not be zero.
-type owner byte
+// Map is an ordered map. The zero value is empty. V must not be an interface.
+type Map[K cmp.Ordered, V any] struct{ tree btree.Map[K, any] }
 
 // Copy returns an independent copy in constant time. Copy writes to m.
-func (m *Map[K, V]) Copy() *Map[K, V] {
-	m.owner = nil
-	return &Map[K, V]{root: m.root}
-}
+func (m *Map[K, V]) Copy() *Map[K, V] { return &Map[K, V]{*m.tree.Copy()} }
 
 // Len returns the number of keys.
-func (m *Map[K, V]) Len() int {
-	if m.root == nil {
-		return 0
-	}
-	return m.root.size
-}
+func (m *Map[K, V]) Len() int { return m.tree.Len() }
 
 // Get returns the value of a key, and reports whether the key exists.
-func (m *Map[K, V]) Get(key K) (value V, exists bool) {
-	n := m.root
-	if n == nil {
-		return value, false
-	}
-	for !n.isLeaf() {
-		n = n.children[rank(n.keys, key, n.hint)]
-	}
-
-	i, exists := find(n.keys, key, n.hint)
-	if !exists {
-		return value, false
-	}
-	return n.values[i], true
-}
+func (m *Map[K, V]) Get(key K) (V, bool) { return unbox[V](m.tree.Get(key)) }
 
 // Set stores a value, and returns what Get returned before.
-func (m *Map[K, V]) Set(key K, value V) (V, bool) {
-	m.ownRoot()
-	old, existed := m.root.set(key, value)
-
-	if len(m.root.keys) >= splitKeys {
-		m.root = &node[K, V]{owner: m.owner, children: []*node[K, V]{m.root}, size: m.root.size}
-		m.root.splitChild(0)
-	}
-	return old, existed
-}
+func (m *Map[K, V]) Set(key K, value V) (V, bool) { return unbox[V](m.tree.Set(key, value)) }
 
 // Delete removes a key, and returns what Get returned before.
-func (m *Map[K, V]) Delete(key K) (V, bool) {
-	old, existed := m.Get(key)
-	if !existed { // no node is copied
-		return old, false
-	}
-
-	m.ownRoot()
-	m.root.remove(key)
-	if len(m.root.children) == 1 {
-		m.root = m.root.children[0]
-	}
-	return old, true
-}
-
-// ownRoot gives m a root that it may change.
-func (m *Map[K, V]) ownRoot() {
-	if m.owner == nil {
-		m.owner = new(owner)
-	}
-	if m.root == nil {
-		m.root = &node[K, V]{owner: m.owner}
-	}
-	m.root = m.root.ownedBy(m.owner)
-}
+func (m *Map[K, V]) Delete(key K) (V, bool) { return unbox[V](m.tree.Delete(key)) }
 
 // Min returns the first entry, and reports whether there is one.
-func (m *Map[K, V]) Min() (key K, value V, exists bool) {
-	if m.Len() == 0 {
-		return key, value, false
-	}
-
-	n := m.root
-	for !n.isLeaf() {
-		n = n.children[0]
-	}
-	return n.keys[0], n.values[0], true
+func (m *Map[K, V]) Min() (K, V, bool) {
+	key, boxed, _ := m.tree.Min()
+	value, ok := boxed.(V)
+	return key, value, ok
 }
 
 // Scan yields all entries in ascending order.
 func (m *Map[K, V]) Scan(yield func(K, V) bool) {
-	first, _, _ := m.Min()
-	m.Ascend(first, yield)
+	m.tree.Scan(func(k K, v any) bool { return yield(k, v.(V)) })
 }
 
 // Ascend yields the entries with a key of at least from, in ascending order.
 func (m *Map[K, V]) Ascend(from K, yield func(K, V) bool) {
-	if m.root != nil {
-		m.root.ascend(from, yield)
-	}
+	m.tree.Ascend(from, func(k K, v any) bool { return yield(k, v.(V)) })
 }
 
 // Descend yields the entries with a key of at most from, in descending order.
 func (m *Map[K, V]) Descend(from K, yield func(K, V) bool) {
-	if m.root != nil {
-		m.root.descend(from, yield)
-	}
+	m.tree.Descend(from, func(k K, v any) bool { return yield(k, v.(V)) })
 }
 
-// Count returns the number of keys that are at least from, and less than to. The cost is O(log n).
+// Count returns the number of keys that are at least from, and less than to. The cost is O(log² n).
 func (m *Map[K, V]) Count(from, to K) int {
-	if m.root == nil {
-		return 0
-	}
-	return m.root.countBelow(to) - m.root.countBelow(from)
+	return m.countBelow(to) - m.countBelow(from)
+}
+
+// countBelow returns the number of keys that are less than limit.
+func (m *Map[K, V]) countBelow(limit K) int {
+	return sort.Search(m.Len(), func(i int) bool {
+		key, _, _ := m.tree.GetAt(i)
+		return key >= limit
+	})
 }
 
 // Keys returns all keys in ascending order.
-func (m *Map[K, V]) Keys() []K {
-	keys := make([]K, 0, m.Len())
-	for key := range m.Scan {
-		keys = append(keys, key)
-	}
-	return keys
-}
+func (m *Map[K, V]) Keys() []K { return m.tree.Keys() }
 
 // Values returns all values in the order of their keys.
 func (m *Map[K, V]) Values() []V {
@@ -143,4 +74,10 @@ func (m *Map[K, V]) Values() []V {
 		values = append(values, v)
 	}
 	return values
+}
+
+// unbox converts a result of the B-tree. A missing value becomes the zero value.
+func unbox[V any](boxed any, exists bool) (V, bool) {
+	value, _ := boxed.(V)
+	return value, exists
 }

@@ -3,13 +3,12 @@ package sorted
 import (
 	"iter"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
 )
 
-// keyCount is enough for trees of three levels.
+// keyCount is enough for trees of several levels.
 const keyCount = 3000
 
 // twins are a Map and a map of Go that get the same changes.
@@ -93,9 +92,6 @@ func (w twins) check(r *rand.Rand) {
 	if key, value, exists := w.tree.Min(); exists != (len(keys) > 0) || value != w.plain[key] {
 		w.Fatalf("Min() = %d, %d, %t", key, value, exists)
 	}
-	if w.tree.root != nil {
-		w.checkShape(w.tree.root, math.MinInt, math.MaxInt)
-	}
 
 	for range 20 {
 		from := r.IntN(keyCount)
@@ -114,7 +110,7 @@ func (w twins) check(r *rand.Rand) {
 
 // checkBeginning compares the entries of a few leaves, and then ends the iteration.
 func (w twins) checkBeginning(entries iter.Seq2[int, int], keys []int) {
-	const limit = 3 * splitKeys
+	const limit = 200
 	var got []int
 	for key, value := range entries {
 		if value != w.plain[key] {
@@ -128,24 +124,5 @@ func (w twins) checkBeginning(entries iter.Seq2[int, int], keys []int) {
 
 	if want := keys[:min(len(keys), limit)]; !slices.Equal(got, want) {
 		w.Fatalf("got the keys %v, want %v", got, want)
-	}
-}
-
-// checkShape checks the invariants of a subtree whose keys must be in [from, to).
-func (w twins) checkShape(n *node[int, int], from, to int) {
-	isTooSmall := len(n.keys) < minKeys && n != w.tree.root
-	if isTooSmall || len(n.keys) >= splitKeys {
-		w.Fatalf("a node has %d keys", len(n.keys))
-	}
-	if want := len(n.values) + sizeOf(n.children); n.size != want {
-		w.Fatalf("a node has the size %d, want %d", n.size, want)
-	}
-
-	bounds := slices.Concat([]int{from}, n.keys, []int{to})
-	if !slices.IsSorted(bounds) || slices.Contains(n.keys, to) {
-		w.Fatalf("the keys %v are not in [%d, %d)", n.keys, from, to)
-	}
-	for i, child := range n.children {
-		w.checkShape(child, bounds[i], bounds[i+1])
 	}
 }

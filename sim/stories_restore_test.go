@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -98,4 +99,46 @@ func TestSessionWaitsForTemporaryVMOnBrokenHost(t *testing.T) {
 
 	s.Heal()
 	s.Until("the session is gone", time.Minute, func() bool { return s.View().Session(restore.Command.Session) == nil })
+}
+
+// Seed 4003735: the volume of an image still goes with its temporary VM after a restore in place. The replaced file stays.
+func TestRestoredImageVolumeEndsWithTemporaryVM(t *testing.T) {
+	s := newStory(t, Config{Servers: 1})
+	s.UploadImage()
+	kernel := client.File(client.FileName(0))
+	image := client.File("image 0")
+	config := &logv1.ContainerConfig{References: []string{"app:1"}, Command: []string{"/app"}, Volumes: []string{"/data"}}
+	s.mustSucceed(client.NewOperation(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Kernel: kernel, Initrd: kernel}}))
+	s.mustSucceed(client.NewOperation(&logv1.AnnounceOp{Digest: image.Digest, Size: image.SizeBytes, NodeId: 1}))
+	s.mustSucceed(client.NewOperation(&logv1.AddContainerOp{Digest: image.Digest, Container: config}))
+
+	// The VM is stopped before its first start, because a later stop would delete it.
+	host := s.Machines[0]
+	s.ArmFailpointFor(host, "BuildSlow", 30*time.Second)
+	s.MustDo(client.Create, "a", &blixardv1.VMSpec{
+		Source:         &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: "app:1", SizeBytes: 256 * blixardv1.MiB}},
+		MemoryBytes:    256 * blixardv1.MiB,
+		DeleteAfterEnd: true,
+	})
+	s.Wait(5 * time.Second)
+	s.MustDo(client.Stop, "a", nil)
+	old := s.Newest.Volumes[s.Newest.VMs["a"].Spec.Volumes[0].Volume]
+
+	session := s.Do(client.NewOperation(&logv1.SessionOp{})).Revision
+	inSession := func(request *client.Operation) (revision uint64) {
+		s.mustSucceed(client.NewOperation(&logv1.SessionOp{Id: session}))
+		request.Command.Session = session
+		s.mustSucceed(request)
+		return request.Revision
+	}
+	staging := inSession(client.NewOperation(&logv1.StageVolumesOp{Host: old.Node, Volumes: []*logv1.StagedVolume{{SizeMib: old.Spec.SizeMib}}}))
+	restored := &logv1.RestoredVolume{StagedUid: fmt.Sprintf("%d-%d.restored-0", s.Generation, staging), Name: old.Name, ReplacesUid: old.Uid}
+	s.Wait(15 * time.Second)
+	inSession(client.NewOperation(&logv1.RestoreBackupOp{Volumes: []*logv1.RestoredVolume{restored}}))
+
+	s.MustDo(client.Delete, "a", nil)
+	s.Until("the restored file is deleted", time.Minute, func() bool { return host.Volumes[restored.StagedUid] == nil })
+	if host.Volumes[old.Uid] == nil {
+		t.Error("the replaced file is deleted too")
+	}
 }

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -188,7 +187,6 @@ func (ck *restoresChecker) onSearchEnd(w *env, old, volume *logv1.ClusterVolume,
 		w.FailRun(NeverGuesses, "index %d: the operator has chosen {%v}, and the volume is {%v}", latest.Index, choices[i], volume)
 	}
 
-	w.volumes.firstUID[volume.Uid] = cmp.Or(w.volumes.firstUID[old.Uid], old.Uid)
 	acceptChoice(w, volume)
 }
 

@@ -34,7 +34,7 @@ type volumesChecker struct {
 	superseded   map[string]bool   // it was left on a lost host, and its VM has started on another
 	destroyed    map[string]bool   // a fault has taken a file
 	sessionOf    map[string]uint64 // of a staged or temporary volume
-	firstUID     map[string]string // the uid before the choice of an operator in a restored cluster
+	firstUID     map[string]string // the uid before a restore or a renewal has put another file under the same name
 
 	withVolumes map[string]bool        // uids of VMs that were deleted with --volumes
 	ran         map[shim.Instance]bool // incarnations whose guest has run, with attempt 0

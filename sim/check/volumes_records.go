@@ -56,6 +56,10 @@ func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolum
 		ck.lostCopy[volume.Uid] = volume.Copy
 	}
 
+	if volume != nil && volume.Uid != old.Uid {
+		ck.firstUID[volume.Uid] = cmp.Or(ck.firstUID[old.Uid], old.Uid)
+	}
+
 	hasEnded := volume == nil || volume.Uid != old.Uid || volume.Deleting
 	if hasEnded && old.Owner != "" {
 		ck.recordUnwanted(old)

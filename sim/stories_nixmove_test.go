@@ -140,3 +140,19 @@ func nixVMWithDisk() *blixardv1.VMSpec {
 	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{MountPoint: "/", SizeBytes: 64 << 20}}
 	return spec
 }
+
+// Seed 4003209: the root of a snapshot outlived the identity of its host.
+func TestRejoinedHostReleasesRunnerOfSnapshot(t *testing.T) {
+	s := newStory(t, Config{Servers: 1, Hosts: 1})
+	s.UploadImage()
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Create, "a", MigratableNixVM())
+	_, host := s.AwaitRunning("a")
+
+	s.MustDo(client.CreateSnapshot, "a", nil)
+	root := world.SnapshotPrefix + s.Snapshot("a").GetUid()
+	s.Until("the snapshot has a root", time.Minute, func() bool { return len(host.Nix.Roots[root]) > 0 })
+
+	s.Inject(fault.DatabaseLost{Node: host.Number(), After: time.Second})
+	s.Until("the root is released", 5*time.Minute, func() bool { return len(host.Nix.Roots[root]) == 0 })
+}

@@ -250,6 +250,16 @@ func (m *Machine) rootSnapshotRunner(s *Snapshot) {
 	Emit(m.w, RootsChanged{m})
 }
 
+// releaseSnapshotRunners drops the roots of the snapshots that are gone, also those of an earlier identity.
+func (m *Machine) releaseSnapshotRunners() {
+	for _, owner := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
+		uid, isOfSnapshot := strings.CutPrefix(owner, SnapshotPrefix)
+		if isOfSnapshot && m.Snapshots[uid] == nil {
+			m.Nix.SetRoots(owner)
+		}
+	}
+}
+
 // setPrebuilds replaces the list of runners to keep ready, drops outdated roots, and schedules
 // fetchPrebuilds.
 func (d *Daemon) setPrebuilds(a vmm.Action) {

@@ -252,6 +252,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 			m.removeSnapshot(snapshot)
 		}
 	}
+	m.releaseSnapshotRunners()
 	d.sendObservation(core.Observed{Kept: a.Keep.Revision, Missing: m.missingSnapshots(a.Keep.UIDs)})
 }
 
@@ -262,7 +263,6 @@ func (m *Machine) removeSnapshot(s *Snapshot) {
 	}
 
 	Emit(m.w, SnapshotDeleting{m, s})
-	m.Nix.SetRoots(SnapshotPrefix + s.UID)
 	delete(m.Snapshots, s.UID)
 	m.w.TraceText(m, "snapshot "+s.UID+" is removed")
 	m.w.CountEvent("SnapshotRemoved")

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/mirrors"
 )
 
 // awaitMigration waits until a VM's migration has a state.
@@ -208,4 +209,24 @@ func TestInterruptedDrainLeavesOneInstance(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Seed 4004076: the source was killed while it closed its session, so the target had too much to compare, and dropped that copy.
+func TestSessionEndsBeforeHandover(t *testing.T) {
+	s := newStory(t, Config{})
+	s.UploadImage()
+	spec := diskVM()
+	spec.Copies = 2
+	s.MustDo(client.Create, "a", spec)
+	_, from := s.AwaitRunning("a")
+	s.Wait(time.Minute)
+
+	hasClosedInTime := false
+	world.Observe(s.World, func(e mirrors.SessionEnded) { hasClosedInTime = e.Err == nil && !s.HandedOver(from, "a") })
+	s.StartMigration("a")
+	s.Until("the handover", time.Minute, func() bool { return s.HandedOver(from, "a") })
+	if !hasClosedInTime {
+		t.Error("the guest is handed over before the clean end of its session")
+	}
+	s.awaitMigration("a", doneState)
 }

@@ -245,6 +245,12 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 		}
 	}
 
+	// These actions would cancel a migration. On a real host, they are queued behind a handover that has begun.
+	switch a.Verb {
+	case vmm.Unsend, vmm.Stop, vmm.Pause, vmm.Resume:
+		dir.completeHandover()
+	}
+
 	switch a.Verb {
 	case vmm.Start:
 		d.buildAndStart(actions, a, dir)

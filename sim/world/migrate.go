@@ -37,6 +37,7 @@ type Transfer struct {
 	peer      *Machine
 	failed    string
 	complete  bool // the target has everything; the guest is halted
+	isClosing bool // the handover waits for the end of the guest's sessions
 	left      int  // remaining pieces of memory
 	disks     int  // remaining pieces of the disks, which go first, or noDisks
 }
@@ -56,6 +57,9 @@ func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.aw
 
 // belongsElsewhere reports whether a guest has been handed over, or has not been taken over yet.
 func (g *Guest) belongsElsewhere() bool { return g.Dir.HandedOver != 0 || g.Incoming != 0 }
+
+// IsLeaving reports whether the source of a complete transfer closes the guest's sessions, and will then hand it over.
+func (g *Guest) IsLeaving() bool { return g.Outgoing != nil && g.Outgoing.isClosing }
 
 // haltForMigration stops a guest until resumeHalted.
 func (g *Guest) haltForMigration() {
@@ -392,6 +396,14 @@ func (g *Guest) finishSend(stream *Transfer) {
 		return
 	}
 
+	// As in vmm/runner, the sessions end first. That empties the activity logs, so the target has nothing to compare.
+	if m.w.Replicator.HasSession(g) {
+		stream.isClosing = true
+		m.followCopies()
+		m.w.RunLater(int64(10*time.Millisecond), func() { g.finishSend(stream) })
+		return
+	}
+
 	if m.crashesAt(crashpoint.HandOver.Before) {
 		return
 	}
@@ -410,6 +422,17 @@ func (g *Guest) handOver(stream *Transfer) {
 	Emit(g.Machine.w, GuestHandedOver{g})
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, stream.id))
 	Emit(g.Machine.w, RootsChanged{g.Machine})
+}
+
+// completeHandover hands a leaving guest over without a further wait for its sessions. d may be nil.
+func (d *Dir) completeHandover() {
+	if d == nil || d.Guest == nil {
+		return
+	}
+	if g := d.Guest; g.IsLeaving() && g.isAlive() {
+		g.handOver(g.Outgoing)
+		g.Machine.NotifyChange(d)
+	}
 }
 
 // endSend cancels an outgoing migration, if any, and resumes the guest.

@@ -273,7 +273,8 @@ func TestBackupUnderCloudHypervisor(t *testing.T) {
 	c.enableBackups()
 	file := orPanic(os.OpenFile(c.writersFile("data"), os.O_WRONLY, 0))
 	defer file.Close()
-	orPanic(file.Write(bytes.Repeat([]byte("data"), 64<<20)))
+	const dataBytes = 240 << 20 // with the file's own metadata, this stays below the limit for a copy
+	orPanic(file.Write(bytes.Repeat([]byte("data"), dataBytes/4)))
 
 	// The daemon is killed in the pause, and the next one resumes the guest.
 	host := c.Node(1)

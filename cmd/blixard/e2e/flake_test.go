@@ -189,7 +189,8 @@ func (c *nixCluster) runnerPath(vm string) string {
 func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	boot := bootingLines(t)
+	downs := filepath.Join(t.TempDir(), "downs") // tap-down appends to this file
+	boot := append(bootingLines(t), "downs="+downs)
 	c := startNixCluster(t, 1)
 	n := c.Node(1)
 	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--flake", c.writeFlake("one", boot...))
@@ -227,7 +228,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 		t.Errorf("it was not asked to power off\n%s", console)
 	}
 	vm, _ := c.VM("web")
-	if down, _ := os.ReadFile(filepath.Join(n.DataDir, "host", "vms", vm.Uid, "down")); string(down) != "of version one\n" {
+	if down, _ := os.ReadFile(downs); string(down) != "of version one\n" {
 		t.Errorf("taken down: %q", down)
 	}
 	c.collectGarbage()

@@ -225,7 +225,7 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 
 // planWaitingTarget keeps the lease of a target instance up to date, and kills a hypervisor that does not open in time.
 func (u *Unit) planWaitingTarget(now int64, c Context) *Action {
-	if u.Seen.Incoming == Opening && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
+	if u.Seen.Incoming == Opening && u.isReportOverdue(now, u.aliveAt+bootTimeout) {
 		return u.planKill(now, c)
 	}
 	return u.planRebind(now, c)
@@ -240,7 +240,7 @@ func (u *Unit) planTakeOver(now int64, c Context) *Action {
 	if u.migration.takeOverAt == 0 {
 		u.migration.takeOverAt = now
 	}
-	if now-u.migration.takeOverAt >= takeOverTime {
+	if u.isReportOverdue(now, u.migration.takeOverAt+takeOverTime) {
 		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the guest has arrived but can't resume, so the VM is restarted")
 		return u.planKill(now, c)
 	}

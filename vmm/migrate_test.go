@@ -290,8 +290,34 @@ func TestOpeningTargetIsKeptUntilBootTimeout(t *testing.T) {
 		r.wantOrders(Rebind)
 		r.report.Epoch++
 		r.finishOrder(Rebind, "")
-		r.wantOrdersAfter(bootTimeout-second, Kill)
+		r.wantOrdersAfter(bootTimeout-second+catchUpTime, Kill)
 	}
+}
+
+func TestPausedDaemonAwaitsReportOfOpeningTarget(t *testing.T) {
+	r := incomingRig(t, Opening)
+	r.endMigration()
+	r.wantOrders()
+
+	r.now += 2 * bootTimeout
+	r.wantNoOrdersFor(second)
+	r.report.Incoming = Loaded
+	r.wantOrders(TakeOver)
+}
+
+func TestPausedDaemonAwaitsReportOfTakeOver(t *testing.T) {
+	r := incomingRig(t, Loaded)
+	r.endMigration()
+	r.wantOrders(TakeOver)
+
+	r.now += 2 * takeOverTime
+	r.finishOrder(TakeOver, "")
+	r.wantOrders(TakeOver) // the report is still the old one
+	r.finishOrder(TakeOver, "")
+
+	r.report.Incoming = 0
+	r.report.Ready = true
+	r.wantNoMoreOrders()
 }
 
 func TestTakeOverIsRetriedForLimitedTime(t *testing.T) {
@@ -299,7 +325,7 @@ func TestTakeOverIsRetriedForLimitedTime(t *testing.T) {
 	r.endMigration()
 	for range 2 { // each instance has the full time
 		r.wantOrders(TakeOver)
-		for range takeOverTime/second - 1 {
+		for range (takeOverTime+catchUpTime)/second - 1 {
 			r.finishOrder(TakeOver, "timeout")
 			r.wantOrdersAfter(second, TakeOver)
 		}

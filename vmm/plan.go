@@ -80,6 +80,19 @@ func (u *Unit) waitsUntil(now, until int64) bool {
 	return true
 }
 
+// isReportOverdue reports whether the deadline for a report has passed, and catchUpTime since Plan noticed that.
+// A daemon that was paused notices the deadline before it reads the reports of that time.
+func (u *Unit) isReportOverdue(now, deadline int64) bool {
+	if u.waitsUntil(now, deadline) {
+		return false
+	}
+
+	if u.overdueAt < deadline {
+		u.overdueAt = now
+	}
+	return !u.waitsUntil(now, u.overdueAt+catchUpTime)
+}
+
 // End replaces Plan on a host that was removed from its cluster. End kills the VM but keeps its
 // files.
 func (u *Unit) End(now int64, c Context) *Action {
@@ -199,7 +212,7 @@ func (u *Unit) hasBootTimedOut(now int64) bool {
 	if u.bootTimedOut {
 		return true
 	}
-	return !u.Seen.Ready && !u.waitsUntil(now, u.aliveAt+bootTimeout)
+	return !u.Seen.Ready && u.isReportOverdue(now, u.aliveAt+bootTimeout)
 }
 
 // setRunningStatus sets the status of a live instance that is to keep running.

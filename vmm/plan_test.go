@@ -235,11 +235,23 @@ func hungRig(t *testing.T) *rig {
 	r.report.Ready = false
 	r.wantNoOrdersFor(second)
 	r.Observe(r.now, r.report)
-	r.wantOrdersAfter(bootTimeout-second, Kill)
+	r.wantOrdersAfter(bootTimeout-second+catchUpTime, Kill)
 	r.report.Ready = true // too late
 	r.wantOrdersAfter(killRetry, Kill)
 	r.endGuest(&Exit{137, "Killed", "by a signal"})
 	return r
+}
+
+// Seed 4005174: the guest became ready while the daemon was paused.
+func TestPausedDaemonAwaitsReportOfBoot(t *testing.T) {
+	r := adoptedRig(t)
+	r.report.Ready = false
+	r.wantOrders()
+
+	r.now += 2 * bootTimeout
+	r.wantNoOrdersFor(second)
+	r.report.Ready = true
+	r.wantNoMoreOrders()
 }
 
 func TestBootTimeoutIsFailure(t *testing.T) {

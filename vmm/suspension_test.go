@@ -92,7 +92,7 @@ func TestSuspensionDoesNotCountAsTimeToBoot(t *testing.T) {
 	r.wantNoOrdersFor(2 * bootTimeout)
 
 	r.continueGuest()
-	r.wantOrdersAfter(second, Kill)
+	r.wantOrdersAfter(second+catchUpTime, Kill)
 }
 
 func TestInstanceSuspendedInEarlierEpochIsKilledAndStartedAgain(t *testing.T) {

@@ -59,6 +59,7 @@ type Unit struct {
 	exitForced      bool   // that exit needed a Kill
 	bootingSince    int64  // since when the guest reports that it boots, or 0
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
+	overdueAt       int64  // when Plan last noticed that the deadline for a report had passed, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
 	wasFenced       bool   // the attempt is being killed because it was suspended in an epoch that has ended
 	stopState
@@ -78,6 +79,8 @@ const (
 	firstReportTimeout = 30 * second
 	// bootTimeout is how long a live attempt may take to become ready.
 	bootTimeout = 120 * second
+	// catchUpTime is how long the runner may take after a pause of the daemon to report what has happened meanwhile.
+	catchUpTime = 3 * second
 	// killRetry is how long a Kill may take before it is ordered again.
 	killRetry = 5 * second
 	// pauseRetry is the delay before a Pause or Resume without effect is repeated.

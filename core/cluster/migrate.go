@@ -744,6 +744,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	// The target has reserved what the VM needed when the move began. Since then, the source may have started
 	// the newest spec, or the guest may have stopped.
 	target := copyNode(tx.Node(to.Id))
+	tx.followStartedSpec(target, vm)
 	if migration.Offline && vm.Status.GetSpecGeneration() == vm.SpecGeneration {
 		tx.shrinkPlacement(vm, target)
 	}

@@ -70,6 +70,25 @@ func TestLeaseShrinksOnlyForInstanceThatIsSuspended(t *testing.T) {
 	s.observe("web") // the next start
 	s.wantVM("web", fields{"Placement.TargetLeaseMs": 4_000})
 }
+
+// Seed 4005611: the source starts the newest spec after the target has got its lease.
+func TestLeaseFollowsSpecThatStartedDuringMove(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LeaseMs: 4_000}})
+	s.changeFacts("bee", fields{"Freezes": true})
+	spec := withDisks(replace, "data")
+	s.runVM("web", edited(spec, fields{"OnLeaseEnd": blixardv1.OnLeaseEnd_ON_LEASE_END_KILL}))
+	s.reportInventory("ant", 9)
+
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec})
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.wantVM("web", fields{"Migration.Other.TargetLeaseMs": 15_000})
+
+	s.observe("web") // the next start
+	s.advanceTo(switched)
+	s.wantVM("web", fields{"Placement.Node": "bee", "Placement.TargetLeaseMs": 4_000})
+}
+
 func TestVMIsShownSuspendedOnHostWithoutGrants(t *testing.T) {
 	s := freezingScene(t)
 	s.suspectLapsed("ant")

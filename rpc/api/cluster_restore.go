@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 // RestoreCluster reads a backup, and makes this node the first server of its cluster.
@@ -79,22 +80,16 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 		BackupRevision:   backup.Revision,
 		Reviewed:         meta.Recovery.Reviewed,
 		Confirmed:        meta.Recovery.Confirmed,
+		ReportingHosts:   resource.ReportingHosts(view),
 	}
 
-	isOld := map[uint64]bool{}
 	for _, node := range meta.Recovery.OldMachines {
-		isOld[node.Id] = true
 		machine := &blixardv1.OldMachine{Uid: cluster.UIDOf(node), Name: node.Name, Address: node.Address}
 		if member := view.Node(node.Id); member != nil && !member.Lost {
 			machine.Name = member.Name // the first server may have taken its name
 			machine.Member = true
 		}
 		out.OldMachines = append(out.OldMachines, machine)
-	}
-	for _, node := range view.UnreportedHosts() {
-		if !isOld[node.Id] {
-			out.ReportingHosts = append(out.ReportingHosts, node.Name)
-		}
 	}
 
 	for _, searched := range view.SearchedVolumes() {

@@ -153,3 +153,18 @@ func ClusterBackup(header *logv1.BackupHeader) *blixardv1.ClusterBackup {
 		VmCount:    header.GetVms(),
 	}
 }
+
+// ReportingHosts returns the names of the hosts that have joined or rejoined a restored cluster, and have not listed their disks yet.
+func ReportingHosts(view *cluster.State) (names []string) {
+	isOld := map[uint64]bool{}
+	for _, machine := range view.Meta().GetRecovery().GetOldMachines() {
+		isOld[machine.Id] = true
+	}
+
+	for _, node := range view.UnreportedHosts() {
+		if !isOld[node.Id] {
+			names = append(names, node.Name)
+		}
+	}
+	return names
+}

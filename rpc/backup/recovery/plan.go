@@ -31,7 +31,7 @@ type savedCluster struct {
 	keyring []string
 }
 
-// volumePlan is the source of one volume.
+// volumePlan is the source of one volume, unless the volume has survived on a host.
 type volumePlan struct {
 	volume *logv1.ClusterVolume
 	// choice is nil if the volume is left to 'cluster accept-disks'.
@@ -56,14 +56,16 @@ func (p *plan) planVolumes(backups []*logv1.BackupSummary) {
 			continue
 		}
 
-		// A file that has survived on a host is probably newer than any backup.
-		versions := byName[volume.Name]
-		if p.saved == nil && copies.Newest(volume) != nil {
-			versions = nil
+		if p.hasSurvived(volume) {
 			p.warnings = append(p.warnings, survivorWarning(p.state, volume))
 		}
-		p.volumes = append(p.volumes, planVolume(volume, p.state.Meta().GetGeneration(), versions))
+		p.volumes = append(p.volumes, planVolume(volume, p.state.Meta().GetGeneration(), byName[volume.Name]))
 	}
+}
+
+// hasSurvived reports whether a host has a complete file of a planned volume. That file is probably newer than any backup.
+func (p *plan) hasSurvived(volume *logv1.ClusterVolume) bool {
+	return p.saved == nil && copies.Newest(volume) != nil
 }
 
 func survivorWarning(state *cluster.State, volume *logv1.ClusterVolume) string {
@@ -149,6 +151,10 @@ func (p *plan) describe() *blixardv1.RecoveryPlan {
 	}
 
 	for _, planned := range p.volumes {
+		if p.hasSurvived(planned.volume) {
+			planned.backup = nil
+		}
+
 		out.Volumes = append(out.Volumes, &blixardv1.RecoveredVolume{
 			Name:       p.state.ShownVolumeName(planned.volume),
 			SizeBytes:  planned.volume.Spec.GetSizeMib() << 20,

@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -152,6 +153,14 @@ func (s *Service) makePlan(ctx context.Context, from *source, selected selection
 			"on a surviving server, begin with 'blixard cluster restore --own-state'; otherwise use the sheet with --state-only")
 	}
 
+	// Without the report of its host, a surviving disk would seem to be lost.
+	if state != nil && !selected.isStateOnly {
+		state, err = s.awaitReports(ctx, state, func(string) {})
+		if err != nil {
+			return nil, err
+		}
+	}
+
 	planned := &plan{state: state}
 	if state == nil {
 		planned, err = from.planState(ctx, backups, selected.generation)
@@ -190,6 +199,31 @@ func (s *Service) unfinishedRestore(ctx context.Context, clusterID string) (*clu
 			"'blixard backup restore NAME' restores a project, a VM or a volume")
 	}
 	return view, nil
+}
+
+// reportTimeout is how long the hosts of the restored cluster may take to list their disks.
+const reportTimeout = time.Minute
+
+// awaitReports returns view or a later state, in which the searches have the files of all hosts that have joined or rejoined.
+func (s *Service) awaitReports(ctx context.Context, view *cluster.State, announce func(step string)) (*cluster.State, error) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+
+	for {
+		hosts := resource.ReportingHosts(view)
+		if len(hosts) == 0 || !view.HasSearchedVolumes() {
+			return view, nil
+		}
+
+		name := hosts[0]
+		announce("waiting for the list of the disks on " + name)
+		next, err := s.Store.Await(ctx, view.Revision())
+		if err != nil || next.Revision() == view.Revision() {
+			return nil, apierr.FailedPrecondition("the host "+name+" has not reported its disks, which may be newer than the backups",
+				"check its daemon, or switch the machine off and run 'blixard node remove --lost "+name+"'; then repeat the command")
+		}
+		view = next
+	}
 }
 
 // planState returns a plan with a saved state, and without volumes.

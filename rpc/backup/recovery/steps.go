@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -16,7 +15,6 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup/fill"
 	"github.com/blixard/blixard/rpc/backup/restic"
@@ -61,7 +59,7 @@ func (r *run) takeSteps(ctx context.Context) error {
 	// The cluster begins to write backups with the confirmation, so it must have the sheet's target before.
 	steps := []func(context.Context, *cluster.State) error{r.adoptTarget}
 	if !r.isStateOnly {
-		steps = append(steps, r.confirmOff, r.removeOldNodes, r.awaitReports, r.acceptBackups)
+		steps = append(steps, r.confirmOff, r.removeOldNodes, r.acceptBackups)
 	}
 
 	ctx = gate.AsServer(ctx, r.Store.Identity())
@@ -169,36 +167,17 @@ func (r *run) removeOldNodes(ctx context.Context, view *cluster.State) error {
 	return nil
 }
 
-// reportTimeout is how long the hosts of the restored cluster may take to list their disks.
-const reportTimeout = time.Minute
-
-// awaitReports waits until the searches have the files of all remaining hosts.
-func (r *run) awaitReports(ctx context.Context, view *cluster.State) error {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-	defer cancel()
-
-	for {
-		hosts := view.UnreportedHosts()
-		if len(hosts) == 0 || !view.HasSearchedVolumes() {
-			return nil
-		}
-
-		name := hosts[0].Name
-		r.announce("waiting for the list of the disks on " + name)
-		next, err := r.Store.Await(ctx, view.Revision())
-		if err != nil || next.Revision() == view.Revision() {
-			return apierr.FailedPrecondition("the host "+name+" has not reported its disks, which may be newer than the backups",
-				"start its daemon, or run 'blixard node remove --lost "+name+"'; then repeat the command")
-		}
-		view = next
-	}
-}
-
 // choicesPerEntry keeps the entries of a large cluster small.
 const choicesPerEntry = 256
 
-// acceptBackups ends the searches as planned.
+// acceptBackups ends the searches as planned, except for the volumes that have survived on a host.
 func (r *run) acceptBackups(ctx context.Context, view *cluster.State) error {
+	// A host may have joined since the plan, such as this node with its restore.
+	view, err := r.awaitReports(ctx, view, r.announce)
+	if err != nil {
+		return err
+	}
+
 	var choices []*logv1.VolumeChoice
 	for _, planned := range r.plan.volumes {
 		// The restore has dropped temporary volumes, and those of VMs that were being deleted.
@@ -207,7 +186,8 @@ func (r *run) acceptBackups(ctx context.Context, view *cluster.State) error {
 			continue
 		}
 
-		if copies.Newest(volume) != nil { // a host has reported since the plan
+		// The user has confirmed this backup, so the disk was probably not in the plan that was shown.
+		if copies.Newest(volume) != nil {
 			r.warn(survivorWarning(view, volume))
 			continue
 		}

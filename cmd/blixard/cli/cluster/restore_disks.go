@@ -112,7 +112,9 @@ func awaitReports(s *session.Session) (*blixardv1.Restore, error) {
 	hasAllReports := func(r *blixardv1.Restore) (string, bool, error) {
 		return "waiting for the reports of " + strings.Join(r.ReportingHosts, ", "), len(r.ReportingHosts) == 0, nil
 	}
-	return session.NewWait("search for disks", "blixard cluster accept-disks --no-wait", get, hasAllReports).Await(s)
+	const next = "check the daemons of these hosts, or switch them off and run 'blixard node remove --lost NAME'; " +
+		"'blixard cluster accept-disks --no-wait' continues without their disks"
+	return session.NewWait("search for disks", next, get, hasAllReports).Await(s)
 }
 
 // accept sends the choices, which name the files that the user has seen.

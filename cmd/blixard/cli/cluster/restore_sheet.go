@@ -66,7 +66,7 @@ func planRecovery(s *session.Session, req *blixardv1.PlanRecoveryRequest) (*blix
 	progress := s.NewProgress()
 	defer progress.Clear()
 
-	progress.Set("reading the repository")
+	progress.Set("looking for backups and surviving disks")
 	return s.API.Recovery.PlanRecovery(s.Context(), req)
 }
 

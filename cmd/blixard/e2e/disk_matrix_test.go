@@ -692,8 +692,16 @@ func (m *matrix) cloneAll() {
 				m.checkMarks("twin", s.disk, m.marked[vm+"/"+s.disk])
 			}
 		}
-		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "twin")
+		m.deleteTwinOf(vm)
 		m.Must("-y", "--timeout", "60s", "snapshot", "delete", "moment")
+	}
+}
+
+// deleteTwinOf deletes the duplicate of a VM with all its volumes.
+func (m *matrix) deleteTwinOf(vm string) {
+	m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "twin")
+	if vm == "reader" { // --volumes keeps what a VM has only read
+		m.Must("-y", "--timeout", "60s", "volume", "delete", "twin-archive")
 	}
 }
 
@@ -719,7 +727,7 @@ func (m *matrix) restoreFromBackups() {
 				m.checkMarks("twin", s.disk, m.snapshotMarks[vm+"/"+s.disk])
 			}
 		}
-		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "twin")
+		m.deleteTwinOf(vm)
 
 		replaced := m.writtenFiles(vm)
 		m.Must("backup", "restore", "vm/"+vm)

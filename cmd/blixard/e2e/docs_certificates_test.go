@@ -15,7 +15,8 @@ import (
 
 var _ = documented("certificates.md", "Certificates", func(p *page) {
 	n1 := p.startCluster(2)
-	p.Run("cluster status", time.Now().AddDate(20, 0, 0).Format("2006"))
+	const caDays = 20 * 365
+	p.Run("cluster status", time.Now().UTC().AddDate(0, 0, caDays).Format("the CA 2006"))
 	p.Run("cluster ca")
 	n1.MustShell("curl --fail --silent --show-error --noproxy '*' --cacert ca.pem https://" + n1.address + "/healthz")
 })

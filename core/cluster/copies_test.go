@@ -562,6 +562,24 @@ func TestRemovalOfHostWithRetiringMirrorAdvisesToStartIt(t *testing.T) {
 	s.refuse(remove, codePrecondition, text.NodeHasRetiringCopy, mirror, "spare", "ant")
 }
 
+// Seed 4007983: no other copy replaced the mirror, so the writer kept its order, and its session never ended.
+func TestRemovalOfLostMirrorGivesTheWriterANewOrder(t *testing.T) {
+	s := equippedScene(t)
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.runHosts()
+	s.fence("bee", epochFenced, epochFencedLong)
+	s.runHosts()
+	oldRevision, oldOrders := s.VolumeOrders(s.id("ant"))
+	wantEqual(t, len(oldOrders[0].Replication.Peers), 1)
+
+	s.accept(&logv1.RemoveNodeOp{Name: "bee", Lost: true})
+
+	revision, orders := s.VolumeOrders(s.id("ant"))
+	wantEqual(t, len(orders[0].Replication.Peers), 0)
+	wantEqual(t, revision > oldRevision, true)
+	wantEqual(t, orders[0].Replication.Version > oldOrders[0].Replication.Version, true)
+}
+
 // Seed 1288343: the space was offered only when the mirror was deleted too.
 func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
 	s := copiesScene(t)

@@ -1158,6 +1158,11 @@ func (tx *tx) loseVolumes(node *logv1.Node) {
 
 	for _, volume := range tx.copiesOf(node.Id) {
 		tx.dropCopy(volume, nil, node.Id)
+
+		// The writer waits for a mirror until it gets a newer order without it.
+		if copies.On(volume, node.Id).Mirror != nil {
+			tx.editReplicated([]string{volume.Name}, (*copies.Edit).Reorder)
+		}
 	}
 }
 

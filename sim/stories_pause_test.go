@@ -55,6 +55,28 @@ func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	s.CheckEnd()
 }
 
+// Seed 4008181: the host took the pause of a snapshot for the one that the user had asked for.
+// The story has several VMs, because the model reports the results of odd and even actions differently.
+func TestPauseDuringSnapshotOutlastsIt(t *testing.T) {
+	s := newStory(t, Config{})
+	s.UploadImage()
+	for _, name := range []string{"a", "b", "c", "d"} {
+		s.MustDo(client.Create, name, ImageVM())
+		uid, host := s.AwaitRunning(name)
+		dir, _ := host.Dirs.Get(uid)
+
+		s.Submit(client.CreateSnapshot, name, nil)
+		s.Until("the snapshot pauses the guest", time.Minute, func() bool { return dir.Guest.Paused })
+		host.NotifyChange(dir)
+		s.MustDo(client.PauseVM, name, nil)
+
+		s.Wait(10 * time.Second)
+		s.awaitPaused(name)
+	}
+	s.Heal()
+	s.CheckEnd()
+}
+
 func TestFailedPauseIsRetried(t *testing.T) {
 	s := newStory(t, Config{})
 	s.MustDo(client.Create, "a", ReplaceVM())

@@ -20,7 +20,8 @@ func (d *Daemon) sendObservation(o core.Observed) {
 }
 
 // reportDone reports the end of an action. The VM's new state may arrive in the same observation or
-// in a later one, so every other action includes it. A failed start always does.
+// in a later one, so every other action includes it. A failed start always does, and so does a snapshot,
+// because no later report shows the end of its pause.
 func (d *Daemon) reportDone(a vmm.Action, err string) {
 	done := vmm.Done{
 		Action:  a.ID,
@@ -32,7 +33,8 @@ func (d *Daemon) reportDone(a vmm.Action, err string) {
 	observed := core.Observed{Done: []vmm.Done{done}}
 
 	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
-	includesState := ok && (a.ID%2 == 0 || dir.startFailure != nil)
+	isChosen := a.ID%2 == 0 || a.Verb == vmm.Snapshot
+	includesState := ok && (isChosen || dir.startFailure != nil)
 	if includesState && !d.betweenBoots(dir) && !mutant.On("BlindInventory") {
 		observed.Reports = []vmm.Report{d.Machine.buildReport(dir)}
 	}

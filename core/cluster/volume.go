@@ -599,8 +599,11 @@ func (s *State) addLocation(need *schedule.Need, vm *logv1.VM, volume *logv1.Clu
 	}
 
 	mayUseAnyCopy := volume.Replication != nil && mayMove && !s.isOpenByOther(volume, vm)
+
+	// A disk that has lost all its copies is replaced on its host, like a plain one.
+	isRenewed := volume.Owner != "" && getsNewDisksAnyway(vm) && s.copySite().IsLost(volume)
 	switch {
-	case mayUseAnyCopy:
+	case mayUseAnyCopy && !isRenewed:
 		local := schedule.Local{What: what}
 		copy(local.Copies[:], s.nextHosts(vm, volume))
 		need.Local = append(need.Local, local)

@@ -515,7 +515,13 @@ func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {
 	remove := r.startHost(booting).grant(&logv1.Grant{To: 160, Assignments: list}).out.Actions[0]
 	r.step(Observed{Done: []vmm.Done{{Action: remove.ID, UID: "removed", Err: "busy"}}})
 	r.expectAfter(second, poll, "Remove removed")
-	r.expectAfter(119*second, poll, "Kill booting") // a guest has two minutes to boot
+
+	// A guest has two minutes to boot, and its report three more seconds to arrive.
+	r.wait(119*second - 1)
+	r.expectNone(poll())
+	r.wait(1)
+	r.expectNone(poll())
+	r.expectAfter(3*second, poll, "Kill booting")
 }
 
 // Seed 824979: the election ended in time, and the lease ended before the next renewal.

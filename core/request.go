@@ -22,6 +22,7 @@ type mutation struct {
 	cmd        *logv1.Command
 	replies    []reply
 	proposedAt int64
+	retryDelay int64 // from proposedAt to the next submission
 	// skipped is set if a snapshot replaced entries that may have executed the request.
 	skipped bool
 }
@@ -39,7 +40,10 @@ type read struct {
 
 const (
 	defaultTimeout = 30 * second
-	proposalRetry  = second
+
+	// The delay between the submissions of a mutation doubles, because they add to the load of a leader that is merely behind.
+	proposalRetry    = second
+	maxProposalRetry = 8 * second
 
 	outcomeAdvice = "look at 'blixard cluster status'; retry with the same request id, which executes it at most once"
 )
@@ -84,7 +88,7 @@ func (c *clients) addMutation(s *server, request Request, deadline int64) {
 		pending = &mutation{cmd: request.Command}
 		c.waiting[key] = pending
 		c.order = append(c.order, key)
-		s.submitMutation(pending)
+		s.submitMutation(pending, proposalRetry)
 	}
 
 	if !bytes.Equal(pending.cmd.PayloadHash, request.Command.PayloadHash) {
@@ -97,8 +101,10 @@ func (c *clients) addMutation(s *server, request Request, deadline int64) {
 }
 
 // submitMutation proposes m if this server is the leader, and otherwise forwards it to the leader.
-func (s *server) submitMutation(m *mutation) {
+// Without an answer, m is submitted again after retryDelay.
+func (s *server) submitMutation(m *mutation, retryDelay int64) {
 	m.proposedAt = s.now.Boot
+	m.retryDelay = retryDelay
 	if s.leading != nil {
 		s.leading.queueCommand(m.cmd)
 		return
@@ -166,7 +172,7 @@ func (c *clients) answerApplied(n *Node, cmd *logv1.Command, resp *logv1.Respons
 func (c *clients) resubmitAll(s *server) {
 	for _, key := range c.order {
 		if m := c.waiting[key]; m != nil {
-			s.submitMutation(m)
+			s.submitMutation(m, proposalRetry)
 		}
 	}
 }
@@ -193,8 +199,8 @@ func (c *clients) expireAndRetry(n *Node) {
 		pending.expireReplies(n)
 		if len(pending.replies) == 0 {
 			delete(c.waiting, key)
-		} else if n.now.Boot-pending.proposedAt >= proposalRetry {
-			n.server.submitMutation(pending)
+		} else if n.now.Boot-pending.proposedAt >= pending.retryDelay {
+			n.server.submitMutation(pending, min(2*pending.retryDelay, maxProposalRetry))
 		}
 	}
 }

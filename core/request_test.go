@@ -212,6 +212,24 @@ func TestMutationIsForwardedUntilItsLastClientTimesOut(t *testing.T) {
 	r.expectAfter(proposalRetry, poll, nil)
 }
 
+// Seed 4009224: the repetitions kept the leader too busy to answer.
+func TestForwardsBackOffUntilNewLeader(t *testing.T) {
+	r := newRig(t).follow()
+	cmd := cordonCommand(1)
+	r.step(Request{Command: cmd})
+
+	pollFirstLeader := func() any {
+		return r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick().forwardedTo(r.peer)
+	}
+	for _, seconds := range []int64{1, 2, 4, 8, 8} {
+		r.expectAfter(seconds*second, pollFirstLeader, cmd)
+	}
+
+	r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
+	r.expect(r.forwardedTo(r.third), cmd)
+	r.expectAfter(second, func() any { return r.tick().forwardedTo(r.third) }, cmd)
+}
+
 func TestRepetitionOfAnUnappliedRequestGetsNoEntry(t *testing.T) {
 	r := newRig(t).lead()
 	r.step(Request{ID: 31, Command: cordonCommand(1)})

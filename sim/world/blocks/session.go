@@ -24,15 +24,14 @@ const maxPendingFlushes = 3
 
 // config has limits that files of a few sectors reach.
 var config = replica.Config{
-	Block:         SectorBytes,
-	Chunk:         2 * SectorBytes,
-	Region:        RegionSectors * SectorBytes,
-	Run:           2,
-	Window:        2,
-	Backlog:       400,
-	MinUnsynced:   600,
-	MaxUnsynced:   2400,
-	MaxReconciled: 2 * RegionSectors * SectorBytes,
+	Block:       SectorBytes,
+	Chunk:       2 * SectorBytes,
+	Region:      RegionSectors * SectorBytes,
+	Run:         2,
+	Window:      2,
+	Backlog:     400,
+	MinUnsynced: 600,
+	MaxUnsynced: 2400,
 }
 
 // ErrKilled is the end of a session whose process was killed.

@@ -13,8 +13,6 @@ type Config struct {
 	Backlog uint64
 	// MinUnsynced and MaxUnsynced bound the limit for the data that a mirror has not synced yet.
 	MinUnsynced, MaxUnsynced uint64
-	// MaxReconciled is the size of the logged regions above which a start drops a mirror instead of waiting for it.
-	MaxReconciled uint64
 	// HasGuest is false for a session that only repairs copies.
 	HasGuest bool
 }
@@ -22,16 +20,15 @@ type Config struct {
 // DefaultConfig returns the configuration of real block servers.
 func DefaultConfig(size uint64) Config {
 	return Config{
-		Size:          size,
-		Block:         4 << 10,
-		Chunk:         64 << 10,
-		Region:        4 << 20,
-		Run:           16,
-		Window:        4,
-		Backlog:       16 << 20,
-		MinUnsynced:   1 << 20,
-		MaxUnsynced:   64 << 20,
-		MaxReconciled: 1 << 30,
+		Size:        size,
+		Block:       4 << 10,
+		Chunk:       64 << 10,
+		Region:      4 << 20,
+		Run:         16,
+		Window:      4,
+		Backlog:     16 << 20,
+		MinUnsynced: 1 << 20,
+		MaxUnsynced: 64 << 20,
 	}
 }
 

@@ -83,10 +83,9 @@ func (w *Writer) adopt(l *link, mirrorLabel *logv1.CopyLabel) bool {
 	}
 
 	// After a crash, an in-sync mirror differs only by writes that no guest was told are durable. Either version of
-	// those is right, so the mirror stays usable while it is reconciled, and the guest waits for that.
+	// those is right, so the mirror stays usable while it is reconciled, and the guest waits up to reconcileTimeout.
 	hasConfirmedWrites := !mirrorLabel.Partial && !isBefore(mirrorLabel.Checkpoint, w.label.Confirmed)
-	isQuick := areLogsComplete && l.unknown.bytes() <= w.config.MaxReconciled
-	mayStayInSync := hasConfirmedWrites && isQuick
+	mayStayInSync := hasConfirmedWrites && areLogsComplete
 	if l.counted && !mayStayInSync {
 		mark.ReachIf(!hasConfirmedWrites, "copies: a new session finds an in-sync mirror without confirmed writes")
 		l.drop()

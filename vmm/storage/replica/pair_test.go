@@ -104,7 +104,7 @@ type pair struct {
 }
 
 // smallConfig has blocks of 1 byte, chunks of 2 and regions of 4.
-var smallConfig = Config{Block: 1, Chunk: 2, Region: 4, Run: 2, Window: 2, Backlog: 1e6, MinUnsynced: 1e6, MaxUnsynced: 1e6, MaxReconciled: 1e6, HasGuest: true}
+var smallConfig = Config{Block: 1, Chunk: 2, Region: 4, Run: 2, Window: 2, Backlog: 1e6, MinUnsynced: 1e6, MaxUnsynced: 1e6, HasGuest: true}
 
 // newPair returns two in-sync copies with some content, after the clean end of a session.
 func newPair(t *testing.T, config Config, content string) *pair {

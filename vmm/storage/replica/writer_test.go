@@ -66,6 +66,31 @@ func TestCrashReconcilesOnlyRecentRegions(t *testing.T) {
 	}
 }
 
+// Seed 5010545: the writer dropped healthy mirrors, only because many regions had recent writes.
+func TestOnlyTimeLimitsTheComparisonAfterACrash(t *testing.T) {
+	for name, c := range map[string]struct {
+		messageTime int64
+		want        []string
+	}{
+		"a fast mirror stays in sync": {want: []string{"OPEN"}},
+		"a slow mirror is dropped":    {messageTime: second / 4, want: []string{"OPEN", "DROP"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const size = 400
+			p := newPair(t, smallConfig, strings.Repeat("a", size))
+			p.start()
+			p.write(0, strings.Repeat("b", size))
+			p.crash()
+			p.forgetCounts()
+			p.messageTime = c.messageTime
+
+			p.start()
+
+			p.wantChanges(c.want...)
+		})
+	}
+}
+
 func TestFailoverDoesNotWaitForAFencedHost(t *testing.T) {
 	p := startPair(t)
 	p.crash()

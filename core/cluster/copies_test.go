@@ -478,6 +478,23 @@ func TestVMWithReplaceLeavesAFailedDiskForItsRemainingCopy(t *testing.T) {
 	wantEqual(t, s.diskOf("db", "root").Uid, old.Uid)
 }
 
+func TestVMWithReplaceDoesNotWaitForTheHostOfItsLastCopy(t *testing.T) {
+	s := loweredScene(t)
+	s.runHosts()
+	s.observe("db")
+	old := s.diskOf("db", "root")
+	for _, host := range []string{"ant", "bee", "cat", "dog"} {
+		s.accept(&logv1.CordonOp{Name: host, Cordoned: true})
+	}
+	s.fence("ant", epochFenced)
+	s.bootHost("ant")
+
+	s.accept(&logv1.CordonOp{Name: "cat"})
+
+	s.wantHost("db", "cat")
+	s.wantOrphaned(old)
+}
+
 func TestReplacedVMDoesNotStartFromAnOutdatedMirror(t *testing.T) {
 	s := loweredScene(t)
 	s.observe("db")

@@ -123,7 +123,10 @@ func (v *Volumes) prepareRevert(
 	}()
 
 	dir := v.stageDir(assignment.Uid, stagePrepared)
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
+	v.revertsMu.Lock()
+	err = durable.MkdirAll(dir, 0o700)
+	v.revertsMu.Unlock()
+	if err != nil {
 		return plan, err
 	}
 

@@ -79,7 +79,14 @@ func (v *Volumes) SettleRevert(vm string) error {
 			return err
 		}
 	}
-	return os.RemoveAll(root)
+	if err := os.RemoveAll(root); err != nil {
+		return err
+	}
+
+	v.revertsMu.Lock()
+	defer v.revertsMu.Unlock()
+	_ = os.Remove(v.RevertsDir()) // fails while another VM has a revert
+	return nil
 }
 
 const maxPlanBytes = 1 << 20

@@ -141,6 +141,22 @@ func TestRevertOrphansOnlyNamedVolumesAndKeepsTheirSize(t *testing.T) {
 	}
 }
 
+func TestLastRevertRemovesTheDirectoryOfReverts(t *testing.T) {
+	s := newRevertScene(t, t.TempDir(), rawFormat)
+	other := s.stageDir("other", stagePrepared)
+	s.check(os.MkdirAll(other, 0o700))
+
+	s.revertCompletely()
+	if !hostfs.Exists(other) {
+		t.Fatal("the revert of another VM is gone")
+	}
+
+	s.check(s.SettleRevert("other"))
+	if hostfs.Exists(s.RevertsDir()) {
+		t.Error("the empty directory is left over")
+	}
+}
+
 func TestInterruptedRevertCoversAllVolumesOrNone(t *testing.T) {
 	// Each case begins with an applied revert, and leaves the files of one moment.
 	in := func(s *revertScene, stage, name string) string {

@@ -52,6 +52,8 @@ type Volumes struct {
 	ctx         context.Context // ends with Close
 	cancel      context.CancelFunc
 
+	revertsMu sync.Mutex // keeps the end of one revert from removing RevertsDir while another one begins
+
 	mu           sync.Mutex
 	revision     uint64                        // revision of orders
 	confirmed    bool                          // see ConfirmOrders

@@ -113,10 +113,9 @@ var SmallStories = map[string]func(*Story){
 	"fence": func(s *Story) {
 		s.MustDo(client.Create, "a", ReplaceVM())
 		_, host := s.AwaitRunning("a")
-		s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
-		s.Wait(10 * time.Second)
 
 		s.beginEnumeration()
+		s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 		s.Until("a runs elsewhere", 2*time.Minute, func() bool {
 			_, other := s.Running("a")
 			return other != nil && other != host

@@ -127,10 +127,11 @@ func (f *drainForecast) predictRestart(move *logv1.DrainMove, vm *logv1.VM) {
 		return
 	}
 
-	target := f.capacity.claimHost(vm)
+	need := f.state.drainNeed(vm)
+	target := f.capacity.claimHost(vm, need)
 	if target == nil {
 		move.Step = logv1.DrainStep_DRAIN_STEP_WAITS
-		move.Message = f.capacity.whyNoHost(vm, f.state.vmNeed(vm), nil) + f.silence
+		move.Message = f.capacity.whyNoHost(vm, need, nil) + f.silence
 		return
 	}
 	move.Node = target.Name

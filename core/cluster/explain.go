@@ -29,6 +29,10 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 
 	explanation := &logv1.Explanation{Vm: s.Shown(vm), Revision: s.Revision()}
 	need := s.vmNeed(vm)
+	if s.Node(vm.Placement.GetNodeId()).GetDrain() != nil {
+		need = s.drainNeed(vm)
+	}
+
 	var fits, hosts int
 	s.Nodes(func(node *logv1.Node) bool {
 		if node.Host == nil || node.Lost {

@@ -49,6 +49,10 @@ type world struct {
 	thaws    int
 	alive    bool // the shim
 	ended    bool
+
+	// isTimerStale is set once the machine has asked, in time, to turn off the timer of a frozen VM. That may be
+	// slow or fail, so the kernel can still fire the timer. But the machine's own deadline is 0.
+	isTimerStale bool
 }
 
 type shownLease struct {
@@ -58,12 +62,16 @@ type shownLease struct {
 
 func (w *world) advance(d uint64) {
 	w.now += d
-	if w.timer != 0 && w.now >= w.timer {
+	if w.timer == 0 || w.now < w.timer {
+		return
+	}
+
+	if w.kernel {
+		w.alive = false
+		w.vm = false
+	}
+	if !w.isTimerStale {
 		w.passed = true
-		if w.kernel {
-			w.alive = false
-			w.vm = false
-		}
 	}
 }
 
@@ -93,6 +101,9 @@ func (w *world) step(in Input) {
 		}
 		if out.Kind == Arm && out.Deadline != 0 && (out.Deadline <= w.now || !w.seen[out.Deadline]) {
 			w.t.Fatalf("arm at %d, which no page showed in time; now %d", out.Deadline, w.now)
+		}
+		if out.Kind == Arm && out.Deadline == 0 && w.frozen {
+			w.isTimerStale = true
 		}
 		w.todo = append(w.todo, out)
 	}
@@ -131,6 +142,7 @@ func (w *world) do(out Output) {
 	case Arm:
 		if !fails {
 			w.timer = out.Deadline
+			w.isTimerStale = false
 			w.advance(0)
 		}
 		w.inbox = append(w.inbox, Input{Kind: Armed, Deadline: out.Deadline, Err: err})
@@ -147,6 +159,9 @@ func (w *world) do(out Output) {
 	case Thaw:
 		if !w.shown[shownLease{w.m.Host, w.timer}] {
 			w.t.Fatalf("thaw under the deadline %d, which no page of the epoch %d has shown", w.timer, w.m.Host.Epoch)
+		}
+		if w.isTimerStale {
+			w.t.Fatalf("thaw under the timer %d, which should be off", w.timer)
 		}
 		w.thaws++
 		w.frozen = fails
@@ -315,11 +330,17 @@ func TestRules(t *testing.T) {
 		}
 		w.step(Input{Kind: Begin})
 
-		// Few random runs would reach a suspension, so some begin in one that is about to end.
-		if rapid.Bool().Draw(t, "outage") {
+		// Few random runs would reach the end of a suspension or a rebind, so some begin there.
+		switch rapid.SampledFrom([]string{"outage", "rebind", "none"}).Draw(t, "opening") {
+		case "outage":
 			w.pages["/a"].Deadline = w.now + 4*second
 			w.runPunctually(60)
 			w.pages["/a"].Deadline = w.now + 4*second
+		case "rebind":
+			w.pages["/a"].Deadline = w.now + 15*second
+			w.pages["/b"].Deadline = w.now + 10*second
+			w.runPunctually(16)
+			w.inbox = append(w.inbox, Input{Kind: Asked, Conn: 1, Request: Request{V: 1, ID: 1, Type: MsgRebind, Page: "/b"}})
 		}
 		for i := 0; i < 400 && w.alive; i++ {
 			w.act()
@@ -337,9 +358,7 @@ func TestRules(t *testing.T) {
 			thawed++
 		}
 	}
-	for round := 0; round < 20 && (round == 0 || min(ran, lapsed, rebound, thawed) == 0); round++ {
-		rapid.Check(t, property)
-	}
+	rapid.Check(t, property)
 	if min(ran, lapsed, rebound, thawed) == 0 {
 		t.Fatalf("the test tests nothing: %d ran, %d lapsed, %d rebound, %d thawed", ran, lapsed, rebound, thawed)
 	}

@@ -7,6 +7,7 @@ import (
 	"math"
 	"net/http"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -38,6 +39,13 @@ func (f *fake) handleRequest(w http.ResponseWriter, r *http.Request) {
 		f.serveButton(w)
 	default:
 		f.respond(w, f.change(name, body))
+	}
+
+	// Like Firecracker, the fake sends its last answer before it begins to shut down.
+	if code := f.pendingExit; code != nil {
+		const shutdownTime = 20 * time.Millisecond
+		_ = http.NewResponseController(w).Flush() // fails only if the client has left
+		time.AfterFunc(shutdownTime, func() { os.Exit(*code) })
 	}
 }
 
@@ -91,8 +99,11 @@ func (f *fake) respond(w http.ResponseWriter, refusal string) {
 	case refusal == "":
 		w.WriteHeader(http.StatusNoContent)
 	case f.vendor == Firecracker:
+		// With its length, the answer is complete once it is flushed.
+		body, _ := json.Marshal(map[string]string{"fault_message": refusal}) // strings always encode
+		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 		w.WriteHeader(http.StatusBadRequest)
-		writeJSON(w, map[string]string{"fault_message": refusal})
+		_, _ = w.Write(body) // fails only if the client has left
 	default:
 		w.WriteHeader(http.StatusInternalServerError)
 		writeJSON(w, []string{"Error from API", refusal})
@@ -158,7 +169,7 @@ func (f *fake) serveButton(w http.ResponseWriter) {
 
 // exitSoon exits after the current response has been sent.
 func (f *fake) exitSoon(code int) {
-	time.AfterFunc(20*time.Millisecond, func() { os.Exit(code) })
+	f.pendingExit = &code
 }
 
 // resizeBalloon resizes the balloon at once, unless fake.greedy=1 is set. The result is an error

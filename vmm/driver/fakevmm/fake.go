@@ -112,6 +112,8 @@ type fake struct {
 	drives  []*os.File
 	state   string
 	button  chan struct{}
+
+	pendingExit *int // the code from exitSoon, or nil
 }
 
 // machine is the VM's configuration, which a snapshot includes.

@@ -68,7 +68,7 @@ func (x *indexes) copyTo(dst *indexes) {
 // sortedIndex is an ordered, copy-on-write map. The zero value is empty.
 type sortedIndex[K string | uint64, V any] struct{ sorted.Map[K, V] }
 
-func (x *sortedIndex[K, V]) copyTo(dst any) { dst.(*sortedIndex[K, V]).Map = *x.Copy() }
+func (x *sortedIndex[K, V]) copyTo(dst any) { dst.(*sortedIndex[K, V]).Map = x.Copy() }
 
 func (x *sortedIndex[K, V]) String() string { return fmt.Sprintf("%q %v", any(x.Keys()), x.Values()) }
 

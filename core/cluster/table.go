@@ -20,9 +20,7 @@ func (t *recordTable) of(key string) *sorted.Map[string, storedRecord] {
 // Copy returns an independent copy in constant time. Copy writes to t.
 func (t *recordTable) Copy() (copied recordTable) {
 	for i := range t {
-		if t[i].Len() > 0 {
-			copied[i] = *t[i].Copy()
-		}
+		copied[i] = t[i].Copy()
 	}
 	return copied
 }

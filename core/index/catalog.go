@@ -19,7 +19,7 @@ type Catalog struct {
 }
 
 // Copy returns an independent copy in constant time.
-func (x *Catalog) Copy() Catalog { return Catalog{*x.keys.Copy()} }
+func (x *Catalog) Copy() Catalog { return Catalog{x.keys.Copy()} }
 
 // String returns all entries, for comparisons in tests.
 func (x *Catalog) String() string { return fmt.Sprintf("%q %q", x.keys.Keys(), x.keys.Values()) }

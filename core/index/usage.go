@@ -32,7 +32,7 @@ const (
 )
 
 // Copy returns an independent copy in constant time.
-func (x *Usage) Copy() Usage { return Usage{*x.counts.Copy()} }
+func (x *Usage) Copy() Usage { return Usage{x.counts.Copy()} }
 
 // String returns all entries, for comparisons in tests.
 func (x *Usage) String() string { return fmt.Sprintf("%q %v", x.counts.Keys(), x.counts.Values()) }

@@ -17,7 +17,7 @@ type FloatingIndex struct {
 }
 
 // Copy returns an independent copy in constant time.
-func (x *FloatingIndex) Copy() FloatingIndex { return FloatingIndex{*x.nodes.Copy()} }
+func (x *FloatingIndex) Copy() FloatingIndex { return FloatingIndex{x.nodes.Copy()} }
 
 // String returns all entries, for comparisons in tests.
 func (x *FloatingIndex) String() string { return fmt.Sprint(x.nodes.Keys()) }

@@ -45,22 +45,22 @@ type Owner struct {
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index {
 	return Index{
-		owners:    *x.owners.Copy(),
-		used:      runs{*x.used.Copy()},
-		macs:      *x.macs.Copy(),
-		users:     *x.users.Copy(),
-		published: *x.published.Copy(),
-		bound:     *x.bound.Copy(),
-		conflicts: *x.conflicts.Copy(),
-		members:   *x.members.Copy(),
-		nodes:     *x.nodes.Copy(),
+		owners:    x.owners.Copy(),
+		used:      runs{x.used.Copy()},
+		macs:      x.macs.Copy(),
+		users:     x.users.Copy(),
+		published: x.published.Copy(),
+		bound:     x.bound.Copy(),
+		conflicts: x.conflicts.Copy(),
+		members:   x.members.Copy(),
+		nodes:     x.nodes.Copy(),
 		portCount: x.portCount,
-		services:  *x.services.Copy(),
-		replicas:  *x.replicas.Copy(),
-		claims:    *x.claims.Copy(),
-		networks:  *x.networks.Copy(),
-		ranges:    runs{*x.ranges.Copy()},
-		subnets:   runs{*x.subnets.Copy()},
+		services:  x.services.Copy(),
+		replicas:  x.replicas.Copy(),
+		claims:    x.claims.Copy(),
+		networks:  x.networks.Copy(),
+		ranges:    runs{x.ranges.Copy()},
+		subnets:   runs{x.subnets.Copy()},
 	}
 }
 

@@ -43,7 +43,7 @@ type indexedHost struct {
 }
 
 // Copy returns an independent copy in constant time.
-func (x *Index) Copy() Index { return Index{*x.hosts.Copy(), *x.trees.Copy(), *x.used.Copy()} }
+func (x *Index) Copy() Index { return Index{x.hosts.Copy(), x.trees.Copy(), x.used.Copy()} }
 
 // CountExcept returns the number of hosts that are not among the distinct ids.
 func (x *Index) CountExcept(ids []uint64) int {

@@ -12,22 +12,53 @@ import (
 )
 
 // Map is an ordered map. The zero value is empty. V must not be an interface.
-type Map[K cmp.Ordered, V any] struct{ tree btree.Map[K, any] }
+type Map[K cmp.Ordered, V any] struct {
+	tree btree.Map[K, any]
+
+	// The entry that was set last, or a nil value. An operation looks up what it has just stored many times.
+	lastKey   K
+	lastValue any
+}
+
+// degree is half of the most children of a node. After a Copy, the first change of a node copies all its entries,
+// so the nodes are smaller than the library's default.
+const degree = 16
 
 // Copy returns an independent copy in constant time. Copy writes to m.
-func (m *Map[K, V]) Copy() *Map[K, V] { return &Map[K, V]{*m.tree.Copy()} }
+func (m *Map[K, V]) Copy() Map[K, V] {
+	if m.Len() == 0 {
+		return Map[K, V]{}
+	}
+	return Map[K, V]{tree: *m.tree.Copy()}
+}
 
 // Len returns the number of keys.
 func (m *Map[K, V]) Len() int { return m.tree.Len() }
 
 // Get returns the value of a key, and reports whether the key exists.
-func (m *Map[K, V]) Get(key K) (V, bool) { return unbox[V](m.tree.Get(key)) }
+func (m *Map[K, V]) Get(key K) (V, bool) {
+	if m.lastValue != nil && key == m.lastKey {
+		return m.lastValue.(V), true
+	}
+	return unbox[V](m.tree.Get(key))
+}
 
 // Set stores a value, and returns what Get returned before.
-func (m *Map[K, V]) Set(key K, value V) (V, bool) { return unbox[V](m.tree.Set(key, value)) }
+func (m *Map[K, V]) Set(key K, value V) (V, bool) {
+	if m.Len() == 0 {
+		m.tree = *btree.NewMap[K, any](degree)
+	}
+
+	m.lastKey = key
+	m.lastValue = value
+	return unbox[V](m.tree.Set(key, m.lastValue))
+}
 
 // Delete removes a key, and returns what Get returned before.
-func (m *Map[K, V]) Delete(key K) (V, bool) { return unbox[V](m.tree.Delete(key)) }
+func (m *Map[K, V]) Delete(key K) (V, bool) {
+	m.lastValue = nil
+	return unbox[V](m.tree.Delete(key))
+}
 
 // Min returns the first entry, and reports whether there is one.
 func (m *Map[K, V]) Min() (K, V, bool) {

@@ -56,7 +56,7 @@ func TestMapAndItsCopiesMatchPlainMaps(t *testing.T) {
 	}
 }
 
-func (w twins) fork() twins { return twins{w.T, w.tree.Copy(), maps.Clone(w.plain)} }
+func (w twins) fork() twins { return twins{w.T, new(w.tree.Copy()), maps.Clone(w.plain)} }
 
 // change sets or deletes a key.
 func (w twins) change(key, value int, adds bool) {

@@ -48,7 +48,26 @@ func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest)
 	if err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, cmd, s.vmOf(ctx))
+	convert := func(resp *logv1.Response) *blixardv1.VM { return s.convertCreated(ctx, req, resp.GetVm()) }
+	return submitChange(ctx, s.changes, req, cmd, convert)
+}
+
+// convertCreated is convertVM for the answer to a create. It reads the state only if other records add to the answer,
+// because a frozen state makes the next create about three times as expensive.
+func (s vmService) convertCreated(ctx context.Context, req *blixardv1.CreateVMRequest, vm *logv1.VM) *blixardv1.VM {
+	isNamed := func(hold *logv1.VolumeHold) bool { return hold.OwnDisk == "" }
+	hasOnlyNewDisks := req.TakeOver == nil && !slices.ContainsFunc(vm.Volumes, isNamed)
+	hasCopies := vm.Spec.Copies > 1 || len(vm.CopyNodes) > 0
+	if !hasOnlyNewDisks || hasCopies {
+		return s.convertVM(ctx, vm)
+	}
+
+	// A new disk gets its host together with its VM.
+	out := resource.VM(vm, nodeNames(ctx, s.store))
+	for _, disk := range out.Status.Disks {
+		disk.Node = out.Status.Node
+	}
+	return out
 }
 
 // createCommand validates a request, and returns its command.

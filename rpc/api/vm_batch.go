@@ -38,7 +38,7 @@ func (s vmService) BatchCreateVMs(
 			result.Error = apierr.PublicDetail(refusal)
 			result.Code = uint32(connect.CodeOf(apierr.Wire(change.Err)))
 		} else {
-			result.Vm = s.convertVM(ctx, change.Response.GetVm())
+			result.Vm = s.convertCreated(ctx, req.Requests[i], change.Response.GetVm())
 		}
 		out.Results[i] = result
 	}

@@ -34,6 +34,7 @@ var structFormats = []struct{ name, tag, pkg, typ string }{
 	{"local-node", "json", "cmd/blixard/local", "machineState"},
 	{"dev-cluster", "json", "cmd/blixard/local", "devState"},
 	{"identity", "json", "core", "Identity"},
+	{"shutdown", "json", "core", "ShutdownStatus"},
 	{"deploy", "json", "rpc/deploy/rollout", "Record"},
 	{"token", "json", "rpc/mtls", "Token"},
 	{"ingress", "json", "vmm/network/caddy", "Settings"},
@@ -53,6 +54,7 @@ var structFormats = []struct{ name, tag, pkg, typ string }{
 	{"endorsement", "json", "rpc/mtls", "Endorsement"},
 	{"ticket", "json", "rpc/mtls", "signedTicket"},
 	{"flow", "json", "vmm/network/router", "Flow"},
+	{"copy-kind", "", "vmm/storage/replica", "Kind"}, // a byte in the stream to a mirror
 
 	// Messages of the processes that outlive a daemon.
 	{"shim-start", "json", "vmm/shim", "Start"},
@@ -73,6 +75,13 @@ var structFormats = []struct{ name, tag, pkg, typ string }{
 	{"router-status", "gob", "vmm/network/router", "Status"},
 }
 
+// wordFormats lists the words of messages that are constants without a type, by the pattern of their names.
+var wordFormats = []struct{ name, pkg, pattern string }{
+	{"agent-operation", "vmm/guest/agent", `^op[A-Z]`},
+	{"shim-type", "vmm/shim", `^Msg[A-Z]`},
+	{"shim-error", "vmm/shim", `^Error[A-Z]`},
+}
+
 // This test does for structFormats, templates and fixed words what 'buf breaking' does for the .proto files.
 func TestKeysOfReleaseRemain(t *testing.T) {
 	t.Parallel()
@@ -90,6 +99,7 @@ func TestKeysOfReleaseRemain(t *testing.T) {
 //
 //	FORMAT.KEY TYPE        a key of structFormats
 //	FORMAT.KEY = VALUE     a constant of that key's type
+//	FORMAT = VALUE         a word of wordFormats
 //	vocab.TYPE = VALUE     a word of proto/vocab
 //	text.NAME arguments N  a template of core/text
 func listKeys(t *testing.T, dir string) (keys []string) {
@@ -97,6 +107,9 @@ func listKeys(t *testing.T, dir string) (keys []string) {
 	const vocabPath = modulePrefix + "proto/vocab"
 	paths := []string{textPath, vocabPath}
 	for _, format := range structFormats {
+		paths = append(paths, modulePrefix+format.pkg)
+	}
+	for _, format := range wordFormats {
 		paths = append(paths, modulePrefix+format.pkg)
 	}
 
@@ -116,6 +129,9 @@ func listKeys(t *testing.T, dir string) (keys []string) {
 			t.Fatalf("%s has no type %s: correct its line in structFormats", format.pkg, format.typ)
 		}
 		keys = append(keys, keysOfType(format.name, format.tag, object.Type())...)
+	}
+	for _, format := range wordFormats {
+		keys = append(keys, keysOfWords(format.name, format.pattern, byPath[modulePrefix+format.pkg].Types.Scope())...)
 	}
 	keys = append(keys, keysOfTemplates(byPath[textPath])...)
 	keys = append(keys, keysOfVocabularies(byPath[vocabPath].Types.Scope())...)
@@ -179,6 +195,17 @@ func keysOfConstants(path string, typ types.Type) (keys []string) {
 			key += " " + name
 		}
 		keys = append(keys, key)
+	}
+	return keys
+}
+
+// keysOfWords returns a line for each constant whose name matches pattern.
+func keysOfWords(format, pattern string, scope *types.Scope) (keys []string) {
+	names := regexp.MustCompile(pattern)
+	for _, name := range scope.Names() {
+		if word, ok := scope.Lookup(name).(*types.Const); ok && names.MatchString(name) {
+			keys = append(keys, format+" = "+word.Val().ExactString())
+		}
 	}
 	return keys
 }

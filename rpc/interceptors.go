@@ -122,8 +122,15 @@ func findUnknownField(message protoreflect.Message) (path string, found bool) {
 		return "", true
 	}
 
-	for field, value := range message.Range {
-		inner, found := findUnknownInValue(field, value)
+	// Range would read each scalar too.
+	fields := message.Descriptor().Fields()
+	for i := range fields.Len() {
+		field := fields.Get(i)
+		if field.Message() == nil || !message.Has(field) {
+			continue
+		}
+
+		inner, found := findUnknownInValue(field, message.Get(field))
 		if !found {
 			continue
 		}
@@ -135,7 +142,7 @@ func findUnknownField(message protoreflect.Message) (path string, found bool) {
 	return "", false
 }
 
-// findUnknownInValue is findUnknownField for all messages in the value of one field.
+// findUnknownInValue is findUnknownField for the value of a field that is a message, a list of messages or a map.
 func findUnknownInValue(field protoreflect.FieldDescriptor, value protoreflect.Value) (path string, found bool) {
 	switch {
 	case field.IsMap():
@@ -147,9 +154,6 @@ func findUnknownInValue(field protoreflect.FieldDescriptor, value protoreflect.V
 				return path, true
 			}
 		}
-		return "", false
-
-	case field.Message() == nil:
 		return "", false
 
 	case field.IsList():

@@ -51,6 +51,11 @@ func (m *Map[K, V]) Set(key K, value V) (V, bool) {
 
 	m.lastKey = key
 	m.lastValue = value
+
+	// Many keys begin with a revision or a time, and so can be appended without a search.
+	if highest, _, _ := m.tree.Max(); key > highest {
+		return unbox[V](m.tree.Load(key, m.lastValue))
+	}
 	return unbox[V](m.tree.Set(key, m.lastValue))
 }
 

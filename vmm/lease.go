@@ -10,8 +10,8 @@ type leaseState struct {
 	// have or still get that lease, regardless of the last report. A successful Rebind replaces the
 	// value, and a report that the instance is gone clears it.
 	ordered      leaseBound
-	rebind       leaseBound // target of the newest Rebind
-	rebindFailed bool       // that Rebind failed, but may still take effect
+	newest       leaseBound // lease of the newest Start or Rebind of this daemon
+	rebindFailed bool       // the newest Rebind failed, but may still take effect
 
 	// unreportedUntil is the deadline of a lease that has ended without the report of a suspension, or 0. A shim that stalls
 	// after the freeze sees no renewal, so the guest may stay frozen until the timer ends it at that time.
@@ -59,6 +59,11 @@ func (u *Unit) MayUseOtherLease() bool {
 		return false
 	}
 
+	// The report of a Rebind may follow its Done, and effectiveLease hides a lease that is shorter than the reported one.
+	if u.lease.newest.ms != 0 && u.lease.newest.ms != u.Want.GetLeaseMs() {
+		return true
+	}
+
 	hasOtherLease := u.Seen.LeaseMs != u.Want.GetLeaseMs() || u.effectiveLease() != u.assignedLease()
 	return hasOtherLease || u.mayStillRebind()
 }
@@ -69,7 +74,8 @@ func (u *Unit) AwaitsLease(leaseMs uint32) bool {
 		return lease.class == logv1.LeaseClass_LEASE_CLASS_SHORT && lease.ms < leaseMs
 	}
 	current := leaseBound{class: u.Seen.Lease, ms: u.Seen.LeaseMs}
-	return u.Seen.Liveness == Alive && (isTooShort(current) || isTooShort(u.assignedLease()))
+	mayGetTooShort := isTooShort(u.lease.newest) || isTooShort(u.assignedLease())
+	return u.Seen.Liveness == Alive && (isTooShort(current) || mayGetTooShort)
 }
 
 // mayStillRebind reports whether the shim may still execute an earlier Rebind.
@@ -101,11 +107,11 @@ func (u *Unit) planRebind(now int64, c Context) *Action {
 	}
 
 	// Until the Rebind has succeeded, the instance may have the old lease or the new one.
-	u.lease.rebind = u.assignedLease()
+	u.lease.newest = u.assignedLease()
 	if u.lease.ordered.class == 0 {
-		u.lease.ordered = u.lease.rebind
+		u.lease.ordered = u.lease.newest
 	} else {
-		u.lease.ordered = loosestBound(u.lease.ordered, u.lease.rebind)
+		u.lease.ordered = loosestBound(u.lease.ordered, u.lease.newest)
 	}
 
 	u.retryAt = now + second
@@ -134,6 +140,6 @@ func (u *Unit) needsRebind(c Context) bool {
 func (u *Unit) finishRebind(d Done) {
 	u.lease.rebindFailed = d.Err != ""
 	if !u.lease.rebindFailed {
-		u.lease.ordered = u.lease.rebind
+		u.lease.ordered = u.lease.newest
 	}
 }

@@ -149,7 +149,8 @@ func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) 
 	u.incarnation = assignment.Incarnation.GetIndex()
 	u.runGeneration = assignment.RunGeneration
 	u.specGeneration = assignment.SpecGeneration
-	u.lease.ordered = leaseBound{class: assignment.Lease, ms: assignment.LeaseMs}
+	u.lease.newest = leaseBound{class: assignment.Lease, ms: assignment.LeaseMs}
+	u.lease.ordered = u.lease.newest
 
 	action := u.blockingAction(c, verb)
 	action.Assignment = withVolumesOfSpec(assignment)

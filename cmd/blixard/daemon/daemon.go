@@ -7,8 +7,9 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
-	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"sync"
@@ -76,9 +77,9 @@ const (
 	failureGrace  = time.Second
 )
 
-// gcBallast is the size of memory that a server allocates and never touches. Go collects garbage when the heap
-// has doubled, so a server with a small state would do that every hundred requests.
-const gcBallast = 32 << 20
+// serverGCPercent is a server's default for GOGC. Each collection visits the whole state, and with Go's default of 100
+// that takes a tenth of a busy server's time. The price is a heap of up to four times the live data, instead of twice.
+const serverGCPercent = 300
 
 // RunDaemon runs a node until ctx ends or a fatal error occurs, and writes its log to stderr. cfg must have its
 // defaults, and be valid. The VMs continue to run after RunDaemon has returned.
@@ -95,9 +96,8 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if d.self.Server {
-		ballast := make([]byte, gcBallast)
-		defer runtime.KeepAlive(ballast)
+	if d.self.Server && os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(serverGCPercent)
 	}
 	allowSleep := inhibitSleep(log)
 	defer allowSleep()

@@ -128,7 +128,7 @@ func (k *checker) note(name string, found outcome) {
 	private := found.hints
 	if found.cause != nil {
 		cause := failure.AsFailure(found.cause)
-		private = append([]string{cause.What, cause.Why}, private...)
+		private = append([]string{cause.What, cause.Why, cause.Next}, private...)
 	}
 	for _, sentence := range slices.Compact(private) {
 		if sentence != "" {

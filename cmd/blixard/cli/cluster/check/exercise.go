@@ -99,7 +99,7 @@ func findOffer(host *blixardv1.Node, kind blixardv1.Hypervisor) (_ *blixardv1.No
 func (k *checker) pullImage(context.Context) outcome {
 	k.session.RestartTimeout(k.stepLimit)
 	if _, err := draft.PullImage(k.session, k.image, blixardv1.PullPolicy_PULL_POLICY_MISSING); err != nil {
-		return fail("the image can't be pulled; --image names another one").causedBy(err)
+		return fail("the image can't be pulled, or the cluster has no kernel for it").causedBy(err)
 	}
 	return pass("the cluster has the image")
 }

@@ -25,7 +25,7 @@ const memoryLimitInterval = time.Second
 type memoryLimiter struct {
 	h                       *Host
 	machineMiB, capacityMiB uint64
-	scoreOffset             int
+	mayLowerScores          bool
 
 	mu sync.Mutex
 	// scored is the measurement for which the VMs have their scores. It is nil before the first update.
@@ -52,12 +52,12 @@ func (h *Host) setUpMemoryLimiter() error {
 	}
 
 	lockOwnCode()
-	h.memory = &memoryLimiter{h: h, machineMiB: machineMiB, capacityMiB: h.facts.Capacity.MemoryMib, scoreOffset: scoreOffset()}
+	h.memory = &memoryLimiter{h: h, machineMiB: machineMiB, capacityMiB: h.facts.Capacity.MemoryMib, mayLowerScores: mayLowerScores()}
 	return nil
 }
 
-// scoreOffset returns what to add to the oom_score_adj of each VM, since a negative one requires CAP_SYS_RESOURCE.
-func scoreOffset() int {
+// mayLowerScores reports whether this process has CAP_SYS_RESOURCE, which a negative oom_score_adj requires.
+func mayLowerScores() bool {
 	var sets [2]unix.CapUserData
 	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
 	isCapable := err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
@@ -65,10 +65,14 @@ func scoreOffset() int {
 	// Only the capability in the initial user namespace counts, which maps all ids.
 	ids, err := os.ReadFile("/proc/self/uid_map")
 	isInContainer := err == nil && !strings.Contains(string(ids), "4294967295")
-	if isCapable && !isInContainer {
-		return 0
-	}
-	return 1000
+	return isCapable && !isInContainer
+}
+
+// unprivilegedScore shifts an oom_score_adj of -999 to 0 into the range that needs no capability.
+func unprivilegedScore(adj int) int {
+	// systemd gives each user's services this minimum (user@.service), and the kernel refuses a lower value.
+	const lowest = 100
+	return max(1000+adj, lowest)
 }
 
 // run updates the limit until the host is closed. Adopted VMs keep the limit of the previous daemon until the first update.
@@ -136,10 +140,15 @@ func (l *memoryLimiter) track(r reservation) {
 
 // setScore requires l.mu.
 func (l *memoryLimiter) setScore(r reservation) {
-	if l.scored != nil {
-		err := l.h.cgroups.SetOOMScoreAdj(r.uid, l.scoreOffset+l.scored.OOMScoreAdj(r.mib, r.mayGrow))
-		l.h.warnIfError("failed to set the score of a VM for the OOM killer", err)
+	if l.scored == nil {
+		return
 	}
+
+	adj := l.scored.OOMScoreAdj(r.mib, r.mayGrow)
+	if !l.mayLowerScores {
+		adj = unprivilegedScore(adj)
+	}
+	l.h.warnIfError("failed to set the score of a VM for the OOM killer", l.h.cgroups.SetOOMScoreAdj(r.uid, adj))
 }
 
 // lockOwnCode keeps each page of this program in memory from its first use, so that the daemon also renews its lease on

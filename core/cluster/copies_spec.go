@@ -106,6 +106,10 @@ func (s *State) planCopyCount(vm *logv1.VM, volumes []*logv1.ClusterVolume, coun
 			continue
 		}
 
+		if refusal := s.checkLeavingWriters(volume, count); refusal != nil {
+			return nil, refusal
+		}
+
 		edit.SetWanted(count)
 		if refusal := checkReplicable(edit.Volume, volume); refusal != nil {
 			return nil, refusal
@@ -120,6 +124,22 @@ func (s *State) planCopyCount(vm *logv1.VM, volumes []*logv1.ClusterVolume, coun
 		}
 	}
 	return edits, nil
+}
+
+// checkLeavingWriters refuses a single copy for a named volume while a VM that writes it is leaving its host.
+// The order to leave can't be withdrawn, so the VM would lose its placement on the only host that has its data.
+// An own disk needs no check here, because it follows a named volume or the spec of its VM.
+func (s *State) checkLeavingWriters(volume *logv1.ClusterVolume, count uint32) *logv1.Response {
+	if count > 1 || volume.Owner != "" {
+		return nil
+	}
+
+	for vm, readOnly := range s.VolumeUses(volume.Uid) {
+		if !readOnly && vm.Placement.GetLeaving() {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OneCopyWhileLeaving, vm.Name, vm.Placement.Node)
+		}
+	}
+	return nil
 }
 
 // planVolumeCopies returns the changes of stored volumes that a VM's new spec requires, and sets the number of copies

@@ -213,6 +213,26 @@ func TestDrainReplacesCopiesAndDeletesTheOldOnesLast(t *testing.T) {
 	s.accept(&logv1.RemoveNodeOp{Name: "bee"})
 }
 
+func TestLeavingVMKeepsItsLastMirror(t *testing.T) {
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 0 })
+	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
+	s.runHosts()
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STARTING}) // so the VM can't move live
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantLeaving("db", true)
+
+	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+	s.refuse(&logv1.SetCopiesOp{Name: "data", Copies: 1}, codePrecondition, text.OneCopyWhileLeaving, "db", "ant")
+	update := &logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}}
+	s.refuse(update, codePrecondition, text.WaitWhileLeaving, "db", "ant")
+
+	s.runHosts()
+	s.observe("db", asRemoved)
+	s.runHosts()
+	s.wantHost("db", "bee")
+	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 1})
+}
+
 func TestCopiesAvoidTheWritersZone(t *testing.T) {
 	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 1 })
 	for id, zone := range map[uint64]string{s.id("ant"): "a", s.id("bee"): "a", s.id("cat"): "a", s.id("dog"): "b"} {

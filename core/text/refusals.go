@@ -306,6 +306,9 @@ var (
 		"try again when it is back, or give it up with 'blixard volume delete %[3]s'")
 	RollbackWithoutDisk = define("RollbackWithoutDisk", "the disk %[2]s of that spec no longer exists, and a rollback creates no disk",
 		"give the spec to 'blixard vm update %[1]s', which creates an empty disk")
+	OneCopyWhileLeaving = define("OneCopyWhileLeaving",
+		"the VM %[1]s is leaving %[2]s, and needs the copies of its disks to start on another host",
+		"repeat the command after the move; 'blixard vm get %[1]s' shows its progress")
 	WaitWhileLeaving = define("WaitWhileLeaving",
 		"the VM %[1]s is leaving %[2]s, so on_host_loss can't be changed to wait",
 		"repeat the command when the VM runs elsewhere")

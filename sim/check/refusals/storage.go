@@ -114,9 +114,24 @@ func (p *prediction) setCopies(op *logv1.SetCopiesOp) {
 	p.may(text.VolumeMoving, hasWriter(hasOpenMove))
 	p.must(text.CopiesNeedHosts, count > oldCount && p.lacksHosts(count))
 	p.may(text.CopiesBelowSpec, count < oldCount && hasWriter(needsMoreCopies))
+	p.must(text.OneCopyWhileLeaving, count == 1 && p.needsMirrorToLeave(volume))
+	p.may(text.OneCopyWhileLeaving, count == 1 && hasWriter(p.holdsVolumeOfLeavingVM))
 	p.may(text.NotEnoughDisk, count > 1 && hasWriter(hasIdleLayer)) // an idle writable layer reserves space again
 	p.may(text.CopiesUnsupported, count > 1 && p.isHeld(volume))
 	p.must(text.CopiesUnsupported, count > oldCount && hasWriter(runsWithoutSupport))
+}
+
+// needsMirrorToLeave reports whether a named volume has several copies, and a writer that is leaving its host. The volume may be nil.
+func (p *prediction) needsMirrorToLeave(volume *logv1.ClusterVolume) bool {
+	if volume.GetSpec().GetCopies() <= 1 || volume.Owner != "" {
+		return false
+	}
+	return p.anyVM(func(vm *logv1.VM) bool { return writes(vm, volume) && vm.Placement.GetLeaving() })
+}
+
+// holdsVolumeOfLeavingVM reports whether needsMirrorToLeave is true of any volume of a VM.
+func (p *prediction) holdsVolumeOfLeavingVM(vm *logv1.VM) bool {
+	return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return p.needsMirrorToLeave(p.Volume(h.Volume)) })
 }
 
 // writes reports whether a VM has a hold with which it may write a volume. The volume may be nil.

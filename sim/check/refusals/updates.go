@@ -117,6 +117,7 @@ func (p *prediction) specDuringMove(vm *logv1.VM, spec *blixardv1.VMSpec, rule r
 	isLeaving := vm.Placement.GetLeaving()
 	rule(text.WaitWhileLeaving, isLeaving && spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
 	p.may(text.WaitWhileLeaving, isLeaving && p.mayWaitForHost(vm, spec))
+	p.may(text.OneCopyWhileLeaving, p.holdsVolumeOfLeavingVM(vm))
 }
 
 // mayWaitForHost reports whether the next spec of a VM may keep it on its host.

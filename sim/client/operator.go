@@ -100,6 +100,8 @@ func (o *Operator) joinWith(name, invitation string) {
 			o.EndTask()
 		case op.Unknown: // the node may have been added, with an unknown id
 			o.RemoveNode(name, untilRemoved, func(bool) { o.RunAfter(time.Second, o.JoinFresh) })
+		case op.Error.Reason == text.TokenInvalid.Name: // new keys or an eviction have revoked the invitation
+			o.RunAfter(time.Second, func() { o.JoinAs(name) })
 		case op.Error.Reason == text.FloatingOfMachine.Name:
 			m.IsRenumbered = true
 			o.RunAfter(time.Second, o.JoinFresh)

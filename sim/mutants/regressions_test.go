@@ -61,6 +61,7 @@ func TestRegressionStories(t *testing.T) {
 		{name: "replacementJoinsFirst", story: replacementJoinsFirst, config: oneSpare},
 		{name: "deleteUnstartedClone", story: deleteUnstartedClone, config: twoHosts},
 		{name: "wipeUnderSuspendedGuest", story: wipeUnderSuspendedGuest, config: twoHosts},
+		{name: "replaceKeysBeforeJoin", story: replaceKeysBeforeJoin, config: twoHosts},
 		{name: "moveVolumeOfStoppedReader", story: moveVolumeOfStoppedReader, config: twoHosts},
 	}
 	for _, test := range tests {
@@ -578,6 +579,23 @@ func wipeUnderSuspendedGuest(s *sim.Story) {
 	if len(host.Guests) > 0 {
 		s.Fail(storyContinues, "the new node has a guest of the old one")
 	}
+	s.Heal()
+	s.CheckEnd()
+}
+
+// A host loses its database, and new keys revoke its invitation before it joins again. The machine keeps the files
+// of its VM until it has joined with another invitation.
+func replaceKeysBeforeJoin(s *sim.Story) {
+	host := s.Another(s.Leader())
+	createOn(s, host, "a", sim.ReplaceVM())
+
+	s.Clients.Workload.Intruders = true // machines join with invitations
+	s.Inject(fault.DatabaseLost{Node: host.Number(), After: time.Second})
+	s.Until("the machine is invited", 5*time.Minute, func() bool { return len(s.View().Tokens()) > 0 })
+	keys := &logv1.Authority{Revision: s.View().Authority().GetRevision()}
+	mustSend(s, &logv1.SetAuthorityOp{Authority: keys})
+
+	s.Until("the machine is invited again", time.Minute, func() bool { return len(s.View().Tokens()) > 0 })
 	s.Heal()
 	s.CheckEnd()
 }

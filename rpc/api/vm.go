@@ -53,7 +53,7 @@ func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest)
 }
 
 // convertCreated is convertVM for the answer to a create. It reads the state only if other records add to the answer,
-// because a frozen state makes the next create about three times as expensive.
+// because a frozen state makes the Apply of the next create about three times as expensive.
 func (s vmService) convertCreated(ctx context.Context, req *blixardv1.CreateVMRequest, vm *logv1.VM) *blixardv1.VM {
 	isNamed := func(hold *logv1.VolumeHold) bool { return hold.OwnDisk == "" }
 	hasOnlyNewDisks := req.TakeOver == nil && !slices.ContainsFunc(vm.Volumes, isNamed)

@@ -46,10 +46,10 @@ func (p *prediction) mayHaveSearchedFile(n *logv1.Node) bool {
 	})
 }
 
-// needsVolume reports whether a spec names a volume that matches, or its VM owns one.
+// needsVolume reports whether a spec names a volume that matches, or its VM owns one or gets one back.
 func (p *prediction) needsVolume(vm *logv1.VM, spec *blixardv1.VMSpec, matches func(*logv1.ClusterVolume) bool) bool {
 	return p.anyVolume(func(v *logv1.ClusterVolume) bool {
 		isMounted := slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return m.Volume == v.Name })
-		return matches(v) && (isMounted || v.Owner == vm.Uid)
+		return matches(v) && (isMounted || v.Owner == vm.Uid || p.mayReattach(vm, spec, v.Name))
 	})
 }

@@ -3,6 +3,7 @@ package refusals
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -139,6 +140,36 @@ func (p *prediction) mayGetVolumes(vm *logv1.VM, image *blixardv1.ContainerImage
 		return len(a.Container.GetVolumes()) > 0 && hasName(a, image.Reference)
 	}
 	return len(vm.Spec.Volumes) > 0 || len(image.Volumes) > 0 || newest.Any(p.Records, declaresVolumes)
+}
+
+// mayReattach reports whether a spec may give a VM an unnamed volume of an earlier spec.
+// The request does not name that volume, because an update finds it by its path (docs/spec/images.md).
+func (p *prediction) mayReattach(vm *logv1.VM, spec *blixardv1.VMSpec, volume string) bool {
+	return slices.ContainsFunc(bootspec.Members(spec), func(member bootspec.Member) bool {
+		isWanted := func(m *blixardv1.VolumeMount) bool {
+			return m.Volume == volume && p.mayDeclarePath(vm, member, m.MountPoint)
+		}
+
+		return p.anyEarlier(vm, func(g *logv1.Generation) bool {
+			earlier := record.Member(&logv1.VM{Spec: g.Spec, WrittenSpec: g.WrittenSpec}, member.Name)
+			return earlier != nil && slices.ContainsFunc(record.ImageMounts(earlier), isWanted)
+		})
+	})
+}
+
+// mayDeclarePath reports whether a member of the next spec of a VM may ask for an unnamed volume at a path.
+func (p *prediction) mayDeclarePath(vm *logv1.VM, member bootspec.Member, path string) bool {
+	image := member.Spec.GetImage()
+	if image == nil {
+		return false
+	}
+
+	// The member can keep its present image although the reference names another one by now.
+	present := record.ImageOf(vmspec.MemberSpec(vm.Spec, member.Name))
+	return newest.Any(p.Records, func(a *logv1.ArtifactRecord) bool {
+		mayBeUsed := a.Container != nil && (a.Digest == present || hasName(a, image.Reference))
+		return mayBeUsed && slices.Contains(vmspec.VolumePaths(a.Container, image.Volumes...), path)
+	})
 }
 
 // specOnHost has the refusals for a spec that can't run where its VM is placed.

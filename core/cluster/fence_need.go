@@ -131,7 +131,9 @@ func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 	if vm.Placement.Lease != logv1.LeaseClass_LEASE_CLASS_SHORT {
 		return vm.Placement.Leaving && !needsHostToLeave(vm)
 	}
-	isStopping := !record.HasEnded(vm)
+
+	// The host may start an ended VM again until it has confirmed the stop, so the VM still has its ports and volumes.
+	isStopping := !record.HasEnded(vm) || !vm.Deallocated
 	return isStopping || vm.Placement.Leaving || node.Drain != nil
 }
 

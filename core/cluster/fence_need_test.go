@@ -23,6 +23,7 @@ func (s *scene) wantFenceAwaited(host string, after int64, want bool) {
 
 func TestFenceIsAwaitedOnlyIfItGetsSomethingDone(t *testing.T) {
 	stop := func(s *scene) { s.accept(&logv1.PowerOp{Name: "web"}) }
+	finish := func(s *scene) { s.observe("web", fields{"Phase": logv1.Phase_PHASE_FAILED, "Finished": true}) }
 	cases := map[string]struct {
 		spec   *blixardv1.VMSpec
 		before func(*scene) // the silence of the host
@@ -35,6 +36,15 @@ func TestFenceIsAwaitedOnlyIfItGetsSomethingDone(t *testing.T) {
 		"a user waits for the stop":  {spec: statelessSpec(onlyOn("ant")), before: stop, want: true},
 		"the VM has stopped": {spec: statelessSpec(), before: func(s *scene) {
 			stop(s)
+			s.observe("web", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+		}},
+		"the VM is stopped between two attempts": {spec: statelessSpec(), want: true, before: func(s *scene) {
+			s.observe("web", fields{"Phase": logv1.Phase_PHASE_FAILED})
+			stop(s)
+		}},
+		"the VM has finished, and still has its resources": {spec: statelessSpec(), want: true, before: finish},
+		"the VM has finished, and its host has confirmed the stop": {spec: statelessSpec(), before: func(s *scene) {
+			finish(s)
 			s.observe("web", fields{"Phase": logv1.Phase_PHASE_STOPPED})
 		}},
 		"a user waits for the deletion": {spec: statelessSpec(onlyOn("ant")), want: true, before: func(s *scene) {

@@ -144,6 +144,15 @@ func TestAddressThatAHostOwnsIsGivenUp(t *testing.T) {
 	wantFields(t, s.FloatingAddress(anAddress), fields{"UsedBy": "cat", "NodeId": 0})
 }
 
+// Seed 5040168: a host reported the address as its own after it was added, and did not answer the probe.
+func TestAddressThatAHostReportsDuringTheProbeIsNotTaken(t *testing.T) {
+	s := lanScene(t)
+	uid := s.accept(&logv1.AddFloatingAddressOp{Address: anAddress}).GetFloatingAddress().Uid
+	s.reportAddresses("cat", anAddress+"/24")
+	s.reportFloating("ant", &logv1.FloatingReport{Uid: uid})
+	wantFields(t, s.FloatingAddress(anAddress), fields{"UsedBy": "cat", "NodeId": 0, "Verified": false})
+}
+
 func TestFloatingAddressFollowsHealthyReplica(t *testing.T) {
 	s := lanScene(t)
 	s.addVerified(anAddress)

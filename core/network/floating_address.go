@@ -67,8 +67,7 @@ func (s FloatingSite) checkNearNodes(address string) *logv1.Error {
 	parsed := netip.MustParseAddr(address)
 	hasHost := false
 	for _, node := range s.nodesNear(parsed) {
-		isOfNode := HostOf(node.Address) == address || hasAddress(node, parsed)
-		if isOfNode && !node.Lost {
+		if ownsAddress(node, parsed) {
 			return text.FailedPrecondition("", text.FloatingOfNode, address, node.Name)
 		}
 		if subnet, ok := hostSubnetOf(node, parsed); ok && isReserved(parsed, subnet) {
@@ -135,6 +134,11 @@ func (s FloatingSite) find(address string) *logv1.FloatingAddress {
 		}
 	}
 	return nil
+}
+
+// ownsAddress reports whether a node that is not lost advertises an address, or has reported it as its own.
+func ownsAddress(n *logv1.Node, a netip.Addr) bool {
+	return !n.Lost && (HostOf(n.Address) == a.String() || hasAddress(n, a))
 }
 
 func hasAddress(n *logv1.Node, a netip.Addr) bool {

@@ -216,6 +216,14 @@ func (s FloatingSite) recordProbe(floating *logv1.FloatingAddress) (HolderChange
 		return markInUse(floating, report.UsedBy, host), true
 	}
 
+	// A node may have reported the address since CheckAdd, and have missed the probe.
+	address := netip.MustParseAddr(floating.Address)
+	for _, node := range s.nodesNear(address) {
+		if ownsAddress(node, address) {
+			return markInUse(floating, node.Name, node), true
+		}
+	}
+
 	next := logv1.Clone(floating)
 	next.Verified = true
 	return HolderChange{

@@ -236,6 +236,10 @@ func (ck *updatesChecker) checkRevert(request *specRequest, snapshot *logv1.VMSn
 		vm.Spec.Priority == old.Spec.Priority
 	request.require(hasSamePolicies, RevertsGuest, "a policy has changed")
 
+	hostLoss := cmp.Or(old.WrittenSpec, old.Spec).OnHostLoss
+	endsReplace := hostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && len(vm.Spec.Volumes) > 0
+	request.require(vm.Spec.OnHostLoss == hostLoss || endsReplace, RevertsGuest, "on_host_loss has changed")
+
 	// The newest generation with that guest leaves the history, as after a rollback.
 	if !newest.HasSystemOf(old, snapshot) {
 		for i, earlier := range ck.history[vm.Uid] {

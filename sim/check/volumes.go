@@ -39,6 +39,10 @@ type volumesChecker struct {
 	withVolumes map[string]bool        // uids of VMs that were deleted with --volumes
 	ran         map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
 
+	// keptReplace has the VMs to which a revert has returned client.LossUnset after their owner chose replace.
+	// The key is the name, because a backup or a client may bring that spec to a later VM with the same name.
+	keptReplace map[string]bool
+
 	originals map[*world.Machine]*world.Machine // of the clones
 	// deletedOnTwin has the files whose deletion another machine with the same identity has confirmed.
 	deletedOnTwin map[*world.Volume]bool
@@ -92,6 +96,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 		firstUID:     map[string]string{},
 		withVolumes:  map[string]bool{},
 		ran:          map[shim.Instance]bool{},
+		keptReplace:  map[string]bool{},
 		originals:    map[*world.Machine]*world.Machine{},
 
 		deletedOnTwin: map[*world.Volume]bool{},

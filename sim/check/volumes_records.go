@@ -25,6 +25,7 @@ import (
 func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.Command) {
 	ck.followRestores(w, latest, accepted)
 	ck.recordDeletions(w, latest, accepted)
+	ck.recordKeptReplace(w, latest, accepted)
 
 	for _, change := range latest.ChangedVolumes {
 		old := w.before.Volume(change.Name)
@@ -132,6 +133,30 @@ func ownVolumes(records newest.Records, vm *logv1.VM) []*logv1.ClusterVolume {
 	return newest.Select(records, func(v *logv1.ClusterVolume) bool { return v.Owner == vm.Uid })
 }
 
+// recordKeptReplace follows an owner's choice of replace through reverts and clones. A revert keeps on_host_loss
+// (docs/spec/disks.md), but restores the kernel command line, which may mark that field as unset.
+func (ck *volumesChecker) recordKeptReplace(w *env, latest *newest.State, accepted *logv1.Command) {
+	if op := accepted.GetRestoreSnapshot(); op != nil {
+		name := w.before.Snapshot(op.Name).GetVm()
+		isMarkedUnset := latest.VMs[name].GetSpec().GetBoot().GetCmdline() == client.LossUnset
+		if isMarkedUnset && ck.choseReplace(w.before.VM(name)) {
+			ck.keptReplace[name] = true
+		}
+	}
+
+	if op := accepted.GetCloneSnapshot(); op != nil && ck.keptReplace[w.before.Snapshot(op.Name).GetVm()] {
+		ck.keptReplace[op.Vm] = true
+	}
+}
+
+// choseReplace reports whether a VM has on_host_loss replace by the choice of its owner.
+func (ck *volumesChecker) choseReplace(vm *logv1.VM) bool {
+	if ck.keptReplace[vm.GetName()] {
+		return vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	}
+	return client.ChoseReplace(vm.GetSpec())
+}
+
 // onDiskEnd checks that the newest entry may take a volume away from its owner.
 func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepted *logv1.Command) {
 	latest := &w.Newest
@@ -153,7 +178,7 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	}
 
 	old := w.before.VM(vm.Name)
-	if !client.ChoseReplace(old.Spec) && !client.ChoseReplace(vm.Spec) {
+	if !ck.choseReplace(old) && !ck.choseReplace(vm) {
 		w.FailRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up",
 			latest.Index, volume.Disk, volume.Uid, vm.Name)
 	}

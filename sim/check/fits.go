@@ -84,9 +84,7 @@ func (w *env) suits(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
 	if !isEquipped || fit.MayBeCutOff(node, vm, state.Node) || !hasSharesOn(node, vm) {
 		return false
 	}
-
-	shares := vm.Spec.AttachedShares()
-	return len(shares) == 0 || w.ByID(node.Id).CanServeShares(shares)
+	return canServeSharesOf(w.ByID(node.Id), vm)
 }
 
 func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {

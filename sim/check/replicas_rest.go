@@ -146,7 +146,8 @@ func (w *env) canAddCopies(machine *world.Machine, node *logv1.Node, volumes []*
 func couldTakeOver(state *cluster.State, machine *world.Machine, vm *logv1.VM) bool {
 	// A VM that a share ties to its host never moves, so its copies need no host with that share.
 	node := state.Node(machine.ID)
-	if !record.IsTiedByShare(vm) && !hasSharesOn(node, vm) {
+	hasUsableShares := hasSharesOn(node, vm) && canServeSharesOf(machine, vm)
+	if !record.IsTiedByShare(vm) && !hasUsableShares {
 		return false
 	}
 

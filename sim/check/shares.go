@@ -135,6 +135,12 @@ func declaresShares(declared []string, vm *logv1.VM) bool {
 	return true
 }
 
+// canServeSharesOf reports whether a machine has the software and the allowed directories for the shares of a VM, if it has any.
+func canServeSharesOf(machine *world.Machine, vm *logv1.VM) bool {
+	shares := vm.Spec.AttachedShares()
+	return len(shares) == 0 || machine.CanServeShares(shares)
+}
+
 // hasSharesOn reports whether a host has the directories that a VM has used.
 func hasSharesOn(host *logv1.Node, vm *logv1.VM) bool {
 	if vm.ShareNodeId == 0 || vm.ShareNodeId == host.Id {

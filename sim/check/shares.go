@@ -1,6 +1,8 @@
 package check
 
 import (
+	"strings"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -116,10 +118,16 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 }
 
 // sharedDirectories returns the sources of the shares of a VM, which may be nil, except the Nix store.
+// A NixOS disk with an absolute path counts as a share.
 func sharedDirectories(vm *logv1.VM) (list []string) {
 	for _, share := range vm.GetSpec().GetShares() {
 		if share.Source != "/nix/store" {
 			list = append(list, share.Source)
+		}
+	}
+	for _, disk := range vm.GetSpec().GetNixos().GetDisks() {
+		if strings.HasPrefix(disk.Path, "/") {
+			list = append(list, disk.Path)
 		}
 	}
 	return list

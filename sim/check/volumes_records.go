@@ -334,13 +334,14 @@ func (ck *volumesChecker) mayLeaveHost(w *env, old, vm *logv1.VM) bool {
 	return hasSwitched || movesWithoutData || hasNeverRun || w.mayLeaveWithCopies(old)
 }
 
-// hasLocalData reports whether a simulated VM keeps data on its host.
+// hasLocalData reports whether a simulated VM keeps data on its host, apart from its sharedDirectories.
 func hasLocalData(s *blixardv1.VMSpec) bool {
 	if len(s.GetVolumes()) > 0 || s.GetProcess() != nil || s.GetFlake() != nil {
 		return true
 	}
 	isWritable := func(d *blixardv1.Disk) bool { return !d.ReadOnly }
-	return len(s.GetNixos().GetDisks()) > 0 || slices.ContainsFunc(s.GetBoot().GetDisks(), isWritable)
+	isOwn := func(d *blixardv1.NixosDisk) bool { return !strings.HasPrefix(d.Path, "/") }
+	return slices.ContainsFunc(s.GetNixos().GetDisks(), isOwn) || slices.ContainsFunc(s.GetBoot().GetDisks(), isWritable)
 }
 
 // staysOnHost reports whether a VM waits for its host when that is lost.

@@ -127,6 +127,15 @@ func (w *World) FenceHost(id uint64) {
 	}
 }
 
+// FenceOffHost ends the epoch of a host whose machine an operator has confirmed to be off.
+func (w *World) FenceOffHost(id uint64) {
+	w.Lock()
+	defer w.Unlock()
+
+	op := &logv1.FenceOp{NodeId: id, Epoch: w.State.Node(id).Host.Epoch, Term: term, Off: true}
+	w.Apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
+}
+
 // CreateVM creates a small VM, whose program has further arguments.
 func (w *World) CreateVM(name string, arguments ...string) {
 	spec := ProcessSpec()

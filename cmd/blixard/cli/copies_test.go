@@ -30,12 +30,19 @@ type copyCluster struct {
 	silent  sync.Map // the ids of hosts that send no reports
 }
 
+// newCopyCluster returns a cluster whose hosts are all servers too.
 func newCopyCluster(t *testing.T, hosts int) *copyCluster {
+	return newMixedCopyCluster(t, hosts, hosts)
+}
+
+// newMixedCopyCluster returns a cluster in which only the first hosts are servers.
+func newMixedCopyCluster(t *testing.T, hosts, servers int) *copyCluster {
 	t.Parallel()
 	c := &copyCluster{t: t}
 	noKernel := func(context.Context, func(string, string) bool) (*hostkernel.Packed, error) { return nil, nil }
-	for range hosts {
-		c.nodes = append(c.nodes, &rpctest.Node{Log: slog.New(slog.DiscardHandler), Containers: &api.Containers{Kernel: noKernel}})
+	for i := range hosts {
+		node := &rpctest.Node{HostOnly: i >= servers, Log: slog.New(slog.DiscardHandler), Containers: &api.Containers{Kernel: noKernel}}
+		c.nodes = append(c.nodes, node)
 	}
 	c.World = rpctest.StartCluster(t, rpctest.NoTLS, c.nodes...)
 	for _, n := range c.nodes {

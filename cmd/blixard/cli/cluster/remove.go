@@ -78,12 +78,26 @@ func (c *removeCmd) sendRemoval(s *session.Session, request *blixardv1.RemoveNod
 			return err
 		}
 		if s.Flags.Wait {
-			if err := awaitRemoved(s, node); err != nil {
+			if err := c.awaitResult(s, node); err != nil {
 				return err
 			}
 		}
 		return c.printResult(s, node)
 	})
+}
+
+// awaitResult waits until a node is removed, and with --off until its VMs are released.
+func (c *removeCmd) awaitResult(s *session.Session, removed *blixardv1.Node) error {
+	if err := awaitRemoved(s, removed); err != nil {
+		return err
+	}
+
+	// Nothing may delay or prevent the replacement of keys that an evicted server has.
+	if !c.Off || c.hasKeys {
+		return nil
+	}
+	_, err := awaitOff(s, removed)
+	return err
 }
 
 // confirmLeaving asks before a node is removed without --lost.
@@ -319,37 +333,4 @@ func awaitUnreachable(s *session.Session, name string, wait bool) (*blixardv1.No
 			return nil, s.Context().Err()
 		}
 	}
-}
-
-type nodeConfirmOffCmd struct {
-	Name string `arg:"" help:"Name of the node." predictor:"node"`
-}
-
-func (c *nodeConfirmOffCmd) Run(s *session.Session) error {
-	if !s.CanConfirm() {
-		return &failure.Failure{
-			Code: failure.ExitUsage,
-			What: "confirm-off needs a confirmation",
-			Why:  "if the machine is not off, VMs that still run there run twice",
-			Next: "check the machine; then blixard node confirm-off -y " + c.Name + " confirms it in a script",
-		}
-	}
-
-	node, err := awaitUnreachable(s, c.Name, s.Flags.Wait)
-	if err != nil {
-		return err
-	}
-	warnOff(s.Terminal, c.Name)
-	if err := s.Confirm(fmt.Sprintf("Is the machine of %s off?", c.Name)); err != nil {
-		return err
-	}
-
-	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.ConfirmNodeOff(s.Context(), &blixardv1.ConfirmNodeOffRequest{
-			RequestId:        id,
-			Name:             name,
-			Uid:              node.GetUid(),
-			UnreachableSince: node.GetStatus().GetUnreachableSince(),
-		})
-	})
 }

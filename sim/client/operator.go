@@ -142,8 +142,8 @@ func (o *Operator) RemoveAsLost(name string, then func()) {
 	})
 }
 
-// ConfirmOff confirms that the machine of a node was off, until that is accepted, or the
-// node is in another epoch or gone.
+// ConfirmOff confirms that the machine of a node was off, until the node is fenced, in another epoch or gone.
+// 'node confirm-off' waits for that too, and asks the operator to repeat a confirmation that a late Sync has cancelled.
 func (o *Operator) ConfirmOff(node uint64, then func()) {
 	o.confirmEpoch(node, o.w.Newest.Nodes[node].GetHost().GetEpoch(), then)
 }
@@ -152,15 +152,20 @@ func (o *Operator) confirmEpoch(id, epoch uint64, then func()) {
 	node := o.w.Newest.Nodes[id]
 	host := node.GetHost()
 	isInEpoch := epoch != 0 && host.GetEpoch() == epoch
-	isConfirmed := host.GetOff() || host.GetEpochState() == logv1.EpochState_EPOCH_STATE_OFF
-	if !isInEpoch || isConfirmed {
+	if !isInEpoch || host.EpochState == logv1.EpochState_EPOCH_STATE_OFF {
 		then()
+		return
+	}
+
+	lookAgain := func() { o.RunAfter(time.Second, func() { o.confirmEpoch(id, epoch, then) }) }
+	if host.Off {
+		lookAgain()
 		return
 	}
 
 	o.RunOp(&Operation{Verb: ConfirmOff, Name: node.Name, Epoch: epoch}, func(*Operation) {
 		o.w.CountEvent("ConfirmedOff")
-		o.RunAfter(time.Second, func() { o.confirmEpoch(id, epoch, then) })
+		lookAgain()
 	})
 }
 

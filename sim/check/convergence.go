@@ -151,16 +151,28 @@ func (w *env) checkWrite(name string) bool {
 		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_PROCESS,
 		Source:      &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
 	}
+	silentAt := w.brokenLeadersSilentAt()
 	op := w.clients.Do(&client.Operation{Verb: client.Create, Name: name, Spec: spec})
 	if w.IsOver() {
 		return false
 	}
 
-	isLate := time.Duration(op.Return-op.Call) > writeTimeLimit
+	isLate := time.Duration(op.Return-max(op.Call, silentAt)) > writeTimeLimit
 	if op.Unknown || op.Error != nil || isLate {
 		w.FailRun("writes succeed after healing", "%v after %v: %v\n%s", op, time.Duration(w.Now-op.Call), op.Error, w.DescribeNodes())
 	}
 	return !w.IsOver()
+}
+
+// brokenLeadersSilentAt returns when the last heartbeat in transit from a machine that stays broken arrives, or 0.
+//
+// checkQuorum requires that such a machine does not respond at all. Until then it still seems to, and a follower that
+// receives heartbeats must not start an election (section 5.2 of the Raft paper).
+func (w *env) brokenLeadersSilentAt() (at int64) {
+	for _, machine := range w.StillBroken {
+		at = max(at, machine.LastHeartbeatArrival)
+	}
+	return at
 }
 
 // listMismatches returns the differences between the desired and the actual state. Until the world is fully healed,

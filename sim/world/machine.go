@@ -74,6 +74,8 @@ type Machine struct {
 	Labels    map[string]string
 
 	Sender core.Sender // what its connections prove
+	// LastHeartbeatArrival is the real time at which the last of the Raft heartbeats that it has sent arrives.
+	LastHeartbeatArrival int64
 
 	IsServerClone bool // of CloneServer, and not in World.Machines
 }

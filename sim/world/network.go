@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -106,6 +108,9 @@ func (w *World) scheduleArrival(from, to *Machine, p *Packet, due int64) {
 		w.push(arrival)
 	}
 	w.Net.LastArrival = max(w.Net.LastArrival, arrival.at)
+	if p.Msg != nil && p.Msg.Raft.GetType() == raftpb.MsgHeartbeat {
+		from.LastHeartbeatArrival = max(from.LastHeartbeatArrival, arrival.at)
+	}
 }
 
 // InjectMessage makes a message arrive at a machine now, whatever the faults of the network are.

@@ -47,16 +47,11 @@ func (tx *tx) eventBy(principal string, kind vocab.EventType, vm, uid, node, mes
 
 // dropOldestEvent deletes the oldest event if there are too many or it is too old, and reports whether it did.
 func (tx *tx) dropOldestEvent() bool {
-	var key string
-	var oldest *logv1.Event
-	tx.records.of(eventPrefix).Ascend(eventPrefix, func(firstKey string, first storedRecord) bool {
-		key = firstKey
-		oldest = first.msg.(*logv1.Event)
-		return false
-	})
-	if oldest == nil {
+	key, first, hasEvents := tx.records.of(eventPrefix).Min() // no other key begins with that letter
+	if !hasEvents {
 		return false
 	}
+	oldest := first.msg.(*logv1.Event)
 
 	isOverLimit := tx.eventBytes > tx.retention.EventBytes
 	isExpired := oldest.LoggedTime+tx.retention.EventAge < tx.meta.LoggedTime

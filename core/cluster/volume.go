@@ -1295,9 +1295,8 @@ func (s *State) reindexHolds(old, next *logv1.VM) {
 
 	// A VM that holds a volume both read-only and writable counts as a writer.
 	for _, hold := range next.GetVolumes() {
-		key := hold.Uid + "\x00" + next.Uid
-		onlyReads, isListed := s.idx.VolumeUsers.Get(key)
-		isListedAsWriter := isListed && !onlyReads
-		s.idx.VolumeUsers.Set(key, hold.ReadOnly && !isListedAsWriter)
+		writes := func(other *logv1.VolumeHold) bool { return other.Uid == hold.Uid && !other.ReadOnly }
+		onlyReads := !slices.ContainsFunc(next.Volumes, writes)
+		s.idx.VolumeUsers.Set(hold.Uid+"\x00"+next.Uid, onlyReads)
 	}
 }

@@ -14,6 +14,8 @@ import (
 // Map is an ordered map. The zero value is empty. V must not be an interface.
 type Map[K cmp.Ordered, V any] struct {
 	tree btree.Map[K, any]
+	// bound is at least the highest key. To ask the tree for that key would cost almost as much as a search.
+	bound K
 
 	// The entry that was set last, or a nil value. An operation looks up what it has just stored many times.
 	lastKey   K
@@ -29,7 +31,7 @@ func (m *Map[K, V]) Copy() Map[K, V] {
 	if m.Len() == 0 {
 		return Map[K, V]{}
 	}
-	return Map[K, V]{tree: *m.tree.Copy()}
+	return Map[K, V]{tree: *m.tree.Copy(), bound: m.bound}
 }
 
 // Len returns the number of keys.
@@ -53,7 +55,8 @@ func (m *Map[K, V]) Set(key K, value V) (V, bool) {
 	m.lastValue = value
 
 	// Many keys begin with a revision or a time, and so can be appended without a search.
-	if highest, _, _ := m.tree.Max(); key > highest {
+	if key > m.bound {
+		m.bound = key
 		return unbox[V](m.tree.Load(key, m.lastValue))
 	}
 	return unbox[V](m.tree.Set(key, m.lastValue))

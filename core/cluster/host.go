@@ -45,6 +45,11 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 		return nil
 	}
 
+	// The new epoch ends a confirmation that the machine is off, and the operator must learn if the same boot still runs.
+	if old.Host.Off && !isReboot {
+		tx.addEvent(vocab.EventHostNotOff, "", old.Name, text.HostNotOff.With())
+	}
+
 	node := clone(old)
 	host := node.Host
 	tx.startHostEpoch(host, op.BootId)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -34,6 +35,32 @@ func (c *copyCluster) hearHost(id uint64) {
 	c.Apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 }
 
+// resumeBoot gives the boot of a fenced host its next epoch, as a Sync of that boot does.
+func (c *copyCluster) resumeBoot(id uint64) {
+	c.Lock()
+	defer c.Unlock()
+	host := c.State.Node(id).Host
+	op := &logv1.HostBootOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch, Facts: host.Facts}
+	c.Apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: op}})
+}
+
+// refuseNewBoot records that a machine without an identity asks for the leases of a fenced host.
+func (c *copyCluster) refuseNewBoot(id uint64) {
+	c.Lock()
+	defer c.Unlock()
+	host := c.State.Node(id).Host
+	op := &logv1.HostBootOp{NodeId: id, BootId: "another", Epoch: host.Epoch, Facts: host.Facts}
+	c.Apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: op}})
+}
+
+// endShortWindow fences a host, but leaves its VMs with the long lease in place.
+func (c *copyCluster) endShortWindow(id uint64) {
+	c.Lock()
+	defer c.Unlock()
+	op := &logv1.FenceOp{NodeId: id, Epoch: c.State.Node(id).Host.Epoch, Term: c.State.Meta().AppliedTerm, WaitedNs: math.MaxInt64}
+	c.Apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
+}
+
 func TestConfirmOffReportsWhatTheLeaderDecides(t *testing.T) {
 	// newSilentHost returns a cluster whose host n2 has a VM, and does not respond.
 	newSilentHost := func(t *testing.T) (*copyCluster, uint64) {
@@ -56,6 +83,25 @@ func TestConfirmOffReportsWhatTheLeaderDecides(t *testing.T) {
 		printed := c.run(failure.ExitConflict, &trigger{}, "node confirm-off -y n2")
 		c.match(printed, "n2 is off was cancelled", "if it is off: blixard node confirm-off n2$")
 	})
+	t.Run("a fenced host responds", func(t *testing.T) {
+		c, id := newSilentHost(t)
+		c.endShortWindow(id)
+		c.afterConfirmation(id, c.resumeBoot)
+		c.match(c.run(failure.ExitConflict, &trigger{}, "node confirm-off -y n2"), "n2 is off was cancelled")
+	})
+	t.Run("a host is confirmed after its removal", func(t *testing.T) {
+		c, id := newSilentHost(t)
+		c.want("node remove --lost -y n2")
+		c.afterConfirmation(id, c.FenceOffHost)
+		c.want("node confirm-off -y n2-lost", "^Node n2-lost is removed", "!Lost,Removed")
+	})
+	t.Run("another boot responds before the removal", func(t *testing.T) {
+		c, id := newSilentHost(t)
+		c.endShortWindow(id)
+		c.refuseNewBoot(id)
+		c.match(c.run(failure.ExitConflict, &trigger{}, "node remove --lost --off -y n2"), "a machine responds as n2")
+		c.want("node list", "^n2 ")
+	})
 	t.Run("a removed host is fenced", func(t *testing.T) {
 		c, id := newSilentHost(t)
 		c.afterConfirmation(id, c.FenceOffHost)
@@ -66,7 +112,7 @@ func TestConfirmOffReportsWhatTheLeaderDecides(t *testing.T) {
 		c, id := newSilentHost(t)
 		c.afterConfirmation(id, c.hearHost)
 		printed := c.run(failure.ExitConflict, &trigger{}, "node remove --lost --off -y n2")
-		c.match(printed, "n2-lost is off was cancelled", "if it is off: blixard node confirm-off n2-lost$")
+		c.match(printed, "^Node n2 is removed", "n2-lost is off was cancelled", "if it is off: blixard node confirm-off n2-lost$")
 	})
 	t.Run("without waiting", func(t *testing.T) {
 		c, _ := newSilentHost(t)

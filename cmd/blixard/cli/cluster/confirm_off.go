@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -37,22 +38,41 @@ func (c *nodeConfirmOffCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
+	return s.RunChange(func(id string) error {
 		confirmed, err := s.API.Node.ConfirmNodeOff(s.Context(), &blixardv1.ConfirmNodeOffRequest{
 			RequestId:        id,
-			Name:             name,
+			Name:             c.Name,
 			Uid:              node.GetUid(),
 			UnreachableSince: node.GetStatus().GetUnreachableSince(),
 		})
-		if err != nil || !s.Flags.Wait {
-			return confirmed, err
+		if err != nil {
+			return err
 		}
-		return awaitOff(s, confirmed)
+		return c.reportResult(s, confirmed)
 	})
 }
 
-// awaitOff waits until the leader has acted on the confirmation that a machine is off, and returns the node's last
-// known state. Until then a message from the machine cancels the confirmation, and awaitOff fails.
+// reportResult prints a node that was confirmed as off, by default once that has taken effect.
+func (c *nodeConfirmOffCmd) reportResult(s *session.Session, confirmed *blixardv1.Node) error {
+	if !s.Flags.Wait {
+		return s.Print(confirmed, nodeTable(confirmed))
+	}
+
+	current, err := awaitOff(s, confirmed)
+	if err != nil {
+		return err
+	}
+	if current == nil && s.Format.IsTable() {
+		fmt.Fprintf(s.Out, "Node %s is removed\n", c.Name)
+		return nil
+	}
+
+	node := cmp.Or(current, confirmed)
+	return s.Print(node, nodeTable(node))
+}
+
+// awaitOff waits until the leader has acted on the confirmation that a machine is off. Until then a message from the
+// machine cancels the confirmation, and awaitOff fails. The result is the node, or nil if it no longer exists.
 func awaitOff(s *session.Session, confirmed *blixardv1.Node) (*blixardv1.Node, error) {
 	const why = "the leader waits until the machine has been silent for three renewals"
 
@@ -65,9 +85,9 @@ func awaitOff(s *session.Session, confirmed *blixardv1.Node) (*blixardv1.Node, e
 		case errors.Is(err, errOffCancelled):
 			return nil, offCancelled(confirmed.GetName())
 		case connect.CodeOf(err) == connect.CodeNotFound: // a lost node is deleted with its last VM
-			return confirmed, nil
-		case connect.CodeOf(err) == connect.CodeUnauthenticated: // the removal has revoked the caller
-			return confirmed, nil
+			return nil, nil
+		case connect.CodeOf(err) == connect.CodeUnauthenticated:
+			return nil, err
 		case err != nil:
 			// Calls fail while the leader changes.
 		case isOffSettled(confirmed, current):

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -78,25 +79,30 @@ func (c *removeCmd) sendRemoval(s *session.Session, request *blixardv1.RemoveNod
 			return err
 		}
 		if s.Flags.Wait {
-			if err := c.awaitResult(s, node); err != nil {
+			if err := awaitRemoved(s, node); err != nil {
 				return err
 			}
 		}
-		return c.printResult(s, node)
+		if err := c.printResult(s, node); err != nil {
+			return err
+		}
+
+		// Nothing may delay or prevent the replacement of keys that an evicted server has.
+		if s.Flags.Wait && c.Off && !c.hasKeys {
+			return awaitReleased(s, node)
+		}
+		return nil
 	})
 }
 
-// awaitResult waits until a node is removed, and with --off until its VMs are released.
-func (c *removeCmd) awaitResult(s *session.Session, removed *blixardv1.Node) error {
-	if err := awaitRemoved(s, removed); err != nil {
-		return err
-	}
-
-	// Nothing may delay or prevent the replacement of keys that an evicted server has.
-	if !c.Off || c.hasKeys {
+// awaitReleased waits until the VMs of a node that was removed with --off are released.
+func awaitReleased(s *session.Session, removed *blixardv1.Node) error {
+	_, err := awaitOff(s, removed)
+	if connect.CodeOf(err) == connect.CodeUnauthenticated {
+		fmt.Fprintf(s.Err, "The removal has revoked your access, so this command can't wait for the VMs of %[1]s.\n"+
+			"They are released when 'blixard node list' no longer shows %[1]s.\n", removed.GetName())
 		return nil
 	}
-	_, err := awaitOff(s, removed)
 	return err
 }
 
@@ -199,6 +205,17 @@ func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The cluster would remove such a node, but not accept that its machine is off.
+	if c.Off && vocab.NodeReasonOf(node.GetStatus()) == vocab.NodeNoLease {
+		return nil, &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "--off: a machine responds as " + c.Name,
+			Why:  output.OneLine(node.GetStatus().GetMessage()),
+			Next: "switch that machine off and repeat the command, or leave out --off",
+		}
+	}
+
 	if err := c.printConsequences(s, node); err != nil {
 		return nil, err
 	}

@@ -64,7 +64,8 @@ func (c *copyCluster) endShortWindow(id uint64) {
 func TestConfirmOffReportsWhatTheLeaderDecides(t *testing.T) {
 	// newSilentHost returns a cluster whose host n2 has a VM, and does not respond.
 	newSilentHost := func(t *testing.T) (*copyCluster, uint64) {
-		const hosts, servers = 2, 1
+		const hosts = 2
+		const servers = 1
 		c := newMixedCopyCluster(t, hosts, servers)
 		c.want("node cordon n1")
 		c.want(c.createVM("--copies 1"))

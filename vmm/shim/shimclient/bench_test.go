@@ -18,7 +18,6 @@ func BenchmarkMemory(b *testing.B) {
 				b.Skip("no PID namespace for us")
 			}
 			for b.Loop() {
-				b.StopTimer()
 				h := newHost(&testing.T{})
 				var rss, pss, private float64
 				var all []*Shim
@@ -51,7 +50,6 @@ func BenchmarkMemory(b *testing.B) {
 				b.ReportMetric(rss/shims, "KB-RSS/VM")
 				b.ReportMetric(pss/shims, "KB-PSS/VM")
 				b.ReportMetric(private/shims, "KB-private/VM")
-				b.StartTimer()
 			}
 		})
 	}

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -104,7 +102,7 @@ func TestMirrorWithoutDatabaseEndsItsReceiverBeforeItJoins(t *testing.T) {
 	mirror := r.awaitCopy()
 	earlier := mirror.processesOfVMs()
 	for _, receiver := range earlier { // or it would end by itself when the writer drops it
-		mirror.must(unix.Kill(receiver.PID, unix.SIGSTOP))
+		testtier.StopProcess(t, receiver.PID)
 		t.Cleanup(func() { _ = vmdir.KillProcess(receiver) })
 	}
 

@@ -303,7 +303,7 @@ func TestFirewallReloadLeavesGuestNoConnection(t *testing.T) {
 
 	// A paused router prolongs the moment before its repair.
 	router := host.routerPID()
-	orPanic(0, syscall.Kill(router, syscall.SIGSTOP))
+	testtier.StopProcess(t, router)
 	defer syscall.Kill(router, syscall.SIGCONT)
 	o.machines[host].Run("nft 'flush ruleset; table inet filter { chain input { type filter hook input priority 0; ct state invalid drop; }; }'")
 	o.awaitLogLine("intruder", "held "+closedPort, time.Minute)

@@ -156,7 +156,7 @@ func TestFloatingAddressOutlivesDaemonButNotHungHost(t *testing.T) {
 	}
 	pid := h.routerPID()
 	h.startDaemon()
-	w.must(syscall.Kill(pid, syscall.SIGSTOP))
+	testtier.StopProcess(t, pid)
 	defer syscall.Kill(pid, syscall.SIGCONT)
 	h.awaitHeld(0)
 	w.must(syscall.Kill(pid, syscall.SIGCONT))

@@ -10,6 +10,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // awaitVerdict waits until the host reports an access for its first published range.
@@ -76,7 +77,7 @@ func TestLaterRuleOfOwnerPrecedesExceptionForDocker(t *testing.T) {
 func (h *host) withoutTable(script string, during func()) {
 	router := h.routerPID()
 	func() {
-		h.w.must(unix.Kill(router, unix.SIGSTOP))
+		testtier.StopProcess(h.w.t, router)
 		defer unix.Kill(router, unix.SIGCONT)
 		h.Run("%s", script)
 		during()

@@ -478,9 +478,6 @@ func (s *server) finishReady(rd *raft.Ready) error {
 		s.rounds.handleReadState(readState)
 	}
 
-	const usualChangesPerEntry = 8
-	s.out.Applied = slices.Grow(s.out.Applied, usualChangesPerEntry*len(rd.CommittedEntries))
-
 	// An entry can raise the cluster's level, and this binary must not apply anything beyond its own.
 	for _, entry := range rd.CommittedEntries {
 		s.applyEntry(entry)

@@ -94,7 +94,7 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 		need.AvoidedZones = avoidedZones
 
 		// First come the hosts that have the resources free now.
-		for host := range s.emptiestFirst(need) {
+		for host := range s.emptiestFirst(&need) {
 			if !suitsCopy(host, need, vmMayFollow) {
 				continue
 			}
@@ -106,7 +106,7 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 		// Then come the hosts that could run the VM if other VMs released their vCPUs and memory.
 		search := need
 		search.Resources = need.OnlyDisk()
-		for host := range s.emptiestFirst(search) {
+		for host := range s.emptiestFirst(&search) {
 			host.Used = host.Used.OnlyDisk()
 			if !suitsCopy(host, need, vmMayFollow) {
 				continue

@@ -37,7 +37,7 @@ func (s *State) ownVolume(vm *logv1.VM, disk string) *logv1.ClusterVolume {
 
 // OwnVolumes returns all volumes that a VM owns, by name. They include dropped, replaced and deleted ones.
 func (s *State) OwnVolumes(vm *logv1.VM) (list []*logv1.ClusterVolume) {
-	prefix := vm.Uid + "\x00"
+	prefix := uidKey(vm.Uid)
 	s.idx.OwnVolumes.Ascend(prefix, func(key string, _ struct{}) bool {
 		name, isOwn := strings.CutPrefix(key, prefix)
 		if isOwn {

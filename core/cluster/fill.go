@@ -129,14 +129,14 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 // volume, because the VM of that file can run nowhere else, and has not reserved its memory yet.
 func (s *State) chooseHostToFill(need schedule.Need) *logv1.Node {
 	candidates := func(yield func(*schedule.Host) bool) {
-		for host := range s.emptiestFirst(need) {
+		for host := range s.emptiestFirst(&need) {
 			if !s.mayHaveSearchedFile(s.Node(host.ID)) && !yield(host) {
 				return
 			}
 		}
 	}
 
-	id, _, fits := schedule.Choose(candidates, need)
+	id, _, fits := schedule.Choose(candidates, &need)
 	if !fits {
 		return nil
 	}

@@ -178,10 +178,10 @@ func sameSides(old, now [2]side) bool {
 func (s *State) reindexVM(old, now *logv1.VM) {
 	if old.GetUid() != now.GetUid() {
 		if old != nil {
-			s.idx.VMByUID.Delete(old.Uid)
+			s.idx.VMByUID.Delete(uidKey(old.Uid))
 		}
 		if now != nil {
-			s.idx.VMByUID.Set(now.Uid, now.Name)
+			s.idx.VMByUID.Set(uidKey(now.Uid), now.Name)
 		}
 	}
 

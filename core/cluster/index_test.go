@@ -88,7 +88,7 @@ func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
 		wantEqual(t, s.ServersVersion() != before.ServersVersion(), describeServers(s) != describeServers(before))
 		wantEqual(t, s.idx.DrainedNodes.Len() == 1, n.GetDrain() != nil)
 		wantEqual(t, s.idx.ReturnedHosts.Len() == 1, n.GetHost().GetReturnedAt() != 0)
-		wantEqual(t, len(slices.Collect(s.emptiestFirst(schedule.Need{}))) == 1, n.GetHost() != nil && !n.Cordoned)
+		wantEqual(t, len(slices.Collect(s.emptiestFirst(&schedule.Need{}))) == 1, n.GetHost() != nil && !n.Cordoned)
 		wantEqual(t, s.hostCount == 1, n.GetHost() != nil)
 	}, append(versions, nil)...)
 }

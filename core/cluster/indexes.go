@@ -13,7 +13,7 @@ import (
 //
 // The fields are exported because copyTo and the tests visit them by reflection.
 type indexes struct {
-	VMByUID         sortedIndex[string, string]   // VM uid -> name
+	VMByUID         sortedIndex[string, string]   // uidKey of a VM -> name
 	PlacedVMs       sortedIndex[string, struct{}] // node, VM uid
 	Assignments     sortedIndex[string, string]   // node, assignment revision, VM uid -> name
 	PendingVMs      sortedIndex[string, string]   // pendingKey -> name of a VM that needs a host
@@ -44,12 +44,12 @@ type indexes struct {
 	PortSpaces   sortedIndex[string, uint64] // port space, node -> node
 	DeviceOwners sortedIndex[string, string] // node, PCI address -> VM uid
 
-	VolumeByUID     sortedIndex[string, string]   // volume uid -> name
-	OwnVolumes      sortedIndex[string, struct{}] // VM uid, name of a volume that it owns
+	VolumeByUID     sortedIndex[string, string]   // uidKey of a volume -> name
+	OwnVolumes      sortedIndex[string, struct{}] // uidKey of a VM, name of a volume that it owns
 	VolumeOrders    sortedIndex[string, string]   // node, order revision, volume uid -> name
 	VolumeCopies    sortedIndex[string, string]   // node, volume uid -> name
 	Replicated      sortedIndex[string, struct{}] // name of a replicated volume
-	VolumeUsers     sortedIndex[string, bool]     // volume uid, VM uid -> read-only
+	VolumeUsers     sortedIndex[string, bool]     // uidKey of a volume, VM uid -> read-only
 	SnapshotsByNode sortedIndex[string, string]   // node, snapshot uid -> name
 	SnapshotOrders  sortedIndex[string, string]   // VM uid, time, snapshot uid -> name of a snapshot to take
 	Restores        sortedIndex[string, string]   // snapshot uid, VM uid -> name of a VM that starts from it

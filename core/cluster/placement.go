@@ -136,10 +136,10 @@ func (s *State) instanceDiskMiB(vm *logv1.VM) uint64 {
 
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
 // in for need. Most hosts that don't fit need are left out.
-func (s *State) emptiestFirst(need schedule.Need) iter.Seq[*schedule.Host] {
+func (s *State) emptiestFirst(need *schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
-		for id := range s.hosts.Fitting(&need) { // a call of candidates would allocate more for each create
-			if !yield(s.hostFor(id, need, "")) {
+		for id := range s.hosts.Fitting(need) { // a call of candidates would allocate more for each create
+			if !yield(s.hostFor(id, *need, "")) {
 				return
 			}
 		}
@@ -152,7 +152,7 @@ func (s *State) Alternatives(vm *logv1.VM, limit int) (own *schedule.Host, other
 	need := s.instanceNeed(vm)
 	own = s.hostFor(vm.Placement.NodeId, need, vm.Uid)
 
-	hosts := s.emptiestFirst(need)
+	hosts := s.emptiestFirst(&need)
 	if len(vm.CopyNodes) > 0 {
 		hosts = s.candidates(slices.Values(vm.CopyNodes), need)
 	}
@@ -266,16 +266,16 @@ func (s *State) chooseHost(vm *logv1.VM, need schedule.Need) (id uint64, kind in
 		}
 
 		previous := s.NodeByName(vm.Migration.From).GetId()
-		others := hostsOpenTo(vm, s.emptiestFirst(need), previous)
-		if id, kind, ok := schedule.Choose(others, need); ok {
+		others := hostsOpenTo(vm, s.emptiestFirst(&need), previous)
+		if id, kind, ok := schedule.Choose(others, &need); ok {
 			return id, kind, true
 		}
 	}
 
 	// A host on which the VM has lately failed to start is the last resort.
 	if failed := s.failedHosts(vm); len(failed) > 0 {
-		others := hostsOpenTo(vm, s.emptiestFirst(need), failed...)
-		if id, kind, ok := schedule.Choose(others, need); ok {
+		others := hostsOpenTo(vm, s.emptiestFirst(&need), failed...)
+		if id, kind, ok := schedule.Choose(others, &need); ok {
 			return id, kind, true
 		}
 	}
@@ -284,13 +284,13 @@ func (s *State) chooseHost(vm *logv1.VM, need schedule.Need) (id uint64, kind in
 	hasReplicas := len(need.Replicas) > 0
 	if vm.Runner != nil && !hasReplicas {
 		withRunner := slices.Values(s.hostsWithRunner(vm, need))
-		if id, kind, ok := schedule.Choose(hostsOpenTo(vm, withRunner), need); ok {
+		if id, kind, ok := schedule.Choose(hostsOpenTo(vm, withRunner), &need); ok {
 			return id, kind, true
 		}
 	}
 
-	all := hostsOpenTo(vm, s.emptiestFirst(need))
-	return schedule.Choose(all, need)
+	all := hostsOpenTo(vm, s.emptiestFirst(&need))
+	return schedule.Choose(all, &need)
 }
 
 // hostsOpenTo yields hosts without the avoided ones, and without the host of the VM's standby placement, which
@@ -316,7 +316,7 @@ func hostsOpenTo(vm *logv1.VM, hosts iter.Seq[*schedule.Host], avoided ...uint64
 
 // chooseOnlyHost is schedule.Choose with a single candidate.
 func chooseOnlyHost(host *schedule.Host, need schedule.Need) (id uint64, kind int32, ok bool) {
-	return schedule.Choose(slices.Values([]*schedule.Host{host}), need)
+	return schedule.Choose(slices.Values([]*schedule.Host{host}), &need)
 }
 
 // endOffline marks the offline move of vm as completed on node. A nil node means that the VM was

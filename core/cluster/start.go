@@ -107,7 +107,7 @@ func (s *State) fitsUntriedHost(vm *logv1.VM, presentHost uint64) bool {
 	tried := append(s.failedHosts(vm), presentHost)
 
 	untried := func(yield func(*schedule.Host) bool) {
-		for host := range s.emptiestFirst(need) {
+		for host := range s.emptiestFirst(&need) {
 			if slices.Contains(tried, host.ID) {
 				continue
 			}
@@ -116,7 +116,7 @@ func (s *State) fitsUntriedHost(vm *logv1.VM, presentHost uint64) bool {
 			}
 		}
 	}
-	_, _, fits := schedule.Choose(untried, need)
+	_, _, fits := schedule.Choose(untried, &need)
 	return fits
 }
 

@@ -177,6 +177,10 @@ func sortKey(n uint64) string {
 	return string(b[:])
 }
 
+// uidKey encodes a uid as its length and its text, so no result is the prefix of another. The uid 1-100 then follows
+// 1-99, and a new resource usually has the highest key, which an index appends without a search.
+func uidKey(uid string) string { return string(rune(len(uid))) + uid }
+
 // getRecord returns the record with a key, or nil.
 func getRecord[M proto.Message](s *State, key string) M {
 	stored, ok := s.records.of(key).Get(key)

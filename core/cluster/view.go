@@ -136,7 +136,7 @@ func isUnresponsive(n *logv1.Node) bool {
 
 // VMByUID returns a VM by its uid, or nil.
 func (s *State) VMByUID(uid string) *logv1.VM {
-	name, ok := s.idx.VMByUID.Get(uid)
+	name, ok := s.idx.VMByUID.Get(uidKey(uid))
 	if !ok {
 		return nil
 	}

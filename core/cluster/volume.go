@@ -43,7 +43,7 @@ func (s *State) Volume(name string) *logv1.ClusterVolume {
 
 // VolumeByUID returns a volume by its uid, or nil.
 func (s *State) VolumeByUID(uid string) *logv1.ClusterVolume {
-	name, ok := s.idx.VolumeByUID.Get(uid)
+	name, ok := s.idx.VolumeByUID.Get(uidKey(uid))
 	if !ok {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
 
 // VolumeUses yields every VM that holds a volume by ascending uid, and whether it only reads.
 func (s *State) VolumeUses(uid string) iter.Seq2[*logv1.VM, bool] {
-	prefix := uid + "\x00"
+	prefix := uidKey(uid)
 	return func(yield func(*logv1.VM, bool) bool) {
 		s.idx.VolumeUsers.Ascend(prefix, func(key string, readOnly bool) bool {
 			vmUID, isOfVolume := strings.CutPrefix(key, prefix)
@@ -193,7 +193,7 @@ func (s *State) hostForVolumes(mib uint64, beside *blixardv1.VMSpec) *logv1.Node
 		}
 		return len(schedule.Obstacles(nil, host, need)) == 0
 	}
-	for host := range s.emptiestFirst(need) {
+	for host := range s.emptiestFirst(&need) {
 		if fits(host) {
 			return s.Node(host.ID)
 		}
@@ -1244,10 +1244,10 @@ func (s *State) reindexVolume(old, next *logv1.ClusterVolume) {
 
 	// The owner of a volume never changes, so only its deletion and its creation matter.
 	if old.GetOwner() != "" && next == nil {
-		s.idx.OwnVolumes.Delete(old.Owner + "\x00" + old.Name)
+		s.idx.OwnVolumes.Delete(uidKey(old.Owner) + old.Name)
 	}
 	if next.GetOwner() != "" && old == nil {
-		s.idx.OwnVolumes.Set(next.Owner+"\x00"+next.Name, struct{}{})
+		s.idx.OwnVolumes.Set(uidKey(next.Owner)+next.Name, struct{}{})
 	}
 
 	if next.GetReplication() != nil {
@@ -1259,10 +1259,10 @@ func (s *State) reindexVolume(old, next *logv1.ClusterVolume) {
 	// The end of a search can give a volume another uid.
 	hasSameUID := old.GetUid() == next.GetUid()
 	if old != nil && !hasSameUID {
-		s.idx.VolumeByUID.Delete(old.Uid)
+		s.idx.VolumeByUID.Delete(uidKey(old.Uid))
 	}
 	if next != nil && !hasSameUID {
-		s.idx.VolumeByUID.Set(next.Uid, next.Name)
+		s.idx.VolumeByUID.Set(uidKey(next.Uid), next.Name)
 	}
 
 	hasSameOrder := old.GetNodeId() == next.GetNodeId() && old.GetOrderRevision() == next.GetOrderRevision()
@@ -1290,13 +1290,13 @@ func (s *State) reindexHolds(old, next *logv1.VM) {
 	}
 
 	for _, hold := range old.GetVolumes() {
-		s.idx.VolumeUsers.Delete(hold.Uid + "\x00" + old.Uid)
+		s.idx.VolumeUsers.Delete(uidKey(hold.Uid) + old.Uid)
 	}
 
 	// A VM that holds a volume both read-only and writable counts as a writer.
 	for _, hold := range next.GetVolumes() {
 		writes := func(other *logv1.VolumeHold) bool { return other.Uid == hold.Uid && !other.ReadOnly }
 		onlyReads := !slices.ContainsFunc(next.Volumes, writes)
-		s.idx.VolumeUsers.Set(hold.Uid+"\x00"+next.Uid, onlyReads)
+		s.idx.VolumeUsers.Set(uidKey(hold.Uid)+next.Uid, onlyReads)
 	}
 }

@@ -148,7 +148,7 @@ func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id ui
 	for _, service := range vmspec.Services(vm.Spec) {
 		need.Assume(l.replicas[service])
 	}
-	id, _, ok := schedule.Choose(accepted, need)
+	id, _, ok := schedule.Choose(accepted, &need)
 	if !ok {
 		return 0
 	}

@@ -82,7 +82,7 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 		h, n := exactFit()
 		c.change(h, n)
 		got := Obstacles(nil, h, *n)
-		id, hypervisor, ok := Choose(slices.Values([]*Host{h}), *n)
+		id, hypervisor, ok := Choose(slices.Values([]*Host{h}), n)
 		switch {
 		case c.want == "":
 			if len(got) > 0 || !ok || id != 7 || hypervisor != 3 {

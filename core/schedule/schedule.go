@@ -330,7 +330,7 @@ func (h *Host) Key() string {
 // Choose returns the first host that fits, and the hypervisor to use there. For a replica, that is the first
 // of the hosts with the fewest replicas, and then with the fewest in their zones.
 // Hosts must come in the order of their keys.
-func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok bool) {
+func Choose(hosts iter.Seq[*Host], need *Need) (id uint64, hypervisor int32, ok bool) {
 	c := contest{need: need, replicas: crowdingOf(need.Replicas), remaining: len(need.Replicas) + spreadHosts}
 	hosts(c.enter)
 	return c.id, c.hypervisor, c.hasBest
@@ -338,7 +338,7 @@ func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok b
 
 // contest is the state of Choose. A loop over an iterator would allocate each of its variables separately.
 type contest struct {
-	need      Need
+	need      *Need
 	replicas  crowding
 	remaining int // fitting hosts that may still be compared
 
@@ -351,14 +351,14 @@ type contest struct {
 
 // enter compares a host with the best one, and reports whether more hosts should be compared.
 func (c *contest) enter(h *Host) bool {
-	if len(Obstacles(nil, h, c.need)) > 0 {
+	if len(Obstacles(nil, h, *c.need)) > 0 {
 		return true
 	}
 
 	counts := c.replicas.at(h)
 	isLessCrowded := slices.Compare(counts[:], c.least[:]) < 0
 	if !c.hasBest || isLessCrowded {
-		c.hypervisor, _ = chooseHypervisor(h, c.need) // a host that fits has one
+		c.hypervisor, _ = chooseHypervisor(h, *c.need) // a host that fits has one
 		c.id = h.ID
 		c.least = counts
 		c.hasBest = true

@@ -91,7 +91,7 @@ func TestChooseIsTheNaiveChoice(t *testing.T) {
 		}
 		want, wantOK := naiveChoice(hosts, need)
 		sort.Slice(hosts, func(i, j int) bool { return hosts[i].Key() < hosts[j].Key() })
-		got, hv, ok := Choose(slices.Values(hosts), need)
+		got, hv, ok := Choose(slices.Values(hosts), &need)
 		if got != want || ok != wantOK {
 			t.Fatalf("chose %d, %v; the naive choice is %d, %v", got, ok, want, wantOK)
 		}
@@ -228,7 +228,7 @@ func TestChooseSpreadsOverEqualHosts(t *testing.T) {
 			}
 			return 1
 		})
-		id, _, ok := Choose(slices.Values(sorted), need)
+		id, _, ok := Choose(slices.Values(sorted), &need)
 		if !ok {
 			t.Fatal("nothing fits")
 		}
@@ -252,7 +252,7 @@ func BenchmarkChoose(b *testing.B) {
 			need := Need{Resources: Resources{1000, 512, 0, 0}, Accept: []Choice{{ID: 1}}}
 			seq := slices.Values(hosts)
 			for b.Loop() {
-				if _, _, ok := Choose(seq, need); !ok {
+				if _, _, ok := Choose(seq, &need); !ok {
 					b.Fatal("nothing fits")
 				}
 			}

@@ -42,6 +42,10 @@ func (m *Map[K, V]) Get(key K) (V, bool) {
 	if m.lastValue != nil && key == m.lastKey {
 		return m.lastValue.(V), true
 	}
+	if key > m.bound {
+		var none V
+		return none, false
+	}
 	return unbox[V](m.tree.Get(key))
 }
 

@@ -66,7 +66,7 @@ type writer struct {
 	seq          uint64
 	busy         bool              // a batch is in flight
 	dirty        []cluster.Change  // applied, not yet in a batch, oldest first
-	newest       map[string]int    // empty; replacements uses its memory again
+	newest       map[string]int    // the scratch space of replacements; empty between its calls
 	hardState    *raftpb.HardState // owned by Raft; read-only
 	dirtySince   int64             // when dirty last became non-empty
 	flushedIndex uint64            // applied index of the last batch, durable or not

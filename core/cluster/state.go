@@ -178,7 +178,7 @@ func sortKey(n uint64) string {
 }
 
 // uidKey encodes a uid as its length and its text, so no result is the prefix of another. The uid 1-100 then follows
-// 1-99, and a new resource usually has the highest key, which an index appends without a search.
+// 1-99, and a new resource often has the highest key, which an index appends without a search.
 func uidKey(uid string) string { return string(rune(len(uid))) + uid }
 
 // getRecord returns the record with a key, or nil.

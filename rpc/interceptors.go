@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
@@ -112,9 +111,9 @@ func checkNoUnknown(m any) error {
 
 // findUnknownField returns the path of the first nested message that has unknown fields.
 func findUnknownField(message protoreflect.Message) (path string, found bool) {
-	// A spec has generated code, which is faster than reflection.
-	spec, isSpec := message.Interface().(*blixardv1.VMSpec)
-	if isSpec && !spec.HasUnknown() {
+	// Some messages have generated code, which is faster than reflection.
+	generated, isGenerated := message.Interface().(interface{ HasUnknown() bool })
+	if isGenerated && !generated.HasUnknown() {
 		return "", false
 	}
 

@@ -12,6 +12,24 @@ import (
 // Messages are written back to front, so the length of a message is known when its length prefix is
 // written.
 
+// invalidText is the panic of PutString.
+type invalidText string
+
+// TryAppend appends the encoding of x to b. The result is false if a string is not valid UTF-8.
+func TryAppend(b []byte, x Message) (extended []byte, ok bool) {
+	defer func() {
+		failure := recover()
+		if _, isInvalidText := failure.(invalidText); failure != nil && !isInvalidText {
+			panic(failure)
+		}
+	}()
+
+	size := x.SizeWire()
+	b = slices.Grow(b, size)[:len(b)+size]
+	x.WriteWire(b, len(b))
+	return b, true
+}
+
 // PutVarint writes v so that it ends before b[i], and returns where it begins.
 func PutVarint(b []byte, i int, v uint64) int {
 	const more = 0x80 // each byte has seven bits of v, and this bit unless it is the last
@@ -49,7 +67,7 @@ func PutBytes(b []byte, i int, v []byte) int {
 // PutString writes a string and its length. It panics if the string is not valid UTF-8.
 func PutString(b []byte, i int, v string) int {
 	if !utf8.ValidString(v) {
-		panic("not valid UTF-8, and so not to be encoded: " + strconv.Quote(v)) // fmt would move messages to the heap
+		panic(invalidText("not valid UTF-8, and so not to be encoded: " + strconv.Quote(v))) // fmt would move messages to the heap
 	}
 	i -= len(v)
 	copy(b[i:], v)

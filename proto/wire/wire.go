@@ -1,7 +1,7 @@
-// Package wire supports the code that protoc-gen-go-wire generates for all that the log stores: the
-// messages of blixard.log.v1, and the spec of the public API.
+// Package wire supports the code that protoc-gen-go-wire generates for all that the log stores, which is
+// blixard.log.v1 and the spec, and for the most frequent messages of the public API.
 //
-// Other code uses Encode, Decode, Clone and Equal of package logv1.
+// Other code uses Encode, Append, Decode, Clone and Equal of package logv1.
 package wire
 
 // Message is a message with a generated encoder and decoder.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // The replicated state has markers in place of sentences (package text). The codecs expand them when
@@ -38,14 +39,14 @@ func (protoCodec) MarshalAppend(to []byte, m any) ([]byte, error) {
 		return nil, err
 	}
 
-	encoded, err := proto.MarshalOptions{}.MarshalAppend(to, msg)
+	encoded, err := logv1.Append(to, msg)
 	if err != nil {
 		return nil, err
 	}
 	if !text.Marked(encoded[len(to):]) {
 		return encoded, nil
 	}
-	return proto.MarshalOptions{}.MarshalAppend(to, ExpandMarkers(msg))
+	return logv1.Append(to, ExpandMarkers(msg))
 }
 
 func (protoCodec) Unmarshal(b []byte, m any) error {
@@ -53,7 +54,8 @@ func (protoCodec) Unmarshal(b []byte, m any) error {
 	if err != nil {
 		return err
 	}
-	return proto.Unmarshal(b, msg)
+	proto.Reset(msg)
+	return logv1.Decode(b, msg)
 }
 
 // jsonMarker is the beginning of a marker, as JSON escapes it.

@@ -13,9 +13,6 @@ import (
 	"strings"
 	"syscall"
 	"time"
-	"unicode/utf8"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -189,25 +186,12 @@ type frameBuffer struct {
 
 var errFrameTooLarge = errors.New("the frame exceeds the limit")
 
-// appendEnvelope appends an encoded envelope to b.
-func appendEnvelope(b []byte, e *logv1.Envelope) ([]byte, error) {
-	// The generated encoder is faster, but invalid text makes it panic. Raft's messages have no text.
-	hasValidHead := utf8.ValidString(e.ClusterId) && utf8.ValidString(e.Address)
-	if e.GetRaft() == nil || !hasValidHead {
-		return proto.MarshalOptions{}.MarshalAppend(b, e)
-	}
-
-	b = append(b, make([]byte, e.SizeWire())...)
-	e.WriteWire(b, len(b))
-	return b, nil
-}
-
 // add appends a message as a frame, unless it returns an error. size is that of the encoded message, in bytes.
 func (b *frameBuffer) add(message core.Message) (size int, err error) {
 	// The message is encoded in place, so its length is filled in afterwards.
 	start := len(b.frames)
 	frames := append(b.frames, make([]byte, frameHeaderSize)...)
-	frames, err = appendEnvelope(frames, message.PackInto(&b.raft))
+	frames, err = logv1.Append(frames, message.PackInto(&b.raft))
 	size = len(frames) - start - frameHeaderSize
 	if err != nil {
 		return size, err

@@ -29,7 +29,17 @@ func Encode(m proto.Message) []byte {
 	return encoded
 }
 
-// Size returns the length of Encode(m), for a message of this package or of a spec.
+// Append has the same result as MarshalAppend of proto.MarshalOptions, including its error for invalid UTF-8.
+func Append(b []byte, m proto.Message) ([]byte, error) {
+	if x, ok := m.(wire.Message); ok {
+		if extended, ok := wire.TryAppend(b, x); ok {
+			return extended, nil
+		}
+	}
+	return proto.MarshalOptions{}.MarshalAppend(b, m)
+}
+
+// Size returns the length of Encode(m), for a message with generated code: see package wire.
 func Size(m proto.Message) int { return m.(wire.Message).SizeWire() }
 
 // Decode has the same result as proto.Unmarshal, for any input. m must be empty, and does not refer to b afterwards.
@@ -42,7 +52,7 @@ func Decode(b []byte, m proto.Message) error {
 	return proto.Unmarshal(b, m)
 }
 
-// Value is a pointer to a message of this package or of a spec.
+// Value is a pointer to a message with generated code.
 type Value[M any] interface {
 	ShallowCopy() M
 	DeepCopy() M

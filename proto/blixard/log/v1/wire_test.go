@@ -14,12 +14,13 @@ import (
 	"github.com/blixard/blixard/proto/wire"
 )
 
-// messageTypes returns all message types of this package.
+// messageTypes returns all message types that the log stores, and the others that have generated code.
 func messageTypes(t testing.TB) (list []protoreflect.MessageType) {
 	protoregistry.GlobalTypes.RangeMessages(func(mt protoreflect.MessageType) bool {
 		d := mt.Descriptor()
 		isStored := d.ParentFile().Package() == "blixard.log.v1" || d.ParentFile().Path() == "blixard/v1/spec.proto"
-		if isStored && !d.IsMapEntry() {
+		_, isGenerated := mt.Zero().Interface().(wire.Message)
+		if (isStored && !d.IsMapEntry()) || isGenerated {
 			list = append(list, mt)
 		}
 		return true
@@ -48,11 +49,20 @@ func TestEncodeMatchesProto(t *testing.T) {
 			if got := Encode(m.Interface()); !bytes.Equal(got, want) {
 				t.Fatalf("%v\nis encoded as\n%x\nand by proto as\n%x", m.Interface(), got, want)
 			}
+			if got, err := Append([]byte("before"), m.Interface()); err != nil || string(got) != "before"+string(want) {
+				t.Fatalf("%v\nis appended as\n%x (%v)\nand encoded by proto as\n%x", m.Interface(), got, err, want)
+			}
 			written += len(want)
 		}
 		if written == 0 {
 			t.Errorf("%s was always empty", mt.Descriptor().FullName())
 		}
+	}
+}
+
+func TestAppendReturnsErrorForInvalidUTF8(t *testing.T) {
+	if _, err := Append(nil, &VM{Name: "\xff"}); err == nil {
+		t.Error("a name that no program can decode was encoded")
 	}
 }
 

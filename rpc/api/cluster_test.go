@@ -105,7 +105,9 @@ func TestNodesAndMembers(t *testing.T) {
 func TestNodeWithoutClusterAdvisesInit(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n)
+	n.Lock()
 	n.Outside = true
+	n.Unlock()
 	c := rpctest.Dial(t, nil, n)
 	ctx := t.Context()
 	_, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "a"})

@@ -10,9 +10,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
-	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
 )
@@ -109,7 +107,7 @@ func requestKey(cmd *logv1.Command) string { return cmd.Principal + "\x00" + cmd
 func (c *client) userName() string { return fmt.Sprintf("user%d", (c.index+1)/2) }
 
 func (c *client) requestID(revision uint64) string {
-	return fmt.Sprintf("%d-%016x%016x", c.mutateRevision(revision), c.rand.Uint64(), c.rand.Uint64())
+	return fmt.Sprintf("%d-%016x%016x", revision, c.rand.Uint64(), c.rand.Uint64())
 }
 
 // readRevision reads the applied revision of any server, which may lag. Without a server the revision
@@ -379,13 +377,4 @@ func (c *client) finishOp(reply *core.Reply) {
 	if c.random {
 		c.scheduleNext()
 	}
-}
-
-// mutateRevision replaces the revision of a request id by the client's wall time if ClockInRequestID
-// is planted.
-func (c *client) mutateRevision(revision uint64) uint64 {
-	if mutant.On("ClockInRequestID") && c.random {
-		return uint64((clock.Epoch + c.w.Now + c.clockError) / int64(time.Millisecond))
-	}
-	return revision
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // A machine runs this release, or a simulated next release that supports one more level. Both behave
-// the same. A planted bug simulates a release that uses its new behaviour too early.
+// the same.
 
 // Upgrade restarts a daemon with the next release or, if Newer is 0, with this one. A binary below
 // the cluster's level doesn't start until it is upgraded again.

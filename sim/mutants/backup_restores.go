@@ -9,21 +9,8 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 )
-
-// backupRestoreBugs are the bugs in the restore of VMs and volumes from backups.
-var backupRestoreBugs = []Mutant{
-	{
-		Name: "RestoreWithoutData", What: "a staged volume is put in place before its data have arrived",
-		Caught: []string{check.RestoresData}, Story: hastyRestore,
-	},
-	{
-		Name: "RestoreUnderGuest", What: "a volume is replaced while a guest writes it",
-		Caught: []string{"what lives has its volumes"}, Story: hastyRestore,
-	},
-}
 
 // A user tries to restore a volume before its data have arrived, then while its VM runs, and at last in the right way.
 func hastyRestore(s *sim.Story) {

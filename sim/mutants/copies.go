@@ -16,58 +16,11 @@ import (
 const (
 	inSyncHasWrites = "an in-sync copy has every acknowledged write"
 	opensCurrent    = "a session finds every acknowledged write"
-	restoresNewer   = "a restore chooses an in-sync copy"
-	restoresAlone   = "a snapshot replaces a disk only without in-sync mirrors"
 	startsInSync    = "a VM starts only from an in-sync copy"
 	keepsCopies     = "the old copy goes last"
-	keepsWriter     = "a recovery keeps the old writer's file"
 )
 
 var losesWrites = []string{inSyncHasWrites, opensCurrent}
-
-// copyBugs are the bugs of replicated volumes.
-var copyBugs = []Mutant{
-	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
-	{Name: "OpenAddForgotten", What: "flushes don't wait for a copy whose Add may commit", Caught: losesWrites, Harder: brokenStreams},
-	{
-		Name: "InSyncVersionIgnored", What: "the cluster accepts an outdated Add", Caught: losesWrites,
-		Story: delayAdd, Config: twoHosts,
-	},
-	{Name: "AddBeforeFlush", What: "a copy is proposed as in sync before it is flushed", Caught: losesWrites, Harder: brokenStreams},
-	{
-		Name: "CachedWriteTrusted", What: "a write that a copy has only cached is not sent again", Caught: losesWrites,
-		Story: failSyncs, Config: twoHosts,
-	},
-	{
-		Name: "CachedCheckTrusted", What: "a chunk that was equal in a copy's cache is not compared again", Caught: losesWrites,
-		Story: failSyncs, Config: twoHosts,
-	},
-	{
-		Name: "MirrorsLogIgnored", What: "only the regions in the writer's log are reconciled after a crash", Caught: losesWrites,
-		Story: failOverAtFirstWrite, Config: twoHosts,
-	},
-	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
-	{Name: "NoSyncAtStart", What: "a guest reads what only the cache of its host has", Caught: losesWrites, Harder: brokenStreams},
-	{Name: "OldStreamKept", What: "a copy accepts the rest of a stream that a new one has replaced", Caught: losesWrites, Harder: brokenStreams},
-	{Name: "MembersStoredLate", What: "the writer's label lacks an in-sync copy", Caught: []string{restoresNewer}, Harder: brokenStreams},
-	{Name: "NewestReportedRestored", What: "a restore takes the newest copy that was reported", Caught: []string{restoresNewer}, Harder: brokenStreams},
-	{
-		Name: "AddByHost", What: "a new copy passes for the lost one on the same host", Caught: losesWrites,
-		Story: replaceCopyDuringAdd, Config: twoHosts,
-	},
-	{Name: "OutdatedCopyPromoted", What: "an out-of-sync copy becomes the writer", Caught: []string{startsInSync}, Harder: sim.Copies},
-	{Name: "RestoreBesideMirror", What: "a snapshot replaces a file while a mirror is in sync", Caught: []string{restoresAlone}, Harder: sim.Copies},
-	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in sync", Caught: []string{keepsCopies}, Harder: sim.Copies},
-	{Name: "SmallDiskRetiresFirst", What: "a disk gives up the only host that has all disks of its VM", Caught: []string{keepsCopies}, Harder: sim.Copies},
-	{
-		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, inSyncHasWrites},
-		Story: recoverOldCopy, Config: twoHosts,
-	},
-	{
-		Name: "AbandonSkipsKillTime", What: "a VM leaves a hung disk before its killed guest has ended", Caught: []string{twoInstances, placed},
-		Story: hangWriters, Config: twoHostsSlowDeaths,
-	},
-}
 
 // brokenStreams returns worlds in which the streams and the files of copies fail all the time.
 func brokenStreams(c *sim.Config) {
@@ -217,26 +170,5 @@ func hangWriters(s *sim.Story) {
 		})
 		s.Wait(2 * time.Minute)
 	}
-	c.finish()
-}
-
-// The writer is lost while its mirror is out of sync. The writer's host returns after the recovery.
-func recoverOldCopy(s *sim.Story) {
-	c := startCopiedVM(s)
-	c.awaitInSync()
-	c.cutStreams()
-	c.awaitOutOfSync()
-	s.Wait(10 * time.Second)
-
-	c.writer.PowerOff()
-	s.Until("the writer's host is suspect", time.Minute, func() bool { return s.Newest.Nodes[c.writer.ID].Host.Suspect })
-	recovery := &logv1.RecoverVolumeOp{Name: c.volume().Name, From: c.mirror.NodeName}
-	if op := s.Do(client.NewOperation(recovery)); op.Error != nil {
-		s.Fail(storyContinues, "%v", op)
-	}
-	s.Until("the VM runs on the mirror's host", 2*time.Minute, func() bool {
-		_, host := s.Running("a")
-		return host == c.mirror
-	})
 	c.finish()
 }

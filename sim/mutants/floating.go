@@ -14,25 +14,10 @@ import (
 
 // The promises about floating addresses.
 const (
-	addressMoves      = "a floating address is on a host that is ready"
 	addressIsKept     = "a floating address is not given up without cause"
 	addressYields     = "a floating address is not taken from another machine"
-	addressFollows    = "a floating address follows its service"
-	addressIsAdmitted = "a floating address prefers hosts that admit its ports"
 	addressHandedOver = "a drain or a shutdown hands a floating address over within a second"
 )
-
-// floatingBugs are the bugs of floating addresses.
-var floatingBugs = []Mutant{
-	{Name: "SuspectKeepsAddress", What: "a floating address waits for the fence of its host", Caught: []string{addressMoves}, Story: pauseHolder},
-	{Name: "AddressIgnoresReplicas", What: "a floating address stays when its replica has moved", Caught: []string{addressFollows}, Story: drainFollowedReplica},
-	{Name: "AddressIgnoresFirewall", What: "a floating address stays where its port is blocked", Caught: []string{addressIsAdmitted}, Story: blockHolders},
-	{Name: "HolderNeverYields", What: "a host without a lease keeps an address that has moved", Caught: []string{addressYields}, Story: pauseHolder},
-	{
-		Name: "AddressEndsWithLease", What: "an outage of the servers ends a floating address", Caught: []string{addressIsKept},
-		Story: stopAllDaemons, Config: sim.Config{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}},
-	},
-}
 
 var floatingAddress = netip.MustParseAddr("192.168.7.210")
 
@@ -55,22 +40,6 @@ func holderOtherThan(s *sim.Story, old *world.Machine) *world.Machine {
 		}
 	}
 	return nil
-}
-
-// An address follows the only replica of a service, which starts on another host, and which a drain moves.
-func drainFollowedReplica(s *sim.Story) {
-	s.MustDo(client.Cordon, addAddress(s).Name, nil)
-	mustSend(s, &logv1.UpdateFloatingAddressOp{Address: floatingAddress.String(), Service: "web"})
-	spec := restartedReplica()
-	spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
-	s.MustDo(client.Create, "web", spec)
-
-	_, host := s.AwaitRunning("web")
-	s.Wait(time.Minute)
-	s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
-	s.Until("the replica has left", 5*time.Minute, func() bool { return s.Newest.VMs["web"].Placement.GetNode() != host.Name })
-	s.Heal()
-	s.CheckEnd()
 }
 
 // One holder after the other blocks the published port.

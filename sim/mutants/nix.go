@@ -7,17 +7,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/check"
-	"github.com/blixard/blixard/sim/check/refusals"
 	"github.com/blixard/blixard/sim/client"
 )
-
-// nixBugs are the bugs in the disks and snapshots of flakes.
-var nixBugs = []Mutant{
-	{Name: "SnapshotUnrooted", What: "the runner of a snapshot is no GC root", Caught: []string{check.SnapshotKeepsRunner}, Story: revertFlake},
-	{Name: "RevertLoadsNoMemory", What: "a revert continues from a snapshot without memory", Caught: []string{oneMoment}, Story: revertFlake},
-	{Name: "ImageHidden", What: "a flake looks for a volume's image in its directory", Caught: []string{refusals.Refused}, Story: listImageOfFlake},
-}
 
 // flakeWithImage returns a flake whose hypervisor can't save memory.
 func flakeWithImage(ref string) *blixardv1.VMSpec {

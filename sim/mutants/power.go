@@ -9,39 +9,6 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 )
 
-// powerBugs are the bugs of starts and stops.
-var powerBugs = []Mutant{
-	{Name: "OneRestartTooMany", What: "a VM is restarted once more than max_restarts allows", Caught: []string{policy}, Story: crashBeyondLimit},
-	{Name: "StartSkipsPorts", What: "a stopped VM starts with a port that another one has published since", Caught: []string{ports}, Story: lendPort},
-	{Name: "StartSkipsVolumes", What: "a stopped VM starts with a volume that another one writes", Caught: []string{oneWriter}, Story: lendVolume},
-}
-
-// lend runs a second VM with the spec of a stopped one, and then tries to start the first one.
-func lend(s *sim.Story, vm *blixardv1.VMSpec) {
-	s.UploadImage()
-	s.MustDo(client.Create, "a", vm)
-	s.AwaitRunning("a")
-	s.MustDo(client.Stop, "a", nil)
-	s.Until("a is deallocated", time.Minute, func() bool { return s.View().VM("a").GetDeallocated() })
-
-	s.MustDo(client.Create, "b", vm)
-	s.AwaitRunning("b")
-	s.Do(&client.Operation{Verb: client.Start, Name: "a"})
-
-	s.MustDo(client.Stop, "b", nil)
-	s.Until("b is deallocated", time.Minute, func() bool { return s.View().VM("b").GetDeallocated() })
-	s.MustDo(client.Start, "a", nil)
-	s.AwaitRunning("a")
-	s.Heal()
-	s.CheckEnd()
-}
-
-func lendPort(s *sim.Story) {
-	vm := sim.ImageVM()
-	vm.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
-	lend(s, vm)
-}
-
 // Two VMs wait for ports, whose owners are deleted while their host is partitioned. No entry wakes the
 // waiting VMs, although their status must now show that a host may fit later.
 func deletePortOwners(s *sim.Story) {
@@ -71,11 +38,6 @@ func deletePortOwners(s *sim.Story) {
 	}
 	s.Heal()
 	s.CheckEnd()
-}
-
-func lendVolume(s *sim.Story) {
-	s.CreateVolume()
-	lend(s, sim.VolumeVM())
 }
 
 // A guest that may be restarted twice crashes again and again, and so does the daemon of its host.

@@ -6,16 +6,8 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 )
-
-// revertBugs are the bugs in snapshots of VMs with named volumes.
-var revertBugs = []Mutant{
-	{Name: "RevertSkipsNamedVolume", What: "a revert replaces only the own disks", Caught: []string{oneMoment}, Story: revertWithVolume},
-	{Name: "RevertUnderReader", What: "a VM is reverted while another one reads its volume", Caught: []string{check.RevertsAlone}, Story: revertBesideReader},
-	{Name: "ReaderJoinsRevert", What: "a VM gets a volume that is about to be reverted", Caught: []string{check.RevertsAlone}, Story: revertBesideReader},
-}
 
 // A VM with a named volume is reverted, and then cloned.
 func revertWithVolume(s *sim.Story) {

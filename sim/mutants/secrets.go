@@ -8,20 +8,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 )
-
-// secretBugs are the bugs of secrets.
-var secretBugs = []Mutant{
-	{Name: "UsedSecretIsDeleted", What: "a secret is deleted although a VM uses it", Caught: []string{check.SecretExists}, Story: useSecret},
-	{Name: "RunningSpecLosesSecret", What: "a secret is deleted although a guest runs with it", Caught: []string{check.SecretExists}, Story: useSecret},
-	{Name: "TakenAwayWithoutRestart", What: "a running VM keeps the secrets of two specs", Caught: []string{check.TakesWithRestart}, Story: useSecret},
-	{Name: "AnyHostGetsSecret", What: "a host gets the secrets of another host's VM", Caught: []string{check.SecretOnlyForHost}, Story: useSecret},
-	{Name: "HostGetsAllSecrets", What: "a host gets secrets that its VM does not use", Caught: []string{check.SecretOnlyForHost}, Story: useSecret},
-	{Name: "TargetGetsNoSecret", What: "the target of a live move does not get the secrets", Caught: []string{check.SecretDelivered}, Story: useSecret},
-	{Name: "ResealUndoesReplace", What: "a new key brings back the value that a user has replaced", Caught: []string{check.SecretKept}, Story: useSecret},
-}
 
 // A VM with a secret moves, and then gets a spec without it. A user tries to delete the secret at each step.
 func useSecret(s *sim.Story) {

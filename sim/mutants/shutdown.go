@@ -13,46 +13,14 @@ import (
 
 // The promises about the shutdown of a machine.
 const (
-	endsGuests     = "a shutdown ends every guest"
-	endsInTime     = "a shutdown does not wait for a quorum"
-	isNoFailure    = "a shutdown is not a failure"
-	movesWhatItMay = "a shutdown moves only VMs without data"
-	grace          = "a guest gets its grace period"
-	handsOver      = "a leader hands over before its shutdown"
-	startsSoon     = "a shutdown spares the wait for a lease"
+	endsGuests = "a shutdown ends every guest"
+	grace      = "a guest gets its grace period"
+	handsOver  = "a leader hands over before its shutdown"
+	startsSoon = "a shutdown spares the wait for a lease"
 )
 
 // outlastsReboot has a lease that a reboot can't exceed. A fence would move the VM with a disk in rebootLeader.
 var outlastsReboot = cautious(sim.Config{})
-
-// shutdownBugs are the bugs of the orderly shutdown.
-var shutdownBugs = []Mutant{
-	{
-		Name: "ShutdownKills", What: "a shutdown kills guests without asking them to stop",
-		Caught: []string{grace}, Story: rebootLeader, Config: outlastsReboot,
-	},
-	{
-		Name: "ShutdownIsAnExit", What: "a host does not record that a shutdown ends a guest",
-		Caught: []string{isNoFailure}, Story: rebootLeader, Config: outlastsReboot,
-	},
-	{
-		Name: "ShutdownCompletesEarly", What: "a host reports the end of its shutdown while guests run",
-		Caught: []string{endsGuests}, Story: rebootLeader, Config: outlastsReboot,
-	},
-	{Name: "ShutdownAwaitsQuorum", What: "a shutdown ends only when the cluster has recorded it", Caught: []string{endsInTime}, Story: rebootWithoutQuorum},
-	{
-		Name: "NoHandover", What: "a leader that shuts down keeps its leadership",
-		Caught: []string{handsOver}, Story: rebootLeader, Config: outlastsReboot,
-	},
-	{
-		Name: "DataEvacuated", What: "a shutdown moves a VM away from its disks",
-		Caught: []string{movesWhatItMay}, Story: rebootLeader, Config: outlastsReboot,
-	},
-	{
-		Name: "RebootWaitsForFence", What: "a single machine waits for leases that no VM has",
-		Caught: []string{startsSoon}, Story: cutSingleMachine, Config: cautious(sim.Config{Servers: 1}),
-	},
-}
 
 // createOn creates a VM that runs on a host, and may leave it later.
 func createOn(s *sim.Story, host *world.Machine, name string, spec *blixardv1.VMSpec) {

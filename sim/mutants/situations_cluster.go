@@ -25,6 +25,9 @@ var clusterSituations = []Situation{
 	reaches(editorTrespasses, twoHosts, "access: a name is reserved for a project",
 		"access: a range of ports reaches into those of a project", "access: a spec writes the volume of a VM that reaches its host"),
 	reaches(twoServersNeedSnapshots, sim.Config{Servers: 5, KeepEntries: 5}, "raft: a newer snapshot has replaced one that is about to leave"),
+	reaches(stopAllDaemons, sim.Config{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}},
+		"networks: a floating address stays on a host from before a restore"),
+	reaches(twoServersLeave, fiveServers, "access: a former server presents its old endorsement"),
 }
 
 // Of two voters, one is demoted and the other removed at the same time. A standby server must get the vote.

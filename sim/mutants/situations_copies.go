@@ -25,6 +25,10 @@ var copySituations = []Situation{
 	reaches(fenceAfterFailedStarts, twoHosts, "volumes: a VM that did not start leaves its host by a fence"),
 	reaches(addCopyDuringMove, twoHosts, "copies: a volume is to get copies while it moves"),
 	reaches(startFailsBesideCopy, twoHosts, "volumes: a VM that did not start leaves disks with earlier data"),
+	reaches(hangWriters, twoHostsSlowDeaths,
+		"copies: a live instance is abandoned on a stalled disk",
+		"copies: an open from before the present session arrives"),
+	reaches(resistDrop, twoHosts, "copies: a drop of an older version still applies"),
 }
 
 // runCopiedVM returns when the guest has written for a while, with its mirror in sync.

@@ -20,6 +20,7 @@ var leaseSituations = []Situation{
 	reaches(rebindOvertakesSuspension, twoHosts, "leases: a rebind reaches a suspended instance"),
 	reaches(cloneOutlivesOriginal, sim.Config{Servers: 3, Hosts: 1, Spares: 4}, "leases: a clone on another machine asks for the next epoch"),
 	reaches(grantOutlivesEpoch, twoHosts, "leases: a Grant of an ended epoch arrives"),
+	reaches(fencedWhileSuspended, soonLost, "leases: a suspended instance outlives its epoch"),
 }
 
 // An operator declares a host off that is only cut off. The host returns before the declaration is committed.

@@ -17,6 +17,12 @@ var restoreSituations = []Situation{
 	reaches(backUpDuringRevert, twoHosts, "restores: the state was saved during a revert"),
 	reaches(revertToDeletedVolume, twoHosts, "snapshots: a revert finds another volume under a saved name"),
 	reaches(revertToLostFiles, twoHosts, "snapshots: the files are lost during a revert"),
+	reaches(hastyRestore, sim.Config{},
+		"restores: a backup is restored under a guest that may run",
+		"restores: a staged volume lacks its data"),
+	reaches(sim.DiskOnAbsentHost, sim.RestoreConfig(),
+		"requests: a request from before a restore arrives",
+		"restores: a machine returns that joined after the backup"),
 }
 
 // requireDoubt lets both hosts rejoin a restored cluster, which must leave the choice of a file to its admin.

@@ -21,6 +21,16 @@ var vmSituations = []Situation{
 	reaches(stopBeforeSwitch, cautious(twoHosts), "migrations: a switch is applied after its migration has ended or switched"),
 	reaches(suspendWithdrawnReplica, twoHosts, "services: a withdrawn replica is suspended"),
 	reaches(withdrawTwice, oneServer, "services: the confirmation of an earlier withdrawal arrives during a later one"),
+	reaches(revertBesideReader, sim.Config{},
+		"snapshots: a revert would replace a volume that another VM uses",
+		"volumes: a VM starts after another one has taken its volume"),
+	reaches(releaseVersions, earlyFence, "vms: a VM is deleted on a fenced host"),
+	reaches(rollBackToDisk, sim.Config{}, "volumes: a rollback needs a disk that is gone"),
+	reaches(startsBeforeItLeaves, cautious(sim.Config{Servers: 3}), "placement: a VM starts after the order to try another host"),
+	reaches(failoverWithoutStart, sim.Config{Servers: 1, Hosts: 1},
+		"volumes: a VM returns to its replaced disk before it has run elsewhere"),
+	reaches(sourceDiesHandedOver, cautious(sim.Config{}), "migrations: the process of the source ends after the hand-over"),
+	reaches(cancelAfterHandover, sim.Config{}, "migrations: a user cancels after the hand-over"),
 }
 
 // A VM that never restarts crashes while the target of its offline move still prepares.

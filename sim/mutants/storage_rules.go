@@ -8,22 +8,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 )
-
-// storageRuleBugs are the bugs in the rules that keep all data of a VM together.
-var storageRuleBugs = []Mutant{
-	{Name: "ShareLeavesItsHost", What: "a VM continues with the same path on another host", Caught: []string{check.KeepsShares}, Story: moveWithShares},
-	{Name: "SharedPathOfOneHost", What: "only the old host must declare a path as shared", Caught: []string{check.KeepsShares}, Story: moveWithShares},
-	{Name: "OwnDisksKeepOneCopy", What: "the disks of a VM lack the copies of its volume", Caught: []string{check.SameCopies}, Story: takeOverCopies},
-	{Name: "SecondVMDropsCopies", What: "a VM lowers a volume to its own number of copies", Caught: []string{check.FewerIfAsked}, Story: takeOverCopies},
-	{
-		Name: "ReplicationOutlastsCopies", What: "a volume with one copy stays replicated",
-		Caught: []string{atRest}, Story: takeOverCopies, Config: sim.Config{Patience: storyPatience},
-	},
-	{Name: "RollbackCreatesDisk", What: "a rollback replaces a deleted disk with an empty one", Caught: []string{check.FindsDisks}, Story: rollBackToDisk},
-}
 
 // A user tries to move VMs to each host. All hosts have declared the first directory, two the second, and none the third.
 func moveWithShares(s *sim.Story) {

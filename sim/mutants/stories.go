@@ -74,29 +74,6 @@ func votesTwice(s *sim.Story) {
 	}
 }
 
-// A host's daemon and shims are paused, and its wall clock jumps back by an hour.
-func wallClockBack(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.ReplaceVM())
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.Freeze{Node: host.Number(), For: 2 * time.Minute})
-	s.Wait(2 * time.Second)
-	s.Inject(fault.WallJump{Node: host.Number(), By: -time.Hour})
-	s.Wait(2 * time.Minute)
-}
-
-// A host reboots while Grants are in transit, so the next boot receives them.
-func grantAcrossReboot(s *sim.Story) {
-	host := s.Machines[1]
-	runOnHost(s, host, "a", sim.ReplaceVM())
-
-	delayIncoming(s, host, 29*time.Second)
-	// After a daemon restart, Grants contain all assignments, so one suffices to start the VM.
-	s.Inject(fault.Crash{Node: host.Number(), After: 500 * time.Millisecond})
-	s.Wait(12 * time.Second)
-	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
-	s.Wait(time.Minute)
-}
-
 var oneServer = sim.Config{Servers: 1, Hosts: 2}
 
 // A partitioned leader is paused repeatedly, so that it doesn't notice the loss of its quorum. A
@@ -149,18 +126,6 @@ func shortenLease(s *sim.Story) {
 	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 	s.Inject(fault.Settle{Lease: 4 * time.Second, Renew: time.Second, Long: time.Minute})
 	s.Wait(40 * time.Second)
-}
-
-// A user deletes a VM with a long lease while it still runs on its partitioned host.
-func deleteUnreachableVM(s *sim.Story) {
-	host := runWithBothLeases(s)
-	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
-	s.Until("it is unreachable", time.Minute, func() bool {
-		v := s.View()
-		return v != nil && v.VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_UNREACHABLE
-	})
-	s.MustDo(client.Delete, "a", nil)
-	s.Wait(time.Minute)
 }
 
 // A host returns while its fence is proposed. The followers confirm the leader, and their disks delay the entry.

@@ -114,17 +114,6 @@ func orphanOnEvictedHost(s *sim.Story) {
 	s.Wait(3 * time.Minute)
 }
 
-// A VM with on_host_loss replace is stopped and drained, and orphans its disk.
-func orphansDisk(s *sim.Story) {
-	s.UploadImage()
-	s.MustDo(client.Create, "a", sim.ImageVM())
-	_, host := s.AwaitRunning("a")
-	s.Wait(5 * time.Second)
-	s.MustDo(client.Stop, "a", nil) // so it can't move live
-	s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
-	s.Wait(time.Minute)
-}
-
 // A VM with on_host_loss replace loses its host, and can't start on the next. The first host returns.
 func failoverWithoutStart(s *sim.Story) {
 	s.UploadImage()

@@ -13,33 +13,6 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// A daemon is restarted beside a VM that runs.
-func restartDaemon(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.ReplaceVM())
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.Crash{Node: host.Number(), After: 2 * time.Second})
-	s.Wait(time.Minute)
-	if uid, _ := s.Running("a"); uid == "" {
-		s.Fail(adopted, "a minute after the restart of %s, a is %v", host.Name, s.View().VM("a").GetStatus().GetPhase())
-	}
-}
-
-// A VM that ignores its power button is stopped.
-func stopDeaf(s *sim.Story) {
-	vm := sim.ReplaceVM()
-	vm.StopGrace = blixardv1.Milliseconds(5000)
-	s.MustDo(client.Create, "a", vm)
-	uid, _ := s.AwaitRunning("a")
-	s.MustDo(client.Stop, "a", nil)
-	s.Wait(30 * time.Second)
-
-	instances, _ := s.Live(uid)
-	phase := s.View().VM("a").GetStatus().GetPhase()
-	if instances != 0 || phase != logv1.Phase_PHASE_STOPPED {
-		s.Fail(stopped, "after half a minute %d of it live, and it is %v", instances, phase)
-	}
-}
-
 var deafVMs = sim.Config{Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, Deaf: 1}}}
 
 // A host is partitioned repeatedly, and its guests stop slowly. Each time, its VM fails over.
@@ -50,13 +23,6 @@ func slowKills(s *sim.Story) {
 		s.Inject(fault.Isolate{Node: host.Number(), For: 40 * time.Second})
 		s.Wait(42 * time.Second)
 	}
-}
-
-// Like slowKills, after the kill time was raised.
-func slowerKills(s *sim.Story) {
-	s.Inject(fault.Settle{Kill: 20 * time.Second})
-	s.Wait(5 * time.Second)
-	slowKills(s)
 }
 
 // Like slowKills, but both machines reboot until the host's clock is slow and the leader's is fast.
@@ -145,48 +111,6 @@ func probedVM() *blixardv1.VMSpec {
 
 func healthOf(s *sim.Story, name string) logv1.HealthState {
 	return s.View().VM(name).GetStatus().GetHealth()
-}
-
-// A guest fails all probes, and must be restarted.
-func unhealthyGuest(s *sim.Story) {
-	s.MustDo(client.Create, "a", probedVM())
-	_, host := s.AwaitRunning("a")
-	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
-
-	attempt := s.View().VM("a").Status.Attempt
-	s.Inject(fault.GuestSick{Node: host.Number()})
-	s.Wait(time.Minute)
-
-	status := s.View().VM("a").Status
-	if status.Attempt == attempt || status.Health != logv1.HealthState_HEALTH_STATE_HEALTHY {
-		s.Fail(unwell, "attempt %d continues, and is %s", status.Attempt, status.Health)
-	}
-}
-
-// A host is lost, and the others can take only its VMs with the highest priorities.
-func hostLossWithPriorities(s *sim.Story) {
-	host := s.Another(s.Leader())
-	cordonOthers(s, host)
-	for i, name := range []string{"low", "mid", "high"} {
-		spec := sim.ReplaceVM()
-		spec.MemoryBytes = 2048 * blixardv1.MiB
-		spec.Priority = int32(i)
-		s.MustDo(client.Create, name, spec)
-		s.AwaitRunning(name)
-	}
-	uncordonOthers(s, host)
-
-	// Fill the others, so that only one of those VMs fits each.
-	for _, m := range machinesExcept(s, host) {
-		spec := sim.ReplaceVM()
-		spec.MemoryBytes = 5120 * blixardv1.MiB
-		spec.Priority = 1000
-		s.MustDo(client.Create, "full"+m.Name, spec)
-	}
-
-	s.Inject(fault.PowerLoss{Node: host.Number(), For: 3 * time.Minute})
-	s.AwaitRunning("high")
-	s.Wait(4 * time.Minute)
 }
 
 // A host with more VMs than the parallel limit is drained, and restored.
@@ -346,48 +270,4 @@ func emptiestIsFull(s *sim.Story) {
 	s.Wait(20 * time.Second)
 }
 
-// An operator confirms that a responding host is off.
-func offByMistake(s *sim.Story) {
-	host := runOnFourthNode(s, sim.ReplaceVM())
-	s.Submit(client.ConfirmOff, host.Name, nil)
-	s.Wait(time.Minute)
-}
-
-// A fenced host is removed as lost while its VM still runs under the long lease.
-func lostWhenFenced(s *sim.Story) {
-	host := runWithBothLeases(s)
-	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
-	s.Until("its epoch is fenced", time.Minute, func() bool {
-		v := s.View()
-		return v != nil && v.NodeByName(host.Name).GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_FENCED
-	})
-	s.Submit(client.RemoveLostNode, host.Name, nil)
-	s.Wait(time.Minute)
-}
-
-// A host with a WaitVM is off permanently, and is removed as lost.
-func lostPermanently(s *sim.Story) {
-	host := runOnFourthNode(s, sim.WaitVM())
-	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Hour})
-	for range 30 {
-		op := s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: host.Name})
-		isRemoved := op.Ended() && !op.Unknown && op.Error == nil
-		if isRemoved {
-			s.Wait(time.Minute)
-			return
-		}
-		s.Wait(5 * time.Second)
-	}
-	s.Fail(storyContinues, "%s is not given up", host.Name)
-}
-
 var soonLost = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, LongLeaseMs: 20_000}}
-
-// A VM uses a file for longer than unused files are kept.
-func twoHours(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.NixVM())
-	s.AwaitRunning("a")
-	s.Wait(2 * time.Hour)
-}
-
-var oneFile = sim.Config{Servers: 1, Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond}, Workload: client.Workload{Names: 1, Files: 1}}}

@@ -5,26 +5,10 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 )
-
-var voteBugs = []Mutant{
-	{
-		Name: "VoterReplacedEarly", What: "an absent voter is replaced after half the time",
-		Caught: []string{check.LosesVote}, Harder: sim.Voting,
-	},
-	{
-		Name: "StalePromotionApplied", What: "a promotion that follows a demotion in the log is applied",
-		Caught: []string{check.GainsVote}, Story: demotionOvertakesPromotion,
-	},
-	{
-		Name: "DemotionIgnoresQuorum", What: "the leader takes the vote of a server that the quorum needs",
-		Caught: []string{quorum}, Story: demotionBesideFailedVoter,
-	},
-}
 
 func hasVote(s *sim.Story, m *world.Machine) bool { return slices.Contains(s.Newest.Meta.Voters, m.ID) }
 

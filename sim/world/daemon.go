@@ -29,9 +29,7 @@ type Daemon struct {
 	stepper
 	api *frontend.Server // nil until the first call
 
-	// For mutateTime: the time of the last step, and the end of the last pause.
-	steppedAt int64
-	resumedAt int64
+	steppedAt int64 // the boot time of the last step
 
 	actions        map[string]*actionQueue // the adapter's pending actions, by uid
 	builds         map[string]vmm.Action
@@ -129,7 +127,7 @@ func (m *Machine) newDaemon() *Daemon {
 func (m *Machine) drawNodeConfig() core.Config {
 	return core.Config{
 		Tick:            int64(m.w.Config.Tick),
-		Seed:            mutateSeed(m.entropy.Uint64()),
+		Seed:            m.entropy.Uint64(),
 		KeepEntries:     m.w.Config.KeepEntries,
 		BootID:          m.BootID,
 		Level:           m.Level,
@@ -191,7 +189,6 @@ func (d *Daemon) Resume() {
 	}
 	d.Paused = false
 	d.tickHeld = false
-	d.resumedAt = d.Machine.w.Now
 
 	held := d.held
 	d.held = nil

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -27,9 +26,6 @@ func (d *Daemon) newestOrder(o *logv1.VolumeOrder) *logv1.VolumeOrder {
 
 // hasExisted reports whether the host must not create the file of an order, because it has had one.
 func (d *Daemon) hasExisted(o *logv1.VolumeOrder) bool {
-	if o.Owner != "" && mutant.On("DiskMadeAgain") {
-		return false
-	}
 	return o.Made || d.seenVolumes[o.Uid]
 }
 

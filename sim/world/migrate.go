@@ -351,7 +351,7 @@ func (g *Guest) completeTransfer(stream *Transfer, receiver *Guest) {
 	receiver.copyMemoryOf(g)
 	Emit(w, BootReported{receiver})
 
-	if stream.disks == 0 && !mutant.On("MirrorUnsettled") { // flush the mirrors
+	if stream.disks == 0 { // flush the mirrors
 		receiver.mirrorDisks(g.CurrentData())
 	}
 	for _, v := range receiver.WritableVolumes() {

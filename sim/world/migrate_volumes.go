@@ -5,7 +5,6 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -101,9 +100,7 @@ func (d *Daemon) pullVolume(assignment *logv1.Assignment, order *logv1.VolumeOrd
 
 	file := m.Volumes[order.Uid]
 	file.Data = source.Data
-	if !mutant.On("PulledVolumeUnsynced") {
-		file.SyncData()
-	}
+	file.SyncData()
 	d.ReportVolumes()
 
 	if order.Owner == "" {
@@ -193,7 +190,7 @@ func (m *Machine) createArriving(order *logv1.VolumeOrder) string {
 	}
 
 	file := NewVolume(order)
-	file.Arriving = !mutant.On("CopyUnmarked")
+	file.Arriving = true
 	m.Volumes[order.Uid] = file
 	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", order.Name, order.Uid, order.Copy))
 	return ""

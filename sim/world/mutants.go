@@ -34,14 +34,6 @@ func mutateOrder(list []*Machine) (shuffled []*Machine) {
 	return shuffled
 }
 
-// mutateTime gives the inputs that have arrived during a pause the time before it, if ClockBeforeInbox is planted.
-func (d *Daemon) mutateTime(now int64) int64 {
-	if !mutant.On("ClockBeforeInbox") || d.resumedAt != d.Machine.w.Now {
-		d.steppedAt = now
-	}
-	return d.steppedAt
-}
-
 // Clients and requests.
 
 func (d *Daemon) mutateRequest(in *core.Request) {
@@ -52,48 +44,6 @@ func (d *Daemon) mutateRequest(in *core.Request) {
 	case mutant.On("StaleRead") && in.Command == nil:
 		in.Stale = true
 	}
-}
-
-// mutateReply directs a reply to the oldest request of its kind if AnswersByOrder is planted.
-func (d *Daemon) mutateReply(r core.Reply) core.Reply {
-	if mutant.On("AnswersByOrder") {
-		for _, request := range SortedValues(d.waiting) {
-			if requestKind(request.in) == replyKind(r) {
-				r.ID = request.in.ID
-				break
-			}
-		}
-	}
-	return r
-}
-
-// exchangeKind is what a request asks for, or what a reply contains.
-type exchangeKind int
-
-const (
-	kindMutation exchangeKind = iota
-	kindReadVM
-	kindReadState
-)
-
-func requestKind(in core.Request) exchangeKind {
-	switch {
-	case in.Command != nil:
-		return kindMutation
-	case in.VM != "":
-		return kindReadVM
-	}
-	return kindReadState
-}
-
-func replyKind(r core.Reply) exchangeKind {
-	switch {
-	case r.One != nil:
-		return kindReadVM
-	case r.View != nil:
-		return kindReadState
-	}
-	return kindMutation
 }
 
 // The network.
@@ -115,20 +65,12 @@ func (w *World) mutateArrival(env *logv1.Envelope) {
 }
 
 // mutateSnapshot changes the content of a snapshot, but never its index.
-func mutateSnapshot(from *Machine, s *logv1.Snapshot) *logv1.Snapshot {
-	if mutant.On("NewerSnapshot") {
-		old := slices.IndexFunc(s.Records, isMeta)
-		newer := from.Daemon.Node.View().Encode()
-		newer.Records[slices.IndexFunc(newer.Records, isMeta)] = s.Records[old]
-		return newer
-	}
+func mutateSnapshot(s *logv1.Snapshot) *logv1.Snapshot {
 	if mutant.On("SnapshotMissesTable") {
 		s.Records = slices.DeleteFunc(s.Records, func(r *logv1.Record) bool { return r.Key[0] == 'd' })
 	}
 	return s
 }
-
-func isMeta(r *logv1.Record) bool { return string(r.Key) == "m" }
 
 // corruptEntries changes the memory of the VMs that a message's entries create.
 func corruptEntries(m *raftpb.Message) {
@@ -153,14 +95,6 @@ func (w *World) mutateFacts(f *logv1.HostFacts) *logv1.HostFacts {
 		f.Capacity.MemoryMib *= 2
 	}
 	return f
-}
-
-// mutateSeed makes nonces repeat in every boot if grantAcrossReboot is planted.
-func mutateSeed(seed uint64) uint64 {
-	if mutant.On("GrantAcrossReboot") {
-		return 0
-	}
-	return seed
 }
 
 // extendEarlierEpochs raises the pages of all earlier epochs with those of an Extend.

@@ -23,7 +23,7 @@ func (w *World) sendMessage(from *Machine, msg *core.Message) {
 	}
 
 	if msg.State != nil {
-		snapshot := logv1.Encode(mutateSnapshot(from, snapshotOf(msg.State)))
+		snapshot := logv1.Encode(mutateSnapshot(snapshotOf(msg.State)))
 		w.CountEvent("Snapshot")
 		w.TraceText(from, fmt.Sprintf("sends a snapshot of %d bytes to %s", len(snapshot), to.Name))
 		msg.Envelope.Snapshot = snapshot

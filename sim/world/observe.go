@@ -6,7 +6,6 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/proto/vocab"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -35,7 +34,7 @@ func (d *Daemon) reportDone(a vmm.Action, err string) {
 	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
 	isChosen := a.ID%2 == 0 || a.Verb == vmm.Snapshot
 	includesState := ok && (isChosen || dir.startFailure != nil)
-	if includesState && !d.betweenBoots(dir) && !mutant.On("BlindInventory") {
+	if includesState && !d.betweenBoots(dir) {
 		observed.Reports = []vmm.Report{d.Machine.buildReport(dir)}
 	}
 	d.sendObservation(observed)
@@ -83,9 +82,7 @@ func (d *Daemon) sendInventory() {
 		dir.adoptVM()
 		d.adoptTemplateStart(dir)
 		d.adoptIncoming(dir)
-		if !mutant.On("BlindInventory") || !dir.HasProcess() {
-			inventory.Reports = append(inventory.Reports, m.buildReport(dir))
-		}
+		inventory.Reports = append(inventory.Reports, m.buildReport(dir))
 		return true
 	})
 

@@ -149,8 +149,7 @@ type Shim struct {
 	pollCount    uint64
 	Timer        uint64 // 0: off
 	armCount     uint64
-	SawExtension bool  // the shim has read a deadline later than its timer
-	wall         int64 // for a mutant: how wrong the wall clock was when it was armed
+	SawExtension bool // the shim has read a deadline later than its timer
 
 	// The daemon and the action that wait for the VM to start.
 	startedBy uint64
@@ -475,7 +474,6 @@ func (s *Shim) finishPoll(n uint64) {
 func (s *Shim) armTimer(deadline uint64) {
 	m := s.Machine
 	s.Timer = deadline
-	s.wall = m.Clock.Wall
 	s.SawExtension = false
 	s.armCount++
 
@@ -496,11 +494,6 @@ func (s *Shim) fireTimer(armCount uint64) {
 
 	m := s.Machine
 	w := m.w
-	if setBack := s.wall - m.Clock.Wall; setBack > 0 && mutant.On("WallTimer") {
-		s.wall = m.Clock.Wall
-		s.scheduleAt(w.Now+setBack, queued{kind: evTimer, n: s.armCount})
-		return
-	}
 
 	w.TraceText(m, fmt.Sprintf("deadline of %s: the kernel kills its shim", s.Dir.UID))
 	w.CountEvent("Lapse")

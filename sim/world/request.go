@@ -114,7 +114,6 @@ func (d *Daemon) askNode(in core.Request, answer func(*core.Reply)) {
 }
 
 func (d *Daemon) sendReply(reply core.Reply) {
-	reply = d.mutateReply(reply)
 	request := d.waiting[reply.ID]
 	if request == nil {
 		d.Machine.w.FailRun("a request is answered once", "%s answered request %d, which is not open", d.Machine.Name, reply.ID)

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -98,10 +97,6 @@ func (w *World) RestoreCluster(m *Machine) {
 func (m *Machine) LeaveOldCluster(then func()) {
 	m.leftGeneration = m.Generation
 	m.StopDaemon(true)
-	if mutant.On("RejoinKeepsGuests") {
-		then()
-		return
-	}
 	m.EndEarlierInstances(then)
 }
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
@@ -45,7 +44,7 @@ func revertID(vm string, index uint64) string { return fmt.Sprintf("%s/%d", vm, 
 
 // skipFinishedRestore makes a start an ordinary one if a volume shows that its restore was committed.
 func (m *Machine) skipFinishedRestore(a *vmm.Action, dir *Dir) {
-	if a.Restore == nil || mutant.On("RestoredAgain") {
+	if a.Restore == nil {
 		return
 	}
 
@@ -113,14 +112,8 @@ func (d *Daemon) revertVolumes(dir *Dir, snapshot *Snapshot) (err string) {
 			return err
 		}
 	}
-	if mutant.On("RestoreKeepsDisks") {
-		return ""
-	}
 
 	for _, mount := range existing {
-		if mount.Volume.Owner == "" && mutant.On("RevertSkipsNamedVolume") {
-			continue
-		}
 		m.replaceFile(dir, d.newestOrder(mount.Volume), snapshot.DataOf(mount.Disk))
 	}
 	return ""

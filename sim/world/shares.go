@@ -9,7 +9,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -114,9 +113,6 @@ func (g *Guest) startVirtiofsd() bool {
 func (g *Guest) handleShareLoss() {
 	g.SharesLost = true
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("nothing serves the shares of VM %s", g.Instance))
-	if mutant.On("ShareLossUnseen") && g.Ready {
-		return
-	}
 
 	g.Dir.Reason = vocab.BootFailed
 	if g.Ready {

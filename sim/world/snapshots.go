@@ -248,7 +248,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 		if snapshot.Complete && a.Keep.Unknown(snapshot.UID) {
 			m.w.CountEvent("OrphanedSnapshot")
 		}
-		if !a.Keep.Wants(snapshot.UID) && !mutant.On("SnapshotStays") {
+		if !a.Keep.Wants(snapshot.UID) {
 			m.removeSnapshot(snapshot)
 		}
 	}

@@ -129,7 +129,10 @@ func (d *Daemon) onStep(in core.Input, out core.Output) {
 // nodeEnv is the core.Env of a daemon. The daemon can crash before and after each output, and the rest is then dropped.
 type nodeEnv struct{ *Daemon }
 
-func (e nodeEnv) Now() int64 { return e.mutateTime(e.Machine.BootTime()) }
+func (e nodeEnv) Now() int64 {
+	e.steppedAt = e.Machine.BootTime()
+	return e.steppedAt
+}
 
 func (e nodeEnv) Wall() int64 { return e.Machine.Clock.WallTime(e.Machine.w.Now) }
 

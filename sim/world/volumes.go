@@ -8,7 +8,6 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/blocks"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -477,12 +476,6 @@ func (m *Machine) confirmCopy(o *logv1.VolumeOrder) string {
 // storeSoleLabel stores the epoch of an order for a volume with one copy. That ends an earlier replication.
 func (m *Machine) storeSoleLabel(file *Volume, o *logv1.VolumeOrder) string {
 	if o.Replication != nil || o.Epoch == nil {
-		return ""
-	}
-	if len(o.Members) > 1 && mutant.On("HandoverUnlabelled") {
-		return ""
-	}
-	if file.Copy != 0 && mutant.On("ArrivalUnlabelled") {
 		return ""
 	}
 

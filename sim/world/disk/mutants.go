@@ -14,41 +14,18 @@ import (
 
 // Mutate changes what a node writes.
 func (d *Disk) Mutate(b core.Batch) core.Batch {
-	switch {
-	case mutant.On("BatchOutOfOrder"):
-		b.Ops = slices.Clone(b.Ops)
-		slices.Reverse(b.Ops)
-	case mutant.On("RestoreMerges"):
-		clearsState := func(op core.Op) bool { return op.Table == core.State && op.Range }
-		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), clearsState)
-	case mutant.On("VoteNotStored"):
-		b.Ops = slices.Clone(b.Ops)
-		for i, op := range b.Ops {
-			if hard := hardState(op); hard != nil {
-				hard.Vote = nil
-				b.Ops[i].Value = logv1.Encode(hard)
-			}
+	if !mutant.On("VoteNotStored") {
+		return b
+	}
+
+	b.Ops = slices.Clone(b.Ops)
+	for i, op := range b.Ops {
+		if hard := hardState(op); hard != nil {
+			hard.Vote = nil
+			b.Ops[i].Value = logv1.Encode(hard)
 		}
-	case mutant.On("AppliedBeyondCommit") && !changesLog(b):
-		// Raft requires no sync of the hard state without a new entry, vote or term.
-		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), d.changesOnlyCommit)
 	}
 	return b
-}
-
-func changesLog(b core.Batch) bool {
-	return slices.ContainsFunc(b.Ops, func(op core.Op) bool { return op.Table == core.Log })
-}
-
-// changesOnlyCommit reports whether an operation stores a hard state whose term and vote are durable already.
-func (d *Disk) changesOnlyCommit(op core.Op) bool {
-	hard := hardState(op)
-	if hard == nil {
-		return false
-	}
-
-	old := hardState(core.Op{Table: core.Meta, Key: op.Key, Value: d.Get(core.Meta, op.Key)})
-	return old.GetTerm() == hard.GetTerm() && old.GetVote() == hard.GetVote()
 }
 
 // mutateRead changes a value that a starting node reads.
@@ -65,9 +42,8 @@ func mutateRead(op core.Op) []byte {
 // nothing.
 func mutateLoss(b core.Batch) core.Batch {
 	isLost := func(op core.Op) bool {
-		keepsHardState := mutant.On("HardStateFirst") && hardState(op) != nil
 		keepsMeta := mutant.On("AppliedApart") && op.Table == core.State && string(op.Key) == "m"
-		return !keepsHardState && !keepsMeta
+		return !keepsMeta
 	}
 	return core.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), isLost)}
 }

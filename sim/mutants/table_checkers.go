@@ -1,0 +1,293 @@
+package mutants
+
+import (
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/check/refusals"
+)
+
+// checkerBugs show that each checker can fail. The checkers that instanceBugs and writeBugs test have none here.
+var checkerBugs = []Mutant{
+	// access
+	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{check.WithinRights}, Harder: busyUsers},
+	{
+		Name: "TicketForAnyHost", What: "a host gets the tickets that the other host needs",
+		Caught: []string{ticketNeeded}, Harder: sim.Intruders,
+	},
+	// addresses
+	{
+		Name: "AddressTwice", What: "an address is assigned although it is in use",
+		Caught: []string{addressed},
+	},
+	// api
+	{Name: "HandlerDropsKeepDisks", What: "DeleteVM leaves keep_disks out of its command", Caught: []string{check.SubmitsRequest}},
+	// artifacts
+	{
+		Name: "NeedUncounted", What: "only the first VM that needs a file is counted",
+		Caught: []string{needs},
+	},
+	// backups
+	{
+		Name: "CompleteBackupIsPruned", What: "only incomplete backups of a VM remain",
+		Caught: []string{check.KeepsRetention}, Harder: inProfile("backups"),
+	},
+	// blame
+	{
+		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{check.NotBlamed},
+		Harder: func(c *sim.Config) { only(c, "Reboot") },
+	},
+	// boots
+	{
+		Name: "BootOfEarlierStart", What: "a VM that has booted once counts as booted after each restart",
+		Caught: []string{"a boot report is that of the running guest"}, Story: sim.BootReports,
+	},
+	// capacity
+	{
+		Name: "BigFacts", What: "hosts claim twice the memory that they have",
+		Caught: []string{capacity}, Few: true, Harder: sim.Crowded,
+	},
+	// contract
+	{
+		Name: "RemoveLies", What: "a VM's files are reported as removed while they are there",
+		Caught: []string{keeps, atRest}, Harder: sim.QuickConvergence,
+	},
+	// convergence
+	{
+		Name: "KillLies", What: "a kill is reported as done while the VM lives",
+		Caught: []string{atRest, twoInstances, keeps}, Harder: sim.IgnoredShutdowns,
+	},
+	// damage
+	{Name: "NewerMirrorIgnored", What: "only the cluster notices that a writer has gone back in time", Caught: []string{keepsNewer}, Harder: onlyDamage("CopyGoesBack")},
+	// delays
+	{
+		Name: "BuildsAtOnce", What: "a failed build is repeated without a delay",
+		Caught: []string{"a VM that fails is started later each time"}, Harder: func(c *sim.Config) { sim.Updates(c); c.Mix.BuildFails = 0.1 },
+	},
+	// deltas
+	{
+		Name: "HistoryStaysIndexed", What: "the secrets of expired specs stay in their index",
+		Caught: []string{check.IndexesFollow}, Harder: inProfile("secrets"),
+	},
+	// determinism
+	{
+		Name: "MapOrder", What: "peers hear of a death in the order of a map",
+		Caught: []string{repeatable}, Harder: sim.Crashes, Twice: true, Few: true,
+	},
+	// devices
+	{
+		Name: "DeviceTwice", What: "placement does not look whose a device is",
+		Caught: []string{device},
+	},
+	// domains
+	{Name: "UpstreamStaysOpen", What: "the ingress still reaches the port of a removed domain", Caught: []string{check.IngressIsConfined}, Harder: sim.Domains},
+	// drains
+	{
+		Name: "DrainUnbounded", What: "a drain moves all VMs at once",
+		Caught: []string{drains}, Story: drainAndRestore,
+	},
+	// drills
+	{
+		Name: "FenceIsLate", What: "a host is fenced after twice its window",
+		Caught: []string{"a failover takes one lease"}, Harder: drilled("failover"),
+	},
+	// effects
+	{
+		Name: "DryRunCreates", What: "a creation with validate_only creates the VM",
+		Caught: []string{"a refusal or a dry run changes nothing"}, Harder: sim.Exploring,
+	},
+	// events
+	{
+		Name: "AnonymousDeletion", What: "the event of a deletion names no user",
+		Caught: []string{"an important change has an event"},
+	},
+	// fences
+	{
+		Name: "FenceWithoutReason", What: "each silent host is fenced after its window",
+		Caught: []string{check.FencedForReason}, Story: nowhereToGo, Config: oneMoreHost,
+	},
+	// floating
+	{Name: "HolderNeverYields", What: "a host without a lease keeps an address that has moved", Caught: []string{addressYields}, Story: pauseHolder},
+	// forecasts
+	{
+		Name: "AbsentVoterCounts", What: "a rehearsal counts the vote of a server that is away",
+		Caught: []string{check.ForecastIsSound}, Harder: inProfile("voting"),
+	},
+	// grace
+	{
+		Name: "GraceShortened", What: "a guest is killed half a second before the end of its grace period",
+		Caught: []string{"a guest gets its grace period"},
+	},
+	// histories
+	{
+		Name: "NoDedupe", What: "every attempt of a client has a request id of its own",
+		Caught: []string{histories, rollback}, Harder: sim.BusyAndCrashes, Few: true,
+	},
+	// images
+	{
+		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
+		Caught: []string{oneImage}, Harder: sim.Containers,
+	},
+	// leaders
+	{
+		Name: "VoteForgotten", What: "a server that starts ignores its stored vote",
+		Caught: []string{leaders}, Story: votesTwice,
+	},
+	// levels
+	{
+		Name: "ServersRaise", What: "the cluster is raised when its servers are upgraded, whatever its hosts are",
+		Caught: []string{raised}, Harder: sim.Upgrades,
+	},
+	// logs
+	{
+		Name: "EntriesCorrupted", What: "one server gets other log entries than the rest",
+		Caught: []string{logs, states}, Few: true,
+	},
+	// memory
+	{
+		Name: "LargestIsDisplaced", What: "a host that runs short ends its largest VM, whatever that has reserved",
+		Caught: []string{"a reservation holds"}, Harder: sim.Overcommitted,
+	},
+	// messages
+	{Name: "ForwardAtEachTick", What: "a server forwards an open request at each tick", Caught: []string{check.NodeRules}, Harder: sim.LossyNetwork},
+	// orders
+	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{check.ChangesOnRequest}, Harder: sim.Exploring},
+	// plans
+	{
+		Name: "AliasLeadsToReplica", What: "an alias has the address of one replica",
+		Caught: []string{check.NamesLeadToOwners}, Harder: inProfile("networks"),
+	},
+	// pods
+	{
+		Name: "ContainerIgnoresHealth", What: "a container starts before its dependency is healthy",
+		Caught: []string{check.ContainerStartsInOrder}, Harder: sim.Pods,
+	},
+	// policy
+	{Name: "OneRestartTooMany", What: "a VM is restarted once more than max_restarts allows", Caught: []string{policy}, Story: crashBeyondLimit},
+	// prompt
+	{
+		Name: "ReplanIsLate", What: "the leader acts on waiting work only every ten seconds", Caught: []string{check.PlacedPromptly},
+		Story: deletePortOwners, Config: cautious(twoHosts),
+	},
+	// queries
+	{
+		Name: "ExplainIgnoresLoad", What: "an explanation treats each host as empty",
+		Caught: []string{"an explanation agrees with the scheduler"}, Story: drainWithoutRoom, Config: sim.Config{Servers: 1},
+	},
+	// quiet
+	{
+		Name: "AssignmentsRepeated", What: "each Grant has all assignments of its host",
+		Caught: []string{"a converged cluster is quiet"},
+	},
+	// quorum
+	{
+		Name: "DemotionIgnoresQuorum", What: "the leader takes the vote of a server that the quorum needs",
+		Caught: []string{quorum}, Story: demotionBesideFailedVoter,
+	},
+	// records
+	{Name: "ProgressNotRecorded", What: "the reported progress of a move is dropped", Caught: []string{check.FollowsEntry}, Harder: sim.Migrations},
+	// refusals
+	{
+		Name: "ConflictUnseen", What: "a change is made to a VM that another user has changed since it was read",
+		Caught: []string{refusals.Refused, conditions},
+	},
+	{
+		Name: "ReportsConflict", What: "a change is refused because a host has reported since the VM was read",
+		Caught: []string{refusals.Accepted, conditions},
+	},
+	// requests
+	{
+		Name: "FloorIsRevision", What: "forgetting an answer raises the floor to the revision of its request, not to its index",
+		Caught: []string{requestOnce}, Harder: sim.LateDuplicates,
+	},
+	// rollouts
+	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{check.OneAtATime}, Story: releaseVersions},
+	// roots
+	{Name: "SnapshotUnrooted", What: "the runner of a snapshot is no GC root", Caught: []string{check.SnapshotKeepsRunner}, Story: revertFlake},
+	// routes
+	{
+		Name: "EndpointIsKept", What: "hosts are not told that a VM was deleted",
+		Caught: []string{cutOff, addressed, atRest},
+	},
+	// scrubs
+	{Name: "ScrubDropsResult", What: "a scrub reports only the first chunk of each message", Caught: []string{findsDifferences}, Harder: onlyDamage("CopyRots")},
+	// secrets
+	{Name: "AnyHostGetsSecret", What: "a host gets the secrets of another host's VM", Caught: []string{check.SecretOnlyForHost}, Story: useSecret},
+	// services
+	{Name: "ReplicaServesAtOnce", What: "a replica gets connections before it listens", Caught: []string{check.OnlyHealthyReplicas}},
+	// shares
+	{Name: "ShareLeavesItsHost", What: "a VM continues with the same path on another host", Caught: []string{check.KeepsShares}, Story: moveWithShares},
+	// shims
+	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{check.ShimRules}},
+	// shutdowns
+	{
+		Name: "ShutdownCompletesEarly", What: "a host reports the end of its shutdown while guests run",
+		Caught: []string{endsGuests}, Story: rebootLeader, Config: outlastsReboot,
+	},
+	// snapshots
+	{
+		Name: "SnapshotWhileRunning", What: "a snapshot is taken of a guest that runs on",
+		Caught: []string{oneMoment}, Harder: sim.Snapshots,
+	},
+	// specs
+	{
+		Name: "RunnerKept", What: "an update keeps what was built of the spec before",
+		Caught: []string{builds}, Harder: sim.Updates,
+	},
+	// starts
+	{
+		Name: "OldStartIsAccepted", What: "the leader records the start of an outdated clone",
+		Caught: []string{oneDisk}, Harder: sim.Relocating,
+	},
+	// states
+	{
+		Name: "SnapshotMissesTable", What: "a snapshot leaves out the answers to requests",
+		Caught: []string{states}, Harder: sim.ShortLog,
+	},
+	// templates
+	{
+		Name: "TemplateOfAnotherMachine", What: "the name of a template lacks the command line of its machine",
+		Caught: []string{ownTemplate}, Harder: sim.Templates,
+	},
+	// times
+	{
+		Name: "WindowOfOrderedLease", What: "a window shrinks before the instance has the shorter lease",
+		Caught: []string{check.WindowCoversLeases}, Harder: inProfile("leases"),
+	},
+	// trials
+	{Name: "EditorPublishesLowPort", What: "an editor publishes a privileged port", Caught: []string{check.AnswersTrials}},
+	// turns
+	{
+		Name: "BootingDependencyIsReady", What: "a replica that does not listen counts as started",
+		Caught: []string{check.StartsInOrder}, Harder: inProfile("networks"),
+	},
+	// undisturbed
+	{
+		Name: "SuspendedIsKilled", What: "a host kills each suspended VM",
+		Caught: []string{undisturbed}, Story: switchReboots,
+	},
+	// updates
+	{
+		Name: "RollbackTooFar", What: "a rollback gives back the oldest spec that is kept",
+		Caught: []string{rollback},
+	},
+	// votes
+	{
+		Name: "StalePromotionApplied", What: "a promotion that follows a demotion in the log is applied",
+		Caught: []string{check.GainsVote}, Story: demotionOvertakesPromotion,
+	},
+	// watch
+	{
+		Name: "EventsDroppedSilently", What: "a watch continues although the state has dropped some of its events",
+		Caught: []string{watched}, Harder: sim.SmallLimits,
+	},
+	// witness
+	{
+		Name: "StaleRead", What: "linearizable reads are answered from the server's own state",
+		Caught: []string{histories}, Harder: sim.Lagging,
+	},
+	// writable-layers
+	{
+		Name: "WritableLayerCountedInFull", What: "a writable layer reserves its whole size",
+		Caught: []string{layerCounts, atRest}, Harder: sim.Containers,
+	},
+}

@@ -1,0 +1,63 @@
+package mutants
+
+import (
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/files"
+)
+
+// writeBugs each break one of the rules that keep an acknowledged write.
+var writeBugs = []Mutant{
+	{
+		Name: "EarlyAck", What: "the disk says durable before it is",
+		Caught: []string{durable},
+	},
+	{
+		Name: "VoteNotStored", What: "the vote of a server is not stored",
+		Caught: []string{durable},
+	},
+	{
+		Name: "AppliedApart", What: "the applied index is in another transaction than what was applied",
+		Caught: []string{states, panics, opens}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "FrameNotSynced", What: "a frame of the write-ahead log is reported without a sync",
+		Caught: []string{files.Kept, files.Recovers}, Harder: onWAL,
+	},
+	{
+		Name: "WALNameNotSynced", What: "the directory of a new write-ahead log is not synced",
+		Caught: []string{files.Recovers}, Harder: onWAL,
+	},
+	{
+		Name: "CachedFrameTrusted", What: "a node recovers a frame whose sync has failed",
+		Caught: []string{files.Kept}, Harder: onWAL,
+	},
+	{
+		Name: "LabelNotSynced", What: "a label is stored without a sync",
+		Caught: []string{files.Kept, files.Recovers}, Harder: onBlockFiles,
+	},
+	{
+		Name: "WriteBeforeLog", What: "a mirror changes a region before its activity log has it",
+		Caught: []string{files.Marked}, Harder: onBlockFiles,
+	},
+	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "AddBeforeFlush", What: "a copy is proposed as in sync before it is flushed", Caught: losesWrites, Harder: brokenStreams},
+	{
+		Name: "InSyncVersionIgnored", What: "the cluster accepts an outdated Add", Caught: losesWrites,
+		Story: delayAdd, Config: twoHosts,
+	},
+	{
+		Name: "CachedWriteTrusted", What: "a write that a copy has only cached is not sent again", Caught: losesWrites,
+		Story: failSyncs, Config: twoHosts,
+	},
+	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "OutdatedCopyPromoted", What: "an out-of-sync copy becomes the writer", Caught: []string{startsInSync}, Harder: sim.Copies},
+	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in sync", Caught: []string{keepsCopies}, Harder: sim.Copies},
+	{
+		Name: "MirrorUnsynced", What: "a target says that it has a guest before what has come of its volume is on the disk",
+		Caught: []string{newestBytes}, Story: volumeLosesPower,
+	},
+	{
+		Name: "LostVolumeCreated", What: "an order doesn't state that its volume has existed",
+		Caught: []string{notEmpty}, Story: volumeVanishes,
+	},
+}

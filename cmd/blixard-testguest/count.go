@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"os"
@@ -46,12 +47,16 @@ func openCountDisk(p testparams.Params) (disk *os.File, highest int, err error) 
 		return nil, 0, err
 	}
 
-	number := make([]byte, countBytes)
+	head := make([]byte, 2*countBytes)
 	for slot := range int64(countSlots) {
-		if _, err := disk.ReadAt(number, slot*countPage); err != nil {
+		if _, err := disk.ReadAt(head, slot*countPage); err != nil {
 			return nil, 0, err
 		}
-		highest = max(highest, int(binary.LittleEndian.Uint64(number)))
+
+		// A new volume has a file system, whose blocks don't repeat a positive number.
+		if bytes.Equal(head[:countBytes], head[countBytes:]) {
+			highest = max(highest, int(binary.LittleEndian.Uint64(head)))
+		}
 	}
 	return disk, highest, nil
 }

@@ -8,7 +8,7 @@ import (
 
 // Advice has an instruction for each missing part, such as "run 'sudo apt install chrony'".
 type Advice struct {
-	Kernel, QEMU, Clock string
+	Kernel, QEMU, Mke2fs, Clock string
 }
 
 // byID has the advice for values of ID and ID_LIKE in os-release(5).
@@ -21,6 +21,7 @@ var byID = map[string]Advice{
 	"nixos": {
 		Kernel: "set boot.kernelPackages = pkgs.linuxPackages, run 'sudo nixos-rebuild boot', and reboot",
 		QEMU:   "add pkgs.qemu_kvm to services.blixard.hypervisors, or to environment.systemPackages without that module",
+		Mke2fs: "add pkgs.e2fsprogs to environment.systemPackages",
 		Clock:  "set services.timesyncd.enable = true",
 	},
 }
@@ -28,7 +29,7 @@ var byID = map[string]Advice{
 // withCommand returns the advice for a distribution with an install command and the name of its kernel's package.
 func withCommand(install, kernel string) Advice {
 	run := func(name string) string { return "run 'sudo " + install + " " + name + "'" }
-	return Advice{Kernel: run(kernel), QEMU: run("qemu-system-x86"), Clock: run("chrony")}
+	return Advice{Kernel: run(kernel), QEMU: run("qemu-system-x86"), Mke2fs: run("e2fsprogs"), Clock: run("chrony")}
 }
 
 // Detect returns the advice for the distribution whose files are below root, or a general one.
@@ -45,6 +46,7 @@ func Detect(root fs.FS) Advice {
 	return Advice{
 		Kernel: "install the kernel package of your distribution",
 		QEMU:   "install qemu-system-x86_64",
+		Mke2fs: "install e2fsprogs",
 		Clock:  "install chrony",
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // configOf returns the configuration of the containers that the guest's agent runs.
 func (b Boot) configOf(a *logv1.Assignment) *container.Config {
-	config := &container.Config{Token: b.Token, StopGrace: a.GetSpec().GetStopGrace().AsDuration()}
+	config := &container.Config{VM: a.Name, Token: b.Token, StopGrace: a.GetSpec().GetStopGrace().AsDuration()}
 	for _, nic := range b.NICs {
 		config.Nets = append(config.Nets, nic.GuestConfig)
 	}
@@ -131,6 +131,7 @@ func addVolumes(c *container.Container, own, ofVM []*blixardv1.VolumeMount) {
 		}
 		c.Mounts = append(c.Mounts, container.Mount{
 			Disk:     disk,
+			Volume:   volume.Volume,
 			Subpath:  volume.Subpath,
 			Path:     volume.MountPoint,
 			ReadOnly: volume.ReadOnly,

@@ -67,7 +67,7 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := &container.Container{Image: "root", RawDisks: []container.Disk{{Name: "raw"}}, Hostname: "web", Argv: []string{"nginx", "-g", "daemon off;"}, Env: []string{"A=1", "B=2"}, User: "www", Mounts: []container.Mount{
-		{Share: "www", Path: "/www"}, {Disk: "data", Path: "/data"}, {Disk: "logs", Path: "/data/logs", ReadOnly: true},
+		{Share: "www", Path: "/www"}, {Disk: "data", Volume: "data", Path: "/data"}, {Disk: "logs", Volume: "logs", Path: "/data/logs", ReadOnly: true},
 	}, WritableLayers: []uint64{0}}
 	if !reflect.DeepEqual(got.Containers, []*container.Container{want}) {
 		t.Errorf("the guest gets\n%+v, want\n%+v", got.Containers[0], want)

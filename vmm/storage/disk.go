@@ -15,7 +15,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -71,16 +70,6 @@ func CheckDisk(disk *blixardv1.Disk) error {
 // FillDisk returns the Fill of a disk of a spec. With a nil store, the disk is blank even if it has a source.
 func FillDisk(ctx context.Context, store *artifact.Store, d *blixardv1.Disk) Fill {
 	return fillFile(func(f *os.File) error { return writeDisk(ctx, store, f, d) })
-}
-
-// FillWritableLayer returns the Fill of a writable layer. The layer gets its file system here, which is faster than in a guest.
-func FillWritableLayer(d *blixardv1.Disk) Fill {
-	return fillFile(func(f *os.File) error {
-		if err := f.Truncate(int64(d.SizeBytes)); err != nil {
-			return err
-		}
-		return container.FormatWritableLayer(f, int64(d.SizeBytes))
-	})
 }
 
 // CreateReadOnlyDisk atomically creates a read-only disk of a spec in the directory of its VM, unless it exists.

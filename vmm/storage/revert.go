@@ -347,7 +347,7 @@ func (v *Volumes) installWithoutData(order *logv1.VolumeOrder) error {
 
 	// The label takes its size from a file, so a blank one exists for a moment.
 	blank := filepath.Join(tmp, volumeDisk)
-	fill := fillBlank(order)
+	fill := fillZeros(order)
 	if err := fill(blank); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -8,10 +9,13 @@ import (
 	"path/filepath"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/ext4"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
@@ -33,8 +37,52 @@ func fillFile(write func(*os.File) error) Fill {
 	}
 }
 
-// fillBlank returns the Fill of an empty volume.
-func fillBlank(order *logv1.VolumeOrder) Fill {
+// FillBlank returns the Fill of a volume that begins without content. No other code formats a volume that a container
+// mounts, and install is atomic, so such a volume has a complete file system from the moment that it exists.
+func FillBlank(ctx context.Context, order *logv1.VolumeOrder) Fill {
+	if !needsFileSystem(order) {
+		return fillZeros(order)
+	}
+
+	format := ext4.Format
+	if order.Format == qcow2Format {
+		format = formatQcow2
+	}
+	return fillFile(func(f *os.File) error { return format(ctx, f, orderedBytes(order)) })
+}
+
+// needsFileSystem reports whether a blank volume is formatted. A mirror gets the file system of its writer.
+func needsFileSystem(order *logv1.VolumeOrder) bool {
+	if isMirror(order) || order.Format == directoryFormat {
+		return false
+	}
+	isMountable := order.Owner == "" || order.Disk == bootspec.WritableLayerDisk
+	return isMountable && orderedBytes(order) >= abi.MinFormattedBytes
+}
+
+// formatQcow2 is ext4.Format for the disk in a new qcow2 image.
+func formatQcow2(ctx context.Context, file *os.File, size int64) error {
+	raw, err := CreateScratch(filepath.Dir(file.Name()))
+	if err != nil {
+		return err
+	}
+	defer raw.Close()
+	if err := ext4.Format(ctx, raw, size); err != nil {
+		return err
+	}
+
+	image, err := qcow2.NewWriter(file, size)
+	if err != nil {
+		return err
+	}
+	return eachChunk(ctx, SparseFile{raw}, size, func(chunk *logv1.VolumeChunk) error {
+		_, err := image.WriteAt(chunk.Data, int64(chunk.Offset))
+		return err
+	})
+}
+
+// fillZeros returns the Fill of a disk that has only zeros, or of an empty directory.
+func fillZeros(order *logv1.VolumeOrder) Fill {
 	size := orderedBytes(order)
 	switch order.Format {
 	case directoryFormat:

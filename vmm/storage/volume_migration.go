@@ -13,7 +13,7 @@ func (v *Volumes) createIncoming(o *logv1.VolumeOrder) error {
 	if err := v.prepareArrival(o); err != nil {
 		return err
 	}
-	return v.install(o, fillBlank(o))
+	return v.install(o, fillZeros(o))
 }
 
 // prepareArrival checks that an arriving volume is still expected, and removes the rest of an earlier move.

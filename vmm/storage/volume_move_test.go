@@ -29,7 +29,7 @@ func TestMovedVolumeIsCompleteOrAbsent(t *testing.T) {
 		prefix string
 	}{
 		"raw":   {rawFormat, fillWith("data"), "", "data"},
-		"qcow2": {qcow2Format, fillBlank(ownOrder(qcow2Format, 5)), "", "QFI"},
+		"qcow2": {qcow2Format, fillZeros(ownOrder(qcow2Format, 5)), "", "QFI"},
 		"directory": {directoryFormat, func(path string) error {
 			return errors.Join(FillDirectory(path), fillWith("data")(filepath.Join(path, "file")))
 		}, "file", "data"},

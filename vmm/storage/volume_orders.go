@@ -184,7 +184,7 @@ func (v *Volumes) createBlank(order *logv1.VolumeOrder) error {
 	if err := v.checkSpace(reservedBytes(order, orderedBytes(order))); err != nil {
 		return err
 	}
-	return v.install(order, fillBlank(order))
+	return v.install(order, FillBlank(v.ctx, order))
 }
 
 // grow grows an unused volume to the ordered size, and records the size of its file. A shrunk file is an error.

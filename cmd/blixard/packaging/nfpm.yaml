@@ -30,6 +30,7 @@ overrides:
   deb:
     depends:
       - ca-certificates
+      - e2fsprogs
       - qemu-system-x86
       - systemd
       # Guests boot a kernel of their host. The generic kernel is first, because the host may boot it too.
@@ -37,7 +38,7 @@ overrides:
     recommends: [libpam-systemd, restic, openssh-client]
     suggests: [virtiofsd, nix-bin]
   rpm:
-    depends: [ca-certificates, /usr/bin/qemu-system-x86_64, systemd, kernel]
+    depends: [ca-certificates, e2fsprogs, /usr/bin/qemu-system-x86_64, systemd, kernel]
     recommends: [restic, openssh-clients]
     suggests: [virtiofsd]
 

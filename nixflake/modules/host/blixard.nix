@@ -171,6 +171,7 @@ in
       stopIfChanged = false;
       # The scripts of a runner use these, and a build is a child of the daemon.
       path = [ config.nix.package pkgs.coreutils pkgs.gnused pkgs.gnugrep pkgs.iproute2 pkgs.kmod pkgs.systemd pkgs.git config.programs.ssh.package ]
+        ++ [ pkgs.e2fsprogs ] # for new volumes
         ++ [ pkgs.restic ] # for backups
         ++ cfg.hypervisors;
       # As root, Nix would write to the store itself, which is read-only in this unit.

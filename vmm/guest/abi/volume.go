@@ -1,5 +1,8 @@
 package abi
 
+// MinFormattedBytes is the size of the smallest volume that a host formats, and that a container can mount.
+const MinFormattedBytes = 16 << 20
+
 // AgentPath is the agent's program in a guest with a container image.
 const AgentPath = "/dev/.blixard/agent"
 

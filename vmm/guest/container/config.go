@@ -27,6 +27,8 @@ var (
 
 // Config describes the containers that a guest runs.
 type Config struct {
+	// VM is the name of the VM, for errors.
+	VM string `json:"vm,omitempty"`
 	// Containers has either one without a name, or those of a pod.
 	Containers []*Container `json:"containers"`
 	// Nets are the interfaces of all containers, in the order of the host.
@@ -155,8 +157,10 @@ type Mount struct {
 	// Bind is a file or a directory in the program's root.
 	Bind  string `json:"bind,omitempty"`
 	Tmpfs *Tmpfs `json:"tmpfs,omitempty"`
-	// Disk is the name of a disk. One without a file system gets one.
+	// Disk is the name of a disk.
 	Disk string `json:"disk,omitempty"`
+	// Volume is the name of the volume on that disk, for errors.
+	Volume string `json:"volume,omitempty"`
 	// Share is the tag of a directory that virtiofs shares.
 	Share    string `json:"share,omitempty"`
 	Path     string `json:"path"` // absolute, in the program's root

@@ -1,41 +1,22 @@
 package container
 
 import (
-	"bytes"
-	"compress/gzip"
-	_ "embed"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
-// empty is an empty ext4 file system of 16 MiB: the numbers and contents of its blocks that are
-// not zero. The features let it grow to any size while it is mounted.
-//
-//	truncate -s 16M F
-//	mke2fs -t ext4 -b 4096 -i 2048 -J size=4 -m 0 -O 64bit,meta_bg,^resize_inode,metadata_csum,extent,^orphan_file
-//	       -E lazy_itable_init=1,nodiscard,root_owner=0:0 -U 6b1a7c0e-0000-4000-8000-626c69786172 F
-//
-//go:embed empty.ext4.gz
-var empty []byte
+// Invariant: a guest never formats a disk. Its host has done that as a part of creating the volume, so a disk without a
+// file system is damaged or foreign, even if it looks blank. Each write to it would also reach its intact copies.
 
-// emptyLayer is like empty, with the default size of a writable layer. The command for it also has '-i 16384 -d DIR'.
-// DIR has the directory work, and spareDir with its files.
-//
-//go:embed layer.ext4.gz
-var emptyLayer []byte
-
-const (
-	blockSize       = 4096
-	emptyBytes      = 16 << 20
-	emptyLayerBytes = 20 << 30
-)
+const blockSize = 4096
 
 // The superblock is at superblockAt of a disk. The other offsets are relative to it.
 const (
@@ -48,51 +29,6 @@ const (
 	featuresAt     = 0x60
 	lastOrphanAt   = 0xe8
 )
-
-// imageBlock is a block of empty or emptyLayer.
-type imageBlock struct {
-	offset int64 // on the disk, in bytes
-	data   []byte
-}
-
-// unpackImage returns the blocks of empty or emptyLayer. The first one has the superblock.
-func unpackImage(packed []byte) ([]imageBlock, error) {
-	const numberSize = 4 // each block follows its number
-
-	reader, err := gzip.NewReader(bytes.NewReader(packed))
-	if err != nil {
-		return nil, err
-	}
-	records, err := io.ReadAll(reader)
-	if err != nil {
-		return nil, err
-	}
-
-	var blocks []imageBlock
-	for record := range slices.Chunk(records, numberSize+blockSize) {
-		number := binary.LittleEndian.Uint32(record)
-		blocks = append(blocks, imageBlock{offset: int64(number) * blockSize, data: record[numberSize:]})
-	}
-	return blocks, nil
-}
-
-// FormatWritableLayer writes a file system to the new file of a writable layer, on the host. A guest formats a small layer itself.
-func FormatWritableLayer(disk io.WriterAt, size int64) error {
-	if size < emptyLayerBytes {
-		return nil
-	}
-
-	blocks, err := unpackImage(emptyLayer)
-	if err != nil {
-		return fmt.Errorf("unpack the empty writable layer: %w", err)
-	}
-	for _, block := range blocks {
-		if _, err := disk.WriteAt(block.data, block.offset); err != nil {
-			return fmt.Errorf("format the writable layer: %w", err)
-		}
-	}
-	return nil
-}
 
 // readSuperblock returns the first size bytes of the superblock, and reports whether the disk has ext4.
 func readSuperblock(disk *os.File, size int) (super []byte, ok bool) {
@@ -119,91 +55,106 @@ func fillsDisk(disk *os.File) bool {
 	return blockCount*blockBytes == diskSize
 }
 
-var errTooSmall = errors.New("the disk has less than 16 MiB")
+// errUnmountable means that the kernel has rejected the content of a disk.
+var errUnmountable = errors.New("the disk is damaged or has no ext4 file system")
 
-// formatIfBlank writes an empty file system to a disk whose first 128 KiB are zero.
-func formatIfBlank(disk *os.File) error {
+var errTooSmall = fmt.Errorf("a volume of less than %d MiB gets no file system: create a larger one", abi.MinFormattedBytes>>20)
+
+// withWayBack adds the remedies to errUnmountable. subject is the volume or the VM whose backups have the disk.
+func withWayBack(err error, volume, subject string) error {
+	if !errors.Is(err, errUnmountable) {
+		return err
+	}
+	return fmt.Errorf("%w; if it has copies, run 'blixard volume verify %s', and keep an intact one with "+
+		"'blixard volume repair %s --from HOST'; otherwise run 'blixard backup restore %s'", err, volume, volume, subject)
+}
+
+// mountExt4 mounts a disk for writing, and grows its file system to the size of the disk.
+func mountExt4(device, dir string) error {
+	// After an error, further writes would add to the damage, on all copies.
+	const options = "errors=remount-ro,discard"
+
+	disk, err := os.Open(device)
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
 	size, err := disk.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
 	}
-	if size < emptyBytes {
+	if size < abi.MinFormattedBytes {
 		return errTooSmall
 	}
 
-	head := make([]byte, 128<<10)
-	if _, err := disk.ReadAt(head, 0); err != nil {
-		return err
-	}
-	blocks, err := unpackImage(empty)
-	if err != nil {
-		return err
-	}
-	superblock := blocks[0]
-	others := blocks[1:]
-	if !isBlank(head, others) {
-		return nil
-	}
-
-	// The superblock is written last, so that an interrupted format leaves a disk that counts as blank.
-	for _, block := range slices.Backward(others) {
-		if _, err := disk.WriteAt(block.data, block.offset); err != nil {
-			return err
-		}
-	}
-	if err := disk.Sync(); err != nil {
-		return err
-	}
-	if _, err := disk.WriteAt(superblock.data, superblock.offset); err != nil {
-		return err
-	}
-	return disk.Sync()
-}
-
-// isBlank reports whether the beginning of a disk has only zeros, and blocks that an interrupted format may have
-// left. It overwrites head.
-func isBlank(head []byte, leftovers []imageBlock) bool {
-	for _, block := range leftovers {
-		if block.offset >= int64(len(head)) {
-			continue
-		}
-		if rest := head[block.offset:]; bytes.HasPrefix(rest, block.data) {
-			clear(rest[:blockSize])
-		}
-	}
-	return len(bytes.Trim(head, "\x00")) == 0
-}
-
-// mountExt4 mounts a disk, with a new file system if it has none, and grows the file system to the
-// size of the disk.
-func mountExt4(device, dir string) error {
-	disk, err := os.OpenFile(device, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer disk.Close() // formatIfBlank syncs its writes
-
 	if fillsDisk(disk) {
-		return mountAt(device, dir, "ext4", 0, "noinit_itable,discard")
+		return mountAfterTrial(disk, dir, options+",noinit_itable")
 	}
-
-	if err := formatIfBlank(disk); err != nil {
-		return fmt.Errorf("format %s: %w", device, err)
-	}
-	if err := mountAt(device, dir, "ext4", 0, "discard"); err != nil {
-		return err
-	}
-	size, err := disk.Seek(0, io.SeekEnd)
-	if err != nil {
+	if err := mountAfterTrial(disk, dir, options); err != nil {
 		return err
 	}
 	if err := growExt4(dir, uint64(size)/blockSize); err != nil {
 		return err
 	}
 
-	// Both options keep the host's file sparse. With the first one set earlier, growing would zero the new
+	// discard and noinit_itable keep the host's file sparse. With noinit_itable set earlier, growing would zero the new
 	// inode tables at once: 16 MiB for each GiB, which Firecracker really writes.
-	return mountAt(device, dir, "ext4", unix.MS_REMOUNT, "noinit_itable,discard")
+	return mountAt(device, dir, "ext4", unix.MS_REMOUNT, options+",noinit_itable")
+}
+
+// mountAfterTrial mounts a disk for writing, if it can be mounted while it is write-protected. A read-only mount alone
+// is not such a trial, because ext4 would still replay its journal, and record errors in the superblock.
+func mountAfterTrial(disk *os.File, dir, options string) error {
+	device := disk.Name()
+	trial := tryWithoutJournal
+	var flags uintptr
+	if isClean(device) {
+		trial = mountReadOnly
+		flags = unix.MS_REMOUNT // which is faster than a second mount
+	}
+
+	if err := unix.IoctlSetPointerInt(int(disk.Fd()), unix.BLKROSET, 1); err != nil {
+		return fmt.Errorf("write-protect %s: %w", device, err)
+	}
+	trialErr := trial(device, dir)
+	if err := unix.IoctlSetPointerInt(int(disk.Fd()), unix.BLKROSET, 0); err != nil {
+		return fmt.Errorf("end the write protection of %s: %w", device, err)
+	}
+	if trialErr != nil {
+		return trialErr
+	}
+	return asUnmountable(mountAt(device, dir, "ext4", flags, options))
+}
+
+// mountReadOnly mounts a clean file system, unless its root directory is damaged.
+func mountReadOnly(device, dir string) error {
+	if err := mountAt(device, dir, "ext4", unix.MS_RDONLY, ""); err != nil {
+		return asUnmountable(err)
+	}
+
+	// A listing skips damaged blocks, so the volume would pass for an empty one. A lookup reports them.
+	if _, err := os.Lstat(filepath.Join(dir, unfinished)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return errors.Join(asUnmountable(err), unix.Unmount(dir, 0))
+	}
+	return nil
+}
+
+// tryWithoutJournal mounts and unmounts a file system. It reads no directory, because those need the journal's replay.
+func tryWithoutJournal(device, dir string) error {
+	if err := mountAt(device, dir, "ext4", unix.MS_RDONLY, "noload"); err != nil {
+		return asUnmountable(err)
+	}
+	return unix.Unmount(dir, 0)
+}
+
+// asUnmountable wraps errUnmountable around the errors with which ext4 rejects the content of a disk.
+func asUnmountable(err error) error {
+	for _, errno := range []error{unix.EINVAL, unix.EUCLEAN, unix.EBADMSG, unix.EIO, unix.ESTALE} {
+		if errors.Is(err, errno) {
+			return fmt.Errorf("%w (%w)", errUnmountable, errno)
+		}
+	}
+	return err
 }
 
 func growExt4(dir string, blocks uint64) error {

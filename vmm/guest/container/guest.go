@@ -161,7 +161,7 @@ func (g *Guest) mountNewSource(m Mount, dir string) error {
 			return err
 		}
 	}
-	return mountVolume(device, dir, uses)
+	return withWayBack(mountVolume(device, dir, uses), m.Volume, m.Volume)
 }
 
 // use is one mount of a disk or a share.

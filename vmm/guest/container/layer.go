@@ -33,7 +33,7 @@ func (g *Guest) mountLayerDisk() error {
 		return err
 	}
 	if err := mountExt4(device, layerDir); err != nil {
-		return err
+		return withWayBack(err, g.config.VM+"/"+writableLayerDisk, g.config.VM)
 	}
 	layer, err := os.Open(layerDir)
 	if err != nil {

@@ -64,7 +64,7 @@ func mountWithoutWrite(device, dir string, uses []use) (bool, error) {
 	if !isClean(device) {
 		return false, nil
 	}
-	if err := mountAt(device, dir, "ext4", unix.MS_RDONLY, ""); err != nil {
+	if err := mountReadOnly(device, dir); err != nil {
 		return false, err
 	}
 
@@ -90,20 +90,35 @@ func listNames(volume string) []string {
 	}
 
 	// An unreadable volume must not pass for an empty one, which would be cleared.
-	unreadable := []string{"."}
+	occupied := []string{"."}
 	dir, err := os.Open(volume)
 	if err != nil {
-		return unreadable
+		return occupied
 	}
 	defer dir.Close()
 	names, err := dir.Readdirnames(2) // enough for isNew
 	if err != nil && !errors.Is(err, io.EOF) {
-		return unreadable
+		return occupied
 	}
 	if slices.Contains(names, unfinished) { // a user's file
-		return unreadable
+		return occupied
+	}
+
+	// After the loss of the root directory, e2fsck leaves all files in lost+found.
+	if isNew(names) && !isEmptyDir(filepath.Join(volume, lostAndFound)) {
+		return occupied
 	}
 	return names
+}
+
+func isEmptyDir(path string) bool {
+	dir, err := os.OpenFile(path, unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return false
+	}
+	defer dir.Close()
+	_, err = dir.Readdirnames(1)
+	return errors.Is(err, io.EOF)
 }
 
 func isUnfinished(volume string) bool {

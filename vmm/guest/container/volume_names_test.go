@@ -45,3 +45,21 @@ func TestNameOfMarkDoesNotMakeVolumeNew(t *testing.T) {
 		}
 	}
 }
+
+// After the loss of the root directory, e2fsck leaves all files in lost+found.
+func TestRecoveredFilesDoNotMakeVolumeNew(t *testing.T) {
+	volume := t.TempDir()
+	if err := os.Mkdir(filepath.Join(volume, lostAndFound), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if !isNew(listNames(volume)) {
+		t.Error("a volume with an empty lost+found gets no first files")
+	}
+
+	if err := os.Mkdir(filepath.Join(volume, lostAndFound, "#12"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if isNew(listNames(volume)) {
+		t.Error("a volume with recovered files counts as new")
+	}
+}

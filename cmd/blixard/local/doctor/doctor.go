@@ -40,6 +40,7 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	add("qemu", checkQEMU(ctx))
 	add("agent", checkAgent())
 	add("kernel", d.checkKernel())
+	add("mke2fs", checkMke2fs())
 	add("nix", d.checkNix())
 	add("restic", checkRestic())
 	add("cgroups", d.checkCgroups())

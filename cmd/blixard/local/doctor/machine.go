@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/storage/ext4"
 )
 
 func (d doctor) checkKVM() *check {
@@ -124,6 +125,14 @@ func (d doctor) checkNix() *check {
 	if err != nil && d.nodeRunsAsRoot() {
 		return warning("the user microvm is missing, so hypervisors of NixOS VMs run as root",
 			"run 'sudo useradd -r -g kvm microvm', and 'sudo blixard node restart'")
+	}
+	return ok("%s", path)
+}
+
+func checkMke2fs() *check {
+	path, isInstalled := ext4.FindMke2fs()
+	if !isInstalled {
+		return failed("mke2fs is not installed, so this machine can't create volumes or containers", installAdvice().Mke2fs)
 	}
 	return ok("%s", path)
 }

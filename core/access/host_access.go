@@ -209,14 +209,14 @@ func memberOversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 	// Only an admin can have set such a probe in the old spec, so an editor may keep it.
 	health := spec.GetHealth()
 	oldHealth := old.GetHealth()
-	isApproved := probesElsewhere(old) &&
+	isApproved := ProbesElsewhere(old) &&
 		logv1.Equal(health.GetTcp(), oldHealth.GetTcp()) &&
 		logv1.Equal(health.GetHttp(), oldHealth.GetHttp())
-	return probesElsewhere(spec) && !isApproved
+	return ProbesElsewhere(spec) && !isApproved
 }
 
-// probesElsewhere reports whether a health check has an address that is not the VM's own. Package vmspec limits the loopback to published ports.
-func probesElsewhere(spec *blixardv1.VMSpec) bool {
+// ProbesElsewhere reports whether a health check has an address that is not the VM's own. Package vmspec limits the loopback to published ports.
+func ProbesElsewhere(spec *blixardv1.VMSpec) bool {
 	health := spec.GetHealth()
 	target, err := netip.ParseAddr(health.GetTcp().GetHost() + health.GetHttp().GetHost()) // a check has only one of the two
 	if err != nil || target.IsLoopback() || target.IsUnspecified() {

@@ -62,7 +62,7 @@ in
 
     with subtest("deploy"):
         alpha.succeed("install -D ${flake} infra/flake.nix", "install ${./project.nix} infra/project.nix")
-        alpha.succeed("blixard deploy ./infra </dev/null")
+        alpha.succeed("blixard deploy --yes ./infra </dev/null")
 
     with subtest("exec and a port"):
         alpha.wait_until_succeeds("blixard exec web sh -c 'echo hello >/var/www/page'")

@@ -20,6 +20,8 @@ test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => 
   await expect(web.button("Deploy")).toBeHidden();
   await plan(web, spec);
   await expect(web.row("Plan", "job")).toContainText("new");
+  await expect(page.getByText(/job runs .* on its host/)).toBeVisible();
+  await web.fill({ "Type shop to confirm": "shop" });
   await web.audit();
   await web.button("Deploy").click();
   await page.getByRole("link", { name: "Show the project" }).click();

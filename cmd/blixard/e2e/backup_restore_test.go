@@ -50,7 +50,7 @@ func TestBackupRestoreInPlace(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	dir := writeCounter(t, "")
-	c.Must("deploy", dir)
+	c.Must("deploy", "-y", dir)
 	c.enableBackups()
 	c.Must("restart", "db")
 	c.awaitOutput(`start 2\s*$`, "logs", "--no-saved", "db")
@@ -65,7 +65,7 @@ func TestBackupRestoreWaitsForADeploy(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 1)
-	c.Must("deploy", writeCounter(t, ""))
+	c.Must("deploy", "-y", writeCounter(t, ""))
 	c.enableBackups()
 
 	// Nothing renews this lock, so the restore gets it in the end.
@@ -105,7 +105,7 @@ func TestProjectRestoreSparesAMemberThatHasOptedOut(t *testing.T) {
 	c := startCluster(t, 1)
 	dir := t.TempDir() + "/shop"
 	writeWorkers(t, dir, "one", 2)
-	c.Must("deploy", dir)
+	c.Must("deploy", "-y", dir)
 	c.enableBackups()
 	c.Must("vm", "update", "web-2", "--backup", "off")
 	c.backUp("web-1")
@@ -117,7 +117,7 @@ func TestFailedBackupRestoreChangesNothing(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 1)
-	c.Must("deploy", writeCounter(t, `trap "" TERM;`)) // each stop takes the whole grace period
+	c.Must("deploy", "-y", writeCounter(t, `trap "" TERM;`)) // each stop takes the whole grace period
 	repository, _ := c.enableBackups()
 	before, _ := c.VM("db")
 	expectOldData := func(starts int) {

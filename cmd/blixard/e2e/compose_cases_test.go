@@ -12,7 +12,7 @@ import (
 )
 
 // The files in testdata/compose have the form of those in testdata/docker. A case has the image small, the functions
-// in prelude.sh, and a project named $C. $YES is Blixard's confirmation of a plan that deletes or replaces data.
+// in prelude.sh, and a project named $C. $YES is Blixard's confirmation of a plan that deletes or replaces data, or shares a path.
 var withCompose = comparison{dir: "testdata/compose", page: "docs/spec/compose.md", section: "Comparison with Compose"}
 
 //go:embed testdata/compose/prelude.sh

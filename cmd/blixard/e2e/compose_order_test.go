@@ -218,7 +218,7 @@ func TestStartsAreRequestedInTheOrderOfDependencies(t *testing.T) {
 {name: b, SLEEPS, depends_on: {c: started}}
 ---
 {name: c, SLEEPS}`, "SLEEPS", "memory: 32MiB, process: {argv: [/bin/sleep, '10000']}"))
-	m.Must("deploy", dir)
+	m.Must("deploy", "-y", dir)
 
 	checkOrder := func(when string) {
 		local := m.node.Dial()

@@ -217,7 +217,7 @@ func TestIngressServesFlakeAndPod(t *testing.T) {
 	s.Must("ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy")
 	s.write("roots.pem", s.Must("ingress", "ca"))
 
-	s.expectOutput("https://db.example.org is ready", "deploy", c.recordsFlake(t, `vms.db.domains = [ "db.example.org" ];`))
+	s.expectOutput("https://db.example.org is ready", "deploy", "-y", c.recordsFlake(t, `vms.db.domains = [ "db.example.org" ];`))
 	s.wantCurl("https://db.example.org", "records")
 
 	const service = "  %s: {image: site, mem_limit: 64m, environment: {WORD: %[1]s}, x-blixard: {%s domains: [%[1]s.example.org]}}\n"

@@ -69,7 +69,7 @@ func TestSharedDirectoryStaysOneThroughUnshareAndSplit(t *testing.T) {
 	)
 	putFile(t, dir+"/data/sub/log", "local\n")
 	writeSmallServices(t, dir, whole, part)
-	c.mustPrint([]string{"a and b share", "is a live share"}, "deploy", dir)
+	c.mustPrint([]string{"a and b share", "is a live share"}, "deploy", "-y", dir)
 	c.Must("exec", "b", "sh", "-c", "echo live >>/sub/log")
 
 	c.Must("vm", "unshare", "a-pod")

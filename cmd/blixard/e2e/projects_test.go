@@ -131,7 +131,7 @@ func TestOrphanedDiskOfAProjectIsForAdmins(t *testing.T) {
 	c := startCluster(t, 1)
 	dir := t.TempDir() + "/shop"
 	putFile(t, dir+"/db.blixard.yaml", "name: db\nprocess: {argv: [/bin/sh, -c, 'echo orders >data; echo written; exec sleep 1000']}\n")
-	c.Must("deploy", dir)
+	c.Must("deploy", "-y", dir)
 	c.AwaitOutput("written", "logs", "db")
 	c.Must("deploy", dir, "--down")
 	c.AwaitOutput("n1/", "disk", "list", "--orphaned", "-o", "name")
@@ -223,5 +223,5 @@ func TestRootOfASurvivingServerDeploys(t *testing.T) {
 
 	dir := t.TempDir() + "/shop"
 	writeWorkers(t, dir, "one", 1)
-	c.Must(c.Node(2).atSocket("deploy", dir)...)
+	c.Must(c.Node(2).atSocket("deploy", "-y", dir)...)
 }

@@ -145,7 +145,7 @@ func TestFlakeOnStatelessHostsIsDeployedAndMoved(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 3, oneServer)
-	c.Must("deploy", c.projectFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; fsType = "raw"; } ]; };`, "boots=no", "marks=yes"))
+	c.Must("deploy", "-y", c.projectFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; fsType = "raw"; } ]; };`, "boots=no", "marks=yes"))
 	before, _ := c.VM("db")
 	from := c.HostOf("db")
 	c.Must("vm", "migrate", "--offline", "db")

@@ -21,7 +21,7 @@ func TestRolloutOfFlakeReplicasOrphansDisks(t *testing.T) {
 		return c.projectFlake(fmt.Sprintf(`blixard = { project = "shop"; vms.db.replicas = %d; };`, replicas)+guestLine("db", "booted", writableVolume+microvm),
 			"boots=no", "marks=yes")
 	}
-	c.mustPrint([]string{"db-1 has booted on n1. db-2 has booted on n1."}, "deploy", flake(2, ""))
+	c.mustPrint([]string{"db-1 has booted on n1. db-2 has booted on n1."}, "deploy", "-y", flake(2, ""))
 	c.mustPrint([]string{"2 replicas, one at a time"}, "deploy", "-y", flake(2, "mem = 128;"))
 	c.Must("deploy", "--rollback", "--project", "shop")
 	c.mustPrint([]string{"db changed replicas 2 → 1 delete 1; its disks are orphaned"}, "deploy", "-y", flake(1, ""))
@@ -40,7 +40,7 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 
 	flake := c.recordsFlake(t, "")
 	c.mustPrint([]string{"db would not survive the loss of its host", "--copies 2"}, "deploy", flake, "--dry-run")
-	c.mustPrint([]string{"db survives the loss of a host"}, "deploy", flake, "--copies", "2")
+	c.mustPrint([]string{"db survives the loss of a host"}, "deploy", "-y", flake, "--copies", "2")
 
 	ask := func(want, format string, args ...any) error {
 		conn, err := d.client.Dial("tcp", nil, floatingAddresses[0]+":8000", time.Second)

@@ -36,12 +36,12 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 	dir := t.TempDir() + "/shop"
 	writeWorkers(t, dir, "one", 2)
 	c.Fails(failure.ExitWouldChange, nil, "deploy", dir, "--dry-run", "--exit-code")
-	c.mustPrint([]string{"web new", "2 replicas on n1", "volume shop-data new", "web-2 running after"}, "deploy", dir)
+	c.mustPrint([]string{"web new", "2 replicas on n1", "volume shop-data new", "web-2 running after"}, "deploy", "-y", dir)
 	c.Prints([]string{`"changes": false`, `"name": "web-2"`}, "deploy", dir, "--dry-run", "--exit-code", "-o", "json")
 	c.mustPrint([]string{"web-1 | version one web-2 | version one"}, "logs", "--project", "shop")
 
 	writeWorkers(t, dir, "bad", 2)
-	t.Log(c.Fails(failure.ExitError, []string{"| version bad", "web-1 was rolled back to generation 1"}, "deploy", dir))
+	t.Log(c.Fails(failure.ExitError, []string{"| version bad", "web-1 was rolled back to generation 1"}, "deploy", "-y", dir))
 	c.expectStarts("web-1 3/3, web-2 1/1", "web-1", "web-2")
 	c.Fails(failure.ExitConflict, []string{"has no live share"}, "vm", "unshare", "web-1")
 
@@ -95,8 +95,8 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 	blog := t.TempDir() + "/blog"
 	writeWorkers(t, dir, "one", 3)
 	writeWorkers(t, blog, "one", 1)
-	c.Must("deploy", dir)
-	c.Must("deploy", blog)
+	c.Must("deploy", "-y", dir)
+	c.Must("deploy", "-y", blog)
 	c.expectOutput(`^blog-web-1\n$`, "ps", "-q", "--project", "blog")
 	following, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
@@ -105,13 +105,13 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 	orPanic(0, follower.Start())
 
 	writeWorkers(t, dir, "two", 3)
-	killed := c.Command(t.Context(), "deploy", dir)
+	killed := c.Command(t.Context(), "deploy", "-y", dir)
 	orPanic(0, killed.Start())
 	c.Await("web-1", time.Minute, "is updated", runsGeneration(2))
 	orPanic(0, killed.Process.Kill())
 	_ = killed.Wait()
 	c.Fails(failure.ExitConflict, []string{"has the lock project/shop"}, "deploy", dir, "--timeout", "3s")
-	c.mustPrint([]string{"web changed process.env.V"}, "deploy", dir, "--timeout", "3m")
+	c.mustPrint([]string{"web changed process.env.V"}, "deploy", "-y", dir, "--timeout", "3m")
 	c.expectStarts("web-1 2/2, web-2 2/2, web-3 2/2", "web-1", "web-2", "web-3")
 	c.mustPrint([]string{"3 replicas, one at a time"}, "deploy", dir, "--rollback")
 	c.mustPrint([]string{"Nothing to change."}, "deploy", dir, "--rollback")
@@ -198,7 +198,7 @@ secrets: {key: {file: key.txt}}
 `
 	putFile(t, dir+"/compose.yaml", file)
 	putFile(t, dir+"/key.txt", "a")
-	c.mustPrint([]string{"app new debian:12 n1, 1 vCPU, 64 MiB", "Reads " + dir + "/key.txt", "migrate has run on n1"}, "deploy", dir)
+	c.mustPrint([]string{"app new debian:12 n1, 1 vCPU, 64 MiB", "Reads " + dir + "/key.txt", "migrate has run on n1"}, "deploy", "-y", dir)
 	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
 	putFile(t, dir+"/compose.yaml", strings.Replace(file, ", /cache", "", 1))
 	c.Fails(failure.ExitConflict, []string{"unnamed volume of app at /cache"}, "deploy", dir)

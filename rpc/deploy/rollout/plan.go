@@ -161,6 +161,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 	}
 
 	p.warnOfOtherOwner()
+	p.warnOfHostAccess()
 	p.noteMemoryExcesses()
 	p.noteClients()
 	return p, nil

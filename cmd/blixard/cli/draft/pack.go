@@ -111,8 +111,7 @@ func countFiles(packed []byte) (int, error) {
 // that continues the summary. If git fails, nothing is ignored.
 func withoutGitIgnored(dir string) (source fs.FS, note string) {
 	all := os.DirFS(dir)
-	git := exec.Command("git", "-C", dir, "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory")
-	out, err := git.Output()
+	out, err := listGitIgnored(dir)
 	if err != nil {
 		if inRepository(dir) {
 			return all, ", including files that git ignores, because git could not be run"
@@ -135,6 +134,22 @@ func withoutGitIgnored(dir string) (source fs.FS, note string) {
 		}
 	}
 	return filtered{all, without}, ignoredNote(mentioned)
+}
+
+// listGitIgnored returns the names of the files in dir that git ignores, each followed by a zero byte.
+//
+// The repository may come from a stranger, and its configuration can name commands. ls-files would run two of them:
+// the monitor of the file system, and the transport with which a partial clone fetches a missing object. Other
+// subcommands run more, such as filters and hooks.
+func listGitIgnored(dir string) ([]byte, error) {
+	git := exec.Command("git", "-C", dir,
+		"-c", "core.fsmonitor=",
+		"-c", "safe.bareRepository=explicit", // a clone brings no .git, but its files can imitate a bare repository
+		"ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory")
+
+	// Older versions of git have only the second variable, which overrides each configuration.
+	git.Env = append(git.Environ(), "GIT_NO_LAZY_FETCH=1", "GIT_ALLOW_PROTOCOL=")
+	return git.Output()
 }
 
 // ignoredNote names the first of the files that git ignores.

@@ -5,7 +5,6 @@ package composecmd
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -90,7 +89,7 @@ func (c *Cmd) options() (o project.Options, err error) {
 	}
 
 	for _, file := range o.Files {
-		if project.IsSpecFile(file) || filepath.Ext(file) == ".nix" {
+		if !project.IsComposeFile(file) {
 			return o, failure.Usagef("%s is not a compose file: use 'blixard deploy'", file)
 		}
 	}

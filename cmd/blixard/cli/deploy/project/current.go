@@ -24,6 +24,18 @@ func ComposeFiles(dir string) ([]string, error) {
 		files, _ = Find(dir)
 		return files, nil
 	}
+
+	// A user who has read compose.yaml must not get a spec file or a flake, which can do more.
+	for _, file := range files {
+		if !IsComposeFile(file) {
+			return nil, &failure.Failure{
+				Code: failure.ExitUsage,
+				What: fmt.Sprintf("%s has %q, which is not a compose file", compose.FileVariable, file),
+				Why:  "spec files and flakes can run programs outside of VMs, so a variable can't select them",
+				Next: "remove " + compose.FileVariable + " from .env or the environment, or name the file that you want with -f",
+			}
+		}
+	}
 	if os.Getenv(compose.FileVariable) != "" {
 		return files, nil
 	}

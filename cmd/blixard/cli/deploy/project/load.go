@@ -63,6 +63,9 @@ func IsSpecFile(path string) bool {
 	return false
 }
 
+// IsComposeFile reports whether a path has neither the name of a spec file nor that of a Nix file.
+func IsComposeFile(path string) bool { return !IsSpecFile(path) && filepath.Ext(path) != ".nix" }
+
 // Options are the flags that select and configure the files of a project.
 type Options struct {
 	Files      []string // at least one; the directory of the first is that of the project

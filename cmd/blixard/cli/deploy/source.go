@@ -328,9 +328,10 @@ func (c *Cmd) resolveFiles(s *session.Session, files *specfile.Project, existing
 		return err
 	}
 
-	// With --pull, the images come before the plan, because it must show a moved tag.
+	// With --pull, the images come before the plan, because it must show a moved tag. A build runs the
+	// project's commands on this machine, so it waits for the question.
 	if c.Pull {
-		return project.Provide(s, files, c.imageOptions())
+		return project.PullAhead(s, files, c.imageOptions())
 	}
 	return nil
 }
@@ -353,12 +354,11 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 	if src.files == nil || !c.usesServices() {
 		return nil
 	}
-	if c.Pull { // resolveFiles has refreshed all images
-		return nil
-	}
 
+	images := c.imageOptions()
 	for _, service := range src.files.Services {
-		if images := c.imageOptions(); images.ForcesPull(service) || images.ForcesBuild(service) {
+		getsNewBases := images.PullBases && service.Build != nil
+		if images.ForcesPull(service) || images.ForcesBuild(service) || getsNewBases {
 			names = append(names, service.Name)
 		}
 	}
@@ -367,7 +367,7 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 
 // provide gives the cluster the images, files and builds of a plan.
 func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
-	if src.files != nil && !c.Pull { // with --pull, resolveFiles has done it
+	if src.files != nil {
 		return project.Provide(s, src.files, c.imageOptions())
 	}
 	if src.nix == nil {

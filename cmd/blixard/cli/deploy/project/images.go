@@ -75,6 +75,8 @@ func chooseImage(s *session.Session, project *specfile.Project, service *specfil
 	if service.Build == nil {
 		return nil
 	}
+
+	project.Notes = append(project.Notes, service.Name+": its build runs on this machine when it is needed, outside of any VM")
 	if o.ForcesBuild(service) {
 		return nameBuild(project, service)
 	}
@@ -120,10 +122,8 @@ func provideImages(s *session.Session, project *specfile.Project, o ImageOptions
 		image := service.Spec.GetImage()
 		switch {
 		case service.Build == nil:
-			for _, pulled := range rollout.ImagesOf(service.Spec) {
-				if _, err := draft.PullImage(s, pulled.Reference, o.pullPolicy(service)); err != nil {
-					return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
-				}
+			if err := pullImages(s, service, o); err != nil {
+				return err
 			}
 		case results[service.Build] != "":
 			image.Reference = results[service.Build]
@@ -134,6 +134,29 @@ func provideImages(s *session.Session, project *specfile.Project, o ImageOptions
 			results[service.Build] = image.Reference
 		}
 		s.SuspendTimeout() // again, because a pull resumes the timeout
+	}
+	return nil
+}
+
+func pullImages(s *session.Session, service *specfile.Service, o ImageOptions) error {
+	for _, image := range rollout.ImagesOf(service.Spec) {
+		if _, err := draft.PullImage(s, image.Reference, o.pullPolicy(service)); err != nil {
+			return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
+		}
+	}
+	return nil
+}
+
+// PullAhead pulls the images of the services that have no build. Provide does not pull these again.
+func PullAhead(s *session.Session, project *specfile.Project, o ImageOptions) error {
+	for _, service := range project.Services {
+		if service.Build != nil {
+			continue
+		}
+		if err := pullImages(s, service, o); err != nil {
+			return err
+		}
+		service.Pull = blixardv1.PullPolicy_PULL_POLICY_NEVER
 	}
 	return nil
 }

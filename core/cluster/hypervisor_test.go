@@ -66,7 +66,7 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 		{"none", `{"hypervisor":"HYPERVISOR_QEMU","boot":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{process}},
 		{"less", `{"hypervisor":"HYPERVISOR_QEMU","boot":{` + art + `,"disks":[{"name":"a","sizeBytes":1048576}]}}`, "has QEMU, but without support for volumes", true, []*logv1.HypervisorFact{old}},
 		{"agent", `{"health":{"agent":{}},"boot":{` + art + `}}`, "", true, []*logv1.HypervisorFact{firecracker}},
-		{"program", `{"process":{"argv":["/bin/true"]}}`, "does not allow process VMs (serve --allow process)", true, []*logv1.HypervisorFact{qemu}},
+		{"program", `{"process":{"argv":["/bin/true"]}}`, "does not allow process VMs (serve --allow process, or 'BLIXARD_ALLOW=process blixard node restart')", true, []*logv1.HypervisorFact{qemu}},
 		// A Nix runner includes its hypervisor, but may still need KVM.
 		{"nixos", `{"nixos":{}}`, "has no usable KVM, which cloud-hypervisor needs", false, []*logv1.HypervisorFact{qemu}},
 		{"nixos-kvm", `{"nixos":{}}`, "", true, nil},

@@ -11,7 +11,8 @@ var (
 	CallerUnknown     = define("CallerUnknown",
 		"the request has no key or token of a user or node of this cluster",
 		"ask an admin for an invitation, and run 'blixard login TOKEN'")
-	HostDeniesProcess = define("HostDeniesProcess", "does not allow process VMs (serve --allow process)", "")
+	HostDeniesProcess = define("HostDeniesProcess",
+		"does not allow process VMs (serve --allow process, or 'BLIXARD_ALLOW=process blixard node restart')", "")
 	KeysChanged       = define("KeysChanged", "a server was evicted, or the keys of the cluster were replaced, during this request", "repeat the command")
 	InvitedAsHost     = define("InvitedAsHost",
 		"the invitation is for a host, and this node does not run VMs",

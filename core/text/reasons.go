@@ -62,7 +62,7 @@ var (
 	HostHasNoKVM         = define("HostHasNoKVM", "has no usable KVM, which %[1]s needs", "")
 	HostHasNoLease       = define("HostHasNoLease", "has no lease (it is joining, or was lost)", "")
 	HostHasNoNetworks    = define("HostHasNoNetworks", "can't attach VMs to bridges, because it is not allowed to create taps", "")
-	HostHasNoNix         = define("HostHasNoNix", "can't build NixOS systems (it needs Nix, and serve --allow nix)", "")
+	HostHasNoNix         = define("HostHasNoNix", "can't build NixOS systems (it needs Nix, and serve --allow nix or 'BLIXARD_ALLOW=nix blixard node restart')", "")
 	HostHasNoShares      = define("HostHasNoShares", "can't share directories with VMs ('blixard node get' shows the reason)", "")
 	HostHasNoSharesWhy   = define("HostHasNoSharesWhy", "can't share directories with VMs: %[1]s", "")
 	HostHasNoSnapshot    = define("HostHasNoSnapshot", "does not have the snapshot from which the VM starts", "")

@@ -62,7 +62,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 		m.wrapper = wrapper
 		machines = append(machines, m)
 	}
-	first := machines[0]
+	first := machines[0].allowProcesses()
 	host := machines[3]
 	first.Must("vm", "create", "web", "--process", "--", "/bin/sh", "-c", "echo started; exec sleep 1000")
 	t.Cleanup(func() { first.Must("vm", "delete", "-y", "web") })

@@ -71,7 +71,7 @@ func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
 
 	// The advice deletes nothing of the cluster in the user's context.
 	ran.installFakeHypervisor()
-	ran.paste(create + " && blixard volume create data --size 16MiB --node n2 && echo x | blixard secret create password -")
+	ran.paste("BLIXARD_ALLOW=nix,process BLIXARD_ALLOW_INPUTS=any " + create + " && blixard volume create data --size 16MiB --node n2 && echo x | blixard secret create password -")
 	ran.paste(createGuest + "guest && blixard snapshot create guest")
 	ran.paste(`cd $BLIXARD_DATA_DIR/host/volumes && mkdir 9-9 && echo x >9-9/disk && echo '{"version":1,"uid":"9-9","name":"old","format":1}' >9-9/volume.json`)
 	ran.paste(first.paste("blixard user invite ann --role admin").out)
@@ -96,7 +96,7 @@ func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
 	}
 	first.AwaitOutput("Running", "vm", "get", "web")
 
-	keeps.paste(create)
+	keeps.paste("BLIXARD_ALLOW=process " + create)
 	line = first.invitation()
 	keeps.follow(keeps.refused(line, "VMs: 1").next(1))
 	keeps.paste(line)
@@ -409,7 +409,7 @@ func TestMachineThatHasTriedBlixardRestores(t *testing.T) {
 	next := ms[1]
 	lost.paste("blixard cluster init && blixard network create shop && blixard cluster backup " + next.home + "/last.backup")
 	lost.PowerOff()
-	next.paste("blixard vm create web --process -- /bin/sleep 1000")
+	next.paste("BLIXARD_ALLOW=process blixard vm create web --process -- /bin/sleep 1000")
 	next.refused("blixard cluster restore last.backup", "or with -y")
 	next.follow(next.refused("blixard cluster restore -y last.backup", "VMs: 1").next(0))
 	next.paste("blixard cluster restore -y last.backup")

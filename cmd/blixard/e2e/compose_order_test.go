@@ -211,7 +211,7 @@ func TestVMOfAFlakeWaitsUntilItsDependencyIsStopped(t *testing.T) {
 func TestStartsAreRequestedInTheOrderOfDependencies(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	m := newLocal(t)
+	m := newLocal(t).allowProcesses()
 	dir := t.TempDir() + "/chain"
 	putFile(t, dir+"/chain.blixard.yaml", strings.ReplaceAll(`{name: a, SLEEPS, depends_on: {b: started}}
 ---

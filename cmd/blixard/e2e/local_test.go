@@ -67,6 +67,12 @@ func newLocal(t testing.TB) *machine {
 	return m
 }
 
+// allowProcesses must be called before the node starts.
+func (m *machine) allowProcesses() *machine {
+	m.env = append(m.env, "BLIXARD_ALLOW=process")
+	return m
+}
+
 // daemonPID returns the id of the process that serves the socket.
 func (m *machine) daemonPID() int {
 	m.t.Helper()
@@ -78,7 +84,7 @@ func (m *machine) daemonPID() int {
 
 func TestLocalClusterStartsOnDemand(t *testing.T) {
 	t.Parallel()
-	l := newLocal(t)
+	l := newLocal(t).allowProcesses()
 	l.Fails(failure.ExitError, []string{"no cluster on this machine", "blixard run IMAGE"}, "vm", "list")
 	l.Fails(failure.ExitError, []string{"no cluster on this machine"}, "vm", "start", "web")
 	l.Fails(failure.ExitConflict, []string{"no local cluster"}, "down")
@@ -128,7 +134,7 @@ func TestLocalClusterStartsOnDemand(t *testing.T) {
 // Concurrent commands start only one daemon. If it can't start, they report the cause.
 func TestLocalClusterStartsOnce(t *testing.T) {
 	t.Parallel()
-	l := newLocal(t)
+	l := newLocal(t).allowProcesses()
 	var all sync.WaitGroup
 	for i := range 3 {
 		all.Go(func() {
@@ -155,7 +161,7 @@ func TestLocalClusterStartsOnce(t *testing.T) {
 // A power cut has emptied local.json, and cron, which runs the commands, has no variable for the run directory.
 func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
 	t.Parallel()
-	l := newLocal(t)
+	l := newLocal(t).allowProcesses()
 	l.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	daemon := l.daemonPID()
 	vms := l.node.RunningVMs()
@@ -194,7 +200,7 @@ func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
 
 func TestDoctorNamesShutdown(t *testing.T) {
 	t.Parallel()
-	l := newLocal(t)
+	l := newLocal(t).allowProcesses()
 	l.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	shutdown := []string{"shutdown", "--data-dir", l.node.DataDir, "--run-dir", l.node.RunDir}
 	l.Must(shutdown...)

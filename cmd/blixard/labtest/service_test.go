@@ -3,7 +3,7 @@ package labtest
 import "fmt"
 
 // createProcess starts the node of the login without booting a guest.
-const createProcess = "blixard vm create sleeper --process -- /bin/sleep infinity"
+const createProcess = "BLIXARD_ALLOW=process blixard vm create sleeper --process -- /bin/sleep infinity"
 
 // Root's service gets the caller's settings of serve, and none of its secrets.
 func testSettings(m machine) {

@@ -131,23 +131,12 @@ func (m *Machine) startWithSettings(ctx context.Context, demand session.Demand) 
 
 // allowSettings returns the values of --allow and --allow-input for a start, or nil if the stored ones remain.
 func (m *Machine) allowSettings(demand session.Demand) settings {
-	if demand.HasFlags() {
+	// A new node allows only what its user asks for, and nothing that is left from an earlier node.
+	isNew := !exists(m.databaseFile())
+	if isNew || demand.HasFlags() {
 		return settingsOf(demand)
 	}
-	if exists(m.databaseFile()) {
-		return nil
-	}
-
-	// A new node that will create or join a cluster allows only what that command asks for, which is nothing here.
-	if demand.NoInit {
-		return settingsOf(demand)
-	}
-
-	// A new local cluster allows everything, unless the configuration decides.
-	if m.Config.Allow != nil || m.Config.Nix.AllowInputs != nil {
-		return nil
-	}
-	return settingsOf(session.Demand{Allow: []string{"nix", "process"}, AllowInputs: []string{"any"}})
+	return nil
 }
 
 // startDaemon starts the daemon, as the service if possible, and waits until it is ready.

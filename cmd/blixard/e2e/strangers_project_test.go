@@ -46,10 +46,10 @@ func TestPlanRunsNoBuild(t *testing.T) {
 	orPanic(0, os.Chmod(builder, 0o755))
 	c.env = append(c.env, "BLIXARD_BUILDER="+builder)
 	dir := t.TempDir() + "/shop"
-	putFile(t, dir+"/compose.yaml", "services: {web: {build: {dockerfile_inline: FROM scratch}, mem_limit: 64m}}")
+	putFile(t, dir+"/compose.yaml", "services: {web: {build: {dockerfile_inline: FROM scratch, tags: [postgres]}, mem_limit: 64m}}")
 
 	r := c.Run("deploy", dir, "--pull", "--dry-run")
-	if fileExists(builder+".ran") || !strings.Contains(r.out, "web: its build runs on this machine") {
+	if fileExists(builder+".ran") || !strings.Contains(r.out, "outside of any VM, and replaces shop-web, postgres") {
 		t.Fatalf("the plan has run the builder, or does not announce it: %v", r)
 	}
 	if r := c.Run("deploy", dir, "--pull"); !fileExists(builder + ".ran") {

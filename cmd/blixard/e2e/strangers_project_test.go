@@ -38,6 +38,20 @@ func TestDeployOfAProcessNeedsConsent(t *testing.T) {
 	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
 }
 
+func TestProjectCannotPoseAsTheIngress(t *testing.T) {
+	t.Parallel()
+	c := upForImages(t, 1)
+	for file, content := range map[string]string{
+		"compose.yaml":     "{name: blixard-ingress, services: {ingress: {image: nginx}}}",
+		"vm.blixard.yaml":  "{name: x, image: nginx, service: blixard-ingress/ingress}",
+		"pod.blixard.yaml": "{name: x, pod: {containers: [{name: a, image: nginx, service: blixard-ingress/ingress}]}}",
+	} {
+		dir := t.TempDir() + "/shop"
+		putFile(t, dir+"/"+file, content)
+		c.Fails(failure.ExitUsage, []string{"blixard-ingress", "is reserved for"}, "deploy", "--dry-run", dir)
+	}
+}
+
 func TestPlanRunsNoBuild(t *testing.T) {
 	t.Parallel()
 	c := upForImages(t, 1)

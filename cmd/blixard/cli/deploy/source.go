@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const flakeFile = "flake.nix"
@@ -221,6 +222,9 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 	if !c.usesServices() {
 		return nil
 	}
+	if err := src.checkReservedNames(); err != nil {
+		return err
+	}
 
 	existing, err := deployedServices(s, src.project.Name)
 	if err != nil {
@@ -246,6 +250,32 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 
 	src.project.Skipped = c.skippedServices(src, names, existing)
 	c.up.applyTo(src.project)
+	return nil
+}
+
+// checkReservedNames keeps a source from posing as the ingress, which the hosts let into each network with a domain,
+// or as a service of another project.
+func (src *source) checkReservedNames() error {
+	if src.project.Name == bootspec.IngressProject && src.builtIn == nil {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "the project " + bootspec.IngressProject + " is reserved for 'blixard ingress enable'",
+			Next: "give the project another name",
+		}
+	}
+
+	for _, service := range src.project.Services {
+		for _, member := range bootspec.Members(service.Spec) {
+			owner, _, hasOwner := strings.Cut(member.Spec.Service, "/")
+			if hasOwner && owner != src.project.Name {
+				return &failure.Failure{
+					Code: failure.ExitUsage,
+					What: output.OneLine(fmt.Sprintf("the service %s of %s is reserved for the project %s", member.Spec.Service, service.Name, owner)),
+					Next: "remove the field service, or use a name without another project",
+				}
+			}
+		}
+	}
 	return nil
 }
 

@@ -13,8 +13,8 @@ var (
 		"ask an admin for an invitation, and run 'blixard login TOKEN'")
 	HostDeniesProcess = define("HostDeniesProcess",
 		"does not allow process VMs (serve --allow process, or 'BLIXARD_ALLOW=process blixard node restart')", "")
-	KeysChanged       = define("KeysChanged", "a server was evicted, or the keys of the cluster were replaced, during this request", "repeat the command")
-	InvitedAsHost     = define("InvitedAsHost",
+	KeysChanged   = define("KeysChanged", "a server was evicted, or the keys of the cluster were replaced, during this request", "repeat the command")
+	InvitedAsHost = define("InvitedAsHost",
 		"the invitation is for a host, and this node does not run VMs",
 		"create another invitation with 'blixard node invite --role server'")
 	KeyInUse         = define("KeyInUse", "another user or node has the same key", "use a new key")

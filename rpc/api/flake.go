@@ -62,7 +62,7 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 	host := chooseEvaluator(view, req.Require)
 	if host == nil {
 		return nil, apierr.FailedPrecondition("the flake can't be evaluated, because no responding host has Nix and allows it",
-			"install Nix on a host, and run 'BLIXARD_ALLOW=nix blixard node restart' there, or add --allow nix to its 'blixard serve'")
+			"install Nix on a host, and run 'BLIXARD_ALLOW=nix blixard node restart' there, or start it with 'blixard serve --allow nix'")
 	}
 
 	// Only a server may download a packed flake that no VM uses yet, so this node uploads it to any other host.

@@ -83,6 +83,10 @@ func TestFirstCommandAllowsNothingOnTheHost(t *testing.T) {
 		t.Errorf("the command has stored these settings:\n%s", stored)
 	}
 
+	flake := t.TempDir()
+	putFile(t, flake+"/flake.nix", "{ outputs = _: { }; }")
+	m.Fails(failure.ExitConflict, []string{"BLIXARD_ALLOW=nix blixard node restart"}, "deploy", "--dry-run", flake)
+
 	m.env = append(m.env, variable)
 	m.Must("node", "restart")
 	m.Must("deploy", "--yes", dir)

@@ -74,18 +74,17 @@ func TestRootTrustsNoPathOfOtherUsers(t *testing.T) {
 	}
 }
 
+// A stored variable would override the configuration.
 func TestFirstStartKeepsConfiguredAllow(t *testing.T) {
-	for config, want := range map[string]string{"": "nix,process", "allow = []": ""} {
-		file := filepath.Join(t.TempDir(), "blixard.toml")
-		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		t.Setenv(configVariable, file)
-		m := NewMachine(t.TempDir(), "/nonexistent", Output{Messages: io.Discard, Progress: func(string) {}})
-		m.Node.Program = "false"
-		_ = m.start(t.Context(), session.Demand{}) // fails after it has stored the settings
-		if got := m.Setting(allowVariable, ""); got != want {
-			t.Errorf("with %q, the node allows %q", config, got)
-		}
+	m := NewMachine(t.TempDir(), "/nonexistent", Output{Messages: io.Discard, Progress: func(string) {}})
+	m.Node.Program = "false"
+	ofEarlierNode := session.Demand{Allow: []string{"process"}, AllowInputs: []string{"any"}}
+	if err := m.StoreFlags(ofEarlierNode); err != nil {
+		t.Fatal(err)
+	}
+
+	_ = m.start(t.Context(), session.Demand{}) // fails after it has stored the settings
+	if flags := m.StoredFlags(); len(flags) > 0 {
+		t.Errorf("the new node has the flags %q", flags)
 	}
 }

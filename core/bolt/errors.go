@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"syscall"
+
+	"github.com/blixard/blixard/core/text"
 )
 
 var (
@@ -33,7 +35,7 @@ func adviceFor(err error) string {
 	case errors.Is(err, ErrNewer):
 		return "the file was not changed: start the newer version of blixard again"
 	case errors.Is(err, ErrOlder):
-		return "the file was not changed: start the older version again, or create a new cluster with another --data-dir"
+		return text.OldDataAdvice
 	case errors.Is(err, ErrInUse):
 		return "stop that daemon, or start this one with another --data-dir"
 	case isErrno(err, syscall.ENOSPC), isErrno(err, syscall.EDQUOT):

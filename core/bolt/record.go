@@ -9,9 +9,8 @@ import (
 )
 
 const (
-	// version of the format that this program writes, and the newest it reads. Release 0.1.0 has written 9,
-	// so a higher number needs code that still reads 9: see docs/dev/compatibility.md.
-	version = 9
+	// version is the format that this program writes and reads: see docs/dev/compatibility.md.
+	version = 10
 	// crcLen is the length of the checksum after every value.
 	crcLen = 4
 	// ownTable is the table byte in the checksums of our own bucket.

@@ -20,15 +20,18 @@ import (
 
 // BackupMagic begins a backup, which is a file with a whole state:
 //
-//	"blixard backup 5" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
+//	"blixard backup 6" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
 //
 // Messages are length-delimited. A backup contains the records of VMs, but not their disks or
 // memory.
-const BackupMagic = "blixard backup 5\n"
+const BackupMagic = "blixard backup 6\n"
 
-// backupFormat is the number in BackupMagic. Release 0.1.0 has written 5, so a higher number needs code that
-// still reads 5: see docs/dev/compatibility.md.
-const backupFormat = 5
+// BackupFormat is the number in BackupMagic. It also covers the manifests in a repository, which contain records
+// of the state: see docs/dev/compatibility.md.
+const BackupFormat = 6
+
+// ErrOlderBackup means that a backup has a format that this version no longer reads.
+var ErrOlderBackup = errors.New("the backup was written by an older version of Blixard")
 
 // ErrBackup means that a file is not a backup, or is damaged.
 var ErrBackup = errors.New("this is not a complete backup")
@@ -105,8 +108,12 @@ func checkBackupMagic(line string) error {
 
 	prefix := strings.TrimRight(BackupMagic, "0123456789\n")
 	var format int
-	if _, err := fmt.Sscanf(line, prefix+"%d\n", &format); err == nil && format > backupFormat {
-		return &BehindError{Why: fmt.Sprintf("the backup has format %d, and this version supports formats up to %d", format, backupFormat)}
+	_, err := fmt.Sscanf(line, prefix+"%d\n", &format)
+	switch {
+	case err == nil && format > BackupFormat:
+		return &BehindError{Why: fmt.Sprintf("the backup has format %d, and this version supports formats up to %d", format, BackupFormat)}
+	case err == nil && format < BackupFormat:
+		return fmt.Errorf("%w: it has format %d, and this version requires format %d", ErrOlderBackup, format, BackupFormat)
 	}
 	return fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
 }

@@ -131,7 +131,8 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 		mismatch = "the header does not match the records"
 	)
 	for content, want := range map[string]string{
-		"blixard backup 3\n":                   damaged + "the file does not begin with the header of this version",
+		"blixard backup 3\n":                   ErrOlderBackup.Error() + ": it has format 3",
+		"blixard backup\n":                     damaged + "the file does not begin with the header of this version",
 		"blixard backup 12\n":                  ErrBehind.Error() + ": the backup has format 12",
 		file():                                 damaged + "decode the header: the file ends here",
 		file() + "\x01\xff":                    damaged + "decode the header: proto",

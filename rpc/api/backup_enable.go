@@ -166,7 +166,17 @@ func (s backupService) findRepository(ctx context.Context, target string, creden
 		return "", apierr.Invalid("credentials", err.Error(), "'blixard backup enable --help' shows what each target needs")
 	}
 	defer repo.Close()
-	return repo.ID(ctx)
+
+	id, err = repo.ID(ctx)
+	if err != nil {
+		return "", err
+	}
+
+	// Other faults of the content must not keep an admin from correcting the credentials. The next backup reports them.
+	if _, err := repo.List(ctx); errors.Is(err, restic.ErrOlder) {
+		return "", err
+	}
+	return id, nil
 }
 
 func (s backupService) createRepository(ctx context.Context, target string, credentials *logv1.RepositoryCredentials) (id string, _ error) {

@@ -8,8 +8,14 @@ import (
 	"strings"
 )
 
-// TokenPrefix begins each token.
-const TokenPrefix = "blx1."
+// TokenPrefix begins each token. Versions that can't share a cluster have different prefixes, so that neither
+// accepts an invitation of the other.
+const TokenPrefix = "blx2."
+
+const olderTokenPrefix = "blx1."
+
+// ErrOlderToken means that a token belongs to a cluster whose state this version no longer reads.
+var ErrOlderToken = errors.New("the token is from a cluster with an older version of Blixard")
 
 // Token is an invitation or an API token. The state has its role and its expiry.
 type Token struct {
@@ -27,6 +33,9 @@ func NewToken(ca Authority, addresses []string) *Token {
 
 // ParseToken reads the result of Token.String. Errors do not contain the text.
 func ParseToken(text string) (*Token, error) {
+	if strings.Contains(text, olderTokenPrefix) {
+		return nil, ErrOlderToken
+	}
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), TokenPrefix)
 	if !ok {
 		return nil, errors.New("the token does not begin with '" + TokenPrefix + "'")

@@ -41,9 +41,11 @@ type hostRecord struct {
 	Format    int       `json:"format"`
 }
 
-// stateFormat is the version of the layout of STATE. Release 0.1.0 has written 2, so a higher number needs
-// code that still reads 2: see docs/dev/compatibility.md.
-const stateFormat = 2
+// stateFormat is the version of the layout of STATE: see docs/dev/compatibility.md.
+const stateFormat = 3
+
+// ErrOlderFormat means that a STATE has a layout that this version no longer reads.
+var ErrOlderFormat = errors.New("the disks were written by an older version of Blixard")
 
 // CheckFormat returns an error if a STATE has disks in a layout that this version does not support.
 func CheckFormat(state string) error {
@@ -58,7 +60,7 @@ func CheckFormat(state string) error {
 	}
 
 	format := max(stored.Format, 1) // records of the first format lack the field
-	return fmt.Errorf("%s has format %d, and this version requires format %d", state, format, stateFormat)
+	return fmt.Errorf("%w: %s has format %d, and this version requires format %d", ErrOlderFormat, state, format, stateFormat)
 }
 
 // readHostRecord returns the record in a directory, or the zero record if there is none.

@@ -168,6 +168,10 @@ func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
 // startUp opens the disk and the listeners, and starts the node if it is in a cluster. The database
 // is locked first, so that a second daemon on the same directory changes nothing.
 func (d *daemon) startUp() ([]net.Listener, error) {
+	// Opening creates a missing database, which the version that wrote the disks could not read.
+	if err := checkDiskFormat(d.cfg.DataDir); err != nil {
+		return nil, err
+	}
 	image, in, err := d.openDisk()
 	if err != nil {
 		return nil, err

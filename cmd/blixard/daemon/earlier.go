@@ -2,16 +2,32 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"strconv"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/vmm/runner"
 )
 
 // hostDir is the directory with the disks of a host, in the data directory.
 const hostDir = "host"
+
+// checkDiskFormat refuses a data directory with the disks of another version. It only reads.
+func checkDiskFormat(dataDir string) error {
+	err := runner.CheckFormat(filepath.Join(dataDir, hostDir))
+	if err == nil {
+		return nil
+	}
+
+	next := "the disks are unchanged: start the newer version again"
+	if errors.Is(err, runner.ErrOlderFormat) {
+		next = text.OldDataAdvice
+	}
+	return &failure.Failure{Code: failure.ExitError, What: "can't use the data directory " + dataDir, Why: err.Error(), Next: next}
+}
 
 // leaveEarlierIdentities prepares the data directory for the node's present identity. The node may have lost its
 // database, or have got another one.
@@ -31,15 +47,6 @@ func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
 // endEarlierInstances kills the VMs and block servers that the node has started under another identity than id. The
 // cluster regards that identity as another machine, so a user may confirm that it is off.
 func (d *daemon) endEarlierInstances(id core.Identity) *failure.Failure {
-	if err := runner.CheckFormat(filepath.Join(d.cfg.DataDir, hostDir)); err != nil {
-		return &failure.Failure{
-			Code: failure.ExitError,
-			What: "the disks of this host were written by another version of blixard",
-			Why:  err.Error(),
-			Next: "the disks are unchanged: start that version again, or use another --data-dir",
-		}
-	}
-
 	err := runner.EndEarlierHosts(context.Background(), runner.Config{
 		ClusterID: id.ClusterID,
 		HostID:    strconv.FormatUint(id.ID, 10),

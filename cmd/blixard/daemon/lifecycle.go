@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/core/loop"
+	"github.com/blixard/blixard/core/text"
 )
 
 // The functions in this file start and replace the node of a daemon. Once the daemon serves requests, their callers
@@ -44,7 +45,7 @@ func explainOpenError(dataDir string, err error) error {
 		f.What = "another daemon uses the data directory " + dataDir
 		f.Next = "stop the other daemon ('systemctl stop blixard' if it is the service), or use another --data-dir"
 	case errors.Is(err, bolt.ErrOlder):
-		f.Next = "the database is unchanged: start the older version again, or create a new cluster with another --data-dir"
+		f.Next = text.OldDataAdvice
 	case errors.Is(err, bolt.ErrNewer):
 		f.Next = "the database is unchanged: start the newer version again"
 	default:

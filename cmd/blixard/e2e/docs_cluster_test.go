@@ -70,7 +70,7 @@ var _ = documented("cluster.md", "A node has lost its database", func(p *page) {
 	n1.AwaitReady(1)
 
 	p.Run("remove --lost")
-	p.Fill("blx1.eyJh...", n1.invite("--role", "host"))
+	p.Fill("blx2.eyJh...", n1.invite("--role", "host"))
 	p.Run("cluster join")
 	if running := n2.node.RunningVMs(); len(running) > 0 {
 		p.Errorf("the old guests still run: %v", running)

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/version"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/core/cluster"
@@ -34,17 +35,24 @@ import (
 func forEachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	releases := orPanic(filepath.Glob("../../../testdata/releases/[0-9]*"))
 	if len(releases) == 0 {
-		t.Fatal("testdata/releases has no release")
+		if !strings.HasSuffix(version.Number(), "-dev") {
+			t.Fatal("testdata/releases has no release: run scripts/store-release")
+		}
+		t.Skip("formats may change until the first release")
 	}
 	for _, release := range releases {
 		t.Run(filepath.Base(release), func(t *testing.T) { test(t, release) })
 	}
 }
 
-// unpackRelease returns a cluster without nodes, whose directory has the files of a release.
 func unpackRelease(t *testing.T, release string) *Cluster {
+	return unpackStored(t, filepath.Join(release, releaseArchive))
+}
+
+// unpackStored returns a cluster without nodes, whose directory has the files that TestStoreRelease has packed.
+func unpackStored(t *testing.T, archive string) *Cluster {
 	c := newCluster(t)
-	runTar(t, "-xzf", filepath.Join(release, releaseArchive), "-C", c.dir, "--no-same-owner")
+	runTar(t, "-xzf", archive, "-C", c.dir, "--no-same-owner")
 	return c
 }
 
@@ -203,11 +211,15 @@ func restoreStoredFile(t *testing.T, stored *Cluster) {
 	c.checkStoredSecret()
 }
 
+// moveStoredRepository moves the unpacked repository, and returns the file of a recovery sheet for its new place.
+func (c *Cluster) moveStoredRepository(t *testing.T, to string) (sheet string) {
+	orPanic(0, os.Rename(c.path(storedRepository), to))
+	oldTarget := regexp.MustCompile(`(?m)^target: .*`).Find(orPanic(os.ReadFile(c.path(storedSheet))))
+	return editedSheet(t, c.path(storedSheet), string(oldTarget), "target: "+to)
+}
+
 func restoreStoredRepository(t *testing.T, stored *Cluster) {
-	repository := backuptest.Directory(t).Location
-	orPanic(0, os.Rename(stored.path(storedRepository), repository))
-	oldTarget := regexp.MustCompile(`(?m)^target: .*`).Find(orPanic(os.ReadFile(stored.path(storedSheet))))
-	sheet := editedSheet(t, stored.path(storedSheet), string(oldTarget), "target: "+repository)
+	sheet := stored.moveStoredRepository(t, backuptest.Directory(t).Location)
 
 	c := startEmptyMachine(t)
 	c.Must("cluster", "restore", "-y", sheet)

@@ -57,7 +57,7 @@ var _ = documented("cluster.md", "Replace a lost server", func(p *page) {
 	n1 := p.startCluster(3)
 	p.On("n3").PowerOff()
 	n1.AwaitReady(2)
-	p.Fill("blx1.eyJh...", regexp.MustCompile(`blx1\.\S+`).FindString(p.Run("node invite", "A voter is lost", "without a vote")))
+	p.Fill("blx2.eyJh...", regexp.MustCompile(`blx2\.\S+`).FindString(p.Run("node invite", "A voter is lost", "without a vote")))
 	p.Run("cluster join")
 	n1.AwaitOutput("n4 has no vote, and replaces a voter that is removed or has been absent for 10m", "cluster", "status")
 	p.Run("node remove")

@@ -263,7 +263,7 @@ func withAdvice(err error) error {
 
 	advice := "correct the cause, and repeat the command"
 	switch {
-	case errors.Is(err, restic.ErrNotInstalled):
+	case errors.Is(err, restic.ErrNotInstalled), errors.Is(err, restic.ErrOlder):
 		advice = restic.Advice(err)
 	case errors.Is(err, restic.ErrWrongPassword):
 		advice = "correct the password in the sheet"

@@ -22,11 +22,15 @@ type Listing struct {
 	images map[string]string
 }
 
-// List returns all backups. It runs restic once, and writes nothing.
+// List returns all backups. It runs restic once, and writes nothing. The error is restic.ErrOlder if a backup has an
+// older format.
 func (r *Repository) List(ctx context.Context) (*Listing, error) {
 	// One damaged file must not prevent each restore and each new backup.
 	snapshots, err := r.restic.Snapshots(ctx)
 	if err != nil && len(snapshots) == 0 {
+		return nil, err
+	}
+	if err := checkFormats(snapshots); err != nil {
 		return nil, err
 	}
 	return newListing(snapshots, err), nil

@@ -7,11 +7,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/restic"
 )
@@ -25,6 +27,9 @@ const (
 
 // summaryPrefix begins each tag with a part of the summary, in base64.
 const summaryPrefix = "summary="
+
+// formatPrefix begins the tag with the [cluster.BackupFormat] of a backup.
+const formatPrefix = "format="
 
 // Commit completes the backup of a VM or a volume, whose volumes and images are stored. It sets the id in the summary.
 func (r *Repository) Commit(ctx context.Context, manifest *logv1.BackupManifest) error {
@@ -68,9 +73,9 @@ func (r *Repository) commit(ctx context.Context, manifest *logv1.BackupManifest,
 	return err
 }
 
-// tagsOf returns the tags of a backup. Blixard reads only the summary. The others select a backup with plain restic.
+// tagsOf returns the tags of a backup. Blixard reads only the format and the summary. The others select a backup with plain restic.
 func tagsOf(summary *logv1.BackupSummary) ([]string, error) {
-	tags := []string{backupTag}
+	tags := []string{backupTag, formatPrefix + strconv.Itoa(cluster.BackupFormat)}
 	switch summary.Kind {
 	case logv1.SubjectKind_SUBJECT_KIND_CLUSTER:
 		tags = append(tags, "cluster")
@@ -103,6 +108,20 @@ func summaryOf(snapshot restic.Snapshot) (*logv1.BackupSummary, error) {
 	}
 	summary.Id = snapshot.ID
 	return summary, nil
+}
+
+// checkFormats returns restic.ErrOlder if one of the snapshots is a backup that this version no longer reads. The whole
+// repository is then refused, because a pruning could not tell which data that backup needs.
+func checkFormats(snapshots []restic.Snapshot) error {
+	for _, snapshot := range snapshots {
+		hasSummary := slices.Contains(snapshot.Tags, backupTag) && tagValue(snapshot, summaryPrefix) != ""
+		format, _ := strconv.Atoi(tagValue(snapshot, formatPrefix)) // the first formats had no tag
+		if hasSummary && format < cluster.BackupFormat {
+			detail := fmt.Sprintf("this version requires format %d, which the backup %.8s does not have", cluster.BackupFormat, snapshot.ID)
+			return &restic.Error{Cause: restic.ErrOlder, Detail: detail}
+		}
+	}
+	return nil
 }
 
 // tagValue joins what follows a prefix in the tags of a snapshot.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+
+	"github.com/blixard/blixard/core/text"
 )
 
 // The causes of an [Error].
@@ -17,6 +19,7 @@ var (
 	ErrUnreachable   = errors.New("the target is unreachable")
 	ErrFull          = errors.New("the target is full")
 	ErrDamaged       = errors.New("the repository is damaged")
+	ErrOlder         = errors.New("the repository has backups of an older version of Blixard")
 	ErrLocked        = errors.New("the repository is locked")
 	ErrAppendOnly    = errors.New("the repository refuses deletions")
 	ErrFailed        = errors.New("restic has failed") // any other cause
@@ -31,6 +34,7 @@ var advice = map[error]string{
 	ErrUnreachable:   "check that the target is running, and that each server can connect to it",
 	ErrFull:          "free some space on the target, or raise its quota",
 	ErrDamaged:       "run 'restic check --read-data' with the values from the recovery sheet; other backups may be intact",
+	ErrOlder:         text.OldBackupAdvice,
 	ErrLocked:        "wait for the other process; restic gives up the lock of a lost machine after 30 minutes",
 	ErrAppendOnly:    "allow deletions on the target if Blixard is to remove old backups",
 	ErrFailed:        "try 'restic snapshots' on a server, with the values from the recovery sheet",

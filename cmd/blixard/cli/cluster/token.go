@@ -3,6 +3,7 @@ package cluster
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -135,6 +136,9 @@ func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 	}
 
 	token, err := mtls.ParseToken(extractToken(line))
+	if errors.Is(err, mtls.ErrOlderToken) {
+		return nil, &failure.Failure{Code: failure.ExitUsage, What: err.Error(), Next: text.OldDataAdvice}
+	}
 	if err != nil {
 		return nil, &failure.Failure{
 			Code: failure.ExitUsage,

@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -167,7 +168,10 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 	header, err := backupfile.VerifyCluster(f)
 	if err != nil {
 		next := "use the recovery sheet, or a complete file written by 'blixard cluster backup'"
-		if errors.Is(err, core.ErrBehind) {
+		switch {
+		case errors.Is(err, backupfile.ErrOlder):
+			next = text.OldBackupAdvice
+		case errors.Is(err, core.ErrBehind):
 			next = "use a backup from before the upgrade, or install the newer version on this node"
 		}
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: next}

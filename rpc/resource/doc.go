@@ -2,6 +2,4 @@
 //
 // Records change between versions, but other programs depend on resources. So resources contain no
 // internals, such as epochs, incarnations or logged times.
-//
-// A resource shares its specs, maps and times with the state, so nobody may change those.
 package resource

@@ -25,7 +25,7 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 	}
 }
 
-// HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue. The specs may
+// HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue. The maps may
 // belong to the state, so they are replaced and not changed.
 func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect(), true) }
 
@@ -61,17 +61,9 @@ func hideVariables(m protoreflect.Message, hidesAll bool) {
 				hideVariables(list.Get(i).Message(), hidesAll)
 			}
 		default:
-			hideVariables(unsharedMessage(m, field), hidesAll)
+			hideVariables(m.Get(field).Message(), hidesAll)
 		}
 	}
-}
-
-// unsharedMessage returns the message in a field of parent. If that is a spec, parent first gets a copy of it.
-func unsharedMessage(parent protoreflect.Message, field protoreflect.FieldDescriptor) protoreflect.Message {
-	if spec, isSpec := parent.Get(field).Message().Interface().(*blixardv1.VMSpec); isSpec {
-		parent.Set(field, protoreflect.ValueOfMessage(logv1.Clone(spec).ProtoReflect()))
-	}
-	return parent.Get(field).Message()
 }
 
 func isVariables(f protoreflect.FieldDescriptor) bool { return f.IsMap() && f.Name() == "env" }

@@ -16,7 +16,7 @@ func Snapshot(snapshot *logv1.VMSnapshot) *blixardv1.Snapshot {
 		Project:     snapshot.GetProject(),
 		Revision:    snapshot.Revision,
 		CreateTime:  snapshot.CreateTime,
-		Spec:        &blixardv1.SnapshotSpec{Vm: snapshot.Vm, VmUid: snapshot.VmUid, VmSpec: snapshot.Spec},
+		Spec:        &blixardv1.SnapshotSpec{Vm: snapshot.Vm, VmUid: snapshot.VmUid, VmSpec: Spec(snapshot.Spec)},
 		Status: &blixardv1.SnapshotStatus{
 			Phase:      blixardv1.SnapshotPhase(snapshot.State),
 			Message:    text.Sentence(snapshot.Message),

@@ -6,6 +6,15 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// Spec returns a spec of the state for an answer.
+// The result is a deep copy, because HideVariables changes answers.
+func Spec(stored *blixardv1.VMSpec) *blixardv1.VMSpec {
+	if stored == nil {
+		return nil
+	}
+	return logv1.Clone(stored)
+}
+
 // ValidateVM returns the first error that a cluster finds in a VM without reading its state, or nil.
 // Clients call it to fail early.
 func ValidateVM(name string, labels map[string]string, s *blixardv1.VMSpec) *blixardv1.Error {

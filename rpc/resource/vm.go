@@ -32,8 +32,8 @@ func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 		Project:       vm.GetProject(),
 		Revision:      vm.Revision,
 		CreateTime:    vm.CreateTime,
-		Spec:          record.WrittenSpec(vm),
-		EffectiveSpec: vm.Spec,
+		Spec:          Spec(record.WrittenSpec(vm)),
+		EffectiveSpec: Spec(vm.Spec),
 		Generation:    vm.SpecGeneration,
 		DesiredState:  desiredState(vm),
 		Status:        vmStatus(vm, nodeName),
@@ -332,7 +332,7 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 	for _, generation := range slices.Backward(oldestFirst) {
 		out := &blixardv1.VMGeneration{
 			Generation:  generation.SpecGeneration,
-			Spec:        cmp.Or(generation.WrittenSpec, generation.Spec),
+			Spec:        Spec(cmp.Or(generation.WrittenSpec, generation.Spec)),
 			ReplaceTime: generation.CreateTime,
 			Build:       convertBuild(generation.Runner, generation.SpecGeneration, nodeName),
 			Packages:    packages(generation.Runner),
@@ -345,7 +345,7 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 
 		// Only the running generation has its effective spec, because all of them could exceed the size limit of gRPC.
 		if generation.SpecGeneration == vm.GetStatus().GetSpecGeneration() {
-			out.EffectiveSpec = generation.Spec
+			out.EffectiveSpec = Spec(generation.Spec)
 		}
 		list = append(list, out)
 	}

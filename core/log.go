@@ -66,7 +66,6 @@ type writer struct {
 	seq          uint64
 	busy         bool              // a batch is in flight
 	dirty        []cluster.Change  // applied, not yet in a batch, oldest first
-	newest       map[string]int    // the scratch space of replacements; empty between its calls
 	hardState    *raftpb.HardState // owned by Raft; read-only
 	dirtySince   int64             // when dirty last became non-empty
 	flushedIndex uint64            // applied index of the last batch, durable or not
@@ -120,7 +119,7 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 
 	replacedAt := w.replacements()
 	count := w.countWithin(limit, replacedAt)
-	ops = slices.Grow(ops, countNewest(count, replacedAt)+1) // finishBatch adds the hard state
+	ops = slices.Grow(ops, count)
 	for change := range w.newestChanges(count, replacedAt) {
 		ops = append(ops, Op{Table: State, Key: []byte(change.Key), Value: change.Value()})
 	}
@@ -133,29 +132,15 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 // replacements returns for each dirty change the position of the next one with its key, or else len(w.dirty).
 func (w *writer) replacements() []int {
 	replacedAt := make([]int, len(w.dirty))
-	if w.newest == nil {
-		w.newest = map[string]int{}
-	}
-	defer clear(w.newest)
-
+	newest := make(map[string]int, len(w.dirty))
 	for i, change := range w.dirty {
-		if earlier, ok := w.newest[change.Key]; ok {
+		if earlier, ok := newest[change.Key]; ok {
 			replacedAt[earlier] = i
 		}
-		w.newest[change.Key] = i
+		newest[change.Key] = i
 		replacedAt[i] = len(w.dirty)
 	}
 	return replacedAt
-}
-
-// countNewest returns how many changes newestChanges yields.
-func countNewest(n int, replacedAt []int) (count int) {
-	for _, position := range replacedAt[:n] {
-		if position >= n {
-			count++
-		}
-	}
-	return count
 }
 
 // newestChanges yields the last change of each key among the n oldest changes.
@@ -198,12 +183,11 @@ func changesFit(changes iter.Seq[*cluster.Change], limit int) bool {
 	return true
 }
 
-// dropDirty removes the n oldest changes. The memory for them is reused, unless a burst has made it large.
+// dropDirty removes the n oldest changes. An emptied slice is reused, unless a burst has made it large.
 func (w *writer) dropDirty(n int) {
 	w.dirty = slices.Delete(w.dirty, 0, n)
 	if len(w.dirty) == 0 && cap(w.dirty) > 2*flushMany {
 		w.dirty = nil
-		w.newest = nil
 	}
 }
 

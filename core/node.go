@@ -148,7 +148,7 @@ func Open(cfg Config, image Image, now Time) (*Node, error) {
 // disk.
 func (n *Node) Step(now Time, in Input) (Output, error) {
 	n.now = now
-	n.out = Output{Applied: emptied(n.out.Applied)}
+	n.out = Output{}
 	if err := n.handleInput(in); err != nil {
 		return n.out, err
 	}

@@ -25,18 +25,8 @@ type Output struct {
 	// Replies answer clients.
 	Replies []Reply
 	// Applied lists the changes of the entries applied in this step, oldest first. Every entry changes
-	// something, so a gap in the indexes means that a snapshot was installed. The next step reuses the slice.
+	// something, so a gap in the indexes means that a snapshot was installed.
 	Applied []cluster.Change
-}
-
-// emptied returns the memory of changes for the next step, unless a burst has made it large.
-func emptied(changes []cluster.Change) []cluster.Change {
-	const maxKeptChanges = 4096
-	if cap(changes) > maxKeptChanges {
-		return nil
-	}
-	clear(changes) // or they would keep old records alive
-	return changes[:0]
 }
 
 // Reply answers the Request with the same ID.

@@ -29,7 +29,7 @@ func validateOp(op core.Op) error {
 func isRange(op core.Op) bool { return op.Range || len(op.End) > 0 }
 
 // applyOps applies the operations to tx in order, and updates the summaries.
-func applyOps(tx *bbolt.Tx, s *summaries, values *sealer, lists ...[]core.Op) error {
+func applyOps(tx *bbolt.Tx, s *summaries, lists ...[]core.Op) error {
 	var tables [core.Tables]openTable
 	for table := range core.Table(core.Tables) {
 		tables[table] = openTable{cursor: tableBucket(tx, table).Cursor(), summary: &s.tables[table]}
@@ -37,7 +37,7 @@ func applyOps(tx *bbolt.Tx, s *summaries, values *sealer, lists ...[]core.Op) er
 
 	for _, ops := range lists {
 		for _, op := range ops {
-			if err := tables[op.Table].apply(op, values); err != nil {
+			if err := tables[op.Table].apply(op); err != nil {
 				return fmt.Errorf("table %s: %w", op.Table, err)
 			}
 		}
@@ -57,7 +57,7 @@ type openTable struct {
 	summary *summary
 }
 
-func (t *openTable) apply(op core.Op, values *sealer) error {
+func (t *openTable) apply(op core.Op) error {
 	switch {
 	case isRange(op) && len(op.Key) == 0 && len(op.End) == 0:
 		return t.removeAll(op.Table)
@@ -66,7 +66,7 @@ func (t *openTable) apply(op core.Op, values *sealer) error {
 	case op.Value == nil:
 		return t.removeRecord(op.Key)
 	default:
-		return t.putRecord(op, values)
+		return t.putRecord(op)
 	}
 }
 
@@ -79,11 +79,11 @@ func tableBucket(tx *bbolt.Tx, t core.Table) *bbolt.Bucket {
 	return b
 }
 
-func (t *openTable) putRecord(op core.Op, values *sealer) error {
+func (t *openTable) putRecord(op core.Op) error {
 	if err := t.dropFromSummary(op.Key); err != nil {
 		return err
 	}
-	stored, crc := values.seal(op.Table, op.Key, op.Value)
+	stored, crc := sealValue(op.Table, op.Key, op.Value)
 	t.summary.add(crc)
 	return t.cursor.Bucket().Put(op.Key, stored)
 }

@@ -19,10 +19,9 @@ type Disk struct {
 	opts Options
 	file vfs.File
 	db   *bbolt.DB
-	// summaries describe the committed tables. Only the writing goroutine uses them, wal, values and db.
+	// summaries describe the committed tables. Only the writing goroutine uses them, wal and db.
 	summaries summaries
 	wal       wal
-	values    sealer
 	// The last reservation: the file's size, the time, and whether there was too little space. Only
 	// the writing goroutine uses these fields.
 	reservedAtSize int64
@@ -196,7 +195,6 @@ func (d *Disk) removeWAL() error {
 // checkpoint writes the operations of the write-ahead log and more in one transaction. Later frames of the log have the id.
 func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	defer recoverFault(&err)()
-	d.values.reset()
 
 	// The summaries in memory change only if the transaction succeeds.
 	changed := d.summaries
@@ -206,7 +204,7 @@ func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := applyOps(tx, &changed, &d.values, d.wal.ops, more); err != nil {
+	if err := applyOps(tx, &changed, d.wal.ops, more); err != nil {
 		return errors.Join(err, tx.Rollback())
 	}
 	if err := d.opts.Machine.Commit(tx); err != nil {
@@ -226,7 +224,7 @@ func (d *Disk) replayWAL() (image core.Image, err error) {
 		return image, err
 	}
 	scratch := d.summaries // the transaction is rolled back
-	if err := applyOps(tx, &scratch, &sealer{}, d.wal.ops); err != nil {
+	if err := applyOps(tx, &scratch, d.wal.ops); err != nil {
 		return image, errors.Join(err, tx.Rollback())
 	}
 

@@ -3,7 +3,6 @@ package bolt
 import (
 	"encoding/binary"
 	"hash/crc32"
-	"slices"
 
 	"github.com/blixard/blixard/core"
 )
@@ -38,28 +37,10 @@ func checksum(t core.Table, key, value []byte) uint32 {
 
 // sealValue returns value with its checksum appended, and the checksum.
 func sealValue(t core.Table, key, value []byte) ([]byte, uint32) {
-	return new(sealer).seal(t, key, value)
-}
-
-// sealer holds sealed values, which bbolt keeps until their transaction ends. The next transaction reuses the memory.
-type sealer struct{ buffer []byte }
-
-// seal is like sealValue. The result is valid until reset.
-func (s *sealer) seal(t core.Table, key, value []byte) ([]byte, uint32) {
 	crc := checksum(t, key, value)
-	size := len(value) + crcLen
-	if cap(s.buffer)-len(s.buffer) < size {
-		// Earlier results stay in the old buffer. The buffer doubles, up to about the size of one checkpoint.
-		doubled := min(2*cap(s.buffer), 2*walSize)
-		s.buffer = make([]byte, 0, max(size, doubled))
-	}
-
-	start := len(s.buffer)
-	s.buffer = binary.BigEndian.AppendUint32(append(s.buffer, value...), crc)
-	return slices.Clip(s.buffer[start:]), crc
+	sealed := append(make([]byte, 0, len(value)+crcLen), value...)
+	return binary.BigEndian.AppendUint32(sealed, crc), crc
 }
-
-func (s *sealer) reset() { s.buffer = s.buffer[:0] }
 
 // crcOf returns the checksum that a stored value carries.
 func crcOf(stored []byte) (uint32, error) {

@@ -1,8 +1,6 @@
 package record
 
 import (
-	"google.golang.org/protobuf/encoding/protowire"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -12,45 +10,13 @@ func EncodeVM(vm *logv1.VM) []byte { return encodeShortened(vm, vm.WrittenSpec) 
 
 // encodeShortened is EncodeVM with written in place of the written spec.
 func encodeShortened(vm *logv1.VM, written *blixardv1.VMSpec) []byte {
-	var short logv1.VM
-	vm.CopyInto(&short)
+	short := logv1.Shallow(vm)
 	short.WrittenSpec = written
-
-	// logv1.Encode takes an interface, and would move the copy to the heap.
-	if !hasSourceTwice(vm) {
-		encoded := make([]byte, short.SizeWire())
-		short.WriteWire(encoded, len(encoded))
-		return encoded
+	if hasSourceTwice(vm) {
+		short.Spec = logv1.Shallow(vm.Spec)
+		short.Spec.Source = nil
 	}
-
-	var spec blixardv1.VMSpec
-	vm.Spec.CopyInto(&spec)
-	spec.Source = nil
-	return encodeWithSpec(&short, &spec)
-}
-
-// encodeWithSpec returns the encoding of vm with another spec, and changes vm. To set the field instead would move
-// spec to the heap.
-func encodeWithSpec(vm *logv1.VM, spec *blixardv1.VMSpec) []byte {
-	// Fields are in the order of their numbers, and only these two precede the spec.
-	const specField = 3
-	before := logv1.VM{Name: vm.Name, Uid: vm.Uid}
-	after := vm
-	after.Name = ""
-	after.Uid = ""
-	after.Spec = nil
-
-	specStart := before.SizeWire()
-	specBytes := spec.SizeWire()
-	specEnd := specStart + protowire.SizeTag(specField) + protowire.SizeBytes(specBytes)
-	encoded := make([]byte, specEnd+after.SizeWire())
-
-	before.WriteWire(encoded, specStart)
-	withTag := protowire.AppendTag(encoded[:specStart], specField, protowire.BytesType)
-	protowire.AppendVarint(withTag, uint64(specBytes))
-	spec.WriteWire(encoded, specEnd)
-	after.WriteWire(encoded, len(encoded))
-	return encoded
+	return logv1.Encode(short)
 }
 
 func hasSourceTwice(vm *logv1.VM) bool {

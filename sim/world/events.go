@@ -87,8 +87,7 @@ type (
 	MachineCloned struct{ Clone *Machine }
 	// RequestAccepted precedes the step of a node for a request. Command is nil for a read.
 	RequestAccepted struct{ Command *logv1.Command }
-	// NodeStepped has the input and the output of a step, before the output is executed. The next step
-	// reuses Output.Applied.
+	// NodeStepped has the input and the output of a step, before the output is executed.
 	NodeStepped struct {
 		Daemon *Daemon
 		Input  core.Input
@@ -108,7 +107,7 @@ type (
 		Applied bool
 	}
 	// EntryApplied has the changes of a log entry, once, after [World.Newest] has applied them. State may contain
-	// later entries. The next step reuses Changes.
+	// later entries.
 	EntryApplied struct {
 		Changes []cluster.Change
 		State   *cluster.State

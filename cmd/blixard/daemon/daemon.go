@@ -7,9 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
-	"runtime/debug"
 	"strconv"
 	"strings"
 	"sync"
@@ -77,10 +75,6 @@ const (
 	failureGrace  = time.Second
 )
 
-// serverGCPercent is a server's default for GOGC. Each collection visits the whole state, and with Go's default of 100
-// that takes a tenth of a busy server's time. The price is a heap of up to four times the live data, instead of twice.
-const serverGCPercent = 300
-
 // RunDaemon runs a node until ctx ends or a fatal error occurs, and writes its log to stderr. cfg must have its
 // defaults, and be valid. The VMs continue to run after RunDaemon has returned.
 func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
@@ -95,9 +89,6 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	d, err := newDaemon(cfg, log)
 	if err != nil {
 		return err
-	}
-	if d.self.Server && os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(serverGCPercent)
 	}
 	allowSleep := inhibitSleep(log)
 	defer allowSleep()

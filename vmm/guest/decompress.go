@@ -10,6 +10,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/mikelolasagasti/xz" // has the filter for x86 code that kernels use
+	"github.com/pierrec/lz4/v4"
 	"github.com/ulikunitz/xz/lzma"
 )
 
@@ -26,7 +27,7 @@ var compressions = []struct {
 	{"lzma", "\x5d\x00\x00", streamed(lzmaReader)},
 	{"xz", "\xfd7zXZ\x00", streamed(xzReader)},
 	{"lzo", lzopMagic, decodeLZO},
-	{"lz4", lz4Magic, decodeLZ4},
+	{"lz4", "\x02\x21\x4c\x18", streamed(lz4Reader)}, // the legacy format
 	{"zstd", "\x28\xb5\x2f\xfd", decodeZstd},
 }
 
@@ -84,6 +85,7 @@ func streamed(newReader func(io.Reader) (io.Reader, error)) func([]byte) ([]byte
 
 func gzipReader(r io.Reader) (io.Reader, error)  { return gzip.NewReader(r) }
 func bzip2Reader(r io.Reader) (io.Reader, error) { return bzip2.NewReader(r), nil }
+func lz4Reader(r io.Reader) (io.Reader, error)   { return lz4.NewReader(r), nil }
 func xzReader(r io.Reader) (io.Reader, error)    { return xz.NewReader(r, maxUnpacked) }
 
 func lzmaReader(r io.Reader) (io.Reader, error) {

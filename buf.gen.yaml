@@ -8,6 +8,3 @@ plugins:
     opt:
       - paths=source_relative
       - simple
-  - local: ["go", "run", "./proto/protoc-gen-go-wire"]
-    out: proto
-    opt: paths=source_relative

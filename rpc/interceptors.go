@@ -111,12 +111,6 @@ func checkNoUnknown(m any) error {
 
 // findUnknownField returns the path of the first nested message that has unknown fields.
 func findUnknownField(message protoreflect.Message) (path string, found bool) {
-	// Some messages have generated code, which is faster than reflection.
-	generated, isGenerated := message.Interface().(interface{ HasUnknown() bool })
-	if isGenerated && !generated.HasUnknown() {
-		return "", false
-	}
-
 	if len(message.GetUnknown()) > 0 {
 		return "", true
 	}

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -31,4 +33,4 @@ func copyNode(n *logv1.Node) *logv1.Node {
 }
 
 // clone returns a deep copy of m.
-func clone[M logv1.Value[M]](m M) M { return logv1.Clone(m) }
+func clone[M proto.Message](m M) M { return logv1.Clone(m) }

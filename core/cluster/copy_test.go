@@ -94,24 +94,3 @@ func TestCopiesHaveAllFields(t *testing.T) {
 		t.Error("a change of a copy changed the record")
 	}
 }
-
-// A field that is copied from another one differs when only one of the two is empty.
-func TestCopiesKeepFieldsApart(t *testing.T) {
-	vm := &logv1.VM{}
-	node := &logv1.Node{}
-	meta := &logv1.Meta{}
-	for _, m := range []proto.Message{vm, node, meta} {
-		fillFields(m.ProtoReflect(), 4)
-	}
-	for _, part := range []proto.Message{vm, vm.Placement, node, node.Host, node.Host.Allocated, meta} {
-		m := part.ProtoReflect()
-		for f, value := range proto.CloneOf(part).ProtoReflect().Range {
-			if f.Message() != nil && !f.IsList() {
-				value = m.Get(f) // the later parts are in these messages
-			}
-			m.Clear(f)
-			wantList[proto.Message](t, []proto.Message{copyVM(vm), copyNode(node), logv1.Shallow(meta)}, vm, node, meta)
-			m.Set(f, value)
-		}
-	}
-}

@@ -99,6 +99,6 @@ func (tx *tx) offerRoom(old, now proto.Message) {
 // releasesPort reports whether the placement now lacks a port of old. Either may be nil.
 func releasesPort(old, now *logv1.Placement) bool {
 	return slices.ContainsFunc(old.GetPorts(), func(port *logv1.HostPort) bool {
-		return !slices.ContainsFunc(now.GetPorts(), port.EqualTo)
+		return !slices.ContainsFunc(now.GetPorts(), func(p *logv1.HostPort) bool { return logv1.Equal(p, port) })
 	})
 }

@@ -25,7 +25,7 @@ func gatherDevices(pod *blixardv1.VMSpec) {
 		for _, own := range member.Container.Disks {
 			disk := logv1.Shallow(own)
 			disk.Name = member.DiskName(own)
-			if !slices.ContainsFunc(boot.Disks, disk.EqualTo) {
+			if !slices.ContainsFunc(boot.Disks, func(d *blixardv1.Disk) bool { return logv1.Equal(d, disk) }) {
 				boot.Disks = append(boot.Disks, disk)
 			}
 		}

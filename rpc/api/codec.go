@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/text"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // The replicated state has markers in place of sentences (package text). The codecs expand them when
@@ -39,14 +38,14 @@ func (protoCodec) MarshalAppend(to []byte, m any) ([]byte, error) {
 		return nil, err
 	}
 
-	encoded, err := logv1.Append(to, msg)
+	encoded, err := proto.MarshalOptions{}.MarshalAppend(to, msg)
 	if err != nil {
 		return nil, err
 	}
 	if !text.Marked(encoded[len(to):]) {
 		return encoded, nil
 	}
-	return logv1.Append(to, ExpandMarkers(msg))
+	return proto.MarshalOptions{}.MarshalAppend(to, ExpandMarkers(msg))
 }
 
 func (protoCodec) Unmarshal(b []byte, m any) error {
@@ -54,8 +53,7 @@ func (protoCodec) Unmarshal(b []byte, m any) error {
 	if err != nil {
 		return err
 	}
-	proto.Reset(msg)
-	return logv1.Decode(b, msg)
+	return proto.Unmarshal(b, msg)
 }
 
 // jsonMarker is the beginning of a marker, as JSON escapes it.

@@ -14,8 +14,9 @@ import (
 	"syscall"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // The limits of probeProcess.
@@ -191,7 +192,7 @@ func (b *frameBuffer) add(message core.Message) (size int, err error) {
 	// The message is encoded in place, so its length is filled in afterwards.
 	start := len(b.frames)
 	frames := append(b.frames, make([]byte, frameHeaderSize)...)
-	frames, err = logv1.Append(frames, message.PackInto(&b.raft))
+	frames, err = proto.MarshalOptions{}.MarshalAppend(frames, message.PackInto(&b.raft))
 	size = len(frames) - start - frameHeaderSize
 	if err != nil {
 		return size, err

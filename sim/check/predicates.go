@@ -1,6 +1,8 @@
 package check
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -96,7 +98,7 @@ func (w *env) isRespondingMember(state *cluster.State, m *world.Machine) bool {
 // isSameMessage reports whether two messages are equal. Records share their unchanged parts, so the pointers usually decide.
 func isSameMessage[M interface {
 	comparable
-	logv1.Value[M]
+	proto.Message
 }](a, b M) bool {
 	return a == b || logv1.Equal(a, b)
 }

@@ -89,7 +89,7 @@ func (b *Builder) confinedEnv(work string, proxy *url.URL) ([]string, error) {
 	}
 	port, _ := strconv.ParseUint(proxy.Port(), 10, 16) // the port of a listener is a number
 	readable := append(b.readablePaths(), work, self)
-	rules, err := json.Marshal(confinement{Readable: readable, Port: port})
+	rules, err := json.Marshal(confinement{Readable: readable, Port: uint16(port)})
 	if err != nil {
 		return nil, fmt.Errorf("encode the confinement of Nix: %w", err)
 	}

@@ -21,7 +21,7 @@ import (
 func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	if landlockVersion() < landlockFiles {
+	if !hasLandlock() {
 		t.Skip("the kernel lacks Landlock")
 	}
 	h.cfg.Path = realNix(t)
@@ -111,7 +111,7 @@ func TestFirstEvaluationCreatesTheStore(t *testing.T) {
 	program, _ := filepath.EvalSymlinks(filepath.Join(realNix(t), "nix"))
 	if os.Getenv(insideVariable) == "" {
 		canMount := exec.Command("unshare", "--mount", "true").Run() == nil
-		if !canMount || landlockVersion() < landlockFiles || strings.HasPrefix(program, "/nix/") {
+		if !canMount || !hasLandlock() || strings.HasPrefix(program, "/nix/") {
 			t.Skip("root, Landlock, and a Nix outside of /nix are required")
 		}
 

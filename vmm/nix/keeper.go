@@ -80,7 +80,7 @@ func runKeeper(memory string, argv []string) int {
 	if err != nil {
 		return failExec(err)
 	}
-	if err := confineThread(); err != nil {
+	if err := confineKeeper(); err != nil {
 		return failExec(err)
 	}
 

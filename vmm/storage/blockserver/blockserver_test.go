@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -190,16 +189,16 @@ func TestKillSparesThePidOfAnEndedConnection(t *testing.T) {
 	g.write(0, "second")
 }
 
-func TestReceiverOfRootIsNotRoot(t *testing.T) {
+func TestBlockServersOfRootAreNotRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can change the user")
 	}
 	r := newRig(t, nil)
+	writer := r.startSyncedGuest().server.Process.Pid
 	receivers, _ := filepath.Glob(filepath.Join(r.mirror.run, "b", "*"))
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pidOf(t, receivers[0])))
-	if err != nil || regexp.MustCompile(`(?m)^(Uid|Gid|Groups):.*\b0\b|^CapPrm:\s0*[^0\n]`).Match(status) {
-		t.Fatalf("the receiver has rights of root (%v):\n%s", err, status)
-	}
+
+	testtier.WantUnprivileged(t, pidOf(t, receivers[0]))
+	testtier.WantUnprivileged(t, writer)
 }
 
 // Connections that send nothing replace each other, and not the older connection of another address.
@@ -337,7 +336,7 @@ func TestDeletedMirrorFallsOutOfSyncBeforeTheNextFlushEnds(t *testing.T) {
 func confinedMain() int {
 	runtime.LockOSThread()
 	parent := os.Getppid()
-	if err := confine(options{IsMirror: true, User: sameUser()}); err != nil {
+	if err := dropRights(options{IsMirror: true, User: sameUser()}); err != nil {
 		fmt.Println(err)
 		return 1
 	}

@@ -104,7 +104,7 @@ func run(argument string) error {
 	if err != nil {
 		return err
 	}
-	if err := confine(opts); err != nil {
+	if err := dropRights(opts); err != nil {
 		return err
 	}
 

@@ -165,7 +165,10 @@ func TestNames(t *testing.T) {
 		{"127.1.0.50", "ledger.shop.blixard.internal", dns.TypeA, "NXDOMAIN"},
 		{"127.1.0.50", "pay.example.org", dns.TypeA, "192.0.2.0"},
 		{"127.1.0.50", "impostor", dns.TypeA, "127.1.0.51"},
-		{web, "cache.clone", dns.TypeA, "127.1.0.41"},
+		{web, "cache.clone", dns.TypeA, "192.0.2.0"}, // an editor could call the container github, and the pod com
+		{web, "cache.clone.shop.blixard.internal", dns.TypeA, "127.1.0.41"},
+		{"127.1.0.40", "cache.clone", dns.TypeA, "127.1.0.41"},
+		{web, "cache.pod", dns.TypeA, "127.1.0.31"},
 		{web, "my_DB.1", dns.TypeA, "127.1.0.3"},
 		{both, "safe.vault.blixard.internal", dns.TypeA, "127.2.0.2"}, // not the alias of db
 		{web, "db", dns.TypeMX, "NOERROR"},

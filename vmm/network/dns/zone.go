@@ -79,19 +79,30 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 		if strings.HasSuffix(label, "."+boot.Domain) {
 			continue
 		}
-		if found := z.addressRecords(owner, iface.Network, label); len(found) > 0 {
+		members := z.membersNamed(iface.Network, label)
+		if label == name {
+			members = slices.DeleteFunc(members, func(m netplan.Member) bool { return z.needsFullName(m, label) })
+		}
+		if found := z.addressRecords(owner, iface.Network, label, members); len(found) > 0 {
 			return found, true
 		}
 	}
 	return nil, exists
 }
 
+// needsFullName reports whether a label is CONTAINER.POD for another pod outside of all projects. That is the only
+// name with a dot that editors can form, and the container github of the pod com must not replace a host of the internet.
+func (z zone) needsFullName(m netplan.Member, label string) bool {
+	isNameOfContainer := m.VM.Container != "" && strings.EqualFold(m.VM.Name, label)
+	return isNameOfContainer && m.VM.Project == "" && m.VM.Uid != z.client.Uid
+}
+
 // addressRecords returns the A and AAAA records of a label in one network. As in Docker, the network must ask for the
 // latter, because clients try IPv6 first, and many programs listen only at 0.0.0.0.
-func (z zone) addressRecords(owner, network, label string) (records []dns.RR) {
+func (z zone) addressRecords(owner, network, label string, members []netplan.Member) (records []dns.RR) {
 	settings, _ := z.table.Network(network)
 	listed := map[[2]string]bool{} // the replicas of a service share its addresses
-	for _, member := range z.membersNamed(network, label) {
+	for _, member := range members {
 		addresses := member.AddressesFor(label)
 		if listed[addresses] {
 			continue

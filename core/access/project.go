@@ -42,6 +42,10 @@ func ProjectOf(s Records, claim index.Claim) string {
 				return project
 			}
 		}
+	case index.ClaimRepository:
+		if claim.Name == bootspec.IngressRepository { // also before the ingress exists
+			return bootspec.IngressProject
+		}
 	case index.ClaimVolume: // an imported volume has the name that Compose would give it, and joins with the next deploy
 		return projectInName(s, claim.Name, "_")
 	}
@@ -97,11 +101,11 @@ func projectOfSnapshot(s Records, snapshot *logv1.VMSnapshot) string {
 }
 
 // projectInName returns the existing project with which a name such as shop_data or shop-web-1 begins, or "".
-// The next deploy may need such a name.
+// The next deploy may need such a name. The project of the ingress always counts, because everybody knows its names.
 func projectInName(s Records, name, separators string) string {
 	for i := range min(len(name), vmspec.MaxName) {
 		isSeparator := strings.IndexByte(separators, name[i]) >= 0
-		if isSeparator && s.HasProject(name[:i]) {
+		if isSeparator && (name[:i] == bootspec.IngressProject || s.HasProject(name[:i])) {
 			mark.Reach("access: a name is reserved for a project")
 			return name[:i]
 		}

@@ -14,6 +14,8 @@ const (
 	IngressProject = "blixard-ingress"
 	IngressName    = "ingress"
 	IngressService = IngressProject + "/" + IngressName
+	// IngressRepository is the name of its default image, without the tag.
+	IngressRepository = "caddy"
 )
 
 // The ports that the ingress publishes.

@@ -33,7 +33,7 @@ var (
 
 const (
 	// DefaultImage is Caddy's own image.
-	DefaultImage = "caddy:2.11"
+	DefaultImage = bootspec.IngressRepository + ":2.11"
 	// InternalCA is the value of Settings.CA for certificates that Caddy signs itself.
 	InternalCA = "internal"
 	// RootPath is the root certificate of that CA in the guest.

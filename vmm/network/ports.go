@@ -67,5 +67,6 @@ func portOwner(p *blixardv1.PortForward) string {
 	if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 		protocol = netplan.UDP
 	}
-	return listeners.OwnerOf(protocol, netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(p.HostPort)))
+	at := netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(p.HostPort))
+	return listeners.Owner(listeners.InodeAt(protocol, at))
 }

@@ -61,6 +61,8 @@ func (h *Host) openRouter() error {
 		Log:      h.cfg.Log,
 		Routed:   func(revision uint64) { h.sendObservation(vmm.Observed{Routed: revision}) },
 		Report:   h.reportNetwork,
+
+		DialHypervisor: driver.DialHypervisor,
 	})
 	return err
 }

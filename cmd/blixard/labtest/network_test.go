@@ -61,7 +61,7 @@ func joinHosts(m1, m2 machine) (leave func()) {
 	return func() {
 		for _, m := range []machine{m2, m1} {
 			m.deleteNode()
-			m.expect("^0\n0$", "! ls /sys/class/net | grep blx && ! pgrep -u root blixard-router && cat /proc/sys/net/ipv[46]/conf/all/forwarding")
+			m.expect("^0\n0$", "! ls /sys/class/net | grep blx && ! pgrep -u root,1899999999 blixard-router && cat /proc/sys/net/ipv[46]/conf/all/forwarding")
 		}
 	}
 }

@@ -42,7 +42,6 @@ type Backend struct {
 	relay      *relayLink      // nil while no port needs it
 	taps       map[string]*tap // by name
 	conflicts  []conflict
-	owners     map[uint32]string // of the conflicts' sockets, by inode
 
 	hasModule   func() bool
 	tunnel      *tunnel.Tunnel // nil while the node has no port
@@ -123,7 +122,7 @@ func Open(env router.Env) (*Backend, error) {
 	}
 
 	var err error
-	b.forwarding, err = loadForwarding(env.Dir)
+	b.forwarding, err = openForwarding(env.Dir)
 	if err != nil {
 		return nil, err
 	}
@@ -177,6 +176,7 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	b.deleteStaleFlows(plan)
 
 	var firewallErr error
+	b.inspector.setLegacy(s.LegacyFirewalls)
 	report.Firewall, firewallErr = b.inspector.inspect(plan, b.firewall.foreignVersion.Load(), extent)
 
 	var floatingErr error
@@ -334,7 +334,7 @@ func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, startOver boo
 	if err != nil {
 		return fmt.Errorf("list the routes: %w", err)
 	}
-	return b.forwarding.claim(b.env.Dir)
+	return b.forwarding.claim()
 }
 
 // openSockets starts the name server and the prober at the tunnel address.
@@ -489,7 +489,7 @@ func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 // Leave removes the cluster's network from the host's kernel. The rules go last, because they guard everything else.
 func (b *Backend) Leave() error {
 	b.Close()
-	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(rulesAbsent), removeRelay()}
+	errs := []error{b.floating.releaseAll(), b.forwarding.restore(), setRules(rulesAbsent), removeRelay()}
 	for name := range b.taps { // of VMs that are still ending, or whose daemon is gone
 		errs = append(errs, deleteLink(name))
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -87,16 +86,17 @@ func conflictContents(conflicts []conflict) contents {
 
 // reportConflicts returns one conflict for each port of a VM.
 func (b *Backend) reportConflicts() (list []*logv1.PortConflict) {
-	owners := map[uint32]string{}
 	for _, c := range b.conflicts {
 		if len(list) == maxConflicts {
 			break
 		}
 
 		report := &logv1.PortConflict{
-			VmUid:    c.forward.UID,
-			Port:     uint32(c.listener.Address.Port()),
-			Protocol: blixardv1.Protocol_PROTOCOL_TCP,
+			VmUid:       c.forward.UID,
+			Port:        uint32(c.listener.Address.Port()),
+			Protocol:    blixardv1.Protocol_PROTOCOL_TCP,
+			Program:     listeners.Unknown,
+			SocketInode: c.listener.Inode,
 		}
 		if c.forward.Protocol == netplan.UDP {
 			report.Protocol = blixardv1.Protocol_PROTOCOL_UDP
@@ -104,17 +104,8 @@ func (b *Backend) reportConflicts() (list []*logv1.PortConflict) {
 		if len(list) > 0 && isSamePort(list[len(list)-1], report) { // the conflicts are sorted
 			continue
 		}
-
-		// Owner reads the open files of all processes, so its result is kept for the next call.
-		report.Program = b.owners[c.listener.Inode]
-		if report.Program == "" {
-			report.Program = strings.ToValidUTF8(c.listener.Owner(), "?")
-		}
-		owners[c.listener.Inode] = report.Program
 		list = append(list, report)
 	}
-
-	b.owners = owners
 	return list
 }
 

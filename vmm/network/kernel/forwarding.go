@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -13,7 +14,6 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/network/links"
 )
 
@@ -26,28 +26,30 @@ import (
 type forwarding struct {
 	Interfaces []string // for IPv4
 	IPv6       bool
+
+	// file is overwritten in place, because the router can't create files. Like the settings, it need not survive a power cut.
+	file *os.File
 }
 
 const forwardingFile = "forwarding.json"
 
-// loadForwarding returns the record of an earlier router, or an empty one.
-func loadForwarding(dir string) (f forwarding, err error) {
-	b, err := os.ReadFile(filepath.Join(dir, forwardingFile))
-	if errors.Is(err, os.ErrNotExist) {
-		return f, nil
-	}
+// openForwarding returns the record of an earlier router, or an empty one.
+func openForwarding(dir string) (f forwarding, err error) {
+	f.file, err = os.OpenFile(filepath.Join(dir, forwardingFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return f, fmt.Errorf("read the record of forwarding: %w", err)
+		return f, fmt.Errorf("open the record of forwarding: %w", err)
 	}
-	if err := json.Unmarshal(b, &f); err != nil {
-		return f, fmt.Errorf("decode %s: %w", forwardingFile, err)
+
+	// The end of a longer, earlier record may follow the first value.
+	if err := json.NewDecoder(f.file).Decode(&f); err != nil && !errors.Is(err, io.EOF) {
+		return f, errors.Join(fmt.Errorf("decode %s: %w", forwardingFile, err), f.file.Close())
 	}
 	return f, nil
 }
 
-// claim records in dir where forwarding is off, and forgets the settings that another program has taken over.
-func (f *forwarding) claim(dir string) error {
-	next := forwarding{IPv6: forwarding6("all").is("0") || f.ownsIPv6()}
+// claim records where forwarding is off, and forgets the settings that another program has taken over.
+func (f *forwarding) claim() error {
+	next := forwarding{IPv6: forwarding6("all").is("0") || f.ownsIPv6(), file: f.file}
 	for _, name := range interfacesOf("ipv4") {
 		isOutside := name != "default" && name != "lo" && !strings.HasPrefix(name, links.Prefix)
 		if !isOutside {
@@ -65,7 +67,7 @@ func (f *forwarding) claim(dir string) error {
 	if err != nil {
 		return fmt.Errorf("encode the record of forwarding: %w", err)
 	}
-	if err := durable.WriteFile(filepath.Join(dir, forwardingFile), b, 0o600); err != nil {
+	if _, err := f.file.WriteAt(b, 0); err != nil {
 		return fmt.Errorf("record where forwarding is off: %w", err)
 	}
 	*f = next
@@ -95,7 +97,7 @@ func (f *forwarding) enable() error {
 }
 
 // restore turns off what is still Blixard's.
-func (f *forwarding) restore(dir string) error {
+func (f *forwarding) restore() error {
 	var errs []error
 	for _, name := range f.Interfaces {
 		if f.ownsIPv4(name) {
@@ -105,7 +107,7 @@ func (f *forwarding) restore(dir string) error {
 	if f.ownsIPv6() {
 		errs = append(errs, setForwarding6("0"))
 	}
-	errs = append(errs, os.RemoveAll(filepath.Join(dir, forwardingFile)))
+	errs = append(errs, f.file.Truncate(0))
 
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("turn forwarding off: %w", err)

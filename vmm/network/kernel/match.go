@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/netplan"
+	"github.com/blixard/blixard/vmm/network/router"
 )
 
 // This file has the words in which rules.go writes its rules. Their names follow nft(8).
@@ -190,19 +191,20 @@ var (
 	// hasSocket matches a packet that a socket of the host would get.
 	hasSocket = term{&expr.Socket{Key: expr.SocketKeyWildcard, Register: 1}, &expr.Cmp{Op: expr.CmpOpLte, Register: 1, Data: []byte{1}}}
 
-	isEthernet    = meta(nftables.TypeARPHRD, expr.MetaKeyIIFTYPE).is(binaryutil.NativeEndian.PutUint16(unix.ARPHRD_ETHER)...)
-	isSentByRoot  = meta(nftables.TypeUID, expr.MetaKeySKUID).is(native(0)...)
-	isSentByUser  = meta(nftables.TypeUID, expr.MetaKeySKUID).isNot(native(0)...)
-	isEstablished = ctState.hasAny(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
-	isRelated     = ctState.hasAny(expr.CtStateBitRELATED)
-	isOriginal    = conntrack(nftables.TypeCTDir, expr.CtKeyDIRECTION).is(0)
-	isReply       = conntrack(nftables.TypeCTDir, expr.CtKeyDIRECTION).is(1)
-	isNew         = ctState.hasAny(expr.CtStateBitNEW)
-	isInvalid     = ctState.hasAny(expr.CtStateBitINVALID)
-	isTranslated  = ctStatus.hasAny(statusDNAT)
-	isSYN         = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpNeq, []byte{0}))
-	lacksSYN      = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpEq, []byte{0}))
-	isPing        = slices.Concat(ip.term, protocol(ip.icmp), icmpType.is(icmpEchoRequest))
+	isEthernet     = meta(nftables.TypeARPHRD, expr.MetaKeyIIFTYPE).is(binaryutil.NativeEndian.PutUint16(unix.ARPHRD_ETHER)...)
+	isSentByRoot   = meta(nftables.TypeUID, expr.MetaKeySKUID).is(native(0)...)
+	isSentByRouter = meta(nftables.TypeUID, expr.MetaKeySKUID).is(native(router.UserID)...)
+	isSentByUser   = meta(nftables.TypeUID, expr.MetaKeySKUID).isNot(native(0)...)
+	isEstablished  = ctState.hasAny(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
+	isRelated      = ctState.hasAny(expr.CtStateBitRELATED)
+	isOriginal     = conntrack(nftables.TypeCTDir, expr.CtKeyDIRECTION).is(0)
+	isReply        = conntrack(nftables.TypeCTDir, expr.CtKeyDIRECTION).is(1)
+	isNew          = ctState.hasAny(expr.CtStateBitNEW)
+	isInvalid      = ctState.hasAny(expr.CtStateBitINVALID)
+	isTranslated   = ctStatus.hasAny(statusDNAT)
+	isSYN          = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpNeq, []byte{0}))
+	lacksSYN       = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpEq, []byte{0}))
+	isPing         = slices.Concat(ip.term, protocol(ip.icmp), icmpType.is(icmpEchoRequest))
 )
 
 // Actions.

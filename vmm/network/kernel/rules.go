@@ -373,7 +373,8 @@ func (p policy) outputChain() *chain {
 	// The entry for this packet would turn the guest's packets into replies.
 	c.add(isNew, lacksSYN, deny)
 
-	c.add(isSentByRoot, accept) // health checks and the prober; root could open the tap anyway
+	c.add(isSentByRoot, accept)   // health checks; root could open the tap anyway
+	c.add(isSentByRouter, accept) // the relay
 	c.add(isSentByUser, deny)
 	c.add(isEstablished, accept) // the last packets of a closed socket have no user
 	c.add(deny)

@@ -54,16 +54,21 @@ func (n *inspector) inspect(plan *netplan.Plan, version uint64, extent scope) (*
 	return n.report, nil
 }
 
+func (n *inspector) setLegacy(families []string) {
+	if !slices.Equal(families, n.legacy) {
+		n.legacy = families
+		n.isStale = true
+	}
+}
+
 func (n *inspector) readHost() error {
 	entrances, err := listEntrances()
 	if err != nil {
 		return err
 	}
-	legacy := ruleset.LegacyFamilies()
 
-	if !slices.Equal(entrances, n.entrances) || !slices.Equal(legacy, n.legacy) {
+	if !slices.Equal(entrances, n.entrances) {
 		n.entrances = entrances
-		n.legacy = legacy
 		n.isStale = true
 	}
 	return nil

@@ -88,12 +88,12 @@ func (l Listener) Overlaps(address netip.Addr) bool {
 // Unknown is the owner of a socket that no visible process has.
 const Unknown = "another program"
 
-// Owner describes the process that has the socket, as "nginx (pid 812)". Owner reads the open files of all processes.
-func (l Listener) Owner() string {
+// Owner describes the process that has a socket, as "nginx (pid 812)". Owner reads the open files of all processes.
+func Owner(inode uint32) string {
 	procs, _ := procfs.AllProcs()
 	slices.SortFunc(procs, func(a, b procfs.Proc) int { return a.PID - b.PID }) // a parent before its workers
 
-	socket := fmt.Sprintf("socket:[%d]", l.Inode)
+	socket := fmt.Sprintf("socket:[%d]", inode)
 	for _, proc := range procs {
 		files, err := proc.FileDescriptorTargets()
 		if err != nil || !slices.Contains(files, socket) {
@@ -106,14 +106,14 @@ func (l Listener) Owner() string {
 	return Unknown
 }
 
-// OwnerOf describes the process that keeps others from listening at an address, or returns [Unknown].
-func OwnerOf(protocol netplan.Protocol, at netip.AddrPort) string {
+// InodeAt returns the socket that keeps others from listening at an address, or 0.
+func InodeAt(protocol netplan.Protocol, at netip.AddrPort) uint32 {
 	list, _ := List()
 	for _, l := range list {
 		hasPort := l.Protocol == protocol && l.Address.Port() == at.Port()
 		if hasPort && l.Overlaps(at.Addr()) {
-			return l.Owner()
+			return l.Inode
 		}
 	}
-	return Unknown
+	return 0
 }

@@ -33,6 +33,8 @@ type State struct {
 	Attachments map[string]Attachment
 	// LeaseDeadline is the end of the host's lease in BOOTTIME nanoseconds, or 0. Only floating addresses depend on it.
 	LeaseDeadline int64
+	// LegacyFirewalls is the result of ruleset.LegacyFamilies, which only root can get.
+	LegacyFirewalls []string
 }
 
 // Attachment is an interface of a VM that has a process on this host, or is about to get one.
@@ -51,11 +53,13 @@ type Attachment struct {
 // Env is what a Backend gets from its process.
 type Env struct {
 	Identity
-	// Dir is a directory in memory that outlives the process.
+	// Dir is a directory in memory that outlives the process. A backend can open files there only while it is opened itself.
 	Dir string
 	Log *slog.Logger
 	// View calls read with the table, which does not change meanwhile. Any goroutine may call View.
 	View func(read func(*netplan.Table))
+	// DialHypervisor has the daemon connect to a hypervisor.
+	DialHypervisor Dialer
 }
 
 // Identity is fixed for the life of a router.

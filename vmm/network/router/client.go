@@ -17,6 +17,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netplan"
+	"github.com/blixard/blixard/vmm/network/ruleset"
 )
 
 // Config configures a Client.
@@ -26,6 +27,8 @@ type Config struct {
 	Dir string
 	// Cgroup is the cgroup2 directory for the router; empty: that of the daemon.
 	Cgroup string
+	// DialHypervisor is required in mode ROOTLESS.
+	DialHypervisor Dialer
 	// Detail says why the mode is not ROOT.
 	Detail string
 	// Report gets the host's report before Open returns, and after each change. A failure of the router is in detail.
@@ -61,7 +64,8 @@ type Client struct {
 
 	reached  atomic.Pointer[[]uint64]
 	reported *logv1.HostNetwork
-	routesAt time.Time // when reported.Routes were read
+	owners   map[uint32]string // of the sockets in reported.PortConflicts, by inode
+	routesAt time.Time         // when reported.Routes were read
 }
 
 // Open returns a client with the table and the attachments of the previous daemon. The router of that
@@ -245,8 +249,14 @@ func (c *Client) check() {
 
 	c.disconnectIfEnded()
 
+	rule := sendIfChanged
+	if legacy := ruleset.LegacyFamilies(); !slices.Equal(legacy, c.state.LegacyFirewalls) {
+		c.state.LegacyFirewalls = legacy
+		rule = sendAlways
+	}
+
 	report := &logv1.HostNetwork{}
-	err := c.sync(sendIfChanged)
+	err := c.sync(rule)
 	c.reached.Store(nil)
 	if err == nil && c.router != nil {
 		err = c.readStatus(report)
@@ -294,7 +304,7 @@ type sendRule int
 const (
 	// sendIfChanged calls it only for a change of the table or the lease.
 	sendIfChanged sendRule = iota
-	// sendAlways is for a caller that has changed the attachments.
+	// sendAlways is for a caller that has changed another part of the state.
 	sendAlways
 )
 
@@ -329,6 +339,12 @@ func (c *Client) connectAndUpdate() error {
 	}
 	if router == nil {
 		return nil
+	}
+	if c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOTLESS {
+		if err := router.offerConnections(c.ctx, c.dialAttached); err != nil {
+			router.close()
+			return err
+		}
 	}
 	c.router = router
 
@@ -369,7 +385,7 @@ func (c *Client) reportRouted() {
 
 // sendUpdate disconnects after a failed call, so that the next sync replaces the lost changes with the full table.
 func (c *Client) sendUpdate(changes []*logv1.NetworkTable) error {
-	request := Request{Attachments: c.state.Attachments, LeaseDeadline: c.state.LeaseDeadline}
+	request := Request{Attachments: c.state.Attachments, LeaseDeadline: c.state.LeaseDeadline, LegacyFirewalls: c.state.LegacyFirewalls}
 	for _, change := range changes {
 		encoded, err := proto.Marshal(change)
 		if err != nil {

@@ -9,6 +9,9 @@
 // The router stores nothing. The [Client] keeps the table and the attachments in the run directory. When
 // the router has died, the client starts another one and sends both again.
 //
+// The router parses the packets of guests, so it gives up the daemon's user, files and most capabilities before
+// the first one: see confine.go. The daemon does for it what needs more rights, as in broker.go.
+//
 // # The life of a router
 //
 // The client starts the router when it has work. A daemon with another executable replaces a router in

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -79,10 +80,27 @@ func ModeInUse(dir string) logv1.NetworkMode {
 	return logv1.NetworkMode_NETWORK_MODE_UNSPECIFIED
 }
 
-// hasRun reports whether a directory has or had a router that has not left the host. Such a router keeps its socket.
+// createMarker returns the file for hasRun. A router can't delete files, so it empties this one when it leaves the host.
+func createMarker(dir string) (*os.File, error) {
+	marker, err := os.OpenFile(filepath.Join(dir, markerFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := marker.Truncate(1); err != nil {
+		return nil, errors.Join(err, marker.Close())
+	}
+	return marker, nil
+}
+
+// hasRun reports whether a directory has or had a router that has not left the host.
 func hasRun(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, socketFile))
-	return err == nil
+	marker, err := os.Stat(filepath.Join(dir, markerFile))
+	return err == nil && marker.Size() > 0
+}
+
+func isDeleted(file *os.File) bool {
+	var stat unix.Stat_t
+	return unix.Fstat(int(file.Fd()), &stat) == nil && stat.Nlink == 0
 }
 
 // forget removes the table, so that the next daemon waits for a current one.

@@ -27,8 +27,9 @@ const pollInterval = 10 * time.Millisecond
 type process struct {
 	dir     string
 	calls   *rpc.Client
-	process *os.Process // nil if the router is in another PID namespace
-	status  Status      // the last answer
+	broker  *net.UnixConn // nil until offerConnections
+	process *os.Process   // nil if the router is in another PID namespace
+	status  Status        // the last answer
 }
 
 // dialRouter connects to the router of a directory.
@@ -205,6 +206,9 @@ func (p *process) wait(ctx context.Context) error {
 
 func (p *process) close() {
 	_ = p.calls.Close()
+	if p.broker != nil {
+		_ = p.broker.Close()
+	}
 	if p.process != nil {
 		_ = p.process.Release()
 	}

@@ -10,6 +10,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/tunnel"
 )
 
@@ -30,6 +31,7 @@ func (c *Client) report(r *logv1.HostNetwork, problem error) {
 	r.Port = uint32(c.state.Table.Port())
 
 	r.Detail = c.detail(r.Detail, problem)
+	c.nameOwners(r.PortConflicts)
 
 	// The last addresses and routes remain if they can't be read now.
 	r.Addresses = c.reported.GetAddresses()
@@ -50,6 +52,26 @@ func (c *Client) report(r *logv1.HostNetwork, problem error) {
 		c.reported = r
 		c.cfg.Report(r)
 	}
+}
+
+// nameOwners replaces the sockets in conflicts by their programs, which the router has no right to look up.
+func (c *Client) nameOwners(conflicts []*logv1.PortConflict) {
+	owners := map[uint32]string{}
+	for _, conflict := range conflicts {
+		inode := conflict.SocketInode
+		if inode == 0 {
+			continue
+		}
+
+		// Owner reads the open files of all processes, so its result is kept for the next call.
+		owners[inode] = c.owners[inode]
+		if owners[inode] == "" {
+			owners[inode] = strings.ToValidUTF8(listeners.Owner(inode), "?")
+		}
+		conflict.Program = owners[inode]
+		conflict.SocketInode = 0
+	}
+	c.owners = owners
 }
 
 // detail returns HostNetwork.detail: the first line of the problem, or else Config.Detail, or else the backend's text.

@@ -30,6 +30,8 @@ const Name = "blixard-router"
 // The files in a router's directory.
 const (
 	socketFile      = "router.sock"
+	brokerFile      = "broker.sock"
+	markerFile      = "in-use"
 	logFile         = "router.log"
 	tableFile       = "table"
 	attachmentsFile = "attachments.json"
@@ -51,6 +53,8 @@ type Request struct {
 	Attachments map[string]Attachment
 	// LeaseDeadline is 0 until the daemon gets its first lease.
 	LeaseDeadline int64
+	// LegacyFirewalls replace the earlier ones.
+	LegacyFirewalls []string
 }
 
 // Status is the router's answer.
@@ -106,6 +110,8 @@ func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
 
 	s.state.Table = netplan.NewTable(s.env.Node)
 	s.env.View = s.view
+	hypervisors := make(broker)
+	s.env.DialHypervisor = hypervisors.dial
 	withoutKey := Identity{Node: s.env.Node, Mode: s.env.Mode}
 	s.status.Store(&Status{Identity: withoutKey, Program: program()})
 	s.backend, err = open(s.env)
@@ -113,22 +119,53 @@ func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
 		return err
 	}
 
-	path := filepath.Join(dir, socketFile)
-	_ = os.Remove(path) // of a router that was killed
-	listener, err := net.Listen("unix", path)
+	return s.serve(hypervisors)
+}
+
+// serve opens the files of the router, gives up the right to do so, and then answers daemons.
+func (s *server) serve(hypervisors broker) error {
+	marker, err := createMarker(s.env.Dir)
 	if err != nil {
-		return fmt.Errorf("listen for the daemon: %w", err)
+		return err
+	}
+	defer marker.Close()
+
+	brokerListener, err := listen("unixpacket", filepath.Join(s.env.Dir, brokerFile))
+	if err != nil {
+		return err
+	}
+	defer brokerListener.Close()
+	listener, err := listen("unix", filepath.Join(s.env.Dir, socketFile))
+	if err != nil {
+		return err
 	}
 	defer listener.Close()
+
+	if err := dropRights(s.env); err != nil {
+		return fmt.Errorf("give up the rights of the daemon: %w", err)
+	}
 
 	calls := rpc.NewServer()
 	if err := calls.RegisterName("Router", service{s}); err != nil {
 		return fmt.Errorf("register the calls of the router: %w", err)
 	}
-
-	go s.accept(listener, calls)
+	go accept(listener, func(daemon *net.UnixConn) {
+		s.daemons.Add(1)
+		defer s.daemons.Add(-1)
+		calls.ServeConn(daemon)
+	})
+	go accept(brokerListener, hypervisors.forwardTo)
 	go s.resolveNames()
-	return s.run(path)
+	return s.run(marker)
+}
+
+func listen(network, path string) (*net.UnixListener, error) {
+	_ = os.Remove(path) // of an earlier router
+	listener, err := net.ListenUnix(network, &net.UnixAddr{Name: path})
+	if err != nil {
+		return nil, fmt.Errorf("listen for the daemon: %w", err)
+	}
+	return listener, nil
 }
 
 // errRunning means that the directory has a router.
@@ -163,9 +200,9 @@ func program() string {
 	return fmt.Sprint(st.Dev, st.Ino, st.Size, st.Mtim)
 }
 
-func (s *server) accept(listener net.Listener, calls *rpc.Server) {
+func accept(listener *net.UnixListener, serve func(*net.UnixConn)) {
 	for {
-		conn, err := listener.Accept()
+		conn, err := listener.AcceptUnix()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
@@ -173,23 +210,18 @@ func (s *server) accept(listener net.Listener, calls *rpc.Server) {
 			time.Sleep(checkInterval) // too many open files
 			continue
 		}
-
-		s.daemons.Add(1)
-		go func() {
-			defer s.daemons.Add(-1)
-			calls.ServeConn(conn)
-		}()
+		go serve(conn)
 	}
 }
 
 // run checks the backend each second, until the router has left the host.
-func (s *server) run(socket string) error {
+func (s *server) run(marker *os.File) error {
 	neededAt := time.Now()
 	tick := time.Tick(checkInterval)
 	for {
 		select {
 		case err := <-s.left:
-			return err
+			return errors.Join(err, marker.Truncate(0))
 		case <-tick:
 		}
 
@@ -198,10 +230,8 @@ func (s *server) run(socket string) error {
 			neededAt = time.Now()
 		}
 
-		_, err := os.Stat(socket)
-		isDeleted := errors.Is(err, os.ErrNotExist)
 		isIdle := time.Since(neededAt) > idleLimit
-		if isDeleted || isIdle {
+		if isDeleted(marker) || isIdle {
 			s.leave() // the next turn returns the result
 		}
 	}
@@ -342,6 +372,7 @@ func (s service) Update(request Request, status *Status) error {
 			state.Table.Apply(&changes[i])
 		}
 		state.Attachments = request.Attachments
+		state.LegacyFirewalls = request.LegacyFirewalls
 		if request.LeaseDeadline != 0 { // a new daemon has no lease yet
 			state.LeaseDeadline = request.LeaseDeadline
 		}

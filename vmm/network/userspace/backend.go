@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -24,7 +23,7 @@ import (
 // Backend is the router.Backend of the mode ROOTLESS.
 type Backend struct {
 	env            router.Env
-	dialHypervisor Dialer
+	dialHypervisor router.Dialer
 	ctx            context.Context
 	cancel         context.CancelFunc
 	workers        sync.WaitGroup
@@ -51,9 +50,6 @@ type Backend struct {
 
 var _ router.Backend = (*Backend)(nil)
 
-// Dialer connects to the socket of a router.Attachment, and verifies that its hypervisor listens there.
-type Dialer func(ctx context.Context, path string) (*net.UnixConn, error)
-
 // localView is what the path of a packet needs besides the table. Each update replaces it.
 type localView struct {
 	self   netplan.Peer
@@ -72,7 +68,7 @@ type attachedGuest struct {
 }
 
 // Open returns a backend without guests. resolvers returns the host's name servers: see dns.HostResolvers.
-func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Backend, error) {
+func Open(env router.Env, dialHypervisor router.Dialer, resolvers func() []string) (*Backend, error) {
 	b := &Backend{
 		env:            env,
 		dialHypervisor: dialHypervisor,

@@ -21,6 +21,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -224,7 +225,7 @@ func TestProgramKeepsItsPort(t *testing.T) {
 	program, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 	r.must(err)
 	r.addGuest("web", "shop", 1, &blixardv1.PortForward{HostPort: port, GuestPort: 7})
-	if c := r.check(1).PortConflicts; len(c) != 1 || c[0].VmUid != "web" || !strings.HasSuffix(c[0].Program, fmt.Sprintf("(pid %d)", os.Getpid())) {
+	if c := r.check(1).PortConflicts; len(c) != 1 || c[0].VmUid != "web" || !strings.HasSuffix(listeners.Owner(c[0].SocketInode), fmt.Sprintf("(pid %d)", os.Getpid())) {
 		t.Errorf("got %v", c)
 	}
 	if c, err := net.Dial("tcp", fmt.Sprint("[::1]:", port)); err == nil {

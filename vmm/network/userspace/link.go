@@ -7,6 +7,8 @@ import (
 	"io"
 	"net"
 	"time"
+
+	"github.com/blixard/blixard/vmm/network/router"
 )
 
 const (
@@ -69,7 +71,7 @@ func (l limit) start(flow func()) bool {
 }
 
 // run connects to each hypervisor that listens at path, and passes its frames to receive, which must not keep them.
-func (l *link) run(dial Dialer, path string, receive func(*link, []byte)) {
+func (l *link) run(dial router.Dialer, path string, receive func(*link, []byte)) {
 	const (
 		shortest = 10 * time.Millisecond
 		longest  = 250 * time.Millisecond

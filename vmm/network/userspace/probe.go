@@ -48,7 +48,7 @@ func Dial(ctx context.Context, dir string, to netip.AddrPort) (net.Conn, error) 
 
 func (b *Backend) serveProbes() error {
 	path := filepath.Join(b.env.Dir, probeSocket)
-	_ = os.Remove(path) // of a router that was killed
+	_ = os.Remove(path) // of an earlier router
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		return fmt.Errorf("open the socket for health checks: %w", err)

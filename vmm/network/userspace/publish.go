@@ -75,6 +75,7 @@ type listener struct {
 	socket   io.Closer
 	clients  limit  // shared by the ports of a VM and a protocol
 	conflict string // PortConflict.program
+	rival    uint32 // PortConflict.socket_inode
 }
 
 // update opens and closes ports. Accepted connections outlive their port, until ctx ends.
@@ -172,10 +173,11 @@ func (p *publisher) conflicts(t *netplan.Table) (list []*logv1.PortConflict) {
 				continue
 			}
 			list = append(list, &logv1.PortConflict{
-				VmUid:    forward.UID,
-				Port:     uint32(port),
-				Protocol: protocol,
-				Program:  l.conflict,
+				VmUid:       forward.UID,
+				Port:        uint32(port),
+				Protocol:    protocol,
+				Program:     l.conflict,
+				SocketInode: l.rival,
 			})
 		}
 	}
@@ -246,16 +248,18 @@ func (l *listener) updateConflict(port publishedPort, err error) {
 	isOtherHost := errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.EAFNOSUPPORT) // this host lacks the address
 	if err == nil || isOtherHost {
 		l.conflict = ""
+		l.rival = 0
 		return
 	}
-	if l.conflict != "" { // the search for a program is slow, so the first result stays
+	if l.conflict != "" { // the search for a socket is slow, so the first result stays
 		return
 	}
 
 	var errno unix.Errno
 	switch {
 	case errors.Is(err, unix.EADDRINUSE):
-		l.conflict = listeners.OwnerOf(port.protocol, port.at)
+		l.conflict = listeners.Unknown
+		l.rival = listeners.InodeAt(port.protocol, port.at)
 	case errors.Is(err, unix.EACCES):
 		l.conflict = "the kernel, which reserves it for root"
 	case errors.As(err, &errno):

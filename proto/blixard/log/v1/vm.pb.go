@@ -753,7 +753,9 @@ type PortConflict struct {
 	// For people, as "nginx (pid 812)"; at most 100 bytes.
 	Program string `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
 	// The name of the host. Only in VM.port_conflicts.
-	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	// The socket of the program, or 0. Only between a router and its daemon, which looks up the program.
+	SocketInode   uint32 `protobuf:"varint,6,opt,name=socket_inode,json=socketInode,proto3" json:"socket_inode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -821,6 +823,13 @@ func (x *PortConflict) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *PortConflict) GetSocketInode() uint32 {
+	if x != nil {
+		return x.SocketInode
+	}
+	return 0
 }
 
 // HostPort is a port of a host.
@@ -3493,13 +3502,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.blixard.log.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x99\x01\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xbc\x01\n" +
 	"\fPortConflict\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +
 	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x18\n" +
 	"\aprogram\x18\x04 \x01(\tR\aprogram\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\"P\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\x12!\n" +
+	"\fsocket_inode\x18\x06 \x01(\rR\vsocketInode\"P\n" +
 	"\bHostPort\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x120\n" +
 	"\bprotocol\x18\x02 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\xa2\x02\n" +

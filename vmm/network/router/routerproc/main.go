@@ -10,7 +10,6 @@ import (
 	"os"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network/dns"
 	"github.com/blixard/blixard/vmm/network/kernel"
 	"github.com/blixard/blixard/vmm/network/router"
@@ -33,7 +32,7 @@ func Main() int {
 func openBackend(env router.Env) (router.Backend, error) {
 	switch env.Mode {
 	case logv1.NetworkMode_NETWORK_MODE_ROOTLESS:
-		return userspace.Open(env, driver.DialHypervisor, dns.HostResolvers("/etc/resolv.conf"))
+		return userspace.Open(env, env.DialHypervisor, dns.HostResolvers("/etc/resolv.conf"))
 	case logv1.NetworkMode_NETWORK_MODE_ROOT:
 		return kernel.Open(env)
 	default:

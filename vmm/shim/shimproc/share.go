@@ -65,7 +65,7 @@ type ShareMount struct {
 	ReadOnly   bool
 	// Client is the user of the hypervisor; nil: the daemon's.
 	Client *shim.User `json:",omitempty"`
-	// Owner is the user whose rights the server has; nil: root's, without limits. With an owner, At is
+	// Owner is the user whose rights the server has; nil: root's. With an owner, At is
 	// UserShareDir or a name in it, and Source may be a file.
 	Owner *shim.User `json:",omitempty"`
 }
@@ -76,14 +76,16 @@ func (s ShareMount) Step(server ...string) []string {
 	return append([]string{shim.Self, shareFlag, string(text), "--"}, server...)
 }
 
-// prepareWithoutOwner mounts the directory in a new mount namespace, and listens.
+// prepareWithoutOwner mounts the directory in a new mount namespace, listens, and filters the calls of the server.
 func (s ShareMount) prepareWithoutOwner() error {
 	if err := unshareMounts(); err != nil {
 		return err
 	}
 	mountErr := s.mount()
 	listenErr := s.listen()
-	return errors.Join(mountErr, listenErr)
+
+	const keepIDs = false
+	return errors.Join(mountErr, listenErr, filterShareCalls(keepIDs))
 }
 
 func (s ShareMount) mount() error {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The seccomp filter of a share with an owner is a program in classic BPF. A test skips the next Jt instructions
+// The seccomp filter of a share is a program in classic BPF. A test skips the next Jt instructions
 // if it is true, and the next Jf if it is false.
 const (
 	bpfLoad    = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
@@ -60,7 +60,7 @@ func filterShareCalls(keepIDs bool) error {
 
 	nativeArch := auditArches[runtime.GOARCH]
 	if nativeArch == 0 {
-		return fmt.Errorf("shares of users are not supported on %s", runtime.GOARCH)
+		return fmt.Errorf("shares are not supported on %s", runtime.GOARCH)
 	}
 
 	filter := rejectUncheckableCalls(nativeArch)

@@ -58,6 +58,12 @@ func (b Boot) WithELFKernel() (Boot, error) {
 // elfMagic is the beginning of each ELF file.
 const elfMagic = "\x7fELF"
 
+// Any editor can upload a kernel, and the daemon unpacks it in memory that no cgroup of a VM limits. So it
+// unpacks only a few at a time, of a limited size.
+const maxPackedKernelMiB = 128
+
+var unpacking = make(chan struct{}, 4)
+
 // ensureELFKernel returns the path of the kernel in ELF format. A bzImage is unpacked into the state
 // directory.
 func ensureELFKernel(kernel, state string) (string, error) {
@@ -72,6 +78,16 @@ func ensureELFKernel(kernel, state string) (string, error) {
 		return kernel, nil
 	}
 
+	info, err := f.Stat()
+	if err != nil {
+		return "", fmt.Errorf("read the kernel: %w", err)
+	}
+	if info.Size() > maxPackedKernelMiB<<20 {
+		return "", fmt.Errorf("the compressed kernel has %d bytes, and the limit is %d MiB: use a vmlinux", info.Size(), maxPackedKernelMiB)
+	}
+
+	unpacking <- struct{}{}
+	defer func() { <-unpacking }()
 	packed, err := os.ReadFile(kernel)
 	if err != nil {
 		return "", fmt.Errorf("read the kernel: %w", err)

@@ -133,8 +133,9 @@ func probeHTTP(ctx context.Context, probe *blixardv1.HTTPProbe, dial Dialer) err
 	}
 	req.Header.Set("User-Agent", "blixard-probe")
 
+	const maxHeaderBytes = 64 << 10 // a guest chooses the answer, and the daemon holds it in memory
 	client := http.Client{
-		Transport:     &http.Transport{DialContext: dial, DisableKeepAlives: true}, // and no proxy
+		Transport:     &http.Transport{DialContext: dial, DisableKeepAlives: true, MaxResponseHeaderBytes: maxHeaderBytes}, // and no proxy
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	response, err := client.Do(req)

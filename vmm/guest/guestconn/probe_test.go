@@ -47,6 +47,8 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 			http.Redirect(w, r, "/gone", http.StatusFound)
 		case "/gone":
 			w.WriteHeader(http.StatusGone)
+		case "/huge":
+			w.Header().Set("Padding", strings.Repeat("x", 1<<20))
 		case "/slow":
 			<-r.Context().Done()
 		}
@@ -72,6 +74,7 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 		{open(port), ""},
 		{open(nobody), "connection refused"},
 		{get("/", 0), ""},
+		{get("/huge", 0), "headers exceeded"},
 		{get("/moved", 0), ""}, // a redirect succeeds, and is not followed
 		{get("/gone", 0), "returned 410 Gone"},
 		{get("/gone", 410), ""},

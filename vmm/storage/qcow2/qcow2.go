@@ -124,6 +124,7 @@ func Size(f io.ReaderAt) (size int64, err error) {
 	size = int64(be.Uint64(header[sizeAt:]))
 	isVersion3 := be.Uint32(header[magicAt:]) == magic && be.Uint32(header[versionAt:]) == version
 	incompatibleFeatures := be.Uint64(header[incompatibleFeaturesAt:])
+	bits := be.Uint32(header[clusterBitsAt:])
 
 	switch {
 	case !isVersion3:
@@ -134,6 +135,8 @@ func Size(f io.ReaderAt) (size int64, err error) {
 		return 0, errors.New("the qcow2 image is encrypted")
 	case incompatibleFeatures&featureExternalData != 0:
 		return 0, errors.New("the data of the qcow2 image are in another file")
+	case bits < 9 || bits > 21: // 512 bytes to 2 MiB, as in QEMU
+		return 0, fmt.Errorf("the qcow2 image has an invalid cluster size of 2^%d bytes", bits)
 	case !isInRange(size):
 		return 0, fmt.Errorf("the qcow2 image has an invalid size of %d bytes", size)
 	}

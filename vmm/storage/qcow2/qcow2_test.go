@@ -83,3 +83,22 @@ func TestQEMUContinuesWrittenImage(t *testing.T) {
 		t.Fatalf("%v: %q", err, out)
 	}
 }
+
+func TestGrowRefusesInvalidClusterSize(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), "image"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+
+	for _, bits := range []uint32{0, 40} {
+		header := newHeader(1 << 20)
+		be.PutUint32(header[clusterBitsAt:], bits)
+		if _, err := f.WriteAt(header, 0); err != nil {
+			t.Fatal(err)
+		}
+		if err := Grow(f, 2<<20); err == nil {
+			t.Errorf("an image with %d bits for a cluster has grown", bits)
+		}
+	}
+}

@@ -37,7 +37,7 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 		role = logv1.Role_ROLE_OPERATOR
 	case *logv1.CreateVMOp:
 		reach.addNewVM(op.Name, op.Spec)
-		reach.addWrittenVolumes(op.Spec)
+		reach.addMounts(op.Spec)
 	case *logv1.CloneSnapshotOp:
 		reach.addNewVM(op.Vm, records.Snapshot(name).GetSpec())
 	case *logv1.UpdateVMOp:
@@ -136,6 +136,33 @@ func (r *hostReach) addSpec(s *blixardv1.VMSpec) {
 		if len(member.Spec.GetVolumes()) > 0 || member.Spec.GetHealth() != nil {
 			r.possible = true
 		}
+		for _, mount := range member.Spec.GetSecrets() {
+			r.possible = r.possible || r.hasHad(func(m bootspec.Member) bool { return mountsSecret(m.Spec, mount.Secret) })
+		}
+	}
+
+	// Simulated users have few distinct files, so any file of the spec may be one of these uploads.
+	r.possible = r.possible || r.hasHad(func(m bootspec.Member) bool {
+		return len(m.Spec.GetBoot().GetProgram().GetFilePaths()) > 0 || len(bootspec.NixArtifacts(m.Spec)) > 0
+	})
+}
+
+// hasHad reports whether a VM that has reached its host has a matching member in any of its specs.
+func (r *hostReach) hasHad(matches func(bootspec.Member) bool) bool {
+	has := func(spec *blixardv1.VMSpec) bool { return slices.ContainsFunc(bootspec.Members(spec), matches) }
+	had := func(old *logv1.Generation) bool { return has(old.Spec) }
+	return newest.Any(r.Records, func(vm *logv1.VM) bool {
+		return r.hasReached(vm) && (has(vm.Spec) || slices.ContainsFunc(r.History(vm.Name), had))
+	})
+}
+
+// addMounts adds the volumes and the secrets that a new VM would read.
+func (r *hostReach) addMounts(s *blixardv1.VMSpec) {
+	for _, mount := range s.GetVolumes() {
+		r.addResource(logv1.Kind_KIND_VOLUME, mount.Volume)
+	}
+	for _, mount := range s.GetSecrets() {
+		r.addVMs(func(vm *logv1.VM) bool { return mountsSecret(vm.Spec, mount.Secret) })
 	}
 }
 

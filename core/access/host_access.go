@@ -60,6 +60,12 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return true
 	}
 
+	for _, change := range specChanges(s, cmd) {
+		if slices.ContainsFunc(change.newClaims(s), func(claim index.Claim) bool { return IsGuardedData(s, claim) }) {
+			return true
+		}
+	}
+
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_CreateVm: // the VM would get the SSH host key that an admin has prepared, and delete it
 		return s.HostKey(op.CreateVm.GetName()) != nil || oversteps(s, op.CreateVm.GetSpec(), nil)
@@ -99,6 +105,20 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 	return false
 }
 
+// IsGuardedData reports whether a claim is a volume, a secret or an uploaded file of a guarded VM. Editors can't enter
+// that VM, so they must not read its keys and passwords in another way. A deployed flake without a name has no project that would protect them.
+func IsGuardedData(s Records, claim index.Claim) bool {
+	switch claim.Kind {
+	case index.ClaimVolume:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, claim.Name) || IsGuarded(s, s.VMByUID(s.Volume(claim.Name).GetOwner()))
+	case index.ClaimSecret:
+		return isGuardedSecret(s, claim.Name)
+	case index.ClaimImage:
+		return anyVM(s, s.Usage().OfUpload(claim.Name), func(vm *logv1.VM) bool { return IsGuarded(s, vm) })
+	}
+	return false
+}
+
 // rollbackOversteps reports whether any earlier spec of a VM oversteps. The VM may be nil.
 func rollbackOversteps(s Records, vm *logv1.VM) bool {
 	for _, g := range s.History(vm.GetName()) {
@@ -131,7 +151,7 @@ func revertAffectsGuarded(s Records, snapshot *logv1.VMSnapshot) bool {
 // isGuardedSecret reports whether a guarded VM has a secret in one of its specs. A host may still start an earlier one.
 func isGuardedSecret(s Records, name string) bool {
 	uses := func(spec *blixardv1.VMSpec) bool {
-		return slices.ContainsFunc(spec.GetSecrets(), func(m *blixardv1.SecretMount) bool { return m.Secret == name })
+		return slices.Contains(claimsOfKinds(spec, index.ClaimSecret), index.Claim{Kind: index.ClaimSecret, Name: name})
 	}
 	used := func(g *logv1.Generation) bool { return uses(g.Spec) }
 

@@ -164,11 +164,17 @@ func Require(ctx context.Context, right access.Right) error {
 	return apierr.From(adviseLocalUser(caller.Allowed(right), caller, right))
 }
 
-// RequireClaim returns why the caller may not use something of a project. It is for requests without a command,
-// which Apply would check.
+// RequireClaim returns why the caller may not use something of a project, or of a VM that reaches its host. It is for
+// requests without a command, which Apply would check.
 func RequireClaim(ctx context.Context, view *cluster.State, kind index.ClaimKind, name string) error {
 	claim := index.Claim{Kind: kind, Name: name}
-	return apierr.From(CallerOf(ctx).AllowedStake(access.Stake{Claim: claim, Project: access.ProjectOf(view, claim)}))
+	if err := CallerOf(ctx).AllowedStake(access.Stake{Claim: claim, Project: access.ProjectOf(view, claim)}); err != nil {
+		return apierr.From(err)
+	}
+	if access.IsGuardedData(view, claim) {
+		return Require(ctx, access.ReachHost)
+	}
+	return nil
 }
 
 // GuestHeader carries the VM's uid in calls between nodes, or any other value for ListVMStats.

@@ -86,6 +86,7 @@ func changesProgram(old, next *logv1.ContainerConfig) bool {
 func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
 	config = logv1.Clone(config)
 	config.References = nil
+	config.UnverifiedReferences = nil
 	config.ManifestDigest = ""
 	return config
 }

@@ -3,7 +3,9 @@ package access
 import (
 	"cmp"
 	"slices"
+	"strings"
 
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -83,7 +85,7 @@ func RollbackSpec(history []*logv1.Generation, generation uint32) (spec *blixard
 
 // adminFields has a check for each value of a spec that only admins may set, although it does not reach the host.
 // A check returns the refusal for other users, or nil.
-var adminFields = []func(Records, specChange) *logv1.Error{checkLease, checkDomains}
+var adminFields = []func(Records, specChange) *logv1.Error{checkLease, checkDomains, checkDottedNames}
 
 // CheckAdminFields returns a refusal if only an admin may give a VM the spec of a command.
 func CheckAdminFields(s Records, cmd *logv1.Command) *logv1.Error {
@@ -123,6 +125,22 @@ func checkDomains(_ Records, change specChange) *logv1.Error {
 	for _, name := range vmspec.DomainNames(change.next) {
 		if !slices.Contains(present, name) {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.domains", text.DomainNeedsAdmin, name)
+		}
+	}
+	return nil
+}
+
+// checkDottedNames refuses a DNS name with a dot that the VM does not have yet. The other guests of the network would
+// resolve deb.example.org to that VM, including those of admins.
+func checkDottedNames(_ Records, change specChange) *logv1.Error {
+	var present []index.NetworkName
+	if change.old != nil {
+		present = index.ChosenNames(change.vm, vmspec.AsRequest(change.old))
+	}
+
+	for _, chosen := range index.ChosenNames(change.vm, change.next) {
+		if strings.Contains(chosen.Name, ".") && !slices.Contains(present, chosen) {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.DottedNameNeedsAdmin, chosen.Name, chosen.Network)
 		}
 	}
 	return nil

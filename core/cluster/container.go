@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -116,21 +117,20 @@ func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.U
 
 // imageForContainer returns the image that a member gets for the reference in its spec, or nil. old is nil for a new member.
 func (s *State) imageForContainer(reference string, old *logv1.VM, op *logv1.UpdateVMOp) *logv1.ArtifactRecord {
-	// The reference may name another image by now. An update of something else, such as the memory, must
-	// not switch the VM to that image, so the reference is looked up again only on request.
-	previous := record.WrittenSpec(old).GetImage()
-	hasSameReference := previous != nil && previous.Reference == reference
-	if hasSameReference && !op.ResolveImage {
+	if keepsImage(reference, old, op) {
 		return s.Artifact(record.ImageOf(old.Spec))
 	}
 
-	if image := s.Image(reference); image.GetContainer() != nil {
-		return image
-	}
-
-	// A plain file with the name "nginx" hides the image with that short reference, but not its full reference.
+	// The full reference comes first, because any editor can upload a file with the name "nginx".
 	fullReference, _ := vmspec.ImageReference("", reference)
-	return s.Image(fullReference)
+	return cmp.Or(s.Image(fullReference), s.Image(reference))
+}
+
+// keepsImage reports whether a member keeps its present image, although its reference may name another one by now. An update
+// of something else, such as the memory, must not switch the VM to that image, so the reference is looked up again only on request.
+func keepsImage(reference string, old *logv1.VM, op *logv1.UpdateVMOp) bool {
+	previous := record.WrittenSpec(old).GetImage()
+	return previous != nil && previous.Reference == reference && !op.GetResolveImage()
 }
 
 // Image returns an image by its name, a reference such as nginx, or sha256:DIGEST, or nil. A name
@@ -198,11 +198,48 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	image := clone(old)
 	image.Container = clone(op.Container)
 	image.Container.References = slices.Compact(references)
+	image.Container.UnverifiedReferences = unverifiedAfter(old.Container, op.Container)
 
 	if !logv1.Equal(image, old) {
 		tx.putArtifact(image)
 	}
 	return artifactResponse(image)
+}
+
+// unverifiedAfter returns the unverified references of an image that gets those of added. old may be nil.
+func unverifiedAfter(old, added *logv1.ContainerConfig) []string {
+	unverified := slices.Clone(old.GetUnverifiedReferences())
+	for _, reference := range added.References {
+		switch {
+		case !slices.Contains(added.UnverifiedReferences, reference):
+			unverified = slices.DeleteFunc(unverified, func(other string) bool { return other == reference })
+		case !slices.Contains(old.GetReferences(), reference): // an editor who repeats a name has chosen nothing
+			unverified = append(unverified, reference)
+		}
+	}
+	slices.Sort(unverified)
+	return slices.Compact(unverified)
+}
+
+// checkImageNames refuses a written spec with which a VM that is closed to editors would get an image of their choice.
+// Names are reserved only while such a VM uses them, so an editor may have come first. old is nil for a new VM.
+func (tx *tx) checkImageNames(spec *blixardv1.VMSpec, old *logv1.VM) *logv1.Response {
+	isClosed := tx.cmd.GetProject() != "" || old.GetProject() != "" || vmspec.ReachesHost(spec)
+	if !isClosed {
+		return nil
+	}
+
+	for _, member := range bootspec.Members(spec) {
+		written := member.Spec.GetImage().GetReference()
+		if written == "" || keepsImage(written, record.Member(old, member.Name), tx.cmd.GetUpdateVm()) {
+			continue
+		}
+		reference, _ := vmspec.ImageReference("", written)
+		if slices.Contains(tx.Image(reference).GetContainer().GetUnverifiedReferences(), reference) {
+			return refuseField(vmspec.MemberField(spec, member.Name, "spec.image.reference"), text.ImageUnverified, written)
+		}
+	}
+	return nil
 }
 
 // removeImageName removes a name or reference from an image, and stores the image.
@@ -212,7 +249,9 @@ func (tx *tx) removeImageName(image *logv1.ArtifactRecord, name string) *logv1.A
 		image.Name = ""
 	}
 	if container := image.Container; container != nil {
-		container.References = slices.DeleteFunc(container.References, func(reference string) bool { return reference == name })
+		isName := func(reference string) bool { return reference == name }
+		container.References = slices.DeleteFunc(container.References, isName)
+		container.UnverifiedReferences = slices.DeleteFunc(container.UnverifiedReferences, isName)
 	}
 
 	tx.putArtifact(image)

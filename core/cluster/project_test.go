@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -287,4 +288,62 @@ func TestOnlyAdminsLengthenTheLeasesOfAHost(t *testing.T) {
 	s.accept(update(long))
 	wantEqual(t, s.denialOf(update(&blixardv1.VMSpec{Vcpus: 2})), "")
 	wantRule(t, "the fence waits for the lease", s.WindowOf(s.Node(s.VM("mine").Placement.NodeId), false) > 60e9, true)
+}
+
+func TestEditorTakesNoNameOfTheInternet(t *testing.T) {
+	s := newShopScene(t)
+	withAlias := func(network string) *blixardv1.VMSpec {
+		spec := imageSpec()
+		spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(network), Aliases: []string{"deb.example.org"}}}
+		return spec
+	}
+	s.addVM("mirror", withAlias("default"))
+	s.runVM("original", imageSpec(&blixardv1.Interface{}))
+	s.takeSnapshot("saved", "original")
+
+	for name, op := range map[string]proto.Message{
+		"an alias":            createCmd("other", withAlias("default")),
+		"a later alias":       updateCmd("mine", withAlias("default")),
+		"another network":     updateCmd("mirror", withAlias("lab")),
+		"the name of a VM":    createCmd("deb.example.org", imageSpec(&blixardv1.Interface{})),
+		"the name of a clone": &logv1.CloneSnapshotOp{Name: "saved", Vm: "deb.example.org"},
+		"a service":           createCmd("other", replicaSpec("deb.example.org")),
+	} {
+		if reason := s.denialOf(op); reason != "DottedNameNeedsAdmin" {
+			t.Errorf("%s: the denial is %q", name, reason)
+		}
+	}
+	wantEqual(t, s.denialOf(updateCmd("mirror", withAlias("default"))), "")
+}
+
+func TestProjectRunsNoImageThatAnEditorHasNamed(t *testing.T) {
+	s := newShopScene(t)
+	digest := s.addFile("9").Digest
+	name := func(reference string, byEditor bool) {
+		config := &logv1.ContainerConfig{References: []string{reference}, Command: []string{"/app"}}
+		if byEditor {
+			config.UnverifiedReferences = config.References
+		}
+		s.accept(&logv1.AddContainerOp{Digest: digest, Container: config})
+	}
+	wantRefusal := func(cmd *logv1.Command) {
+		t.Helper()
+		s.refuseField(cmd, codePrecondition, "spec.image.reference", text.ImageUnverified, "app")
+	}
+	create := func() *logv1.Command {
+		return inProject("shop", &logv1.CreateVMOp{Name: "worker", Spec: referenceSpec("app")})
+	}
+
+	name("app:latest", true)
+	name("other:latest", false)
+	wantRefusal(create())
+	wantRefusal(updateCmd("front", referenceSpec("app")))
+	s.accept(createCmd("outside", referenceSpec("app")))
+
+	// An editor can neither take back an admin's name, nor hide it with the name of a file.
+	name("app:latest", false)
+	name("app:latest", true)
+	s.accept(&logv1.TagOp{Digest: fileNamed("1").Digest, Name: "app"})
+	s.accept(create())
+	wantEqual(t, record.ImageOf(s.VM("worker").Spec), digest)
 }

@@ -28,6 +28,9 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.checkCreateVM(op); resp != nil {
 		return resp
 	}
+	if resp := tx.checkImageNames(op.Spec, nil); resp != nil {
+		return resp
+	}
 
 	unnamed := unnamedVolumes{tx: tx, vmName: op.Name}
 	spec, resp := tx.resolveImages(op.Spec, nil, &unnamed)

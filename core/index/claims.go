@@ -3,6 +3,7 @@ package index
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"path"
 	"strings"
 
@@ -78,16 +79,7 @@ func ClaimsOf(vm string, spec *blixardv1.VMSpec) (claims []Claim) {
 
 // networkClaims returns the networks of a member of a VM, with its names and its published ports in each.
 func networkClaims(vm string, member bootspec.Member) (claims []Claim) {
-	interfaces := member.Spec.NetworkInterfaces()
-	if vmspec.JoinsDefaultNetwork(member.Spec) && member.Container.GetNetworkOf() == "" {
-		interfaces = []*blixardv1.Interface{{}}
-	}
-
-	for _, nic := range interfaces {
-		network := cmp.Or(nic.GetNetwork(), vmspec.DefaultNetwork)
-		if network == vmspec.NoNetwork {
-			continue
-		}
+	for network, nic := range interfacesOf(member) {
 		claims = append(claims, Claim{Kind: ClaimNetwork, Name: network})
 
 		for _, name := range append(dnsNames(vm, member), nic.GetAliases()...) {
@@ -106,6 +98,39 @@ func networkClaims(vm string, member bootspec.Member) (claims []Claim) {
 		}
 	}
 	return claims
+}
+
+// interfacesOf returns the interfaces that a member has or gets by default, each after the name of its network.
+func interfacesOf(member bootspec.Member) iter.Seq2[string, *blixardv1.Interface] {
+	interfaces := member.Spec.NetworkInterfaces()
+	if vmspec.JoinsDefaultNetwork(member.Spec) && member.Container.GetNetworkOf() == "" {
+		interfaces = []*blixardv1.Interface{{}}
+	}
+
+	return func(yield func(string, *blixardv1.Interface) bool) {
+		for _, nic := range interfaces {
+			network := cmp.Or(nic.GetNetwork(), vmspec.DefaultNetwork)
+			if network != vmspec.NoNetwork && !yield(network, nic) {
+				return
+			}
+		}
+	}
+}
+
+// NetworkName is a name in one network.
+type NetworkName struct{ Name, Network string }
+
+// ChosenNames returns the names from which the DNS names of a VM are formed: its own, its services and its aliases.
+func ChosenNames(vm string, spec *blixardv1.VMSpec) (names []NetworkName) {
+	for _, member := range bootspec.Members(spec) {
+		_, service := path.Split(member.Spec.GetService())
+		for network, nic := range interfacesOf(member) {
+			for _, name := range append([]string{vm, service}, nic.GetAliases()...) {
+				names = append(names, NetworkName{name, network})
+			}
+		}
+	}
+	return names
 }
 
 // dnsNames returns the names that a member of a VM has in each of its networks.

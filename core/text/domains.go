@@ -13,6 +13,9 @@ var (
 	DomainIsClaimed  = define("DomainIsClaimed",
 		"the domain %[1]s already belongs to %[2]s",
 		"use another name, or first remove the domain there; 'blixard ingress status' lists all domains")
+	DottedNameNeedsAdmin = define("DottedNameNeedsAdmin",
+		"only admins may give a VM the name %[1]q, because a name with a dot can replace a host of the internet for all VMs of the network %[2]s",
+		"use a name without a dot, or ask an admin")
 	DomainNeedsNetwork = define("DomainNeedsNetwork",
 		"the ingress can't reach %[1]s, which has no interface of its own on a network without a bridge",
 		"add such a network; if a container uses the network of another one, give the domain to that one")

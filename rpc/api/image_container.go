@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"slices"
 
 	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
@@ -82,12 +83,15 @@ func (s imageService) pullImage(
 	if err != nil {
 		return nil, pullError(reference, err)
 	}
-	if isStored && old.Container.ManifestDigest == pulled.ManifestDigest {
+
+	// An upload can claim the digest of any manifest.
+	isVerified := isStored && !slices.Contains(old.Container.UnverifiedReferences, reference)
+	if isVerified && old.Container.ManifestDigest == pulled.ManifestDigest {
 		return old, nil
 	}
 
 	progress.totalBytes = pulled.Size
-	image, err := s.storeContainer(ctx, pulled, []string{reference})
+	image, err := s.storeContainer(ctx, pulled, containerConfig(pulled, []string{reference}))
 	return image, pullError(reference, err)
 }
 
@@ -222,7 +226,9 @@ func (s imageService) storeContainers(ctx context.Context, images []*oci.Image) 
 		if err := s.requireNames(ctx, image.References...); err != nil {
 			return nil, err
 		}
-		record, err := s.storeContainer(ctx, image, validReferences(image.References))
+		config := containerConfig(image, validReferences(image.References))
+		config.UnverifiedReferences = unverified(ctx, config.References)
+		record, err := s.storeContainer(ctx, image, config)
 		if err != nil {
 			return nil, pullError("archive", err)
 		}
@@ -287,8 +293,8 @@ func (s imageService) createTempFile() (*os.File, oci.Limits, error) {
 	return file, limits, nil
 }
 
-// storeContainer converts an image, stores the file, and records its names.
-func (s imageService) storeContainer(ctx context.Context, image *oci.Image, references []string) (*logv1.ArtifactRecord, error) {
+// storeContainer converts an image, stores the file, and records its configuration.
+func (s imageService) storeContainer(ctx context.Context, image *oci.Image, config *logv1.ContainerConfig) (*logv1.ArtifactRecord, error) {
 	if err := s.changes.AdmitImage(ctx); err != nil {
 		return nil, err
 	}
@@ -311,7 +317,7 @@ func (s imageService) storeContainer(ctx context.Context, image *oci.Image, refe
 		return nil, err
 	}
 
-	op := &logv1.AddContainerOp{Digest: root.Digest, Container: containerConfig(image, references)}
+	op := &logv1.AddContainerOp{Digest: root.Digest, Container: config}
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
 	return resp.GetArtifact(), err
 }

@@ -115,6 +115,14 @@ func (s *Images) requireNames(ctx context.Context, names ...string) error {
 	return nil
 }
 
+// unverified returns ContainerConfig.unverified_references for names that the caller gives to a content of its own choice.
+func unverified(ctx context.Context, references []string) []string {
+	if gate.Require(ctx, access.Deploy) == nil {
+		return nil
+	}
+	return references
+}
+
 // receiveUploadHeader reads and validates the first message of an upload.
 func receiveUploadHeader(stream *uploadStream) (*blixardv1.UploadImageHeader, error) {
 	if !stream.Receive() {
@@ -162,6 +170,7 @@ func (s *Images) nameContainer(
 	}
 	isTaken := func(name string) bool { return view.Image(name) != nil }
 	config.References = slices.DeleteFunc(slices.Clone(given.References), isTaken)
+	config.UnverifiedReferences = unverified(ctx, config.References)
 
 	op := &logv1.AddContainerOp{Digest: artifact.Digest, Container: config}
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})

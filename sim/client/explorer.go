@@ -115,6 +115,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.DeleteImageOp.name":              {"web:1", "db:latest", "sha256:" + File(containerFile).Digest},
 	"reference":                                      {"web:1", "db"},
 	"references":                                     {"web:1", "db:latest"},
+	"unverified_references":                          {"db:latest"},
 	"manifest_digest":                                {File("manifest").Digest},
 	"agent":                                          {File("agent").Digest},
 	"extra_hosts":                                    {"db:10.0.0.5"},

@@ -3,6 +3,7 @@ package refusals
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -38,6 +39,9 @@ func (p *prediction) domainRights(op any) {
 	switch op := op.(type) {
 	case *logv1.CreateVMOp:
 		p.must(text.DomainNeedsAdmin, hasDomains(op.Spec))
+		for _, nic := range op.Spec.GetInterfaces() {
+			p.must(text.DottedNameNeedsAdmin, strings.Contains(strings.Join(nic.Aliases, ""), "."))
+		}
 	case *logv1.UpdateVMOp:
 		p.must(text.DomainNeedsAdmin, !op.Merge && hasDomains(op.Spec) && !hasDomains(p.VM(op.Name).GetSpec()))
 		p.may(text.DomainNeedsAdmin, hasDomains(op.Spec))

@@ -128,16 +128,21 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM) {
 			for _, file := range image.Files {
 				p.must(text.ArtifactMissing, isMissing(file.Source))
 			}
-			p.resolvedImage(image, old, member.Name)
+			p.resolvedImage(spec, image, old, member.Name)
 		}
 	}
 }
 
 // resolvedImage has the refusals for the image of one member.
-func (p *prediction) resolvedImage(image *blixardv1.ContainerImage, old *logv1.VM, member string) {
+func (p *prediction) resolvedImage(spec *blixardv1.VMSpec, image *blixardv1.ContainerImage, old *logv1.VM, member string) {
 	keepsImage := record.Member(old, member).GetWrittenSpec().GetImage().GetReference() == image.Reference && !p.cmd.GetUpdateVm().GetResolveImage()
 	isImage := func(a *logv1.ArtifactRecord) bool { return a.Container != nil && hasName(a, image.Reference) }
 	p.must(text.ContainerMissing, !keepsImage && !newest.Any(p.Records, isImage))
+
+	tag, _ := vmspec.ImageReference("", image.Reference)
+	isUnverified := func(a *logv1.ArtifactRecord) bool { return slices.Contains(a.Container.GetUnverifiedReferences(), tag) }
+	isForAdmins := p.cmd.Project != "" || old.GetProject() != "" || vmspec.ReachesHost(spec)
+	p.must(text.ImageUnverified, isForAdmins && !keepsImage && newest.Any(p.Records, isUnverified))
 
 	keepsKernel := bootspec.HasPrograms(old.GetSpec().GetBoot())
 	p.must(text.GuestKernelMissing, !keepsKernel && len(p.kernels()) == 0)

@@ -169,6 +169,8 @@ type ContainerConfig struct {
 	// Names that VMs can use, such as nginx:1.29, in order. Each belongs to one image. An
 	// image with one of them is kept.
 	References []string `protobuf:"bytes,1,rep,name=references,proto3" json:"references,omitempty"`
+	// Those of the references whose content a user without the right deploy has chosen, by an import, an upload or a tag.
+	UnverifiedReferences []string `protobuf:"bytes,11,rep,name=unverified_references,json=unverifiedReferences,proto3" json:"unverified_references,omitempty"`
 	// SHA-256 of the manifest that the registry has for the platform; empty: it came as a file.
 	ManifestDigest string `protobuf:"bytes,2,opt,name=manifest_digest,json=manifestDigest,proto3" json:"manifest_digest,omitempty"`
 	// As Go names it: amd64.
@@ -222,6 +224,13 @@ func (*ContainerConfig) Descriptor() ([]byte, []int) {
 func (x *ContainerConfig) GetReferences() []string {
 	if x != nil {
 		return x.References
+	}
+	return nil
+}
+
+func (x *ContainerConfig) GetUnverifiedReferences() []string {
+	if x != nil {
+		return x.UnverifiedReferences
 	}
 	return nil
 }
@@ -467,11 +476,12 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x1e\n" +
 	"\n" +
 	"disk_bytes\x18\xdc\x01 \x01(\x04R\tdiskBytes\x12>\n" +
-	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xef\x03\n" +
+	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xa4\x04\n" +
 	"\x0fContainerConfig\x12\x1e\n" +
 	"\n" +
 	"references\x18\x01 \x03(\tR\n" +
-	"references\x12'\n" +
+	"references\x123\n" +
+	"\x15unverified_references\x18\v \x03(\tR\x14unverifiedReferences\x12'\n" +
 	"\x0fmanifest_digest\x18\x02 \x01(\tR\x0emanifestDigest\x12\"\n" +
 	"\farchitecture\x18\x03 \x01(\tR\farchitecture\x12\x1e\n" +
 	"\n" +

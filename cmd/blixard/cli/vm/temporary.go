@@ -3,15 +3,28 @@ package vm
 import (
 	"strings"
 
+	"connectrpc.com/connect"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/access"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
 
+// temporaryProject closes the temporary VMs of admins to editors, who could otherwise read their variables and enter them.
+const temporaryProject = "blixard-temporary"
+
 // WithTemporary boots a VM for the work of another command, calls use, and deletes the VM. Its program starts when use attaches.
 func WithTemporary(s *session.Session, namePrefix string, spec *blixardv1.VMSpec, use func(*blixardv1.VM) error) error {
-	vm, err := s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: namePrefix, Spec: spec, AwaitClient: true})
+	request := &blixardv1.CreateVMRequest{NamePrefix: namePrefix, Spec: spec, AwaitClient: true}
+	if err := s.Require(access.Deploy); err == nil {
+		request.Project = temporaryProject
+	} else if connect.CodeOf(err) != connect.CodePermissionDenied {
+		return err
+	}
+
+	vm, err := s.API.VM.CreateVM(s.Context(), request)
 	if err != nil {
 		// The user has written no spec, so the name of its field would only confuse.
 		refusal := failure.AsFailure(err)

@@ -14,6 +14,9 @@
 // that and a [Clock]. So each server finds the same work after any failure, an idle cluster writes nothing, and a
 // backup is reported as overdue even if no server has tried it.
 //
+// The state also has an inventory of the backups that the retention keeps. Each task compares it with the repository, because
+// a repository that has lost a backup looks like one that never had it. See [Compare].
+//
 // A server works only while it has a session with the lock [Lock]. The lock avoids double work. The safety of the
 // repository does not depend on it, because restic has locks of its own.
 package backup
@@ -36,6 +39,7 @@ type State interface {
 	AwaitsConfirmation() bool
 	BackupConfig() *logv1.BackupConfig
 	BackupStatus(uid string) *logv1.BackupStatus
+	ExpectedBackups(yield func(*logv1.ExpectedBackup) bool)
 
 	VMs(after string, yield func(*logv1.VM) bool)
 	VMByUID(uid string) *logv1.VM

@@ -20,6 +20,8 @@ const (
 	MissedChange ProblemKind = "MissedChange"
 	// OtherWriter means that the last pruning has found the backups of another living cluster or generation.
 	OtherWriter ProblemKind = "OtherWriter"
+	// Missing lasts until the backups that have vanished from the repository return, or an admin gives them up.
+	Missing ProblemKind = "Missing"
 	// Exposed lasts from the eviction of a server until the cluster has another repository.
 	Exposed ProblemKind = "Exposed"
 	// NoServer means that the server with the repository's directory has left, or has become a host.
@@ -29,7 +31,7 @@ const (
 // Problem is something about the backups that needs a person.
 type Problem struct {
 	Kind ProblemKind
-	// Subject is the zero value for Exposed and NoServer.
+	// Subject is the zero value for Missing, Exposed and NoServer.
 	Subject Subject
 	// Message and Advice are clauses without a full stop.
 	Message, Advice string
@@ -45,6 +47,10 @@ const newRepositoryAdvice = "run 'blixard backup enable TARGET' with a new repos
 func Problems(s State, clock Clock) (problems []Problem) {
 	if !IsEnabled(s) {
 		return nil
+	}
+
+	if missing := recordedAsMissing(s); len(missing) > 0 {
+		problems = append(problems, Problem{Kind: Missing, Message: DescribeMissing(missing...), Advice: MissingAdvice})
 	}
 
 	config := s.BackupConfig()

@@ -28,11 +28,7 @@ func Prune(s State, stored []*logv1.BackupSummary, clock Clock) (remove []string
 	}
 
 	own := Lineage(meta, stored)
-	kept := map[string]bool{}
-	// any order: each series only adds to the set
-	for _, series := range seriesOf(s, own) {
-		series.keep(kept, s.BackupConfig().GetSettings().GetRetention(), clock)
-	}
+	kept := retained(s, own, clock)
 
 	for _, b := range own {
 		if !kept[b.Id] {
@@ -40,6 +36,16 @@ func Prune(s State, stored []*logv1.BackupSummary, clock Clock) (remove []string
 		}
 	}
 	return remove, nil
+}
+
+// retained returns the set of the ids that the retention keeps. own is a result of Lineage.
+func retained(s State, own []*logv1.BackupSummary, clock Clock) map[string]bool {
+	kept := map[string]bool{}
+	// any order: each series only adds to the set
+	for _, series := range seriesOf(s, own) {
+		series.keep(kept, s.BackupConfig().GetSettings().GetRetention(), clock)
+	}
+	return kept
 }
 
 // Lineage returns the backups of a cluster's generation and of its ancestors, the newest first. The log orders them, so a

@@ -16,6 +16,15 @@ func Activity(s State, uid string) *logv1.BackupActivity {
 	return activity
 }
 
+// Newest returns the newest success of the subject with a uid, or nil if there is none or its backup has vanished.
+func Newest(s State, uid string) *logv1.BackupResult {
+	status := s.BackupStatus(uid)
+	if status.GetSavedIsMissing() {
+		return nil
+	}
+	return status.GetSaved()
+}
+
 // AddResult changes a status for the end of an attempt.
 func AddResult(status *logv1.BackupStatus, result *logv1.BackupResult) {
 	status.Activity = nil
@@ -26,6 +35,7 @@ func AddResult(status *logv1.BackupStatus, result *logv1.BackupResult) {
 	}
 
 	status.Saved = result
+	status.SavedIsMissing = false
 	status.Failed = nil
 	status.Failures = 0
 	if result.ReadAll {

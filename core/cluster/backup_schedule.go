@@ -42,7 +42,9 @@ func (tx *tx) enableBackups(op *logv1.EnableBackupsOp) *logv1.Response {
 	}
 
 	config := &logv1.BackupConfig{RepositoryRevision: tx.index}
-	if !isNewRepository {
+	if isNewRepository {
+		tx.clearInventory()
+	} else {
 		config = clone(old)
 	}
 	config.Settings = op.Settings
@@ -67,7 +69,7 @@ func (tx *tx) enableBackups(op *logv1.EnableBackupsOp) *logv1.Response {
 	// The work that is under way may use a target or credentials that the admin has just replaced.
 	tx.endBackupSession()
 	tx.putRecord(backupConfigKey, config)
-	tx.addEvent(vocab.EventBackupsEnabled, "", "", text.BackupsEnabled.With(op.Settings.Schedule))
+	tx.addEvent(vocab.EventBackupsEnabled, "", "", text.BackupsEnabled.With(op.Settings.Schedule, op.Settings.Target))
 	return nil
 }
 
@@ -194,6 +196,10 @@ func (tx *tx) recordBackup(op *logv1.RecordBackupOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BackupWithoutLock)
 	}
 
+	if op.Inventory != nil {
+		tx.changeInventory(op.Inventory)
+		return nil
+	}
 	if op.Result == nil {
 		activity := &logv1.BackupActivity{}
 		proto.Merge(activity, op.Activity)

@@ -205,6 +205,8 @@ func (tx *tx) dispatchBackupOp() (_ *logv1.Response, ok bool) {
 		return tx.enableBackups(op.EnableBackups), true
 	case *logv1.Command_RequestBackups:
 		return tx.requestBackups(op.RequestBackups), true
+	case *logv1.Command_AcceptBackupLoss:
+		return tx.acceptBackupLoss(op.AcceptBackupLoss), true
 	case *logv1.Command_RecordBackup:
 		return tx.recordBackup(op.RecordBackup), true
 	case *logv1.Command_SetVolumeBackup:

@@ -90,6 +90,8 @@ func emptyRecordFor(key string) proto.Message {
 		return &logv1.BackupConfig{}
 	case backupStatusPrefix:
 		return &logv1.BackupStatus{}
+	case inventoryPrefix:
+		return &logv1.ExpectedBackup{}
 	case webhookKey + "/":
 		return &logv1.AlertWebhook{}
 	case dedupePrefix:

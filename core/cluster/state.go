@@ -153,6 +153,7 @@ const (
 
 	backupConfigKey    = "backups"
 	backupStatusPrefix = "backup/"
+	inventoryPrefix    = "inventory/"
 	webhookKey         = "webhook"
 )
 

@@ -4,8 +4,10 @@ const scheduleForms = "hourly, daily, weekly, a time such as 03:00 or 'sun 03:00
 
 // The sentences about scheduled backups and the webhook. No argument is a credential or the webhook's URL.
 var (
-	BackupsEnabled  = define("BackupsEnabled", "backups are enabled, with the schedule %[1]s", "")
+	BackupsEnabled  = define("BackupsEnabled", "backups are enabled, with the schedule %[1]s, in %[2]s", "")
 	BackupsDisabled = define("BackupsDisabled", "backups are disabled", "")
+	BackupsMissing  = define("BackupsMissing", "backups have vanished from the repository: %[1]s", "")
+	BackupsGivenUp  = define("BackupsGivenUp", "missing backups are given up: %[1]s", "")
 	WebhookSet      = define("WebhookSet", "alerts have a new webhook", "")
 	WebhookRemoved  = define("WebhookRemoved", "alerts have no webhook", "")
 
@@ -26,6 +28,9 @@ var (
 	NotBackedUp       = define("NotBackedUp",
 		"%[1]s has no data yet, or is excluded from backups",
 		"'blixard backup status' shows what is not covered")
+	NoBackupMissing = define("NoBackupMissing",
+		"no backup is recorded as missing",
+		"'blixard backup run' compares the repository with the backups that it should have")
 	ScheduleInvalid = define("ScheduleInvalid", "%[1]q is not a schedule", "use "+scheduleForms)
 	SettingTooLong  = define("SettingTooLong", "the value has %[1]s bytes", "use at most %[2]s")
 )

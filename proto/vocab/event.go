@@ -171,6 +171,7 @@ const (
 	EventAuthorityReplaced EventType = "AuthorityReplaced" // the cluster has a new CA
 	EventAccessReviewed    EventType = "AccessReviewed"    // the users and tokens of a backup work again
 	EventVMEntered         EventType = "VMEntered"         // a user has begun an exec, a copy or a console
+	EventDataExported      EventType = "DataExported"      // a user has got keys, a disk or an image
 	EventSecretCreated     EventType = "SecretCreated"
 	EventSecretReplaced    EventType = "SecretReplaced"
 	EventSecretDeleted     EventType = "SecretDeleted"
@@ -181,6 +182,8 @@ const (
 	EventSettingsChanged   EventType = "SettingsChanged"
 	EventBackupsEnabled    EventType = "BackupsEnabled" // also for new settings
 	EventBackupsDisabled   EventType = "BackupsDisabled"
+	EventBackupsMissing    EventType = "BackupsMissing" // backups have vanished from the repository
+	EventBackupsGivenUp    EventType = "BackupsGivenUp" // an admin has accepted their loss
 	EventWebhookChanged    EventType = "WebhookChanged"
 	EventPinsSet           EventType = "PinsSet"
 	EventKernelSet         EventType = "KernelSet"

@@ -40,6 +40,7 @@ var Types = map[string]Type{
 	"BackupFailed":       {0, "A backup has failed, or old backups could not be pruned."},
 	"BackupOverdue":      {0, "A backup is late by 6 hours, or by a whole period of its schedule."},
 	"BackupMissedChange": {0, "A complete read of a volume has found a change that may be missing from earlier backups."},
+	"BackupMissing":      {0, "Backups have vanished from the repository. Nothing is pruned until they return, or you give them up."},
 	"BackupOtherWriter":  {0, "Another cluster writes to the repository, so nothing is pruned."},
 	"BackupExposed":      {0, "A server that had access to the repository was evicted, so you need a new repository."},
 	"BackupNoServer":     {0, "The server with the repository's directory has left, so you need a new repository."},

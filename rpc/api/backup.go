@@ -70,6 +70,11 @@ func (s backupService) DisableBackups(ctx context.Context, req *blixardv1.Disabl
 	return s.submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_DisableBackups{DisableBackups: &logv1.DisableBackupsOp{}}})
 }
 
+func (s backupService) AcceptBackupLoss(ctx context.Context, req *blixardv1.AcceptBackupLossRequest) (*blixardv1.BackupStatus, error) {
+	op := &logv1.AcceptBackupLossOp{SeenRevision: req.SeenRevision}
+	return s.submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_AcceptBackupLoss{AcceptBackupLoss: op}})
+}
+
 func (s backupService) StartBackups(ctx context.Context, req *blixardv1.StartBackupsRequest) (*blixardv1.BackupStatus, error) {
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
@@ -132,18 +137,26 @@ func (s backupService) ListBackups(ctx context.Context, req *blixardv1.ListBacku
 		return nil, s.explainRestic(err)
 	}
 
-	response := &blixardv1.ListBackupsResponse{}
+	response := &blixardv1.ListBackupsResponse{
+		Backups: backupsWithName(listing.Backups, req.Name),
+		Missing: backupsWithName(backup.Missing(view, listing), req.Name),
+	}
 	if listing.Unreadable != nil {
 		response.Damage = listing.Unreadable.Error()
 	}
-	for _, summary := range listing.Backups {
+	return response, nil
+}
+
+// backupsWithName returns the backups that contain a project, a VM or a volume, or all for an empty name.
+func backupsWithName(summaries []*logv1.BackupSummary, name string) (backups []*blixardv1.Backup) {
+	for _, summary := range summaries {
 		out := resource.Backup(summary)
 		names := append([]string{out.Name, out.Project}, out.Volumes...)
-		if req.Name == "" || slices.Contains(names, req.Name) {
-			response.Backups = append(response.Backups, out)
+		if name == "" || slices.Contains(names, name) {
+			backups = append(backups, out)
 		}
 	}
-	return response, nil
+	return backups
 }
 
 func (s backupService) GetRecoverySheet(ctx context.Context, _ *blixardv1.GetRecoverySheetRequest) (*blixardv1.RecoverySheet, error) {

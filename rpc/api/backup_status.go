@@ -61,7 +61,7 @@ func summarizeBackups(view *cluster.State) (string, []*blixardv1.Alert) {
 	}
 
 	// The cluster is the last subject of each round.
-	saved := view.BackupStatus(corebackup.ClusterUID).GetSaved()
+	saved := corebackup.Newest(view, corebackup.ClusterUID)
 	if saved == nil {
 		return "The first backups are not complete yet: see 'blixard backup status'.", nil
 	}

@@ -12,14 +12,20 @@ import (
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backup/restic"
 )
 
 // Prune checks the repository, and removes what the retention does not keep. The result has the fields of a pruning.
 func (s *Saver) Prune(ctx context.Context, view *cluster.State, clock backup.Clock) (*logv1.BackupResult, error) {
-	listing, err := s.Repository.List(ctx)
+	listing, missing, err := s.takeInventory(ctx, view, clock)
 	if err != nil {
 		return nil, err
+	}
+
+	// No snapshot uses the data of a missing backup, so restic would free them.
+	if len(missing) > 0 {
+		return nil, apierr.FailedPrecondition("nothing is removed while backups are missing", backup.MissingAdvice)
 	}
 	remove, otherWriter := backup.Prune(view, listing.Backups, clock)
 	if otherWriter != nil {

@@ -3,9 +3,12 @@ package backup
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/repository"
 	"github.com/blixard/blixard/rpc/hostapi"
@@ -40,4 +43,10 @@ func (r Repositories) Open(ctx context.Context, config *logv1.BackupConfig) (*re
 		return nil, err
 	}
 	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir})
+}
+
+// Missing returns the backups that a listing should have and lacks, even if no server has recorded that yet. The state
+// must have been read before the listing.
+func Missing(view *cluster.State, listing *repository.Listing) []*logv1.BackupSummary {
+	return backup.Compare(view, listing.Backups, ClockAt(view, time.Now())).Missing
 }

@@ -35,6 +35,7 @@ type Saver struct {
 	Repository *repository.Repository
 	Hosts      Hosts
 	Keys       Keys
+	Report     Reporter
 	// Artifacts and Keyring are those of this server.
 	Artifacts hostapi.Artifacts
 	Keyring   *hostkey.Keyring
@@ -49,7 +50,6 @@ type draft struct {
 	listing  *repository.Listing
 	manifest *logv1.BackupManifest
 	summary  *logv1.BackupSummary // that of the manifest
-	progress func(readBytes uint64)
 
 	// state and keyring are the files of the cluster's backup.
 	state   bytes.Buffer
@@ -60,12 +60,10 @@ type draft struct {
 	gap error
 }
 
-// Save makes one backup, with the records of a state. It calls progress with the bytes that have arrived so far. The result
-// has the id, the sizes, read_all, missed_change and the warning.
+// Save makes one backup, with the records of a state. The result has the id, the sizes, read_all, missed_change and the warning.
 //
-// After an error no backup exists, with one exception: if the cluster can't provide an image, a secret or a host key,
-// the rest is still saved.
-func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task, progress func(readBytes uint64)) (*logv1.BackupResult, error) {
+// If the cluster can't provide an image, a secret or a host key, Save returns an error, but the rest is still saved.
+func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task) (*logv1.BackupResult, error) {
 	start := time.Now()
 	summary := &logv1.BackupSummary{
 		Time:       timestamppb.New(start),
@@ -74,7 +72,7 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 		Revision:   view.Revision(),
 		Server:     s.Server,
 	}
-	d := &draft{Saver: s, view: view, manifest: &logv1.BackupManifest{Summary: summary}, summary: summary, progress: progress}
+	d := &draft{Saver: s, view: view, manifest: &logv1.BackupManifest{Summary: summary}, summary: summary}
 
 	// The records come first, because the keyring may lose a line that they need. The volumes are next, so that their
 	// moment is close to that of the records.
@@ -82,7 +80,7 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 	if err != nil {
 		return nil, err
 	}
-	d.listing, err = s.Repository.List(ctx)
+	d.listing, _, err = s.takeInventory(ctx, view, ClockAt(view, start)) // a loss must not prevent new backups
 	if err != nil {
 		return nil, err
 	}
@@ -102,10 +100,29 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task,
 	if err := d.commit(ctx); err != nil {
 		return nil, err
 	}
+	if err := s.Report.Inventory(backup.Expect(summary)); err != nil {
+		return nil, err
+	}
 	if d.gap != nil {
 		return nil, fmt.Errorf("the backup %.8s has all other data, but %w", summary.Id, d.gap)
 	}
 	return d.result(), nil
+}
+
+// takeInventory lists the repository, records how it differs from the inventory, and returns the backups that are missing.
+func (s *Saver) takeInventory(ctx context.Context, view *cluster.State, clock backup.Clock) (*repository.Listing, []*logv1.BackupSummary, error) {
+	listing, err := s.Repository.List(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	comparison := backup.Compare(view, listing.Backups, clock)
+	for _, change := range comparison.Changes {
+		if err := s.Report.Inventory(change); err != nil {
+			return nil, nil, err
+		}
+	}
+	return listing, comparison.Missing, nil
 }
 
 // hasUnreportedChange reports whether the subject's previous backup has found a missed change, and its result has not

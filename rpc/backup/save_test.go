@@ -95,6 +95,7 @@ func newSaveScene(t *testing.T) *saveScene {
 	s.must(err)
 	t.Cleanup(func() { repo.Close() })
 	s.Saver = &backup.Saver{Repository: repo, Hosts: s.host, Keys: node.Server.Keys, Artifacts: node.Artifacts, Keyring: node.Keyring}
+	s.Report = backup.Reporter{Progress: func(uint64) {}, Inventory: func(*logv1.InventoryChange) error { return nil }}
 	return s
 }
 
@@ -120,7 +121,7 @@ func (s *saveScene) volumeTask() corebackup.Task {
 }
 
 func (s *saveScene) trySave(task corebackup.Task) (*logv1.BackupResult, error) {
-	return s.Save(s.t.Context(), s.world.State, task, func(uint64) {})
+	return s.Save(s.t.Context(), s.world.State, task)
 }
 
 func (s *saveScene) save(task corebackup.Task) *logv1.BackupResult {

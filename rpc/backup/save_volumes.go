@@ -118,7 +118,7 @@ func (c *capture) receive(ctx context.Context, message *hostv1.CaptureDisksRespo
 
 	case *hostv1.CaptureDisksResponse_Piece:
 		c.summary.ReadBytes += uint64(len(part.Piece.Data))
-		c.progress(c.summary.ReadBytes)
+		c.Report.Progress(c.summary.ReadBytes)
 		return c.writer.Write(ctx, part.Piece.Index, part.Piece.Data)
 	}
 	return nil

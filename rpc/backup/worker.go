@@ -40,9 +40,17 @@ const (
 	maxPruneTime = 12 * time.Hour
 )
 
-// RunTask saves the subject of a task as it is in view, or prunes. It must return soon after the end of ctx. Any
-// goroutine may call progress. If the error is a refusal or has a method Advice() string, users see that advice.
-type RunTask func(ctx context.Context, view *cluster.State, task corebackup.Task, progress func(readBytes uint64)) (*logv1.BackupResult, error)
+// RunTask saves the subject of a task as it is in view, or prunes. It must return soon after the end of ctx.
+// If the error is a refusal or has a method Advice() string, users see that advice.
+type RunTask func(ctx context.Context, view *cluster.State, task corebackup.Task, report Reporter) (*logv1.BackupResult, error)
+
+// Reporter takes what a task finds before its end.
+type Reporter struct {
+	// Progress takes the bytes that have arrived so far. Any goroutine may call it.
+	Progress func(readBytes uint64)
+	// Inventory returns nil once the state has a change.
+	Inventory func(*logv1.InventoryChange) error
+}
 
 // Worker takes the backups that are due. Each server has one, and the lock of a session lets one of them work at a time.
 // A Worker stores nothing: whatever it does not record stays due.
@@ -152,12 +160,17 @@ func (w *Worker) runWatched(ctx context.Context, session uint64, view *cluster.S
 	})
 	defer stopReporting()
 
-	result, err := w.RunTask(ctx, view, task, func(total uint64) {
+	progress := func(total uint64) {
 		before := readBytes.Swap(total)
 		if total/minProgressBytes > before/minProgressBytes {
 			watchdog.Reset(patience)
 		}
-	})
+	}
+	inventory := func(change *logv1.InventoryChange) error {
+		return w.record(ctx, session, &logv1.RecordBackupOp{Inventory: change})
+	}
+
+	result, err := w.RunTask(ctx, view, task, Reporter{Progress: progress, Inventory: inventory})
 	if err != nil && ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}

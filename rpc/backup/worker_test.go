@@ -73,11 +73,11 @@ func startWorker(t *testing.T, save func(ctx context.Context, progress func(uint
 	enable := &logv1.EnableBackupsOp{Settings: settings, EncryptedCredentials: []byte("sealed")}
 	n.accept(t, &logv1.Command{Op: &logv1.Command_EnableBackups{EnableBackups: enable}})
 
-	run := func(ctx context.Context, _ *cluster.State, task corebackup.Task, progress func(uint64)) (*logv1.BackupResult, error) {
+	run := func(ctx context.Context, _ *cluster.State, task corebackup.Task, report Reporter) (*logv1.BackupResult, error) {
 		if task.Kind == corebackup.KindPruning {
 			return &logv1.BackupResult{}, nil
 		}
-		return &logv1.BackupResult{}, save(ctx, progress)
+		return &logv1.BackupResult{}, save(ctx, report.Progress)
 	}
 	worker := &Worker{Store: backend.Store{Node: n}, RunTask: run, Log: slog.New(slog.DiscardHandler)}
 	go worker.Run(t.Context())

@@ -62,7 +62,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks", "PlanRecovery", "RecoverCluster",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "UpdateAddress", "DeleteAddress",
-		"EnableBackups", "DisableBackups", "GetRecoverySheet", "RestoreBackup", "SetWebhook", "AcceptNodeAddresses",
+		"EnableBackups", "DisableBackups", "AcceptBackupLoss", "GetRecoverySheet", "RestoreBackup", "SetWebhook", "AcceptNodeAddresses",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
 	},
 })

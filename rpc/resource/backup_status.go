@@ -38,7 +38,7 @@ func BackupSubject(view *cluster.State, subject backup.Subject) *blixardv1.Backu
 		Kind:     subjectKinds[subject.Kind],
 		Name:     subject.Name,
 		Schedule: subject.Schedule.String(),
-		Saved:    backupAttempt(status.GetSaved()),
+		Saved:    backupAttempt(backup.Newest(view, subject.UID)),
 		Failed:   backupAttempt(status.GetFailed()),
 	}
 	for _, volume := range subject.Volumes {

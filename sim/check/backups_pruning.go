@@ -14,6 +14,7 @@ import (
 // The promises about the content of a repository.
 const (
 	LastBackupKept    = "the last backup of a volume is kept"
+	LossIsNoticed     = "a backup that has vanished is reported as missing"
 	PrunesAlone       = "pruning stops exactly for another living writer"
 	RestoreComesFirst = "backups wait for the restore of the cluster"
 )
@@ -36,6 +37,23 @@ func (ck *backupsChecker) onPruned(w *env, e backups.Pruned) {
 	}
 
 	checkOtherWriter(w, e)
+}
+
+// checkComparison checks that the newest backup of each uid is listed or missing, and that a loss does not expire.
+func checkComparison(w *env, e backups.Compared) {
+	known := slices.Concat(e.Listed, e.Missing)
+	for expected := range e.State.ExpectedBackups {
+		isKnown := slices.ContainsFunc(known, func(b *logv1.BackupSummary) bool { return b.Id == expected.Summary.Id })
+		if expected.MissingRevision != 0 && !isKnown {
+			w.FailRun(LossIsNoticed, "%s has not returned, and no longer counts as missing", expected.Summary.Id)
+		}
+
+		for _, uid := range savedUIDs(expected.Summary) {
+			if mustKeepLast(e.State, expected.Summary, uid) && !hasSuccessor(known, expected.Summary, uid) {
+				w.FailRun(LossIsNoticed, "the newest backup of %s is neither listed nor missing: %v", uid, expected.Summary)
+			}
+		}
+	}
 }
 
 func awaitsData(volume *logv1.ClusterVolume) bool {

@@ -139,6 +139,7 @@ var requestEvents = map[string]vocab.EventType{
 	"delete_user":             vocab.EventUserRemoved,
 	"set_pins":                vocab.EventPinsSet,
 	"enable_backups":          vocab.EventBackupsEnabled,
+	"accept_backup_loss":      vocab.EventBackupsGivenUp,
 	"create_network":          vocab.EventNetworkCreated,
 	"delete_network":          vocab.EventNetworkDeleted,
 	"create_volume":           vocab.EventVolumeCreated,

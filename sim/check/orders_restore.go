@@ -57,7 +57,8 @@ func ordersOf(record proto.Message) proto.Message {
 		settings := logv1.Clone(r.Settings)
 		settings.Level = 0 // follows the members
 		return &logv1.Meta{ClusterId: r.ClusterId, Settings: settings, Pins: r.Pins}
-	case *logv1.ClusterNetwork, *logv1.Secret, *logv1.History, *logv1.HostKey, *logv1.GuestKernels, *logv1.BackupConfig, *logv1.AlertWebhook:
+	case *logv1.ClusterNetwork, *logv1.Secret, *logv1.History, *logv1.HostKey, *logv1.GuestKernels,
+		*logv1.BackupConfig, *logv1.ExpectedBackup, *logv1.AlertWebhook:
 		return r
 	}
 	return nil

@@ -37,7 +37,7 @@ func (d *daemon) backupPriority() restic.Priority {
 }
 
 // runBackupTask implements [backup.RunTask].
-func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task corebackup.Task, progress func(uint64)) (*logv1.BackupResult, error) {
+func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task corebackup.Task, report backup.Reporter) (*logv1.BackupResult, error) {
 	repo, err := d.server.Repositories.Open(ctx, view.BackupConfig())
 	if err != nil {
 		return nil, err
@@ -49,6 +49,7 @@ func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task co
 		Repository: repo,
 		Hosts:      d.server.Hosts,
 		Keys:       d.server.Keys,
+		Report:     report,
 		Artifacts:  d.store,
 		Keyring:    d.keyring,
 		Server:     d.Status().Identity.Name,
@@ -57,5 +58,5 @@ func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task co
 	if task.Kind == corebackup.KindPruning {
 		return saver.Prune(ctx, view, backup.ClockAt(view, time.Now()))
 	}
-	return saver.Save(ctx, view, task, progress)
+	return saver.Save(ctx, view, task)
 }

@@ -28,7 +28,7 @@ func collectBackups(view *cluster.State, gauge gaugeFunc) {
 
 	subjects, _ := backup.Coverage(view)
 	for _, subject := range subjects {
-		if saved := view.BackupStatus(subject.UID).GetSaved(); saved != nil {
+		if saved := backup.Newest(view, subject.UID); saved != nil {
 			gauge(descBackupTime, float64(saved.StartTime.GetSeconds()), string(subject.Kind), subject.Name)
 		}
 	}

@@ -22,6 +22,7 @@ var printed = map[string]proto.Message{
 	"alert list":             &blixardv1.ListAlertsResponse{},
 	"alert webhook":          &blixardv1.SetWebhookResponse{},
 	"auth can-i":             &blixardv1.CheckAccessResponse{},
+	"backup accept-loss":     &blixardv1.BackupStatus{},
 	"backup disable":         &blixardv1.BackupStatus{},
 	"backup enable":          &blixardv1.BackupStatus{},
 	"backup list":            &blixardv1.ListBackupsResponse{},

@@ -556,7 +556,7 @@ type BackupSubject struct {
 	Requested bool `protobuf:"varint,6,opt,name=requested,proto3" json:"requested,omitempty"`
 	// The attempt that is under way.
 	Running *BackupAttempt `protobuf:"bytes,7,opt,name=running,proto3" json:"running,omitempty"`
-	// The newest success.
+	// The newest success, unless its backup has vanished.
 	Saved *BackupAttempt `protobuf:"bytes,8,opt,name=saved,proto3" json:"saved,omitempty"`
 	// The newest failure, unless a success has followed.
 	Failed        *BackupAttempt `protobuf:"bytes,9,opt,name=failed,proto3" json:"failed,omitempty"`
@@ -1077,6 +1077,59 @@ func (x *StartBackupsRequest) GetReadAll() bool {
 	return false
 }
 
+type AcceptBackupLossRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// BackupStatus.revision of the status that has shown the loss. Later losses are not accepted.
+	SeenRevision  uint64 `protobuf:"varint,2,opt,name=seen_revision,json=seenRevision,proto3" json:"seen_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptBackupLossRequest) Reset() {
+	*x = AcceptBackupLossRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptBackupLossRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptBackupLossRequest) ProtoMessage() {}
+
+func (x *AcceptBackupLossRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptBackupLossRequest.ProtoReflect.Descriptor instead.
+func (*AcceptBackupLossRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *AcceptBackupLossRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *AcceptBackupLossRequest) GetSeenRevision() uint64 {
+	if x != nil {
+		return x.SeenRevision
+	}
+	return 0
+}
+
 type GetBackupStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return the local state of the server, which may be out of date.
@@ -1087,7 +1140,7 @@ type GetBackupStatusRequest struct {
 
 func (x *GetBackupStatusRequest) Reset() {
 	*x = GetBackupStatusRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1152,7 @@ func (x *GetBackupStatusRequest) String() string {
 func (*GetBackupStatusRequest) ProtoMessage() {}
 
 func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1165,7 @@ func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupStatusRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetBackupStatusRequest) GetStale() bool {
@@ -1132,7 +1185,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1144,7 +1197,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1157,7 +1210,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListBackupsRequest) GetName() string {
@@ -1171,14 +1224,16 @@ type ListBackupsResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Backups []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
 	// Why a part of the repository can't be read, so that backups may be missing; empty: the list is complete.
-	Damage        string `protobuf:"bytes,2,opt,name=damage,proto3" json:"damage,omitempty"`
+	Damage string `protobuf:"bytes,2,opt,name=damage,proto3" json:"damage,omitempty"`
+	// The backups that the retention keeps, and that the repository lacks. They have no sizes.
+	Missing       []*Backup `protobuf:"bytes,3,rep,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1190,7 +1245,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1203,7 +1258,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*Backup {
@@ -1220,6 +1275,13 @@ func (x *ListBackupsResponse) GetDamage() string {
 	return ""
 }
 
+func (x *ListBackupsResponse) GetMissing() []*Backup {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
 type GetRecoverySheetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1228,7 +1290,7 @@ type GetRecoverySheetRequest struct {
 
 func (x *GetRecoverySheetRequest) Reset() {
 	*x = GetRecoverySheetRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1240,7 +1302,7 @@ func (x *GetRecoverySheetRequest) String() string {
 func (*GetRecoverySheetRequest) ProtoMessage() {}
 
 func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1253,7 +1315,7 @@ func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecoverySheetRequest.ProtoReflect.Descriptor instead.
 func (*GetRecoverySheetRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 var File_blixard_v1_backup_proto protoreflect.FileDescriptor
@@ -1357,25 +1419,31 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\x12\x19\n" +
-	"\bread_all\x18\x03 \x01(\bR\areadAll\".\n" +
+	"\bread_all\x18\x03 \x01(\bR\areadAll\"]\n" +
+	"\x17AcceptBackupLossRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12#\n" +
+	"\rseen_revision\x18\x02 \x01(\x04R\fseenRevision\".\n" +
 	"\x16GetBackupStatusRequest\x12\x14\n" +
 	"\x05stale\x18\x01 \x01(\bR\x05stale\"(\n" +
 	"\x12ListBackupsRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"[\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x89\x01\n" +
 	"\x13ListBackupsResponse\x12,\n" +
 	"\abackups\x18\x01 \x03(\v2\x12.blixard.v1.BackupR\abackups\x12\x16\n" +
-	"\x06damage\x18\x02 \x01(\tR\x06damage\"\x19\n" +
+	"\x06damage\x18\x02 \x01(\tR\x06damage\x12,\n" +
+	"\amissing\x18\x03 \x03(\v2\x12.blixard.v1.BackupR\amissing\"\x19\n" +
 	"\x17GetRecoverySheetRequest*n\n" +
 	"\n" +
 	"BackupKind\x12\x1b\n" +
 	"\x17BACKUP_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13BACKUP_KIND_CLUSTER\x10\x01\x12\x12\n" +
 	"\x0eBACKUP_KIND_VM\x10\x02\x12\x16\n" +
-	"\x12BACKUP_KIND_VOLUME\x10\x032\xf5\x03\n" +
+	"\x12BACKUP_KIND_VOLUME\x10\x032\xc8\x04\n" +
 	"\rBackupService\x12K\n" +
 	"\rEnableBackups\x12 .blixard.v1.EnableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12M\n" +
 	"\x0eDisableBackups\x12!.blixard.v1.DisableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12I\n" +
-	"\fStartBackups\x12\x1f.blixard.v1.StartBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12T\n" +
+	"\fStartBackups\x12\x1f.blixard.v1.StartBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12Q\n" +
+	"\x10AcceptBackupLoss\x12#.blixard.v1.AcceptBackupLossRequest\x1a\x18.blixard.v1.BackupStatus\x12T\n" +
 	"\x0fGetBackupStatus\x12\".blixard.v1.GetBackupStatusRequest\x1a\x18.blixard.v1.BackupStatus\"\x03\x90\x02\x01\x12S\n" +
 	"\vListBackups\x12\x1e.blixard.v1.ListBackupsRequest\x1a\x1f.blixard.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12R\n" +
 	"\x10GetRecoverySheet\x12#.blixard.v1.GetRecoverySheetRequest\x1a\x19.blixard.v1.RecoverySheetB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
@@ -1393,7 +1461,7 @@ func file_blixard_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_blixard_v1_backup_proto_goTypes = []any{
 	(BackupKind)(0),                 // 0: blixard.v1.BackupKind
 	(*BackupSettings)(nil),          // 1: blixard.v1.BackupSettings
@@ -1407,48 +1475,52 @@ var file_blixard_v1_backup_proto_goTypes = []any{
 	(*EnableBackupsRequest)(nil),    // 9: blixard.v1.EnableBackupsRequest
 	(*DisableBackupsRequest)(nil),   // 10: blixard.v1.DisableBackupsRequest
 	(*StartBackupsRequest)(nil),     // 11: blixard.v1.StartBackupsRequest
-	(*GetBackupStatusRequest)(nil),  // 12: blixard.v1.GetBackupStatusRequest
-	(*ListBackupsRequest)(nil),      // 13: blixard.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),     // 14: blixard.v1.ListBackupsResponse
-	(*GetRecoverySheetRequest)(nil), // 15: blixard.v1.GetRecoverySheetRequest
-	(*Alert)(nil),                   // 16: blixard.v1.Alert
-	(*timestamppb.Timestamp)(nil),   // 17: google.protobuf.Timestamp
+	(*AcceptBackupLossRequest)(nil), // 12: blixard.v1.AcceptBackupLossRequest
+	(*GetBackupStatusRequest)(nil),  // 13: blixard.v1.GetBackupStatusRequest
+	(*ListBackupsRequest)(nil),      // 14: blixard.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),     // 15: blixard.v1.ListBackupsResponse
+	(*GetRecoverySheetRequest)(nil), // 16: blixard.v1.GetRecoverySheetRequest
+	(*Alert)(nil),                   // 17: blixard.v1.Alert
+	(*timestamppb.Timestamp)(nil),   // 18: google.protobuf.Timestamp
 }
 var file_blixard_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: blixard.v1.BackupSettings.retention:type_name -> blixard.v1.BackupRetention
 	3,  // 1: blixard.v1.RecoverySheet.credentials:type_name -> blixard.v1.BackupCredentials
 	1,  // 2: blixard.v1.BackupStatus.settings:type_name -> blixard.v1.BackupSettings
 	6,  // 3: blixard.v1.BackupStatus.subjects:type_name -> blixard.v1.BackupSubject
-	16, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
+	17, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
 	0,  // 5: blixard.v1.BackupSubject.kind:type_name -> blixard.v1.BackupKind
-	17, // 6: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
+	18, // 6: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
 	7,  // 7: blixard.v1.BackupSubject.running:type_name -> blixard.v1.BackupAttempt
 	7,  // 8: blixard.v1.BackupSubject.saved:type_name -> blixard.v1.BackupAttempt
 	7,  // 9: blixard.v1.BackupSubject.failed:type_name -> blixard.v1.BackupAttempt
-	17, // 10: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
-	17, // 11: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
+	18, // 10: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
+	18, // 11: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
 	0,  // 12: blixard.v1.Backup.kind:type_name -> blixard.v1.BackupKind
-	17, // 13: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	18, // 13: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
 	1,  // 14: blixard.v1.EnableBackupsRequest.settings:type_name -> blixard.v1.BackupSettings
 	3,  // 15: blixard.v1.EnableBackupsRequest.credentials:type_name -> blixard.v1.BackupCredentials
 	8,  // 16: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
-	9,  // 17: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
-	10, // 18: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
-	11, // 19: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
-	12, // 20: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
-	13, // 21: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
-	15, // 22: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
-	5,  // 23: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 24: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 25: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 26: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
-	14, // 27: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
-	4,  // 28: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
-	23, // [23:29] is the sub-list for method output_type
-	17, // [17:23] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	8,  // 17: blixard.v1.ListBackupsResponse.missing:type_name -> blixard.v1.Backup
+	9,  // 18: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
+	10, // 19: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
+	11, // 20: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
+	12, // 21: blixard.v1.BackupService.AcceptBackupLoss:input_type -> blixard.v1.AcceptBackupLossRequest
+	13, // 22: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
+	14, // 23: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
+	16, // 24: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
+	5,  // 25: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 26: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 27: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 28: blixard.v1.BackupService.AcceptBackupLoss:output_type -> blixard.v1.BackupStatus
+	5,  // 29: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
+	15, // 30: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
+	4,  // 31: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
+	25, // [25:32] is the sub-list for method output_type
+	18, // [18:25] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_backup_proto_init() }
@@ -1464,7 +1536,7 @@ func file_blixard_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_backup_proto_rawDesc), len(file_blixard_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

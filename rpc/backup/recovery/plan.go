@@ -20,6 +20,8 @@ type plan struct {
 	// saved is nil if this node has restored a state already.
 	saved   *savedCluster
 	volumes []volumePlan
+	// missing has the backups that volumes would get, if the repository still had them.
+	missing []*logv1.BackupSummary
 	// warnings are for RecoveryPlan.warnings.
 	warnings []string
 }
@@ -60,6 +62,20 @@ func (p *plan) planVolumes(backups []*logv1.BackupSummary) {
 			p.warnings = append(p.warnings, survivorWarning(p.state, volume))
 		}
 		p.volumes = append(p.volumes, planVolume(volume, p.state.Meta().GetGeneration(), byName[volume.Name]))
+	}
+}
+
+// warnOfMissing names those of the missing backups that planVolumes would have preferred to the listed ones.
+func (p *plan) warnOfMissing(listed, missing []*logv1.BackupSummary) {
+	complete := &plan{state: p.state, saved: p.saved}
+	complete.planVolumes(slices.Concat(listed, missing))
+
+	for _, planned := range complete.volumes {
+		if slices.Contains(missing, planned.backup) && !p.hasSurvived(planned.volume) {
+			p.missing = append(p.missing, planned.backup)
+			p.warnings = append(p.warnings, fmt.Sprintf("%s, so %s gets older data or none",
+				corebackup.DescribeMissing(planned.backup), p.state.ShownVolumeName(planned.volume)))
+		}
 	}
 }
 

@@ -19,12 +19,14 @@ import (
 
 	"connectrpc.com/connect"
 
+	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/backup/repository"
 	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/backup/sheet"
@@ -68,6 +70,10 @@ func (s *Service) PlanRecovery(ctx context.Context, req *blixardv1.PlanRecoveryR
 	planned, err := s.makePlan(ctx, from, selection{allows: isInTime, generation: req.Generation, isStateOnly: req.StateOnly})
 	if err != nil {
 		return nil, withAdvice(err)
+	}
+	if len(planned.missing) > 0 && req.BeforeTime == nil {
+		return nil, apierr.FailedPrecondition("a volume can't get its newest data: "+corebackup.DescribeMissing(planned.missing[0]),
+			"put the files back into snapshots/ of the repository; or repeat the command with '--at today' to see the remaining backups")
 	}
 	return planned.describe(), nil
 }
@@ -139,9 +145,10 @@ type selection struct {
 
 // makePlan chooses the newest of the selected backups.
 func (s *Service) makePlan(ctx context.Context, from *source, selected selection) (*plan, error) {
-	backups := slices.DeleteFunc(slices.Clone(from.listing.Backups), func(backup *logv1.BackupSummary) bool {
+	isExcluded := func(backup *logv1.BackupSummary) bool {
 		return backup.ClusterId != from.sheet.ClusterId || !selected.allows(backup)
-	})
+	}
+	backups := slices.DeleteFunc(slices.Clone(from.listing.Backups), isExcluded)
 
 	state, err := s.unfinishedRestore(ctx, from.sheet.ClusterId)
 	if err != nil {
@@ -174,6 +181,7 @@ func (s *Service) makePlan(ctx context.Context, from *source, selected selection
 	}
 	if !selected.isStateOnly {
 		planned.planVolumes(backups)
+		planned.warnOfMissing(backups, slices.DeleteFunc(backup.Missing(planned.state, from.listing), isExcluded))
 		planned.warnOfShares()
 	}
 	return planned, nil

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/blixard/blixard/rpc/backup/restic"
 )
 
 // unfinishedFor is how long data without a manifest are kept. Their backup may still be under way, and otherwise its next
@@ -48,22 +50,45 @@ func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []strin
 		return nil
 	}
 
+	// The checks may have taken hours.
+	if _, err := r.listAgain(ctx, listing, forget); err != nil {
+		return err
+	}
 	if err := r.restic.Forget(ctx, forget); err != nil {
 		return err
 	}
 
 	// Only a new listing proves which manifests are gone, and shows those that were added during the check.
-	remaining, err := r.List(ctx)
+	remaining, err := r.listAgain(ctx, listing, forget)
 	if err != nil {
-		return err
-	}
-	if err := remaining.check(); err != nil {
 		return err
 	}
 	if err := r.restic.Forget(ctx, remaining.garbage(listing.needed(), now)); err != nil {
 		return err
 	}
 	return r.restic.Prune(ctx)
+}
+
+// listAgain returns a new listing, if that still has each backup of an earlier one, except those with the ids in forget.
+func (r *Repository) listAgain(ctx context.Context, earlier *Listing, forget []string) (*Listing, error) {
+	listing, err := r.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	isAccountedFor := map[string]bool{}
+	for _, id := range forget {
+		isAccountedFor[id] = true
+	}
+	for _, backup := range listing.Backups {
+		isAccountedFor[backup.Id] = true
+	}
+	for _, backup := range earlier.Backups {
+		if !isAccountedFor[backup.Id] {
+			return nil, restic.Damagedf("the backup %.8s has vanished during the pruning", backup.Id)
+		}
+	}
+	return listing, listing.check()
 }
 
 // needed returns the set of the snapshots with data that belong to a backup.

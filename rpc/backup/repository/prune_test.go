@@ -103,6 +103,22 @@ func TestPruneKeepsOldBackupIfTheNewOneIsDamaged(t *testing.T) {
 	f.wantContent(good, "a")
 }
 
+func TestPruneStopsIfABackupVanishesAfterTheListing(t *testing.T) {
+	slow(t)
+	f := create(t, backuptest.Directory(t))
+	oldData := f.write("a", nil)
+	old := f.backUp(oldData)
+	newData := f.write("b", nil)
+	newest := f.backUp(newData)
+
+	listing := f.list()
+	must(t, os.Remove(filepath.Join(f.target.Location, "snapshots", newest)))
+	wantCause(t, f.Prune(t.Context(), listing, []string{old}, time.Now()), restic.ErrDamaged)
+
+	f.wantContent(oldData, "a")
+	f.wantContent(newData, "b")
+}
+
 func TestOnlyStaleLockIsRemoved(t *testing.T) {
 	slow(t)
 	f := create(t, backuptest.Directory(t))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/index"
@@ -35,8 +36,10 @@ type plan struct {
 type sources struct {
 	state *cluster.State
 	// server is the id of this node.
-	server        uint64
-	listing       *repository.Listing
+	server  uint64
+	listing *repository.Listing
+	// missing has the backups that the listing should have and lacks.
+	missing       []*logv1.BackupSummary
 	readManifest  func(id string) (*logv1.BackupManifest, error)
 	secretDiffers func(present *logv1.Secret, value []byte) bool
 }
@@ -59,7 +62,12 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 			"choose one from 'blixard backup list', and pass its id to --at")
 	}
 
-	subject, parts, err := candidatesFor(req, from.state.Meta(), from.listing.Backups)
+	// A missing backup takes part in the choice, so that an older one does not replace it unasked.
+	all := from.listing.Backups
+	if len(req.BackupIds) == 0 {
+		all = slices.Concat(all, from.missing)
+	}
+	subject, parts, err := candidatesFor(req, from.state.Meta(), all)
 	if err != nil {
 		return nil, err
 	}
@@ -98,6 +106,22 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 	return p, p.rehearse()
 }
 
+// checkNotMissing returns a refusal if a chosen backup has vanished from the repository.
+func (p *plan) checkNotMissing(backup *logv1.BackupSummary) error {
+	if !slices.Contains(p.missing, backup) {
+		return nil
+	}
+	return apierr.FailedPrecondition(corebackup.DescribeMissing(backup),
+		"put its files back; or choose another one from 'blixard backup list', and pass its id to --at")
+}
+
+func (p *plan) manifestOf(backup *logv1.BackupSummary) (*logv1.BackupManifest, error) {
+	if err := p.checkNotMissing(backup); err != nil {
+		return nil, err
+	}
+	return p.readManifest(backup.Id)
+}
+
 // startOrder returns the place of a VM among the dependencies of its project.
 func startOrder(vm *logv1.VM) int { return rollout.RecordOf(vm.Tags.GetAnnotations()).Order }
 
@@ -119,7 +143,7 @@ func (p *plan) members() (vms, volumes []string, _ error) {
 	}
 
 	// The repository also has the last backups of VMs that had left the project by then, or had opted out.
-	newest, err := p.readManifest(p.backups.find(kindProject, p.req.Name).Id)
+	newest, err := p.manifestOf(p.backups.find(kindProject, p.req.Name))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -179,7 +203,7 @@ func (p *plan) addNamedVolume(name string) error {
 		return p.lacksBackup("volume", name)
 	}
 
-	manifest, err := p.readManifest(backup.Id)
+	manifest, err := p.manifestOf(backup)
 	if err != nil {
 		return err
 	}
@@ -307,6 +331,9 @@ func (p *plan) addOtherMount(saved *logv1.ClusterVolume, isReadOnly bool) error 
 	case exists && isReadOnly:
 		p.note("The volume %s is only read, and keeps its present data.", saved.Name)
 	case hasBackup:
+		if err := p.checkNotMissing(data.backup); err != nil {
+			return err
+		}
 		return p.addVolume(saved, data)
 	case exists, p.req.Isolated && hadData && !hasOptedOut:
 		return p.lacksBackup("volume", saved.Name)

@@ -78,7 +78,7 @@ func (p *plan) addVM(name string) error {
 
 // readVM returns a VM as its backup has it, under its next name.
 func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
-	manifest, err := p.readManifest(backup.Id)
+	manifest, err := p.manifestOf(backup)
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -55,7 +56,7 @@ func (s Service) RestoreBackup(ctx context.Context, req *blixardv1.RestoreBackup
 	}
 	defer repo.Close()
 
-	r, err := s.prepare(ctx, req, repo)
+	r, err := s.prepare(ctx, req, view, repo)
 	if err != nil {
 		return explain(ctx, err, "")
 	}
@@ -87,7 +88,7 @@ func validateRequest(req *blixardv1.RestoreBackupRequest) error {
 }
 
 // prepare reads the manifests that a request needs, and returns a restore that has not begun.
-func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupRequest, repo *repository.Repository) (*run, error) {
+func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupRequest, earlier *cluster.State, repo *repository.Repository) (*run, error) {
 	listing, err := repo.List(ctx)
 	if err != nil {
 		return nil, err
@@ -101,6 +102,7 @@ func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupReques
 		state:         view,
 		server:        s.Store.Identity().ID,
 		listing:       listing,
+		missing:       backup.Missing(earlier, listing),
 		readManifest:  manifestReader(ctx, repo),
 		secretDiffers: s.Keys.SecretDiffers,
 	}, req)

@@ -23,6 +23,11 @@ func (p *prediction) scheduleOp(op proto.Message) {
 		p.must(text.RepositoryStillNeeded, changesRepository && p.anyVolume(func(v *logv1.ClusterVolume) bool { return v.Fill != nil }))
 	case *logv1.RequestBackupsOp:
 		p.requestBackups(op)
+	case *logv1.AcceptBackupLossOp:
+		wasSeen := func(b *logv1.ExpectedBackup) bool {
+			return b.MissingRevision != 0 && b.MissingRevision <= op.SeenRevision
+		}
+		p.must(text.NoBackupMissing, !newest.Any(p.Records, wasSeen))
 	case *logv1.RecordBackupOp:
 		p.must(text.BackupWithoutLock, p.Session(p.cmd.IfSession).GetLock() != backup.Lock)
 	case *logv1.SetVolumeBackupOp:

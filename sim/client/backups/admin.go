@@ -31,6 +31,9 @@ func (s *System) administer() {
 	if s.strikes("RivalWrites", 40) {
 		s.writeAsRival(state)
 	}
+	if len(s.repositories[repositoryOf(state)]) > 0 && s.strikes("BackupVanishes", 12) {
+		s.hideBackup(repositoryOf(state))
+	}
 
 	s.isAdminBusy = true
 	s.call(client.NewOperation(s.drawOp(state)), func(*client.Operation) { s.isAdminBusy = false })
@@ -60,6 +63,8 @@ func (s *System) drawOp(state *cluster.State) proto.Message {
 	case 14:
 		old := chance.Pick(s.rand, state.BackupConfig().EncryptedCredentials, []byte("url"))
 		return &logv1.ResealSettingOp{Encrypted: []byte(s.w.UniqueName("resealed")), Replaces: old}
+	case 15, 16:
+		return &logv1.AcceptBackupLossOp{SeenRevision: state.Revision()}
 	}
 	return &logv1.SetVolumeBackupOp{Name: s.drawVolume(state), Backup: chance.Pick(s.rand, client.BackupPolicies...)}
 }

@@ -2,12 +2,13 @@
 //
 // A worker takes the steps of rpc/backup.Worker, and each of its decisions is made by core/backup. It pauses and crashes
 // with its daemon. A repository is a list of summaries without data. It may be unreachable, slow, or refuse deletions,
-// and another cluster may write to it. It never loses a backup.
+// and another cluster may write to it. A backup may vanish from it, and return later.
 package backups
 
 import (
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -33,6 +35,12 @@ type (
 		State  *cluster.State
 		Task   backup.Task
 		Server string
+	}
+	// Compared has the backups that a task has listed, and those that it has found to be missing.
+	Compared struct {
+		world.External
+		State           *cluster.State
+		Listed, Missing []*logv1.BackupSummary
 	}
 	// Saved has a backup that a repository has just got. Start is the real time at which it began with State.
 	Saved struct {
@@ -128,12 +136,14 @@ var subjectKinds = map[backup.Kind]logv1.SubjectKind{
 	backup.KindVolume:  logv1.SubjectKind_SUBJECT_KIND_VOLUME,
 }
 
-// beginSave returns the function that completes a backup.
-func (s *System) beginSave(state *cluster.State, task backup.Task, now backup.Clock) func() *logv1.BackupResult {
+// beginSave returns a backup, and the function that completes it.
+func (s *System) beginSave(state *cluster.State, task backup.Task, now backup.Clock) (*logv1.BackupSummary, func() *logv1.BackupResult) {
 	start := s.w.Now
 	summary := &logv1.BackupSummary{
 		Id:         s.w.UniqueName("backup"),
 		Kind:       subjectKinds[task.Kind],
+		Name:       task.Name,
+		Project:    task.VM.GetProject(),
 		Time:       &timestamppb.Timestamp{Seconds: now.Now},
 		ClusterId:  state.Meta().ClusterId,
 		Generation: state.Meta().Generation,
@@ -144,10 +154,10 @@ func (s *System) beginSave(state *cluster.State, task backup.Task, now backup.Cl
 		summary.Incomplete = task.Kind == backup.KindVM && s.strikes("BackupIncomplete", 3) // it lacks a secret or an image
 	}
 	for _, volume := range task.Volumes {
-		summary.Volumes = append(summary.Volumes, &logv1.SavedVolume{Uid: volume.Uid, Disk: volume.Disk})
+		summary.Volumes = append(summary.Volumes, &logv1.SavedVolume{Uid: volume.Uid, Name: volume.Name, Disk: volume.Disk})
 	}
 
-	return func() *logv1.BackupResult {
+	return summary, func() *logv1.BackupResult {
 		if !s.CanRead(task.Volumes) {
 			return &logv1.BackupResult{Error: "the host does not send the volume"}
 		}
@@ -176,6 +186,12 @@ func (s *System) beginPrune(state *cluster.State, now backup.Clock) func() *logv
 			return &logv1.BackupResult{RefusesDeletions: true}
 		}
 
+		for _, listed := range pruned.Listed {
+			if !slices.Contains(s.repositories[id], listed) && !slices.Contains(remove, listed.Id) {
+				return &logv1.BackupResult{Error: "a backup has vanished during the pruning"}
+			}
+		}
+
 		for _, stored := range s.repositories[id] {
 			if slices.Contains(remove, stored.Id) {
 				s.w.CountEvent("BackupPruned")
@@ -187,6 +203,19 @@ func (s *System) beginPrune(state *cluster.State, now backup.Clock) func() *logv
 		s.repositories[id] = pruned.Left
 		world.Emit(s.w, pruned)
 		return &logv1.BackupResult{Removed: uint32(len(remove)), OtherWriter: other}
+	}
+}
+
+// hideBackup takes a backup out of a repository. Most of them return, so that many runs still prune.
+func (s *System) hideBackup(repository string) {
+	stored := s.repositories[repository]
+	i := s.rand.IntN(len(stored))
+	s.repositories[repository] = slices.Concat(stored[:i], stored[i+1:])
+
+	if s.rand.IntN(4) != 0 {
+		s.w.RunLater(chance.Uniform(s.rand, time.Second, 30*time.Second), func() {
+			s.repositories[repository] = append(s.repositories[repository], stored[i])
+		})
 	}
 }
 

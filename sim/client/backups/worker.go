@@ -90,13 +90,25 @@ func (k *worker) nextTask() {
 func (k *worker) runTask(state *cluster.State, task backup.Task) {
 	world.Emit(k.w, Begun{State: state, Task: task, Server: k.daemon.Node.Status().Identity.Name})
 
-	var complete func() *logv1.BackupResult
-	if task.Kind == backup.KindPruning {
-		complete = k.beginPrune(state, k.clock())
-	} else {
-		complete = k.beginSave(state, task, k.clock())
-	}
+	listed := k.repositories[repositoryOf(state)]
+	comparison := backup.Compare(state, listed, k.clock())
+	world.Emit(k.w, Compared{State: state, Listed: listed, Missing: comparison.Missing})
 
+	var summary *logv1.BackupSummary
+	var complete func() *logv1.BackupResult
+	switch {
+	case task.Kind != backup.KindPruning:
+		summary, complete = k.beginSave(state, task, k.clock())
+	case len(comparison.Missing) == 0:
+		complete = k.beginPrune(state, k.clock())
+	default:
+		complete = func() *logv1.BackupResult { return &logv1.BackupResult{Error: "backups are missing"} }
+	}
+	k.recordInventory(comparison.Changes, func() { k.finishLater(task, summary, complete) })
+}
+
+// finishLater completes a task after some time, and records its result. The summary is nil for a pruning.
+func (k *worker) finishLater(task backup.Task, summary *logv1.BackupSummary, complete func() *logv1.BackupResult) {
 	longest := 500 * time.Millisecond
 	if k.strikes("BackupSlow", 40) {
 		longest = time.Minute
@@ -106,8 +118,21 @@ func (k *worker) runTask(state *cluster.State, task backup.Task) {
 		if k.w.Now >= k.outageEnd {
 			result = complete()
 		}
-		k.record(task.Finish(result, k.clock().Now), k.nextTask)
+
+		var changes []*logv1.InventoryChange
+		if result.BackupId != "" {
+			changes = append(changes, backup.Expect(summary))
+		}
+		k.recordInventory(changes, func() { k.record(task.Finish(result, k.clock().Now), k.nextTask) })
 	})
+}
+
+func (k *worker) recordInventory(changes []*logv1.InventoryChange, then func()) {
+	if len(changes) == 0 {
+		then()
+		return
+	}
+	k.record(&logv1.RecordBackupOp{Inventory: changes[0]}, func() { k.recordInventory(changes[1:], then) })
 }
 
 // record repeats an operation until it is applied, and then continues. The loss of the session ends the round instead.

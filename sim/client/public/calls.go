@@ -183,6 +183,8 @@ func storageRequestFor(op proto.Message) proto.Message {
 		return &blixardv1.SetKernelRequest{Version: op.Kernel.Version}
 	case *logv1.RequestBackupsOp:
 		return &blixardv1.StartBackupsRequest{}
+	case *logv1.AcceptBackupLossOp:
+		return &blixardv1.AcceptBackupLossRequest{}
 	case *logv1.DisableBackupsOp:
 		return &blixardv1.DisableBackupsRequest{}
 	}

@@ -87,6 +87,8 @@ func kindOf[M proto.Message]() string {
 		return "ca"
 	case *logv1.BackupConfig:
 		return "backups"
+	case *logv1.ExpectedBackup:
+		return "inventory"
 	case *logv1.AlertWebhook:
 		return "webhook"
 	case *logv1.Token:

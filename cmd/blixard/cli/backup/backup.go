@@ -15,14 +15,15 @@ import (
 
 // Cmd is 'blixard backup'.
 type Cmd struct {
-	Enable  enableCmd  `cmd:"" help:"Back up the cluster and all volumes each night, or change the settings."`
-	Status  statusCmd  `cmd:"" help:"Show the newest backup of each VM and volume, and what is not covered."`
-	List    listCmd    `cmd:"" aliases:"ls" help:"List the backups in the repository."`
-	Run     runCmd     `cmd:"" help:"Make backups now."`
-	Restore restoreCmd `cmd:"" help:"Bring back a project, a VM or a volume, in place or under another name."`
-	Verify  verifyCmd  `cmd:"" help:"Boot a backup in isolation, and run its health checks."`
-	Sheet   sheetCmd   `cmd:"" help:"Write the recovery sheet again."`
-	Disable disableCmd `cmd:"" help:"Make no more backups. The existing ones can still be restored."`
+	Enable     enableCmd     `cmd:"" help:"Back up the cluster and all volumes each night, or change the settings."`
+	Status     statusCmd     `cmd:"" help:"Show the newest backup of each VM and volume, and what is not covered."`
+	List       listCmd       `cmd:"" aliases:"ls" help:"List the backups in the repository."`
+	Run        runCmd        `cmd:"" help:"Make backups now."`
+	Restore    restoreCmd    `cmd:"" help:"Bring back a project, a VM or a volume, in place or under another name."`
+	Verify     verifyCmd     `cmd:"" help:"Boot a backup in isolation, and run its health checks."`
+	AcceptLoss acceptLossCmd `cmd:"" help:"Give up the backups that have vanished from the repository, so that pruning continues."`
+	Sheet      sheetCmd      `cmd:"" help:"Write the recovery sheet again."`
+	Disable    disableCmd    `cmd:"" help:"Make no more backups. The existing ones can still be restored."`
 }
 
 // repositoryTimeout is the time limit of a call that opens the repository. restic retries for minutes before it fails.
@@ -62,8 +63,12 @@ func (c *listCmd) Run(s *session.Session) error {
 			sizeText(backup.Kind, backup.DataBytes), sizeText(backup.Kind, backup.AddedBytes),
 			sizeText(backup.Kind, backup.ReadBytes), strings.Join(backup.Volumes, ","), backup.ClusterId, strings.Join(backup.Notes, "; "))
 	}
-	if len(list.Backups) == 0 && c.Name != "" {
+	if len(list.Backups)+len(list.Missing) == 0 && c.Name != "" {
 		table.Notes = append(table.Notes, fmt.Sprintf("No backup has a project, a VM or a volume named %q.", c.Name))
+	}
+	for _, backup := range list.Missing {
+		table.Notes = append(table.Notes, fmt.Sprintf("Missing: %.8s of %s, from %s.",
+			backup.Id, cmp.Or(output.OneLine(backup.Name), "the cluster"), output.Date(backup.Time)))
 	}
 	if err := s.Print(list, table); err != nil {
 		return err
@@ -75,6 +80,14 @@ func (c *listCmd) Run(s *session.Session) error {
 			What: "the list may lack backups",
 			Why:  output.OneLine(list.Damage),
 			Next: "'restic check' shows the damage, with the values of the recovery sheet",
+		}
+	}
+	if len(list.Missing) > 0 {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "the repository has lost " + output.Count(len(list.Missing), "backup"),
+			Why:  fmt.Sprintf("%.8s is missing, although the retention keeps it", list.Missing[0].Id),
+			Next: "put the files back into snapshots/ of the repository if you can, and run 'blixard backup run'",
 		}
 	}
 	return nil

@@ -29,6 +29,11 @@ func (c *runCmd) Run(s *session.Session) error {
 	if err := awaitBackups(s, status); err != nil {
 		return err
 	}
+	if s.Flags.Wait {
+		if err := checkNoneMissing(s); err != nil {
+			return err
+		}
+	}
 	if len(c.Names) > 0 { // the cluster has refused a name that it would skip
 		return nil
 	}

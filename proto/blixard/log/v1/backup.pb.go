@@ -365,9 +365,11 @@ type BackupStatus struct {
 	// When the VM or the volume last got another schedule, or its first data.
 	ChangeTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=change_time,json=changeTime,proto3" json:"change_time,omitempty"`
 	// The attempt that is under way, if its session still exists.
-	Activity      *BackupActivity `protobuf:"bytes,9,opt,name=activity,proto3" json:"activity,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Activity *BackupActivity `protobuf:"bytes,9,opt,name=activity,proto3" json:"activity,omitempty"`
+	// The backup of the newest success has vanished from the repository.
+	SavedIsMissing bool `protobuf:"varint,10,opt,name=saved_is_missing,json=savedIsMissing,proto3" json:"saved_is_missing,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BackupStatus) Reset() {
@@ -463,6 +465,132 @@ func (x *BackupStatus) GetActivity() *BackupActivity {
 	return nil
 }
 
+func (x *BackupStatus) GetSavedIsMissing() bool {
+	if x != nil {
+		return x.SavedIsMissing
+	}
+	return false
+}
+
+// ExpectedBackup is an item of the inventory: a backup that the repository must have. It outlives its VM or volume.
+type ExpectedBackup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Has only the fields that the retention and the choice of a backup need.
+	Summary *BackupSummary `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
+	// The index of the entry that has recorded the backup as missing; 0: the last listing had it.
+	MissingRevision uint64 `protobuf:"varint,2,opt,name=missing_revision,json=missingRevision,proto3" json:"missing_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ExpectedBackup) Reset() {
+	*x = ExpectedBackup{}
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExpectedBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExpectedBackup) ProtoMessage() {}
+
+func (x *ExpectedBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExpectedBackup.ProtoReflect.Descriptor instead.
+func (*ExpectedBackup) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ExpectedBackup) GetSummary() *BackupSummary {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
+func (x *ExpectedBackup) GetMissingRevision() uint64 {
+	if x != nil {
+		return x.MissingRevision
+	}
+	return 0
+}
+
+// InventoryChange is the difference between the inventory and a listing of the repository.
+type InventoryChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The backups that are new, or have returned.
+	Found []*BackupSummary `protobuf:"bytes,1,rep,name=found,proto3" json:"found,omitempty"`
+	// The ids of the backups that have vanished.
+	Missing []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
+	// The ids of the backups that the retention no longer keeps.
+	Expired       []string `protobuf:"bytes,3,rep,name=expired,proto3" json:"expired,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InventoryChange) Reset() {
+	*x = InventoryChange{}
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InventoryChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InventoryChange) ProtoMessage() {}
+
+func (x *InventoryChange) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InventoryChange.ProtoReflect.Descriptor instead.
+func (*InventoryChange) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *InventoryChange) GetFound() []*BackupSummary {
+	if x != nil {
+		return x.Found
+	}
+	return nil
+}
+
+func (x *InventoryChange) GetMissing() []string {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+func (x *InventoryChange) GetExpired() []string {
+	if x != nil {
+		return x.Expired
+	}
+	return nil
+}
+
 // BackupResult is the end of one attempt to save a subject, or to prune.
 type BackupResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -498,7 +626,7 @@ type BackupResult struct {
 
 func (x *BackupResult) Reset() {
 	*x = BackupResult{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -510,7 +638,7 @@ func (x *BackupResult) String() string {
 func (*BackupResult) ProtoMessage() {}
 
 func (x *BackupResult) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -523,7 +651,7 @@ func (x *BackupResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResult.ProtoReflect.Descriptor instead.
 func (*BackupResult) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BackupResult) GetRevision() uint64 {
@@ -644,7 +772,7 @@ type BackupWriter struct {
 
 func (x *BackupWriter) Reset() {
 	*x = BackupWriter{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +784,7 @@ func (x *BackupWriter) String() string {
 func (*BackupWriter) ProtoMessage() {}
 
 func (x *BackupWriter) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +797,7 @@ func (x *BackupWriter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupWriter.ProtoReflect.Descriptor instead.
 func (*BackupWriter) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BackupWriter) GetClusterId() string {
@@ -707,7 +835,7 @@ type BackupActivity struct {
 
 func (x *BackupActivity) Reset() {
 	*x = BackupActivity{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +847,7 @@ func (x *BackupActivity) String() string {
 func (*BackupActivity) ProtoMessage() {}
 
 func (x *BackupActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +860,7 @@ func (x *BackupActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupActivity.ProtoReflect.Descriptor instead.
 func (*BackupActivity) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *BackupActivity) GetSession() uint64 {
@@ -776,7 +904,7 @@ type EnableBackupsOp struct {
 
 func (x *EnableBackupsOp) Reset() {
 	*x = EnableBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -788,7 +916,7 @@ func (x *EnableBackupsOp) String() string {
 func (*EnableBackupsOp) ProtoMessage() {}
 
 func (x *EnableBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -801,7 +929,7 @@ func (x *EnableBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableBackupsOp.ProtoReflect.Descriptor instead.
 func (*EnableBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *EnableBackupsOp) GetSettings() *BackupSettings {
@@ -827,7 +955,7 @@ type DisableBackupsOp struct {
 
 func (x *DisableBackupsOp) Reset() {
 	*x = DisableBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -839,7 +967,7 @@ func (x *DisableBackupsOp) String() string {
 func (*DisableBackupsOp) ProtoMessage() {}
 
 func (x *DisableBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -852,7 +980,7 @@ func (x *DisableBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableBackupsOp.ProtoReflect.Descriptor instead.
 func (*DisableBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 // RequestBackupsOp makes backups due now. Without any name, it stands for all subjects and the pruning.
@@ -869,7 +997,7 @@ type RequestBackupsOp struct {
 
 func (x *RequestBackupsOp) Reset() {
 	*x = RequestBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +1009,7 @@ func (x *RequestBackupsOp) String() string {
 func (*RequestBackupsOp) ProtoMessage() {}
 
 func (x *RequestBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +1022,7 @@ func (x *RequestBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestBackupsOp.ProtoReflect.Descriptor instead.
 func (*RequestBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RequestBackupsOp) GetVms() []string {
@@ -926,15 +1054,17 @@ type RecordBackupOp struct {
 	// The uids of the volumes that the attempt saves.
 	Volumes []string `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// Unset while the attempt is under way.
-	Result        *BackupResult   `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"`
-	Activity      *BackupActivity `protobuf:"bytes,4,opt,name=activity,proto3" json:"activity,omitempty"`
+	Result   *BackupResult   `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"`
+	Activity *BackupActivity `protobuf:"bytes,4,opt,name=activity,proto3" json:"activity,omitempty"`
+	// If this is set, the other fields are not.
+	Inventory     *InventoryChange `protobuf:"bytes,5,opt,name=inventory,proto3" json:"inventory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RecordBackupOp) Reset() {
 	*x = RecordBackupOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1076,7 @@ func (x *RecordBackupOp) String() string {
 func (*RecordBackupOp) ProtoMessage() {}
 
 func (x *RecordBackupOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1089,7 @@ func (x *RecordBackupOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupOp.ProtoReflect.Descriptor instead.
 func (*RecordBackupOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RecordBackupOp) GetUid() string {
@@ -990,6 +1120,59 @@ func (x *RecordBackupOp) GetActivity() *BackupActivity {
 	return nil
 }
 
+func (x *RecordBackupOp) GetInventory() *InventoryChange {
+	if x != nil {
+		return x.Inventory
+	}
+	return nil
+}
+
+// AcceptBackupLossOp removes missing backups from the inventory, so that the pruning continues.
+type AcceptBackupLossOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A backup that was recorded as missing after this revision stays.
+	SeenRevision  uint64 `protobuf:"varint,1,opt,name=seen_revision,json=seenRevision,proto3" json:"seen_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptBackupLossOp) Reset() {
+	*x = AcceptBackupLossOp{}
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptBackupLossOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptBackupLossOp) ProtoMessage() {}
+
+func (x *AcceptBackupLossOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptBackupLossOp.ProtoReflect.Descriptor instead.
+func (*AcceptBackupLossOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *AcceptBackupLossOp) GetSeenRevision() uint64 {
+	if x != nil {
+		return x.SeenRevision
+	}
+	return 0
+}
+
 // SetVolumeBackupOp changes VolumeSpec.backup.
 type SetVolumeBackupOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1001,7 +1184,7 @@ type SetVolumeBackupOp struct {
 
 func (x *SetVolumeBackupOp) Reset() {
 	*x = SetVolumeBackupOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1196,7 @@ func (x *SetVolumeBackupOp) String() string {
 func (*SetVolumeBackupOp) ProtoMessage() {}
 
 func (x *SetVolumeBackupOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1209,7 @@ func (x *SetVolumeBackupOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeBackupOp.ProtoReflect.Descriptor instead.
 func (*SetVolumeBackupOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetVolumeBackupOp) GetName() string {
@@ -1058,7 +1241,7 @@ type AlertWebhook struct {
 
 func (x *AlertWebhook) Reset() {
 	*x = AlertWebhook{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1253,7 @@ func (x *AlertWebhook) String() string {
 func (*AlertWebhook) ProtoMessage() {}
 
 func (x *AlertWebhook) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1266,7 @@ func (x *AlertWebhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlertWebhook.ProtoReflect.Descriptor instead.
 func (*AlertWebhook) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AlertWebhook) GetEncryptedUrl() []byte {
@@ -1118,7 +1301,7 @@ type SetWebhookOp struct {
 
 func (x *SetWebhookOp) Reset() {
 	*x = SetWebhookOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1313,7 @@ func (x *SetWebhookOp) String() string {
 func (*SetWebhookOp) ProtoMessage() {}
 
 func (x *SetWebhookOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1326,7 @@ func (x *SetWebhookOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWebhookOp.ProtoReflect.Descriptor instead.
 func (*SetWebhookOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetWebhookOp) GetEncryptedUrl() []byte {
@@ -1166,7 +1349,7 @@ type SetDeliveredAlertsOp struct {
 
 func (x *SetDeliveredAlertsOp) Reset() {
 	*x = SetDeliveredAlertsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1361,7 @@ func (x *SetDeliveredAlertsOp) String() string {
 func (*SetDeliveredAlertsOp) ProtoMessage() {}
 
 func (x *SetDeliveredAlertsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1374,7 @@ func (x *SetDeliveredAlertsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDeliveredAlertsOp.ProtoReflect.Descriptor instead.
 func (*SetDeliveredAlertsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetDeliveredAlertsOp) GetKeys() []string {
@@ -1220,7 +1403,7 @@ type ResealSettingOp struct {
 
 func (x *ResealSettingOp) Reset() {
 	*x = ResealSettingOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +1415,7 @@ func (x *ResealSettingOp) String() string {
 func (*ResealSettingOp) ProtoMessage() {}
 
 func (x *ResealSettingOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +1428,7 @@ func (x *ResealSettingOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealSettingOp.ProtoReflect.Descriptor instead.
 func (*ResealSettingOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResealSettingOp) GetEncrypted() []byte {
@@ -1266,7 +1449,7 @@ var File_blixard_log_v1_backup_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/backup.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdd\x01\n" +
+	"\x1bblixard/log/v1/backup.proto\x12\x0eblixard.log.v1\x1a$blixard/log/v1/backup_manifest.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdd\x01\n" +
 	"\x0eBackupSettings\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12#\n" +
@@ -1292,7 +1475,7 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\vBackupOrder\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x19\n" +
-	"\bread_all\x18\x03 \x01(\bR\areadAll\"\xc3\x03\n" +
+	"\bread_all\x18\x03 \x01(\bR\areadAll\"\xed\x03\n" +
 	"\fBackupStatus\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12/\n" +
 	"\x13repository_revision\x18\x02 \x01(\x04R\x12repositoryRevision\x122\n" +
@@ -1303,7 +1486,16 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\x05order\x18\a \x01(\v2\x1b.blixard.log.v1.BackupOrderR\x05order\x12;\n" +
 	"\vchange_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"changeTime\x12:\n" +
-	"\bactivity\x18\t \x01(\v2\x1e.blixard.log.v1.BackupActivityR\bactivity\"\xa3\x04\n" +
+	"\bactivity\x18\t \x01(\v2\x1e.blixard.log.v1.BackupActivityR\bactivity\x12(\n" +
+	"\x10saved_is_missing\x18\n" +
+	" \x01(\bR\x0esavedIsMissing\"t\n" +
+	"\x0eExpectedBackup\x127\n" +
+	"\asummary\x18\x01 \x01(\v2\x1d.blixard.log.v1.BackupSummaryR\asummary\x12)\n" +
+	"\x10missing_revision\x18\x02 \x01(\x04R\x0fmissingRevision\"z\n" +
+	"\x0fInventoryChange\x123\n" +
+	"\x05found\x18\x01 \x03(\v2\x1d.blixard.log.v1.BackupSummaryR\x05found\x12\x18\n" +
+	"\amissing\x18\x02 \x03(\tR\amissing\x12\x18\n" +
+	"\aexpired\x18\x03 \x03(\tR\aexpired\"\xa3\x04\n" +
 	"\fBackupResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x129\n" +
 	"\n" +
@@ -1344,12 +1536,15 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\x10RequestBackupsOp\x12\x10\n" +
 	"\x03vms\x18\x01 \x03(\tR\x03vms\x12\x18\n" +
 	"\avolumes\x18\x02 \x03(\tR\avolumes\x12\x19\n" +
-	"\bread_all\x18\x03 \x01(\bR\areadAll\"\xae\x01\n" +
+	"\bread_all\x18\x03 \x01(\bR\areadAll\"\xed\x01\n" +
 	"\x0eRecordBackupOp\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x18\n" +
 	"\avolumes\x18\x02 \x03(\tR\avolumes\x124\n" +
 	"\x06result\x18\x03 \x01(\v2\x1c.blixard.log.v1.BackupResultR\x06result\x12:\n" +
-	"\bactivity\x18\x04 \x01(\v2\x1e.blixard.log.v1.BackupActivityR\bactivity\"?\n" +
+	"\bactivity\x18\x04 \x01(\v2\x1e.blixard.log.v1.BackupActivityR\bactivity\x12=\n" +
+	"\tinventory\x18\x05 \x01(\v2\x1f.blixard.log.v1.InventoryChangeR\tinventory\"9\n" +
+	"\x12AcceptBackupLossOp\x12#\n" +
+	"\rseen_revision\x18\x01 \x01(\x04R\fseenRevision\"?\n" +
 	"\x11SetVolumeBackupOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\"m\n" +
@@ -1378,52 +1573,59 @@ func file_blixard_log_v1_backup_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_backup_proto_rawDescData
 }
 
-var file_blixard_log_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_blixard_log_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_blixard_log_v1_backup_proto_goTypes = []any{
 	(*BackupSettings)(nil),        // 0: blixard.log.v1.BackupSettings
 	(*BackupRetention)(nil),       // 1: blixard.log.v1.BackupRetention
 	(*BackupConfig)(nil),          // 2: blixard.log.v1.BackupConfig
 	(*BackupOrder)(nil),           // 3: blixard.log.v1.BackupOrder
 	(*BackupStatus)(nil),          // 4: blixard.log.v1.BackupStatus
-	(*BackupResult)(nil),          // 5: blixard.log.v1.BackupResult
-	(*BackupWriter)(nil),          // 6: blixard.log.v1.BackupWriter
-	(*BackupActivity)(nil),        // 7: blixard.log.v1.BackupActivity
-	(*EnableBackupsOp)(nil),       // 8: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),      // 9: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),      // 10: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),        // 11: blixard.log.v1.RecordBackupOp
-	(*SetVolumeBackupOp)(nil),     // 12: blixard.log.v1.SetVolumeBackupOp
-	(*AlertWebhook)(nil),          // 13: blixard.log.v1.AlertWebhook
-	(*SetWebhookOp)(nil),          // 14: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),  // 15: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),       // 16: blixard.log.v1.ResealSettingOp
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*ExpectedBackup)(nil),        // 5: blixard.log.v1.ExpectedBackup
+	(*InventoryChange)(nil),       // 6: blixard.log.v1.InventoryChange
+	(*BackupResult)(nil),          // 7: blixard.log.v1.BackupResult
+	(*BackupWriter)(nil),          // 8: blixard.log.v1.BackupWriter
+	(*BackupActivity)(nil),        // 9: blixard.log.v1.BackupActivity
+	(*EnableBackupsOp)(nil),       // 10: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),      // 11: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),      // 12: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),        // 13: blixard.log.v1.RecordBackupOp
+	(*AcceptBackupLossOp)(nil),    // 14: blixard.log.v1.AcceptBackupLossOp
+	(*SetVolumeBackupOp)(nil),     // 15: blixard.log.v1.SetVolumeBackupOp
+	(*AlertWebhook)(nil),          // 16: blixard.log.v1.AlertWebhook
+	(*SetWebhookOp)(nil),          // 17: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),  // 18: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),       // 19: blixard.log.v1.ResealSettingOp
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*BackupSummary)(nil),         // 21: blixard.log.v1.BackupSummary
 }
 var file_blixard_log_v1_backup_proto_depIdxs = []int32{
 	1,  // 0: blixard.log.v1.BackupSettings.retention:type_name -> blixard.log.v1.BackupRetention
 	0,  // 1: blixard.log.v1.BackupConfig.settings:type_name -> blixard.log.v1.BackupSettings
-	17, // 2: blixard.log.v1.BackupConfig.change_time:type_name -> google.protobuf.Timestamp
+	20, // 2: blixard.log.v1.BackupConfig.change_time:type_name -> google.protobuf.Timestamp
 	3,  // 3: blixard.log.v1.BackupConfig.order:type_name -> blixard.log.v1.BackupOrder
-	17, // 4: blixard.log.v1.BackupOrder.time:type_name -> google.protobuf.Timestamp
-	5,  // 5: blixard.log.v1.BackupStatus.saved:type_name -> blixard.log.v1.BackupResult
-	5,  // 6: blixard.log.v1.BackupStatus.failed:type_name -> blixard.log.v1.BackupResult
-	17, // 7: blixard.log.v1.BackupStatus.read_all_time:type_name -> google.protobuf.Timestamp
+	20, // 4: blixard.log.v1.BackupOrder.time:type_name -> google.protobuf.Timestamp
+	7,  // 5: blixard.log.v1.BackupStatus.saved:type_name -> blixard.log.v1.BackupResult
+	7,  // 6: blixard.log.v1.BackupStatus.failed:type_name -> blixard.log.v1.BackupResult
+	20, // 7: blixard.log.v1.BackupStatus.read_all_time:type_name -> google.protobuf.Timestamp
 	3,  // 8: blixard.log.v1.BackupStatus.order:type_name -> blixard.log.v1.BackupOrder
-	17, // 9: blixard.log.v1.BackupStatus.change_time:type_name -> google.protobuf.Timestamp
-	7,  // 10: blixard.log.v1.BackupStatus.activity:type_name -> blixard.log.v1.BackupActivity
-	17, // 11: blixard.log.v1.BackupResult.start_time:type_name -> google.protobuf.Timestamp
-	17, // 12: blixard.log.v1.BackupResult.end_time:type_name -> google.protobuf.Timestamp
-	6,  // 13: blixard.log.v1.BackupResult.other_writer:type_name -> blixard.log.v1.BackupWriter
-	17, // 14: blixard.log.v1.BackupWriter.time:type_name -> google.protobuf.Timestamp
-	17, // 15: blixard.log.v1.BackupActivity.start_time:type_name -> google.protobuf.Timestamp
-	0,  // 16: blixard.log.v1.EnableBackupsOp.settings:type_name -> blixard.log.v1.BackupSettings
-	5,  // 17: blixard.log.v1.RecordBackupOp.result:type_name -> blixard.log.v1.BackupResult
-	7,  // 18: blixard.log.v1.RecordBackupOp.activity:type_name -> blixard.log.v1.BackupActivity
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	20, // 9: blixard.log.v1.BackupStatus.change_time:type_name -> google.protobuf.Timestamp
+	9,  // 10: blixard.log.v1.BackupStatus.activity:type_name -> blixard.log.v1.BackupActivity
+	21, // 11: blixard.log.v1.ExpectedBackup.summary:type_name -> blixard.log.v1.BackupSummary
+	21, // 12: blixard.log.v1.InventoryChange.found:type_name -> blixard.log.v1.BackupSummary
+	20, // 13: blixard.log.v1.BackupResult.start_time:type_name -> google.protobuf.Timestamp
+	20, // 14: blixard.log.v1.BackupResult.end_time:type_name -> google.protobuf.Timestamp
+	8,  // 15: blixard.log.v1.BackupResult.other_writer:type_name -> blixard.log.v1.BackupWriter
+	20, // 16: blixard.log.v1.BackupWriter.time:type_name -> google.protobuf.Timestamp
+	20, // 17: blixard.log.v1.BackupActivity.start_time:type_name -> google.protobuf.Timestamp
+	0,  // 18: blixard.log.v1.EnableBackupsOp.settings:type_name -> blixard.log.v1.BackupSettings
+	7,  // 19: blixard.log.v1.RecordBackupOp.result:type_name -> blixard.log.v1.BackupResult
+	9,  // 20: blixard.log.v1.RecordBackupOp.activity:type_name -> blixard.log.v1.BackupActivity
+	6,  // 21: blixard.log.v1.RecordBackupOp.inventory:type_name -> blixard.log.v1.InventoryChange
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_backup_proto_init() }
@@ -1431,13 +1633,14 @@ func file_blixard_log_v1_backup_proto_init() {
 	if File_blixard_log_v1_backup_proto != nil {
 		return
 	}
+	file_blixard_log_v1_backup_manifest_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_backup_proto_rawDesc), len(file_blixard_log_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -354,6 +354,7 @@ type Command struct {
 	//	*Command_SetWebhook
 	//	*Command_SetDeliveredAlerts
 	//	*Command_ResealSetting
+	//	*Command_AcceptBackupLoss
 	//	*Command_TagOnly
 	//	*Command_AddContainer
 	//	*Command_DeleteImage
@@ -1186,6 +1187,15 @@ func (x *Command) GetResealSetting() *ResealSettingOp {
 	return nil
 }
 
+func (x *Command) GetAcceptBackupLoss() *AcceptBackupLossOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AcceptBackupLoss); ok {
+			return x.AcceptBackupLoss
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetTagOnly() *TagOnlyOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_TagOnly); ok {
@@ -1538,6 +1548,10 @@ type Command_ResealSetting struct {
 	ResealSetting *ResealSettingOp `protobuf:"bytes,767,opt,name=reseal_setting,json=resealSetting,proto3,oneof"`
 }
 
+type Command_AcceptBackupLoss struct {
+	AcceptBackupLoss *AcceptBackupLossOp `protobuf:"bytes,768,opt,name=accept_backup_loss,json=acceptBackupLoss,proto3,oneof"`
+}
+
 type Command_TagOnly struct {
 	TagOnly *TagOnlyOp `protobuf:"bytes,230,opt,name=tag_only,json=tagOnly,proto3,oneof"`
 }
@@ -1709,6 +1723,8 @@ func (*Command_SetWebhook) isCommand_Op() {}
 func (*Command_SetDeliveredAlerts) isCommand_Op() {}
 
 func (*Command_ResealSetting) isCommand_Op() {}
+
+func (*Command_AcceptBackupLoss) isCommand_Op() {}
 
 func (*Command_TagOnly) isCommand_Op() {}
 
@@ -7499,7 +7515,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe3-\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb8.\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7611,7 +7627,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vset_webhook\x18\xfd\x05 \x01(\v2\x1c.blixard.log.v1.SetWebhookOpH\x00R\n" +
 	"setWebhook\x12Y\n" +
 	"\x14set_delivered_alerts\x18\xfe\x05 \x01(\v2$.blixard.log.v1.SetDeliveredAlertsOpH\x00R\x12setDeliveredAlerts\x12I\n" +
-	"\x0ereseal_setting\x18\xff\x05 \x01(\v2\x1f.blixard.log.v1.ResealSettingOpH\x00R\rresealSetting\x127\n" +
+	"\x0ereseal_setting\x18\xff\x05 \x01(\v2\x1f.blixard.log.v1.ResealSettingOpH\x00R\rresealSetting\x12S\n" +
+	"\x12accept_backup_loss\x18\x80\x06 \x01(\v2\".blixard.log.v1.AcceptBackupLossOpH\x00R\x10acceptBackupLoss\x127\n" +
 	"\btag_only\x18\xe6\x01 \x01(\v2\x19.blixard.log.v1.TagOnlyOpH\x00R\atagOnly\x12F\n" +
 	"\radd_container\x18\xfa\x01 \x01(\v2\x1e.blixard.log.v1.AddContainerOpH\x00R\faddContainer\x12C\n" +
 	"\fdelete_image\x18\xfb\x01 \x01(\v2\x1d.blixard.log.v1.DeleteImageOpH\x00R\vdeleteImage\x12=\n" +
@@ -8232,45 +8249,46 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*SetWebhookOp)(nil),            // 105: blixard.log.v1.SetWebhookOp
 	(*SetDeliveredAlertsOp)(nil),    // 106: blixard.log.v1.SetDeliveredAlertsOp
 	(*ResealSettingOp)(nil),         // 107: blixard.log.v1.ResealSettingOp
-	(*Settings)(nil),                // 108: blixard.log.v1.Settings
-	(*Authority)(nil),               // 109: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 110: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 111: blixard.log.v1.Pins
-	(*VolumeFill)(nil),              // 112: blixard.log.v1.VolumeFill
-	(*NetworkSpec)(nil),             // 113: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 114: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 115: blixard.log.v1.VolumeSpec
-	(*HostFacts)(nil),               // 116: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 117: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 118: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 119: blixard.log.v1.HostNetwork
-	(*Incarnation)(nil),             // 120: blixard.log.v1.Incarnation
-	(Phase)(0),                      // 121: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 122: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 123: blixard.log.v1.Runner
-	(HealthState)(0),                // 124: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 125: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 126: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 127: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 128: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 129: blixard.log.v1.Suspensions
-	(*ContainerStatus)(nil),         // 130: blixard.log.v1.ContainerStatus
-	(*MigrationProgress)(nil),       // 131: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 132: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 133: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 134: blixard.log.v1.VM
-	(*Node)(nil),                    // 135: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 136: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 137: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 138: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 139: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 140: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 141: blixard.log.v1.Token
-	(*User)(nil),                    // 142: blixard.log.v1.User
-	(*Session)(nil),                 // 143: blixard.log.v1.Session
-	(*Secret)(nil),                  // 144: blixard.log.v1.Secret
-	(*Generation)(nil),              // 145: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 146: google.protobuf.Timestamp
+	(*AcceptBackupLossOp)(nil),      // 108: blixard.log.v1.AcceptBackupLossOp
+	(*Settings)(nil),                // 109: blixard.log.v1.Settings
+	(*Authority)(nil),               // 110: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 111: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 112: blixard.log.v1.Pins
+	(*VolumeFill)(nil),              // 113: blixard.log.v1.VolumeFill
+	(*NetworkSpec)(nil),             // 114: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 115: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 116: blixard.log.v1.VolumeSpec
+	(*HostFacts)(nil),               // 117: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 118: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 119: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 120: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 121: blixard.log.v1.Incarnation
+	(Phase)(0),                      // 122: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 123: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 124: blixard.log.v1.Runner
+	(HealthState)(0),                // 125: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 126: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 127: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 128: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 129: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 130: blixard.log.v1.Suspensions
+	(*ContainerStatus)(nil),         // 131: blixard.log.v1.ContainerStatus
+	(*MigrationProgress)(nil),       // 132: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 133: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 134: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 135: blixard.log.v1.VM
+	(*Node)(nil),                    // 136: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 137: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 138: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 139: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 140: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 141: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 142: blixard.log.v1.Token
+	(*User)(nil),                    // 143: blixard.log.v1.User
+	(*Session)(nil),                 // 144: blixard.log.v1.Session
+	(*Secret)(nil),                  // 145: blixard.log.v1.Secret
+	(*Generation)(nil),              // 146: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 147: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -8353,84 +8371,85 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	105, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
 	106, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
 	107, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
-	6,   // 80: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	64,  // 81: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	65,  // 82: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	66,  // 83: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	84,  // 84: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	85,  // 85: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 86: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	108, // 87: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	48,  // 88: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	109, // 89: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	110, // 90: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	81,  // 91: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	110, // 92: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	111, // 93: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	48,  // 94: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 95: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	112, // 96: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
-	48,  // 97: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	108, // 98: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	113, // 99: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	114, // 100: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	115, // 101: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	110, // 102: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	116, // 103: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	57,  // 104: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	116, // 105: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	56,  // 106: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	117, // 107: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	118, // 108: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	119, // 109: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	120, // 110: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	121, // 111: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	122, // 112: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	123, // 113: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	124, // 114: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	125, // 115: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	126, // 116: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	127, // 117: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	58,  // 118: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	128, // 119: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	129, // 120: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	130, // 121: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
-	1,   // 122: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	131, // 123: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	132, // 124: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	133, // 125: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 126: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	69,  // 127: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	134, // 128: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	135, // 129: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	136, // 130: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	108, // 131: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	137, // 132: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	138, // 133: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	139, // 134: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	140, // 135: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	141, // 136: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	142, // 137: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	143, // 138: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	133, // 139: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	144, // 140: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	145, // 141: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	70,  // 142: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	108, // 143: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	111, // 144: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	77,  // 145: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	76,  // 146: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	135, // 147: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	86,  // 148: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	146, // 149: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	135, // 150: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	80,  // 151: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	83,  // 152: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	153, // [153:153] is the sub-list for method output_type
-	153, // [153:153] is the sub-list for method input_type
-	153, // [153:153] is the sub-list for extension type_name
-	153, // [153:153] is the sub-list for extension extendee
-	0,   // [0:153] is the sub-list for field type_name
+	108, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
+	6,   // 81: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	64,  // 82: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	65,  // 83: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	66,  // 84: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	84,  // 85: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	85,  // 86: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 87: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	109, // 88: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	48,  // 89: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	110, // 90: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	111, // 91: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	81,  // 92: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	111, // 93: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	112, // 94: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	48,  // 95: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 96: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
+	113, // 97: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
+	48,  // 98: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	109, // 99: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	114, // 100: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	115, // 101: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	116, // 102: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	111, // 103: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	117, // 104: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	57,  // 105: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	117, // 106: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	56,  // 107: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	118, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	119, // 109: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	120, // 110: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	121, // 111: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	122, // 112: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	123, // 113: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	124, // 114: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	125, // 115: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	126, // 116: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	127, // 117: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	128, // 118: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	58,  // 119: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	129, // 120: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	130, // 121: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	131, // 122: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
+	1,   // 123: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	132, // 124: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	133, // 125: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	134, // 126: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 127: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	69,  // 128: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	135, // 129: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	136, // 130: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	137, // 131: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	109, // 132: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	138, // 133: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	139, // 134: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	140, // 135: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	141, // 136: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	142, // 137: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	143, // 138: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	144, // 139: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	134, // 140: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	145, // 141: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	146, // 142: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	70,  // 143: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	109, // 144: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	112, // 145: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	77,  // 146: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	76,  // 147: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	136, // 148: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	86,  // 149: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	147, // 150: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	136, // 151: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	80,  // 152: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	83,  // 153: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	154, // [154:154] is the sub-list for method output_type
+	154, // [154:154] is the sub-list for method input_type
+	154, // [154:154] is the sub-list for extension type_name
+	154, // [154:154] is the sub-list for extension extendee
+	0,   // [0:154] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8529,6 +8548,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetWebhook)(nil),
 		(*Command_SetDeliveredAlerts)(nil),
 		(*Command_ResealSetting)(nil),
+		(*Command_AcceptBackupLoss)(nil),
 		(*Command_TagOnly)(nil),
 		(*Command_AddContainer)(nil),
 		(*Command_DeleteImage)(nil),

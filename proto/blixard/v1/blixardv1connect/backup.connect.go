@@ -42,6 +42,9 @@ const (
 	// BackupServiceStartBackupsProcedure is the fully-qualified name of the BackupService's
 	// StartBackups RPC.
 	BackupServiceStartBackupsProcedure = "/blixard.v1.BackupService/StartBackups"
+	// BackupServiceAcceptBackupLossProcedure is the fully-qualified name of the BackupService's
+	// AcceptBackupLoss RPC.
+	BackupServiceAcceptBackupLossProcedure = "/blixard.v1.BackupService/AcceptBackupLoss"
 	// BackupServiceGetBackupStatusProcedure is the fully-qualified name of the BackupService's
 	// GetBackupStatus RPC.
 	BackupServiceGetBackupStatusProcedure = "/blixard.v1.BackupService/GetBackupStatus"
@@ -62,6 +65,9 @@ type BackupServiceClient interface {
 	DisableBackups(context.Context, *v1.DisableBackupsRequest) (*v1.BackupStatus, error)
 	// StartBackups makes backups due now. It does not wait for them: see BackupSubject.requested.
 	StartBackups(context.Context, *v1.StartBackupsRequest) (*v1.BackupStatus, error)
+	// AcceptBackupLoss gives up the backups of the alert BackupMissing. The pruning then removes what is left of their data.
+	// FAILED_PRECONDITION: no backup is recorded as missing.
+	AcceptBackupLoss(context.Context, *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error)
 	// GetBackupStatus returns the newest result for each subject. It does not read the repository.
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
@@ -99,6 +105,12 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(backupServiceMethods.ByName("StartBackups")),
 			connect.WithClientOptions(opts...),
 		),
+		acceptBackupLoss: connect.NewClient[v1.AcceptBackupLossRequest, v1.BackupStatus](
+			httpClient,
+			baseURL+BackupServiceAcceptBackupLossProcedure,
+			connect.WithSchema(backupServiceMethods.ByName("AcceptBackupLoss")),
+			connect.WithClientOptions(opts...),
+		),
 		getBackupStatus: connect.NewClient[v1.GetBackupStatusRequest, v1.BackupStatus](
 			httpClient,
 			baseURL+BackupServiceGetBackupStatusProcedure,
@@ -127,6 +139,7 @@ type backupServiceClient struct {
 	enableBackups    *connect.Client[v1.EnableBackupsRequest, v1.BackupStatus]
 	disableBackups   *connect.Client[v1.DisableBackupsRequest, v1.BackupStatus]
 	startBackups     *connect.Client[v1.StartBackupsRequest, v1.BackupStatus]
+	acceptBackupLoss *connect.Client[v1.AcceptBackupLossRequest, v1.BackupStatus]
 	getBackupStatus  *connect.Client[v1.GetBackupStatusRequest, v1.BackupStatus]
 	listBackups      *connect.Client[v1.ListBackupsRequest, v1.ListBackupsResponse]
 	getRecoverySheet *connect.Client[v1.GetRecoverySheetRequest, v1.RecoverySheet]
@@ -153,6 +166,15 @@ func (c *backupServiceClient) DisableBackups(ctx context.Context, req *v1.Disabl
 // StartBackups calls blixard.v1.BackupService.StartBackups.
 func (c *backupServiceClient) StartBackups(ctx context.Context, req *v1.StartBackupsRequest) (*v1.BackupStatus, error) {
 	response, err := c.startBackups.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// AcceptBackupLoss calls blixard.v1.BackupService.AcceptBackupLoss.
+func (c *backupServiceClient) AcceptBackupLoss(ctx context.Context, req *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error) {
+	response, err := c.acceptBackupLoss.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -195,6 +217,9 @@ type BackupServiceHandler interface {
 	DisableBackups(context.Context, *v1.DisableBackupsRequest) (*v1.BackupStatus, error)
 	// StartBackups makes backups due now. It does not wait for them: see BackupSubject.requested.
 	StartBackups(context.Context, *v1.StartBackupsRequest) (*v1.BackupStatus, error)
+	// AcceptBackupLoss gives up the backups of the alert BackupMissing. The pruning then removes what is left of their data.
+	// FAILED_PRECONDITION: no backup is recorded as missing.
+	AcceptBackupLoss(context.Context, *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error)
 	// GetBackupStatus returns the newest result for each subject. It does not read the repository.
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
@@ -228,6 +253,12 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(backupServiceMethods.ByName("StartBackups")),
 		connect.WithHandlerOptions(opts...),
 	)
+	backupServiceAcceptBackupLossHandler := connect.NewUnaryHandlerSimple(
+		BackupServiceAcceptBackupLossProcedure,
+		svc.AcceptBackupLoss,
+		connect.WithSchema(backupServiceMethods.ByName("AcceptBackupLoss")),
+		connect.WithHandlerOptions(opts...),
+	)
 	backupServiceGetBackupStatusHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGetBackupStatusProcedure,
 		svc.GetBackupStatus,
@@ -256,6 +287,8 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 			backupServiceDisableBackupsHandler.ServeHTTP(w, r)
 		case BackupServiceStartBackupsProcedure:
 			backupServiceStartBackupsHandler.ServeHTTP(w, r)
+		case BackupServiceAcceptBackupLossProcedure:
+			backupServiceAcceptBackupLossHandler.ServeHTTP(w, r)
 		case BackupServiceGetBackupStatusProcedure:
 			backupServiceGetBackupStatusHandler.ServeHTTP(w, r)
 		case BackupServiceListBackupsProcedure:
@@ -281,6 +314,10 @@ func (UnimplementedBackupServiceHandler) DisableBackups(context.Context, *v1.Dis
 
 func (UnimplementedBackupServiceHandler) StartBackups(context.Context, *v1.StartBackupsRequest) (*v1.BackupStatus, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.StartBackups is not implemented"))
+}
+
+func (UnimplementedBackupServiceHandler) AcceptBackupLoss(context.Context, *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.AcceptBackupLoss is not implemented"))
 }
 
 func (UnimplementedBackupServiceHandler) GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error) {

@@ -58,6 +58,19 @@ func TestVolumeOfSkippedServiceIsNotCreated(t *testing.T) {
 	newFake(t, 1).expect(project, Options{}, "+web up:web")
 }
 
+func TestVolumeOfSkippedServiceWithoutVMIsNotDeleted(t *testing.T) {
+	c := newFake(t, 1)
+	whole := shop(service("db", "d:1", "data"))
+	whole.Volumes[0].PerReplica = true
+	c.expect(whole, Options{}, "+data-db-1 +db up:db")
+	c.expect(whole, Options{Down: true}, "-db")
+
+	part := shop(service("web", "w:1"))
+	part.Volumes = whole.Volumes
+	part.Skipped = []string{"db"}
+	c.expect(part, Options{DeleteData: true}, "+web up:web")
+}
+
 func TestPlanWarnsOfImportWithoutTheProjectsPrefix(t *testing.T) {
 	c := newFake(t, 1)
 	c.Volumes = []*blixardv1.Volume{importedVolume("data", "2026-01-01T00:00:00Z")}

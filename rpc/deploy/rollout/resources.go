@@ -504,6 +504,11 @@ func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 			continue
 		}
 
+		if p.mayOverlookVolumes() {
+			addOnce(&p.Notes, "The volume %s may belong to a skipped service, and is kept; 'blixard volume rm %[1]s' deletes it.", volume.Name)
+			continue
+		}
+
 		if p.Options.DeleteData {
 			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid})
 			p.Warnings = append(p.Warnings, "The volume "+volume.Name+" is deleted, with its data.")
@@ -511,6 +516,12 @@ func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 			p.Notes = append(p.Notes, "The volume "+volume.Name+" is no longer used, and is kept; --volumes deletes it.")
 		}
 	}
+}
+
+// mayOverlookVolumes reports whether the source may have volumes that the plan lacks. The plan has those of a skipped service only
+// from its VMs, and they may all be deleted, or some of its replicas.
+func (p *Plan) mayOverlookVolumes() bool {
+	return p.hasSource() && (p.Project.Partial || len(p.Project.Skipped) > 0)
 }
 
 // directoryVolume matches the name of a volume into which a local directory was copied.

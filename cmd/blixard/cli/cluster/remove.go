@@ -286,10 +286,12 @@ func (c *removeCmd) printConsequences(s *session.Session, node *blixardv1.Node) 
 
 // volumesOnlyOn returns the names of the volumes on a host that have no in-sync copy on another one.
 func volumesOnlyOn(host string, volumes []*blixardv1.Volume) (names []string) {
+	isInSyncOnHost := func(c *blixardv1.VolumeCopy) bool { return c.InSync && c.Node == host }
 	isInSyncElsewhere := func(c *blixardv1.VolumeCopy) bool { return c.InSync && c.Node != host }
 	for _, volume := range volumes {
 		status := volume.GetStatus()
-		if status.GetNode() != host || status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
+		isOnHost := status.GetNode() == host || slices.ContainsFunc(status.GetReplication().GetCopies(), isInSyncOnHost)
+		if !isOnHost || status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
 			continue
 		}
 		if !slices.ContainsFunc(status.GetReplication().GetCopies(), isInSyncElsewhere) {

@@ -18,8 +18,9 @@ func TestRemovalNamesVolumesWithoutAnotherInSyncCopy(t *testing.T) {
 		volume("elsewhere", "n2"),
 		volume("copied", "n1", writer, &blixardv1.VolumeCopy{Node: "n2", InSync: true}),
 		volume("outdated", "n1", writer, &blixardv1.VolumeCopy{Node: "n2"}),
+		volume("only-mirror", "n2", &blixardv1.VolumeCopy{Node: "n2"}, &blixardv1.VolumeCopy{Node: "n1", InSync: true}),
 	})
-	if want := []string{"single", "outdated"}; !slices.Equal(got, want) {
+	if want := []string{"single", "outdated", "only-mirror"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

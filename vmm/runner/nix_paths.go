@@ -27,6 +27,7 @@ type runnerPath struct {
 	Path    string `json:"path"`
 	IsShare bool   `json:"share,omitempty"`
 	// IsReplaceable marks an image in a directory volume, which the runner's script may delete and create again.
+	// The list drops such an image if it is gone at the end of an instance, so only a later loss fails a start.
 	IsReplaceable bool `json:"replaceable,omitempty"`
 }
 
@@ -141,8 +142,6 @@ func (v *vm) checkSeenPath(path runnerPath, size int64) error {
 	switch {
 	case hostfs.Exists(path.Path):
 		return storage.CheckSize(path.Path, size)
-	case path.IsReplaceable:
-		return nil
 	case path.IsShare:
 		return fmt.Errorf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one", path.Path)
 	}

@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner/isolate"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -66,12 +67,31 @@ func (v *vm) splitIntoVolumes(ctx context.Context, assignment *logv1.Assignment,
 		names = append(names, image.Disk)
 	}
 
+	if err := checkImagesExist(dir, slices.Concat(names, nix.VolumeImages(assignment.Runner.StorePath))); err != nil {
+		return err
+	}
+
 	if err := v.keepOtherFiles(assignment, dir, names); err != nil {
 		return err
 	}
 	for _, image := range images {
 		if err := v.createImageFrom(ctx, assignment, image, dir); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// checkImagesExist returns an error unless a directory has each of the relative images. The VM would otherwise start with
+// a blank one, and its user would then delete the original.
+func checkImagesExist(dir string, images []string) error {
+	for _, image := range images {
+		if !filepath.IsLocal(image) {
+			continue
+		}
+		if info, err := os.Lstat(filepath.Join(dir, image)); err != nil || info.Size() == 0 {
+			return fmt.Errorf("the image %s is missing or empty in the directory to take over; "+
+				"mount or restore it, or add it to the flake only after the take-over", image)
 		}
 	}
 	return nil

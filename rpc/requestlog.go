@@ -39,6 +39,13 @@ var frequentProcedures = map[string]bool{
 	hostv1connect.HostServiceMergeKeyringsProcedure:      true,
 }
 
+// loggedStreams are logged at info level, unlike other streams from a server. They move whole disks, and are not exports.
+var loggedStreams = map[string]bool{
+	blixardv1connect.RestoreServiceRestoreBackupProcedure: true,
+	hostv1connect.HostServiceCaptureDisksProcedure:        true,
+	hostv1connect.HostServiceReadDiskProcedure:            true,
+}
+
 func (l requestLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		begin := time.Now()
@@ -193,6 +200,9 @@ func logLevel(spec connect.Spec, err error) slog.Level {
 		}
 	}
 
+	if loggedStreams[spec.Procedure] {
+		return slog.LevelInfo
+	}
 	isRead := spec.IdempotencyLevel == connect.IdempotencyNoSideEffects || spec.StreamType == connect.StreamTypeServer
 	if isRead || frequentProcedures[spec.Procedure] {
 		return slog.LevelDebug

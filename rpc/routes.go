@@ -47,6 +47,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 			wireErrors{stopping},
 			rejectUnknown{},
 			hideVariables{},
+			auditExports{s.visits},
 		),
 	)
 	opts := connect.WithHandlerOptions(base, api.WithCodecs())

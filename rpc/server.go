@@ -107,7 +107,7 @@ func NewServer(cfg Config) *Server {
 	}
 	s.visits = gate.NewVisits(changes, cfg.Log, stopping.Done())
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
-	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
+	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring, cfg.Log)
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
 	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
 	s.Ingress = &ingress.Monitor{Store: store, Hosts: s.Hosts}

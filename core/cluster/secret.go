@@ -2,11 +2,15 @@ package cluster
 
 import (
 	"bytes"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
 )
@@ -45,6 +49,21 @@ func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 	}
 	isMember := s.Member(s.Node(node).GetKey()) != nil
 	return isMember && s.SecretSite().IsFor(vm, name)
+}
+
+// auditSecrets adds an event for each secret that the change of a record gives to a VM. The VM's program can send the value
+// away, and its spec is gone after its deletion.
+func (tx *tx) auditSecrets(old, next proto.Message) {
+	vm, _ := next.(*logv1.VM)
+	before, _ := old.(*logv1.VM)
+	mounts := vm.GetSpec().GetSecrets()
+	for i, mount := range mounts {
+		isSame := func(other *blixardv1.SecretMount) bool { return other.Secret == mount.Secret }
+		if slices.ContainsFunc(before.GetSpec().GetSecrets(), isSame) || slices.ContainsFunc(mounts[:i], isSame) {
+			continue
+		}
+		tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSecretGranted, vm.Name, vm.Uid, "", text.SecretGranted.With(mount.Secret))
+	}
 }
 
 func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {

@@ -90,6 +90,7 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 
 	tx.storeRecord(key, next)
 	tx.updateBackupStatus(old, next)
+	tx.auditSecrets(old, next)
 
 	// Drains and pending VMs may have waited for this change.
 	tx.touchDrains(old)

@@ -15,23 +15,46 @@ var visitTexts = map[logv1.VisitKind]*text.Template{
 	logv1.VisitKind_VISIT_KIND_COPY_FROM: text.VisitCopyFrom,
 	logv1.VisitKind_VISIT_KIND_CONSOLE:   text.VisitConsole,
 	logv1.VisitKind_VISIT_KIND_SIGNAL:    text.VisitSignal,
+	logv1.VisitKind_VISIT_KIND_PROCESSES: text.VisitProcesses,
 }
 
 // lateVisit is the delay from which the event of a visit tells when the visit began, in nanoseconds.
 const lateVisit = 5 * record.Second
 
-// recordVisit adds the event that a user has entered a VM. Viewers read it, so it has no arguments or paths.
+// recordVisit adds the event that a user has entered a VM, or has got an export. Viewers read it, so it has no arguments or paths.
 func (tx *tx) recordVisit(op *logv1.RecordVisitOp) *logv1.Response {
+	var lateness string
+	if delay := tx.cmd.WallTime - op.GetWallTime(); delay >= lateVisit {
+		lateness = "; " + text.VisitWasEarlier.With(delay/record.Second)
+	}
+
+	if message := describeExport(op); message != "" {
+		tx.eventBy(op.Principal, vocab.EventDataExported, "", "", "", message+lateness)
+		return nil
+	}
+
 	template := visitTexts[op.GetKind()]
 	if template == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 	}
-
-	message := template.With(op.Principal, op.Name)
-	if delay := tx.cmd.WallTime - op.WallTime; delay >= lateVisit {
-		message += "; " + text.VisitWasEarlier.With(delay/record.Second)
-	}
 	vm, _ := bootspec.SplitName(op.Name)
-	tx.eventBy(op.Principal, vocab.EventVMEntered, vm, op.VmUid, op.Node, message)
+	tx.eventBy(op.Principal, vocab.EventVMEntered, vm, op.VmUid, op.Node, template.With(op.Principal, op.Name)+lateness)
 	return nil
+}
+
+// describeExport returns the message for the event of an export, or "" for any other kind.
+func describeExport(op *logv1.RecordVisitOp) string {
+	switch op.GetKind() {
+	case logv1.VisitKind_VISIT_KIND_EXPORT_STATE:
+		return text.ExportState.With(op.Principal)
+	case logv1.VisitKind_VISIT_KIND_EXPORT_SHEET:
+		return text.ExportSheet.With(op.Principal)
+	case logv1.VisitKind_VISIT_KIND_EXPORT_DISK:
+		return text.ExportDisk.With(op.Principal, op.Name)
+	case logv1.VisitKind_VISIT_KIND_EXPORT_IMAGE:
+		return text.ExportImage.With(op.Principal, op.Name)
+	case logv1.VisitKind_VISIT_KIND_EXPORT_OTHER:
+		return text.ExportOther.With(op.Principal, op.Name)
+	}
+	return ""
 }

@@ -68,6 +68,17 @@ var (
 	VisitCopyFrom   = define("VisitCopyFrom", "%[1]s copies files from %[2]s", "")
 	VisitCopyTo     = define("VisitCopyTo", "%[1]s copies files to %[2]s", "")
 	VisitExec       = define("VisitExec", "%[1]s runs a command in %[2]s", "")
+	VisitProcesses  = define("VisitProcesses", "%[1]s lists the processes of %[2]s", "")
 	VisitSignal     = define("VisitSignal", "%[1]s sends a signal to the program of %[2]s", "")
 	VisitWasEarlier = define("VisitWasEarlier", "this began %[1]s s before it could be recorded", "")
+)
+
+// The events of secrets and data that leave the cluster.
+var (
+	ExportDisk    = define("ExportDisk", "%[1]s downloads the volume %[2]s", "")
+	ExportImage   = define("ExportImage", "%[1]s downloads the image %[2]s", "")
+	ExportOther   = define("ExportOther", "%[1]s gets the answer to %[2]s", "")
+	ExportSheet   = define("ExportSheet", "%[1]s reads the recovery sheet, which opens all backups", "")
+	ExportState   = define("ExportState", "%[1]s downloads the cluster's state, which contains the key of the CA", "")
+	SecretGranted = define("SecretGranted", "the VM gets the secret %[1]s", "")
 )

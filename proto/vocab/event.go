@@ -174,6 +174,7 @@ const (
 	EventDataExported      EventType = "DataExported"      // a user has got keys, a disk or an image
 	EventSecretCreated     EventType = "SecretCreated"
 	EventSecretReplaced    EventType = "SecretReplaced"
+	EventSecretGranted     EventType = "SecretGranted" // the spec of a VM has gained a secret
 	EventSecretDeleted     EventType = "SecretDeleted"
 )
 

@@ -107,8 +107,9 @@ func (s guestService) ListVMProcesses(
 ) (*blixardv1.ListVMProcessesResponse, error) {
 	out := &blixardv1.ListVMProcessesResponse{}
 	err := s.callGuest(ctx, guestCall{
-		name: req.Name,
-		uid:  req.Uid,
+		name:  req.Name,
+		uid:   req.Uid,
+		visit: logv1.VisitKind_VISIT_KIND_PROCESSES,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			list, err := c.ListProcesses(ctx)
 			for _, p := range list {

@@ -1,6 +1,7 @@
 package gate
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math"
@@ -80,4 +81,9 @@ func (b *budgets) forgetRefilled(now time.Time) {
 		left := spent.refilled(now)
 		return left.bytes == 0 && left.changes == 0
 	})
+}
+
+// Charge counts work without a command as one change of the caller in ctx, or returns a refusal.
+func (s *Submitter) Charge(ctx context.Context) error {
+	return s.budgets.spend(CallerOf(ctx).Principal, 0, s.Now())
 }

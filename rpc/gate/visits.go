@@ -23,7 +23,8 @@ const (
 	consoleVisit = 10 * time.Minute
 )
 
-// Visits records who enters which VM: at once in the log of this server, and as an event when the cluster has a quorum.
+// Visits records who enters which VM, and who gets an export: at once in the log of this server,
+// and as an event when the cluster has a quorum.
 type Visits struct {
 	changes *Submitter
 	log     *slog.Logger
@@ -35,6 +36,8 @@ type Visits struct {
 	mu sync.Mutex
 	// consoles has the beginnings of the present visits.
 	consoles map[consoleUser]time.Time
+	// exports has the present windows.
+	exports map[exportKey]exportWindow
 }
 
 type consoleUser struct{ principal, vmUID string }
@@ -47,11 +50,22 @@ func NewVisits(changes *Submitter, log *slog.Logger, stopping <-chan struct{}) *
 		stopping:   stopping,
 		unrecorded: make(chan struct{}, maxUnrecordedVisits),
 		consoles:   map[consoleUser]time.Time{},
+		exports:    map[exportKey]exportWindow{},
 	}
 }
 
 // Begin completes a visit with the caller in ctx and the time, and records it. After an error, the caller must not enter.
 func (v *Visits) Begin(ctx context.Context, visit *logv1.RecordVisitOp) error {
+	return v.record(ctx, visit, func() {
+		v.log.Info("a user enters a VM", "user", visit.Principal, "vm", visit.Name, "kind", visit.Kind.String())
+		if visit.Kind == logv1.VisitKind_VISIT_KIND_CONSOLE {
+			v.rememberConsole(consoleUser{visit.Principal, visit.VmUid}, time.Now())
+		}
+	})
+}
+
+// record refuses a visit, or calls onAdmitted and then stores its event.
+func (v *Visits) record(ctx context.Context, visit *logv1.RecordVisitOp, onAdmitted func()) error {
 	caller := CallerOf(ctx)
 	now := time.Now()
 	visit.Principal = caller.Name
@@ -64,14 +78,11 @@ func (v *Visits) Begin(ctx context.Context, visit *logv1.RecordVisitOp) error {
 	// Other users must not be able to lock an admin out during an emergency. The log still has that visit.
 	isQueued := v.enqueue()
 	if !isQueued && caller.Role != logv1.Role_ROLE_ADMIN {
-		return apierr.Unavailable("this server can't record who enters a VM, because too many such events wait for a quorum",
+		return apierr.Unavailable("this server can't record this access, because too many events wait for a quorum",
 			"use another server, or restore the quorum: see 'blixard cluster status'")
 	}
 
-	v.log.Info("a user enters a VM", "user", caller.Name, "vm", visit.Name, "kind", visit.Kind.String())
-	if visit.Kind == logv1.VisitKind_VISIT_KIND_CONSOLE {
-		v.rememberConsole(consoleUser{caller.Name, visit.VmUid}, now)
-	}
+	onAdmitted()
 	if !isQueued {
 		return nil
 	}
@@ -122,7 +133,7 @@ func (v *Visits) storeEvent(ctx context.Context, visit *logv1.RecordVisitOp) {
 	}
 
 	if change.Err != nil {
-		v.log.Warn("the visit of a VM has no event", "user", visit.Principal, "vm", visit.Name, "error", change.Err)
+		v.log.Warn("an access has no event", "user", visit.Principal, "kind", visit.Kind.String(), "name", visit.Name, "error", change.Err)
 	}
 }
 

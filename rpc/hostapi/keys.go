@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 
 	"github.com/blixard/blixard/core/access"
@@ -28,18 +29,20 @@ type Keys struct {
 	changes *gate.Submitter
 	client  *Client
 	keyring *hostkey.Keyring
+	log     *slog.Logger
 
 	replacing sync.Mutex
 }
 
 // NewKeys returns the Keys of a node. Only a server uses the keyring.
-func NewKeys(store backend.Store, changes *gate.Submitter, c *Client, keyring *hostkey.Keyring) *Keys {
+func NewKeys(store backend.Store, changes *gate.Submitter, c *Client, keyring *hostkey.Keyring, log *slog.Logger) *Keys {
 	return &Keys{
 		Renew:   func(context.Context) error { return nil },
 		store:   store,
 		changes: changes,
 		client:  c,
 		keyring: keyring,
+		log:     log,
 	}
 }
 
@@ -152,6 +155,8 @@ func (k *Keys) decrypt(ctx context.Context, uid string, node uint64) ([]byte, er
 	if err != nil {
 		return nil, fmt.Errorf("%w; restore the file on a server (docs/spec/restore.md), or run 'blixard vm key --replace %s'", err, vm.Name)
 	}
+
+	k.log.Info("a host gets the SSH host key of a VM", "host", view.Node(node).Name, "vm", vm.Name)
 	return key.PrivateFile(), nil
 }
 

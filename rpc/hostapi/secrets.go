@@ -33,6 +33,12 @@ func (k *Keys) SealSecret(ctx context.Context, name string, value []byte) ([]byt
 	label := hostkey.SecretLabel(name)
 	old := view.Secret(name)
 	if old != nil && !member.UsesRetiredKey(view.Authority(), old.Encrypted) {
+		// A plan shows whether the value is unchanged, and submits nothing. Its caller could otherwise test guesses unnoticed.
+		if err := k.changes.Charge(ctx); err != nil {
+			return nil, err
+		}
+		k.log.Info("a user compares a value with a secret", "user", gate.CallerOf(ctx).Name, "secret", name)
+
 		oldValue, err := k.keyring.Open(label, old.Encrypted)
 		if err == nil && bytes.Equal(oldValue, value) {
 			return old.Encrypted, nil
@@ -68,6 +74,7 @@ func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([
 		return nil, apierr.PermissionDenied(guestconn.ErrSecretDenied.Error(), "")
 	}
 
+	k.log.Info("a host gets a secret", "host", view.Node(node).GetName(), "vm", view.VMByUID(uid).GetName(), "secret", name)
 	value, err := k.Open(ctx, hostkey.SecretLabel(name), record.Encrypted)
 	if errors.Is(err, hostkey.ErrNoSecret) {
 		return nil, fmt.Errorf("no server's file %s can decrypt it; restore that file on a server (docs/spec/restore.md), "+

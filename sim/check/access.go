@@ -83,6 +83,9 @@ func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
 func hasEventOf(entry []cluster.Change, visit *logv1.RecordVisitOp) bool {
 	return slices.ContainsFunc(entry, func(change cluster.Change) bool {
 		event, _ := change.Record.(*logv1.Event)
+		if strings.Contains(visit.Kind.String(), "EXPORT") {
+			return vocab.TypeOf(event) == vocab.EventDataExported && event.Principal == visit.Principal
+		}
 		return vocab.TypeOf(event) == vocab.EventVMEntered && event.Principal == visit.Principal && event.VmUid == visit.VmUid
 	})
 }

@@ -190,38 +190,57 @@ func (NodeRole) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{2}
 }
 
-// VisitKind is a way into a VM.
+// VisitKind is a way into a VM, or a way in which secrets or data leave the cluster.
 type VisitKind int32
 
 const (
-	VisitKind_VISIT_KIND_UNSPECIFIED VisitKind = 0
-	VisitKind_VISIT_KIND_EXEC        VisitKind = 1
-	VisitKind_VISIT_KIND_ATTACH      VisitKind = 2
-	VisitKind_VISIT_KIND_COPY_TO     VisitKind = 3
-	VisitKind_VISIT_KIND_COPY_FROM   VisitKind = 4
-	VisitKind_VISIT_KIND_CONSOLE     VisitKind = 5
-	VisitKind_VISIT_KIND_SIGNAL      VisitKind = 6
+	VisitKind_VISIT_KIND_UNSPECIFIED  VisitKind = 0
+	VisitKind_VISIT_KIND_EXEC         VisitKind = 1
+	VisitKind_VISIT_KIND_ATTACH       VisitKind = 2
+	VisitKind_VISIT_KIND_COPY_TO      VisitKind = 3
+	VisitKind_VISIT_KIND_COPY_FROM    VisitKind = 4
+	VisitKind_VISIT_KIND_CONSOLE      VisitKind = 5
+	VisitKind_VISIT_KIND_SIGNAL       VisitKind = 6
+	VisitKind_VISIT_KIND_EXPORT_STATE VisitKind = 7
+	VisitKind_VISIT_KIND_EXPORT_SHEET VisitKind = 8
+	VisitKind_VISIT_KIND_EXPORT_DISK  VisitKind = 9
+	VisitKind_VISIT_KIND_EXPORT_IMAGE VisitKind = 10
+	// A call without a kind of its own. The name is that of its method.
+	VisitKind_VISIT_KIND_EXPORT_OTHER VisitKind = 11
+	VisitKind_VISIT_KIND_PROCESSES    VisitKind = 12
 )
 
 // Enum value maps for VisitKind.
 var (
 	VisitKind_name = map[int32]string{
-		0: "VISIT_KIND_UNSPECIFIED",
-		1: "VISIT_KIND_EXEC",
-		2: "VISIT_KIND_ATTACH",
-		3: "VISIT_KIND_COPY_TO",
-		4: "VISIT_KIND_COPY_FROM",
-		5: "VISIT_KIND_CONSOLE",
-		6: "VISIT_KIND_SIGNAL",
+		0:  "VISIT_KIND_UNSPECIFIED",
+		1:  "VISIT_KIND_EXEC",
+		2:  "VISIT_KIND_ATTACH",
+		3:  "VISIT_KIND_COPY_TO",
+		4:  "VISIT_KIND_COPY_FROM",
+		5:  "VISIT_KIND_CONSOLE",
+		6:  "VISIT_KIND_SIGNAL",
+		7:  "VISIT_KIND_EXPORT_STATE",
+		8:  "VISIT_KIND_EXPORT_SHEET",
+		9:  "VISIT_KIND_EXPORT_DISK",
+		10: "VISIT_KIND_EXPORT_IMAGE",
+		11: "VISIT_KIND_EXPORT_OTHER",
+		12: "VISIT_KIND_PROCESSES",
 	}
 	VisitKind_value = map[string]int32{
-		"VISIT_KIND_UNSPECIFIED": 0,
-		"VISIT_KIND_EXEC":        1,
-		"VISIT_KIND_ATTACH":      2,
-		"VISIT_KIND_COPY_TO":     3,
-		"VISIT_KIND_COPY_FROM":   4,
-		"VISIT_KIND_CONSOLE":     5,
-		"VISIT_KIND_SIGNAL":      6,
+		"VISIT_KIND_UNSPECIFIED":  0,
+		"VISIT_KIND_EXEC":         1,
+		"VISIT_KIND_ATTACH":       2,
+		"VISIT_KIND_COPY_TO":      3,
+		"VISIT_KIND_COPY_FROM":    4,
+		"VISIT_KIND_CONSOLE":      5,
+		"VISIT_KIND_SIGNAL":       6,
+		"VISIT_KIND_EXPORT_STATE": 7,
+		"VISIT_KIND_EXPORT_SHEET": 8,
+		"VISIT_KIND_EXPORT_DISK":  9,
+		"VISIT_KIND_EXPORT_IMAGE": 10,
+		"VISIT_KIND_EXPORT_OTHER": 11,
+		"VISIT_KIND_PROCESSES":    12,
 	}
 )
 
@@ -1069,11 +1088,12 @@ func (x *SetAddressOp) GetMachineAddresses() []string {
 	return nil
 }
 
-// RecordVisitOp adds the event that a server has let a user into a VM. Neither has to exist any more.
+// RecordVisitOp adds the event that a server has let a user into a VM, or has exported something. The user and the
+// object need not exist any more.
 type RecordVisitOp struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	// VM, or VM/CONTAINER.
+	// VM, or VM/CONTAINER. For an export, the name of its object, if it has one.
 	Name  string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	VmUid string `protobuf:"bytes,3,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	// The name of the VM's host.
@@ -1249,7 +1269,7 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10NODE_ROLE_SERVER\x10\x01\x12\x12\n" +
 	"\x0eNODE_ROLE_HOST\x10\x02\x12\x15\n" +
-	"\x11NODE_ROLE_STANDBY\x10\x03*\xb4\x01\n" +
+	"\x11NODE_ROLE_STANDBY\x10\x03*\xde\x02\n" +
 	"\tVisitKind\x12\x1a\n" +
 	"\x16VISIT_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fVISIT_KIND_EXEC\x10\x01\x12\x15\n" +
@@ -1257,7 +1277,14 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x12VISIT_KIND_COPY_TO\x10\x03\x12\x18\n" +
 	"\x14VISIT_KIND_COPY_FROM\x10\x04\x12\x16\n" +
 	"\x12VISIT_KIND_CONSOLE\x10\x05\x12\x15\n" +
-	"\x11VISIT_KIND_SIGNAL\x10\x06B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x11VISIT_KIND_SIGNAL\x10\x06\x12\x1b\n" +
+	"\x17VISIT_KIND_EXPORT_STATE\x10\a\x12\x1b\n" +
+	"\x17VISIT_KIND_EXPORT_SHEET\x10\b\x12\x1a\n" +
+	"\x16VISIT_KIND_EXPORT_DISK\x10\t\x12\x1b\n" +
+	"\x17VISIT_KIND_EXPORT_IMAGE\x10\n" +
+	"\x12\x1b\n" +
+	"\x17VISIT_KIND_EXPORT_OTHER\x10\v\x12\x18\n" +
+	"\x14VISIT_KIND_PROCESSES\x10\fB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_access_proto_rawDescOnce sync.Once

@@ -61,7 +61,7 @@ func (v *vm) claimDisks(action vmm.Action, rec *record) error {
 	if action.Assignment.Spec.GetBoot() != nil {
 		return v.claimReadOnlyDisks(action.Assignment.Spec, rec)
 	}
-	return v.claimRunnerPaths(action.Assignment, rec)
+	return v.claimRunnerPaths(action, rec)
 }
 
 // checkOwnDisksExist returns a *missingDisks if this host lacks a disk of the VM that has existed.

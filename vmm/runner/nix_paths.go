@@ -8,9 +8,11 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/nix"
@@ -85,7 +87,8 @@ func (v *vm) runnerPathsOf(assignment *logv1.Assignment) (paths []runnerPath, er
 }
 
 // claimRunnerPaths checks the paths of a start, and lists them in its record.
-func (v *vm) claimRunnerPaths(assignment *logv1.Assignment, rec *record) (err error) {
+func (v *vm) claimRunnerPaths(action vmm.Action, rec *record) (err error) {
+	assignment := action.Assignment
 	if !isNixSpec(assignment.Spec) {
 		return nil
 	}
@@ -97,7 +100,15 @@ func (v *vm) claimRunnerPaths(assignment *logv1.Assignment, rec *record) (err er
 	if err := checkLinksBelow(v.realWorkDir(assignment), rec.Paths); err != nil {
 		return err
 	}
-	return v.checkRunnerPaths(rec.Paths)
+
+	// Two kinds of images are absent from the directory without a loss. One has become a volume, and a snapshot brings the other back.
+	isElsewhere := func(path runnerPath) bool {
+		if !path.IsReplaceable || hostfs.Exists(path.Path) {
+			return false
+		}
+		return v.h.volumes.HasDiskOf(v.uid, filepath.Base(path.Path)) || action.Restore != nil
+	}
+	return v.checkRunnerPaths(slices.DeleteFunc(slices.Clone(rec.Paths), isElsewhere))
 }
 
 // checkLinksBelow rejects the paths in dir that lead out of it. Another host or a guest may have written their links.

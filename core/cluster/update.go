@@ -121,6 +121,12 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return resp
 	}
 
+	// The next report of the host would delete the VM with its disks.
+	becomesTemporary := next.Spec.DeleteAfterEnd && !vm.Spec.DeleteAfterEnd
+	if becomesTemporary && (!vm.Run || record.HasFinished(vm)) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RollbackWouldDelete, vm.Name)
+	}
+
 	// A rollback takes no disk from a VM, but the disks that were added since may not suit the earlier spec.
 	withAddedDisks := vmspec.WithAddedDisks(next, vm)
 	if withAddedDisks != next {

@@ -307,6 +307,8 @@ var (
 		"move the VM back with 'blixard vm migrate %[1]s --offline --to %[3]s', or give the disk up with 'blixard volume delete %[4]s'")
 	EarlierDiskLost = define("EarlierDiskLost", "the disk %[1]s of an earlier spec can't be used: %[2]s",
 		"try again when it is back, or give it up with 'blixard volume delete %[3]s'")
+	RollbackWouldDelete = define("RollbackWouldDelete", "that spec has --rm, and would delete the VM %[1]s, which does not run",
+		"start the VM first, or make the other changes with 'blixard vm update %[1]s'")
 	RollbackWithoutDisk = define("RollbackWithoutDisk", "the disk %[2]s of that spec no longer exists, and a rollback creates no disk",
 		"give the spec to 'blixard vm update %[1]s', which creates an empty disk")
 	OneCopyWhileLeaving = define("OneCopyWhileLeaving",

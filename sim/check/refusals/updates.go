@@ -55,6 +55,8 @@ func (p *prediction) rollback(op *logv1.RollbackVMOp) {
 
 	vm := p.changedVM(op.Name)
 	if i >= 0 {
+		becomesTemporary := history[i].Spec.DeleteAfterEnd && !vm.GetSpec().GetDeleteAfterEnd()
+		p.must(text.RollbackWouldDelete, becomesTemporary && (!vm.GetRun() || record.HasFinished(vm)))
 		p.lease(history[i].Spec)
 		p.replacedSpec(vm, history[i].Spec)
 	}

@@ -344,9 +344,9 @@ func TestEditorPullsNothingFromTheLoopbackOfAServer(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	guestFiles(t)
-	p := newPage(t)
-	n1 := p.startCluster(1)
-	editor := p.On("laptop")
+	bed := newTestbed(t)
+	n1 := bed.startCluster(1)
+	editor := bed.On("laptop")
 	editor.Must("login", strings.TrimSpace(n1.Must("user", "invite", "ann", "--role", "editor", "-o", "name")))
 	for _, registry := range []string{"127.0.0.1:7946", "localhost:7946", n1.address} {
 		editor.Fails(failure.ExitConflict, []string{"not public"}, "image", "pull", registry+"/x")

@@ -15,15 +15,15 @@ import (
 )
 
 // lanMachine is a machine without any configuration, at whose shell a user follows advice.
-type lanMachine struct{ *docMachine }
+type lanMachine struct{ *testbedMachine }
 
 // newMachines returns the machines n1, n2 and so on of one LAN. The test is slow.
 func newMachines(t *testing.T, count int) (list []*lanMachine) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	p := newPage(t)
+	bed := newTestbed(t)
 	for i := 1; i <= count; i++ {
-		m := &lanMachine{p.On(fmt.Sprint("n", i))}
+		m := &lanMachine{bed.On(fmt.Sprint("n", i))}
 		m.env = append(slices.DeleteFunc(m.env, func(e string) bool { return strings.HasPrefix(e, "BLIXARD_ALLOW=") }), "BLIXARD_NETWORK_MODE=root")
 		list = append(list, m)
 	}

@@ -18,10 +18,10 @@ func TestRestoreOnNewMachineUsesWhatHostsHave(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
-	p := newPage(t)
-	n1 := p.startCluster(2, "--role", "host")
-	n2 := p.On("n2")
-	n3 := p.On("n3")
+	bed := newTestbed(t)
+	n1 := bed.startCluster(2, "--role", "host")
+	n2 := bed.On("n2")
+	n3 := bed.On("n3")
 	create := pushGuest(n1.Cluster)
 	putFile(t, n1.home+"/unused", "only the server has this file")
 	n1.Must("image", "upload", "unused", "unused")
@@ -57,7 +57,7 @@ func TestRestoreOnNewMachineUsesWhatHostsHave(t *testing.T) {
 	n3.AwaitRunning("new", "n3")
 }
 
-func (m *docMachine) uidOf(vm string) string {
+func (m *testbedMachine) uidOf(vm string) string {
 	_, rest, _ := strings.Cut(m.Must("vm", "get", vm, "-o", "json"), `"uid": "`)
 	uid, _, _ := strings.Cut(rest, `"`)
 	return uid

@@ -14,9 +14,9 @@ import (
 func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	p := newPage(t)
-	n1 := p.startCluster(2, "--role", "host")
-	n2 := p.On("n2")
+	bed := newTestbed(t)
+	n1 := bed.startCluster(2, "--role", "host")
+	n2 := bed.On("n2")
 	n1.Must("volume", "create", "data", "--size", "16", "--node", "n2")
 	n1.createOn("n2", createCounter("db")...)
 	n1.AwaitOutput("start 1", "logs", "db")
@@ -40,16 +40,16 @@ func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
 func TestRestoreWarnsWithoutTheKeyOfTheSecrets(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	p := newPage(t)
-	n1 := p.startCluster(2)
-	n3 := p.On("n3")
+	bed := newTestbed(t)
+	n1 := bed.startCluster(2)
+	n3 := bed.On("n3")
 	n1.MustShell("echo value | blixard secret create pw -")
 	n1.AwaitOutput("votes when a third has joined", "cluster", "status")
 	if out := n1.Must("events"); strings.Contains(out, "ServerAbsent") {
 		t.Errorf("a healthy join: %s", out)
 	}
 	n1.Must("cluster", "backup", "last.backup")
-	p.On("n2").PowerOff()
+	bed.On("n2").PowerOff()
 	if r := n1.Run("cluster", "restore", "-y", "last.backup"); r.code != 0 || strings.Contains(r.err, "secrets.key") {
 		t.Errorf("with the key: %s", r)
 	}

@@ -202,7 +202,7 @@ func TestProgramGetsItsMemory(t *testing.T) {
 func TestGuestHasTheSearchDomainsOfItsHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	m := newPage(t).On("n1")
+	m := newTestbed(t).On("n1")
 	putFile(t, m.home+"/resolv.conf", "nameserver 127.0.0.1\nsearch corp.test lan.test\n")
 	m.MustShell("unshare --mount sh -c 'mount --bind resolv.conf /etc/resolv.conf && blixard cluster init'")
 	m.env = append(m.env, "BLIXARD_TIMEOUT="+bootTimeout.String())

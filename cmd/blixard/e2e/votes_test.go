@@ -12,7 +12,7 @@ import (
 )
 
 // AwaitVote waits until the column SERVER of a node has a value.
-func (m *docMachine) AwaitVote(node, value string) {
+func (m *testbedMachine) AwaitVote(node, value string) {
 	m.t.Helper()
 	m.Eventually(time.Minute, node+" is shown as "+value, func() error {
 		if r := m.Run("node", "list"); !regexp.MustCompile(`(?m)^` + node + ` +\S+ +` + value + ` `).MatchString(r.out) {
@@ -23,27 +23,30 @@ func (m *docMachine) AwaitVote(node, value string) {
 	})
 }
 
-var _ = documented("cluster.md", "Change who votes", func(p *page) {
-	n1 := p.startCluster(4)
+func TestPromotedHostVotesAndKeepsItsVMs(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
+	n1 := bed.startCluster(4)
 	n1.createOn("n4", "vm", "create", "web", "--process", "--", "/bin/sh", "-c", "echo started; exec sleep 1000")
 	n1.AwaitVote("n4", "no")
 	n1.Fails(failure.ExitConflict, []string{"n4 is not a server"}, "node", "demote", "n4")
-	p.Run("node promote", "keys and secrets", "voter", "quorum of 4 servers")
-	p.Run("node demote", "demoted", "quorum of 3 servers")
+	n1.MustType("blixard node promote n4", "keys and secrets", "voter", "quorum of 4 servers")
+	n1.MustType("blixard node demote n1", "demoted", "quorum of 3 servers")
 	if status := n1.AwaitOutput("There is a quorum", "cluster", "status"); strings.Contains(status, "n1 leads") {
-		p.Errorf("a demoted server leads:\n%s", status)
+		t.Errorf("a demoted server leads:\n%s", status)
 	}
 
 	// The former host is needed for the quorum now, also after a restart.
-	n4 := p.On("n4")
+	n4 := bed.On("n4")
 	n4.Must("node", "restart")
-	p.On("n2").PowerOff()
+	bed.On("n2").PowerOff()
 	n1.AwaitOutput("ServerAbsent", "events")
 	n1.AwaitOutput("n2 ", "node", "list")
 	n1.Must("node", "label", "n4", "promoted=yes")
 	n4.MustShell(`test -s "$BLIXARD_DATA_DIR/secrets.key"`)
 	if out := n1.Must("logs", "web"); strings.Count(out, "started") != 1 {
-		p.Errorf("the VM did not keep running:\n%s", out)
+		t.Errorf("the VM did not keep running:\n%s", out)
 	}
 	n1.AwaitReady(3)
 	n1.Fails(failure.ExitConflict, []string{"no quorum", "blixard node demote n2"}, "node", "demote", "n3")
@@ -51,25 +54,31 @@ var _ = documented("cluster.md", "Change who votes", func(p *page) {
 	n1.AwaitVote("n1", "demoted")
 	n1.Must("node", "promote", "n1")
 	n1.AwaitVote("n1", "voter")
-})
+}
 
-var _ = documented("cluster.md", "Replace a lost server", func(p *page) {
-	n1 := p.startCluster(3)
-	p.On("n3").PowerOff()
+func TestInvitedMachineReplacesLostServer(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
+	n1 := bed.startCluster(3)
+	bed.On("n3").PowerOff()
 	n1.AwaitReady(2)
-	p.Fill("blx2.eyJh...", regexp.MustCompile(`blx2\.\S+`).FindString(p.Run("node invite", "A voter is lost", "without a vote")))
-	p.Run("cluster join")
+	invite := regexp.MustCompile(`blx2\.\S+`).FindString(n1.MustType("blixard node invite", "A voter is lost", "without a vote"))
+	bed.On("n4").MustType("blixard cluster join " + invite)
 	n1.AwaitOutput("n4 has no vote, and replaces a voter that is removed or has been absent for 10m", "cluster", "status")
-	p.Run("node remove")
+	n1.MustType("blixard node remove --lost n3")
 	n1.AwaitVote("n4", "voter")
-	p.On("n2").PowerOff()
+	bed.On("n2").PowerOff()
 	n1.Must("node", "label", "n4", "replaces=n3")
-})
+}
 
-var _ = documented("cluster.md", "A host has missed all new servers", func(p *page) {
-	n1 := p.startCluster(2, "--role", "host")
-	n2 := p.On("n2")
-	n3 := p.On("n3")
+func TestHostRejoinsAfterAllServersChanged(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
+	n1 := bed.startCluster(2, "--role", "host")
+	n2 := bed.On("n2")
+	n3 := bed.On("n3")
 	n1.createOn("n2", "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	n2.PowerOff()
 	n3.Must("cluster", "join", n1.invite("--role", "server"))
@@ -80,29 +89,28 @@ var _ = documented("cluster.md", "A host has missed all new servers", func(p *pa
 	n1.PowerOff()
 	n2.PowerOn()
 	n2.Fails(failure.ExitConflict, []string{"--ca-fingerprint"}, "cluster", "rejoin", n3.address)
-	p.Fill("ADDRESS", n3.address)
-	p.Fill("FINGERPRINT", strings.TrimSpace(p.Run("cluster ca fingerprint")))
-	p.Run("cluster rejoin")
+	fingerprint := strings.TrimSpace(n3.MustType("blixard cluster ca fingerprint"))
+	n2.MustType("blixard cluster rejoin " + n3.address + " --ca-fingerprint " + fingerprint)
 	n3.AwaitReady(2)
 	n3.Must("vm", "restart", "web")
-})
+}
 
 func TestStandbyReplacesAbsentLeader(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	p := newPage(t)
-	n1 := p.startCluster(3)
+	bed := newTestbed(t)
+	n1 := bed.startCluster(3)
 	n1.Must("cluster", "settings", "set", "--server-absence", "10s")
 	n1.Must("user", "set-role", "local/n2", "admin")
-	p.On("n4").Must("cluster", "join", n1.invite("--role", "standby"))
-	n5 := p.On("n5")
+	bed.On("n4").Must("cluster", "join", n1.invite("--role", "standby"))
+	n5 := bed.On("n5")
 	n5.env = append(n5.env, "BLIXARD_ROLES=host")
 	n5.Must("cluster", "join", n1.invite())
 	n1.AwaitReady(5)
 	n1.Fails(failure.ExitConflict, []string{"--role host", "blixard node restart"}, "node", "promote", "n5")
 
 	n1.PowerOff()
-	n2 := p.On("n2")
+	n2 := bed.On("n2")
 	n2.AwaitVote("n4", "voter")
 	n1.PowerOn()
 	n2.AwaitOutput("n1 has no vote, and replaces a voter", "node", "list")
@@ -122,9 +130,9 @@ func TestStandbyReplacesAbsentLeader(t *testing.T) {
 func TestHostPromotedAfterBackupRejoinsAsHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	p := newPage(t)
-	n1 := p.startCluster(2, "--role", "host")
-	n2 := p.On("n2")
+	bed := newTestbed(t)
+	n1 := bed.startCluster(2, "--role", "host")
+	n2 := bed.On("n2")
 	n1.Must("cluster", "backup", "state.backup")
 	n1.Must("node", "promote", "n2")
 	n1.Fails(failure.ExitConflict, []string{"still running", "n2 responds"}, "cluster", "restore", "-y", "state.backup")

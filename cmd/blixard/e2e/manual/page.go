@@ -38,7 +38,6 @@ const (
 type Step struct {
 	Kind    Kind
 	Line    int    // counts from 1
-	Heading string // the last one above the step
 	Machine string // empty if the page names none
 	Name    string
 	Text    string
@@ -57,7 +56,6 @@ var (
 type parser struct {
 	lines   []string
 	next    int // the index of the first unread line
-	heading string
 	marks   map[string]string // for the next block, with their arguments
 	steps   []Step
 	errs    []error
@@ -103,9 +101,6 @@ func (p *parser) readProse(line string) {
 	p.next++
 	if line != "" {
 		p.rejectMarks()
-	}
-	if strings.HasPrefix(line, "#") {
-		p.heading = strings.TrimLeft(line, "# ")
 	}
 	if promptedLine.MatchString(strings.TrimLeft(line, "> ")) {
 		p.failf(p.next, "a command needs a console block")
@@ -216,7 +211,7 @@ func (p *parser) addMarked(commands []Step) {
 func (p *parser) commands(kind Kind, first int, lines []string) (list []Step) {
 	for i, line := range lines {
 		if match := promptedLine.FindStringSubmatch(line); match != nil {
-			list = append(list, Step{Kind: kind, Line: first + i, Heading: p.heading, Machine: match[1], Text: match[2]})
+			list = append(list, Step{Kind: kind, Line: first + i, Machine: match[1], Text: match[2]})
 			continue
 		}
 		if len(list) == 0 {

@@ -40,11 +40,11 @@ var nextBuild = sync.OnceValue(func() string {
 })
 
 // upgrade installs the next build on some machines, one after another.
-func (p *page) upgrade(names ...string) {
+func (bed *testbed) upgrade(names ...string) {
 	for _, name := range names {
-		p.On(name).Install(nextBuild())
-		p.On(name).Must("node", "restart")
-		p.On("n1").AwaitReady(len(p.machines))
+		bed.On(name).Install(nextBuild())
+		bed.On(name).Must("node", "restart")
+		bed.On("n1").AwaitReady(len(bed.machines))
 	}
 }
 
@@ -52,21 +52,21 @@ func (p *page) upgrade(names ...string) {
 func TestUpgradeToNextLevelKeepsVMsRunning(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	p := newPage(t)
+	bed := newTestbed(t)
 	next := nextBuild()
-	n1 := p.startCluster(3)
+	n1 := bed.startCluster(3)
 	n1.Must("cluster", "settings", "set", "--lease", "2m") // a busy machine restarts a daemon slowly
 	n1.createOn("n2", createCounter("db")...)
 	n1.Must("cluster", "backup", "before.backup")
 	if strings.Contains(n1.Must("node", "list", "-o", "wide"), nextVersion) {
-		p.Error("a node has the next version already")
+		t.Error("a node has the next version already")
 	}
 	for i := 1; i <= 3; i++ {
-		p.at = fmt.Sprint("n", i)
-		p.On(p.at).Install(next)
-		p.On(p.at).Must("node", "restart")
+		name := fmt.Sprint("n", i)
+		bed.On(name).Install(next)
+		bed.On(name).Must("node", "restart")
 		n1.AwaitReady(3)
-		n1.Must(createTicker("with-" + p.at)...)
+		n1.Must(createTicker("with-" + name)...)
 	}
 	n1.AwaitOutput("LevelRaised", "events")
 	n1.Eventually(bootTimeout, "each node has the next version", func() error {
@@ -76,34 +76,40 @@ func TestUpgradeToNextLevelKeepsVMsRunning(t *testing.T) {
 		return nil
 	})
 	if out := n1.Must("logs", "--no-saved", "db"); strings.Contains(out, "start 2") {
-		p.Errorf("the upgrade has restarted a VM:\n%s", out)
+		t.Errorf("the upgrade has restarted a VM:\n%s", out)
 	}
 }
 
-var _ = documented("upgrade.md", "The level", func(p *page) {
+func TestLevelRisesAfterLastUpgrade(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
 	nextBuild()
-	n1 := p.startCluster(2)
-	p.upgrade("n1")
-	if p.Try("LevelRaised").code == 0 {
-		p.Error("the level has risen before the last upgrade")
+	n1 := bed.startCluster(2)
+	bed.upgrade("n1")
+	if n1.Type("blixard events | grep LevelRaised").code == 0 {
+		t.Error("the level has risen before the last upgrade")
 	}
 	n1.Install(bin) // the way back before the level rises
 	n1.Must("node", "restart")
 	n1.Must(createTicker("web")...)
-	p.upgrade("n1", "n2")
+	bed.upgrade("n1", "n2")
 	n1.AwaitOutput("LevelRaised", "events")
-	p.Run("LevelRaised")
-})
+	n1.MustType("blixard events | grep LevelRaised")
+}
 
-var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
+func TestOldVersionRestoresEarlierBackup(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
 	nextBuild()
-	n1 := p.startCluster(3)
+	n1 := bed.startCluster(3)
 	for _, host := range []string{"n1", "n2"} {
 		n1.createOn(host, createCounter("on-"+host)...)
 	}
 
 	// This guest still runs when its host rejoins.
-	guestFiles(p.T)
+	guestFiles(t)
 	create := pushGuest(n1.Cluster)
 	n1.Must("volume", "create", "data", "--size", "8")
 	n1.createOn("n3", create("guest", "--volume", "data", "--cmdline", "blixard.note=data")...)
@@ -111,16 +117,16 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 	note := "uid=" + n1.uidOf("guest") + " attempt=1"
 
 	n1.Must("cluster", "backup", "before.backup")
-	p.upgrade("n1", "n2", "n3")
+	bed.upgrade("n1", "n2", "n3")
 	n1.AwaitOutput("LevelRaised", "events")
 	n1.Must(createTicker("later")...)
-	p.On("n2").PowerOff() // the new level may be only in its log
+	bed.On("n2").PowerOff() // the new level may be only in its log
 
-	for _, p.at = range []string{"n1", "n2", "n3"} {
-		m := p.On(p.at)
+	for _, name := range []string{"n1", "n2", "n3"} {
+		m := bed.On(name)
 		m.Install(bin)
-		if r := p.Try("node restart"); p.at != "n2" && (r.code == 0 || !strings.Contains(r.out, "older than the cluster")) {
-			p.Error("the old version has accepted the data of the new one")
+		if r := m.Type("blixard node restart"); name != "n2" && (r.code == 0 || !strings.Contains(r.out, "older than the cluster")) {
+			t.Error("the old version has accepted the data of the new one")
 		}
 		m.Eventually(time.Minute, "the node reports its version", func() error {
 			if r := m.Run("cluster", "status"); !strings.Contains(r.err, "older than the cluster") {
@@ -131,17 +137,16 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 		for _, command := range []string{"vm list", "cluster init"} {
 			m.Fails(failure.ExitConflict, []string{"older than the cluster", "cluster restore"}, strings.Fields(command)...)
 		}
-		if p.at == "n1" {
+		if name == "n1" {
 			m.Fails(failure.ExitConflict, []string{"still running"}, "cluster", "restore", "-y", "before.backup")
 		}
 	}
-	p.Fill("ADDRESS", n1.address)
-	p.Run("cluster restore")
-	p.Run("review-access")
-	p.Run("cluster rejoin")
-	p.Run("cluster rejoin")
-	p.Run("confirm-off")
-	p.Run("accept-disks", "restore is complete")
+	n1.MustType("blixard cluster restore -y before.backup")
+	n1.MustType("blixard cluster review-access")
+	bed.On("n2").MustType("blixard cluster rejoin " + n1.address)
+	bed.On("n3").MustType("blixard cluster rejoin " + n1.address)
+	n1.MustType("blixard cluster confirm-off --no-other-machines")
+	n1.MustType("blixard cluster accept-disks --all", "restore is complete")
 	for _, host := range []string{"n1", "n2"} {
 		n1.AwaitRunning("on-"+host, host)
 		n1.AwaitOutput("start 2", "logs", "--no-saved", "on-"+host)
@@ -151,4 +156,4 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
 	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.Level), "cluster", "settings")
 	n1.expectOutput(`^guest\non-n1\non-n2\n$`, "vm", "list", "-o", "name")
-})
+}

@@ -7,14 +7,16 @@ import (
 	"regexp"
 	"strings"
 	"syscall"
+	"testing"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // createOn runs a command that creates a VM while all hosts except one are cordoned.
-func (m *docMachine) createOn(host string, create ...string) {
+func (m *testbedMachine) createOn(host string, create ...string) {
 	m.t.Helper()
 	others := strings.Fields(strings.Replace("\n"+m.Must("node", "list", "-o", "name"), "\n"+host+"\n", "\n", 1))
 	m.Must(append([]string{"node", "cordon"}, others...)...)
@@ -23,7 +25,7 @@ func (m *docMachine) createOn(host string, create ...string) {
 }
 
 // AwaitRunning waits until a VM runs on a host that matches a pattern.
-func (m *docMachine) AwaitRunning(vm, host string) {
+func (m *testbedMachine) AwaitRunning(vm, host string) {
 	m.t.Helper()
 	m.Eventually(3*time.Minute, vm+" runs on "+host, func() error {
 		row := regexp.MustCompile(`(?m)^` + vm + `\s.*$`).FindString(m.Run("vm", "list", "-o", "wide").out)
@@ -35,20 +37,23 @@ func (m *docMachine) AwaitRunning(vm, host string) {
 	})
 }
 
-var _ = documented("cluster.md", "When an address changes", func(p *page) {
-	n1 := p.startCluster(3)
+func TestServersContinueAtNewAddresses(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
+	n1 := bed.startCluster(3)
 	n1.Must(createTicker("web")...)
 	for i := 1; i <= 3; i++ {
-		p.On(fmt.Sprint("n", i)).PowerOff()
+		bed.On(fmt.Sprint("n", i)).PowerOff()
 	}
-	_, printed := p.Take("serve")
+	const servers = "10.1.0.1:7946,10.1.0.2:7946,10.1.0.3:7946"
 	for i := 1; i <= 3; i++ {
-		m := p.On(fmt.Sprint("n", i))
+		m := bed.On(fmt.Sprint("n", i))
 		m.namespace.Run("ip addr flush dev eth0; ip addr add 10.1.0.%d/24 dev eth0", i)
-		serve := m.Shell("exec " + strings.Replace(printed, "--listen 10.1.0.1", fmt.Sprint("--listen 10.1.0.", i), 1))
+		serve := m.Shell(fmt.Sprintf("exec blixard serve --listen 10.1.0.%d:7946 --moved --moved-servers %s", i, servers))
 		serve.Cancel = func() error { return serve.Process.Signal(syscall.SIGTERM) }
 		orPanic(0, serve.Start())
-		p.Cleanup(func() { _ = serve.Wait() }) // the end of the test has stopped it
+		t.Cleanup(func() { _ = serve.Wait() }) // the end of the test has stopped it
 		m.Eventually(time.Minute, "the daemon listens", m.node.Attach)
 	}
 	for i := 1; i <= 3; i++ {
@@ -56,11 +61,14 @@ var _ = documented("cluster.md", "When an address changes", func(p *page) {
 	}
 	n1.Must(createTicker("later")...)
 	n1.AwaitRunning("web", `n\d`)
-})
+}
 
-var _ = documented("cluster.md", "A node has lost its database", func(p *page) {
-	n1 := p.startCluster(2, "--role", "host")
-	n2 := p.On("n2")
+func TestHostWithoutDatabaseJoinsAgain(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
+	n1 := bed.startCluster(2, "--role", "host")
+	n2 := bed.On("n2")
 	n1.createOn("n2", createCounter("db")...)
 	n1.AwaitOutput("start 1", "logs", "db")
 
@@ -69,37 +77,40 @@ var _ = documented("cluster.md", "A node has lost its database", func(p *page) {
 	orPanic(0, os.Remove(filepath.Join(n2.node.DataDir, daemon.DatabaseFile)))
 	n1.AwaitReady(1)
 
-	p.Run("remove --lost")
-	p.Fill("blx2.eyJh...", n1.invite("--role", "host"))
-	p.Run("cluster join")
+	n1.MustType("blixard node remove --lost n2")
+	invite := n1.invite("--role", "host")
+	n2.MustType("blixard cluster join " + invite)
 	if running := n2.node.RunningVMs(); len(running) > 0 {
-		p.Errorf("the old guests still run: %v", running)
+		t.Errorf("the old guests still run: %v", running)
 	}
 
-	p.Run("node confirm-off")
+	n1.MustType("blixard node confirm-off n2-lost")
 	n1.AwaitOutput("db", "disk", "list", "--orphaned")
-	p.Run("disk list")
-})
+	n1.MustType("blixard disk list --orphaned")
+}
 
-var _ = documented("cluster.md", "When a machine is lost", func(p *page) {
-	n1 := p.startCluster(3)
+func TestLostMachineIsConfirmedOffAndRemoved(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	bed := newTestbed(t)
+	n1 := bed.startCluster(3)
 	n1.createOn("n2", createTicker("web")...)
 	n1.createOn("n1", createTicker("db")...)
-	p.Run("settings set")
-	p.Run("--on-lease-end kill")
-	if r := p.Try("node confirm-off"); r.code != failure.ExitConflict {
-		p.Error("a machine that responds was confirmed as off")
+	n1.MustType("blixard cluster settings set --lease 15s")
+	n1.MustType("blixard vm update db --on-lease-end kill")
+	if r := n1.Type("blixard node confirm-off n2"); r.code != failure.ExitConflict {
+		t.Error("a machine that responds was confirmed as off")
 	}
-	p.On("n2").PowerOff()
+	bed.On("n2").PowerOff()
 	n1.AwaitReady(2)
-	p.Run("node confirm-off")
+	n1.MustType("blixard node confirm-off n2")
 	n1.AwaitRunning("web", "n[13]")
-	p.Run("remove --lost")
+	n1.MustType("blixard node remove --lost n2")
 
-	delete(p.machines, "n2")
-	p.lan.Run("ip link del port2")
-	p.On("n2").Must("cluster", "join", n1.invite("--role", "host"))
+	delete(bed.machines, "n2")
+	bed.lan.Run("ip link del port2")
+	bed.On("n2").Must("cluster", "join", n1.invite("--role", "host"))
 	n1.AwaitReady(3)
-	p.Run("remove --evict")
-	p.On("n2").AwaitNoQuorum("was removed")
-})
+	n1.MustType("blixard node remove --evict n2")
+	bed.On("n2").AwaitNoQuorum("was removed")
+}

@@ -8,7 +8,7 @@ default:
 demo *args:
     scripts/demo {{args}}
 
-# Set up, and run the tests (--quick: without VMs or daemons)
+# Set up, and run the tests (--quick: without root, network or QEMU)
 test *flags:
     scripts/test {{flags}}
 

@@ -6,12 +6,15 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // findNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or the one in PATH. Without
 // any, it skips the test.
 func findNix(t testing.TB) string {
 	t.Helper()
+	testtier.SkipIfQuick(t, "Nix")
 	cache := os.Getenv("BLIXARD_CACHE")
 	if cache == "" {
 		if dir, err := os.UserCacheDir(); err == nil {

@@ -44,6 +44,7 @@ func TestCrashAtEveryPointOfAMigrationWithAVolume(t *testing.T) {
 }
 
 func crashEverywhere(t *testing.T, name string) {
+	testtier.SkipIfQuick(t, "a run for each crash point")
 	cfg := Config{Seed: 1}
 	points, r := CrashPoints(cfg, SmallStories[name])
 	if r.Failure != nil {

@@ -62,6 +62,7 @@ func TestModelsReachEachGoal(t *testing.T) {
 // search generates the verifier of a model, compiles it with the given optimization, runs it, and returns its report.
 func search(t *testing.T, model, optimization string, defines ...string) string {
 	t.Helper()
+	testtier.SkipIfQuick(t, "Spin")
 	for _, program := range []string{"spin", "gcc"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("%s is not installed: run scripts/setup --images", program)

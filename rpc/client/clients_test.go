@@ -15,6 +15,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // The Python and JavaScript clients discard an incomplete step, and read everything again after a
@@ -56,6 +57,7 @@ for await (const { revision, resources } of new Client([process.argv[1]]).follow
 }
 
 func skipUnlessBuilt(t *testing.T, language string) {
+	testtier.SkipIfQuick(t, "Python or Node.js")
 	build := map[string]struct{ result, command string }{
 		"python":     {"python/blixard/v1", "scripts/python-client"},
 		"typescript": {"typescript/dist/index.js", "scripts/web client"},

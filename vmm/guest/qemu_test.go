@@ -110,13 +110,7 @@ type vm struct {
 
 func startVM(t *testing.T, p testparams.Params) *vm {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("-short: a boot under emulation takes seconds")
-	}
-	qemu, err := exec.LookPath("qemu-system-x86_64")
-	if err != nil {
-		t.Skipf("no QEMU: run scripts/setup (%v)", err)
-	}
+	qemu := testtier.Program(t, "qemu-system-x86_64")
 	cache := cacheDir()
 	kernel := filepath.Join(cache, "vmlinux")
 	initrd := filepath.Join(cache, "initrd")

@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // host is a test machine with a private Nix store, and wrappers that record each Nix call.
@@ -31,6 +32,7 @@ type host struct {
 // realNix returns the directory of a real Nix, or skips the test.
 func realNix(t testing.TB) string {
 	t.Helper()
+	testtier.SkipIfQuick(t, "Nix")
 	cache := os.Getenv("BLIXARD_CACHE")
 	if cache == "" {
 		if dir, err := os.UserCacheDir(); err == nil {

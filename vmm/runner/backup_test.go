@@ -319,9 +319,7 @@ func TestBackupHasDirectoryAtOneMoment(t *testing.T) {
 // The runner has a real QEMU under another user, with a halted CPU. As in microvm.nix, its drives have no serials.
 func TestBackupOfNixRunner(t *testing.T) {
 	t.Parallel()
-	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
-		t.Skip(err)
-	}
+	testtier.Program(t, "qemu-system-x86_64")
 	for name, test := range map[string]struct {
 		driveOptions string
 		isTracked    bool

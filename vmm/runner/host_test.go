@@ -100,6 +100,7 @@ type bench struct {
 
 func newBench(t testing.TB, change ...func(*Config)) *bench {
 	t.Helper()
+	testtier.SkipIfQuick(t, "a real host, which probes QEMU")
 	run, err := os.MkdirTemp("", "bx") // t.TempDir is too long for sockets
 	if err != nil {
 		t.Fatal(err)

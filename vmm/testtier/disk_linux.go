@@ -64,6 +64,7 @@ func NewDisk(t testing.TB) *Disk {
 // MountDisk mounts an empty disk at dir. The caller unmounts it. The test is skipped if it can't use loop devices.
 func MountDisk(t testing.TB, dir string, bytes int64) *Disk {
 	t.Helper()
+	SkipIfQuick(t, "root")
 	if os.Geteuid() != 0 {
 		t.Skip("only root can mount a disk")
 	}

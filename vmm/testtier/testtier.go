@@ -4,6 +4,7 @@ package testtier
 
 import (
 	"os"
+	"os/exec"
 	"testing"
 )
 
@@ -16,6 +17,27 @@ func SkipUnlessSlow(t testing.TB) {
 	if !IsSlow() {
 		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
 	}
+}
+
+// SkipIfQuick keeps a test out of 'scripts/test --quick', which needs no root, network or QEMU, and doesn't wait.
+// Call it in the helper that provides such a thing, so that new tests follow the rule too.
+func SkipIfQuick(t testing.TB, needs string) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("-short: the test needs " + needs)
+	}
+}
+
+// Program returns the path of a program that scripts/setup installs, such as QEMU. The test is skipped if the program
+// is missing, and in a quick run.
+func Program(t testing.TB, name string) string {
+	t.Helper()
+	SkipIfQuick(t, name)
+	path, err := exec.LookPath(name)
+	if err != nil {
+		t.Skipf("%s is not installed: scripts/test installs it", name)
+	}
+	return path
 }
 
 // Count returns the number of seeds or rounds that a test runs: usual in scripts/test, and slow in scripts/test-slow.

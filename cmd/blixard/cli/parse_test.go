@@ -17,12 +17,14 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // realNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or "" for the one in PATH.
 // Without any, it skips the test.
 func realNix(t testing.TB) string {
 	t.Helper()
+	testtier.SkipIfQuick(t, "Nix")
 	cache := os.Getenv("BLIXARD_CACHE")
 	if cache == "" {
 		if dir, err := os.UserCacheDir(); err == nil {

@@ -13,11 +13,14 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 const root = "../../.."
 
 func TestReferenceIsCurrent(t *testing.T) {
+	testtier.SkipIfQuick(t, "Nix, and downloads it")
 	const nixUnavailable = 3
 	want, err := generate(root)
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == nixUnavailable {

@@ -18,6 +18,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Target is a place without a repository, and credentials for it with a random password.
@@ -34,9 +35,7 @@ func Directory(t testing.TB) Target {
 
 func newCredentials(t testing.TB) *logv1.RepositoryCredentials {
 	t.Helper()
-	if _, err := exec.LookPath("restic"); err != nil {
-		t.Skip("restic is not installed: run scripts/setup")
-	}
+	testtier.Program(t, "restic")
 	return &logv1.RepositoryCredentials{Password: restic.NewPassword()}
 }
 
@@ -68,6 +67,7 @@ func must(t testing.TB, err error) {
 // installed returns the path of a file in the directory of scripts/setup, or skips the test.
 func installed(t testing.TB, name, setup string) string {
 	t.Helper()
+	testtier.SkipIfQuick(t, "a server for backups")
 	userCache, _ := os.UserCacheDir() // without one, the file is not found
 	path := filepath.Join(cmp.Or(os.Getenv("BLIXARD_CACHE"), filepath.Join(userCache, "blixard")), name)
 	if _, err := os.Stat(path); err != nil {

@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Package repository tests the commands and their errors against real targets.
@@ -74,9 +74,7 @@ func TestMissingProgram(t *testing.T) {
 }
 
 func TestTargetThatNeverRespondsIsUnreachable(t *testing.T) {
-	if _, err := exec.LookPath("restic"); err != nil {
-		t.Skip("restic is not installed: run scripts/setup")
-	}
+	testtier.Program(t, "restic")
 	if _, err := transferredBytes(os.Getpid()); err != nil {
 		t.Skipf("the kernel does not count the I/O of processes: %v", err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/templates"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
@@ -68,6 +69,7 @@ func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
 }
 
 func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
+	testtier.SkipIfQuick(t, "QEMU")
 	program, version, err := driver.FindProgram(t.Context(), "qemu-system-x86_64")
 	if err != nil {
 		t.Skip(err)

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func fakeTree(paths ...string) fstest.MapFS {
@@ -89,6 +91,7 @@ func TestFindWithoutKernelNamesPackage(t *testing.T) {
 
 // This test packs the real kernel that scripts/setup has cached.
 func TestPackBuildsELFKernelAndInitrd(t *testing.T) {
+	testtier.SkipIfQuick(t, "a kernel")
 	home, err := os.UserHomeDir()
 	if err != nil {
 		t.Skip(err)

@@ -14,6 +14,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // clients are real DHCP clients. Each script ends when its client has a lease, and prints what the client has learned.
@@ -68,6 +70,7 @@ func TestRealClientsGetTheirConfiguration(t *testing.T) {
 
 // runInGuest runs a script in namespaces of its own. Their interface eth0 leads to ServeTap.
 func runInGuest(t *testing.T, script string) string {
+	testtier.SkipIfQuick(t, "root")
 	runtime.LockOSThread() // the thread ends with the test
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Skipf("a network namespace needs root: %v", err)

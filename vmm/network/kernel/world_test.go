@@ -28,6 +28,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/router/routerproc"
 	"github.com/blixard/blixard/vmm/network/tunnel"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // TestMain is also the router. The client starts that in the test's namespace, so it first enters that of its host.
@@ -82,6 +83,7 @@ type host struct {
 
 // newWorld returns hosts whose routers start with the first push.
 func newWorld(t testing.TB, hosts int) *world {
+	testtier.SkipIfQuick(t, "root")
 	if test, ok := t.(*testing.T); ok {
 		test.Parallel()
 	}

@@ -14,6 +14,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 const crashEnv = "BLIXARD_TEST_LINKS"
@@ -54,6 +56,7 @@ var twoPlugs = []Plug{{Index: 0, Bridge: "lan", Address: "10.1.0.1/24"}, {
 // with it.
 func namespace(t *testing.T) {
 	t.Helper()
+	testtier.SkipIfQuick(t, "root")
 	runtime.LockOSThread()
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Skipf("no network namespace can be had (root can): %v", err)

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Namespace is a network namespace.
@@ -26,6 +28,7 @@ type Namespace struct {
 // New returns a namespace that has only its loopback interface. The test is skipped without root or iproute2.
 func New(t testing.TB) *Namespace {
 	t.Helper()
+	testtier.SkipIfQuick(t, "root")
 	if _, err := exec.LookPath("ip"); err != nil {
 		t.Skip("there is no ip: it is in iproute2")
 	}

@@ -23,6 +23,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netplan"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 var protocols = []netplan.Protocol{netplan.TCP, netplan.UDP}
@@ -93,6 +94,7 @@ func TestForbiddenPacketsAreDropped(t *testing.T) {
 
 // inNamespace reports whether the test runs in a network namespace of its own, and otherwise repeats it there.
 func inNamespace(t *testing.T) bool {
+	testtier.SkipIfQuick(t, "namespaces")
 	const marker = "BLIXARD_TEST_NAMESPACE"
 	if os.Getenv(marker) != "" {
 		return true

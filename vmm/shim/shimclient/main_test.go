@@ -36,6 +36,12 @@ func TestMain(m *testing.M) {
 		}
 		sleepUntilKilled()
 	}
+
+	flag.Parse()
+	if testing.Short() {
+		return // the tests build the shim, and wait for its real deadlines
+	}
+
 	tmp, err := os.MkdirTemp("", "shims")
 	if err != nil {
 		panic(err)
@@ -50,7 +56,6 @@ func TestMain(m *testing.M) {
 	os.Setenv("BLIXARD_SHIM", shimBinary)
 
 	// The parallel tests only wait for deadlines, so they don't need a core each.
-	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
 		_ = f.Value.Set("6")
 	}

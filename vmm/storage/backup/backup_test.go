@@ -22,6 +22,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // The disks of a machine. Only "fixed" is read-only.
@@ -42,9 +43,7 @@ type machine struct {
 }
 
 func startMachine(t *testing.T) *machine {
-	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
-		t.Skip(err)
-	}
+	testtier.Program(t, "qemu-system-x86_64")
 	files := t.TempDir()
 	m := &machine{T: t, dir: driver.Dir{Run: drivertest.SocketDir(t), State: t.TempDir()}, devices: map[string]string{}}
 	m.check(os.WriteFile(filepath.Join(files, "bios"), bytes.Repeat([]byte{0xf4}, 64<<10), 0o600)) // hlt

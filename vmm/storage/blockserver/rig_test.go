@@ -24,6 +24,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestMain(m *testing.M) {
@@ -96,6 +97,7 @@ func sameUser() *shim.User {
 }
 
 func newHost(t testing.TB, user *shim.User, label *logv1.CopyLabel) *host {
+	testtier.SkipIfQuick(t, "real block servers")
 	run, err := os.MkdirTemp("", "b") // a short path
 	check(t, err)
 	h := &host{t: t, dir: t.TempDir(), run: run, user: user}

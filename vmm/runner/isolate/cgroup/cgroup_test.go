@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestWhereWeAre(t *testing.T) {
@@ -101,6 +103,7 @@ func mustOpen(t *testing.T) *Tree {
 
 // here is a tree of this machine's.
 func here(t *testing.T) *Tree {
+	testtier.SkipIfQuick(t, "cgroups")
 	tree, err := Open("", t.Name())
 	if err != nil {
 		t.Skip(err)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/tsc"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // TestMain lets the test program be the only program of a guest, and what runs
@@ -157,10 +158,7 @@ func guestMain() {
 
 // boundsInAGuest boots this very program as a guest's init.
 func boundsInAGuest(t *testing.T) string {
-	qemu, err := exec.LookPath("qemu-system-x86_64")
-	if err != nil {
-		t.Skipf("no QEMU: run scripts/setup (%v)", err)
-	}
+	qemu := testtier.Program(t, "qemu-system-x86_64")
 	cache := os.Getenv("BLIXARD_CACHE")
 	if cache == "" {
 		dir, _ := os.UserCacheDir()

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 var smallRepository = map[string]string{
@@ -21,6 +23,7 @@ var smallRepository = map[string]string{
 // buildWith builds the site of smallRepository with text added to one of its files, and returns its directory.
 func buildWith(t *testing.T, file, text string) (string, error) {
 	t.Helper()
+	testtier.SkipUnlessSlow(t) // it downloads mdBook; .ci/run also runs these tests
 	const unavailable = 3
 	mdbook, err := exec.Command("../../../scripts/setup", "--mdbook").Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == unavailable {

@@ -101,7 +101,7 @@ func TestEachSyncHasFailingTest(t *testing.T) {
 	outputs := map[run]string{}
 
 	for _, s := range guardedSyncs {
-		t.Run(s.dir+"/"+s.function, func(t *testing.T) {
+		t.Run(s.name(), func(t *testing.T) {
 			key := run{cmp.Or(s.testDir, s.dir), s.test}
 			if outputs[key] == "" {
 				outputs[key] = s.runTest(t, "")
@@ -125,11 +125,15 @@ func TestEachSyncHasFailingTest(t *testing.T) {
 }
 
 // TestGuardedSyncsExist notices a renamed or rewritten sync before the next slow run does.
+// scripts/test-slow lists the syncs by its subtests.
 func TestGuardedSyncsExist(t *testing.T) {
 	for _, s := range guardedSyncs {
-		t.Run(s.dir+"/"+s.function, func(t *testing.T) { s.remove(t) })
+		t.Run(s.name(), func(t *testing.T) { s.remove(t) })
 	}
 }
+
+// name returns the name of the sync's subtests. It has no slash, at which -run would split a pattern.
+func (s guardedSync) name() string { return strings.ReplaceAll(s.dir, "/", ".") + "." + s.function }
 
 // runTest returns the output of the test. The flag is in GOFLAGS, so that it also applies to programs that the test builds.
 func (s guardedSync) runTest(t *testing.T, flag string) string {

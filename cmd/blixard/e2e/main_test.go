@@ -34,6 +34,9 @@ func TestMain(m *testing.M) {
 	if testing.Short() {
 		return // every test runs the programs
 	}
+	if flag.Lookup("test.list").Value.String() != "" {
+		os.Exit(m.Run()) // a list needs no programs
+	}
 	// These tests mostly wait for leases and boots, so they need more parallelism than a small machine
 	// has cores. Each has several daemons, so with more of them, a guest gets too little of two cores to boot in time.
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {

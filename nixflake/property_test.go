@@ -33,10 +33,7 @@ var hostile = rapid.Custom(func(t *rapid.T) string {
 // and an attribute name.
 func TestQuotingRoundTripsThroughNix(t *testing.T) {
 	nix := findNix(t)
-	n := 2000
-	if testing.Short() {
-		n = 200
-	}
+	const n = 2000
 	var in []string
 	var b strings.Builder
 	b.WriteString("[\n")

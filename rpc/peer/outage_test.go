@@ -31,9 +31,6 @@ func sendSyncs(address string) {
 // After 14 s, TCP would send its next retransmission 11 s later, and then deliver all stale messages.
 func TestPeersReconnectAfterSilentOutage(t *testing.T) {
 	const outage = 14 * time.Second
-	if testing.Short() {
-		t.Skipf("the outage lasts %v", outage)
-	}
 	t.Parallel()
 
 	lan := netnstest.NewLAN(t)

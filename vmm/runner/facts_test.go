@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver/kvm"
 )
 
 // A hypervisor that fails to start, hangs or is not allowed is left out of the facts.
@@ -47,6 +48,7 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		b := newBench(t, func(cfg *Config) {
 			cfg.Programs = c.programs
 			cfg.Hypervisors = c.allowed
+			cfg.KVM = kvm.No
 		})
 		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts
 		var got []blixardv1.Hypervisor

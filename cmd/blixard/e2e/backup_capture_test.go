@@ -252,8 +252,8 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 // A VM that has started before the backups were enabled is paused for a copy, until its next start.
 func TestBackupUnderCloudHypervisor(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	if os.Geteuid() != 0 || !hostfs.Exists("/dev/fuse") {
-		t.Skip("needs root and FUSE")
+	if os.Geteuid() != 0 || !hostfs.Exists("/dev/fuse") || !hostfs.Exists("/dev/kvm") {
+		t.Skip("needs root, FUSE, and /dev/kvm for --kvm yes")
 	}
 	t.Parallel()
 	programs := t.TempDir()

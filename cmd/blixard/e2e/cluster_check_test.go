@@ -194,7 +194,9 @@ func TestClusterCheckWithGuests(t *testing.T) {
 }
 
 func TestClusterCheckCleansUpOnOneHost(t *testing.T) {
-	c := startCheckedCluster(t, 1)
+	c := startCheckedCluster(t, 1, func(o *options) {
+		o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_KVM=no") }
+	})
 
 	c.importBusybox("hangs", "sleep 1000")
 	interrupted := c.startCheck("--image", "hangs").after("n1 qemu start")

@@ -92,8 +92,7 @@ func compare(ctx context.Context, systems []system, rounds int) error {
 	for i, s := range systems {
 		printFigures(s.name, results[i])
 		if i > 0 {
-			withGoals := s.name == "etcd"
-			printRatios(systems[0].name+", against "+s.name, results[0], results[i], withGoals)
+			printRatios(systems[0].name+", against "+s.name, results[0], results[i])
 		}
 	}
 	return nil

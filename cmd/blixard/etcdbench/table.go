@@ -8,17 +8,17 @@ import (
 
 // A row is one figure for each load.
 type row struct {
-	name, unit, goal string
+	name, unit string
 	// value is 0 where the row has no figure.
 	value func(r result, load int) float64
 }
 
 var rows = []row{
-	{name: "creates a second", goal: "1.2", value: func(r result, load int) float64 { return r.creates[load].perSecond() }},
-	{name: "CPU for a create", unit: ", µs", goal: "1.0", value: func(r result, load int) float64 { return r.creates[load].cpuUs() }},
-	{name: "99th percentile of a create", unit: ", ms", goal: "1.0", value: func(r result, load int) float64 { return r.creates[load].p99Ms() }},
-	{name: "linearizable reads a second", goal: "1.5", value: func(r result, load int) float64 { return r.reads[load].perSecond() }},
-	{name: "memory of the three servers afterwards", unit: ", MiB", goal: "1.5", value: memoryAfterLoads},
+	{name: "creates a second", value: func(r result, load int) float64 { return r.creates[load].perSecond() }},
+	{name: "CPU for a create", unit: ", µs", value: func(r result, load int) float64 { return r.creates[load].cpuUs() }},
+	{name: "99th percentile of a create", unit: ", ms", value: func(r result, load int) float64 { return r.creates[load].p99Ms() }},
+	{name: "linearizable reads a second", value: func(r result, load int) float64 { return r.reads[load].perSecond() }},
+	{name: "memory of the three servers afterwards", unit: ", MiB", value: memoryAfterLoads},
 }
 
 // memoryAfterLoads has a figure only in the last column, because memory is measured once.
@@ -31,9 +31,9 @@ func memoryAfterLoads(r result, load int) float64 {
 
 // printFigures prints the medians of one system, as a table in Markdown.
 func printFigures(name string, rounds []result) {
-	printHeader(name, "")
+	printHeader(name)
 	for _, r := range rows {
-		printRow(r.name+r.unit, "", "%.1f", func(load int) float64 {
+		printRow(r.name+r.unit, "%.1f", func(load int) float64 {
 			return median(len(rounds), func(i int) float64 { return r.value(rounds[i], load) })
 		})
 	}
@@ -47,29 +47,22 @@ func printFigures(name string, rounds []result) {
 }
 
 // printRatios prints the median of the ratios within each round.
-func printRatios(name string, rounds, others []result, withGoals bool) {
-	lastColumn := func(text string) string {
-		if withGoals {
-			return " " + text + " |"
-		}
-		return ""
-	}
-
-	printHeader(name, lastColumn("goal"))
+func printRatios(name string, rounds, others []result) {
+	printHeader(name)
 	for _, r := range rows {
-		printRow(r.name, lastColumn(r.goal), "%.2f", func(load int) float64 {
+		printRow(r.name, "%.2f", func(load int) float64 {
 			return median(len(rounds), func(i int) float64 { return r.value(rounds[i], load) / r.value(others[i], load) })
 		})
 	}
 }
 
-func printHeader(name, last string) {
-	header := fmt.Sprintf("| %s | 1 client | %d | %d |%s", name, loads[1].clients, loads[2].clients, last)
+func printHeader(name string) {
+	header := fmt.Sprintf("| %s | 1 client | %d | %d |", name, loads[1].clients, loads[2].clients)
 	columns := strings.Count(header, "|") - 1
 	fmt.Printf("\n%s\n%s|\n", header, strings.Repeat("|---", columns))
 }
 
-func printRow(name, last, format string, value func(load int) float64) {
+func printRow(name, format string, value func(load int) float64) {
 	fmt.Printf("| %s |", name)
 	for load := range loads {
 		if v := value(load); v > 0 {
@@ -77,7 +70,7 @@ func printRow(name, last, format string, value func(load int) float64) {
 		}
 		fmt.Print(" |")
 	}
-	fmt.Println(last)
+	fmt.Println()
 }
 
 // median returns the median of value(0) to value(n-1).

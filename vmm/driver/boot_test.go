@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"os"
 	"testing"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -20,7 +21,8 @@ func TestDevicesMakeQ35TheDefault(t *testing.T) {
 func TestSharesPreventMigration(t *testing.T) {
 	b := Boot{}
 	b.Shares = []Share{{Tag: "a", Socket: "/r/fs,0", Step: []string{"/s"}}}
-	if c := b.AddSteps(Command{Shape: "x"}); c.Shape != "" || !c.PIDNamespace || len(c.Steps.Beside) != 1 {
+	isRoot := os.Geteuid() == 0 // only root can create the namespace
+	if c := b.AddSteps(Command{Shape: "x"}); c.Shape != "" || c.PIDNamespace != isRoot || len(c.Steps.Beside) != 1 {
 		t.Errorf("it could be moved, or is not held: %+v", c)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -101,9 +102,17 @@ func TestLocalReadSeesTheLastChange(t *testing.T) {
 }
 
 func TestRecentStateLacksDeletedToken(t *testing.T) {
+	// A token opens the node's port, by default at an address that a machine without a network lacks.
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	free.Close()
+
 	d, c := startServer(t)
 	for range 20 {
 		request := &blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_API, Name: "ci", Role: blixardv1.Role_ROLE_VIEWER}
+		request.Advertise = free.Addr().String()
 		if _, err := c.API.Access.CreateToken(t.Context(), request); err != nil {
 			t.Fatal(err)
 		}

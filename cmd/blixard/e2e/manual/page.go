@@ -54,11 +54,11 @@ var (
 )
 
 type parser struct {
-	lines   []string
-	next    int // the index of the first unread line
-	marks   map[string]string // for the next block, with their arguments
-	steps   []Step
-	errs    []error
+	lines []string
+	next  int               // the index of the first unread line
+	marks map[string]string // for the next block, with their arguments
+	steps []Step
+	errs  []error
 }
 
 // Parse returns the steps of a page in their order. The error lists each line that breaks a rule of the format, and

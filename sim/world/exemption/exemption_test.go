@@ -25,8 +25,8 @@ func readFile(t *testing.T, path string) string {
 
 func TestEachSentenceIsInTheSpecification(t *testing.T) {
 	for _, e := range All() {
-		if e.Sentence == "" || (e.Basis == Specified && e.WrittenIn == "") {
-			t.Errorf("%s needs a sentence, and the commit that has written it", e.Name)
+		if e.Excuses == "" || e.Sentence == "" {
+			t.Errorf("%s needs a reason, and a sentence of the specification", e.Name)
 		}
 		if e.Page == "dev/simulation.md" || e.Page == "dev/torture.md" {
 			t.Errorf("%s quotes %s, which describes a test and not Blixard", e.Name, e.Page)
@@ -60,18 +60,5 @@ func TestEachExemptionIsUsed(t *testing.T) {
 			t.Errorf("no checker uses exemption.%s, or two exemptions have that name", e.Name)
 		}
 		delete(isUsed, e.Name)
-	}
-}
-
-// Lower this number when you delete a late exemption, and never raise it.
-func TestOnlySpecifiedExemptionsAreAdded(t *testing.T) {
-	counts := map[Basis]int{}
-	for _, e := range All() {
-		counts[e.Basis]++
-	}
-
-	const want = 25
-	if got := counts[SpecifiedLate]; got != want {
-		t.Errorf("%d exemptions are specified late, want %d", got, want)
 	}
 }

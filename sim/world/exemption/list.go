@@ -1,603 +1,462 @@
 package exemption
 
-// These exemptions follow a sentence that the specification already had. A new exemption belongs here.
+// The accepted exemptions. A new one belongs here.
 var (
-	GuestOfOldCluster = add(Specified, Exemption{
-		Name:      "GuestOfOldCluster",
-		Excuses:   "A guest runs without a placement, on a machine that has not rejoined the restored cluster.",
-		Page:      "spec/restore.md",
-		Sentence:  "A VM of the backup may still run on any machine of the old cluster, including one that joined later.",
-		WrittenIn: "12d1676e",
-		ExcusedIn: "ae734820",
+	GuestOfOldCluster = add(Exemption{
+		Name:     "GuestOfOldCluster",
+		Excuses:  "A guest runs without a placement, on a machine that has not rejoined the restored cluster.",
+		Page:     "spec/restore.md",
+		Sentence: "A VM of the backup may still run on any machine of the old cluster, including one that joined later.",
 	})
-	FencedGuest = add(Specified, Exemption{
-		Name:      "FencedGuest",
-		Excuses:   "A suspended guest exists after its fence, without a placement or a reservation.",
-		Page:      "dev/architecture.md",
-		Sentence:  "A suspended instance of a fenced epoch still holds memory and open files, but it never executes again.",
-		WrittenIn: "f9b6f9d9",
-		ExcusedIn: "e15946b2",
+	FencedGuest = add(Exemption{
+		Name:     "FencedGuest",
+		Excuses:  "A suspended guest exists after its fence, without a placement or a reservation.",
+		Page:     "dev/architecture.md",
+		Sentence: "A suspended instance of a fenced epoch still holds memory and open files, but it never executes again.",
 	})
-	WronglyConfirmedOff = add(Specified, Exemption{
-		Name:      "WronglyConfirmedOff",
-		Excuses:   "A guest without a lease, or the halted one of a move, has no placement, after an operator has wrongly confirmed its machine as off.",
-		Page:      "dev/architecture.md",
-		Sentence:  "Operators run `confirm-off` only for machines that are really off.",
-		WrittenIn: "524d6ba9",
-		ExcusedIn: "1e8b9783",
+	WronglyConfirmedOff = add(Exemption{
+		Name:     "WronglyConfirmedOff",
+		Excuses:  "A guest without a lease, or the halted one of a move, has no placement, after an operator has wrongly confirmed its machine as off.",
+		Page:     "dev/architecture.md",
+		Sentence: "Operators run `confirm-off` only for machines that are really off.",
 	})
-	KillAfterFence = add(Specified, Exemption{
-		Name:      "KillAfterFence",
-		Excuses:   "A host kills a suspended guest that should run, without a grace period.",
-		Page:      "spec/leases.md",
-		Sentence:  "the host returns after its fence | The suspended instances are killed.",
-		WrittenIn: "f9b6f9d9",
-		ExcusedIn: "e15946b2",
+	KillAfterFence = add(Exemption{
+		Name:     "KillAfterFence",
+		Excuses:  "A host kills a suspended guest that should run, without a grace period.",
+		Page:     "spec/leases.md",
+		Sentence: "the host returns after its fence | The suspended instances are killed.",
 	})
-	StrandedHost = add(Specified, Exemption{
-		Name:      "StrandedHost",
-		Excuses:   "A healed host gets no lease until an operator rejoins it.",
-		Page:      "spec/cluster.md",
-		Sentence:  "A host accepts only the servers that it has stored.",
-		WrittenIn: "d5f12b10",
-		ExcusedIn: "4707f7e5",
+	StrandedHost = add(Exemption{
+		Name:     "StrandedHost",
+		Excuses:  "A healed host gets no lease until an operator rejoins it.",
+		Page:     "spec/cluster.md",
+		Sentence: "A host accepts only the servers that it has stored.",
 	})
-	ServerOfLastGrant = add(Specified, Exemption{
-		Name:      "ServerOfLastGrant",
-		Excuses:   "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
-		Page:      "spec/security.md",
-		Sentence:  "A host has no state, so it accepts the servers in its last Grant, and other nodes only with a ticket.",
-		WrittenIn: "d5f12b10",
+	ServerOfLastGrant = add(Exemption{
+		Name:     "ServerOfLastGrant",
+		Excuses:  "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
+		Page:     "spec/security.md",
+		Sentence: "A host has no state, so it accepts the servers in its last Grant, and other nodes only with a ticket.",
 	})
-	RenewalAfterQuorumStop = add(Specified, Exemption{
+	RenewalAfterQuorumStop = add(Exemption{
 		Name:    "RenewalAfterQuorumStop",
 		Excuses: "A planned stop of the quorum suspends a guest of another host, because the renewal interval is longer than the voter waits.",
 		Page:    "spec/leases.md",
 		Sentence: "The voter waits until each responding host has reported that, which takes about one renewal. " +
 			"It waits at most 5 s, and at most 3 s without a leader.",
-		WrittenIn: "b319c2f2",
 	})
-	HostWithoutGrants = add(Specified, Exemption{
-		Name:      "HostWithoutGrants",
-		Excuses:   "A host whose lease has ended is suspect, although its Syncs arrive.",
-		Page:      "spec/cluster.md",
-		Sentence:  "`Unreachable,NoLease` means that the host reaches the servers, but their answers don't reach it.",
-		WrittenIn: "5635ae82",
-		ExcusedIn: "965d66c5",
+	HostWithoutGrants = add(Exemption{
+		Name:     "HostWithoutGrants",
+		Excuses:  "A host whose lease has ended is suspect, although its Syncs arrive.",
+		Page:     "spec/cluster.md",
+		Sentence: "`Unreachable,NoLease` means that the host reaches the servers, but their answers don't reach it.",
 	})
-	StopWithLostHost = add(Specified, Exemption{
-		Name:      "StopWithLostHost",
-		Excuses:   "A VM is stopped without a request, because the host with its data was removed as lost.",
-		Page:      "spec/cluster.md",
-		Sentence:  "VMs with data stay stopped, because their disks are lost.",
-		WrittenIn: "1a659678",
-		ExcusedIn: "965d66c5",
+	StopWithLostHost = add(Exemption{
+		Name:     "StopWithLostHost",
+		Excuses:  "A VM is stopped without a request, because the host with its data was removed as lost.",
+		Page:     "spec/cluster.md",
+		Sentence: "VMs with data stay stopped, because their disks are lost.",
 	})
-	DisplacedAnswer = add(Specified, Exemption{
-		Name:      "DisplacedAnswer",
-		Excuses:   "A request id expires early, because the cluster has too many answers.",
-		Page:      "spec/requests.md",
-		Sentence:  "Above that number, the user with the most answers loses the oldest.",
-		WrittenIn: "51787123",
-		ExcusedIn: "8425e83a",
+	DisplacedAnswer = add(Exemption{
+		Name:     "DisplacedAnswer",
+		Excuses:  "A request id expires early, because the cluster has too many answers.",
+		Page:     "spec/requests.md",
+		Sentence: "Above that number, the user with the most answers loses the oldest.",
 	})
-	DroppedEvent = add(Specified, Exemption{
-		Name:      "DroppedEvent",
-		Excuses:   "The replacement of a disk has no event, because a limit has dropped the event at once.",
-		Page:      "spec/promises.md",
-		Sentence:  "The log and the events have a limited size.",
-		WrittenIn: "08c541dd",
-		ExcusedIn: "8a303a5a",
+	DroppedEvent = add(Exemption{
+		Name:     "DroppedEvent",
+		Excuses:  "The replacement of a disk has no event, because a limit has dropped the event at once.",
+		Page:     "spec/promises.md",
+		Sentence: "The log and the events have a limited size.",
 	})
-	MissingDisk = add(Specified, Exemption{
-		Name:      "MissingDisk",
-		Excuses:   "A VM that should run stays down in a healed cluster, because a fault has taken its data.",
-		Page:      "spec/promises.md",
-		Sentence:  "A missing disk or volume is never replaced by an empty one without a request.",
-		WrittenIn: "b84e4a9e",
-		ExcusedIn: "331e709c",
+	MissingDisk = add(Exemption{
+		Name:     "MissingDisk",
+		Excuses:  "A VM that should run stays down in a healed cluster, because a fault has taken its data.",
+		Page:     "spec/promises.md",
+		Sentence: "A missing disk or volume is never replaced by an empty one without a request.",
 	})
-	DependencyTimesOut = add(Specified, Exemption{
-		Name:      "DependencyTimesOut",
-		Excuses:   "A VM starts before its dependency is healthy.",
-		Page:      "spec/dependencies.md",
-		Sentence:  "For all others, including an unhealthy one and one on a lost host, the VM waits up to 5 minutes.",
-		WrittenIn: "d661723b",
-		ExcusedIn: "cacad076",
+	DependencyTimesOut = add(Exemption{
+		Name:     "DependencyTimesOut",
+		Excuses:  "A VM starts before its dependency is healthy.",
+		Page:     "spec/dependencies.md",
+		Sentence: "For all others, including an unhealthy one and one on a lost host, the VM waits up to 5 minutes.",
 	})
-	HungHolder = add(Specified, Exemption{
-		Name:      "HungHolder",
-		Excuses:   "A paused host loses its floating address.",
-		Page:      "spec/networks.md",
-		Sentence:  "the holder hangs or sleeps | Its kernel removes the address after 10 s.",
-		WrittenIn: "c466768c",
-		ExcusedIn: "45a493fc",
+	HungHolder = add(Exemption{
+		Name:     "HungHolder",
+		Excuses:  "A paused host loses its floating address.",
+		Page:     "spec/networks.md",
+		Sentence: "the holder hangs or sleeps | Its kernel removes the address after 10 s.",
 	})
-	HolderOfOldCluster = add(Specified, Exemption{
-		Name:      "HolderOfOldCluster",
-		Excuses:   "A restored cluster leaves a floating address on a host that is not ready.",
-		Page:      "spec/networks.md",
-		Sentence:  "The holder keeps the address until it rejoins or is confirmed to be off, because only old hosts reach the VMs that still run.",
-		WrittenIn: "c466768c",
-		ExcusedIn: "45a493fc",
+	HolderOfOldCluster = add(Exemption{
+		Name:     "HolderOfOldCluster",
+		Excuses:  "A restored cluster leaves a floating address on a host that is not ready.",
+		Page:     "spec/networks.md",
+		Sentence: "The holder keeps the address until it rejoins or is confirmed to be off, because only old hosts reach the VMs that still run.",
 	})
-	OldCloneOfHost = add(Specified, Exemption{
-		Name:      "OldCloneOfHost",
-		Excuses:   "A guest finds older data on its own disk, on the clone of a host.",
-		Page:      "spec/cluster.md",
-		Sentence:  "Never boot an old clone of a host: if the clone gets the leases, its VMs start with the old content of their disks.",
-		WrittenIn: "f186b4dc",
-		ExcusedIn: "79fd3269",
+	OldCloneOfHost = add(Exemption{
+		Name:     "OldCloneOfHost",
+		Excuses:  "A guest finds older data on its own disk, on the clone of a host.",
+		Page:     "spec/cluster.md",
+		Sentence: "Never boot an old clone of a host: if the clone gets the leases, its VMs start with the old content of their disks.",
 	})
-	RecoveredVolume = add(Specified, Exemption{
-		Name:      "RecoveredVolume",
-		Excuses:   "A volume loses acknowledged writes by 'volume recover'.",
-		Page:      "spec/copies.md",
-		Sentence:  "The writes that this copy lacks are lost, so the command asks first.",
-		WrittenIn: "098a3e4b",
-		ExcusedIn: "1df9c674",
+	RecoveredVolume = add(Exemption{
+		Name:     "RecoveredVolume",
+		Excuses:  "A volume loses acknowledged writes by 'volume recover'.",
+		Page:     "spec/copies.md",
+		Sentence: "The writes that this copy lacks are lost, so the command asks first.",
 	})
-	RollbackWithoutWitness = add(Specified, Exemption{
-		Name:      "RollbackWithoutWitness",
-		Excuses:   "A guest starts on a copy that has gone back in time, while no in-sync copy is clearly newer.",
-		Page:      "spec/promises.md",
-		Sentence:  "**A copy that goes back by less than about 2 s of writes** looks like one that has lost its power, and is believed.",
-		WrittenIn: "09661612",
-		ExcusedIn: "a48e2315",
+	RollbackWithoutWitness = add(Exemption{
+		Name:     "RollbackWithoutWitness",
+		Excuses:  "A guest starts on a copy that has gone back in time, while no in-sync copy is clearly newer.",
+		Page:     "spec/promises.md",
+		Sentence: "**A copy that goes back by less than about 2 s of writes** looks like one that has lost its power, and is believed.",
 	})
-	AcceptedBlock = add(Specified, Exemption{
+	AcceptedBlock = add(Exemption{
 		Name:    "AcceptedBlock",
 		Excuses: "A guest finds an outdated block, which a user has accepted in place of an unreadable one.",
 		Page:    "spec/promises.md",
 		Sentence: "A mirror that lacks the block stays out of sync until the guest overwrites the block, or `volume repair --from HOST` accepts that " +
 			"mirror's outdated version of it.",
-		WrittenIn: "09661612",
-		ExcusedIn: "a48e2315",
 	})
-	NewCopySavesNothing = add(Specified, Exemption{
-		Name:      "NewCopySavesNothing",
-		Excuses:   "A mirror that is being filled overwrites a block without saving it.",
-		Page:      "spec/promises.md",
-		Sentence:  "**A new copy** gets the writer's version, also of a rotten block.",
-		WrittenIn: "09661612",
-		ExcusedIn: "a48e2315",
+	NewCopySavesNothing = add(Exemption{
+		Name:     "NewCopySavesNothing",
+		Excuses:  "A mirror that is being filled overwrites a block without saving it.",
+		Page:     "spec/promises.md",
+		Sentence: "**A new copy** gets the writer's version, also of a rotten block.",
 	})
-	KillForDamagedDisk = add(Specified, Exemption{
-		Name:      "KillForDamagedDisk",
-		Excuses:   "A host ends a healthy guest whose file has shrunk or gone back in time.",
-		Page:      "spec/copies.md",
-		Sentence:  "A writer's VM starts on another copy, and the file stays as an orphaned disk.",
-		WrittenIn: "09661612",
-		ExcusedIn: "6e8fe4e3",
+	KillForDamagedDisk = add(Exemption{
+		Name:     "KillForDamagedDisk",
+		Excuses:  "A host ends a healthy guest whose file has shrunk or gone back in time.",
+		Page:     "spec/copies.md",
+		Sentence: "A writer's VM starts on another copy, and the file stays as an orphaned disk.",
 	})
-	PausedDeploy = add(Specified, Exemption{
-		Name:      "PausedDeploy",
-		Excuses:   "A failed deploy leaves the broken version, as its source asks.",
-		Page:      "spec/deploy.md",
-		Sentence:  "`failure_action: pause` | a failure of this service rolls no restarted VM back",
-		WrittenIn: "7ca2b91f",
-		ExcusedIn: "ee4368de",
+	PausedDeploy = add(Exemption{
+		Name:     "PausedDeploy",
+		Excuses:  "A failed deploy leaves the broken version, as its source asks.",
+		Page:     "spec/deploy.md",
+		Sentence: "`failure_action: pause` | a failure of this service rolls no restarted VM back",
 	})
-	FailedRollback = add(Specified, Exemption{
-		Name:      "FailedRollback",
-		Excuses:   "A failed deploy leaves the broken version, because the rollback of a replica has failed too.",
-		Page:      "spec/deploy.md",
-		Sentence:  "If a replica does not come back, the others of its service stay as they are.",
-		WrittenIn: "7ca2b91f",
-		ExcusedIn: "d60a0a4a",
+	FailedRollback = add(Exemption{
+		Name:     "FailedRollback",
+		Excuses:  "A failed deploy leaves the broken version, because the rollback of a replica has failed too.",
+		Page:     "spec/deploy.md",
+		Sentence: "If a replica does not come back, the others of its service stay as they are.",
 	})
-	DeployOfStoppedVM = add(Specified, Exemption{
-		Name:      "DeployOfStoppedVM",
-		Excuses:   "A deploy succeeds although a stopped VM has not run the new version.",
-		Page:      "spec/deploy.md",
-		Sentence:  "A VM that you have stopped stays stopped, and changes at its next start.",
-		WrittenIn: "7ca2b91f",
-		ExcusedIn: "64f62685",
+	DeployOfStoppedVM = add(Exemption{
+		Name:     "DeployOfStoppedVM",
+		Excuses:  "A deploy succeeds although a stopped VM has not run the new version.",
+		Page:     "spec/deploy.md",
+		Sentence: "A VM that you have stopped stays stopped, and changes at its next start.",
 	})
-	DefaultsFollowHosts = add(Specified, Exemption{
-		Name:      "DefaultsFollowHosts",
-		Excuses:   "The repetition of a deploy updates VMs, if the number of hosts has changed.",
-		Page:      "spec/deploy.md",
-		Sentence:  "Deploy again after machines have joined or returned.",
-		WrittenIn: "7ca2b91f",
-		ExcusedIn: "987a1edb",
+	DefaultsFollowHosts = add(Exemption{
+		Name:     "DefaultsFollowHosts",
+		Excuses:  "The repetition of a deploy updates VMs, if the number of hosts has changed.",
+		Page:     "spec/deploy.md",
+		Sentence: "Deploy again after machines have joined or returned.",
 	})
-	DependencyWithoutHost = add(Specified, Exemption{
-		Name:      "DependencyWithoutHost",
-		Excuses:   "After a power cut, a VM may start before a dependency that has been without a host.",
-		Page:      "spec/dependencies.md",
-		Sentence:  "fits on no host, or lacks a disk or a share;",
-		WrittenIn: "d661723b",
-		ExcusedIn: "cacad076",
+	DependencyWithoutHost = add(Exemption{
+		Name:     "DependencyWithoutHost",
+		Excuses:  "After a power cut, a VM may start before a dependency that has been without a host.",
+		Page:     "spec/dependencies.md",
+		Sentence: "fits on no host, or lacks a disk or a share;",
 	})
-	StoppedVMFollowsVolume = add(Specified, Exemption{
-		Name:      "StoppedVMFollowsVolume",
-		Excuses:   "A stopped VM loses its placement without a drain or a shutdown, because another VM has moved its replicated volume.",
-		Page:      "spec/disks.md",
-		Sentence:  "moves; the other VM follows as after a failover",
-		WrittenIn: "1e298955",
+	StoppedVMFollowsVolume = add(Exemption{
+		Name:     "StoppedVMFollowsVolume",
+		Excuses:  "A stopped VM loses its placement without a drain or a shutdown, because another VM has moved its replicated volume.",
+		Page:     "spec/disks.md",
+		Sentence: "moves; the other VM follows as after a failover",
 	})
-	SessionAwaitsHost = add(Specified, Exemption{
-		Name:      "SessionAwaitsHost",
-		Excuses:   "An ended session keeps its items while its temporary VM is being deleted on a host that stays broken.",
-		Page:      "spec/promises.md",
-		Sentence:  "A VM keeps its placement until its host confirms the removal, or a fence covers its lease.",
-		WrittenIn: "f6f5be66",
+	SessionAwaitsHost = add(Exemption{
+		Name:     "SessionAwaitsHost",
+		Excuses:  "An ended session keeps its items while its temporary VM is being deleted on a host that stays broken.",
+		Page:     "spec/promises.md",
+		Sentence: "A VM keeps its placement until its host confirms the removal, or a fence covers its lease.",
 	})
-	NewerDiskWasDeleted = add(Specified, Exemption{
+	NewerDiskWasDeleted = add(Exemption{
 		Name:    "NewerDiskWasDeleted",
 		Excuses: "A restored VM finds a disk that it had given up after the backup, because a user has deleted the newer one.",
 		Page:    "spec/restore.md",
 		Sentence: "After the confirmation, a volume or a VM's own disk is ready by itself if all old hosts have reported, " +
 			"and the labels of its files agree on the newest one.",
-		WrittenIn: "f01cbcac",
 	})
-	SnapshotOfRemovedHost = add(Specified, Exemption{
-		Name:      "SnapshotOfRemovedHost",
-		Excuses:   "A snapshot disappears without a request, because its host was removed.",
-		Page:      "spec/snapshots.md",
-		Sentence:  "Snapshots are on the host of the VM, and are lost with it.",
-		WrittenIn: "5698c2c9",
-		ExcusedIn: "da0f6ecd",
+	SnapshotOfRemovedHost = add(Exemption{
+		Name:     "SnapshotOfRemovedHost",
+		Excuses:  "A snapshot disappears without a request, because its host was removed.",
+		Page:     "spec/snapshots.md",
+		Sentence: "Snapshots are on the host of the VM, and are lost with it.",
 	})
-	ContainerDependencyTimesOut = add(Specified, Exemption{
-		Name:      "ContainerDependencyTimesOut",
-		Excuses:   "A container starts before its dependency is healthy.",
-		Page:      "spec/promises.md",
-		Sentence:  "`depends_on` orders the starts after a failover, a reboot, a power cut and a restore. The wait [has a limit](dependencies.md).",
-		WrittenIn: "cacad076",
-		ExcusedIn: "284f93d3",
+	ContainerDependencyTimesOut = add(Exemption{
+		Name:     "ContainerDependencyTimesOut",
+		Excuses:  "A container starts before its dependency is healthy.",
+		Page:     "spec/promises.md",
+		Sentence: "`depends_on` orders the starts after a failover, a reboot, a power cut and a restore. The wait [has a limit](dependencies.md).",
 	})
-	RestoreBelievesLabels = add(Specified, Exemption{
-		Name:      "RestoreBelievesLabels",
-		Excuses:   "A restored cluster chooses a copy without some writes, after a file has gone back in time with its label.",
-		Page:      "spec/copies.md",
-		Sentence:  "The copy with the newest label becomes the writer, once each host has reported or is removed, and all copies in that label are there.",
-		WrittenIn: "098a3e4b",
-		ExcusedIn: "a48e2315",
+	RestoreBelievesLabels = add(Exemption{
+		Name:     "RestoreBelievesLabels",
+		Excuses:  "A restored cluster chooses a copy without some writes, after a file has gone back in time with its label.",
+		Page:     "spec/copies.md",
+		Sentence: "The copy with the newest label becomes the writer, once each host has reported or is removed, and all copies in that label are there.",
 	})
-	AcceptedDisk = add(Specified, Exemption{
-		Name:      "AcceptedDisk",
-		Excuses:   "A guest finds older data or none, by the choice of an operator after a restore.",
-		Page:      "spec/promises.md",
-		Sentence:  "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
-		WrittenIn: "b84e4a9e",
-		ExcusedIn: "50e4d3aa",
+	AcceptedDisk = add(Exemption{
+		Name:     "AcceptedDisk",
+		Excuses:  "A guest finds older data or none, by the choice of an operator after a restore.",
+		Page:     "spec/promises.md",
+		Sentence: "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
 	})
-	DiskAddedTwice = add(Specified, Exemption{
-		Name:      "DiskAddedTwice",
-		Excuses:   "A disk that a user adds after a restore is empty, although the lost cluster has written one of that name.",
-		Page:      "spec/restore.md",
-		Sentence:  "Whatever was created later is forgotten, and its disks and snapshots are [orphaned](disks.md#orphaned-disks).",
-		WrittenIn: "3f020e43",
-		ExcusedIn: "50e4d3aa",
+	DiskAddedTwice = add(Exemption{
+		Name:     "DiskAddedTwice",
+		Excuses:  "A disk that a user adds after a restore is empty, although the lost cluster has written one of that name.",
+		Page:     "spec/restore.md",
+		Sentence: "Whatever was created later is forgotten, and its disks and snapshots are [orphaned](disks.md#orphaned-disks).",
 	})
-	KillForRevert = add(Specified, Exemption{
-		Name:      "KillForRevert",
-		Excuses:   "A guest gets no grace period if a snapshot is about to replace it.",
-		Page:      "spec/promises.md",
-		Sentence:  "The restore of a snapshot kills the guest that runs.",
-		WrittenIn: "5698c2c9",
-		ExcusedIn: "64916eb7",
+	KillForRevert = add(Exemption{
+		Name:     "KillForRevert",
+		Excuses:  "A guest gets no grace period if a snapshot is about to replace it.",
+		Page:     "spec/promises.md",
+		Sentence: "The restore of a snapshot kills the guest that runs.",
 	})
-	PortOfOtherProgram = add(Specified, Exemption{
-		Name:      "PortOfOtherProgram",
-		Excuses:   "A VM stays down, or its move fails, because another program has its forwarded port.",
-		Page:      "spec/promises.md",
-		Sentence:  "The error for a flake's forwarded port that is in use names the port and the program.",
-		WrittenIn: "f6f5be66",
-		ExcusedIn: "7169316f",
+	PortOfOtherProgram = add(Exemption{
+		Name:     "PortOfOtherProgram",
+		Excuses:  "A VM stays down, or its move fails, because another program has its forwarded port.",
+		Page:     "spec/promises.md",
+		Sentence: "The error for a flake's forwarded port that is in use names the port and the program.",
 	})
-	CopiesAwaitRestart = add(Specified, Exemption{
-		Name:      "CopiesAwaitRestart",
-		Excuses:   "Copies don't catch up under a guest that has started before its volume had copies.",
-		Page:      "spec/promises.md",
-		Sentence:  "A running VM needs one restart to get its first copies.",
-		WrittenIn: "098a3e4b",
-		ExcusedIn: "1df9c674",
+	CopiesAwaitRestart = add(Exemption{
+		Name:     "CopiesAwaitRestart",
+		Excuses:  "Copies don't catch up under a guest that has started before its volume had copies.",
+		Page:     "spec/promises.md",
+		Sentence: "A running VM needs one restart to get its first copies.",
 	})
-	SurplusReplica = add(Specified, Exemption{
-		Name:      "SurplusReplica",
-		Excuses:   "A deploy restarts a replica while a surplus one is still down from an earlier deploy.",
-		Page:      "spec/deploy.md",
-		Sentence:  "Replicas that are down come first. 4. Surplus VMs are deleted.",
-		WrittenIn: "7ca2b91f",
-		ExcusedIn: "c42dccaf",
+	SurplusReplica = add(Exemption{
+		Name:     "SurplusReplica",
+		Excuses:  "A deploy restarts a replica while a surplus one is still down from an earlier deploy.",
+		Page:     "spec/deploy.md",
+		Sentence: "Replicas that are down come first. 4. Surplus VMs are deleted.",
 	})
-	ColdRegionWasWritten = add(Specified, Exemption{
-		Name:      "ColdRegionWasWritten",
-		Excuses:   "A block is overwritten without being saved, shortly after a revert or a repair has written its region.",
-		Page:      "spec/promises.md",
-		Sentence:  "In such a region the writer's version wins, also if it has rotted.",
-		WrittenIn: "09661612",
-		ExcusedIn: "58684e65",
+	ColdRegionWasWritten = add(Exemption{
+		Name:     "ColdRegionWasWritten",
+		Excuses:  "A block is overwritten without being saved, shortly after a revert or a repair has written its region.",
+		Page:     "spec/promises.md",
+		Sentence: "In such a region the writer's version wins, also if it has rotted.",
 	})
-	LeaseEndsInCrash = add(Specified, Exemption{
-		Name:      "LeaseEndsInCrash",
-		Excuses:   "A guest that can't be suspended ends with its lease, because a crashed daemon returns too late.",
-		Page:      "spec/promises.md",
-		Sentence:  "The kernel ends a VM at its deadline, even if the shim is stopped.",
-		WrittenIn: "f6f5be66",
-		ExcusedIn: "788849a2",
+	LeaseEndsInCrash = add(Exemption{
+		Name:     "LeaseEndsInCrash",
+		Excuses:  "A guest that can't be suspended ends with its lease, because a crashed daemon returns too late.",
+		Page:     "spec/promises.md",
+		Sentence: "The kernel ends a VM at its deadline, even if the shim is stopped.",
 	})
-	LongLeaseInRestart = add(Specified, Exemption{
-		Name:      "LongLeaseInRestart",
-		Excuses:   "A planned restart outlasts a long lease that the settings have made shorter than 30 s and a renewal.",
-		Page:      "spec/leases.md",
-		Sentence:  "stays on its host, because of its data or `on_host_loss: wait` | the long lease, 1 h | suspended or killed, as above",
-		WrittenIn: "d0b79e04",
-		ExcusedIn: "e15946b2",
+	LongLeaseInRestart = add(Exemption{
+		Name:     "LongLeaseInRestart",
+		Excuses:  "A planned restart outlasts a long lease that the settings have made shorter than 30 s and a renewal.",
+		Page:     "spec/leases.md",
+		Sentence: "stays on its host, because of its data or `on_host_loss: wait` | the long lease, 1 h | suspended or killed, as above",
 	})
-	UnknownSigner = add(Specified, Exemption{
-		Name:      "UnknownSigner",
-		Excuses:   "A host with a lease rejects the ticket of a leader that is not yet in its list of servers.",
-		Page:      "spec/cluster.md",
-		Sentence:  "A host accepts only the servers that it has stored.",
-		WrittenIn: "d5f12b10",
-		ExcusedIn: "d1526f7d",
+	UnknownSigner = add(Exemption{
+		Name:     "UnknownSigner",
+		Excuses:  "A host with a lease rejects the ticket of a leader that is not yet in its list of servers.",
+		Page:     "spec/cluster.md",
+		Sentence: "A host accepts only the servers that it has stored.",
 	})
-	VMWithDataStays = add(Specified, Exemption{
-		Name:      "VMWithDataStays",
-		Excuses:   "A VM with the long lease stays on a broken host, although a quorum works.",
-		Page:      "spec/promises.md",
-		Sentence:  "A VM with local data stays on its lost host, unless it has `on_host_loss: replace`.",
-		WrittenIn: "ae576708",
-		ExcusedIn: "bb48594e",
+	VMWithDataStays = add(Exemption{
+		Name:     "VMWithDataStays",
+		Excuses:  "A VM with the long lease stays on a broken host, although a quorum works.",
+		Page:     "spec/promises.md",
+		Sentence: "A VM with local data stays on its lost host, unless it has `on_host_loss: replace`.",
 	})
-	GivenUpDisk = add(Specified, Exemption{
-		Name:      "GivenUpDisk",
-		Excuses:   "A guest finds an empty or older disk, because its owner has given the newer one up.",
-		Page:      "spec/promises.md",
-		Sentence:  "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
-		Original:  "Only a user's own choice lets a VM with data start with empty disks: `replace`, or a command that names the disks to give up",
-		WrittenIn: "issue 19",
-		ExcusedIn: "20d23782",
+	GivenUpDisk = add(Exemption{
+		Name:     "GivenUpDisk",
+		Excuses:  "A guest finds an empty or older disk, because its owner has given the newer one up.",
+		Page:     "spec/promises.md",
+		Sentence: "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
 	})
-	ReplacedDisk = add(Specified, Exemption{
+	ReplacedDisk = add(Exemption{
 		Name:     "ReplacedDisk",
 		Excuses:  "A host deletes a disk that no user has deleted, after on_host_loss has replaced it.",
 		Page:     "spec/disks.md",
 		Sentence: "with `replace`, the VM has lost its host | is deleted when the guest has run with the new disk",
-		Original: "**A host deletes a disk only** [...] when the host returns after a loss, and the VM has run elsewhere meanwhile " +
-			"because its owner chose `on_host_loss: replace`.",
-		WrittenIn: "issue 19",
-		ExcusedIn: "20d23782",
 	})
-	OrphanedFile = add(Specified, Exemption{
-		Name:      "OrphanedFile",
-		Excuses:   "A host of a healed cluster keeps a file without a record.",
-		Page:      "spec/volumes.md",
-		Sentence:  "A host keeps a volume that the cluster has no record of, for example after a restore of the cluster from an older backup.",
-		Original:  "Volumes that it has and the cluster does not know, at most 64. Nobody removes them.",
-		WrittenIn: "4df27fa2",
-		ExcusedIn: "24de1174",
+	OrphanedFile = add(Exemption{
+		Name:     "OrphanedFile",
+		Excuses:  "A host of a healed cluster keeps a file without a record.",
+		Page:     "spec/volumes.md",
+		Sentence: "A host keeps a volume that the cluster has no record of, for example after a restore of the cluster from an older backup.",
 	})
-	RottenBlock = add(Specified, Exemption{
-		Name:      "RottenBlock",
-		Excuses:   "A guest finds a rotten block in place of an acknowledged write.",
-		Page:      "spec/copies.md",
-		Sentence:  "If a disk returns wrong bytes without an error, the guest gets them.",
-		Original:  "Reads have no checksums: the docs say so, and recommend btrfs or ZFS.",
-		WrittenIn: "issue 70",
-		ExcusedIn: "981a383d",
+	RottenBlock = add(Exemption{
+		Name:     "RottenBlock",
+		Excuses:  "A guest finds a rotten block in place of an acknowledged write.",
+		Page:     "spec/copies.md",
+		Sentence: "If a disk returns wrong bytes without an error, the guest gets them.",
 	})
-	FailingCopyIsNotVerified = add(Specified, Exemption{
-		Name:      "FailingCopyIsNotVerified",
-		Excuses:   "A retired mirror that fails and is out of sync is deleted, although it may differ.",
-		Page:      "spec/promises.md",
-		Sentence:  "An in-sync copy is verified before it is deleted, but an out-of-sync copy is not, and neither is one that keeps failing.",
-		Original:  "An in-sync copy is verified before it is deleted, but a copy outside the set is not.",
-		WrittenIn: "09661612",
-		ExcusedIn: "a48e2315",
+	FailingCopyIsNotVerified = add(Exemption{
+		Name:     "FailingCopyIsNotVerified",
+		Excuses:  "A retired mirror that fails and is out of sync is deleted, although it may differ.",
+		Page:     "spec/promises.md",
+		Sentence: "An in-sync copy is verified before it is deleted, but an out-of-sync copy is not, and neither is one that keeps failing.",
 	})
-	RecoveryWithoutTrace = add(Specified, Exemption{
-		Name:      "RecoveryWithoutTrace",
-		Excuses:   "The choice of a restored cluster is not tried with a backup from before the last recovery of a volume.",
-		Page:      "spec/copies.md",
-		Sentence:  "A restore knows of a `volume recover` only from the copies that were written afterwards.",
-		Original:  "The copy with the newest label becomes the writer, once each host has reported or is removed, and all copies in that label are there.",
-		WrittenIn: "220aed5b",
-		ExcusedIn: "1be90070",
+	RecoveryWithoutTrace = add(Exemption{
+		Name:     "RecoveryWithoutTrace",
+		Excuses:  "The choice of a restored cluster is not tried with a backup from before the last recovery of a volume.",
+		Page:     "spec/copies.md",
+		Sentence: "A restore knows of a `volume recover` only from the copies that were written afterwards.",
 	})
-	VMWithoutLeaseStays = add(Specified, Exemption{
+	VMWithoutLeaseStays = add(Exemption{
 		Name:     "VMWithoutLeaseStays",
 		Excuses:  "A VM that no lease ends stays on a broken host, although a quorum works.",
 		Page:     "spec/promises.md",
 		Sentence: "A VM without a lease leaves a lost host only after `confirm-off`.",
-		Original: "What the node may have been running is released once its windows have passed; " +
-			"of what no window ends, this word is all that keeps it from running twice.",
-		WrittenIn: "6d27bf07",
-		ExcusedIn: "bb48594e",
 	})
-)
-
-// These exemptions got their sentence in the same commit or later, so the sentence may only describe what Blixard did.
-var (
-	SplitVote = add(SpecifiedLate, Exemption{
-		Name:      "SplitVote",
-		Excuses:   "An election with a split vote suspends VMs.",
-		Page:      "spec/leases.md",
-		Sentence:  "The second election timeout may outlast the default lease, so VMs are suspended until their host has found the new leader.",
-		WrittenIn: "780451e3",
-		ExcusedIn: "780451e3",
+	SplitVote = add(Exemption{
+		Name:     "SplitVote",
+		Excuses:  "An election with a split vote suspends VMs.",
+		Page:     "spec/leases.md",
+		Sentence: "The second election timeout may outlast the default lease, so VMs are suspended until their host has found the new leader.",
 	})
-	SourceOfStoppedVM = add(SpecifiedLate, Exemption{
-		Name:      "SourceOfStoppedVM",
-		Excuses:   "A stopped VM is placed on any host that has its disks, so that they can move from there.",
-		Page:      "spec/disks.md",
-		Sentence:  "A stopped VM without a host moves from the host that has its disks, and stays on that host if the move fails.",
-		WrittenIn: "1e298955",
-		ExcusedIn: "1e298955",
+	SourceOfStoppedVM = add(Exemption{
+		Name:     "SourceOfStoppedVM",
+		Excuses:  "A stopped VM is placed on any host that has its disks, so that they can move from there.",
+		Page:     "spec/disks.md",
+		Sentence: "A stopped VM without a host moves from the host that has its disks, and stays on that host if the move fails.",
 	})
-	BrokenReplica = add(SpecifiedLate, Exemption{
-		Name:      "BrokenReplica",
-		Excuses:   "A drain leaves a replica that could move.",
-		Page:      "spec/networks.md",
-		Sentence:  "A broken replica blocks the restart of the healthy ones.",
-		WrittenIn: "f001ebad",
-		ExcusedIn: "f001ebad",
+	BrokenReplica = add(Exemption{
+		Name:     "BrokenReplica",
+		Excuses:  "A drain leaves a replica that could move.",
+		Page:     "spec/networks.md",
+		Sentence: "A broken replica blocks the restart of the healthy ones.",
 	})
-	CloseMemoryScores = add(SpecifiedLate, Exemption{
-		Name:      "CloseMemoryScores",
-		Excuses:   "A full host restarts a VM although another one is slightly further above its reservation.",
-		Page:      "spec/memory.md",
-		Sentence:  "Of two VMs that are closer than that, it may end either.",
-		WrittenIn: "65c72480",
-		ExcusedIn: "90a50df2",
+	CloseMemoryScores = add(Exemption{
+		Name:     "CloseMemoryScores",
+		Excuses:  "A full host restarts a VM although another one is slightly further above its reservation.",
+		Page:     "spec/memory.md",
+		Sentence: "Of two VMs that are closer than that, it may end either.",
 	})
-	NoBalloonDriver = add(SpecifiedLate, Exemption{
-		Name:      "NoBalloonDriver",
-		Excuses:   "A guest keeps more memory than its spec has.",
-		Page:      "spec/hypervisors.md",
-		Sentence:  "The guest needs the driver `virtio_balloon`.",
-		WrittenIn: "a8dd3aa1",
-		ExcusedIn: "a8dd3aa1",
+	NoBalloonDriver = add(Exemption{
+		Name:     "NoBalloonDriver",
+		Excuses:  "A guest keeps more memory than its spec has.",
+		Page:     "spec/hypervisors.md",
+		Sentence: "The guest needs the driver `virtio_balloon`.",
 	})
-	WithdrawalTimesOut = add(SpecifiedLate, Exemption{
-		Name:      "WithdrawalTimesOut",
-		Excuses:   "A replica gets its stop signal while it has or gets connections, after its grace period or 5 s of a shutdown.",
-		Page:      "spec/networks.md",
-		Sentence:  "The first two steps together take at most another `stop_grace`, and 5 s during a shutdown of the host.",
-		WrittenIn: "3c9db267",
-		ExcusedIn: "3c9db267",
+	WithdrawalTimesOut = add(Exemption{
+		Name:     "WithdrawalTimesOut",
+		Excuses:  "A replica gets its stop signal while it has or gets connections, after its grace period or 5 s of a shutdown.",
+		Page:     "spec/networks.md",
+		Sentence: "The first two steps together take at most another `stop_grace`, and 5 s during a shutdown of the host.",
 	})
-	SeparatedNetwork = add(SpecifiedLate, Exemption{
-		Name:      "SeparatedNetwork",
-		Excuses:   "A VM is placed where it can't reach another VM of its network.",
-		Page:      "spec/networks.md",
-		Sentence:  "If the network is separated already, the host must reach most of its VMs.",
-		WrittenIn: "48b84f35",
-		ExcusedIn: "48b84f35",
+	SeparatedNetwork = add(Exemption{
+		Name:     "SeparatedNetwork",
+		Excuses:  "A VM is placed where it can't reach another VM of its network.",
+		Page:     "spec/networks.md",
+		Sentence: "If the network is separated already, the host must reach most of its VMs.",
 	})
-	DiskThatNeverRan = add(SpecifiedLate, Exemption{
-		Name:      "DiskThatNeverRan",
-		Excuses:   "A host deletes a disk that no user has deleted, and with which no guest has run.",
-		Page:      "spec/disks.md",
-		Sentence:  "the host confirms that the VM has never run, and another host tries | is deleted",
-		WrittenIn: "f01cbcac",
-		ExcusedIn: "50e4d3aa",
+	OrphanBlocksCopy = add(Exemption{
+		Name:     "OrphanBlocksCopy",
+		Excuses:  "A volume lacks a copy, and a host with an orphaned file of it gets none.",
+		Page:     "spec/copies.md",
+		Sentence: "Those hosts get no new copy until you have attached or deleted the file",
 	})
-	OrphanBlocksCopy = add(SpecifiedLate, Exemption{
-		Name:      "OrphanBlocksCopy",
-		Excuses:   "A volume lacks a copy, and a host with an orphaned file of it gets none.",
-		Page:      "spec/copies.md",
-		Sentence:  "Those hosts get no new copy until you have attached or deleted the file",
-		WrittenIn: "b9b98c93",
-		ExcusedIn: "1df9c674",
+	FoundFileExceedsDisk = add(Exemption{
+		Name:     "FoundFileExceedsDisk",
+		Excuses:  "A host has more disk space reserved than it has, and no entry except the end of a search has added to it.",
+		Page:     "spec/backup.md",
+		Sentence: "A found file keeps its size, and is reserved even if that exceeds the host's disk.",
 	})
-	FoundFileExceedsDisk = add(SpecifiedLate, Exemption{
-		Name:      "FoundFileExceedsDisk",
-		Excuses:   "A host has more disk space reserved than it has, and no entry except the end of a search has added to it.",
-		Page:      "spec/backup.md",
-		Sentence:  "A found file keeps its size, and is reserved even if that exceeds the host's disk.",
-		WrittenIn: "f01cbcac",
-		ExcusedIn: "73580ef7",
+	RestoreEndsWork = add(Exemption{
+		Name:     "RestoreEndsWork",
+		Excuses:  "A restored cluster lacks a record that has only waited for the end of a VM, a session or a lost host.",
+		Page:     "spec/backup.md",
+		Sentence: "The files of VMs that were being deleted, of replaced disks and of unfinished imports become orphaned.",
 	})
-	RestoreEndsWork = add(SpecifiedLate, Exemption{
-		Name:      "RestoreEndsWork",
-		Excuses:   "A restored cluster lacks a record that has only waited for the end of a VM, a session or a lost host.",
-		Page:      "spec/backup.md",
-		Sentence:  "The files of VMs that were being deleted, of replaced disks and of unfinished imports become orphaned.",
-		WrittenIn: "f01cbcac",
-		ExcusedIn: "50e4d3aa",
+	FutureRequestID = add(Exemption{
+		Name:     "FutureRequestID",
+		Excuses:  "A new request id is refused, if its user has sent that revision or a later one before the log had it.",
+		Page:     "spec/requests.md",
+		Sentence: "the cluster has not reached REVISION yet",
 	})
-	FutureRequestID = add(SpecifiedLate, Exemption{
-		Name:      "FutureRequestID",
-		Excuses:   "A new request id is refused, if its user has sent that revision or a later one before the log had it.",
-		Page:      "spec/requests.md",
-		Sentence:  "the cluster has not reached REVISION yet",
-		WrittenIn: "1a659678",
-		ExcusedIn: "51787123",
+	UnnoticedDamage = add(Exemption{
+		Name:     "UnnoticedDamage",
+		Excuses:  "A copy that has shrunk or gone back in time counts as in sync for three more rounds of flushes.",
+		Page:     "spec/promises.md",
+		Sentence: "A copy that has shrunk or gone back in time counts as in sync until Blixard notices that.",
 	})
-	ClockWasAhead = add(SpecifiedLate, Exemption{
-		Name:      "ClockWasAhead",
-		Excuses:   "A due backup neither happens nor is reported, after two clocks have differed by less than an hour.",
-		Page:      "spec/backup.md",
-		Sentence:  "So a clock that was ahead delays a backup and its report by at most an hour.",
-		WrittenIn: "35cb5c48",
-		ExcusedIn: "2726cb24",
+	KillAfterBootTimeout = add(Exemption{
+		Name:     "KillAfterBootTimeout",
+		Excuses:  "A guest that is not ready two minutes after its start gets no grace period.",
+		Page:     "spec/promises.md",
+		Sentence: "If a hypervisor has not reported within two minutes that its VM runs, the host kills it without a grace period.",
 	})
-	OtherWriterLooksOld = add(SpecifiedLate, Exemption{
-		Name:      "OtherWriterLooksOld",
-		Excuses:   "The pruning misses a living writer, because a wrong clock makes its backups look more than 8 days old.",
-		Page:      "spec/backup.md",
-		Sentence:  "Another cluster or generation counts as living for 8 days after a backup that is newer than the oldest one of this generation.",
-		WrittenIn: "35cb5c48",
-		ExcusedIn: "2726cb24",
+	KillWithoutAssignment = add(Exemption{
+		Name:     "KillWithoutAssignment",
+		Excuses:  "A guest gets no grace period if its host was removed as lost, or its placement has ended.",
+		Page:     "spec/promises.md",
+		Sentence: "A host kills a guest without a grace period if the host was removed as lost, or the VM is no longer placed there.",
 	})
-	CopiesAwaitReader = add(SpecifiedLate, Exemption{
-		Name:      "CopiesAwaitReader",
-		Excuses:   "Copies don't catch up while a reader has the volume open.",
-		Page:      "spec/promises.md",
-		Sentence:  "The copies of a volume don't catch up while a VM has it open read-only.",
-		ExcusedIn: "1df9c674",
-	})
-	UnnoticedDamage = add(SpecifiedLate, Exemption{
-		Name:      "UnnoticedDamage",
-		Excuses:   "A copy that has shrunk or gone back in time counts as in sync for three more rounds of flushes.",
-		Page:      "spec/promises.md",
-		Sentence:  "A copy that has shrunk or gone back in time counts as in sync until Blixard notices that.",
-		ExcusedIn: "a48e2315",
-	})
-	KillAfterBootTimeout = add(SpecifiedLate, Exemption{
-		Name:      "KillAfterBootTimeout",
-		Excuses:   "A guest that is not ready two minutes after its start gets no grace period.",
-		Page:      "spec/promises.md",
-		Sentence:  "If a hypervisor has not reported within two minutes that its VM runs, the host kills it without a grace period.",
-		ExcusedIn: "64916eb7",
-	})
-	KillWithoutAssignment = add(SpecifiedLate, Exemption{
-		Name:      "KillWithoutAssignment",
-		Excuses:   "A guest gets no grace period if its host was removed as lost, or its placement has ended.",
-		Page:      "spec/promises.md",
-		Sentence:  "A host kills a guest without a grace period if the host was removed as lost, or the VM is no longer placed there.",
-		ExcusedIn: "64916eb7",
-	})
-	BackoffAfterPause = add(SpecifiedLate, Exemption{
+	BackoffAfterPause = add(Exemption{
 		Name:     "BackoffAfterPause",
 		Excuses:  "A host forgets the earlier failures of a VM, if its daemon was paused until the run looked stable.",
 		Page:     "spec/promises.md",
 		Sentence: "A run of one minute resets the delay between restarts, and a run counts until the daemon learns of its end.",
 	})
-	LeaseWithoutShim = add(SpecifiedLate, Exemption{
+	LeaseWithoutShim = add(Exemption{
 		Name:     "LeaseWithoutShim",
 		Excuses:  "A guest that has survived its shim keeps an outdated lease, and its host keeps trying to change that.",
 		Page:     "spec/promises.md",
 		Sentence: "The lease of a program that has survived its shim can't be changed.",
 	})
-	TightLease = add(SpecifiedLate, Exemption{
-		Name:      "TightLease",
-		Excuses:   "An election suspends or ends a VM whose lease leaves less time after a missed renewal than the default one.",
-		Page:      "spec/promises.md",
-		Sentence:  "An election may outlast a lease that is less than 3.2 s longer than the interval between renewals.",
-		ExcusedIn: "780451e3",
+	TightLease = add(Exemption{
+		Name:     "TightLease",
+		Excuses:  "An election suspends or ends a VM whose lease leaves less time after a missed renewal than the default one.",
+		Page:     "spec/promises.md",
+		Sentence: "An election may outlast a lease that is less than 3.2 s longer than the interval between renewals.",
 	})
-	SuspectBesideOtherBoot = add(SpecifiedLate, Exemption{
-		Name:      "SuspectBesideOtherBoot",
-		Excuses:   "A host is suspect after half of the three renewals, if another boot then asks for its leases.",
-		Page:      "spec/promises.md",
-		Sentence:  "A silent host is suspect after one and a half renewals if another boot of its machine asks for a lease.",
-		ExcusedIn: "965d66c5",
+	SuspectBesideOtherBoot = add(Exemption{
+		Name:     "SuspectBesideOtherBoot",
+		Excuses:  "A host is suspect after half of the three renewals, if another boot then asks for its leases.",
+		Page:     "spec/promises.md",
+		Sentence: "A silent host is suspect after one and a half renewals if another boot of its machine asks for a lease.",
 	})
-	DataOnFullHost = add(SpecifiedLate, Exemption{
-		Name:      "DataOnFullHost",
-		Excuses:   "A VM is placed on a host with a nearly full disk, which has one of its volumes or its snapshot.",
-		Page:      "spec/promises.md",
-		Sentence:  "A host with a nearly full disk still gets the VMs whose disks, volumes or snapshot it has.",
-		ExcusedIn: "1fcc1d05",
+	DataOnFullHost = add(Exemption{
+		Name:     "DataOnFullHost",
+		Excuses:  "A VM is placed on a host with a nearly full disk, which has one of its volumes or its snapshot.",
+		Page:     "spec/promises.md",
+		Sentence: "A host with a nearly full disk still gets the VMs whose disks, volumes or snapshot it has.",
 	})
-	UnfinishedPass = add(SpecifiedLate, Exemption{
-		Name:      "UnfinishedPass",
-		Excuses:   "A VM overtakes one with a higher priority, during a pass over the waiting VMs that takes several entries.",
-		Page:      "spec/promises.md",
-		Sentence:  "While 128 or more VMs wait, a new VM can take the room of one with a higher priority that the cluster has not tried again yet.",
-		ExcusedIn: "be47f291",
+	UnfinishedPass = add(Exemption{
+		Name:     "UnfinishedPass",
+		Excuses:  "A VM overtakes one with a higher priority, during a pass over the waiting VMs that takes several entries.",
+		Page:     "spec/promises.md",
+		Sentence: "While 128 or more VMs wait, a new VM can take the room of one with a higher priority that the cluster has not tried again yet.",
 	})
-	UnsentDetails = add(SpecifiedLate, Exemption{
-		Name:      "UnsentDetails",
-		Excuses:   "A host is not sent a change of an assignment that orders nothing, such as the new address of an image.",
-		Page:      "spec/promises.md",
-		Sentence:  "A host gets the assignment of a VM again only when its orders change.",
-		ExcusedIn: "e9d56c5c",
+)
+
+// These exemptions excuse open faults of Blixard. Delete each with its repair.
+var (
+	DiskThatNeverRan = add(Exemption{
+		Name:     "DiskThatNeverRan",
+		Excuses:  "A host deletes a disk that no user has deleted, and with which no guest has run.",
+		Page:     "spec/disks.md",
+		Sentence: "the host confirms that the VM has never run, and another host tries | is deleted",
+	})
+	OtherWriterLooksOld = add(Exemption{
+		Name:     "OtherWriterLooksOld",
+		Excuses:  "The pruning misses a living writer, because a wrong clock makes its backups look more than 8 days old.",
+		Page:     "spec/backup.md",
+		Sentence: "Another cluster or generation counts as living for 8 days after a backup that is newer than the oldest one of this generation.",
+	})
+	CopiesAwaitReader = add(Exemption{
+		Name:     "CopiesAwaitReader",
+		Excuses:  "Copies don't catch up while a reader has the volume open.",
+		Page:     "spec/promises.md",
+		Sentence: "The copies of a volume don't catch up while a VM has it open read-only.",
+	})
+	UnsentDetails = add(Exemption{
+		Name:     "UnsentDetails",
+		Excuses:  "A host is not sent a change of an assignment that orders nothing, such as the new address of an image.",
+		Page:     "spec/promises.md",
+		Sentence: "A host gets the assignment of a VM again only when its orders change.",
+	})
+	ClockWasAhead = add(Exemption{
+		Name:     "ClockWasAhead",
+		Excuses:  "A due backup neither happens nor is reported, after two clocks have differed by less than an hour.",
+		Page:     "spec/backup.md",
+		Sentence: "So a clock that was ahead delays a backup and its report by at most an hour.",
 	})
 )

@@ -52,7 +52,7 @@ var Names = []string{
 	"forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
 	"migrations", "orders", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
 	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
-	"shims", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "suspensions", "templates", "texts",
+	"shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts",
 	"times", "trials", "turns", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
@@ -91,7 +91,7 @@ func (w *env) checkersInOrder() []checker {
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&w.requests, &hostKeysChecker{}, &w.access, &apiChecker{}, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
-		&capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
+		&capacityChecker{}, &queriesChecker{}, &placedChecker{},
 		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},
 		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{},

@@ -110,3 +110,8 @@ func (w *env) mustConverge(m *world.Machine) bool {
 	}
 	return !w.isStillBroken(m) && !m.Busy
 }
+
+// takesVMs reports whether a node may get new VMs.
+func takesVMs(n *logv1.Node) bool {
+	return isUsableHost(n) && !n.Lost && n.Host.Facts.GetDiskShortage() == nil
+}

@@ -148,3 +148,18 @@ func TestLongSoakFailsForColdMark(t *testing.T) {
 		})
 	}
 }
+
+func TestSoakFailsForOperationThatIsNeverAccepted(t *testing.T) {
+	totals := newTotal()
+	for range 20 {
+		totals.addResult(sim.Result{Faults: map[string]int{"RefusedWithoutRule:pause": 1, "Accepted:power": 1}})
+	}
+	if code := printCoverage(&totals); code != exitFailed {
+		t.Errorf("without an accepted pause, the exit code is %d, want %d", code, exitFailed)
+	}
+
+	totals.addResult(sim.Result{Faults: map[string]int{"Accepted:pause": 1}})
+	if code := printCoverage(&totals); code != exitOK {
+		t.Errorf("with an accepted pause, the exit code is %d, want %d", code, exitOK)
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/report"
 )
 
@@ -108,6 +109,13 @@ func runSoak(workers pool, twice uint64, keepGoing bool) (soakTotals, error) {
 
 // printCoverage prints the verdict on a soak without failures, and returns the exit code.
 func printCoverage(totals *soakTotals) int {
+	// A single profile may lack the states in which an operation can succeed.
+	if refused := check.NeverAccepted(totals.faultsRuns); len(refused) > 0 && totals.profile == "" {
+		fmt.Printf("BROKEN: a valid request is accepted: no seed has accepted %s.\n", strings.Join(refused, ", "))
+		fmt.Println("next: blixard-sim run -seed N -events shows the answers of a seed")
+		return exitFailed
+	}
+
 	gaps := totals.coverageGaps()
 	switch {
 	case len(gaps) == 0:

@@ -234,17 +234,11 @@ func (w *env) tryCommandAs(fork *cluster.State, op proto.Message, user *logv1.Us
 	}
 	promise, why := checkRole(w.before, cmd, role, resp.Error)
 	if promise == "" && withRole != nil {
-		w.countRefusal(resp)
+		w.countAnswer(withRole, cmd, resp)
 		promise, why = refusals.Check(withRole, cmd, resp.Error)
 	}
 	if promise != "" {
 		w.FailRun(AnswersTrials, "after index %d: %s %v %s", last.Applied, client.OpName(cmd), op, why)
-	}
-}
-
-func (w *env) countRefusal(resp *logv1.Response) {
-	if resp.Error != nil {
-		w.CountEvent("Refused" + resp.Error.Reason)
 	}
 }
 
@@ -253,7 +247,7 @@ func (w *env) tryCommand(fork *cluster.State, before newest.Records, op proto.Me
 	last := fork.Meta()
 	cmd := w.nextCommand(fork, op)
 	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
-	w.countRefusal(resp)
+	w.countAnswer(before, cmd, resp)
 
 	why := wrongAnswer(before, cmd, resp)
 	if why == "" {

@@ -46,7 +46,6 @@ func (p *prediction) requestBackups(op *logv1.RequestBackupsOp) {
 	recovery := p.Meta().Recovery
 	p.must(text.BackupAwaitsRestore, recovery != nil && !recovery.Confirmed)
 	isUnrestored := func(v *logv1.ClusterVolume) bool { return v.Search != nil || v.Fill != nil }
-	p.may(text.BackupAwaitsRestore, len(op.Vms)+len(op.Volumes) > 0 && p.anyVolume(isUnrestored))
 
 	for _, name := range op.Vms {
 		vm := p.VM(name)
@@ -62,10 +61,6 @@ func (p *prediction) requestBackups(op *logv1.RequestBackupsOp) {
 
 		p.must(text.NotBackedUp, volume.Spec.Backup == "off" || volume.Deleting || volume.Replaced)
 		p.must(text.NotBackedUp, !volume.Status.GetMade() && !isUnrestored(volume))
-		p.may(text.NotBackedUp, p.anyVM(func(vm *logv1.VM) bool {
-			return lacksBackups(vm) && (vm.Uid == volume.Owner || newest.Holds(vm, volume))
-		}))
-		p.may(text.NotBackedUp, newest.Any(p.Records, func(s *logv1.Session) bool { return len(s.Items) > 0 }))
 	}
 }
 

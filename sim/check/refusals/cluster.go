@@ -45,7 +45,6 @@ func (p *prediction) clusterOp(op proto.Message) {
 	case *logv1.SetAuthorityOp:
 		a := newest.Named[*logv1.Authority](p.Records, "")
 		p.must(text.KeysChanged, op.Authority.Revision != a.GetRevision())
-		p.may(text.KeysChanged, len(a.GetEvictions()) > 0)
 	}
 }
 
@@ -67,12 +66,6 @@ func (p *prediction) deleteSecret(op *logv1.DeleteSecretOp) {
 		return slices.ContainsFunc(spec.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == op.Name })
 	}
 	p.must(text.SecretInUse, p.anyVM(func(vm *logv1.VM) bool { return !vm.Deleting && uses(vm.Spec) }))
-
-	// An earlier spec may still run.
-	hasUsed := func(vm *logv1.VM) bool {
-		return uses(vm.Spec) || p.anyEarlier(vm, func(g *logv1.Generation) bool { return uses(g.Spec) })
-	}
-	p.may(text.SecretInUse, p.anyVM(hasUsed))
 }
 
 // exists reports whether there is a resource of a kind with a name.

@@ -1,7 +1,6 @@
 package refusals
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -15,17 +14,11 @@ import (
 
 // domains has the refusals for the domains of one member of a VM.
 func (p *prediction) domains(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
-	isRouted := func(nic *blixardv1.Interface) bool {
-		network := p.Network(cmp.Or(nic.GetNetwork(), vmspec.DefaultNetwork))
-		return network != nil && network.Spec.Bridge == ""
-	}
-
 	for _, name := range vmspec.DomainNames(spec) {
 		blocks := func(member *logv1.VM) bool { return fit.BlocksDomain(member, spec, name) }
 		rule(text.DomainIsClaimed, p.anyVM(func(other *logv1.VM) bool {
 			return other.Uid != vm.Uid && slices.ContainsFunc(record.Members(other), blocks)
 		}))
-		p.may(text.DomainNeedsNetwork, !slices.ContainsFunc(spec.NetworkInterfaces(), isRouted)) // a spec may still get the default network
 	}
 }
 
@@ -44,10 +37,5 @@ func (p *prediction) domainRights(op any) {
 		}
 	case *logv1.UpdateVMOp:
 		p.must(text.DomainNeedsAdmin, !op.Merge && hasDomains(op.Spec) && !hasDomains(p.VM(op.Name).GetSpec()))
-		p.may(text.DomainNeedsAdmin, hasDomains(op.Spec))
-	case *logv1.RollbackVMOp:
-		p.may(text.DomainNeedsAdmin, slices.ContainsFunc(p.History(op.Name), func(g *logv1.Generation) bool { return hasDomains(g.Spec) }))
-	case *logv1.RestoreSnapshotOp:
-		p.may(text.DomainNeedsAdmin, hasDomains(p.Snapshot(op.Name).GetSpec()))
 	}
 }

@@ -27,23 +27,6 @@ func (p *prediction) cannotFit(n *logv1.Node, spec *blixardv1.VMSpec, own *logv1
 	return !p.hasFree(n, spec, own) || !fit.HasLabels(n, &logv1.VM{Spec: spec})
 }
 
-// surelyFits reports whether a host suits a spec. Only a process without networks and data can have no other obstacle
-// than those of cannotFit.
-func (p *prediction) surelyFits(node *logv1.Node, spec *blixardv1.VMSpec, own *logv1.Placement) bool {
-	if spec.GetProcess() == nil {
-		return false
-	}
-	attached := len(spec.NetworkInterfaces()) + len(spec.Volumes) + len(spec.Devices) + len(spec.Shares)
-	if attached > 0 || p.cannotFit(node, spec, own) {
-		return false
-	}
-
-	facts := node.GetHost().GetFacts()
-	hasUsableDisk := !facts.GetDiskHangs() && facts.GetDiskShortage() == nil && freeMiB(node) > 0
-	anyProcess := &logv1.VM{Spec: &blixardv1.VMSpec{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}}
-	return hasUsableDisk && fit.HasFeatures(node, anyProcess)
-}
-
 // freeMiB returns the disk space of a node that nothing reserves. The node may be nil.
 func freeMiB(n *logv1.Node) uint64 {
 	capacity := n.GetHost().GetFacts().GetCapacity().GetDiskMib()
@@ -63,12 +46,4 @@ func hasHypervisor(n *logv1.Node, kind blixardv1.Hypervisor, version string) boo
 	return slices.ContainsFunc(n.GetHost().GetFacts().GetHypervisors(), func(f *logv1.HypervisorFact) bool {
 		return f.Hypervisor == kind && f.Version == version
 	})
-}
-
-// mayLackCapability reports whether a VM runs in another way than under its host's QEMU with all capabilities.
-func mayLackCapability(vm *logv1.VM, host *logv1.Node) bool {
-	isFullQEMU := func(f *logv1.HypervisorFact) bool {
-		return f.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU && len(f.Capabilities) == 0
-	}
-	return vm.GetSpec().GetBoot() == nil || !slices.ContainsFunc(host.GetHost().GetFacts().GetHypervisors(), isFullQEMU)
 }

@@ -48,7 +48,6 @@ func (p *prediction) deleteImage(op *logv1.DeleteImageOp) {
 	deletesFile := names < 2 || op.Name == "sha256:"+image.GetDigest()
 	isKept := deletesFile && image.GetReferences() > 0
 	p.must(text.ImageInUse, isKept)
-	p.may(text.ImageNeeded, isKept)
 }
 
 // setKernel has the refusals for a new guest kernel, or for the choice of an existing one.

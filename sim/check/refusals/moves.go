@@ -6,10 +6,8 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
-	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // isMoving reports whether a VM is in a live move that has not switched yet.
@@ -52,7 +50,7 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 	p.targetOfMove(op, vm, from)
 	p.must(text.CannotMove, !hasLease(from))
 	if from != nil {
-		p.obstaclesToMove(vm, from, op.Offline)
+		p.obstaclesToMove(vm, op.Offline)
 	}
 }
 
@@ -64,10 +62,7 @@ func (p *prediction) sourceOfMove(vm *logv1.VM) *logv1.Node {
 	}
 
 	firstVolume := p.Volume(vm.Volumes[0].Volume)
-	host = p.Node(firstVolume.GetNodeId())
-	isUsable := host.GetHost() != nil && fit.HasLabels(host, vm) && p.surelyFits(host, vm.Spec, nil)
-	p.may(text.CannotMove, !isUsable || p.isUnconfirmed())
-	return host
+	return p.Node(firstVolume.GetNodeId())
 }
 
 // targetOfMove has the refusals for a named target that doesn't fit, or for the lack of any that does.
@@ -80,35 +75,19 @@ func (p *prediction) targetOfMove(op *logv1.MigrateVMOp, vm *logv1.VM, from *log
 		return hasRoom && fit.HasLabels(node, vm)
 	}
 
-	// A fit is certain only for an offline move without earlier specs, while no leaving VM claims resources.
-	isAnyLeaving := p.anyVM(func(other *logv1.VM) bool { return other.Placement.GetLeaving() })
-	isPredictable := op.Offline && len(p.History(op.Name)) == 0 && !isAnyLeaving
-	surelyFits := func(node *logv1.Node) bool {
-		if !isPredictable || !mayFit(node) {
-			return false
-		}
-		return p.surelyFits(node, vm.Spec, nil) && !p.hasLeftovers(node, vm)
-	}
-
 	if op.To != "" {
 		to := p.targetHost(op.To)
 		p.must(text.AlreadyThere, to != nil && to == from)
 		p.must(text.HostUnfitForMove, !mayFit(to))
-		p.may(text.HostUnfitForMove, !surelyFits(to))
 	}
 	p.must(text.NoHostForMove, op.To == "" && !p.anyNode(mayFit))
-	p.may(text.NoHostForMove, op.To == "" && !p.anyNode(surelyFits))
 }
 
 // obstaclesToMove adds to p the refusals for a VM that can't move to any host.
-func (p *prediction) obstaclesToMove(vm *logv1.VM, from *logv1.Node, isOffline bool) {
+func (p *prediction) obstaclesToMove(vm *logv1.VM, isOffline bool) {
 	p.must(text.CannotMove, record.IsTiedByShare(vm))
 	p.must(text.CannotMove, vm.Deleting || vm.Restore != nil)
 	p.must(text.CannotMove, hasOpenMove(vm) || vm.Placement.GetLeaving())
-	isBeingTaken := func(s *logv1.VMSnapshot) bool {
-		return s.VmUid == vm.Uid && s.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING
-	}
-	p.may(text.CannotMove, newest.Any(p.Records, isBeingTaken))
 
 	spec := vm.Spec
 	isDown := staysDown(vm)
@@ -116,24 +95,16 @@ func (p *prediction) obstaclesToMove(vm *logv1.VM, from *logv1.Node, isOffline b
 	case !isOffline:
 		p.must(text.CannotMove, isDown || vm.Paused || vm.Status.Phase != logv1.Phase_PHASE_RUNNING)
 		p.must(text.CannotMove, spec.GetProcess() != nil || len(spec.Devices) > 0 || len(spec.AttachedShares()) > 0)
-		p.may(text.CannotMove, mayLackCapability(vm, from) || vm.Status.SpecGeneration != vm.SpecGeneration)
 	case len(vm.Volumes) == 0: // the VM only restarts on another host
 		p.must(text.CannotMove, isDown)
 		return
-	default:
-		p.may(text.CannotMove, vmspec.NixBuilt(spec) && (vm.Runner == nil || vm.Fresh))
 	}
 
-	p.may(text.CannotMove, len(spec.Devices) > 0 || len(vm.Placement.GetDevices()) > 0)
 	for _, hold := range vm.Volumes {
 		volume := p.Volume(hold.Volume)
 		p.must(text.CannotMove, hold.Leaving || volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY)
 		p.must(text.CannotMove, hold.ReadOnly && !isOffline)
 		p.otherHolders(vm, volume)
-
-		hasCopies := volume.Replication != nil || len(volume.Copies) > 0
-		isGrowing := volume.Status.GetSizeMib() != volume.Spec.SizeMib
-		p.may(text.CannotMove, hasCopies || isGrowing)
 	}
 }
 
@@ -144,12 +115,10 @@ func (p *prediction) otherHolders(vm *logv1.VM, volume *logv1.ClusterVolume) {
 	}
 	needsVolumeNow := func(other *logv1.VM) bool { return !other.Deallocated || other.Restore != nil || isMoving(other) }
 	isPlaced := func(other *logv1.VM) bool { return other.Placement != nil }
-	hasMoreData := func(other *logv1.VM) bool { return len(other.Volumes) > 1 || other.ShareNodeId != 0 }
 
 	p.must(text.CannotMove, anyOther(needsVolumeNow))
 	if volume.Replication == nil {
 		p.must(text.CannotMove, anyOther(isPlaced))
-		p.may(text.CannotMove, anyOther(hasMoreData))
 	}
 }
 
@@ -163,12 +132,4 @@ func (p *prediction) readsWithoutCopyOn(node *logv1.Node, vm *logv1.VM) bool {
 
 func staysDown(vm *logv1.VM) bool {
 	return !vm.Run || vm.FinishedRun == vm.RunGeneration || vm.Placement.GetHeld()
-}
-
-// hasLeftovers reports whether a host has a file of one of a VM's volumes, from an earlier move or as an orphan.
-func (p *prediction) hasLeftovers(n *logv1.Node, vm *logv1.VM) bool {
-	return slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
-		isOrphaned := slices.ContainsFunc(n.Host.OrphanVolumes, func(r *logv1.VolumeReport) bool { return r.Uid == hold.Uid })
-		return isOrphaned || copies.On(p.Volume(hold.Volume), n.Id) != nil
-	})
 }

@@ -56,7 +56,6 @@ func (p *prediction) createNetwork(op *logv1.CreateNetworkOp) {
 	hasRouteInRange := func(node *logv1.Node) bool {
 		return !node.Lost && slices.ContainsFunc(node.Host.GetNetwork().GetRoutes(), overlaps)
 	}
-	p.may(text.HostRangeOverlaps, isRouted && cidr != "")
 	p.must(text.HostRangeOverlaps, isRouted && p.anyNode(hasRouteInRange))
 
 	p.must(text.PortIsPublished, slices.ContainsFunc(op.Spec.GetHostPorts(), p.isPublished))
@@ -72,7 +71,6 @@ func (p *prediction) allowHostPorts(op *logv1.AllowHostPortsOp) {
 		return !slices.ContainsFunc(spec.GetHostPorts(), func(r *logv1.PortRange) bool { return portsOf(r) == portsOf(requested) })
 	}
 	p.must(text.HostPortNotAllowed, op.Remove && slices.ContainsFunc(op.Ports, isNotAllowed))
-	p.may(text.HostPortNotAllowed, op.Remove && len(op.Ports) > 1) // the request repeats a range
 	p.must(text.PortIsPublished, !op.Remove && slices.ContainsFunc(op.Ports, p.isPublished))
 }
 
@@ -89,19 +87,8 @@ func (p *prediction) floating(written string) {
 
 	isOwnAddress := func(subnet netip.Prefix) bool { return subnet.Addr() == address }
 	p.must(text.FloatingOfNode, anySubnet(isOwnAddress))
-	p.may(text.FloatingOfNode, p.anyNode(func(node *logv1.Node) bool { return strings.Contains(node.Address, written) }))
 
-	isFirstOrLast := func(subnet netip.Prefix) bool {
-		return !subnet.Contains(address.Prev()) || !subnet.Contains(address.Next())
-	}
-	p.may(text.FloatingReserved, anySubnet(isFirstOrLast))
-
-	canHold := func(node *logv1.Node) bool {
-		isReady := takesVMs(node) && node.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
-		return isReady && len(subnetsWith(node, address)) > 0
-	}
 	p.must(text.FloatingNoHost, !anySubnet(all))
-	p.may(text.FloatingNoHost, !p.anyNode(canHold))
 }
 
 // subnetsWith returns the own addresses of a member, with their prefixes, whose subnets contain an address.
@@ -169,12 +156,6 @@ func (p *prediction) attachment(vm *logv1.VM, spec *blixardv1.VMSpec, nic *blixa
 		return hasAddress || hasMAC
 	}
 	rule(text.AddressInUse, isFixed && p.isAttached(vm, collides))
-
-	// Another interface of the same VM may have the address.
-	hasOtherInterfaces := len(spec.NetworkInterfaces())+len(vm.Attachments) > 1
-	p.may(text.AddressInUse, isFixed && hasOtherInterfaces)
-	p.may(text.NetworkFull, subnet.Bits() > 24) // no run fills a larger network
-	p.may(text.TooManyAddresses, len(vm.Attachments) > len(vm.Spec.NetworkInterfaces()))
 
 	publishesPorts := len(nic.Ports) > 0
 	rule(text.PortsOnBridge, publishesPorts && network.GetSpec().GetBridge() != "")

@@ -3,7 +3,6 @@ package refusals
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -90,13 +89,10 @@ func (p *prediction) hasMaxServers() bool { return newest.Count(p.Records, isSer
 
 func (p *prediction) newNode(op *logv1.AddNodeOp) {
 	key := cmp.Or(p.cmd.Credential.GetKey(), op.Key)
-	p.may(text.KeyInUse, p.anyNode(func(node *logv1.Node) bool { return node.Key == key }))
 
 	namesake := p.NodeByName(op.Name)
 	isNameTaken := namesake != nil && namesake.Key != key
 	p.must(text.NodeExists, isNameTaken && !op.AnyName)
-	p.may(text.TooManyServers, op.Server && p.hasMaxServers())
-	p.may(text.InvitedAsHost, !op.Host)
 	p.join(op)
 }
 
@@ -123,23 +119,13 @@ func (p *prediction) readmission(op *logv1.ReadmitOp) {
 // join has the refusals that new and returning nodes share.
 func (p *prediction) join(op *logv1.AddNodeOp) {
 	p.must(text.LevelTooLow, op.Level < p.Meta().Settings.Level)
-	p.may(text.NodeAddressInUse, p.anyNode(func(node *logv1.Node) bool { return node.Address == op.Address }))
-
-	isOfMachine := func(f *logv1.FloatingAddress) bool { return slices.Contains(op.Routes, f.Address+"/32") }
-	isAdvertised := func(f *logv1.FloatingAddress) bool { return strings.Contains(op.Address, f.Address) }
-	p.may(text.FloatingOfMachine, newest.Any(p.Records, isOfMachine))
-	p.may(text.FloatingAdvertised, newest.Any(p.Records, isAdvertised))
-	p.may(text.RouteOverlapsDefault, slices.ContainsFunc(op.Routes, p.overlapsNetwork))
-	p.may(text.RouteOverlaps, slices.ContainsFunc(op.Routes, p.overlapsNetwork))
 }
 
 func (p *prediction) removal(op *logv1.RemoveNodeOp, node *logv1.Node) {
 	p.must(text.NodeReplaced, differs(op.NodeId, node.Id))
 	p.must(text.LastServer, isServer(node) && newest.Count(p.Records, isServer) == 1)
 
-	couldVote := func(other *logv1.Node) bool { return other != node && isServer(other) && !other.Demoted }
 	p.must(text.OnlyVoter, slices.Equal(p.Meta().Voters, []uint64{node.Id}))
-	p.may(text.OnlyVoter, isServer(node) && !p.anyNode(couldVote))
 
 	if op.Lost {
 		// Only an eviction removes a host that responds, and such a host is not off.
@@ -166,11 +152,6 @@ func (p *prediction) leftOnNode(node *logv1.Node) {
 	}
 	p.must(text.NodeHasCopies, p.anyVolume(hasCopyThere))
 
-	isReplicatedThere := func(volume *logv1.ClusterVolume) bool { return volume.Replication != nil && hasFileOn(volume, node) }
-	p.may(text.NodeHasReplica, p.anyVolume(isReplicatedThere))
-
-	isRetiringThere := func(volume *logv1.ClusterVolume) bool { return copies.On(volume, node.Id).GetMirror().GetRetiring() }
-	p.may(text.NodeHasRetiringCopy, p.anyVolume(isRetiringThere))
 	p.ownDisksOn(node)
 
 	isSnapshotThere := func(s *logv1.VMSnapshot) bool { return s.NodeId == node.Id && s.DiskMib > 0 }
@@ -201,7 +182,6 @@ func (p *prediction) vote(op *logv1.SetVoteOp, node *logv1.Node) {
 
 	if op.Vote {
 		p.must(text.PromoteSilent, isOnlyHost && !hasLease(node))
-		p.may(text.PromoteSilent, node.Server != voter && node.Absence != nil)
 		p.must(text.PromoteHostOnly, isOnlyHost && node.Host.GetFacts().GetHostOnly())
 		p.must(text.PromoteBeyondLimit, isOnlyHost && p.hasMaxServers())
 		return

@@ -83,20 +83,16 @@ func (p *prediction) isPublished(r *logv1.PortRange) bool {
 
 // portRights has the refusals for the ports and services that only an admin may use. A VM keeps those that it has.
 func (p *prediction) portRights(vm *logv1.VM, spec *blixardv1.VMSpec) {
-	if p.cmd.Credential == nil { // the caller has all rights
+	if !p.isRestricted() {
 		return
-	}
-	rule := p.may
-	if p.isRestricted() {
-		rule = p.must
 	}
 
 	lowest := p.Meta().Settings.GetUnprivilegedPortStart()
 	isPrivileged := func(r ports) bool { return r.first < lowest }
 	oldPorts := portsIn(vm.Spec)
 	isNewAndPrivileged := func(r ports) bool { return isPrivileged(r) && !slices.Contains(oldPorts, r) }
-	rule(text.PortIsPrivileged, slices.ContainsFunc(portsIn(spec), isNewAndPrivileged))
-	rule(text.TooManyPorts, countPorts(spec) > max(maxPorts, countPorts(vm.Spec)))
+	p.must(text.PortIsPrivileged, slices.ContainsFunc(portsIn(spec), isNewAndPrivileged))
+	p.must(text.TooManyPorts, countPorts(spec) > max(maxPorts, countPorts(vm.Spec)))
 
 	for _, service := range vmspec.Services(spec) {
 		hasPrivilegedReplica := func(other *logv1.VM) bool {
@@ -106,14 +102,13 @@ func (p *prediction) portRights(vm *logv1.VM, spec *blixardv1.VMSpec) {
 			})
 		}
 		joinsService := !slices.Contains(vmspec.Services(vm.Spec), service)
-		p.may(text.ServiceIsPrivileged, joinsService)
-		rule(text.ServiceIsPrivileged, joinsService && p.anyVM(hasPrivilegedReplica))
+		p.must(text.ServiceIsPrivileged, joinsService && p.anyVM(hasPrivilegedReplica))
 	}
 }
 
 // port has the refusals for one range of a spec. A range that the VM has already must be checked again only for a start.
 func (p *prediction) port(vm *logv1.VM, spec *blixardv1.VMSpec, wanted ports) {
-	rule := p.may
+	rule := ignore
 	if p.isStart || !slices.Contains(portsIn(vm.Spec), wanted) {
 		rule = p.must
 	}
@@ -124,15 +119,7 @@ func (p *prediction) port(vm *logv1.VM, spec *blixardv1.VMSpec, wanted ports) {
 	}
 	isTaken := !vm.Deallocated && p.hasPublisher(collides)
 	surelyPublishes := p.isStart || !p.VM(vm.Name).GetDeallocated() // an update seldom starts a VM that has finished
-	p.may(text.PortIsPublished, isTaken)
 	rule(text.PortIsPublished, isTaken && surelyPublishes)
-
-	// A conflict with the ingress has its own advice.
-	collidesWithIngress := func(other *logv1.VM, published ports) bool {
-		return other.Spec.Service == bootspec.IngressService && collides(other, published)
-	}
-	p.may(text.PortOfIngress, p.hasPublisher(collidesWithIngress))
-	p.may(text.PortBlocksIngress, isTaken && spec.Service == bootspec.IngressService)
 
 	rule(text.PortIsAllowed, p.isHostPortOfNetwork(wanted))
 	rule(text.PortAddressUnknown, !p.isAddressOfHosts(wanted.address))

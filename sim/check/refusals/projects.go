@@ -11,7 +11,6 @@ import (
 
 // projectOp has the refusals about projects. The checker "access" judges the rights of each user.
 func (p *prediction) projectOp(op any) {
-	p.may(text.ProjectIsClosed, p.isRestricted())
 	p.domainRights(op)
 	joins := func(present, wanted string) { p.must(text.ProjectIsFixed, present != "" && differs(wanted, present)) }
 
@@ -59,12 +58,5 @@ func (p *prediction) longLeaseOp(op any) {
 		p.must(text.LeaseNeedsAdmin, isLong(p.Snapshot(op.Name).GetSpec()))
 	case *logv1.UpdateVMOp:
 		p.must(text.LeaseNeedsAdmin, !op.Merge && isLong(op.Spec) && !isLong(p.VM(op.Name).GetSpec()) && !wasKilled(op.Name))
-		p.may(text.LeaseNeedsAdmin, isLong(op.Spec) || wasKilled(op.Name))
-	case *logv1.RollbackVMOp:
-		p.may(text.LeaseNeedsAdmin, slices.ContainsFunc(p.History(op.Name), func(g *logv1.Generation) bool { return isLong(g.Spec) }))
-		p.may(text.LeaseNeedsAdmin, wasKilled(op.Name))
-	case *logv1.RestoreSnapshotOp:
-		p.may(text.LeaseNeedsAdmin, wasKilled(p.Snapshot(op.Name).GetVm()))
-		p.may(text.LeaseNeedsAdmin, isLong(p.Snapshot(op.Name).GetSpec()))
 	}
 }

@@ -1,13 +1,10 @@
 // Package refusals is the checker "refusals", which predicts the answer to a request from the records before its entry.
 //
-// Each operation lists its refusals, in one of two ways:
+// Each operation lists its refusals as must(reason, condition). The request is refused if the condition holds, and has
+// this reason only then, unless the reason is in partlyPredicted. If several rules apply, the cluster may return any of them.
 //
-//	must(reason, condition)   the request is refused if the condition holds, and has this reason only then
-//	may(reason, condition)    the request has this reason only if the condition holds
-//
-// A request without a possible refusal must be accepted. If several apply, the cluster may return any of them.
-// A call whose condition is false also matters: it lists the reason, and an INVALID error passes only if its reason is
-// possible or not listed at all. Errors that depend only on the request are left to unit tests in that way.
+// A refusal without a rule passes, because predicting all of them would repeat the product. So that the cluster can't
+// pass by refusing everything, a soak fails for an operation that it never accepts: see check.NeverAccepted.
 //
 // A refusal by the scheduler is required for missing vCPUs, memory, disk space and labels. The checkers of placements
 // judge the other obstacles. The checker "access" predicts the refusals for roles.
@@ -35,23 +32,34 @@ type prediction struct {
 	cmd      *logv1.Command
 	isStart  bool // the request gives a stopped VM its resources back
 	required []string
-	possible map[string]bool // by reason; false if the operation has this refusal, and its condition does not hold
+	listed   []string // the reasons of all rules for the request, whether or not their conditions hold
 }
 
-// rule is must or may.
+// rule is must or ignore.
 type rule func(*text.Template, bool)
 
 // must requires a refusal if its condition holds.
 func (p *prediction) must(t *text.Template, holds bool) {
-	p.may(t, holds)
+	p.listed = append(p.listed, t.Name)
 	if holds {
 		p.required = append(p.required, t.Name)
 	}
 }
 
-// may permits a refusal if its condition holds.
-func (p *prediction) may(t *text.Template, holds bool) {
-	p.possible[t.Name] = p.possible[t.Name] || holds
+// ignore is the rule for a request that the cluster may accept without looking at a condition.
+func ignore(*text.Template, bool) {}
+
+// partlyPredicted has the reasons that the cluster also returns in cases that no rule describes.
+var partlyPredicted = []*text.Template{
+	text.AddressInUse, text.BackupAwaitsRestore, text.CannotMove, text.CannotSnapshot, text.CopiesNeedHosts, text.CopiesUnsupported,
+	text.DomainNeedsAdmin, text.FloatingNoHost, text.FloatingOfNode, text.HostPortNotAllowed, text.HostRangeOverlaps,
+	text.HostUnfitForMove, text.KeysChanged, text.LeaseNeedsAdmin, text.NoHostForMove, text.NoRoomForRestore, text.NoRoomForSnapshot,
+	text.NoRoomForVolume, text.NotBackedUp, text.NotEnoughDisk, text.OneCopyWhileLeaving, text.OnlyVoter, text.PodPaused,
+	text.PortAddressUnknown, text.PortIsAllowed, text.PortIsPublished, text.PortOfNode, text.PromoteSilent, text.RecoverHasInSyncCopy,
+	text.RecoverNeedless, text.RecoverPartial, text.RecoverWithoutCopy, text.RequestIDExpired, text.SecretInUse,
+	text.ServiceIsPrivileged, text.SnapshotInUse, text.SnapshotLacksDisk, text.SpecVolumeNotFound, text.StartDoesNotFit,
+	text.UpdateDoesNotFit, text.VMStillDeleting, text.VolumeDeleting, text.VolumeLost, text.VolumeMoving, text.VolumeWritten,
+	text.VolumesApart, text.VolumesWhileMoving, text.WaitWhileLeaving,
 }
 
 // Check compares the answer to a command with the prediction. err is nil if the command was accepted.
@@ -65,16 +73,21 @@ func Check(before newest.Records, cmd *logv1.Command, err *logv1.Error) (promise
 		return "", ""
 	}
 
-	isPossible, isListed := p.possible[err.Reason]
-	isValidation := !isListed && err.Code == logv1.ErrorCode_ERROR_CODE_INVALID
-	if isPossible || isValidation {
+	hasOtherCauses := slices.ContainsFunc(partlyPredicted, func(t *text.Template) bool { return t.Name == err.Reason })
+	isPredictable := slices.Contains(p.listed, err.Reason) && !hasOtherCauses
+	if !isPredictable || slices.Contains(p.required, err.Reason) {
 		return "", ""
 	}
 	return Accepted, fmt.Sprintf("is refused with %s %q, want %v", err.Reason, err.Args, p.required)
 }
 
+// IsForbidden reports whether a rule requires the refusal of a command.
+func IsForbidden(before newest.Records, cmd *logv1.Command) bool {
+	return len(predict(before, cmd).required) > 0
+}
+
 func predict(before newest.Records, cmd *logv1.Command) *prediction {
-	p := &prediction{Records: before, cmd: cmd, possible: map[string]bool{}}
+	p := &prediction{Records: before, cmd: cmd}
 	p.anyOp()
 
 	// Each of these ignores the operations of the others.
@@ -98,21 +111,15 @@ func (p *prediction) anyOp() {
 	revision, _ := record.RequestRevision(cmd.RequestId)
 	p.must(text.RequestIDFromFuture, revision > p.Meta().Applied)
 	p.must(text.RequestIDExpired, revision < p.Meta().Restored)
-	p.may(text.RequestIDExpired, true) // the client checks the age of its id
 
 	// Simulated users name only existing fields. After a rename, their updates would otherwise stop unnoticed.
-	p.may(text.MaskUnknown, false)
+	p.must(text.MaskUnknown, false)
 
-	for _, denial := range []*text.Template{text.CallerUnknown, text.TokenInvalid, text.RoleTooLow, text.NodesOnly, text.AccessUnreviewed} {
-		p.may(denial, cmd.Credential != nil)
-	}
 	p.must(text.SessionEnded, p.hasEnded(cmd.Session) || p.hasEnded(cmd.IfSession))
 
-	// Conditions are predicted exactly only for VMs.
+	// Conditions are predicted only for VMs.
 	kind, name := record.SubjectOf(cmd)
 	if kind != logv1.Kind_KIND_VM {
-		p.may(text.UIDDiffers, cmd.IfUid != "")
-		p.may(text.RevisionDiffers, cmd.IfRevision != 0)
 		return
 	}
 

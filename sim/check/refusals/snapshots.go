@@ -51,9 +51,7 @@ func (p *prediction) createSnapshot(op *logv1.CreateSnapshotOp) {
 	p.must(text.CannotSnapshot, runsOlder && vm.RestartWhenBuilt && bootspec.IsPod(vm.Spec))
 
 	host := p.Node(vm.Placement.GetNodeId())
-	p.may(text.CannotSnapshot, runsOlder || len(vm.Placement.GetDevices()) > 0 || mayLackCapability(vm, host))
 	p.must(text.NoRoomForSnapshot, !runsOlder && p.snapshotMiB(vm.Spec) > freeMiB(host))
-	p.may(text.NoRoomForSnapshot, runsOlder)
 }
 
 // snapshotMiB returns the size of a snapshot of a spec, with its named volumes.
@@ -71,7 +69,6 @@ func (p *prediction) deleteSnapshot(op *logv1.DeleteSnapshotOp) {
 
 	isUsed := snapshot != nil && p.anyVM(func(vm *logv1.VM) bool { return vm.Restore.GetUid() == snapshot.Uid })
 	p.must(text.SnapshotInUse, isUsed && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY)
-	p.may(text.SnapshotInUse, isUsed)
 }
 
 func (p *prediction) revert(op *logv1.RestoreSnapshotOp) {
@@ -114,11 +111,8 @@ func (p *prediction) revertedSpec(vm *logv1.VM, snapshot *logv1.VMSnapshot) {
 	for _, disk := range vm.Spec.GetBoot().GetDisks() {
 		isSaved := slices.ContainsFunc(snapshot.Spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return d.Name == disk.Name })
 		p.must(text.SnapshotLacksDisk, !isSaved && !disk.ReadOnly)
-		p.may(text.SnapshotLacksDisk, !isSaved)
 	}
 	p.must(text.SnapshotLacksShare, len(vm.Spec.AttachedShares()) > 0)
-	isInHistory := p.anyEarlier(vm, func(g *logv1.Generation) bool { return newest.CanRevertTo(g, snapshot) })
-	p.may(text.SnapshotOfOtherSpec, !isInHistory)
 
 	// The revert includes a rollback, which keeps the policies.
 	spec := logv1.Shallow(snapshot.Spec)
@@ -129,8 +123,7 @@ func (p *prediction) revertedSpec(vm *logv1.VM, snapshot *logv1.VMSnapshot) {
 
 	if vm.Deallocated {
 		p.isStart = true
-		p.may(text.StartDoesNotFit, true)
-		p.resources(allocated(vm), spec, p.may)
+		p.resources(allocated(vm), spec, ignore)
 	}
 }
 

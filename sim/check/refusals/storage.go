@@ -63,7 +63,6 @@ func (p *prediction) createVolume(op *logv1.CreateVolumeOp) {
 	// A volume that is uploaded needs a host at once.
 	needsHost := op.Host == "" && op.Written
 	p.must(text.NoRoomForVolume, needsHost && !p.anyNode(hasRoom))
-	p.may(text.NoRoomForVolume, needsHost && op.Beside != nil)
 
 	if op.Host != "" {
 		host := p.node(op.Host)
@@ -85,14 +84,6 @@ func (p *prediction) growVolume(op *logv1.GrowVolumeOp) {
 	host := p.Node(volume.NodeId)
 	moreReservedMiB := fit.ReservedMiB(volume, op.SizeMib) - fit.ReservedMiB(volume, oldMiB)
 	p.must(text.NotEnoughDisk, host != nil && moreReservedMiB > freeMiB(host))
-
-	mayLackRoom := func(node *logv1.Node) bool { return hasFileOn(volume, node) && op.SizeMib-oldMiB > freeMiB(node) }
-	p.may(text.NotEnoughDisk, p.anyNode(mayLackRoom))
-}
-
-// hasFileOn reports whether the record of a volume has its writer or a copy on a node.
-func hasFileOn(v *logv1.ClusterVolume, n *logv1.Node) bool {
-	return v.NodeId == n.Id || copies.On(v, n.Id) != nil
 }
 
 // setCopies has the refusals for the number of copies of a volume, which also applies to the other volumes of its writer.
@@ -104,20 +95,11 @@ func (p *prediction) setCopies(op *logv1.SetCopiesOp) {
 	hasWriter := func(matches func(*logv1.VM) bool) bool {
 		return p.anyVM(func(vm *logv1.VM) bool { return writes(vm, volume) && matches(vm) })
 	}
-	needsMoreCopies := func(vm *logv1.VM) bool { return vm.Spec.Copies > count }
 	runsWithoutSupport := func(vm *logv1.VM) bool { return !vm.Deallocated && lacksCopies(vm.Spec) }
-	hasIdleLayer := func(vm *logv1.VM) bool {
-		return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return p.Volume(h.Volume).GetIdle() })
-	}
 
 	p.must(text.VolumeMoving, isArriving(volume) && count != oldCount)
-	p.may(text.VolumeMoving, hasWriter(hasOpenMove))
 	p.must(text.CopiesNeedHosts, count > oldCount && p.lacksHosts(count))
-	p.may(text.CopiesBelowSpec, count < oldCount && hasWriter(needsMoreCopies))
 	p.must(text.OneCopyWhileLeaving, count == 1 && p.needsMirrorToLeave(volume))
-	p.may(text.OneCopyWhileLeaving, count == 1 && hasWriter(p.holdsVolumeOfLeavingVM))
-	p.may(text.NotEnoughDisk, count > 1 && hasWriter(hasIdleLayer)) // an idle writable layer reserves space again
-	p.may(text.CopiesUnsupported, count > 1 && p.isHeld(volume))
 	p.must(text.CopiesUnsupported, count > oldCount && hasWriter(runsWithoutSupport))
 }
 
@@ -127,11 +109,6 @@ func (p *prediction) needsMirrorToLeave(volume *logv1.ClusterVolume) bool {
 		return false
 	}
 	return p.anyVM(func(vm *logv1.VM) bool { return writes(vm, volume) && vm.Placement.GetLeaving() })
-}
-
-// holdsVolumeOfLeavingVM reports whether needsMirrorToLeave is true of any volume of a VM.
-func (p *prediction) holdsVolumeOfLeavingVM(vm *logv1.VM) bool {
-	return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return p.needsMirrorToLeave(p.Volume(h.Volume)) })
 }
 
 // writes reports whether a VM has a hold with which it may write a volume. The volume may be nil.
@@ -185,21 +162,12 @@ func (p *prediction) repair(volume *logv1.ClusterVolume, from *logv1.Node) {
 	}
 
 	runsAsReader := func(vm *logv1.VM) bool { return !writes(vm, volume) && vm.Placement != nil && !vm.Deallocated }
-	p.may(text.RepairDuringMigration, p.anyHolder(volume, hasOpenMove))
-	p.may(text.RepairWhilePaused, hasDifferences(source) && p.anyHolder(volume, (*logv1.VM).GetPaused))
 	p.must(text.RepairWhileRead, p.anyHolder(volume, runsAsReader))
 }
 
 func (p *prediction) recovery(volume *logv1.ClusterVolume, from *logv1.Node) {
 	p.must(text.RecoverFromSilent, !p.isLiveHost(from.Id))
 	p.must(text.RecoverWithoutCopy, volume.Deleting)
-
-	// The volumes of a VM are recovered together, so another one may cause these refusals.
-	hasOthers := p.anyHolder(volume, func(vm *logv1.VM) bool { return len(vm.Volumes) > 1 })
-	p.may(text.RecoverWithoutCopy, hasOthers)
-	p.may(text.RecoverPartial, hasOthers)
-	p.may(text.RecoverHasInSyncCopy, hasOthers)
-	p.may(text.RecoverNeedless, hasOthers)
 
 	// The source must have a whole copy.
 	mirror := copies.On(volume, from.Id).GetMirror()
@@ -213,7 +181,6 @@ func (p *prediction) recovery(volume *logv1.ClusterVolume, from *logv1.Node) {
 	isUsableMirror := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetInSync() && p.isLiveHost(c.NodeId) }
 	p.must(text.RecoverNeedless, writer == from && !hasGoneBack)
 	p.must(text.RecoverNeedless, p.isLiveHost(volume.NodeId) && volume.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY)
-	p.may(text.RecoverNeedless, writer != nil && !isLost(volume))
 	p.must(text.RecoverHasInSyncCopy, slices.ContainsFunc(volume.Copies, isUsableMirror))
 }
 

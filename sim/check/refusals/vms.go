@@ -50,15 +50,13 @@ func (p *prediction) containerPower(vm *logv1.VM, op *logv1.PowerOp) {
 	p.must(text.ContainerNotFound, op.Container != "" && order == nil)
 	p.must(text.VMRestoring, op.Container != "" && vm.GetRestore() != nil && !vm.Restore.Clone)
 	p.must(text.PodPaused, vm.GetPaused() && order != nil && op.Restart && !record.HasEnded(vm))
-	p.may(text.PodPaused, vm.GetPaused() && bootspec.IsPod(vm.Spec))
 }
 
 func (p *prediction) createVM(op *logv1.CreateVMOp) {
 	p.newVM(op.Name, &logv1.VM{Deallocated: op.Stopped}, withDevices(op.Spec))
 	p.resolvedSpec(op.Spec, nil)
 	if op.TakeOver != nil {
-		host := p.targetHost(op.TakeOver.Node)
-		p.may(text.NotEnoughDisk, op.Spec.GetFlake().GetConfig().DiskMiB() > freeMiB(host))
+		p.targetHost(op.TakeOver.Node)
 	}
 }
 
@@ -94,7 +92,6 @@ func (p *prediction) pause(op *logv1.PauseOp) {
 	p.must(text.VMStopped, !vm.GetRun())
 
 	p.must(text.BusyMoving, isMoving(vm) && vm.Paused != op.Paused)
-	p.may(text.CannotPause, op.Paused && !vm.GetPaused())
 }
 
 func (p *prediction) lease(spec *blixardv1.VMSpec) {
@@ -146,10 +143,6 @@ func (p *prediction) resolvedImage(spec *blixardv1.VMSpec, image *blixardv1.Cont
 
 	keepsKernel := bootspec.HasPrograms(old.GetSpec().GetBoot())
 	p.must(text.GuestKernelMissing, !keepsKernel && len(p.kernels()) == 0)
-	p.may(text.ContainerHasNoCommand, len(image.Args) == 0)
-	hasVolumes := len(old.GetSpec().GetVolumes()) > 0
-	p.may(text.UnnamedVolumeUnused, hasVolumes && member == "")
-	p.may(text.ContainerVolumeUnused, hasVolumes && member != "")
 }
 
 // resources has the refusals for the secrets, volumes and interfaces that a spec gives a VM.
@@ -169,13 +162,8 @@ func (p *prediction) mounts(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 		rule(text.VolumeDeleting, volume.GetDeleting())
 		rule(text.VolumeLost, isLost(volume))
 		rule(text.VolumeWritten, p.isTaken(volume, vm, mount.ReadOnly))
-		p.may(text.VolumeWritten, p.anyHolder(volume, func(holder *logv1.VM) bool { return holder.Migration.GetOther() != nil }))
-		p.may(text.VolumeMoving, isArriving(volume))
-		p.may(text.Qcow2Unsupported, volume.GetSpec().GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2)
 
 		writesCopies := volume.GetReplication() != nil && !mount.ReadOnly
-		surelySupportsCopies := spec.GetBoot() != nil && vmspec.Supports(spec, vmspec.Copies)
-		p.may(text.CopiesUnsupported, writesCopies && !surelySupportsCopies)
 		rule(text.CopiesUnsupported, writesCopies && lacksCopies(spec))
 
 		// A volume with copies can follow its writer to another host.
@@ -223,22 +211,16 @@ func (p *prediction) start(vm *logv1.VM) {
 	started := allocated(vm)
 	for _, hold := range vm.Volumes {
 		volume := p.Volume(hold.Volume)
-		writesCopies := volume.GetReplication() != nil && !hold.ReadOnly
 		p.must(text.VolumeWritten, p.isTaken(volume, started, hold.ReadOnly))
-		p.may(text.CopiesUnsupported, writesCopies && !vmspec.Supports(vm.Spec, vmspec.Copies))
 	}
 	p.isStart = true
-	p.interfaces(started, vm.Spec, p.may)
+	p.interfaces(started, vm.Spec, ignore)
 
 	host := p.Node(vm.Placement.GetNodeId())
 	if host == nil {
 		return
 	}
 	p.must(text.StartDoesNotFit, !p.hasFree(host, vm.Spec, nil))
-
-	// Only the needs of a process are predicted exactly. An earlier spec may need its resources too.
-	earlierIsTooLarge := p.anyEarlier(vm, func(g *logv1.Generation) bool { return !p.hasFree(host, g.Spec, nil) })
-	p.may(text.StartDoesNotFit, vm.Spec.GetProcess() == nil || freeMiB(host) == 0 || earlierIsTooLarge)
 }
 
 // newDisks has the refusals for a start that must name exactly the missing disks of a VM.
@@ -257,7 +239,6 @@ func (p *prediction) newDisks(vm *logv1.VM, names []string) {
 		if isLost(volume) && !hasCopy {
 			missing = append(missing, volume.Disk)
 			p.must(text.StartWithoutDisk, !slices.Contains(names, volume.Disk))
-			p.may(text.NotEnoughDisk, volume.Replication != nil)
 
 			// The host may have the file again, and start the VM with it.
 			isAssignedThere := vm.Placement != nil && !vm.Deallocated && vm.Placement.NodeId == volume.NodeId

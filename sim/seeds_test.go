@@ -85,6 +85,7 @@ func reportFailure(t *testing.T, cfg sim.Config, r sim.Result) {
 	t.Helper()
 	var b strings.Builder
 	report.WriteFailure(r, &b, gitCommit())
+	report.WriteHistory(cfg, &b)
 	cfg.Log = nil
 	timeline := report.Record(cfg)
 	timeline.Commit = gitCommit()

@@ -149,12 +149,12 @@ func runCommand(args []string) int {
 
 	start := time.Now()
 	simulation := sim.New(cfg)
-	defer simulation.Close()
 	if follow != nil {
 		report.Follow(simulation.World, follow, os.Stdout)
 	}
 	simulation.Run()
 	result := simulation.Result()
+	simulation.Close()
 
 	if *asJSON {
 		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
@@ -168,9 +168,21 @@ func runCommand(args []string) int {
 	fmt.Printf("faults: %v\nchecks: %v\nexemptions: %v\ntrace hash: %016x\n", result.Faults, result.Checks, result.Excused, result.Hash)
 	if result.Failure != nil {
 		report.WriteFailure(result, os.Stdout, gitCommit())
+		printHistory(which, files, *patience)
 		return exitFailed
 	}
 	return exitOK
+}
+
+// printHistory repeats a failed run for the history of its records.
+func printHistory(which *worldSelector, files []string, patience time.Duration) {
+	cfg, err := which.loadConfig(files)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "blixard-sim:", err)
+		return
+	}
+	cfg.Patience = patience
+	report.WriteHistory(cfg, os.Stdout)
 }
 
 // gitCommit returns the commit of this build, or else that of the working directory.

@@ -2,7 +2,7 @@
 //
 // [WriteFailure] prints a failure with the command that repeats it. [Record] runs a simulation again, and
 // collects its events as a [Timeline]. [Timeline.WritePage] writes that as one HTML page, with a lane for
-// each machine.
+// each machine. [WriteHistory] prints what has happened to the records that a failure is about.
 package report
 
 import (

@@ -24,6 +24,13 @@ import (
 // untilRemoved is a number of attempts that a removal never uses up.
 const untilRemoved = 1 << 30
 
+// ConfirmationHolds is the promise that an operator need not repeat 'node confirm-off' again and again.
+const ConfirmationHolds = "a confirmation leads to a fence"
+
+// maxConfirmations limits the accepted confirmations for one epoch. Only a delayed message of the machine may cancel one
+// (docs/spec/cluster.md), which is rare. An operator with endless patience would hide needless cancellations.
+const maxConfirmations = 3
+
 // Operator is the operator of one machine.
 type Operator struct {
 	*client
@@ -145,10 +152,11 @@ func (o *Operator) RemoveAsLost(name string, then func()) {
 // ConfirmOff confirms that the machine of a node was off, until the node is fenced, in another epoch or gone.
 // 'node confirm-off' waits for that too, and asks the operator to repeat a confirmation that a late Sync has cancelled.
 func (o *Operator) ConfirmOff(node uint64, then func()) {
-	o.confirmEpoch(node, o.w.Newest.Nodes[node].GetHost().GetEpoch(), then)
+	o.confirmEpoch(node, o.w.Newest.Nodes[node].GetHost().GetEpoch(), 0, then)
 }
 
-func (o *Operator) confirmEpoch(id, epoch uint64, then func()) {
+// confirmEpoch continues ConfirmOff after a number of accepted confirmations.
+func (o *Operator) confirmEpoch(id, epoch uint64, accepted int, then func()) {
 	node := o.w.Newest.Nodes[id]
 	host := node.GetHost()
 	isInEpoch := epoch != 0 && host.GetEpoch() == epoch
@@ -157,13 +165,21 @@ func (o *Operator) confirmEpoch(id, epoch uint64, then func()) {
 		return
 	}
 
-	lookAgain := func() { o.RunAfter(time.Second, func() { o.confirmEpoch(id, epoch, then) }) }
+	lookAgain := func() { o.RunAfter(time.Second, func() { o.confirmEpoch(id, epoch, accepted, then) }) }
 	if host.Off {
 		lookAgain()
 		return
 	}
 
-	o.RunOp(&Operation{Verb: ConfirmOff, Name: node.Name, Epoch: epoch}, func(*Operation) {
+	if accepted == maxConfirmations {
+		o.w.FailRun(ConfirmationHolds, "the cluster has cancelled %d confirmations that %s is off", accepted, node.Name)
+		return
+	}
+
+	o.RunOp(&Operation{Verb: ConfirmOff, Name: node.Name, Epoch: epoch}, func(op *Operation) {
+		if op.succeeded() {
+			accepted++
+		}
 		o.w.CountEvent("ConfirmedOff")
 		lookAgain()
 	})

@@ -66,6 +66,13 @@ func (c *Config) setDefaults() {
 	c.Settings = settings
 }
 
+// skipsCostlyCheckers reports whether a run omits the costly predictors, as three of four random seeds do.
+// Stories, transcripts and the searches for planted bugs have all checkers.
+func (c *Config) skipsCostlyCheckers() bool {
+	isRandomSeed := c.Profile != "" && c.Script == nil && c.Mutant == ""
+	return isRandomSeed && c.Seed%4 != 0
+}
+
 // world returns the part of c that describes the machines.
 func (c *Config) world() world.Config {
 	return world.Config{

@@ -35,6 +35,10 @@ type apiTrial struct {
 }
 
 func (ck *apiChecker) maybeTry(daemon *world.Daemon) {
+	if ck.skipsCostly {
+		return
+	}
+
 	// A trial is slower in a large state, so trials are rarer there.
 	if daemon.Node.Leads() == 0 || ck.rand.IntN(stepsPerAPITrial+len(ck.Newest.VMs)/2) != 0 {
 		return

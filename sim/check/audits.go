@@ -33,7 +33,9 @@ func (w *env) subscribeAudits() {
 	if !AuditsDisabled {
 		w.subscribeTimes()
 		w.subscribeRecords()
-		w.subscribeTrials()
+		if !w.skipsCostly {
+			w.subscribeTrials()
+		}
 		w.subscribeShims()
 		w.subscribeMessages()
 	}

@@ -25,6 +25,8 @@ type env struct {
 	before newest.Records
 	// patience, if set, replaces convergenceLimit.
 	patience time.Duration
+	// skipsCostly is Options.SkipsCostly.
+	skipsCostly bool
 	// observing is the number of checkers that are handling an event.
 	observing int
 
@@ -56,15 +58,23 @@ var Names = []string{
 	"times", "trials", "turns", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
-// New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
-// take to converge.
-func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
+// Options adjust the checkers of one world.
+type Options struct {
+	// Patience, if set, overrides how long a healed world may take to converge.
+	Patience time.Duration
+	// SkipsCostly omits deltas, forecasts, plans, trials and the trials of api. They work on copies, so the run stays the same.
+	SkipsCostly bool
+}
+
+// New subscribes the checkers to a new world.
+func New(w *world.World, clients *client.Pool, options Options) *Checkers {
 	e := &env{
-		World:    w,
-		clients:  clients,
-		checks:   map[string]int{},
-		used:     client.UsedFields{},
-		patience: patience,
+		World:       w,
+		clients:     clients,
+		checks:      map[string]int{},
+		used:        client.UsedFields{},
+		patience:    options.Patience,
+		skipsCostly: options.SkipsCostly,
 	}
 	for _, c := range e.checkersInOrder() {
 		c.subscribe(e)
@@ -86,7 +96,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 // Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
 // writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
 func (w *env) checkersInOrder() []checker {
-	return []checker{
+	checkers := []checker{
 		&w.suspensions, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&w.requests, &hostKeysChecker{}, &w.access, &apiChecker{}, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
@@ -99,8 +109,11 @@ func (w *env) checkersInOrder() []checker {
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
 		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &turnsChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
-		&plansChecker{}, &forecastsChecker{}, &deltasChecker{},
 	}
+	if w.skipsCostly {
+		return checkers
+	}
+	return append(checkers, &plansChecker{}, &forecastsChecker{}, &deltasChecker{})
 }
 
 // on subscribes to an event.

@@ -16,5 +16,5 @@ func newEnv(t *testing.T) *env {
 	}
 	w := world.New(world.Config{Seed: 1, Servers: 3, Settings: settings, Rates: &world.Rates{}})
 	t.Cleanup(w.Close)
-	return New(w, client.NewPool(w, &client.Workload{}), 0).w
+	return New(w, client.NewPool(w, &client.Workload{}), Options{}).w
 }

@@ -177,12 +177,15 @@ func addDisksAndVolumes(out *blixardv1.VMStatus, vm *logv1.VM) {
 			out.Disks = append(out.Disks, &blixardv1.VMDisk{Name: held.OwnDisk, Uid: held.Uid, Volume: held.Volume})
 			continue
 		}
+
+		// Clients delete the unnamed volumes with their VM. That of an earlier VM was mounted by its name, and has old data.
+		isCreatedForVM := strings.HasPrefix(held.Uid, vm.Uid+".")
 		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{
 			Volume:    held.Volume,
 			Uid:       held.Uid,
 			ReadOnly:  held.ReadOnly,
 			Detaching: held.Leaving,
-			Unnamed:   isUnnamed(held.Uid),
+			Unnamed:   isCreatedForVM && isUnnamed(held.Uid),
 		})
 	}
 }

@@ -32,8 +32,7 @@ func WithTemporary(s *session.Session, namePrefix string, spec *blixardv1.VMSpec
 		return refusal
 	}
 
-	// Without its status, the VM has no unnamed volumes for undo to delete. They would be those of another VM.
-	defer creation{vm: &blixardv1.VM{Name: vm.Name, Uid: vm.Uid}}.undo(s)
+	defer creation{vm: vm}.undo(s)
 
 	advise := func([]string) string { return "'blixard node list' shows the state of the hosts" }
 	if refusal := awaitHost(s, vm, advise); refusal != nil {

@@ -26,6 +26,10 @@ type seed struct {
 	isFirstStart bool
 }
 
+// refills reports whether the seed also fills a used volume that is empty. An upload stands for a local directory, whose
+// files must not return after its service has deleted them.
+func (s *seed) refills() bool { return s.isFirstStart && !s.isUpload }
+
 // seedOf returns the upload at the same mount point, or else the directory of the image. As in Docker, a mount further up
 // does not count. Projects rely on this for node_modules.
 func (g *Guest) seedOf(u use) (*seed, error) {
@@ -99,7 +103,7 @@ func fillRootDir(seeds []*seed) error {
 		return nil
 	}
 
-	seeds = slices.DeleteFunc(seeds, func(s *seed) bool { return s == nil || (isOld && !s.isFirstStart) })
+	seeds = slices.DeleteFunc(seeds, func(s *seed) bool { return s == nil || (isOld && !s.refills()) })
 	if chosen := chooseSeed(seeds); chosen != nil {
 		return chosen.copyTo("/")
 	}

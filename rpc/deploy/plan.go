@@ -168,6 +168,11 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 	if err != nil {
 		return nil, err
 	}
+
+	settings, err := api.Cluster.GetSettings(ctx, &blixardv1.GetSettingsRequest{})
+	if err != nil {
+		return nil, err
+	}
 	return &rollout.Cluster{
 		VMs:       vms.Vms,
 		Nodes:     nodes.GetNodes(),
@@ -175,6 +180,8 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 		Networks:  networks.GetNetworks(),
 		Secrets:   secrets.GetSecrets(),
 		Addresses: addresses.GetAddresses(),
+
+		DefaultCopies: settings.GetDefaultCopies(),
 	}, nil
 }
 

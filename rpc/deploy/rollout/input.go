@@ -135,6 +135,8 @@ type Cluster struct {
 	Networks  []*blixardv1.Network
 	Secrets   []*blixardv1.Secret
 	Addresses []*blixardv1.Address
+	// DefaultCopies is the setting of that name.
+	DefaultCopies uint32
 	// Generations has those of the project's VMs, by their names.
 	Generations map[string][]*blixardv1.VMGeneration
 	// Images has the container images of the services and deployed pods that the cluster has, by their references.

@@ -328,6 +328,17 @@ func TestRolloutChoosesCopiesAndOnHostLoss(t *testing.T) {
 	}
 }
 
+func TestRolloutFollowsDefaultCopiesOfCluster(t *testing.T) {
+	c := newFake(t, 3)
+	c.DefaultCopies = 3
+
+	p, _ := NewPlan(shop(service("db", "a", "data")), &c.Cluster, Options{})
+
+	if copies := p.Changes()[0].Spec.Copies; copies != 3 {
+		t.Errorf("the service gets %d copies", copies)
+	}
+}
+
 func TestRolloutAfterJoinsRestartsOnlyForCopies(t *testing.T) {
 	c := newFake(t, 1)
 	project := shop(service("db", "d:1", "data"), service("web", "w:1"))

@@ -13,7 +13,7 @@ import (
 const (
 	// quorumMachines is the number of machines from which a cluster continues without one of them.
 	quorumMachines = 3
-	// defaultCopies is the number of copies that the disks of a container image get in such a cluster.
+	// defaultCopies is the least number of copies that the disks of a container image get in such a cluster.
 	defaultCopies = 2
 
 	replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
@@ -51,7 +51,7 @@ func (p *Plan) setSurvival(c *Change) {
 		if wantedCopies != 0 {
 			spec.Copies = wantedCopies
 		} else if survivesByDefault && spec.Copies == 0 {
-			spec.Copies = defaultCopies
+			spec.Copies = max(defaultCopies, p.cluster.DefaultCopies)
 		}
 		return
 	}

@@ -474,3 +474,17 @@ func TestRefusalNamesWhatALostHostWaitsFor(t *testing.T) {
 	s.do(`fence { node_id: %d epoch: 1 term: 1 off: true }`, host)
 	s.wantPlan(`name: "db"`, "db@1", "files@1")
 }
+
+func TestVMKeepsItsPresentCopies(t *testing.T) {
+	s := newSite(t)
+	s.addVM("db", withDisk+`copies: 2`)
+	saved := s.backUp("db").Vm
+	saved.Spec.Copies = 1
+	record.WrittenSpec(saved).Copies = 1
+
+	for _, spec := range s.wantPlan(`name: "db"`, "db@1").vms[0].specs() {
+		if spec.Copies != 2 {
+			t.Errorf("the VM gets %d copies", spec.Copies)
+		}
+	}
+}

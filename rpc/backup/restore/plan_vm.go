@@ -111,6 +111,23 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 	return &plannedVM{backup: backup, saved: manifest, op: op}, nil
 }
 
+// keepPresentCopies raises the number of copies in a backup to that of the present VM, if the saved spec can have copies.
+// Older data are no reason for less protection.
+func (vm *plannedVM) keepPresentCopies() {
+	raised := logv1.Shallow(vm.op.Generation.Spec)
+	if raised.Copies == 0 || raised.Copies >= vm.present.Spec.Copies { // without a number, a spec inherits the VM's
+		return
+	}
+
+	raised.Copies = vm.present.Spec.Copies
+	if vmspec.ValidateVM(vm.op.Name, raised) != nil {
+		return
+	}
+	for _, spec := range vm.specs() {
+		spec.Copies = raised.Copies
+	}
+}
+
 // adaptInPlace prepares a VM that keeps its name.
 func (p *plan) adaptInPlace(vm *plannedVM) error {
 	vm.present = p.state.VM(vm.op.Name)
@@ -124,6 +141,7 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 		for _, spec := range vm.specs() {
 			spec.Backup = vm.present.Spec.Backup // as in a rollback
 		}
+		vm.keepPresentCopies()
 	}
 	vm.op.Tags.Annotations = rollout.AfterRestore(vm.op.Tags.Annotations, vm.present.GetTags().GetAnnotations())
 

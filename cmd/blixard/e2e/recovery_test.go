@@ -274,3 +274,23 @@ func damageLargestFile(repository string) (repair func()) {
 	flip()
 	return flip
 }
+
+// With the retention of the earlier state, the first pruning would delete backups that their owner has asked to keep.
+func TestRestoreOfEarlierStateKeepsLongerRetention(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	old := startCluster(t, 1)
+	_, sheet := old.enableBackups()
+	beforeChange := time.Now().Format(time.RFC3339)
+	time.Sleep(time.Second) // --at has whole seconds
+	old.Must("backup", "enable", "--keep-monthly", "84")
+	old.backUp()
+	old.deleteMachines()
+
+	c := startEmptyMachine(t)
+	c.Must("cluster", "restore", "-y", "--at", beforeChange, sheet)
+
+	if r := c.Run("backup", "status"); !strings.Contains(r.out, "84 monthly") {
+		t.Errorf("the retention has become shorter: %v", r)
+	}
+}

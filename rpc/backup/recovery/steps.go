@@ -112,6 +112,7 @@ func (r *run) adoptTarget(ctx context.Context, view *cluster.State) error {
 	if settings == nil { // the state is from a file that is older than the repository
 		settings = &logv1.BackupSettings{Schedule: calendar.Default, Retention: corebackup.DefaultRetention()}
 	}
+	settings.Retention = r.extendRetention(ctx, settings.Retention)
 
 	target, err := restic.ParseTarget(r.source.sheet.Target)
 	if err != nil {
@@ -134,6 +135,28 @@ func (r *run) adoptTarget(ctx context.Context, view *cluster.State) error {
 	op := &logv1.EnableBackupsOp{Settings: settings, EncryptedCredentials: sealed}
 	_, err = r.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_EnableBackups{EnableBackups: op}})
 	return err
+}
+
+// extendRetention returns a retention that also keeps what the newest state in the repository would keep. The restored state
+// may be from before its owner asked for a longer history, which the first pruning would then delete.
+func (r *run) extendRetention(ctx context.Context, restored *logv1.BackupRetention) *logv1.BackupRetention {
+	isForeign := func(backup *logv1.BackupSummary) bool { return backup.ClusterId != r.source.sheet.ClusterId }
+	backups := slices.DeleteFunc(slices.Clone(r.source.listing.Backups), isForeign)
+
+	const anyGeneration = 0
+	newest, err := r.source.planState(ctx, backups, anyGeneration)
+	if err != nil { // that damage may be the reason for an earlier state
+		r.warn("the newest state can't be read, and may have kept backups for longer: check the retention with 'blixard backup status'")
+		return restored
+	}
+
+	last := newest.state.BackupConfig().GetSettings().GetRetention()
+	return &logv1.BackupRetention{
+		Hours:   max(restored.GetHours(), last.GetHours()),
+		Daily:   max(restored.GetDaily(), last.GetDaily()),
+		Weekly:  max(restored.GetWeekly(), last.GetWeekly()),
+		Monthly: max(restored.GetMonthly(), last.GetMonthly()),
+	}
 }
 
 // confirmOff passes the user's confirmation on. It is refused while an old machine responds.

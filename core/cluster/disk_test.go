@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -146,6 +147,20 @@ func TestRollbackKeepsAddedDisks(t *testing.T) {
 	with := withDisks(open, "data", "added")
 	with.GetBoot().Disks[1].Source = aKernel
 	s.refuseWith(updateCmd("web", with), `the existing disk "added"`)
+}
+
+func TestRollbackKeepsProtectionOfData(t *testing.T) {
+	const wait = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	s := newScene(t, "ant")
+	s.keepsWrittenSpecs = true
+	s.runVM("web", edited(withDisks(replace, "data"), fields{"Backup": "off"}))
+	s.accept(updateCmd("web", edited(withDisks(replace, "data"), fields{"Backup": "off", "Vcpus": 2})))
+	s.accept(updateCmd("web", edited(withDisks(wait, "data"), fields{"Backup": "hourly", "Vcpus": 2})))
+
+	s.accept(rollbackCmd("web", 0))
+
+	s.wantVM("web", fields{"Spec.Vcpus": 1, "Spec.OnHostLoss": wait, "Spec.Backup": "hourly"})
+	wantFields(t, record.WrittenSpec(s.VM("web")), fields{"OnHostLoss": wait, "Backup": "hourly"})
 }
 
 func TestVMThatReturnsBeforeItHasRunOrphansItsOldDisk(t *testing.T) {

@@ -114,6 +114,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return resp
 	}
 
+	next = vmspec.WithProtectionOf(next, vm)
 	if err := vmspec.CheckNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}

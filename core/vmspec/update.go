@@ -1,6 +1,7 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"slices"
@@ -77,6 +78,22 @@ func SameGeneration(a, b *blixardv1.VMSpec) bool {
 	b.OnHostLoss = a.GetOnHostLoss()
 	b.StartAfter = a.GetStartAfter()
 	return logv1.Equal(a, b)
+}
+
+// WithProtectionOf returns a copy of an earlier generation with the present backup schedule of a VM, and with its owner's
+// on_host_loss wait in place of replace. The disks keep their data in a rollback, so they must also keep their protection.
+func WithProtectionOf(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
+	const wait = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	written := cmp.Or(vm.WrittenSpec, vm.Spec)
+
+	g = logv1.Clone(g)
+	for _, spec := range []*blixardv1.VMSpec{g.Spec, cmp.Or(g.WrittenSpec, g.Spec)} {
+		spec.Backup = written.Backup
+		if allowsReplace(spec) && written.OnHostLoss == wait {
+			spec.OnHostLoss = wait
+		}
+	}
+	return g
 }
 
 // CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a disk. A

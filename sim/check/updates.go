@@ -178,6 +178,13 @@ func (r *specRequest) checkRestoredSpec(op *logv1.RollbackVMOp, history []*logv1
 	earlier := history[r.restored]
 	want := r.image().CheckRollback(earlier.Spec)
 	want = withCopies(want, r.old.Spec.Copies)
+
+	// docs/spec/vms.md: a rollback "never turns an explicit `on_host_loss: wait` into `replace`".
+	const wait = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if want.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && record.WrittenSpec(r.old).OnHostLoss == wait {
+		want.OnHostLoss = wait
+	}
+	r.require(r.now.Spec.Backup == r.old.Spec.Backup, rollsBack, "the backup schedule has changed")
 	r.require(sameSpec(want, r.now.Spec) && want.OnHostLoss == r.now.Spec.OnHostLoss, rollsBack, "the spec is wrong")
 
 	r.pins = earlier.Pins

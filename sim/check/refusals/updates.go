@@ -52,12 +52,18 @@ func (p *prediction) rollback(op *logv1.RollbackVMOp) {
 	p.must(text.GenerationNotFound, len(history) > 0 && i < 0)
 
 	vm := p.changedVM(op.Name)
-	if i >= 0 {
-		becomesTemporary := history[i].Spec.DeleteAfterEnd && !vm.GetSpec().GetDeleteAfterEnd()
-		p.must(text.RollbackWouldDelete, becomesTemporary && (!vm.GetRun() || record.HasFinished(vm)))
-		p.lease(history[i].Spec)
-		p.replacedSpec(vm, history[i].Spec)
+	if i < 0 {
+		return
 	}
+	becomesTemporary := history[i].Spec.DeleteAfterEnd && !vm.GetSpec().GetDeleteAfterEnd()
+	p.must(text.RollbackWouldDelete, becomesTemporary && (!vm.GetRun() || record.HasFinished(vm)))
+
+	earlier := history[i]
+	if vm != nil {
+		earlier = vmspec.WithProtectionOf(earlier, vm)
+	}
+	p.lease(earlier.Spec)
+	p.replacedSpec(vm, earlier.Spec)
 }
 
 func (p *prediction) build(op *logv1.BuildVMOp) {

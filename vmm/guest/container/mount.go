@@ -136,7 +136,7 @@ func (m Mount) attach(tree *os.File) error {
 }
 
 func (m Mount) mountError(err error) error {
-	return fmt.Errorf("mount %s at %s: %w", cmp.Or(m.Disk, m.Share, m.Bind, "a tmpfs"), m.Path, err)
+	return fmt.Errorf("mount %s at %s: %w", cmp.Or(m.Volume, m.Disk, m.Share, m.Bind, "a tmpfs"), m.Path, err)
 }
 
 // mount mounts a tmpfs. As in Docker, it has the mode of an existing directory, unless its options have one.

@@ -192,7 +192,6 @@ func replicateNewVolumes(vm *logv1.VM, created []*logv1.ClusterVolume, count uin
 		}
 
 		volume.Spec.Copies = count
-		volume.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW // a clone's volume may have been qcow2
 		volume.Replication = &logv1.Replication{}
 	}
 	return nil

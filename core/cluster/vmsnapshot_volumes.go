@@ -54,8 +54,8 @@ func (s *State) snapshotReservation(spec *blixardv1.VMSpec) uint64 {
 	return mib
 }
 
-// updateSavedVolumes records the present size and format of the volumes of a finished snapshot. The VM may have
-// restarted with a larger or converted file before its host got the order.
+// updateSavedVolumes records the present size of the volumes of a finished snapshot. The VM may have
+// restarted with a larger file before its host got the order.
 func (s *State) updateSavedVolumes(snapshot *logv1.VMSnapshot) {
 	for _, saved := range snapshot.Volumes {
 		if volume := s.VolumeByUID(saved.Uid); volume != nil {

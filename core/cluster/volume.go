@@ -96,7 +96,6 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 			return resp
 		}
 		volume.Replication = &logv1.Replication{}
-		volume.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 	}
 
 	node, resp := tx.firstHostOfVolume(volume, op)
@@ -478,10 +477,6 @@ func (s *State) holdsOfMounts(vm *logv1.VM, unstored []*logv1.ClusterVolume) ([]
 			anchor = volume
 		}
 
-		isQcow2 := volume.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
-		if isQcow2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2) {
-			return nil, refuseField(field, text.Qcow2Unsupported, volume.Name)
-		}
 		if getsCopy && !vmspec.Supports(vm.Spec, vmspec.Copies) {
 			return nil, refuseField(field, text.CopiesUnsupported, volume.Name)
 		}
@@ -633,11 +628,6 @@ func (s *State) nextHosts(vm *logv1.VM, volume *logv1.ClusterVolume) []uint64 {
 
 // addVolumeWants adds the capabilities that a hypervisor needs for a volume to need.
 func addVolumeWants(need *schedule.Need, volume *logv1.ClusterVolume, readOnly bool) {
-	isQcow2 := volume.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
-	if isQcow2 && !slices.Contains(need.Wants, vmspec.WantQcow2) {
-		need.Wants = append(need.Wants, vmspec.WantQcow2)
-	}
-
 	// A volume stays replicated with one copy too, until its replication has ended.
 	if volume.Replication == nil {
 		return

@@ -270,11 +270,6 @@ func TestWrongVolumesAreRefused(t *testing.T) {
 	spec = specWithVolumes("a")
 	spec.Source = &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}}
 	s.refuseWith(&logv1.CreateVMOp{Name: "web", Spec: spec}, "only VMs with image or boot can have volumes")
-	s.accept(&logv1.CreateVolumeOp{
-		Name: "q", Spec: &logv1.VolumeSpec{SizeMib: 1, Format: logv1.VolumeFormat_VOLUME_FORMAT_QCOW2}})
-	spec = specWithVolumes("q")
-	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	s.refuseWith(&logv1.CreateVMOp{Name: "web", Spec: spec}, "which has the format qcow2")
 }
 
 // After any commands, the hosts' allocations match their VMs and volumes, and a volume's writer is
@@ -385,8 +380,7 @@ func TestLargerVolumeIsAccountedAsReported(t *testing.T) {
 }
 
 const (
-	formatRaw   = logv1.VolumeFormat_VOLUME_FORMAT_RAW
-	formatQcow2 = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+	formatRaw = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 
 	volumeWaiting  = logv1.VolumePhase_VOLUME_PHASE_WAITING
 	volumeMaking   = logv1.VolumePhase_VOLUME_PHASE_MAKING
@@ -459,10 +453,10 @@ func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	s.wantEvents(event{"VolumeCreated", "", "ant", text.VolumeCreated.With("data", 30)})
 	s.wantOrders("bee", 0)
 
-	upload := s.accept(&logv1.CreateVolumeOp{Name: "upload", Spec: &logv1.VolumeSpec{SizeMib: 40, Format: formatQcow2}, Host: "bee", Written: true}).GetVolume()
+	upload := s.accept(&logv1.CreateVolumeOp{Name: "upload", Spec: &logv1.VolumeSpec{SizeMib: 40, Format: formatRaw}, Host: "bee", Written: true}).GetVolume()
 	wantEqual(t, upload.Status.Message, text.VolumeNotArrived.With("bee"))
 	s.accept(createCmd("web", specWithVolumes("later", "data")))
-	s.wantOrders("bee", upload.Revision, &logv1.VolumeOrder{Uid: upload.Uid, Name: "upload", Format: formatQcow2, SizeMib: 40, OvercommitMilli: 1000, Written: true})
+	s.wantOrders("bee", upload.Revision, &logv1.VolumeOrder{Uid: upload.Uid, Name: "upload", Format: formatRaw, SizeMib: 40, OvercommitMilli: 1000, Written: true})
 	s.wantOrders("ant", s.index, &logv1.VolumeOrder{Uid: data.Uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000}, &logv1.VolumeOrder{Uid: v.Uid, Name: "later", Format: formatRaw, SizeMib: 20, OvercommitMilli: 1000})
 	revision, orders := s.VolumeOrders(s.id("ant") - 1) // not a node
 	wantEqual(t, revision, 0)
@@ -631,7 +625,7 @@ func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
 	s := equippedScene(t)
 	s.addVolume("bound", 10, "bee")
 	for _, name := range []string{"q1", "q2"} {
-		s.accept(&logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatQcow2}})
+		s.accept(&logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatRaw}})
 	}
 	n := schedule.Need{Resources: schedule.Resources{DiskMiB: 5}}
 	wantEqual(t, s.addVolumeNeeds(&n, &logv1.VM{Spec: specWithVolumes("bound")}, false), 0)
@@ -639,11 +633,6 @@ func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
 	wantEqual(t, s.addVolumeNeeds(&n, &logv1.VM{Spec: specWithVolumes("q1", "q2")}, false), 40)
 	wantEqual(t, n.Resources, schedule.Resources{DiskMiB: 45})
 	wantValues(t, n.Local, schedule.Local{Host: s.id("bee"), What: text.VolumeNamed.With("bound"), Where: "bee"})
-	wantValues(t, n.Wants, vmspec.WantQcow2)
-
-	spec := specWithVolumes("bound", "q1")
-	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	s.refuseField(createCmd("web", spec), codePrecondition, "spec.volumes[1]", text.Qcow2Unsupported, "q1")
 	s.runVM("web", specWithVolumes("bound", "q1"))
 }
 

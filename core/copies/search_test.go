@@ -95,7 +95,7 @@ func TestSearchIgnoresImplausibleFiles(t *testing.T) {
 	for name, report := range map[string]*logv1.VolumeReport{
 		"an earlier volume": {Name: "data", Uid: "1-4"},
 		"a path as uid":     {Name: "data", Uid: "1-6/../x"},
-		"another format":    {Name: "data", Uid: "1-6", Format: logv1.VolumeFormat_VOLUME_FORMAT_QCOW2},
+		"another format":    {Name: "data", Uid: "1-6", Format: logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY},
 		"a huge size":       {Uid: "1-5", SizeMib: 1 << 60},
 		"a huge label":      {Uid: "1-5", Label: label(5, 5, make([]uint64, maxMembers+1)...)},
 	} {

@@ -96,7 +96,6 @@ func (e *Edit) SetWanted(copies uint32) {
 		return
 	}
 
-	v.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 	v.Replication = &logv1.Replication{}
 	e.Reorder()
 }

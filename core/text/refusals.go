@@ -161,10 +161,7 @@ var (
 	OvercommitTooLow   = define("OvercommitTooLow", "more vCPUs are placed on %[1]s than an overcommit of %[2]s allows", "stop or move VMs there first")
 	PCIAddressInvalid  = define("PCIAddressInvalid", "%[1]q is not the address of a PCI device", "write it as 'lspci -D' does: 0000:65:00.0")
 	ParallelOutOfRange = define("ParallelOutOfRange", "%[1]s VMs at the same time are too many", "use 1 to %[2]s")
-	Qcow2Unsupported   = define("Qcow2Unsupported",
-		"no hypervisor for this spec can read the volume %[1]s, which has the format qcow2",
-		"use another volume")
-	RejoinAsHost = define("RejoinAsHost",
+	RejoinAsHost       = define("RejoinAsHost",
 		"the cluster has %[1]s servers, which is the limit",
 		"start the node with --role host, and repeat 'blixard cluster rejoin'")
 	RejoinMember = define("RejoinMember", "the node and this cluster are both of generation %[1]s",

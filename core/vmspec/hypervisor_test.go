@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -34,7 +35,7 @@ func TestEachFeatureRequiresItsCapability(t *testing.T) {
 
 func TestKindsAreNamedHypervisorOrAllAbleOnes(t *testing.T) {
 	for spec, want := range map[string]string{image: "QEMU or cloud-hypervisor", flake: "", flake + firecracker: "Firecracker"} {
-		wantEqual(t, hypervisor.Names(Kinds(parseSpec(t, spec), Qcow2)), want)
+		wantEqual(t, hypervisor.Names(Kinds(parseSpec(t, spec), hypervisor.Of(logv1.Capability_CAPABILITY_SHARES))), want)
 	}
 }
 

@@ -4,17 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/hypervisor"
-)
-
-// Qcow2 is the capability to use volumes in that format.
-var (
-	Qcow2     = hypervisor.Of(logv1.Capability_CAPABILITY_QCOW2)
-	WantQcow2 = schedule.Want{Bit: uint64(Qcow2), Name: hypervisor.Name(logv1.Capability_CAPABILITY_QCOW2)}
 )
 
 // ValidateVolume returns the first error in a volume's name and spec, or nil.
@@ -26,8 +18,8 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	if n := spec.GetSizeMib(); n == 0 || n > MaxDiskMiB {
 		return text.Invalid("spec.size_bytes", text.SizeOutOfRange, n, 1, MaxDiskMiB)
 	}
-	if format := spec.GetFormat(); format < 0 || format > logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		return text.Invalid("spec.format", text.Unknown, format, "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
+	if format := spec.GetFormat(); format < 0 || format > logv1.VolumeFormat_VOLUME_FORMAT_RAW {
+		return text.Invalid("spec.format", text.Unknown, format, "VOLUME_FORMAT_RAW")
 	}
 
 	switch {

@@ -9,8 +9,8 @@ import (
 
 func TestVolumeNeedsSizeAndKnownFormat(t *testing.T) {
 	f := newForm(t, "spec", func(s *logv1.VolumeSpec) *logv1.Error { return ValidateVolume("data", s) })
-	f.subForm(".size_bytes", "format: VOLUME_FORMAT_QCOW2 size_mib: %d").wantPositive(text.SizeOutOfRange, mibIn64TiB)
-	f.atField(".format").wantError("size_mib: 1 format: 9", text.Unknown, 9, "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
+	f.subForm(".size_bytes", "format: VOLUME_FORMAT_RAW size_mib: %d").wantPositive(text.SizeOutOfRange, mibIn64TiB)
+	f.atField(".format").wantError("size_mib: 1 format: VOLUME_FORMAT_QCOW2", text.Unknown, "VOLUME_FORMAT_QCOW2", "VOLUME_FORMAT_RAW")
 }
 
 func TestVolumesNeedImageThatWaitsForHost(t *testing.T) {

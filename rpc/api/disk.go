@@ -167,7 +167,7 @@ func (s diskService) writeVolume(
 		return nil, err
 	}
 	header := first.GetHeader()
-	spec := &logv1.VolumeSpec{SizeMib: header.SizeMib, Format: header.Format}
+	spec := &logv1.VolumeSpec{SizeMib: header.SizeMib}
 	if err := apierr.From(vmspec.ValidateVolume(opts.Name, spec)); err != nil {
 		return nil, err
 	}

@@ -12,7 +12,7 @@ import (
 func TestNodeDetailsListHypervisors(t *testing.T) {
 	// This QEMU has all capabilities except two.
 	can := slices.DeleteFunc(hypervisor.Get(blixardv1.Hypervisor_HYPERVISOR_QEMU).Can().List(), func(c logv1.Capability) bool {
-		return c == logv1.Capability_CAPABILITY_MIGRATE || c == logv1.Capability_CAPABILITY_QCOW2
+		return c == logv1.Capability_CAPABILITY_MIGRATE || c == logv1.Capability_CAPABILITY_DEVICES
 	})
 	notes := NodeDetails(&logv1.HostFacts{
 		Nix: true,
@@ -25,7 +25,7 @@ func TestNodeDetailsListHypervisors(t *testing.T) {
 	})
 	want := []string{
 		"KVM is not usable: /dev/kvm is not there",
-		"QEMU 7.2.22, emulates; without migrate, qcow2",
+		"QEMU 7.2.22, emulates; without migrate, devices",
 		"cloud-hypervisor: not installed",
 		"Firecracker 1.16.1, not usable without KVM",
 		"process no isolation",

@@ -21,7 +21,6 @@ const (
 	hotplug     = logv1.Capability_CAPABILITY_HOTPLUG
 	balloon     = logv1.Capability_CAPABILITY_BALLOON
 	devices     = logv1.Capability_CAPABILITY_DEVICES
-	qcow2       = logv1.Capability_CAPABILITY_QCOW2
 	machines    = logv1.Capability_CAPABILITY_MACHINE_TYPES
 	templates   = logv1.Capability_CAPABILITY_TEMPLATES
 	agent       = logv1.Capability_CAPABILITY_AGENT
@@ -40,7 +39,7 @@ var Table = withCapabilitySets([]Kind{
 		Met:        "7.2 without KVM, and 7.2 and 10.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
-			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, balloon: Yes, devices: Yes,
+			volumes: Yes, shares: Yes, networks: Yes, userNetwork: Yes, balloon: Yes, devices: Yes,
 			machines: Yes, templates: Yes, agent: Yes, console: Yes, copies: Yes,
 			hotplug: NotYet,
 		},
@@ -56,12 +55,12 @@ var Table = withCapabilitySets([]Kind{
 		Met:        "53.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, balloon: Yes, devices: Yes,
+			volumes: Yes, shares: Yes, networks: Yes, balloon: Yes, devices: Yes,
 			agent: Yes, console: Yes, copies: Yes,
 			hotplug: NotYet, templates: NotYet,
 		},
 		// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
-		since: map[logv1.Capability]string{volumes: "51", qcow2: "51"},
+		since: map[logv1.Capability]string{volumes: "51"},
 		why: map[logv1.Capability]string{
 			emulation: "needs KVM",
 			// The target may run only after the source has stopped permanently.
@@ -86,7 +85,6 @@ var Table = withCapabilitySets([]Kind{
 		why: map[logv1.Capability]string{
 			emulation:   "needs KVM",
 			migrate:     "can't move a running guest",
-			qcow2:       "supports only raw disks",
 			shares:      "can't share directories of its host",
 			userNetwork: "has no user network",
 			machines:    "has only one machine type",

@@ -93,7 +93,7 @@ func (b *bench) restoreVolume(order *logv1.VolumeOrder, content []byte) {
 	b.check(os.WriteFile(path, content, 0o600))
 	var parts []*logv1.VolumeData
 	collect := func(part *logv1.VolumeData) error { parts = append(parts, part); return nil }
-	b.check(storage.SendDisk(b.t.Context(), path, rawFormat, func() error { return nil }, collect))
+	b.check(storage.SendDisk(b.t.Context(), path, func() error { return nil }, collect))
 
 	order.Written = true
 	b.keepOnly(order)
@@ -267,30 +267,26 @@ func TestInterruptedBackupResumesVM(t *testing.T) {
 
 func TestBackupOfUnusedVolume(t *testing.T) {
 	t.Parallel()
-	for _, format := range []logv1.VolumeFormat{rawFormat, logv1.VolumeFormat_VOLUME_FORMAT_QCOW2} {
-		t.Run(format.String(), func(t *testing.T) {
-			b := newBench(t, onlyHypervisor(blixardv1.Hypervisor_HYPERVISOR_PROCESS))
-			want := make([]byte, 8<<20)
-			copy(want[3<<20-2:], "two pieces")
-			b.restoreVolume(volumeOrder("9-1", 8, format), want[:4<<20]) // the volume has grown since its backup
+	b := newBench(t, onlyHypervisor(blixardv1.Hypervisor_HYPERVISOR_PROCESS))
+	want := make([]byte, 8<<20)
+	copy(want[3<<20-2:], "two pieces")
+	b.restoreVolume(volumeOrder("9-1", 8, rawFormat), want[:4<<20]) // the volume has grown since its backup
 
-			first := b.backUp("9-1", savedVolume{}, nil)
-			if !bytes.Equal(first.content, want) || first.readBytes != 2*hostv1.PieceBytes {
-				t.Errorf("the content differs, or holes are among the %d bytes that were read", first.readBytes)
-			}
-			if again := b.backUp("9-1", first, nil); !again.Tracked || again.readBytes > 0 {
-				t.Errorf("read %d bytes of an untouched file", again.readBytes)
-			}
+	first := b.backUp("9-1", savedVolume{}, nil)
+	if !bytes.Equal(first.content, want) || first.readBytes != 2*hostv1.PieceBytes {
+		t.Errorf("the content differs, or holes are among the %d bytes that were read", first.readBytes)
+	}
+	if again := b.backUp("9-1", first, nil); !again.Tracked || again.readBytes > 0 {
+		t.Errorf("read %d bytes of an untouched file", again.readBytes)
+	}
 
-			path := b.h.volumes.DiskPath("9-1")
-			write := func() { b.overwrite(path, int64(bytes.Index(b.contentOf(path), []byte("pieces"))), []byte("PIECES")) }
-			if _, err := b.tryBackUp("9-1", first, write); !errors.Is(err, storage.ErrWritten) {
-				t.Errorf("a write during the backup: %v", err)
-			}
-			if next := b.backUp("9-1", first, nil); !bytes.Contains(next.content, []byte("two PIECES")) {
-				t.Error("the next backup lacks that write")
-			}
-		})
+	path := b.h.volumes.DiskPath("9-1")
+	write := func() { b.overwrite(path, int64(bytes.Index(b.contentOf(path), []byte("pieces"))), []byte("PIECES")) }
+	if _, err := b.tryBackUp("9-1", first, write); !errors.Is(err, storage.ErrWritten) {
+		t.Errorf("a write during the backup: %v", err)
+	}
+	if next := b.backUp("9-1", first, nil); !bytes.Contains(next.content, []byte("two PIECES")) {
+		t.Error("the next backup lacks that write")
 	}
 }
 

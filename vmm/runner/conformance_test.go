@@ -585,13 +585,10 @@ func testVolumes(t *testing.T, r rig) {
 		{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "raw"},
 		{Volume: volumeOrder("9-2", 16, rawFormat), Disk: "fixed", ReadOnly: true},
 	}
-	if r.kind.Answer(logv1.Capability_CAPABILITY_QCOW2) == hypervisor.Yes {
-		list = append(list, &logv1.VolumeConfig{Volume: volumeOrder("9-3", 16, qcow2Format), Disk: "qcow"})
-	}
 	start := func(uid string) (shim.Instance, *logv1.Assignment) {
 		i := newInstance(uid, 1)
 		a := r.vm(uid, "")
-		a.Spec.GetBoot().Cmdline += " blixard.note=raw,fixed,qcow"
+		a.Spec.GetBoot().Cmdline += " blixard.note=raw,fixed"
 		a.Volumes = list
 		r.must(vmm.Start, i, a)
 		r.awaitReady(i)
@@ -619,10 +616,6 @@ func testVolumes(t *testing.T, r rig) {
 	if r.real {
 		for _, words := range []string{`disk raw of 33554432 holds "uid=c-first attempt=1"`, `disk fixed of 33554432 holds ""`} {
 			r.awaitConsole(i.UID, words)
-		}
-		if r.kind.Answer(logv1.Capability_CAPABILITY_QCOW2) == hypervisor.Yes {
-			r.awaitConsole(i.UID, `disk qcow of 33554432 holds "uid=c-first attempt=1"`)
-			r.awaitConsole(i.UID, "disk qcow has a note now")
 		}
 	}
 	r.must(vmm.Kill, i, nil)

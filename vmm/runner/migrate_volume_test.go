@@ -1,9 +1,6 @@
 package runner
 
 import (
-	"encoding/binary"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -32,17 +29,7 @@ func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 // This test is TestMigrationKeepsDiskWrites for a volume.
 func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	formats := []logv1.VolumeFormat{qcow2Format}
-	if testtier.IsSlow() { // set by scripts/test-slow
-		formats = append(formats, rawFormat)
-	}
-	for _, format := range formats {
-		t.Run(strings.ToLower(strings.TrimPrefix(format.String(), "VOLUME_FORMAT_")), func(t *testing.T) { testVolumeMigration(t, format) })
-	}
-}
-
-func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
-	o := volumeOrder("1-9", 64, format)
+	o := volumeOrder("1-9", 64, rawFormat)
 	r := newMigrationFixture(t, countsOnDisk, func(a *logv1.Assignment) { a.Volumes = volumeMount(o, false) })
 	killed := func(i shim.Instance) func() {
 		return func() { killProcess(r.t.(*testing.T), r.to.queryShim(i).VM.PID) }
@@ -130,9 +117,7 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 	r.from.keepVolumes(r.index+1, removeOrder(o, 0))
 	r.from.awaitVolume(o, "open at the source", func(v *logv1.VolumeReport) bool { return v != nil && strings.Contains(v.Error, "has it open") })
 	left := lastOf(parseTicks(t, r.from.readConsole(migratingUID)))
-	if format == rawFormat {
-		assertDiskCounts(t, r.from.h.volumes.DiskPath(o.Uid), left)
-	}
+	assertDiskCounts(t, r.from.h.volumes.DiskPath(o.Uid), left)
 	r.from.must(vmm.Kill, r.source, nil)
 	r.from.awaitVolume(o, "gone from the source", func(v *logv1.VolumeReport) bool { return v == nil })
 	r.from.must(vmm.Remove, r.source, nil)
@@ -143,36 +128,7 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 	}
 	r.to.awaitVolume(o, "still there", func(v *logv1.VolumeReport) bool { return v != nil && v.Error == "" })
 	disk := r.to.h.volumes.DiskPath(o.Uid)
-	if format == qcow2Format {
-		disk = r.to.convertToRaw(o)
-	}
 	assertDiskCounts(t, disk, output)
-}
-
-// convertToRaw converts an unused qcow2 volume to a raw file, and returns its path.
-func (b guestBench) convertToRaw(o *logv1.VolumeOrder) string {
-	b.t.Helper()
-	is, err := os.ReadFile(b.h.volumes.DiskPath(o.Uid))
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	at64 := func(at uint64) uint64 { return binary.BigEndian.Uint64(is[at:]) & (1<<56 - 1) &^ 511 }
-	bits := binary.BigEndian.Uint32(is[20:])
-	l1 := at64(40)
-	cluster := uint64(1) << bits
-	raw := make([]byte, o.SizeMib<<20)
-	for at := uint64(0); at < uint64(len(raw)); at += cluster {
-		if l2 := at64(l1 + at/cluster/(cluster/8)*8); l2 != 0 {
-			if data := at64(l2 + at/cluster%(cluster/8)*8); data != 0 {
-				copy(raw[at:], is[data:min(data+cluster, uint64(len(is)))])
-			}
-		}
-	}
-	path := filepath.Join(b.t.(*testing.T).TempDir(), "raw")
-	if err := os.WriteFile(path, raw, 0o600); err != nil {
-		b.t.Fatal(err)
-	}
-	return path
 }
 
 // keepVolumes sends a Keep action.

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver/kvm"
-	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -39,10 +38,6 @@ func testPowerCut(t *testing.T, r rig) {
 	disks := []string{"own", "raw"}
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "own", SizeBytes: 16 << 20}}
 	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "raw"}}
-	if r.kind.Answer(logv1.Capability_CAPABILITY_QCOW2) == hypervisor.Yes {
-		disks = append(disks, "qcow")
-		a.Volumes = append(a.Volumes, &logv1.VolumeConfig{Volume: volumeOrder("9-2", 16, qcow2Format), Disk: "qcow"})
-	}
 	a.Spec.GetBoot().Cmdline += " blixard.note=" + strings.Join(disks, ",")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "up name=")

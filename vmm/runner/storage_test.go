@@ -20,8 +20,7 @@ import (
 )
 
 const (
-	rawFormat   = logv1.VolumeFormat_VOLUME_FORMAT_RAW
-	qcow2Format = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+	rawFormat = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 )
 
 func volumeOrder(uid string, mib uint64, format logv1.VolumeFormat) *logv1.VolumeOrder {
@@ -50,73 +49,67 @@ func streamOf(parts []*logv1.VolumeData) func() (*logv1.VolumeData, error) {
 // nothing.
 func TestVolumeTransferIsAtomic(t *testing.T) {
 	t.Parallel()
-	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
-		t.Run(format.String(), func(t *testing.T) {
-			b := newBench(t)
-			source := volumeOrder("1-1", 4, format)
-			target := volumeOrder("1-2", 4, format)
-			target.Written = true
-			b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(source, target), Revision: 3})
-			b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
-			f, err := os.OpenFile(b.h.volumes.DiskPath("1-1"), os.O_RDWR, 0)
-			if err != nil {
-				t.Fatal(err)
+	b := newBench(t)
+	source := volumeOrder("1-1", 4, rawFormat)
+	target := volumeOrder("1-2", 4, rawFormat)
+	target.Written = true
+	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(source, target), Revision: 3})
+	b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
+	f, err := os.OpenFile(b.h.volumes.DiskPath("1-1"), os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, at := range []int64{0, 1 << 20, 4<<20 - 3} {
+		if _, err := f.WriteAt([]byte("abc"), at); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.Close()
+	var parts []*logv1.VolumeData
+	if err := b.h.ReadDisk(context.Background(), "1-1", func(p *logv1.VolumeData) error {
+		parts = append(parts, p)
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if len(parts) > 10 {
+		t.Errorf("%d parts of nearly nothing", len(parts))
+	}
+	refuses := func(what string, list []*logv1.VolumeData) {
+		t.Helper()
+		if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || hostfs.Exists(filepath.Dir(b.h.volumes.DiskPath("1-2"))) {
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+	for n := range parts {
+		refuses("cut off", parts[:n])
+	}
+	for n := range parts { // drop each part, and flip some of its bits
+		refuses("a part is missing", append(append([]*logv1.VolumeData{}, parts[:n]...), parts[n+1:]...))
+		whole, _ := proto.Marshal(parts[n])
+		for bit := 0; bit < len(whole)*8; bit += 1 + len(whole)/50*8 {
+			bad := bytes.Clone(whole)
+			bad[bit/8] ^= 1 << (bit % 8)
+			p := &logv1.VolumeData{}
+			if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || (n == 0 && isEquivalentHeader(p, parts[0])) {
+				continue
 			}
-			if format == rawFormat {
-				for _, at := range []int64{0, 1 << 20, 4<<20 - 3} {
-					if _, err := f.WriteAt([]byte("abc"), at); err != nil {
-						t.Fatal(err)
-					}
-				}
-			}
-			f.Close()
-			var parts []*logv1.VolumeData
-			if err := b.h.ReadDisk(context.Background(), "1-1", func(p *logv1.VolumeData) error {
-				parts = append(parts, p)
-				return nil
-			}); err != nil {
-				t.Fatal(err)
-			}
-			if len(parts) > 10 {
-				t.Errorf("%d parts of nearly nothing", len(parts))
-			}
-			refuses := func(what string, list []*logv1.VolumeData) {
-				t.Helper()
-				if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || hostfs.Exists(filepath.Dir(b.h.volumes.DiskPath("1-2"))) {
-					t.Fatalf("%s: %v", what, err)
-				}
-			}
-			for n := range parts {
-				refuses("cut off", parts[:n])
-			}
-			for n := range parts { // drop each part, and flip some of its bits
-				refuses("a part is missing", append(append([]*logv1.VolumeData{}, parts[:n]...), parts[n+1:]...))
-				whole, _ := proto.Marshal(parts[n])
-				for bit := 0; bit < len(whole)*8; bit += 1 + len(whole)/50*8 {
-					bad := bytes.Clone(whole)
-					bad[bit/8] ^= 1 << (bit % 8)
-					p := &logv1.VolumeData{}
-					if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || (n == 0 && isEquivalentHeader(p, parts[0])) {
-						continue
-					}
-					list := append([]*logv1.VolumeData{}, parts...)
-					list[n] = p
-					refuses("a flipped bit", list)
-				}
-			}
-			if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts)); err != nil {
-				t.Fatal(err)
-			}
-			was, _ := os.ReadFile(b.h.volumes.DiskPath("1-1"))
-			is, err := os.ReadFile(b.h.volumes.DiskPath("1-2"))
-			if err != nil || !bytes.Equal(was, is) {
-				t.Fatal("the copy is another one", err)
-			}
-			refused := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts))
-			if !errors.Is(refused, storage.ErrTransfer) {
-				t.Fatal("it is written twice:", refused)
-			}
-		})
+			list := append([]*logv1.VolumeData{}, parts...)
+			list[n] = p
+			refuses("a flipped bit", list)
+		}
+	}
+	if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts)); err != nil {
+		t.Fatal(err)
+	}
+	was, _ := os.ReadFile(b.h.volumes.DiskPath("1-1"))
+	is, err := os.ReadFile(b.h.volumes.DiskPath("1-2"))
+	if err != nil || !bytes.Equal(was, is) {
+		t.Fatal("the copy is another one", err)
+	}
+	refused := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts))
+	if !errors.Is(refused, storage.ErrTransfer) {
+		t.Fatal("it is written twice:", refused)
 	}
 }
 

@@ -49,7 +49,7 @@ func (v *vm) openWorkDir(ctx context.Context, boot *driver.Boot) error {
 	if v.rec.Incoming {
 		acquire = v.h.volumes.AcquireIncoming
 	}
-	if err := v.h.volumes.AwaitConversions(ctx, assignment.Volumes); err != nil {
+	if err := v.h.volumes.AwaitBlockServers(ctx, assignment.Volumes); err != nil {
 		return err
 	}
 	disks, err := acquire(v.uid, assignment.Volumes)

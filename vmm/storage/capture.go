@@ -4,14 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 
-	"github.com/lima-vm/go-qcow2reader/image"
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
 // This file has the operations on volumes and files that package backup needs.
@@ -119,52 +116,4 @@ func copyContent(ctx context.Context, to *os.File, offset int64, from RawDisk, s
 		return copied, err
 	}
 	return copied, to.Truncate(offset + size)
-}
-
-// OpenContent returns the content of a file, and its size. That of a qcow2 image is the disk that a guest sees.
-func OpenContent(file *os.File, format logv1.VolumeFormat) (_ RawDisk, size int64, err error) {
-	if format != qcow2Format {
-		info, err := file.Stat()
-		if err != nil {
-			return nil, 0, err
-		}
-		return SparseFile{file}, info.Size(), nil
-	}
-
-	// The hypervisor has written the header, so it is checked like that of an upload.
-	defer recoverImagePanic(&err)
-	if _, err := recogniseImage(file); err != nil {
-		return nil, 0, err
-	}
-	size, err = qcow2.Size(file)
-	if err != nil {
-		return nil, 0, err
-	}
-	img, err := openQcow2(file)
-	return qcow2Disk{img}, size, err
-}
-
-// qcow2Disk is the RawDisk in an untrusted image.
-type qcow2Disk struct{ img image.Image }
-
-func (d qcow2Disk) ReadAt(buf []byte, offset int64) (_ int, err error) {
-	defer recoverImagePanic(&err)
-	return io.ReadFull(io.NewSectionReader(d.img, offset, int64(len(buf))), buf)
-}
-
-func (d qcow2Disk) SkipHole(offset int64) (_ int64, err error) {
-	defer recoverImagePanic(&err)
-
-	// The library follows an extent to the end of the range, so a short range keeps each call for data cheap.
-	for offset < d.img.Size() {
-		extent, err := d.img.Extent(offset, min(pieceBytes, d.img.Size()-offset))
-		if err != nil {
-			return 0, unreadableImageError(err)
-		}
-		if !extent.Zero || extent.Length <= 0 {
-			break
-		}
-		offset += extent.Length
-	}
-	return offset, nil
 }

@@ -55,11 +55,7 @@ func (v *Volumes) ensureCopy(order *logv1.VolumeOrder) error {
 		return errOtherCopy
 	}
 
-	// A conversion would hide that the file has shrunk.
 	if err := v.checkRecordedSize(order.Uid); err != nil {
-		return err
-	}
-	if err := v.finishConversion(record); err != nil {
 		return err
 	}
 	if err := v.beginReplication(order); err != nil {
@@ -67,11 +63,6 @@ func (v *Volumes) ensureCopy(order *logv1.VolumeOrder) error {
 	}
 	if v.isInUse(order.Uid) {
 		return nil
-	}
-
-	needsConversion := record.Format == qcow2Format && order.Format != qcow2Format
-	if needsConversion {
-		return v.startConversion(record)
 	}
 	return v.growCopy(order)
 }
@@ -197,7 +188,7 @@ func (v *Volumes) replicatedOrders() map[string]*logv1.VolumeOrder {
 // isServable reports whether a block server without a guest may open the file of a volume now.
 func (v *Volumes) isServable(record volumeRecord) bool {
 	uid := record.UID
-	if !v.isRaw(record) || v.busy[uid] != "" {
+	if v.busy[uid] != "" {
 		return false
 	}
 	if !blockserver.IsReplicated(v.dirOf(uid)) {
@@ -245,13 +236,9 @@ func (v *Volumes) openCopy(vm string, order *logv1.VolumeOrder, isIncoming bool,
 		return err
 	}
 
-	// A reader needs no block server, and can also use a file that is not converted yet.
+	// A reader needs no block server.
 	if disk.ReadOnly {
-		disk.Format = diskFormat(current.Format)
 		return nil
-	}
-	if current.Format == qcow2Format {
-		return errors.New("the volume is being converted to raw")
 	}
 
 	// After a failure of this disk, a session would drop the copies that the VM can move to.

@@ -30,7 +30,6 @@ func newCopyHost(t *testing.T, state string) copyHost {
 	servers.Close()
 	h.UseServers(servers)
 	h.check(h.Recover())
-	t.Cleanup(h.Close)
 	return h
 }
 
@@ -131,32 +130,6 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	h.check(left.Adopt(t.Context(), "1-1", "2-2"))
 	if r := h.keep(plain); r.Uid != "2-2" || r.Replication != nil {
 		t.Errorf("the attached volume is %v", r)
-	}
-}
-
-func TestConversionWaitsForTheVMAndSurvivesACrash(t *testing.T) {
-	h := newCopyHost(t, t.TempDir())
-	o := copyOrder(0, true)
-	old := &logv1.VolumeOrder{Uid: o.Uid, Format: logv1.VolumeFormat_VOLUME_FORMAT_QCOW2, SizeMib: o.SizeMib}
-	_, err := h.Acquire("vm", volumeMount(old, false))
-	h.check(err)
-	image, err := os.ReadFile(h.DiskPath(o.Uid))
-	h.check(err)
-	h.keep(o)
-	h.check(h.AwaitConversions(t.Context(), volumeMount(o, false)))
-	if r := h.keep(o); r.Format != old.Format || r.Error != "" {
-		t.Fatalf("the open volume is %v", r)
-	}
-	h.Release("vm")
-	h.check(h.AwaitConversions(t.Context(), volumeMount(old, false))) // the assignment is older than the list
-	if disks, err := h.Acquire("vm", volumeMount(old, false)); err != nil || disks[0].Format != "raw" || disks[0].Server == "" {
-		t.Fatalf("the next start has %+v (%v)", disks, err)
-	}
-	h.check(os.Rename(h.DiskPath(o.Uid), filepath.Join(h.dirOf(o.Uid), convertedDisk)))
-	h.check(os.WriteFile(h.DiskPath(o.Uid), image, 0o600))
-	newCopyHost(t, h.state)
-	if data, _ := os.ReadFile(h.DiskPath(o.Uid)); !bytes.Equal(data, make([]byte, 2<<20)) {
-		t.Errorf("after a crash before the last step, the disk has %d bytes that begin with %.4q", len(data), data)
 	}
 }
 

@@ -12,31 +12,21 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// Disk is a disk image that a hypervisor attaches to its guest.
+// Disk is a raw disk image that a hypervisor attaches to its guest.
 type Disk struct {
 	Name, Path string
 	ReadOnly   bool
-	Format     string // raw or qcow2
-	Bytes      int64  // as the guest sees it
+	Bytes      int64 // as the guest sees it
 	// Limits in bytes and operations per second; 0 is unlimited.
 	BytesPerSecond, OpsPerSecond uint64
 	// Server names the block server of a replicated disk. The runner then sets its NBD Socket, or replaces Path.
 	Server, Socket string
-}
-
-// diskFormat returns Disk.Format for the file of a volume.
-func diskFormat(format logv1.VolumeFormat) string {
-	if format == qcow2Format {
-		return "qcow2"
-	}
-	return "raw"
 }
 
 // ErrDiskFull means that the host has no space for a disk or a volume.

@@ -19,7 +19,6 @@
 // Each volume has a label, which tells a restored cluster whether the file is the newest: see label.go.
 //
 // A volume can be one of several copies. Package blockserver then writes it: see copies.go.
-// A qcow2 volume first becomes raw for that: see conversion.go.
 //
 // Each process that writes a disk holds a lock, which all other changes respect: see lock.go.
 //

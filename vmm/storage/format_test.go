@@ -11,16 +11,14 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-func hasExt4(t *testing.T, path string, format logv1.VolumeFormat) bool {
+func hasExt4(t *testing.T, path string) bool {
 	t.Helper()
 	file, err := os.Open(path)
 	mustSucceed(t, err)
 	defer file.Close()
-	disk, _, err := OpenContent(file, format)
-	mustSucceed(t, err)
 
 	magic := make([]byte, 2)
-	_, err = disk.ReadAt(magic, 0x438)
+	_, err = file.ReadAt(magic, 0x438)
 	mustSucceed(t, err)
 	return string(magic) == "\x53\xef"
 }
@@ -32,7 +30,6 @@ func TestWhichNewVolumesAreFormatted(t *testing.T) {
 		want  bool
 	}{
 		{"a named volume", &logv1.VolumeOrder{SizeMib: 16}, true},
-		{"a qcow2 volume", &logv1.VolumeOrder{SizeMib: 16, Format: qcow2Format}, true},
 		{"a writable layer", &logv1.VolumeOrder{SizeMib: 16, Owner: "1-3", Disk: bootspec.WritableLayerDisk}, true},
 		{"a writer", &logv1.VolumeOrder{SizeMib: 16, Replication: &logv1.ReplicationOrder{Writer: true}}, true},
 		{"a mirror", &logv1.VolumeOrder{SizeMib: 16, Replication: &logv1.ReplicationOrder{}}, false},
@@ -45,7 +42,7 @@ func TestWhichNewVolumesAreFormatted(t *testing.T) {
 
 			volumes.SetOrders(orderList(c.order), 1)
 
-			if got := hasExt4(t, volumes.DiskPath("1-1"), c.order.Format); got != c.want {
+			if got := hasExt4(t, volumes.DiskPath("1-1")); got != c.want {
 				t.Errorf("has a file system: %t, want %t", got, c.want)
 			}
 		})
@@ -66,7 +63,7 @@ func TestInterruptedFormatLeavesNoVolume(t *testing.T) {
 
 	mustSucceed(t, os.Remove(killed))
 	volumes.RetryOrders()
-	if !hasExt4(t, volumes.DiskPath("1-1"), rawFormat) {
+	if !hasExt4(t, volumes.DiskPath("1-1")) {
 		t.Error("the second attempt has created no file system")
 	}
 }
@@ -78,7 +75,7 @@ func TestFileSystemSurvivesPowerCut(t *testing.T) {
 	volumes.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 1)
 	powerCycle(disk)
 
-	if !hasExt4(t, volumes.DiskPath("1-1"), rawFormat) {
+	if !hasExt4(t, volumes.DiskPath("1-1")) {
 		t.Error("the volume exists without its file system")
 	}
 }

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"crypto/sha256"
@@ -11,9 +12,11 @@ import (
 	"path/filepath"
 	"testing"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // imageContent is the disk in testdata/compressed.qcow2, which qemu-img convert -c made.
@@ -123,4 +126,29 @@ func (s *volumeFixture) openDisk(store *artifact.Store, d *blixardv1.Disk) error
 	defer s.Release("vm")
 	_, err := s.Acquire("vm", volumeMount(o, false))
 	return err
+}
+
+func TestUploadedQcow2BecomesSparseRawVolume(t *testing.T) {
+	image, err := os.Open("testdata/compressed.qcow2")
+	mustSucceed(t, err)
+	defer image.Close()
+	var stream bytes.Buffer
+	send := partWriter(&stream)
+	header := &logv1.VolumeHeader{Format: qcow2Format, SizeMib: 8, Bytes: uint64(fileSize(image.Name()))}
+	sum, err := sendFile(t.Context(), image, header, send)
+	mustSucceed(t, err)
+	mustSucceed(t, send(sum.endMessage()))
+
+	volumes := newVolumeFixture(t, t.TempDir())
+	order := volumeOrder("1-1", 8, rawFormat)
+	order.Written = true
+	volumes.SetOrders(orderList(order), 1)
+	mustSucceed(t, volumes.Receive(t.Context(), order.Uid, nil, partReader(bufio.NewReader(&stream))))
+
+	path := volumes.DiskPath(order.Uid)
+	content, err := os.ReadFile(path)
+	mustSucceed(t, err)
+	if !bytes.Equal(content, imageContent()) || hostfs.Usage(path) >= 8<<20 {
+		t.Errorf("the volume is not the sparse disk of the image: it has %d bytes, and uses %d", len(content), hostfs.Usage(path))
+	}
 }

@@ -82,6 +82,15 @@ func (v *Volumes) beginReplication(order *logv1.VolumeOrder) error {
 // serverEndTimeout is how long a start waits for the last block server of a volume that has one copy again.
 const serverEndTimeout = 10 * time.Second
 
+// AwaitBlockServers waits for the last block servers of those volumes of a starting VM that have one copy again.
+// It returns only the error of ctx, because Acquire reports a server that remains.
+func (v *Volumes) AwaitBlockServers(ctx context.Context, mounts []*logv1.VolumeConfig) error {
+	for _, mount := range mounts {
+		v.awaitEndOfReplication(ctx, mount.GetVolume())
+	}
+	return ctx.Err()
+}
+
 // awaitEndOfReplication waits while a block server keeps a guest from opening a volume directly.
 func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.VolumeOrder) {
 	if !v.Has(assigned.GetUid()) || !blockserver.IsReplicated(v.dirOf(assigned.Uid)) {

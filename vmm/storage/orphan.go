@@ -76,8 +76,6 @@ type Orphan struct {
 	Time   time.Time `json:"time"`
 	// FileBytes is the size that the file has durably had: see size.go.
 	FileBytes int64 `json:"fileBytes,omitempty"`
-	// Qcow2MiB is the size of the disk in a qcow2 image, and 0 for another file.
-	Qcow2MiB uint64 `json:"qcow2MiB,omitempty"`
 }
 
 // Add durably moves a file or directory to the orphaned files. Add sets the Time and the Bytes of the description.
@@ -216,10 +214,7 @@ func (l *Orphans) describe(id string) *logv1.OrphanedDisk {
 	}
 
 	// Only a disk image has a format.
-	if orphan.Qcow2MiB > 0 {
-		disk.Format = qcow2Format
-		disk.SizeMib = orphan.Qcow2MiB
-	} else if size, isRegular := regularSize(data); isRegular {
+	if size, isRegular := regularSize(data); isRegular {
 		disk.Format = rawFormat
 		disk.SizeMib = ceilMiB(size)
 	}
@@ -300,7 +295,7 @@ func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk
 // orphanOf describes the present file of a volume as an orphaned disk.
 func (v *Volumes) orphanOf(uid, reason string) Orphan {
 	record, _ := v.readRecord(uid) // without a record, the disk has no names
-	orphan := Orphan{
+	return Orphan{
 		VM:        record.vmName(),
 		VMUID:     record.Owner,
 		Disk:      cmp.Or(record.Disk, record.Name),
@@ -308,11 +303,6 @@ func (v *Volumes) orphanOf(uid, reason string) Orphan {
 		Reason:    reason,
 		FileBytes: v.recordedSize(uid),
 	}
-	if record.Format == qcow2Format {
-		report, _ := v.inspect(uid) // an image without a header counts as a raw file
-		orphan.Qcow2MiB = report.GetSizeMib()
-	}
-	return orphan
 }
 
 // noteRemoval updates the inventory after an orphaned disk has gone, which may have been a volume.

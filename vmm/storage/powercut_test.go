@@ -114,17 +114,3 @@ func TestReceivedDirectorySurvivesPowerCut(t *testing.T) {
 
 	wantFilePrefix(t, filepath.Join(target.DiskPath(order.Uid), "link"), "received")
 }
-
-// Only the header changes, so recording the size of the file syncs nothing.
-func TestGrownQcow2VolumeSurvivesPowerCut(t *testing.T) {
-	disk := testtier.NewDisk(t)
-	volumes := newVolumeFixture(t, disk.Dir)
-	volumes.SetOrders(orderList(volumeOrder("1-1", 8, qcow2Format)), 1)
-
-	volumes.SetOrders(orderList(volumeOrder("1-1", 16, qcow2Format)), 2)
-	powerCycle(disk)
-
-	if r := newVolumeFixture(t, disk.Dir).reportOf("1-1"); r.SizeMib != 16 {
-		t.Errorf("the volume is %v", r)
-	}
-}

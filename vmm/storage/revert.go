@@ -109,7 +109,7 @@ func (v *Volumes) Revert(ctx context.Context, assignment *logv1.Assignment, from
 func (v *Volumes) prepareRevert(
 	ctx context.Context, assignment *logv1.Assignment, from *logv1.RestoreFrom, snapshot string, mounts []*logv1.VolumeConfig,
 ) (plan revertPlan, err error) {
-	if err := v.AwaitConversions(ctx, mounts); err != nil {
+	if err := v.AwaitBlockServers(ctx, mounts); err != nil {
 		return plan, err
 	}
 	orders, err := v.awaitAlone(ctx, mounts)
@@ -321,7 +321,6 @@ func (v *Volumes) ensureReplaceable(order *logv1.VolumeOrder) error {
 		return err
 	}
 
-	// A conversion to raw may begin here, and then reserves the volume.
 	if order.Replication != nil {
 		if err := v.ensure(order); err != nil {
 			return err

@@ -26,14 +26,13 @@ type revertScene struct {
 
 var testRestore = &logv1.RestoreFrom{Name: "nightly", Index: 7}
 
-// wordOffset lies behind the header of a qcow2 image.
 const wordOffset = 4096
 
-func newRevertScene(t *testing.T, state string, format logv1.VolumeFormat) *revertScene {
+func newRevertScene(t *testing.T, state string) *revertScene {
 	s := &revertScene{
 		copyHost: copyHost{t: t, state: state},
 		own:      &logv1.VolumeOrder{Uid: "1-1", Name: "db.root.1-9", Owner: "1-9", Disk: "root", SizeMib: 2, Format: rawFormat},
-		named:    &logv1.VolumeOrder{Uid: "1-2", Name: "data", SizeMib: 2, Format: format},
+		named:    &logv1.VolumeOrder{Uid: "1-2", Name: "data", SizeMib: 2, Format: rawFormat},
 		snapshot: t.TempDir(),
 	}
 	s.vm = &logv1.Assignment{Uid: "1-9", Name: "db", Volumes: []*logv1.VolumeConfig{{Volume: s.own, Disk: "root"}, {Volume: s.named, Disk: "data"}}}
@@ -123,26 +122,22 @@ func (s *revertScene) replicate(mirror *logv1.CopyPeer) {
 }
 
 func TestRevertOrphansOnlyNamedVolumesAndKeepsTheirSize(t *testing.T) {
-	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
-		t.Run(format.String(), func(t *testing.T) {
-			s := newRevertScene(t, t.TempDir(), format)
-			s.named.SizeMib = 5
-			s.keep(s.own, s.named)
-			s.revertCompletely()
+	s := newRevertScene(t, t.TempDir())
+	s.named.SizeMib = 5
+	s.keep(s.own, s.named)
+	s.revertCompletely()
 
-			s.wantAll("saved")
-			if orphan := s.wantOrphans("data=later")[0]; orphan.Format != format || orphan.SizeMib != 5 {
-				t.Errorf("the orphaned disk is %v", orphan)
-			}
-			if report, err := s.inspect(s.named.Uid); report.GetSizeMib() != 5 {
-				t.Errorf("the volume is %v (%v), want 5 MiB", report, err)
-			}
-		})
+	s.wantAll("saved")
+	if orphan := s.wantOrphans("data=later")[0]; orphan.Format != rawFormat || orphan.SizeMib != 5 {
+		t.Errorf("the orphaned disk is %v", orphan)
+	}
+	if report, err := s.inspect(s.named.Uid); report.GetSizeMib() != 5 {
+		t.Errorf("the volume is %v (%v), want 5 MiB", report, err)
 	}
 }
 
 func TestLastRevertRemovesTheDirectoryOfReverts(t *testing.T) {
-	s := newRevertScene(t, t.TempDir(), rawFormat)
+	s := newRevertScene(t, t.TempDir())
 	other := s.stageDir("other", stagePrepared)
 	s.check(os.MkdirAll(other, 0o700))
 
@@ -193,7 +188,7 @@ func TestInterruptedRevertCoversAllVolumesOrNone(t *testing.T) {
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			s := newRevertScene(t, t.TempDir(), rawFormat)
+			s := newRevertScene(t, t.TempDir())
 			s.check(s.revert())
 			c.crash(s)
 			s.restartDaemon()
@@ -219,7 +214,7 @@ func TestRefusedRevertChangesNoVolume(t *testing.T) {
 	}
 	for want, arrange := range obstacles {
 		t.Run(want, func(t *testing.T) {
-			s := newRevertScene(t, t.TempDir(), rawFormat)
+			s := newRevertScene(t, t.TempDir())
 			arrange(s)
 			if err := s.revert(); err == nil || !strings.Contains(err.Error(), want) {
 				t.Fatalf("got %v", err)
@@ -233,7 +228,7 @@ func TestRefusedRevertChangesNoVolume(t *testing.T) {
 }
 
 func TestRevertReplacesLostFiles(t *testing.T) {
-	s := newRevertScene(t, t.TempDir(), rawFormat)
+	s := newRevertScene(t, t.TempDir())
 	s.check(os.RemoveAll(s.dirOf(s.own.Uid)))
 	s.check(os.Truncate(s.DiskPath(s.named.Uid), 1<<20))
 
@@ -255,7 +250,7 @@ func TestRevertReplacesLostFiles(t *testing.T) {
 func TestRevertWaitsForMirrors(t *testing.T) {
 	mirrors := map[string]*logv1.CopyPeer{"in sync": {InSync: true, Retiring: true}, "catching up": {}}
 	for name, mirror := range mirrors {
-		s := newRevertScene(t, t.TempDir(), rawFormat)
+		s := newRevertScene(t, t.TempDir())
 		s.replicate(mirror)
 		if _, err := s.reserveAlone(s.vm.Volumes); !errors.Is(err, errMirrorsInSync) {
 			t.Errorf("beside a mirror that is %s: %v", name, err)
@@ -264,7 +259,7 @@ func TestRevertWaitsForMirrors(t *testing.T) {
 }
 
 func TestFailingRevertOfCopiesOrphansEachFileOnce(t *testing.T) {
-	s := newRevertScene(t, t.TempDir(), rawFormat)
+	s := newRevertScene(t, t.TempDir())
 	s.replicate(&logv1.CopyPeer{Retiring: true})
 	for range 3 {
 		s.check(s.revert())
@@ -278,23 +273,8 @@ func TestFailingRevertOfCopiesOrphansEachFileOnce(t *testing.T) {
 	}
 }
 
-func TestRevertConvertsDiskThatHasGotCopies(t *testing.T) {
-	s := newRevertScene(t, t.TempDir(), qcow2Format)
-	s.replicate(&logv1.CopyPeer{Retiring: true})
-	s.check(s.AwaitConversions(t.Context(), s.vm.Volumes))
-	s.writeAll("later")
-	s.revertCompletely()
-
-	// The word of the snapshot is in the header of the image, and the disk itself is blank.
-	content, err := os.ReadFile(s.DiskPath(s.named.Uid))
-	s.check(err)
-	if !slices.Equal(content, make([]byte, 2<<20)) {
-		t.Errorf("the volume has %d bytes, and begins with %.8q", len(content), content)
-	}
-}
-
 func TestCloneGetsNewVolumes(t *testing.T) {
-	s := newRevertScene(t, t.TempDir(), qcow2Format)
+	s := newRevertScene(t, t.TempDir())
 	twin := *s
 	twin.vm = proto.CloneOf(s.vm)
 	for _, m := range twin.vm.Volumes {
@@ -310,7 +290,7 @@ func TestCloneGetsNewVolumes(t *testing.T) {
 
 func TestRestoredVolumeSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	s := newRevertScene(t, disk.Dir, rawFormat)
+	s := newRevertScene(t, disk.Dir)
 	cutPower := func() {
 		powerCycle(disk)
 		s.restartDaemon()

@@ -20,8 +20,6 @@ import (
 // A size is recorded only after the file was synced, so at any time, also after a power cut:
 //
 //	recorded size <= size of an undamaged file
-//
-// A qcow2 file grows while its guest writes, and its size is recorded again afterwards.
 
 // ErrShrunk means that the file of a disk is smaller than it was.
 var ErrShrunk = errors.New("the file is smaller than it was")

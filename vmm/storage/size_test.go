@@ -66,10 +66,8 @@ func TestShrunkVolumeIsLostUntilItsFileIsBack(t *testing.T) {
 		format logv1.VolumeFormat
 		size   int64
 	}{
-		"an empty raw file":             {rawFormat, 0},
-		"a raw file without one byte":   {rawFormat, 8<<20 - 1},
-		"an empty qcow2 file":           {qcow2Format, 0},
-		"a qcow2 file with only a head": {qcow2Format, 4096},
+		"an empty raw file":           {rawFormat, 0},
+		"a raw file without one byte": {rawFormat, 8<<20 - 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			state := t.TempDir()
@@ -105,24 +103,6 @@ func TestGrownVolumeMustKeepItsNewSize(t *testing.T) {
 
 	resize(t, s.DiskPath("1-1"), 8<<20)
 	s.wantShrunk(grown, 8<<20)
-}
-
-func TestQcow2VolumeMustKeepTheClustersOfItsGuest(t *testing.T) {
-	s := newVolumeFixture(t, t.TempDir())
-	o := volumeOrder("1-1", 8, qcow2Format)
-	s.SetOrders(orderList(o), 1)
-	path := s.DiskPath(o.Uid)
-	blank := sizeOf(t, path)
-
-	if _, err := s.Acquire("a", volumeMount(o, false)); err != nil {
-		t.Fatal(err)
-	}
-	resize(t, path, blank+1<<20)
-	s.Release("a")
-	s.ApplyPending()
-
-	resize(t, path, blank)
-	s.wantShrunk(o, blank)
 }
 
 func TestShrunkVolumeGetsNoFurtherReader(t *testing.T) {

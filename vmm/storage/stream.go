@@ -17,7 +17,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
-	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
 // A disk is transferred as a header, its non-zero chunks in ascending order, and an end message with
@@ -170,11 +169,7 @@ func receiveChunks(file *os.File, size, limit uint64, next nextFunc) error {
 	if err := file.Truncate(int64(size)); err != nil {
 		return err
 	}
-	return writeChunks(file, limit, next)
-}
 
-// writeChunks is receiveChunks for a disk that has its size, and is all zeros. The writes ascend.
-func writeChunks(disk io.WriterAt, limit uint64, next nextFunc) error {
 	sum := newChunkSum()
 	previousEnd := uint64(0)
 	for {
@@ -194,7 +189,7 @@ func writeChunks(disk io.WriterAt, limit uint64, next nextFunc) error {
 			}
 			sum.addChunk(chunk)
 			previousEnd = chunk.Offset + uint64(len(chunk.Data))
-			if _, err := disk.WriteAt(chunk.Data, int64(chunk.Offset)); err != nil {
+			if _, err := file.WriteAt(chunk.Data, int64(chunk.Offset)); err != nil {
 				return err
 			}
 
@@ -223,7 +218,7 @@ func checkChunk(chunk *logv1.VolumeChunk, start, limit uint64) error {
 
 // SendDisk sends the disk image at path. verify is called after the last chunk, and returns an error if
 // a VM may have written to the disk in the meantime. The stream then has no end message.
-func SendDisk(ctx context.Context, path string, format logv1.VolumeFormat, verify func() error, send func(*logv1.VolumeData) error) error {
+func SendDisk(ctx context.Context, path string, verify func() error, send func(*logv1.VolumeData) error) error {
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrTransfer, err)
@@ -234,16 +229,8 @@ func SendDisk(ctx context.Context, path string, format logv1.VolumeFormat, verif
 	if err != nil {
 		return err
 	}
-	header := &logv1.VolumeHeader{Format: format, Bytes: uint64(before.Size()), SizeMib: ceilMiB(before.Size())}
-	if format == qcow2Format {
-		virtualSize, err := qcow2.Size(file)
-		if err != nil {
-			return fmt.Errorf("%w: %w", ErrTransfer, err)
-		}
-		header.SizeMib = ceilMiB(virtualSize)
-	}
 
-	sum, err := sendFile(ctx, file, header, send)
+	sum, err := sendFile(ctx, file, rawHeader(before.Size()), send)
 	if err != nil {
 		return err
 	}

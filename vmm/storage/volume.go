@@ -1,15 +1,12 @@
 package storage
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,7 +18,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
-	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
 // Volumes manages the volumes of this host. Each is a directory:
@@ -48,9 +44,7 @@ type Volumes struct {
 	observe     func(*logv1.VolumeInventory)
 	log         *slog.Logger
 	servers     *blockserver.Supervisor
-	orphans     *Orphans        // set by NewOrphans
-	ctx         context.Context // ends with Close
-	cancel      context.CancelFunc
+	orphans     *Orphans // set by NewOrphans
 
 	revertsMu sync.Mutex // keeps the end of one revert from removing RevertsDir while another one begins
 
@@ -67,11 +61,9 @@ type Volumes struct {
 	lastReported *logv1.VolumeInventory
 
 	// These maps are by volume, and concern replicated volumes.
-	lastCopy         map[string]uint64             // the copy that existed refers to
-	guests           map[string]*guestServer       // of the VM that writes the volume
-	assigned         map[string]*logv1.VolumeOrder // from the assignment of that VM
-	conversions      map[string]chan struct{}      // closed at the end
-	conversionErrors map[string]error              // until RetryOrders
+	lastCopy map[string]uint64             // the copy that existed refers to
+	guests   map[string]*guestServer       // of the VM that writes the volume
+	assigned map[string]*logv1.VolumeOrder // from the assignment of that VM
 }
 
 const (
@@ -79,7 +71,7 @@ const (
 	volumeDisk = blockserver.DiskFile
 
 	rawFormat       = logv1.VolumeFormat_VOLUME_FORMAT_RAW
-	qcow2Format     = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+	qcow2Format     = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 // only of an upload
 	directoryFormat = logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
 
 	// recordVersion is volumeRecord.Version for a new volume.
@@ -126,14 +118,11 @@ func (r volumeRecord) vmName() string {
 
 // NewVolumes returns the volumes below the directory state. observe gets each new inventory.
 func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.VolumeInventory)) *Volumes {
-	ctx, cancel := context.WithCancel(context.Background())
 	return &Volumes{
 		root:    filepath.Join(state, "volumes"),
 		trash:   trash,
 		observe: observe,
 		log:     log,
-		ctx:     ctx,
-		cancel:  cancel,
 
 		pending: map[string]bool{},
 		listed:  map[string]listedVolume{},
@@ -142,16 +131,14 @@ func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.Volum
 		busy:    map[string]string{},
 		failed:  map[string]string{},
 
-		lastCopy:         map[string]uint64{},
-		guests:           map[string]*guestServer{},
-		assigned:         map[string]*logv1.VolumeOrder{},
-		conversions:      map[string]chan struct{}{},
-		conversionErrors: map[string]error{},
+		lastCopy: map[string]uint64{},
+		guests:   map[string]*guestServer{},
+		assigned: map[string]*logv1.VolumeOrder{},
 	}
 }
 
-// Recover creates the directory of volumes, removes the incomplete ones of an earlier daemon, and finishes its
-// conversions. It continues after an error, and returns all errors.
+// Recover creates the directory of volumes, and removes the incomplete ones of an earlier daemon.
+// It continues after an error, and returns all errors.
 func (v *Volumes) Recover() error {
 	incomplete, err := filepath.Glob(filepath.Join(v.root, "*"+tempSuffix))
 	errs := []error{err}
@@ -162,30 +149,8 @@ func (v *Volumes) Recover() error {
 		errs = append(errs, os.RemoveAll(dir))
 	}
 
-	converted, _ := filepath.Glob(filepath.Join(v.root, "*", convertedDisk)) // a bad pattern has failed above too
-	for _, path := range converted {
-		uid := filepath.Base(filepath.Dir(path))
-		record, err := v.readRecord(uid)
-		if err != nil {
-			continue // the inventory shows the error
-		}
-		errs = append(errs, v.finishConversion(record))
-	}
-
 	errs = append(errs, durable.MkdirAll(v.root, 0o700))
 	return errors.Join(errs...)
-}
-
-// Close cancels the conversions, and waits for them.
-func (v *Volumes) Close() {
-	v.mu.Lock()
-	v.cancel()
-	running := slices.Collect(maps.Values(v.conversions))
-	v.mu.Unlock()
-
-	for _, done := range running {
-		<-done
-	}
 }
 
 // Dir returns the directory with all volumes.
@@ -284,17 +249,10 @@ func (v *Volumes) inspectData(report *logv1.VolumeReport) error {
 		return fmt.Errorf("%s is not a regular file", path)
 	}
 
-	size := info.Size()
-	var headerErr error
-	if report.Format == qcow2Format {
-		size, headerErr = qcow2.Size(file)
-	}
-	report.SizeMib = uint64(size) >> 20
-
-	// A qcow2 file that has shrunk may also lack its header, so the loss is reported first.
+	report.SizeMib = uint64(info.Size()) >> 20
 	if err := v.checkRecordedSize(report.Uid); err != nil {
 		report.Fault = logv1.FileFault_FILE_FAULT_SHRUNK
 		return err
 	}
-	return headerErr
+	return nil
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/ext4"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
-	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
 // Fill creates the data of a new volume at a path: a file, or a directory. The caller syncs the data.
@@ -43,12 +42,7 @@ func FillBlank(ctx context.Context, order *logv1.VolumeOrder) Fill {
 	if !needsFileSystem(order) {
 		return fillZeros(order)
 	}
-
-	format := ext4.Format
-	if order.Format == qcow2Format {
-		format = formatQcow2
-	}
-	return fillFile(func(f *os.File) error { return format(ctx, f, orderedBytes(order)) })
+	return fillFile(func(f *os.File) error { return ext4.Format(ctx, f, orderedBytes(order)) })
 }
 
 // needsFileSystem reports whether a blank volume is formatted. A mirror gets the file system of its writer.
@@ -60,37 +54,12 @@ func needsFileSystem(order *logv1.VolumeOrder) bool {
 	return isMountable && orderedBytes(order) >= abi.MinFormattedBytes
 }
 
-// formatQcow2 is ext4.Format for the disk in a new qcow2 image.
-func formatQcow2(ctx context.Context, file *os.File, size int64) error {
-	raw, err := CreateScratch(filepath.Dir(file.Name()))
-	if err != nil {
-		return err
-	}
-	defer raw.Close()
-	if err := ext4.Format(ctx, raw, size); err != nil {
-		return err
-	}
-
-	image, err := qcow2.NewWriter(file, size)
-	if err != nil {
-		return err
-	}
-	return eachChunk(ctx, SparseFile{raw}, size, func(chunk *logv1.VolumeChunk) error {
-		_, err := image.WriteAt(chunk.Data, int64(chunk.Offset))
-		return err
-	})
-}
-
 // fillZeros returns the Fill of a disk that has only zeros, or of an empty directory.
 func fillZeros(order *logv1.VolumeOrder) Fill {
-	size := orderedBytes(order)
-	switch order.Format {
-	case directoryFormat:
+	if order.Format == directoryFormat {
 		return FillDirectory
-	case qcow2Format:
-		return fillFile(func(f *os.File) error { return qcow2.Create(f, size) })
 	}
-	return fillFile(func(f *os.File) error { return f.Truncate(size) })
+	return fillFile(func(f *os.File) error { return f.Truncate(orderedBytes(order)) })
 }
 
 // IsNew reports whether a volume has never existed, and this host is to create it.
@@ -156,7 +125,7 @@ func (v *Volumes) reserveNew(assigned *logv1.VolumeOrder) (*logv1.VolumeOrder, e
 	return order, nil
 }
 
-// fitToOrder gives the file of a new volume its owner, and a raw file its size.
+// fitToOrder gives the file of a new volume its owner and its size.
 func fitToOrder(path string, order *logv1.VolumeOrder) error {
 	if order.Format == directoryFormat {
 		return nil
@@ -173,9 +142,6 @@ func fitToOrder(path string, order *logv1.VolumeOrder) error {
 		return err
 	}
 
-	if order.Format == qcow2Format {
-		return nil
-	}
 	size := orderedBytes(order)
 	if info.Size() < size {
 		return os.Truncate(path, size)

@@ -25,85 +25,80 @@ func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 // An arriving copy is unusable until the cluster confirms it or its VM takes over. An order to
 // remove the arriving copy applies only until then.
 func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
-	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
-		t.Run(format.String(), func(t *testing.T) {
-			state := t.TempDir()
-			s := newVolumeFixture(t, state)
-			o := volumeOrder("1-1", 16, format)
-			o.Format = format
-			incoming := func(migration uint64) error {
-				_, err := s.Acquire("a", volumeMount(arrivingOrder(o, migration, false), false))
-				return err
-			}
-			refused := func(what, why string, err error) {
-				t.Helper()
-				if err == nil || !strings.Contains(err.Error(), why) {
-					t.Errorf("%s: %v", what, err)
-				}
-			}
-			if err := incoming(10); err != nil {
-				t.Fatal("it comes before the orders of its time have: ", err)
-			}
-			s.Release("a")
-			if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 10 || r.SizeMib != 16 {
-				t.Fatal(r)
-			}
-			// After the migration has ended, a late Receive is rejected.
-			s.SetOrders(orderList(arrivingOrder(o, 10, true)), 12)
-			if r := s.reportOf("1-1"); !r.Absent {
-				t.Fatal(r)
-			}
-			refused("it comes after its end", "has ended", incoming(10))
+	state := t.TempDir()
+	s := newVolumeFixture(t, state)
+	o := volumeOrder("1-1", 16, rawFormat)
+	incoming := func(migration uint64) error {
+		_, err := s.Acquire("a", volumeMount(arrivingOrder(o, migration, false), false))
+		return err
+	}
+	refused := func(what, why string, err error) {
+		t.Helper()
+		if err == nil || !strings.Contains(err.Error(), why) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	if err := incoming(10); err != nil {
+		t.Fatal("it comes before the orders of its time have: ", err)
+	}
+	s.Release("a")
+	if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 10 || r.SizeMib != 16 {
+		t.Fatal(r)
+	}
+	// After the migration has ended, a late Receive is rejected.
+	s.SetOrders(orderList(arrivingOrder(o, 10, true)), 12)
+	if r := s.reportOf("1-1"); !r.Absent {
+		t.Fatal(r)
+	}
+	refused("it comes after its end", "has ended", incoming(10))
 
-			s.SetOrders(orderList(arrivingOrder(o, 20, false)), 20)
-			if r := s.reportOf("1-1"); !r.Absent {
-				t.Fatal("it is made before its VM comes: ", r)
-			}
-			if err := incoming(20); err != nil {
-				t.Fatal(err)
-			}
-			s.SetOrders(orderList(arrivingOrder(o, 20, true)), 22)
-			if r := s.reportOf("1-1"); !r.Arriving || !strings.Contains(r.Error, "has it open") {
-				t.Fatal(r)
-			}
-			// The mark survives a daemon restart.
-			s = newVolumeFixture(t, state)
-			if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 20 {
-				t.Fatal(r)
-			}
-			_, err := s.Acquire("b", volumeMount(confirmedOrder(o, 0), false))
-			refused("a VM starts with it", "incomplete copy", err)
-			s.SetOrders(orderList(confirmedOrder(o, 7)), 23)
-			refused("it is the volume of another time", "incomplete copy", s.Claim(volumeMount(confirmedOrder(o, 7), false)))
-			if r := s.reportOf("1-1"); !r.Arriving || r.Error == "" {
-				t.Fatal(r)
-			}
-			// The cluster confirms the arrival.
-			s.SetOrders(orderList(confirmedOrder(o, 20)), 24)
-			if r := s.reportOf("1-1"); r.Arriving || r.Copy != 20 || r.Error != "" {
-				t.Fatal(r)
-			}
-			// Orders for another copy, or for an arriving copy, do not remove the volume.
-			s.SetOrders(orderList(removeOrder(o, 0)), 25)
-			s.SetOrders(orderList(arrivingOrder(o, 20, true)), 26)
-			s.SetOrders(orderList(removeOrder(o, 21)), 27)
-			if r := s.reportOf("1-1"); r.Absent {
-				t.Fatal("the volume is gone")
-			}
-			s.SetOrders(orderList(arrivingOrder(o, 30, false)), 30)
-			refused("it comes where one is that nobody knows", "attach or delete it", incoming(30))
-			s.SetOrders(orderList(removeOrder(o, 20)), 31)
-			if r := s.reportOf("1-1"); !r.Absent {
-				t.Fatal(r)
-			}
-			big := arrivingOrder(volumeOrder("1-2", 1<<32, format), 40, false)
-			s.SetOrders(orderList(big), 40)
-			_, err = s.Acquire("a", volumeMount(big, false))
-			refused("it has room for 4 PiB", "not enough disk space", err)
-			if r := s.reportOf("1-2"); !r.Absent {
-				t.Fatal(r)
-			}
-		})
+	s.SetOrders(orderList(arrivingOrder(o, 20, false)), 20)
+	if r := s.reportOf("1-1"); !r.Absent {
+		t.Fatal("it is made before its VM comes: ", r)
+	}
+	if err := incoming(20); err != nil {
+		t.Fatal(err)
+	}
+	s.SetOrders(orderList(arrivingOrder(o, 20, true)), 22)
+	if r := s.reportOf("1-1"); !r.Arriving || !strings.Contains(r.Error, "has it open") {
+		t.Fatal(r)
+	}
+	// The mark survives a daemon restart.
+	s = newVolumeFixture(t, state)
+	if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 20 {
+		t.Fatal(r)
+	}
+	_, err := s.Acquire("b", volumeMount(confirmedOrder(o, 0), false))
+	refused("a VM starts with it", "incomplete copy", err)
+	s.SetOrders(orderList(confirmedOrder(o, 7)), 23)
+	refused("it is the volume of another time", "incomplete copy", s.Claim(volumeMount(confirmedOrder(o, 7), false)))
+	if r := s.reportOf("1-1"); !r.Arriving || r.Error == "" {
+		t.Fatal(r)
+	}
+	// The cluster confirms the arrival.
+	s.SetOrders(orderList(confirmedOrder(o, 20)), 24)
+	if r := s.reportOf("1-1"); r.Arriving || r.Copy != 20 || r.Error != "" {
+		t.Fatal(r)
+	}
+	// Orders for another copy, or for an arriving copy, do not remove the volume.
+	s.SetOrders(orderList(removeOrder(o, 0)), 25)
+	s.SetOrders(orderList(arrivingOrder(o, 20, true)), 26)
+	s.SetOrders(orderList(removeOrder(o, 21)), 27)
+	if r := s.reportOf("1-1"); r.Absent {
+		t.Fatal("the volume is gone")
+	}
+	s.SetOrders(orderList(arrivingOrder(o, 30, false)), 30)
+	refused("it comes where one is that nobody knows", "attach or delete it", incoming(30))
+	s.SetOrders(orderList(removeOrder(o, 20)), 31)
+	if r := s.reportOf("1-1"); !r.Absent {
+		t.Fatal(r)
+	}
+	big := arrivingOrder(volumeOrder("1-2", 1<<32, rawFormat), 40, false)
+	s.SetOrders(orderList(big), 40)
+	_, err = s.Acquire("a", volumeMount(big, false))
+	refused("it has room for 4 PiB", "not enough disk space", err)
+	if r := s.reportOf("1-2"); !r.Absent {
+		t.Fatal(r)
 	}
 }
 

@@ -75,7 +75,7 @@ func (v *Volumes) Export(ctx context.Context, volume OpenVolume, isNix bool, w i
 
 	path := v.DiskPath(volume.Volume)
 	if format != directoryFormat {
-		return SendDisk(ctx, path, format, checkAgain, send)
+		return SendDisk(ctx, path, checkAgain, send)
 	}
 
 	if err := send(headerPart(&logv1.VolumeHeader{Format: format})); err != nil {

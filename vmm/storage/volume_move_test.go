@@ -28,8 +28,7 @@ func TestMovedVolumeIsCompleteOrAbsent(t *testing.T) {
 		file   string // in the volume
 		prefix string
 	}{
-		"raw":   {rawFormat, fillWith("data"), "", "data"},
-		"qcow2": {qcow2Format, fillZeros(ownOrder(qcow2Format, 5)), "", "QFI"},
+		"raw": {rawFormat, fillWith("data"), "", "data"},
 		"directory": {directoryFormat, func(path string) error {
 			return errors.Join(FillDirectory(path), fillWith("data")(filepath.Join(path, "file")))
 		}, "file", "data"},

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,7 +14,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/qcow2"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -76,7 +76,6 @@ func (v *Volumes) newestOrder(assigned *logv1.VolumeOrder) *logv1.VolumeOrder {
 func (v *Volumes) RetryOrders() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	clear(v.conversionErrors)
 	v.applyOrders(v.allUIDs()...)
 	v.publishIfChanged()
 }
@@ -184,7 +183,7 @@ func (v *Volumes) createBlank(order *logv1.VolumeOrder) error {
 	if err := v.checkSpace(reservedBytes(order, orderedBytes(order))); err != nil {
 		return err
 	}
-	return v.install(order, FillBlank(v.ctx, order))
+	return v.install(order, FillBlank(context.Background(), order))
 }
 
 // grow grows an unused volume to the ordered size, and records the size of its file. A shrunk file is an error.
@@ -208,14 +207,14 @@ func (v *Volumes) grow(order *logv1.VolumeOrder) error {
 	if err := v.checkSpace(reservedBytes(order, growth)); err != nil {
 		return err
 	}
-	if err := v.growFile(order.Uid, current.Format, size); err != nil {
+	if err := v.growFile(order.Uid, size); err != nil {
 		return err
 	}
 	return v.recordSize(order)
 }
 
-// growFile durably gives the disk in the file of a volume size bytes.
-func (v *Volumes) growFile(uid string, format logv1.VolumeFormat, size int64) error {
+// growFile durably gives the file of a volume size bytes.
+func (v *Volumes) growFile(uid string, size int64) error {
 	f, err := os.OpenFile(v.DiskPath(uid), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
@@ -225,17 +224,11 @@ func (v *Volumes) growFile(uid string, format logv1.VolumeFormat, size int64) er
 	if err := v.checkUnused(uid); err != nil {
 		return err
 	}
-	if format == qcow2Format {
-		err = qcow2.Grow(f, size)
-	} else {
-		err = f.Truncate(size)
-	}
-	if err != nil {
+	if err := f.Truncate(size); err != nil {
 		return err
 	}
 
-	// Without the sync, a power cut could take back a size that the cluster and a guest have seen. The sync of
-	// recordSize is not enough, because the file of a qcow2 image keeps its size.
+	// Without the sync, a power cut could take back a size that the cluster and a guest have seen.
 	return f.Sync()
 }
 

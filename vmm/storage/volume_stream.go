@@ -9,7 +9,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
 // orderTimeout is how long an upload waits for the cluster's order for its volume.
@@ -67,8 +66,8 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (order *logv1.VolumeO
 // Receive atomically creates a volume from the messages that next returns. The cluster's order
 // for the volume must arrive within orderTimeout.
 //
-// Raw data may be smaller than the volume, and can fill each format: a qcow2 image gets them as its disk, and for a
-// directory they are its archive. hypervisor is as in Archiver.
+// The data may be smaller than the volume. A qcow2 image is converted, and the raw data for a directory are its
+// archive. hypervisor is as in Archiver.
 func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User, next func() (*logv1.VolumeData, error)) error {
 	order, unreserve, err := v.reserve(ctx, uid)
 	if err != nil {
@@ -86,62 +85,73 @@ func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User
 		return fmt.Errorf("%w: the data have no header", ErrTransfer)
 	}
 
-	// Only a header that names its format is converted. Otherwise, the file of an image could be taken for its disk.
-	isRaw := header.Format == rawFormat
-
-	switch {
-	case isRaw && order.Format == directoryFormat:
+	format := formatOrRaw(header.Format)
+	if format == rawFormat && order.Format == directoryFormat {
 		return v.install(order, v.fillFromArchive(ctx, header, hypervisor, next))
-	case isRaw:
-		return v.receiveRaw(order, header, next)
-	case order.Format == directoryFormat || header.SizeMib != order.SizeMib:
-		return mismatchError(header, order)
 	}
 
-	if err := v.checkHeader(header, order); err != nil {
+	isDisk := format == rawFormat || format == qcow2Format
+	if !isDisk || order.Format == directoryFormat || header.SizeMib > order.SizeMib {
+		return mismatchError(header, order)
+	}
+	if err := checkContentSize(header); err != nil {
 		return err
 	}
-	return v.install(order, fillFromStream(header, next))
-}
-
-// receiveRaw creates a raw or qcow2 volume whose disk begins with the data that follow a header.
-func (v *Volumes) receiveRaw(order *logv1.VolumeOrder, header *logv1.VolumeHeader, next nextFunc) error {
 	size := orderedBytes(order)
-	if header.SizeMib > order.SizeMib {
-		return mismatchError(header, order)
-	}
-	if header.Bytes > header.SizeMib<<20 {
-		return fmt.Errorf("%w: %d bytes are too many for a volume of %d MiB", ErrTransfer, header.Bytes, header.SizeMib)
-	}
 	if err := v.checkSpace(reservedBytes(order, size)); err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)
 	}
 
 	return v.install(order, fillFile(func(file *os.File) error {
-		if order.Format != qcow2Format {
-			return receiveChunks(file, uint64(size), header.Bytes, next)
+		// The header decides, because the guest of a raw disk may have written something that looks like an image.
+		if format == qcow2Format {
+			return v.receiveQcow2(ctx, file, size, header, next)
 		}
-		image, err := qcow2.NewWriter(file, size)
-		if err != nil {
-			return err
-		}
-		return writeChunks(image, header.Bytes, next)
+		return receiveChunks(file, uint64(size), header.Bytes, next)
 	}))
+}
+
+// receiveQcow2 converts the image that follows a header into an empty raw file, which then has size bytes.
+func (v *Volumes) receiveQcow2(ctx context.Context, raw *os.File, size int64, header *logv1.VolumeHeader, next nextFunc) error {
+	image, err := v.receiveScratch(header, next)
+	if err != nil {
+		return err
+	}
+	defer image.Close()
+
+	isImage, err := unpackImage(ctx, image, raw, size, v.checkSpace)
+	if err != nil {
+		return err
+	}
+	if !isImage {
+		return fmt.Errorf("%w: the data are not a qcow2 image", ErrTransfer)
+	}
+	return raw.Truncate(size)
+}
+
+// receiveScratch returns a temporary file with the data that follow a header.
+func (v *Volumes) receiveScratch(header *logv1.VolumeHeader, next nextFunc) (*os.File, error) {
+	file, err := CreateScratch(v.root)
+	if err != nil {
+		return nil, err
+	}
+
+	measure := func() *logv1.DiskShortage { return MeasureShortage(v.root, nil) }
+	if err := receiveChunks(file, header.Bytes, header.Bytes, untilShortage(next, measure)); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
 }
 
 // fillFromArchive returns the Fill of a directory whose archive follows a header.
 func (v *Volumes) fillFromArchive(ctx context.Context, header *logv1.VolumeHeader, hypervisor *shim.User, next nextFunc) Fill {
 	return func(path string) error {
-		archive, err := CreateScratch(v.root)
+		archive, err := v.receiveScratch(header, next)
 		if err != nil {
 			return err
 		}
 		defer archive.Close()
 
-		measure := func() *logv1.DiskShortage { return MeasureShortage(v.root, nil) }
-		if err := receiveChunks(archive, header.Bytes, header.Bytes, untilShortage(next, measure)); err != nil {
-			return err
-		}
 		if err := v.checkSpace(AllocatedBytes(archive)); err != nil {
 			return fmt.Errorf("%w: %w", ErrDiskFull, err)
 		}
@@ -166,16 +176,22 @@ func (v *Volumes) checkHeader(header *logv1.VolumeHeader, order *logv1.VolumeOrd
 	if format != formatOrRaw(order.Format) || header.SizeMib > maxFileBytes>>20 {
 		return mismatchError(header, order)
 	}
-
-	// The file of a qcow2 image also has metadata, so it may be larger than its disk.
-	exceedsDisk := format == rawFormat && header.Bytes > header.SizeMib<<20
-	if header.Bytes > maxFileBytes || exceedsDisk {
-		return fmt.Errorf("%w: %d bytes are too many for a volume of %d MiB", ErrTransfer, header.Bytes, header.SizeMib)
+	if err := checkContentSize(header); err != nil {
+		return err
 	}
 
 	needed := reservedBytes(order, int64(header.SizeMib)<<20)
 	if err := v.checkSpace(needed); err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)
+	}
+	return nil
+}
+
+func checkContentSize(header *logv1.VolumeHeader) error {
+	// The file of a qcow2 image also has metadata, so it may be larger than its disk.
+	exceedsDisk := formatOrRaw(header.Format) == rawFormat && header.Bytes > header.SizeMib<<20
+	if header.Bytes > maxFileBytes || exceedsDisk {
+		return fmt.Errorf("%w: %d bytes are too many for a volume of %d MiB", ErrTransfer, header.Bytes, header.SizeMib)
 	}
 	return nil
 }
@@ -187,27 +203,7 @@ func mismatchError(header *logv1.VolumeHeader, order *logv1.VolumeOrder) error {
 
 // fillFromStream returns the Fill of a disk image whose chunks follow a header.
 func fillFromStream(header *logv1.VolumeHeader, next nextFunc) Fill {
-	return fillFile(func(file *os.File) error { return receiveVolume(file, header, next) })
-}
-
-// receiveVolume writes the incoming chunks to a file, and verifies their checksum and the size of a qcow2 image.
-func receiveVolume(file *os.File, header *logv1.VolumeHeader, next nextFunc) error {
-	diskBytes := header.SizeMib << 20
-	if header.Format != qcow2Format {
-		return receiveChunks(file, diskBytes, header.Bytes, next)
-	}
-
-	if err := receiveChunks(file, header.Bytes, header.Bytes, next); err != nil {
-		return err
-	}
-	virtualSize, err := qcow2.Size(file)
-	if err != nil {
-		return fmt.Errorf("%w: the data are not a qcow2 image of %d MiB: %v", ErrTransfer, header.SizeMib, err)
-	}
-	if uint64(virtualSize) != diskBytes {
-		return fmt.Errorf("%w: the qcow2 image holds a disk of %d bytes, not of %d MiB", ErrTransfer, virtualSize, header.SizeMib)
-	}
-	return nil
+	return fillFile(func(file *os.File) error { return receiveChunks(file, header.SizeMib<<20, header.Bytes, next) })
 }
 
 // CheckReadable returns the format of a complete volume, and the VMs that may write to it. For a valid uid, the error
@@ -240,13 +236,6 @@ func (v *Volumes) prepareToRead(uid string) (logv1.VolumeFormat, error) {
 	if err := v.checkNotOutdated(uid, current.Copy); err != nil {
 		v.report(uid) // so that an in-sync copy takes over
 		return 0, err
-	}
-
-	// Until the last step of a conversion, the file does not have the format of its record.
-	if record, err := v.readRecord(uid); err == nil {
-		if err := v.finishConversion(record); err != nil {
-			return 0, err
-		}
 	}
 
 	if why := v.whyIncomplete(uid, current); why != "" {

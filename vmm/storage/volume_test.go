@@ -55,38 +55,33 @@ func volumeMount(o *logv1.VolumeOrder, readOnly bool) []*logv1.VolumeConfig {
 func orderList(list ...*logv1.VolumeOrder) []*logv1.VolumeOrder { return list }
 
 func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
-	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
-		t.Run(format.String(), func(t *testing.T) {
-			s := newVolumeFixture(t, t.TempDir())
-			o := volumeOrder("1-1", 16, format)
-			s.SetOrders(orderList(o), 5)
-			if r := s.reportOf("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != format || r.Name != "v1-1" {
-				t.Fatal(s.last)
-			}
-			// far more than its first L1 entries reach
-			o.SizeMib = 3 << 20
-			o.Made = true
-			if room := s.checkSpace(3 << 40); room == nil {
-				t.Skip("a disk with 3 TiB free")
-			}
-			s.SetOrders(orderList(o), 6)
-			if r := s.reportOf("1-1"); r.SizeMib != 16 || !strings.Contains(r.Error, "not enough disk space for a disk of the VM") {
-				t.Fatal("it says that it has room for 3 TiB: ", r)
-			}
-			o.SizeMib = 64
-			s.SetOrders(orderList(o), 7)
-			if r := s.reportOf("1-1"); r.SizeMib != 64 || r.Error != "" {
-				t.Fatal(r)
-			}
-			o.Remove = true
-			s.SetOrders(orderList(o), 8)
-			if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.exists("1-1") {
-				t.Fatal(s.last)
-			}
-			if left, _ := filepath.Glob(filepath.Join(s.root, "*")); len(left) > 0 {
-				t.Fatal(left)
-			}
-		})
+	s := newVolumeFixture(t, t.TempDir())
+	o := volumeOrder("1-1", 16, rawFormat)
+	s.SetOrders(orderList(o), 5)
+	if r := s.reportOf("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != rawFormat || r.Name != "v1-1" {
+		t.Fatal(s.last)
+	}
+	o.SizeMib = 3 << 20
+	o.Made = true
+	if room := s.checkSpace(3 << 40); room == nil {
+		t.Skip("a disk with 3 TiB free")
+	}
+	s.SetOrders(orderList(o), 6)
+	if r := s.reportOf("1-1"); r.SizeMib != 16 || !strings.Contains(r.Error, "not enough disk space for a disk of the VM") {
+		t.Fatal("it says that it has room for 3 TiB: ", r)
+	}
+	o.SizeMib = 64
+	s.SetOrders(orderList(o), 7)
+	if r := s.reportOf("1-1"); r.SizeMib != 64 || r.Error != "" {
+		t.Fatal(r)
+	}
+	o.Remove = true
+	s.SetOrders(orderList(o), 8)
+	if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.exists("1-1") {
+		t.Fatal(s.last)
+	}
+	if left, _ := filepath.Glob(filepath.Join(s.root, "*")); len(left) > 0 {
+		t.Fatal(left)
 	}
 }
 
@@ -96,7 +91,7 @@ func TestOpenVolumeIsNotChanged(t *testing.T) {
 	o := volumeOrder("1-1", 8, rawFormat)
 	s.SetOrders(orderList(o), 1)
 	list, err := s.Acquire("a", volumeMount(o, false))
-	if err != nil || len(list) != 1 || list[0] != (Disk{Name: "data", Path: s.DiskPath("1-1"), Format: "raw"}) {
+	if err != nil || len(list) != 1 || list[0] != (Disk{Name: "data", Path: s.DiskPath("1-1")}) {
 		t.Fatal(list, err)
 	}
 	for _, readOnly := range []bool{false, true} {
@@ -165,7 +160,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
 	a := volumeOrder("1-1", 8, rawFormat)
-	b := volumeOrder("1-2", 8, qcow2Format)
+	b := volumeOrder("1-2", 8, rawFormat)
 	s.SetOrders(orderList(a, b), 1)
 	if err := os.WriteFile(s.DiskPath("1-2"), make([]byte, 2<<20), 0o600); err != nil {
 		t.Fatal(err)
@@ -180,7 +175,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	if _, err := os.Stat(s.dirOf("1-3") + tempSuffix); err == nil {
 		t.Error("what was never whole is still there")
 	}
-	if r := s.reportOf("1-2"); r.Absent || !strings.Contains(r.Error, "qcow2") {
+	if r := s.reportOf("1-2"); r.Absent || !strings.Contains(r.Error, ErrShrunk.Error()) {
 		t.Error("a broken image: ", r)
 	}
 	a.Made = true
@@ -263,11 +258,11 @@ func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
 func TestCheckReadableExplainsReservation(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
 	s.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 5)
-	s.busy["1-1"] = "the volume is being converted to raw"
+	s.busy["1-1"] = "the volume is being written"
 
 	_, _, err := s.CheckReadable("1-1")
 
-	const want = "the disk can't be copied: the volume is being converted to raw"
+	const want = "the disk can't be copied: the volume is being written"
 	if !errors.Is(err, ErrTransfer) || err.Error() != want {
 		t.Fatalf("got %q, want %q", err, want)
 	}

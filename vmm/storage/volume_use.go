@@ -137,7 +137,6 @@ func (v *Volumes) openVolume(vm string, mount *logv1.VolumeConfig, isIncoming bo
 		Name:           mount.Disk,
 		Path:           v.DiskPath(order.Uid),
 		ReadOnly:       mount.ReadOnly,
-		Format:         diskFormat(order.Format),
 		BytesPerSecond: mount.Limit.GetBytesPerSecond(),
 		OpsPerSecond:   mount.Limit.GetOpsPerSecond(),
 	}

@@ -123,9 +123,9 @@ func TestCreateVolumeAcceptsExistingOne(t *testing.T) {
 	c := newCopyCluster(t, 2)
 	c.want("volume create v1 --size 16 --node n1 --label a=b --label rule=(x)", `\Av1\n\z`)
 	c.want("volume create v1", `\Av1\n\z`)
-	c.want("volume create v1 --size 16 --node n1 --copies 1 --format raw", `\Av1\n\z`)
+	c.want("volume create v1 --size 16 --node n1 --copies 1", `\Av1\n\z`)
 	c.want("volume create v1 --label a=c", "keeps its labels")
-	for flag, value := range map[string]string{"--size": "32", "--node": "n2", "--copies": "2", "--format": "qcow2"} {
+	for flag, value := range map[string]string{"--size": "32", "--node": "n2", "--copies": "2"} {
 		c.match(c.run(failure.ExitConflict, &trigger{}, "volume create v1 "+flag+" "+value), flag+" differs")
 	}
 	c.want("volume inspect " + c.want("volume create", `\Avolume-\w{12}\n\z`))

@@ -197,11 +197,11 @@ func TestCopiesThroughRestartsAndMoves(t *testing.T) {
 	}
 }
 
-// A qcow2 volume is converted when it gets copies, catches up without a guest, and grows.
+// An existing volume gets copies, catches up without a guest, and grows.
 func TestCopiesOfAnExistingVolume(t *testing.T) {
 	c := startSlowCluster(t)
 	create := pushGuest(c)
-	c.Must("volume", "create", "data", "--size", "32", "--format", "qcow2")
+	c.Must("volume", "create", "data", "--size", "32")
 	c.Must(create("roamer", "--volume", "data", "--cmdline", "blixard.note=data "+roamCmdline)...)
 	r := watchRoamer(c)
 	c.Must("--timeout", "60s", "vm", "stop", "roamer")

@@ -26,7 +26,7 @@ import (
 // prints all marks on that disk. A disk that was lost, reset, mixed up or replaced by an
 // older copy lacks some of the marks that were printed before.
 //
-// A cell is a subtest: TestDiskMatrix/disasters/cluster_restore/qcow2-volume.
+// A cell is a subtest: TestDiskMatrix/disasters/cluster_restore/second-volume.
 //
 // Guests of images run in package fakevmm, which boots in 150 ms. scripts/test-slow tries
 // every row, and then does so with BLIXARD_MATRIX=guests: with real guests under QEMU, which also
@@ -42,7 +42,7 @@ var storages = []storage{
 	{"own-disk", "image", "own"},
 	{"sourced-disk", "image", "seeded"},
 	{"raw-volume", "data", "raw"},
-	{"qcow2-volume", "data", "packed"},
+	{"second-volume", "data", "extra"},
 	{"read-only-volume", "reader", "archive"},
 	{"flake-volume", "flake", "data"},
 	{"process-directory", "program", "dir"},
@@ -169,7 +169,7 @@ var harmless = map[string]string{
 
 // specFields maps the fields of a spec that define storage to their columns.
 var specFields = map[string][]string{
-	"boot": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
+	"boot": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "second-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
 	"image":  {"own-disk", "raw-volume"}, // its writable layer, and its VOLUME paths
 	"pod":    {"own-disk", "raw-volume"},
@@ -308,11 +308,11 @@ func newMatrix(t *testing.T) *matrix {
 	}
 	m.marked["image/seeded"] = []string{"seed"}
 	m.Must("image", "upload", seed, "seed")
-	for name, format := range map[string]string{"raw": "raw", "packed": "qcow2", "archive": "raw"} {
-		m.Must("volume", "create", name, "--size", "16", "--format", format)
+	for _, name := range []string{"raw", "extra", "archive"} {
+		m.Must("volume", "create", name, "--size", "16")
 	}
 	m.Must(m.createArgs("image", "own,seeded", "--disk", "name=own,size=8", "--disk", "name=seeded,source=seed")...)
-	m.Must(m.createArgs("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
+	m.Must(m.createArgs("data", "raw,extra", "--volume", "raw", "--volume", "extra")...)
 	m.Must(m.createArgs("reader", "archive", "--volume", "archive")...)
 	if _, err := os.Stat(fusedisk.Device); m.real || (err == nil && os.Geteuid() == 0) {
 		m.copied = []string{"twice", "mirrored"}
@@ -429,7 +429,7 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 	}
 	key := vm + "/" + s.disk
 	want := m.marked[key]
-	isOlder := (cell == '<' || cell == 'b') && m.canSnapshot(vm)
+	isOlder := cell == '<' || cell == 'b'
 	if isOlder {
 		want = m.snapshotMarks[key]
 	}
@@ -622,31 +622,26 @@ func (m *matrix) drainAll() {
 	}
 }
 
-// canSnapshot reports whether the hypervisor of a VM can take its snapshot. A qcow2 volume requires QEMU.
-func (m *matrix) canSnapshot(vm string) bool { return m.real || vm != "data" }
-
 // revertToSnapshot reverts each VM that boots an image. The replaced data of named volumes must become orphaned disks.
 func (m *matrix) revertToSnapshot() {
 	maps.Copy(m.snapshotMarks, m.marked)
 	for _, vm := range m.imageVMs() {
 		r := m.Run("--timeout", "120s", "snapshot", "create", vm, "moment")
-		if (r.code == 0) != m.canSnapshot(vm) {
+		if r.code != 0 {
 			m.t.Fatal(r)
 		}
 
-		if m.canSnapshot(vm) {
-			m.Must("--timeout", "120s", "vm", "restart", vm)
-			m.recordMarks(m.t.(*testing.T), vm)
-			m.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
-			m.checkReplacedData(vm)
-		}
+		m.Must("--timeout", "120s", "vm", "restart", vm)
+		m.recordMarks(m.t.(*testing.T), vm)
+		m.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
+		m.checkReplacedData(vm)
 		m.Must("-y", "--timeout", "60s", "snapshot", "delete", "moment")
 	}
 }
 
 // checkReplacedData checks that the orphaned disks are the written, named volumes of a VM as they were before its revert.
 func (m *matrix) checkReplacedData(vm string) {
-	want := map[string][]string{"data": {"packed", "raw"}, "mirrored": {"safe"}}[vm]
+	want := map[string][]string{"data": {"extra", "raw"}, "mirrored": {"safe"}}[vm]
 	orphans := orPanic(m.Client().API.Disk.ListOrphanedDisks(testContext(m.t), &blixardv1.ListOrphanedDisksRequest{}))
 
 	var got []string
@@ -681,10 +676,6 @@ func (m *matrix) checkMarks(vm, disk string, want []string) {
 // cloneAll clones each VM that boots an image, and deletes the clone with its volumes.
 func (m *matrix) cloneAll() {
 	for _, vm := range m.imageVMs() {
-		if !m.canSnapshot(vm) {
-			continue
-		}
-
 		m.Must("--timeout", "120s", "snapshot", "create", vm, "moment")
 		m.Must("--timeout", "120s", "vm", "clone", "moment", "twin")
 		for _, s := range storages {
@@ -715,11 +706,6 @@ func (m *matrix) restoreFromBackups() {
 	m.recordMarks(m.t.(*testing.T))
 
 	for _, vm := range m.existingVMs() {
-		// A fake hypervisor writes its marks behind the data of a qcow2 file, and a backup has only what a guest would see.
-		if !m.canSnapshot(vm) {
-			continue
-		}
-
 		m.Must("backup", "restore", "vm/"+vm, "--name", "twin")
 		m.Must("--timeout", "120s", "vm", "start", "twin")
 		for _, s := range storages {
@@ -758,7 +744,7 @@ func (m *matrix) writtenFiles(vm string) (files []string) {
 }
 
 func (m *matrix) growVolumes() {
-	for _, name := range []string{"raw", "packed", "archive"} {
+	for _, name := range []string{"raw", "extra", "archive"} {
 		m.Must("volume", "grow", name, "--size", "24")
 		if r := m.Run("volume", "create", name, "--size", "16"); r.code == 0 {
 			m.recordFault("there are two volumes %s", name)
@@ -863,7 +849,7 @@ func (m *matrix) deleteAll() {
 		m.Must(m.createArgs("mirrored", "safe", "--volume", "safe")...)
 	}
 	m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "reader")
-	m.Must(m.createArgs("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
+	m.Must(m.createArgs("data", "raw,extra", "--volume", "raw", "--volume", "extra")...)
 	if r := m.Run(m.createArgs("reader", "archive", "--volume", "archive:ro")...); r.code != 0 {
 		m.t.Logf("the volume that was read-only: %v", r)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// Data on raw and qcow2 volumes survive a grow, a killed daemon and the deletion of their VM.
+// Data on volumes survive a grow, a killed daemon and the deletion of their VM.
 // Volumes are deleted only on request.
 func TestVolumesOutliveVMs(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
@@ -23,7 +23,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	}
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32")
-	c.Must("volume", "create", "images", "--size", "64", "--format", "qcow2")
+	c.Must("volume", "create", "images", "--size", "64")
 	if out := c.Must("volume", "list"); strings.Count(out, "waiting") != 2 {
 		t.Fatal(out)
 	}

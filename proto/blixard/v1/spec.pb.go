@@ -3478,8 +3478,8 @@ type VolumeMount struct {
 	// The name of the disk in the VM, which the guest finds as its serial (default: the name of the volume).
 	Disk  string     `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
 	Limit *DiskLimit `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	// An absolute path in the guest, where the agent mounts the volume. An empty volume gets an
-	// ext4 file system. Only with a container image.
+	// An absolute path in the guest, where the agent mounts the volume. The volume must have ext4, as
+	// a new one of at least 16 MiB does. Only with a container image.
 	MountPoint string `protobuf:"bytes,5,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
 	// An empty volume does not get the files that the image has at the mount point.
 	NoCopy bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`

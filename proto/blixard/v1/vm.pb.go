@@ -1407,7 +1407,7 @@ type VMVolume struct {
 	Detaching bool `protobuf:"varint,4,opt,name=detaching,proto3" json:"detaching,omitempty"`
 	// As in VolumeStatus. It can change while VM.revision stays the same.
 	Replication *Replication `protobuf:"bytes,5,opt,name=replication,proto3" json:"replication,omitempty"`
-	// As Volume.unnamed.
+	// The cluster has created the volume for this VM: see Volume.unnamed.
 	Unnamed       bool `protobuf:"varint,41,opt,name=unnamed,proto3" json:"unnamed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -28,9 +28,9 @@ type VolumeFormat int32
 const (
 	// Means VOLUME_FORMAT_RAW.
 	VolumeFormat_VOLUME_FORMAT_UNSPECIFIED VolumeFormat = 0
-	// A sparse file with the bytes of the disk. Copies require this format.
+	// A sparse file with the bytes of the disk.
 	VolumeFormat_VOLUME_FORMAT_RAW VolumeFormat = 1
-	// The image format of QEMU.
+	// Only in the header of WriteVolume: an image of QEMU, which is converted to VOLUME_FORMAT_RAW.
 	VolumeFormat_VOLUME_FORMAT_QCOW2 VolumeFormat = 2
 	// Only for the own disk of a process or a flake: a tree of files.
 	VolumeFormat_VOLUME_FORMAT_DIRECTORY VolumeFormat = 3
@@ -413,7 +413,7 @@ type VolumeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The size of the volume. A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller.
 	SizeBytes uint64 `protobuf:"varint,1,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// The format of the volume's file. Changes only when the volume gets copies, which require VOLUME_FORMAT_RAW.
+	// The format of the volume's file. That of a named volume is always VOLUME_FORMAT_RAW.
 	Format VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.v1.VolumeFormat" json:"format,omitempty"`
 	// The number of hosts that keep the volume, 1 to 3 (default 1). More than one requires at most 4 TiB.
 	Copies uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`

@@ -134,7 +134,7 @@ func appendList[T any](argv []string, option string, items []T, value func(T) st
 
 func diskValue(disk storage.Disk) string {
 	// The format is explicit, so that a guest can't change it by writing an image header.
-	value := fmt.Sprintf("path=%s,image_type=%s,serial=%s", quoteOption(disk.Path), disk.Format, disk.Name)
+	value := fmt.Sprintf("path=%s,image_type=raw,serial=%s", quoteOption(disk.Path), disk.Name)
 	if disk.ReadOnly {
 		value += ",readonly=on"
 	}

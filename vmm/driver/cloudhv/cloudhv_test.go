@@ -39,7 +39,7 @@ func TestCommandLine(t *testing.T) {
 --cmdline console=ttyS0 quiet panic=-1 reboot=t blixard.agent=vsock blixard.name=web blixard.uid=1-5 blixard.attempt=2 root=/dev/vda x="a b"
 --initramfs /s/initrd
 --balloon size=0,deflate_on_oom=on,free_page_reporting=on
---disk path=/s/vms/1-5/disks/root.raw,image_type=raw,serial=root,bw_size=1000000,bw_refill_time=1000,ops_size=100,ops_refill_time=1000 path="/s/a,b/data.raw",image_type=qcow2,serial=data,readonly=on`
+--disk path=/s/vms/1-5/disks/root.raw,image_type=raw,serial=root,bw_size=1000000,bw_refill_time=1000,ops_size=100,ops_refill_time=1000 path="/s/a,b/data.raw",image_type=raw,serial=data,readonly=on`
 	if got := strings.ReplaceAll(strings.Join(argv, " "), " --", "\n--"); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}

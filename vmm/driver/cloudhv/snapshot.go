@@ -1,7 +1,6 @@
 package cloudhv
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -131,12 +130,6 @@ func rewriteDisks(config object, disks []storage.Disk) error {
 		i := slices.IndexFunc(disks, func(disk storage.Disk) bool { return disk.Name == serial })
 		if i < 0 {
 			return fmt.Errorf("the snapshot has the disk %.40q, and the VM does not", serial)
-		}
-
-		// A volume becomes raw when it gets copies, which may have happened since the snapshot.
-		wasQcow2 := bytes.EqualFold(entry["image_type"], []byte(`"qcow2"`))
-		if wasQcow2 && disks[i].Format == "raw" {
-			entry.setString("image_type", "Raw")
 		}
 		entry.setString("path", disks[i].Path)
 	}

@@ -22,8 +22,8 @@ func SampleBoot() driver.Boot {
 		Initrd:    "/s/initrd",
 		Image:     &blixardv1.BootImage{Cmdline: `root=/dev/vda x="a b"`},
 		Disks: []storage.Disk{
-			{Name: "root", Path: "/s/vms/1-5/disks/root.raw", Format: "raw", Bytes: 1 << 30, BytesPerSecond: 1e6, OpsPerSecond: 100},
-			{Name: "data", Path: "/s/vms/1-5/disks/data.raw", ReadOnly: true, Format: "qcow2", Bytes: 1 << 20},
+			{Name: "root", Path: "/s/vms/1-5/disks/root.raw", Bytes: 1 << 30, BytesPerSecond: 1e6, OpsPerSecond: 100},
+			{Name: "data", Path: "/s/vms/1-5/disks/data.raw", ReadOnly: true, Bytes: 1 << 20},
 		},
 		Dir: driver.Dir{Run: "/r/v/ab", State: "/s/vms/1-5", Console: "/s/vms/1-5/console.log"},
 	}

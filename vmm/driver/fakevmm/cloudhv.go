@@ -15,7 +15,7 @@ const pathPattern = `([^,"]+|"[^"]+")`
 var (
 	sharePattern = regexp.MustCompile(`\Atag=[A-Za-z0-9_-]{1,36},socket=` + pathPattern + `,num_queues=1,queue_size=1024\z`)
 	netPattern   = regexp.MustCompile(`\Atap=([A-Za-z0-9]{1,15}),mac=(.*)\z`)
-	diskPattern  = regexp.MustCompile(`\Apath=` + pathPattern + `,image_type=(raw|qcow2),serial=([a-z0-9-]{1,20})(,readonly=on)?` +
+	diskPattern  = regexp.MustCompile(`\Apath=` + pathPattern + `,image_type=(raw),serial=([a-z0-9-]{1,20})(,readonly=on)?` +
 		`(?:,bw_size=\d+,bw_refill_time=\d+)?(?:,ops_size=\d+,ops_refill_time=\d+)?\z`)
 )
 

@@ -88,9 +88,6 @@ func (f *fake) bootGuest(params testparams.Params) bool {
 	return true
 }
 
-// qcow2MarkOffset is beyond the data of any test image, so marks don't damage a qcow2 file.
-const qcow2MarkOffset = 1 << 30
-
 // writeMarks appends a mark to each disk in blixard.note, and prints all marks of the disk.
 func (f *fake) writeMarks(params testparams.Params) {
 	for _, serial := range strings.FieldsFunc(params.Note, func(r rune) bool { return r == ',' }) {
@@ -104,12 +101,8 @@ func (f *fake) writeMarks(params testparams.Params) {
 		if !f.machine.Drives[i].ReadOnly {
 			newMark = fmt.Sprintf("%d-%s", params.Attempt, rand.Text()[:6])
 		}
-		offset := int64(testmarks.Offset)
-		if f.machine.Drives[i].Format == "qcow2" {
-			offset = qcow2MarkOffset
-		}
 
-		marks, err := testmarks.Append(f.drives[i], offset, newMark)
+		marks, err := testmarks.Append(f.drives[i], testmarks.Offset, newMark)
 		if err != nil {
 			fmt.Printf("blixard-guest: error: disk %s: %v\n", serial, err)
 			continue

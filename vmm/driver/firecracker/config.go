@@ -145,9 +145,6 @@ func kernelCmdline(b driver.Boot) (string, error) {
 func drivesOf(disks []storage.Disk) ([]drive, error) {
 	drives := []drive{}
 	for _, disk := range disks {
-		if disk.Format != "raw" {
-			return nil, fmt.Errorf("disk %s has the format %s, and Firecracker supports only raw", disk.Name, disk.Format)
-		}
 		drives = append(drives, drive{
 			ID:       driveID(disk),
 			Path:     drivePath(disk),

@@ -10,11 +10,7 @@ import (
 
 func TestConfig(t *testing.T) {
 	b := drivertest.SampleBoot()
-	if _, err := (&Driver{}).buildConfig(b); err == nil || !strings.Contains(err.Error(), "disk data has the format qcow2") {
-		t.Error(err)
-	}
-	b.Disks[1].Format = "raw"
-	b.Disks = append(b.Disks, storage.Disk{Name: "a-b", Path: "/s/volumes/1-7/disk", Format: "raw", OpsPerSecond: 50})
+	b.Disks = append(b.Disks, storage.Disk{Name: "a-b", Path: "/s/volumes/1-7/disk", OpsPerSecond: 50})
 	c, err := (&Driver{}).buildConfig(b)
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +21,7 @@ func TestConfig(t *testing.T) {
 		*c.Drives[0].Limiter.Bandwidth != (bucket{Size: 1e6, Refill: 1000}) || *c.Drives[0].Limiter.Ops != (bucket{Size: 100, Refill: 1000}) || c.Drives[2].Limiter.Bandwidth != nil || c.Drives[2].Limiter.Ops.Size != 50 {
 		t.Errorf("%+v", c)
 	}
-	b.Disks = append(b.Disks, storage.Disk{Name: "a_b", Path: "/s/other.raw", Format: "raw"})
+	b.Disks = append(b.Disks, storage.Disk{Name: "a_b", Path: "/s/other.raw"})
 	if _, err := (&Driver{}).buildConfig(b); err == nil || !strings.Contains(err.Error(), "rename one") {
 		t.Error(err)
 	}

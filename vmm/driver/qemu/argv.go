@@ -165,7 +165,7 @@ func diskArgs(pci bool, id string, disk storage.Disk) []string {
 		device += nbdGeometry
 	}
 
-	drive := fmt.Sprintf("id=%s,%s,if=none,format=%s,cache=writeback,discard=unmap", id, file, disk.Format)
+	drive := fmt.Sprintf("id=%s,%s,if=none,format=raw,cache=writeback,discard=unmap", id, file)
 	if disk.ReadOnly {
 		// VMs share read-only disks, and QEMU would mistake the read lock of cloud-hypervisor for a writer.
 		drive += ",read-only=on,file.locking=off"

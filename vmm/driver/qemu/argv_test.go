@@ -42,7 +42,7 @@ func TestCommandLine(t *testing.T) {
 -device virtio-balloon-device,deflate-on-oom=on,free-page-reporting=on
 -drive id=d0,file=/s/vms/1-5/disks/root.raw,if=none,format=raw,cache=writeback,discard=unmap,throttling.bps-total=1000000,throttling.iops-total=100
 -device virtio-blk-device,drive=d0,serial=root
--drive id=d1,file=/s/vms/1-5/disks/data.raw,if=none,format=qcow2,cache=writeback,discard=unmap,read-only=on,file.locking=off
+-drive id=d1,file=/s/vms/1-5/disks/data.raw,if=none,format=raw,cache=writeback,discard=unmap,read-only=on,file.locking=off
 -device virtio-blk-device,drive=d1,serial=data
 -kernel /s/kernel
 -initrd /s/initrd

@@ -87,7 +87,7 @@ func placeholdersOf(b driver.Boot) driver.Boot {
 		Image:     &blixardv1.BootImage{Cmdline: boot.TemplateParam},
 	}
 	for i := range b.Disks {
-		placeholders.Disks = append(placeholders.Disks, storage.Disk{Name: strconv.Itoa(i), Format: "raw"})
+		placeholders.Disks = append(placeholders.Disks, storage.Disk{Name: strconv.Itoa(i)})
 	}
 	for i, nic := range b.NICs {
 		placeholders.NICs = append(placeholders.NICs, placeholderNIC(i, nic))

@@ -21,13 +21,12 @@ import (
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/guest/agent"
-	"github.com/blixard/blixard/vmm/storage/qcow2"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // The disks of a machine. Only "fixed" is read-only.
 var (
-	writable = []string{"raw", "packed", "small"}
+	writable = []string{"raw", "second", "small"}
 	allDisks = append([]string{"fixed"}, writable...)
 )
 
@@ -51,17 +50,13 @@ func startMachine(t *testing.T) *machine {
 	for _, name := range writable {
 		f, err := os.Create(filepath.Join(files, name))
 		m.check(err)
-		if name == "packed" {
-			m.check(qcow2.Create(f, 5<<30))
-		} else {
-			m.check(f.Truncate(map[string]int64{"raw": 5 << 30, "small": 64 << 20}[name]))
-		}
+		m.check(f.Truncate(map[string]int64{"raw": 5 << 30, "second": 5 << 30, "small": 64 << 20}[name]))
 		f.Close()
 	}
 	m.guest = m.startQEMU(files, "guest", "-M", "q35", "-m", "16", "-accel", "tcg", "-bios", "bios",
 		"-qmp", "unix:"+filepath.Join(m.dir.Run, driver.QMPSocket)+",server=on,wait=off",
 		"-drive", "id=d0,file=raw,if=none,format=raw,discard=unmap,throttling.iops-total=100000", "-device", "virtio-blk-pci,drive=d0,serial=raw",
-		"-drive", "id=d1,file=packed,if=none,format=qcow2,discard=unmap", "-device", "virtio-blk-pci,drive=d1,serial=packed",
+		"-drive", "id=d1,file=second,if=none,format=raw,discard=unmap", "-device", "virtio-blk-pci,drive=d1,serial=second",
 		"-drive", "id=d2,file=fixed,if=none,format=raw,read-only=on", "-device", "virtio-blk-pci,drive=d2,serial=fixed",
 		"-blockdev", "driver=file,node-name=d3,filename=small,discard=unmap", "-device", "virtio-blk-pci,drive=d3,serial=small")
 	disks, err := m.guest.Disks(t.Context())
@@ -271,7 +266,7 @@ func TestBackupHasOneMomentOfAllDisks(t *testing.T) {
 	for range 10 {
 		got := m.backUp(func() {})
 		a := got["raw"][0]
-		b := got["packed"][0]
+		b := got["second"][0]
 		c := got["small"][0]
 		if a-b > 1 || b-c > 1 || a-c > 1 {
 			t.Fatalf("the disks have the numbers %d, %d and %d", a, b, c)

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -35,10 +34,9 @@ func newIdleView(volume Volume, file *os.File, info os.FileInfo) view {
 }
 
 func (v idleView) open(context.Context) (content, error) {
-	disk, size, err := storage.OpenContent(v.file, v.volume.Format)
 	token := v.token()
-	description := &hostv1.CapturedVolume{Bytes: uint64(size), Token: token, Tracked: token != "" && token == v.volume.ParentToken}
-	return content{description: description, disk: disk, check: v.check}, err
+	description := &hostv1.CapturedVolume{Bytes: uint64(v.before.Size()), Token: token, Tracked: token != "" && token == v.volume.ParentToken}
+	return content{description: description, disk: storage.SparseFile{File: v.file}, check: v.check}, nil
 }
 
 // token stays the same until the file changes. The id of the boot tells hosts apart, and covers writes that a power cut
@@ -65,7 +63,6 @@ func (v idleView) check() error {
 
 // fileView is a reflink or a copy of a file whose writer can't keep its content.
 type fileView struct {
-	format        logv1.VolumeFormat
 	file, scratch *os.File
 }
 
@@ -85,7 +82,7 @@ func (c *capture) newFileView(volume Volume, file *os.File) (view, error) {
 	}
 
 	// A reflink first writes the cached data, which should not happen during the pause.
-	return fileView{format: volume.Format, file: file, scratch: scratch}, file.Sync()
+	return fileView{file: file, scratch: scratch}, file.Sync()
 }
 
 func (v fileView) take(ctx context.Context) (int64, error) {
@@ -93,16 +90,16 @@ func (v fileView) take(ctx context.Context) (int64, error) {
 }
 
 func (v fileView) remedy() string {
-	const general = "run it with QEMU, or put the host's data directory on XFS or Btrfs"
-	if v.format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		return "to avoid the copy, give the VM a raw volume, " + general
-	}
-	return "to avoid the copy, restart the VM once while backups cover it (that needs a daemon as root, and /dev/fuse), " + general
+	return "to avoid the copy, restart the VM once while backups cover it (that needs a daemon as root, and /dev/fuse), " +
+		"run it with QEMU, or put the host's data directory on XFS or Btrfs"
 }
 
 func (v fileView) open(context.Context) (content, error) {
-	disk, size, err := storage.OpenContent(v.scratch, v.format)
-	return copiedContent(disk, size), err
+	info, err := v.scratch.Stat()
+	if err != nil {
+		return content{}, err
+	}
+	return copiedContent(storage.SparseFile{File: v.scratch}, info.Size()), nil
 }
 
 func copiedContent(disk storage.RawDisk, size int64) content {

@@ -43,7 +43,6 @@ type VolumeCmd struct {
 type volumeCreateCmd struct {
 	Name    string         `arg:"" optional:"" help:"Name of the volume (default: a random one)."`
 	Size    *specfile.Size `placeholder:"SIZE" help:"Size, such as 10GiB (default: that of the volumes of 'blixard run')."`
-	Format  string         `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
 	Node    string         `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
 	Copies  *uint32        `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
 	Backup  *string        `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
@@ -78,9 +77,6 @@ func (c *volumeCreateCmd) Run(s *session.Session) error {
 func (c *volumeCreateCmd) newRequest() (*blixardv1.CreateVolumeRequest, error) {
 	spec := &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes}
 	draft.SetIfGiven(&spec.SizeBytes, (*uint64)(c.Size))
-	if err := draft.EnumFlag(&spec.Format, "--format", c.Format); err != nil {
-		return nil, err
-	}
 	if err := draft.CopiesFlag(&spec.Copies, "--copies", c.Copies); err != nil {
 		return nil, err
 	}
@@ -103,7 +99,6 @@ func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.Creat
 	}
 	const rename = "choose another name, or remove the flag"
 
-	format := cmp.Or(old.Spec.GetFormat(), blixardv1.VolumeFormat_VOLUME_FORMAT_RAW)
 	copies := cmp.Or(old.Spec.GetCopies(), 1)
 	size := old.Spec.GetSizeBytes()
 	host := old.Status.GetNode()
@@ -117,8 +112,6 @@ func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.Creat
 	case c.Backup != nil && want.Spec.Backup != old.Spec.GetBackup():
 		update := fmt.Sprintf("blixard volume update %s --backup '%s'", c.Name, *c.Backup)
 		return refuse("--backup differs from its schedule, "+cmp.Or(old.Spec.GetBackup(), "default"), update)
-	case c.Format != "" && want.Spec.Format != format:
-		return refuse("--format differs from its format, "+output.KebabCase(format.String(), "VOLUME_FORMAT_"), rename)
 	case c.Node != "" && c.Node != host:
 		return refuse("--node differs from its host, "+cmp.Or(host, "which is not chosen yet"), rename)
 	}
@@ -491,7 +484,7 @@ func volumeDetails(volume *blixardv1.Volume) output.Table {
 func volumeTable(stopped map[string]bool, list ...*blixardv1.Volume) output.Table {
 	table := output.Table{
 		Head: []string{"NAME", "SIZE", "COPIES", "USED BY", "STATE", "AGE"},
-		Wide: []string{"FORMAT", "UID", "MESSAGE"},
+		Wide: []string{"UID", "MESSAGE"},
 	}
 	for _, volume := range list {
 		status := volume.GetStatus()
@@ -502,7 +495,6 @@ func volumeTable(stopped map[string]bool, list ...*blixardv1.Volume) output.Tabl
 			volumeUsersText(volume, stopped),
 			volumePhase(volume),
 			output.Age(volume.GetCreateTime()),
-			output.KebabCase(volume.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"),
 			volume.GetUid(),
 			status.GetMessage(),
 		)

@@ -59,18 +59,16 @@ const (
 	Capability_CAPABILITY_BALLOON Capability = 14
 	// PCI devices of the host.
 	Capability_CAPABILITY_DEVICES Capability = 15
-	// Disks in the format qcow2.
-	Capability_CAPABILITY_QCOW2 Capability = 16
 	// More than one machine type to choose from (VMSpec.machine).
-	Capability_CAPABILITY_MACHINE_TYPES Capability = 17
+	Capability_CAPABILITY_MACHINE_TYPES Capability = 16
 	// Starts the VM of a container image from a template.
-	Capability_CAPABILITY_TEMPLATES Capability = 18
+	Capability_CAPABILITY_TEMPLATES Capability = 17
 	// Reaches Blixard's agent in the guest of an image: exec, copy, its health.
-	Capability_CAPABILITY_AGENT Capability = 19
+	Capability_CAPABILITY_AGENT Capability = 18
 	// Lets people type on the console of an image's guest.
-	Capability_CAPABILITY_CONSOLE Capability = 20
+	Capability_CAPABILITY_CONSOLE Capability = 19
 	// Writes volumes that have copies on other hosts.
-	Capability_CAPABILITY_COPIES Capability = 21
+	Capability_CAPABILITY_COPIES Capability = 20
 )
 
 // Enum value maps for Capability.
@@ -92,12 +90,11 @@ var (
 		13: "CAPABILITY_HOTPLUG",
 		14: "CAPABILITY_BALLOON",
 		15: "CAPABILITY_DEVICES",
-		16: "CAPABILITY_QCOW2",
-		17: "CAPABILITY_MACHINE_TYPES",
-		18: "CAPABILITY_TEMPLATES",
-		19: "CAPABILITY_AGENT",
-		20: "CAPABILITY_CONSOLE",
-		21: "CAPABILITY_COPIES",
+		16: "CAPABILITY_MACHINE_TYPES",
+		17: "CAPABILITY_TEMPLATES",
+		18: "CAPABILITY_AGENT",
+		19: "CAPABILITY_CONSOLE",
+		20: "CAPABILITY_COPIES",
 	}
 	Capability_value = map[string]int32{
 		"CAPABILITY_UNSPECIFIED":   0,
@@ -116,12 +113,11 @@ var (
 		"CAPABILITY_HOTPLUG":       13,
 		"CAPABILITY_BALLOON":       14,
 		"CAPABILITY_DEVICES":       15,
-		"CAPABILITY_QCOW2":         16,
-		"CAPABILITY_MACHINE_TYPES": 17,
-		"CAPABILITY_TEMPLATES":     18,
-		"CAPABILITY_AGENT":         19,
-		"CAPABILITY_CONSOLE":       20,
-		"CAPABILITY_COPIES":        21,
+		"CAPABILITY_MACHINE_TYPES": 16,
+		"CAPABILITY_TEMPLATES":     17,
+		"CAPABILITY_AGENT":         18,
+		"CAPABILITY_CONSOLE":       19,
+		"CAPABILITY_COPIES":        20,
 	}
 )
 
@@ -3784,7 +3780,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x123\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x17.blixard.log.v1.VerdictR\bverdicts\x12\x18\n" +
 	"\asummary\x18\x03 \x01(\tR\asummary\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision*\xaa\x04\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision*\x94\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -3803,13 +3799,12 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x17CAPABILITY_USER_NETWORK\x10\f\x12\x16\n" +
 	"\x12CAPABILITY_HOTPLUG\x10\r\x12\x16\n" +
 	"\x12CAPABILITY_BALLOON\x10\x0e\x12\x16\n" +
-	"\x12CAPABILITY_DEVICES\x10\x0f\x12\x14\n" +
-	"\x10CAPABILITY_QCOW2\x10\x10\x12\x1c\n" +
-	"\x18CAPABILITY_MACHINE_TYPES\x10\x11\x12\x18\n" +
-	"\x14CAPABILITY_TEMPLATES\x10\x12\x12\x14\n" +
-	"\x10CAPABILITY_AGENT\x10\x13\x12\x16\n" +
-	"\x12CAPABILITY_CONSOLE\x10\x14\x12\x15\n" +
-	"\x11CAPABILITY_COPIES\x10\x15*l\n" +
+	"\x12CAPABILITY_DEVICES\x10\x0f\x12\x1c\n" +
+	"\x18CAPABILITY_MACHINE_TYPES\x10\x10\x12\x18\n" +
+	"\x14CAPABILITY_TEMPLATES\x10\x11\x12\x14\n" +
+	"\x10CAPABILITY_AGENT\x10\x12\x12\x16\n" +
+	"\x12CAPABILITY_CONSOLE\x10\x13\x12\x15\n" +
+	"\x11CAPABILITY_COPIES\x10\x14*l\n" +
 	"\n" +
 	"LeaseClass\x12\x1b\n" +
 	"\x17LEASE_CLASS_UNSPECIFIED\x10\x00\x12\x14\n" +

@@ -30,7 +30,7 @@ const (
 	VolumeFormat_VOLUME_FORMAT_UNSPECIFIED VolumeFormat = 0
 	// The bytes as the guest sees them, in a sparse file.
 	VolumeFormat_VOLUME_FORMAT_RAW VolumeFormat = 1
-	// QEMU's format. Firecracker cannot read it.
+	// Only in the header of an upload, which the host converts to a raw file.
 	VolumeFormat_VOLUME_FORMAT_QCOW2 VolumeFormat = 2
 	// A tree of files: the working directory of a process or a flake. It has no size, no mirrors and no snapshots.
 	VolumeFormat_VOLUME_FORMAT_DIRECTORY VolumeFormat = 3
@@ -151,8 +151,7 @@ type VolumeSpec struct {
 	// 1 to 67108864 MiB (64 TiB).
 	SizeMib uint64       `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	Format  VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
-	// The number of hosts that keep the volume, 1 to 3; 0 means 1. More than one requires the format
-	// RAW, and at most 4 TiB.
+	// The number of hosts that keep the volume, 1 to 3; 0 means 1. More than one requires at most 4 TiB.
 	Copies uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
 	// See blixard.v1.VolumeSpec.
 	Backup        string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`

@@ -127,7 +127,7 @@ func checkFlagsAndVolumeAfterCrash(c *Cluster, image string) {
 				continue
 			}
 			f := orPanic(os.Open(path))
-			orPanic(io.CopyN(sum, f, 16<<20)) // has the journal
+			orPanic(io.CopyN(sum, f, 16<<20)) // has the superblock, which a replay of the journal changes
 			f.Close()
 		}
 		return fmt.Sprintf("%x", sum.Sum(nil))

@@ -299,6 +299,16 @@ func (s clusterService) RemoveNode(ctx context.Context, req *blixardv1.RemoveNod
 		return nil, apierr.FailedPrecondition(req.Name+" can't evict itself", "send the request to another server")
 	}
 
+	if req.Off && req.UnreachableSince != nil {
+		view, err := s.store.State(ctx, backend.Linearizable)
+		if err != nil {
+			return nil, err
+		}
+		if err := checkSameOutage(view.NodeByName(req.Name), req.UnreachableSince); err != nil {
+			return nil, err
+		}
+	}
+
 	op := &logv1.RemoveNodeOp{Name: req.Name, Lost: req.Lost || req.Evict, Off: req.Off, Evict: req.Evict}
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: op}})
 }

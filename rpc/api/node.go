@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rehearse"
@@ -138,17 +139,23 @@ func (s nodeService) ConfirmNodeOff(ctx context.Context, req *blixardv1.ConfirmN
 	}
 
 	node := view.NodeByName(req.Name)
-	if node != nil && req.UnreachableSince != nil {
-		silentSince := node.GetHost().GetSilentSince().AsTime()
-		if !req.UnreachableSince.AsTime().Equal(silentSince) {
-			return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since",
-				req.Name+" has responded in the meantime", "'blixard node get "+req.Name+"' shows its state")
-		}
+	if err := checkSameOutage(node, req.UnreachableSince); err != nil {
+		return nil, err
 	}
 
 	// The confirmation names the present epoch, so that it covers no later one.
 	op := &logv1.ConfirmOffOp{Name: req.Name, Epoch: node.GetHost().GetEpoch()}
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
+}
+
+// checkSameOutage refuses a confirmation that a host is off, if the host has responded since the outage that the
+// operator has seen. Both arguments may be nil.
+func checkSameOutage(node *logv1.Node, seenSince *timestamppb.Timestamp) error {
+	if node.GetHost() == nil || seenSince == nil || seenSince.AsTime().Equal(node.Host.SilentSince.AsTime()) {
+		return nil
+	}
+	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since",
+		node.Name+" has responded in the meantime", "'blixard node get "+node.Name+"' shows its state")
 }
 
 // checkLabelRemoval refuses to remove labels that a host was started with: they would remain.

@@ -857,9 +857,11 @@ type RemoveNodeRequest struct {
 	Off bool `protobuf:"varint,6,opt,name=off,proto3" json:"off,omitempty"`
 	// Remove the node as lost even if it responds, for example because it is compromised. For a
 	// server, this revokes all tokens, and AccessService.ReplaceAuthority must follow.
-	Evict         bool `protobuf:"varint,7,opt,name=evict,proto3" json:"evict,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Evict bool `protobuf:"varint,7,opt,name=evict,proto3" json:"evict,omitempty"`
+	// With off: as in ConfirmNodeOffRequest.
+	UnreachableSince *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=unreachable_since,json=unreachableSince,proto3" json:"unreachable_since,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RemoveNodeRequest) Reset() {
@@ -939,6 +941,13 @@ func (x *RemoveNodeRequest) GetEvict() bool {
 		return x.Evict
 	}
 	return false
+}
+
+func (x *RemoveNodeRequest) GetUnreachableSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UnreachableSince
+	}
+	return nil
 }
 
 type GetSettingsRequest struct {
@@ -2263,7 +2272,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
 	"\tadvertise\x18\x02 \x01(\tR\tadvertise\x12\x14\n" +
 	"\x05allow\x18\x03 \x03(\tR\x05allow\x12!\n" +
-	"\fallow_inputs\x18\x04 \x03(\tR\vallowInputs\"\xb0\x01\n" +
+	"\fallow_inputs\x18\x04 \x03(\tR\vallowInputs\"\xf9\x01\n" +
 	"\x11RemoveNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -2272,7 +2281,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12\x10\n" +
 	"\x03off\x18\x06 \x01(\bR\x03off\x12\x14\n" +
-	"\x05evict\x18\a \x01(\bR\x05evict\"\x14\n" +
+	"\x05evict\x18\a \x01(\bR\x05evict\x12G\n" +
+	"\x11unreachable_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x10unreachableSince\"\x14\n" +
 	"\x12GetSettingsRequest\"h\n" +
 	"\x15UpdateSettingsRequest\x12\x1d\n" +
 	"\n" +
@@ -2453,53 +2463,54 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	35, // 15: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
 	36, // 16: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
 	2,  // 17: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	2,  // 18: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 19: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	33, // 20: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 21: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	22, // 22: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
-	23, // 23: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
-	23, // 24: blixard.v1.Restore.unfilled_volumes:type_name -> blixard.v1.WaitingVolume
-	24, // 25: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
-	33, // 26: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
-	30, // 27: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
-	4,  // 28: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 29: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 30: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 31: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 32: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 33: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 34: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 35: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 36: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 37: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 38: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	20, // 39: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
-	25, // 40: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
-	19, // 41: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	27, // 42: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	29, // 43: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
-	0,  // 44: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 45: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 46: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 47: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	32, // 48: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 49: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 50: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 51: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 52: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 53: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 54: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	21, // 55: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
-	26, // 56: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
-	0,  // 57: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	28, // 58: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	31, // 59: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
-	44, // [44:60] is the sub-list for method output_type
-	28, // [28:44] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	33, // 18: blixard.v1.RemoveNodeRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	2,  // 19: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 20: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	33, // 21: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 22: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	22, // 23: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
+	23, // 24: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
+	23, // 25: blixard.v1.Restore.unfilled_volumes:type_name -> blixard.v1.WaitingVolume
+	24, // 26: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
+	33, // 27: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
+	30, // 28: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
+	4,  // 29: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 30: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 31: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 32: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 33: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 34: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 35: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 36: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 37: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 38: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 39: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	20, // 40: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
+	25, // 41: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
+	19, // 42: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	27, // 43: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	29, // 44: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
+	0,  // 45: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 46: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 47: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 48: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	32, // 49: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 50: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 51: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 52: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 53: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 54: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 55: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	21, // 56: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
+	26, // 57: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
+	0,  // 58: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	28, // 59: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	31, // 60: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
+	45, // [45:61] is the sub-list for method output_type
+	29, // [29:45] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

@@ -64,6 +64,7 @@ func (c *removeCmd) confirmRemoval(s *session.Session) (*blixardv1.RemoveNodeReq
 			return nil, err
 		}
 		request.Uid = confirmed.GetUid()
+		request.UnreachableSince = confirmed.GetStatus().GetUnreachableSince()
 	} else if err := c.confirmLeaving(s); err != nil {
 		return nil, err
 	}

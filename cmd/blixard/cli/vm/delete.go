@@ -184,6 +184,8 @@ type RmCmd struct {
 	Names   []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 	Force   bool     `short:"f" help:"Kill VMs that are running, and ignore missing ones."`
 	Volumes bool     `short:"v" help:"Also delete their unnamed volumes."`
+
+	confirmed []*blixardv1.VM // the VMs as a question has listed them
 }
 
 func (c *RmCmd) Run(s *session.Session) error {
@@ -210,7 +212,7 @@ func (c *RmCmd) Run(s *session.Session) error {
 
 // requestDeletion deletes a VM without a grace period. Without --force, the VM must have ended.
 func (c *RmCmd) requestDeletion(s *session.Session, requestID, name string) (*blixardv1.VM, error) {
-	vm, err := s.GetVM(name)
+	vm, err := c.findVM(s, name)
 	if err != nil {
 		return nil, err
 	}
@@ -228,7 +230,20 @@ func (c *RmCmd) requestDeletion(s *session.Session, requestID, name string) (*bl
 	}
 
 	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)}
+	if !c.Force && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
+		request.Revision = vm.Revision // another user may have started the VM since it was read
+	}
 	return s.API.VM.DeleteVM(s.Context(), request)
+}
+
+// findVM returns a VM as the user has confirmed it, or else as it is now. A name may pass to another VM during a question.
+func (c *RmCmd) findVM(s *session.Session, name string) (*blixardv1.VM, error) {
+	for _, vm := range c.confirmed {
+		if vm.Name == name {
+			return vm, nil
+		}
+	}
+	return s.GetVM(name)
 }
 
 // PruneCmd is 'blixard container prune'.
@@ -257,6 +272,6 @@ func (c *PruneCmd) Run(s *session.Session) error {
 	if err := s.RequireConsent("Delete these VMs and their files?", names); err != nil {
 		return err
 	}
-	rm := RmCmd{Names: names}
+	rm := RmCmd{Names: names, confirmed: ended}
 	return rm.Run(s)
 }

@@ -93,6 +93,11 @@ func createArchive(path string, files io.Reader) error {
 	if err != nil {
 		return err
 	}
+
+	// The export may have taken hours since OpenTarget has looked.
+	if _, err := os.Lstat(path); err == nil {
+		return existingTarget(path)
+	}
 	return f.Commit()
 }
 
@@ -136,12 +141,8 @@ func dockerTarget(ctx context.Context, t *output.Terminal, volume engine.Volume)
 	if volume == "" {
 		return nil, failure.Usagef("%s lacks the name of a volume", engine.Prefix)
 	}
-	exists, err := volume.Exists(ctx)
-	if err != nil {
+	if err := checkAbsent(ctx, volume); err != nil {
 		return nil, err
-	}
-	if exists {
-		return nil, existingTarget("Docker's volume " + string(volume))
 	}
 
 	// Docker unpacks as root, and would create the devices of this machine.
@@ -153,8 +154,24 @@ func dockerTarget(ctx context.Context, t *output.Terminal, volume engine.Volume)
 		return !isDevice
 	}}
 	return func(ctx context.Context, files io.Reader) error {
+		// A VM has booted since the first check, and 'docker volume create' accepts an existing volume.
+		if err := checkAbsent(ctx, volume); err != nil {
+			return err
+		}
+
 		checked := archive.Pipe(func(w io.Writer) error { return relay.Copy(w, files) })
 		defer checked.Close()
 		return volume.Create(ctx, checked)
 	}, nil
+}
+
+func checkAbsent(ctx context.Context, volume engine.Volume) error {
+	exists, err := volume.Exists(ctx)
+	if err != nil {
+		return err
+	}
+	if exists {
+		return existingTarget("Docker's volume " + string(volume))
+	}
+	return nil
 }

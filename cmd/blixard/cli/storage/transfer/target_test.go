@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"io"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -47,6 +48,36 @@ func TestHostileArchiveLeavesNothing(t *testing.T) {
 			if (err == nil) != c.isValid || (len(left) > 0) != c.isValid {
 				t.Errorf("%s, to %s: got the error %v and the files %v", name, file, err, left)
 			}
+		}
+	}
+}
+
+func TestExportKeepsATargetThatHasAppearedMeanwhile(t *testing.T) {
+	for _, argument := range []string{"data.tar", "docker:data.tar"} {
+		// The volumes of this docker are the files of the working directory.
+		dir := t.TempDir()
+		t.Chdir(dir)
+		t.Setenv("PATH", dir)
+		if err := os.WriteFile("docker", []byte("#!/bin/sh\necho *\n"), 0o755); err != nil {
+			t.Fatal(err)
+		}
+
+		target, err := OpenTarget(t.Context(), &output.Terminal{Err: io.Discard}, argument)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile("data.tar", []byte("other data"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		var files bytes.Buffer
+		w := tar.NewWriter(&files)
+		if err := w.WriteHeader(&tar.Header{Name: "./", Typeflag: tar.TypeDir, Mode: 0o755}); err != nil {
+			t.Fatal(err)
+		}
+		w.Close()
+		if err := target(t.Context(), &files); err == nil || !strings.Contains(err.Error(), "already exists") {
+			t.Errorf("the export to %s returns %v", argument, err)
 		}
 	}
 }

@@ -122,6 +122,8 @@ func TestComposeMountKeepsTheFormWithItsData(t *testing.T) {
 	c.Must("deploy", dir, "--down")
 	c.env = local
 	c.mustPrint([]string{"a is in the volume"}, "deploy", dir, "--dry-run")
+	putFile(t, dir+"/a/table", "as written through a live share")
+	c.Fails(failure.ExitConflict, []string{"has newer files"}, "deploy", dir)
 	write("db", "./b")
 	c.mustPrint([]string{"b is a live share"}, "deploy", dir, "--yes")
 	c.env = remote

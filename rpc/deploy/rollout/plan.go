@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/mark"
 )
@@ -469,6 +470,7 @@ func (p *Plan) planSpec(c *Change) error {
 		return err
 	}
 	p.warnOfSharing(c)
+	p.warnOfLeftVolumes(c)
 
 	if !c.IsContainer() {
 		p.setSurvival(c)
@@ -608,6 +610,13 @@ func (c *Change) needsRestart() bool {
 	// A VM that has never started does so with its newest spec.
 	if vm.Status.GetGeneration() == 0 {
 		return hasFailed(vm) && !c.Update
+	}
+
+	// The user may have removed an obstacle on the host, so the deploy must not report the earlier refusal again.
+	reason := vocab.ReasonOf(vm.Status)
+	wasRefused := hasFailed(vm) && (reason == vocab.StartFailed || reason == vocab.PortTaken)
+	if wasRefused && c.Pending && !c.Update {
+		return true
 	}
 
 	if isNix(c.Spec) && c.Spec.Health == nil {

@@ -391,7 +391,7 @@ func (p *Plan) planUnnamedVolumes(c *Change) error {
 		hash := shortHash(path)
 		name := p.unnamedVolume(c, path)
 		c.Spec.Volumes = append(c.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: unnamedDisk + hash, MountPoint: path})
-		if err := p.planVolume(name, Resource[*blixardv1.CreateVolumeRequest]{}); err != nil {
+		if err := p.planVolume(name, c.unnamedVolumeAt(path)); err != nil {
 			return err
 		}
 	}

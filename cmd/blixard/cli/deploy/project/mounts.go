@@ -124,7 +124,15 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 
 	switch {
 	case hasDataInVolume && !mount.Live:
-		m.notef("%s is in the volume %s%s", shown, volume.name, m.describeLocalEdit(mount, volume.old))
+		localEdit := m.describeLocalEdit(mount, volume.old)
+		m.notef("%s is in the volume %s%s", shown, volume.name, localEdit)
+
+		// Without a VM, nothing shows whether the service has last used the volume or a live share.
+		mayHaveBeenShared := canShare && len(m.existing) == 0
+		if mayHaveBeenShared && localEdit != "" {
+			m.warnf("%s gets the volume %s, although %s has newer files. If it was a live share, x-blixard.live continues with it.",
+				m.service.Name, volume.name, shown)
+		}
 		return m.addVolume(mount, volume, name)
 
 	case canShare && mount.Live:
